@@ -12,6 +12,7 @@ import time
 from collections.abc import Collection, Iterable, Sequence
 from typing import Final, NamedTuple
 
+from jepsen_like.faults.aliases import ALIASES
 from jepsen_like.faults.fault import Fault, Mix, mixed, parts_of
 from jepsen_like.faults.registry import BY_NAME, FAULTS
 from jepsen_like.workloads.load import DEFAULT, V3
@@ -55,7 +56,7 @@ def chosen(names: Iterable[str]) -> list[Fault]:
     """The faults of these names, all of them if there are none. Raises UnknownNameError."""
     found = []
     for name in names:
-        known("fault", name, BY_NAME)
+        known("fault", ALIASES.get(name, name), BY_NAME)
         found.append(BY_NAME[name])
     return found or list(FAULTS)
 

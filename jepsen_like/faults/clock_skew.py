@@ -78,9 +78,9 @@ def clocks_of(context: FaultContext) -> Clocks:
 FAULTS: Final = (
     Fault("clocks jump by an hour", 23, partial(jump, by=by_an_hour), 1, CONFIG),
     Fault("clocks jump by a second", 23, partial(jump, by=by_a_second), 1, CONFIG),
-    Fault("every clock differs", 23, partial(jump, by=anywhere, victims=everybody), 1, CONFIG),
+    Fault("clock skew on all", 23, partial(jump, by=anywhere, victims=everybody), 1, CONFIG),
     Fault(
-        "a new leader under other clocks",
+        "leader change with clock skew",
         23,
         partial(jump, by=by_an_hour, victims=everybody, new_leader=True),
         3,

@@ -245,5 +245,5 @@ FAULTS: Final = (
     _damaged("flipped bit in every snapshot", all_snapshots, must_refuse=False),
     Fault("empty data directory", 13, empty, 3, HARNESSED),
     Fault("lose a disk", 13, empty, 3),
-    Fault("data directory of an earlier time", 13, restore_old_copy, 3, HARNESSED),
+    Fault("rolled-back data directory", 13, restore_old_copy, 3, HARNESSED),
 )

@@ -122,11 +122,11 @@ async def _both(context: FaultContext) -> None:
 
 
 FAULTS: Final = (
-    Fault("the store fails under daemons", ROW, _store, 3, CONFIG),
+    Fault("store failure under daemons", ROW, _store, 3, CONFIG),
     Fault("kill daemons", ROW, _daemons("killed", _kill), 3, CONFIG),
     Fault("pause daemons", ROW, _daemons("paused", _pause), 3, CONFIG),
     Fault("restart daemons", ROW, _daemons("stopped", Daemon.stop), 3, CONFIG),
     Fault("power off machines of daemons", ROW, _daemons("powered off", _power_off), 3, CONFIG),
-    Fault("kill what looks after a unit", ROW, _runner, 3, CONFIG),
+    Fault("kill a unit's runner", ROW, _runner, 3, CONFIG),
     Fault("the store and daemons fail", ROW, _both, 3, CONFIG),
 )

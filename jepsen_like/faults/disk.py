@@ -146,5 +146,5 @@ FAULTS: Final = (
     Fault("file systems of all are full", 10, partial(run_full, victims=everybody), 1, SMALL),
     Fault("slow sync of one", 11, partial(slow_down, victims=one), 1, HARNESSED),
     Fault("slow sync of the leader", 11, partial(slow_down, victims=leader), 3, HARNESSED),
-    Fault("slow sync of everybody", 11, partial(slow_down, victims=everybody), 1, HARNESSED),
+    Fault("slow sync of all", 11, partial(slow_down, victims=everybody), 1, HARNESSED),
 )

@@ -186,14 +186,14 @@ async def pause(context: FaultContext) -> None:
 
 
 FAULTS: Final = (
-    Fault("kill between two steps of a round", 2, in_turn(ROUND), 1, WITH_WRAPPED_CALLS),
-    Fault("kill while files are changed", 2, in_turn(FILES), 1, WITH_WRAPPED_CALLS),
-    Fault("kill between two steps of a start", 2, in_turn(START), 1, WITH_WRAPPED_CALLS),
-    Fault("kill while a snapshot is taken in", 2, in_turn(BEHIND), 3, WITH_WRAPPED_CALLS),
+    Fault("kill in the Ready loop", 2, in_turn(ROUND), 1, WITH_WRAPPED_CALLS),
+    Fault("kill during file operations", 2, in_turn(FILES), 1, WITH_WRAPPED_CALLS),
+    Fault("kill during startup", 2, in_turn(START), 1, WITH_WRAPPED_CALLS),
+    Fault("kill while a snapshot is installed", 2, in_turn(BEHIND), 3, WITH_WRAPPED_CALLS),
     Fault("kill while a snapshot is sent", 2, in_turn(SENDING), 3, WITH_WRAPPED_CALLS),
-    Fault("block the loop of one", 5, partial(block, victims=one), 1, HARNESSED),
-    Fault("block the loop of the leader", 5, partial(block, victims=leader), 3, HARNESSED),
-    Fault("block the loops of a majority", 5, partial(block, victims=majority), 3, HARNESSED),
-    Fault("block all loops", 5, partial(block, victims=everybody), 1, HARNESSED),
-    Fault("stand still between two steps", 5, pause, 1, WITH_WRAPPED_CALLS),
+    Fault("block the event loop of one", 5, partial(block, victims=one), 1, HARNESSED),
+    Fault("block the event loop of the leader", 5, partial(block, victims=leader), 3, HARNESSED),
+    Fault("block the event loops of a majority", 5, partial(block, victims=majority), 3, HARNESSED),
+    Fault("block all event loops", 5, partial(block, victims=everybody), 1, HARNESSED),
+    Fault("stall at a failpoint", 5, pause, 1, WITH_WRAPPED_CALLS),
 )

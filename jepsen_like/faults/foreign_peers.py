@@ -145,7 +145,7 @@ async def _foreign_calls(context: FaultContext) -> None:
     before = await highest_term(context)
     ids = await identities(context)
     impostor = context.rng.choice(sorted(ids.members.values()))
-    context.note("calls from another cluster")
+    context.note("connections from another cluster")
     await call_all(context, ids, ids.cluster_id ^ 1, impostor, MISMATCH)
     wrong = Identities(ids.cluster_id, dict.fromkeys(ids.members, ids.cluster_id ^ 2))
     await call_all(context, wrong, ids.cluster_id, impostor, MISMATCH)
@@ -172,7 +172,7 @@ async def _foreign_member(context: FaultContext) -> None:
 
 
 FAULTS: Final = (
-    Fault("a removed member keeps calling", 21, _removed, 3),
-    Fault("calls from another cluster", 21, _foreign_calls, 3),
+    Fault("removed member reconnects", 21, _removed, 3),
+    Fault("connections from another cluster", 21, _foreign_calls, 3),
     Fault("a member of another cluster", 21, _foreign_member, 3),
 )

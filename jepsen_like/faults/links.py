@@ -263,10 +263,10 @@ FAULTS: Final = (
     _one_way("garbage instead of frames", 17, garbled),
     _one_way("oversized frames", 17, oversized),
     _one_way("half-open connections", 17, silent),
-    Fault("connections break", 17, hang_up, 3, CONFIG),
+    Fault("connection resets", 17, hang_up, 3, CONFIG),
     Fault("connections refused", 17, refuse, 3, CONFIG),
     Fault(
-        "snapshot transfers break",
+        "interrupted snapshot transfers",
         18,
         break_snapshots,
         3,

@@ -401,9 +401,9 @@ FAULTS: Final = (
     Fault("remove the leader", 20, one_of(_remove_the_leader, _remove_while_the_leader_falls), 3),
     Fault("replace members", 20, one_of(_replace, _replace_the_leader), 3),
     Fault("replace all members", 20, one_of(_replace_all), 3, ClusterConfig(workloads=("steady",))),
-    Fault("move members", 20, one_of(_move), 3),
+    Fault("update peer URLs", 20, one_of(_move), 3),
     Fault("kill all during a change", 20, one_of(_everybody_falls), 3),
-    Fault("too few members left", 20, one_of(_never_started, _too_few_left), 3),
+    Fault("membership change that risks quorum", 20, one_of(_never_started, _too_few_left), 3),
     Fault(
         "change members during partitions",
         20,

@@ -78,8 +78,8 @@ FAULTS: Final = (
     Fault("pause observers", ROW, on(some, pause), 3, CONFIG),
     Fault("kill members and observers", ROW, on(mixed, kill), 3, CONFIG),
     Fault("pause members and observers", ROW, on(mixed, pause), 3, CONFIG),
-    Fault("kill whom an observer follows", ROW, on(a_source, kill), 3, CONFIG),
-    _cut("cut observers off", alone(some)),
-    _cut("cut members and observers off", alone(mixed)),
-    _cut("cut an observer from its source", without_source),
+    Fault("kill an observer's source", ROW, on(a_source, kill), 3, CONFIG),
+    _cut("partition observers", alone(some)),
+    _cut("partition members and observers", alone(mixed)),
+    _cut("partition an observer from its source", without_source),
 )

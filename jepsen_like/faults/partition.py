@@ -70,7 +70,7 @@ async def leader_alone(context: FaultContext) -> Cuts:
 async def everybody_alone(context: FaultContext) -> Cuts:
     numbers = context.cluster.numbers()
     pairs = tuple((a, b) for a in numbers for b in numbers if a != b)
-    return Cuts("everybody alone", pairs)
+    return Cuts("isolate every member", pairs)
 
 
 async def bridge(context: FaultContext) -> Cuts:
@@ -150,13 +150,13 @@ def _partition(name: str, shape: Topology, smallest: int = 3, *, majority: bool 
 
 
 FAULTS: Final = (
-    _partition("two halves", halves),
-    _partition("the leader in a minority", leader_in_minority, 5),
-    _partition("the leader alone", leader_alone),
-    _partition("everybody alone", everybody_alone, majority=False),
-    _partition("a bridge", bridge),
-    _partition("one-way in", deaf),
-    _partition("one-way out", mute),
-    _partition("clients cut off", no_clients),
-    Fault("a flapping network", 14, flap, 3, CONFIG),
+    _partition("partition into halves", halves),
+    _partition("partition the leader into a minority", leader_in_minority, 5),
+    _partition("isolate the leader", leader_alone),
+    _partition("isolate every member", everybody_alone, majority=False),
+    _partition("bridge partition", bridge),
+    _partition("one-way partition, inbound", deaf),
+    _partition("one-way partition, outbound", mute),
+    _partition("partition clients", no_clients),
+    Fault("flapping partition", 14, flap, 3, CONFIG),
 )

@@ -134,14 +134,14 @@ def _recovering(name: str, victims: Victims) -> Fault:
 ALL: Final = ("nothing",)
 PARTLY: Final = ("some", "torn", "everything")
 FAULTS: Final = (
-    _recovering("power cut again and again during recovery", one),
-    _recovering("power cut of everybody during recovery", everybody),
+    _recovering("repeated power cuts during recovery", one),
+    _recovering("power cut of all during recovery", everybody),
     _losing("power cut of one", 6, one, ALL),
     _losing("power cut of the leader", 6, leader, ALL, 3),
     _losing("power cut of a majority", 6, majority, ALL, 3),
-    _losing("power cut of everybody", 6, everybody, ALL),
+    _losing("power cut of all", 6, everybody, ALL),
     _losing("torn writes of one", 7, one, PARTLY),
     _losing("torn writes of a majority", 7, majority, PARTLY, 3),
-    _losing("torn writes of everybody", 7, everybody, PARTLY),
-    Fault("power cut while a name is changed", 8, cut_between_steps, 1, WITH_WRAPPED_CALLS),
+    _losing("torn writes of all", 7, everybody, PARTLY),
+    Fault("power cut during a directory update", 8, cut_between_steps, 1, WITH_WRAPPED_CALLS),
 )

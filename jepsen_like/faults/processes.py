@@ -143,7 +143,7 @@ SHARES: Final[dict[Inject, int]] = {
     _pause_leader: 9,
 }
 SHARES_ALONE: Final = (_kill_one, _kill_again, _pause_one)
-ANYTHING: Final = Fault("kill and pause anybody", 1, _anything)
+ANYTHING: Final = Fault("kill and pause random members", 1, _anything)
 
 
 # --- rows 18 and 19: absence --------------------------------------------------------------------
@@ -221,20 +221,20 @@ FAULTS: Final = (
     Fault("kill the leader", 1, _kill_leader, 3),
     Fault("kill a majority", 1, _kill_majority, 3),
     Fault("kill all", 1, _kill_all, 3),
-    Fault("lose a majority for a while", 1, _without_majority, 3),
-    Fault("kill one again and again", 3, _kill_again),
+    Fault("lose quorum temporarily", 1, _without_majority, 3),
+    Fault("kill one repeatedly", 3, _kill_again),
     Fault("pause one", 4, _pause_one),
     Fault("pause the leader", 4, _pause_leader, 3),
     Fault("pause a majority", 4, on(majority, pause), 3),
     ANYTHING,
     Fault(
-        "kill and pause while programs follow keys",
+        "kill and pause under watch consumers",
         24,
         _anything,
         3,
         ClusterConfig(workloads=("consumers",)),
     ),
-    Fault("a long absence", 18, _long_absence, 3, SNAPSHOTTING),
-    Fault("two snapshots after each other", 19, _two_absences, 3, SNAPSHOTTING),
-    Fault("two versions together", 28, _mix_versions, 3, ClusterConfig(released=True)),
+    Fault("long outage", 18, _long_absence, 3, SNAPSHOTTING),
+    Fault("consecutive snapshots", 19, _two_absences, 3, SNAPSHOTTING),
+    Fault("mixed versions", 28, _mix_versions, 3, ClusterConfig(released=True)),
 )

@@ -22,6 +22,7 @@ from jepsen_like.faults import (
     transfers,
     worker,
 )
+from jepsen_like.faults.aliases import ALIASES
 from jepsen_like.faults.fault import ROWS, Fault
 from jepsen_like.options import set_help
 
@@ -45,14 +46,23 @@ KINDS: Final = (
 FAULTS: Final[tuple[Fault, ...]] = tuple(
     sorted((fault for kind in KINDS for fault in kind.FAULTS), key=lambda fault: fault.row)
 )
-BY_NAME: Final[dict[str, Fault]] = {fault.name: fault for fault in FAULTS}
+
+
+class _FaultsByName(dict[str, Fault]):
+    """Lists the current names, and also finds a fault by its former name."""
+
+    def __missing__(self, name: str) -> Fault:
+        return self[ALIASES[name]]
+
+
+BY_NAME: Final = _FaultsByName((fault.name, fault) for fault in FAULTS)
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     set_help(
         parser,
         "List the fault matrix, with the reason for each fault that cannot run on this machine.",
-        {"run --fault 'two halves' --members 3 --seconds 20": "test one fault"},
+        {"run --fault 'partition into halves' --members 3 --seconds 20": "test one fault"},
     )
 
 

@@ -151,7 +151,7 @@ async def _metric(cluster: ProcessCluster, number: int, name: str) -> int:
 
 
 FAULTS: Final = (
-    Fault("freeze the sender of a snapshot", 31, freeze_sender, 3, CONFIG),
+    Fault("pause the sender of a snapshot", 31, freeze_sender, 3, CONFIG),
     Fault("kill the sender of a snapshot", 31, kill_sender, 3, CONFIG),
     Fault("cancel a snapshot transfer", 31, cut_connection, 3, CONFIG),
     Fault("terminate the receiver of a snapshot", 31, terminate_receiver, 3, CONFIG),

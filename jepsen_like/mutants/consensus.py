@@ -205,7 +205,7 @@ MUTANTS: Final = (
         _respond_before_sync,
         SimRuns(
             ROUGH._replace(
-                members=1, faults=("power",), fault_every_ms=1000, think_ms=5, clients=8
+                members=1, faults=("cut power",), fault_every_ms=1000, think_ms=5, clients=8
             ),
             "Violation: (member 1 (applies|recovered less)|acknowledged, yet in no log)",
         ),
@@ -292,7 +292,7 @@ MUTANTS: Final = (
         "snapshot accepted early", "A received snapshot is acknowledged before it is adopted.",
         _snapshot_accepted_early,
         SimRuns(
-            ROUGH._replace(snapshot_keep_entries=1, think_ms=10, faults=("long absence",)),
+            ROUGH._replace(snapshot_keep_entries=1, think_ms=10, faults=("long partition",)),
             "promises what it has not saved: AppendReply",
         ),
     ),
@@ -318,7 +318,7 @@ MUTANTS: Final = (
         # With check-quorum a leader that is cut off steps down almost before it is overtaken.
         SimRuns(
             ROUGH._replace(
-                check_quorum=False, faults=("one way", "isolate leader", "partition"),
+                check_quorum=False, faults=("one-way partition", "isolate leader", "partition"),
                 fault_every_ms=800, think_ms=10, clients=8,
             ),
             "comes before it",

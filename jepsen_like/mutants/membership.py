@@ -170,7 +170,8 @@ MUTANTS: Final = (
         _change_repeated,
         SimRuns(
             CHANGING._replace(
-                faults=("loss", "duplicate", "clog", "reorder"), fault_every_ms=150
+                faults=("message loss", "message duplication", "clog", "message reordering"),
+                fault_every_ms=150,
             ),
             "returned .*, but was applied|entries made|made .* times",
         ),

@@ -81,7 +81,9 @@ def _promises_kept_back(loop: ReadyLoop, persist: Persist) -> None:
     loop._replica.persisted(persist)
 
 
-_FULL: Final = ROUGH._replace(faults=("full disk", "power", "power everywhere"), fault_every_ms=200)
+_FULL: Final = ROUGH._replace(
+    faults=("full disk", "cut power", "cut power to all"), fault_every_ms=200
+)
 
 MUTANTS: Final = (
     define(
@@ -107,7 +109,7 @@ MUTANTS: Final = (
     define(
         "broken disk believed", "A batch whose sync failed counts as durable.",
         _broken_disk_believed,
-        SimRuns(_FULL._replace(faults=("failed sync", "power", "power everywhere")), _LOST),
+        SimRuns(_FULL._replace(faults=("fsync failure", "cut power", "cut power to all")), _LOST),
     ),
     define(
         "given up on a full disk", "A write that failed on a full disk is not retried.",

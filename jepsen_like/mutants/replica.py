@@ -167,7 +167,7 @@ MUTANTS: Final = (
         "expire by local clock", "Log time is taken from the wall clock.",
         _expiry_by_local_clock,
         SimRuns(
-            ROUGH._replace(faults=("wall jump", "kill leader")),
+            ROUGH._replace(faults=("clock jump", "kill leader")),
             r"expired (after|\d+\.\d+ s late)",
         ),
         origin="expiry by a fast clock",

@@ -17,8 +17,8 @@ from jepsen_like.sim.world import EPOCH_NS
 from kvraft.core import ids
 from kvraft.core.replica.outcomes import ChangeKind
 
-RESTARTS: Final = ("kill", "kill leader", "power", "power everywhere", "kill at a step")
-CUTS: Final = ("partition", "isolate leader", "one way", "pause", "loss")
+RESTARTS: Final = ("kill", "kill leader", "cut power", "cut power to all", "kill in Ready loop")
+CUTS: Final = ("partition", "isolate leader", "one-way partition", "pause", "message loss")
 ROUGH: Final = SimConfig(
     faults=RESTARTS + CUTS, fault_every_ms=400, safety_ms=8_000, think_ms=30, snapshot_count=50,
     check_core=False,
@@ -69,7 +69,7 @@ CUT_OFF_WITH_A_REMOVED_MEMBER: Final = (
 
 REMOVED_BEFORE_A_POWER_CUT: Final = (
     remove(2_000, 2),
-    at(2_150, "power", member=1, calls=0, mode="nothing", chance=0, ms=100),
+    at(2_150, "cut power", member=1, calls=0, mode="nothing", chance=0, ms=100),
 )
 """Of two members one is removed; then the other one's machine stops."""
 

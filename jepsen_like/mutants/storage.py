@@ -163,7 +163,7 @@ MUTANTS: Final = (
         "no sync", "Files are never synced.",
         _no_sync,
         SimRuns(ROUGH, "refuses its undamaged disk|recovered less"),
-        ProcessRun("power cut of everybody", 3, "nothing was changed|^(order|replay|reads): "),
+        ProcessRun("power cut of all", 3, "nothing was changed|^(order|replay|reads): "),
     ),
     define(
         "no directory sync", "Directories are never synced after a file is created.",
@@ -175,7 +175,7 @@ MUTANTS: Final = (
         _failed_sync_repeated,
         SimRuns(
             ROUGH._replace(
-                faults=("failed sync", "power", "power everywhere"), fault_every_ms=200
+                faults=("fsync failure", "cut power", "cut power to all"), fault_every_ms=200
             ),
             "refuses its undamaged disk|recovered less",
         ),
@@ -185,7 +185,7 @@ MUTANTS: Final = (
         _sync_without_space_believed,
         SimRuns(
             ROUGH._replace(
-                faults=("full disk", "power", "power everywhere"), fault_every_ms=200
+                faults=("full disk", "cut power", "cut power to all"), fault_every_ms=200
             ),
             "refuses its undamaged disk|recovered less",
         ),

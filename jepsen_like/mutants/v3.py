@@ -277,7 +277,7 @@ MUTANTS: Final = (
         "v3 snapshot restarts versions",
         "A restored key with a compacted history has version 1.",
         _restarts_versions,
-        SimRuns(V3._replace(faults=("long absence",)), "wrong hash"),
+        SimRuns(V3._replace(faults=("long partition",)), "wrong hash"),
     ),
     define(
         "v3 quota ignores the write",

@@ -53,7 +53,7 @@ class WriteAuthorizer:
 
     def reauthorize(self, request: Request | None, resume: Callable[[], None]) -> None:
         world = self._member.world
-        world.faults["write judged again"] += 1
+        world.faults["write reauthorized"] += 1
 
         def recheck() -> None:
             self._read_records()

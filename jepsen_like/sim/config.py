@@ -89,34 +89,35 @@ class SimConfig(NamedTuple):
 
 
 FAULTS = (
-    "kill", "kill at a step", "power", "power at a disk call", "power everywhere", "pause",
-    "partition", "isolate leader", "one way", "bridge", "loss", "duplicate", "reorder", "clog",
-    "slow link", "slow disk", "full disk", "failed sync", "wall jump", "bit flip",
-    "kill leader", "long absence", "kill majority", "kill everywhere", "kill at a disk call",
-    "crash in recovery", "power majority", "delay", "cut off clients", "empty disk", "wall jumps",
-    "drift", "two snapshots", "check", "stranger",
+    "kill", "kill in Ready loop", "cut power", "cut power during I/O", "cut power to all", "pause",
+    "partition", "isolate leader", "one-way partition", "bridge partition", "message loss",
+    "message duplication", "message reordering", "clog", "slow link", "slow disk", "full disk",
+    "fsync failure", "clock jump", "bit flip", "kill leader", "long partition", "kill majority",
+    "kill all", "kill during I/O", "crash in recovery", "cut power to majority", "delay",
+    "partition clients", "wipe disk", "clock jump on all", "clock drift", "consecutive snapshots",
+    "corruption check", "foreign peer",
 )  # fmt: skip
 
 
 OBSERVER_SHARE = 0.2  # of the runs: observers follow the members, and each other
 OBSERVER_FAULTS = (
-    "kill observer", "pause observer", "cut off observer", "slow observer", "stale source",
+    "kill observer", "pause observer", "partition observer", "slow observer", "stale source",
 )  # fmt: skip
 
 
 ELECTION_STORM_SHARE = 0.1  # of the runs: hardly any leader lasts, and unsynced data is lost often
 ELECTION_STORM_FAULTS = (
-    "kill leader", "kill leader", "isolate leader", "isolate leader", "kill at a disk call",
-    "power at a disk call", "kill at a step", "power", "slow disk", "one way", "loss", "duplicate",
-    "reorder", "clog", "pause",
+    "kill leader", "kill leader", "isolate leader", "isolate leader", "kill during I/O",
+    "cut power during I/O", "kill in Ready loop", "cut power", "slow disk", "one-way partition",
+    "message loss", "message duplication", "message reordering", "clog", "pause",
 )  # fmt: skip
 
 
 CHANGE_SHARE = 0.3  # of the runs: members are added, moved, removed and replaced
 SNAPSHOT_SHARE = 0.1  # of the runs: members constantly lag and need snapshots
 SNAPSHOT_FAULTS = (
-    "long absence", "slow disk", "kill", "pause", "partition", "one way", "slow link",
-    "isolate leader", "power", "clog", "two snapshots",
+    "long partition", "slow disk", "kill", "pause", "partition", "one-way partition", "slow link",
+    "isolate leader", "cut power", "clog", "consecutive snapshots",
 )  # fmt: skip
 
 
@@ -141,7 +142,7 @@ BYTES_PER_S = (100_000, 300_000, 3_000_000)  # the lowest takes a second for a s
 
 TIMINGS = ((29, 271), (101, 521), (100, 2000))  # tick and election timeout in ms
 SETTINGS = ((True, True), (True, False), (False, True), (False, False))
-CORRUPTION_FAULTS = ("bit flip", "empty disk")
+CORRUPTION_FAULTS = ("bit flip", "wipe disk")
 
 
 def draw_config(rng: random.Random) -> SimConfig:

@@ -57,7 +57,7 @@ class FeedLink:
             self._in_flight.append((self._last_ns, packet))
         self._unsent += len(data)
         if self._unsent > UNSENT_BYTES and not self._feed.paused:
-            self._world.faults["observer read too slowly"] += 1
+            self._world.faults["observer feed paused by backpressure"] += 1
             source.feeds.pause(self._feed)
         if was_idle:
             self._world.after(self._in_flight[0][0] - now_ns, self._arrive)

@@ -121,7 +121,7 @@ class Member(Process):
             self._start_refused(error)
             return
         except (DiskFull, DiskFailed) as error:
-            self.world.fault("start given up on a disk error", self.number, repr(error))
+            self.world.fault("start failed on a disk error", self.number, repr(error))
             self.cluster.restart_later(self)
             return
         self.up = True
@@ -147,7 +147,7 @@ class Member(Process):
         if not self.corrupted:
             raise Violation(f"member {self.number} refuses its undamaged disk: {error}")
         self.lost = True
-        self.world.fault("damage refused at start", self.number, str(error))
+        self.world.fault("corruption detected at start", self.number, str(error))
 
     def lose_disk(self) -> None:
         """Delete the data directory of this stopped member."""
@@ -235,8 +235,8 @@ class Member(Process):
             for action in actions:
                 action()
         except Killed:
-            self.world.fault("killed between two steps", self.number)
-            self._ended("killed between two steps")
+            self.world.fault("process killed in Ready loop", self.number)
+            self._ended("killed in Ready loop")
         except PowerCut:
             why = "killed at a disk call" if self.only_killed else "power cut at a disk call"
             self._ended(why, silently=not self.only_killed)
@@ -244,7 +244,7 @@ class Member(Process):
         except DataLost as error:
             if not self.rolled_back:
                 raise Violation(f"member {self.number}: {error}") from error
-            self.world.fault("member with an old directory ended itself", self.number, str(error))
+            self.world.fault("member exited on a rolled-back disk", self.number, str(error))
             self._ended("data lost")
             self.lost = True
             return False
@@ -294,9 +294,9 @@ class Member(Process):
         self.feeds.poll()
         self._dial()
         if self.replica.may_leave():
-            self.world.fault("removed member left", self.number)
+            self.world.fault("removed member exited", self.number)
             self.gone = True
-            self._ended("left")
+            self._ended("removed")
 
     def _dial(self) -> None:
         """Connect to all peers, as production does; one may report this member as removed."""
@@ -452,7 +452,7 @@ class Member(Process):
 
     def fatal(self, error: BaseException) -> None:
         """Exit on a disk error, by raising Killed."""
-        self.world.fault("process ended by a disk error", self.number, repr(error))
+        self.world.fault("process exited on a disk error", self.number, repr(error))
         raise Killed
 
 
@@ -655,19 +655,19 @@ class LedgerListener:
 
     def disk_full(self, error: DiskFull | None) -> None:
         if error is not None:
-            self._faults["write refused by a full disk"] += 1
+            self._faults["write failed on a full disk"] += 1
 
     def snapshot_saved(self, meta: SnapshotMeta, took_s: float, encoding_s: float) -> None:
         """A snapshot is durable."""
 
     def snapshot_deferred(self, error: SnapshotError, *, again: bool) -> None:
-        self._faults["snapshot refused by a full disk"] += 1
+        self._faults["snapshot failed on a full disk"] += 1
 
     def log_unreadable(self, reason: str) -> None:
         raise AssertionError(f"cannot read back the log: {reason}")
 
     def purged(self, paths: list[str]) -> None:
-        self._faults["old files removed"] += bool(paths)
+        self._faults["old files purged"] += bool(paths)
 
     def purge_deferred(self, error: DiskFull) -> None:
-        self._faults["removal refused by a full disk"] += 1
+        self._faults["purge failed on a full disk"] += 1

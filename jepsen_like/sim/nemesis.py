@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from jepsen_like.base import MILLISECOND_NS
 from jepsen_like.sim import describe, faults
 from jepsen_like.sim.faults import ACTIONS, DRAWS
+from jepsen_like.sim.faults.aliases import HEAL, current_name
 from jepsen_like.sim.faults.chooser import FaultChooser
 from jepsen_like.sim.faults.network import draw_false_refusal
 
@@ -29,7 +30,6 @@ if TYPE_CHECKING:
     from jepsen_like.sim.cluster import Cluster
 
 
-HEAL: Final = "heal "
 LASTS_MS: Final = "ms"  # the detail with the duration of a fault that ends by itself
 
 Handler = Callable[..., None]
@@ -38,7 +38,7 @@ Handler = Callable[..., None]
 class Action(NamedTuple):
     at_ns: int
     name: str
-    """A fault (`power`, `partition`, `heal partition`) or a change of the membership."""
+    """A fault (`cut power`, `partition`, `heal partition`) or a change of the membership."""
     details: dict[str, Any]
     """Plain JSON values: numbers of members, durations in ms, sides of a partition."""
 
@@ -59,12 +59,13 @@ class Executor:
 
     def check(self, name: str, details: dict[str, Any]) -> None:
         """Raise KeyError for an unknown name, TypeError for details that do not fit it."""
-        signature(self._handlers[name]).bind(**details)
+        signature(self._handlers[current_name(name)]).bind(**details)
 
     def act(self, name: str, details: dict[str, Any]) -> None:
         """Execute an action now. Raises KeyError or TypeError, as `check` does."""
         if self.stopped:
             return
+        name = current_name(name)
         self.done.append(Action(self._world.now_ns, name, details))
         self._world.fault(name, details)
         self._handlers[name](**details)
@@ -110,7 +111,7 @@ class Nemesis:
             return
         config = self._cluster.config
         (name,) = self._rng.choices(config.faults, config.rates or None)
-        DRAWS[name](self._chooser)
+        DRAWS[current_name(name)](self._chooser)
         self._schedule()
 
 

@@ -56,7 +56,7 @@ class Network:
             number = recorder.sent(sender, to, frame)
             deliver = recording(recorder, number, deliver)
         if link in self.cut:
-            self._world.faults["frame cut off"] += 1
+            self._world.faults["frame dropped by a partition"] += 1
             self._dropped(number, "cut off")
             return
         clogged = self._clogged.get(link)
@@ -64,7 +64,7 @@ class Network:
             if len(clogged) < CLOG_FRAMES:
                 clogged.append((deliver, size))
             else:
-                self._dropped(number, "too many held back")
+                self._dropped(number, "send queue full")
             return
         if self.loss and rng.random() < self.loss:
             self._world.faults["frame lost"] += 1
@@ -72,7 +72,7 @@ class Network:
             return
         self._world.after(self._delay_ns(link, size), deliver)
         if self.duplicate and rng.random() < self.duplicate:
-            self._world.faults["frame doubled"] += 1
+            self._world.faults["frame duplicated"] += 1
             self._world.after(self._delay_ns(link, 0) * 3, deliver)
 
     def _dropped(self, number: int, why: str) -> None:
@@ -108,7 +108,7 @@ class Network:
         if self.slow:
             delay_ns += self.lag_ns(link)
         if self.reorder and rng.random() < self.reorder:
-            self._world.faults["frame overtaken"] += 1
+            self._world.faults["frame reordered"] += 1
             return delay_ns + rng.randint(0, 10) * self.max_delay_ns
         now_ns = self._world.now_ns
         arrives_ns = max(self._latest.get(link, 0), now_ns + delay_ns)

@@ -156,7 +156,7 @@ class Observer(Process):
             position = replica.applied_index, replica.applied_term
             feed = source.feeds.admit(*position, self._search.own_urls, verify)
         if not isinstance(feed, Feed):
-            self.world.faults["observer sent elsewhere"] += 1
+            self.world.faults["observer redirected"] += 1
             self.deliver_after(
                 self.delay_ns(source.number), partial(self._on_rejected, attempt, feed)
             )
@@ -195,7 +195,7 @@ class Observer(Process):
         except ClusterReplaced as error:
             self._exit(str(error))
         except UnusableSource:
-            self.world.faults["useless source given up"] += 1
+            self.world.faults["observer left an unusable source"] += 1
             self._disconnect(link)
         except MalformedMessage as error:
             raise Violation(f"observer {self.name} is fed wrongly: {error}") from error
@@ -207,7 +207,7 @@ class Observer(Process):
         if left_ns > 0:
             self.deliver_after(left_ns, partial(self._check_silence, link))
         else:
-            self.world.faults["silent source given up"] += 1
+            self.world.faults["observer's source timed out"] += 1
             self._disconnect(link)
 
     def _disconnect(self, link: FeedLink) -> None:

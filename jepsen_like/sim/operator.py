@@ -37,7 +37,7 @@ CAREFUL_TIMEOUTS = 3  # election timeouts after a loss, until every leader must 
 NAMES = {
     ChangeKind.ADD: "add member",
     ChangeKind.REMOVE: "remove member",
-    ChangeKind.UPDATE: "move member",
+    ChangeKind.UPDATE: "update member",
 }
 
 
@@ -213,7 +213,7 @@ class Operator:
             self._world.faults["membership change without a response"] += 1
             self._uncertain_ns = self._world.now_ns
         elif isinstance(outcome, MemberChangeError):
-            self._world.faults[f"membership change refused: {outcome.reason.name}"] += 1
+            self._world.faults[f"membership change rejected: {outcome.reason.name}"] += 1
         else:
             self._world.faults[f"membership changed: {change.kind.value}"] += 1
             if change.kind is ChangeKind.REMOVE:

@@ -33,11 +33,11 @@ def may_start(member: Member) -> bool:
     awake = [one for one in cluster.running() if not one.paused]
     peers = [one for one in awake if cluster.network.reachable(member.number, one.number)]
     if not any(_knows(one, member.number) for one in peers):
-        world.faults["empty directory, and nobody to ask"] += 1
+        world.faults["empty data directory, no peer reachable"] += 1
         cluster.restart_later(member)
         return False
     member.lost = True
-    world.fault("empty directory refused", member.number)
+    world.fault("empty data directory rejected", member.number)
     return False
 
 

@@ -130,7 +130,7 @@ class Replacements:
             and self._rng.random() < 0.4
         ):
             leftover = self._members[-1]
-            self._world.fault("member left over from a replaced history", leftover.number)
+            self._world.fault("stale member survived a replacement", leftover.number)
             others = set(cluster.members) - {leftover.number}
             cluster.network.partition({leftover.number}, others, into=True, out=True)
         for member in cluster.running():
@@ -158,7 +158,7 @@ class Replacements:
         if len(self._members) < 3 or not sources:
             return
         source = self._rng.choice(sources)
-        self._world.fault("disk of a source full until it is left", source.number)
+        self._world.fault("disk of an observer's source filled", source.number)
         source.disk.full = True
         self._write(3)
         self._wait_for_observers("beside a member with a full disk")

@@ -222,7 +222,7 @@ class Run:
         if self.operator.has_members():
             raise Violation(f"{failure}: {self._positions()}")
         self._stop_clients()
-        self.world.fault("everybody removed")
+        self.world.fault("all members removed")
         self.world.run_until(self.world.now_ns + SETTLE_NS)
         running = self.cluster.running()
         staying = [one.number for one in running if one.replica.is_removed(one.number)]

@@ -7,7 +7,7 @@
      "shape": {"members": 3, "safety_ms": 1200},
      "actions": [
       {"at_ms": 431.5, "do": "kill", "member": 2, "ms": 100},
-      {"at_ms": 800, "do": "heal loss"}
+      {"at_ms": 800, "do": "heal message loss"}
      ]
     }
 

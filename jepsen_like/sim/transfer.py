@@ -120,7 +120,7 @@ class _Transfer:
             self._world.after(50 * MILLISECOND_NS, self._wait_for_report)
 
     def _abort(self) -> None:
-        self._world.fault("snapshot transfer broken off", *self._link)
+        self._world.fault("snapshot transfer aborted", *self._link)
         self._receiver.abandon()
         self._end(False)
 
@@ -132,7 +132,7 @@ class _Transfer:
         if recorder is not None and ok:
             recorder.delivered(self._number)
         elif recorder is not None:
-            recorder.dropped(self._number, "transfer broken off")
+            recorder.dropped(self._number, "transfer aborted")
         self._ended(ok)
 
 

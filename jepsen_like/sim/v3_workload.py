@@ -391,7 +391,7 @@ class WatchClient:
             if not (response.fragment or (response.created and request.start_revision)):
                 self._requests[id_] = request._replace(start_revision=last + 1)
         if response.canceled:
-            self._world.faults["v3 watch overtaken by a compaction"] += 1
+            self._world.faults["v3 watch canceled by compaction"] += 1
             del self._watches[watch_id]
             start = self._rng.choice((0, response.compact_revision))
             self._requests[watch_id] = self._draw(watch_id, start)

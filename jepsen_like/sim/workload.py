@@ -237,7 +237,7 @@ class SimulatedClient:
             and request is not None
             and self._may_repeat(request)
         ):
-            self._world.faults["same request sent again"] += 1
+            self._world.faults["request retried"] += 1
             self._propose(self._any_member(), request, operation.tag)
         elif operation.outcome is Outcome.OK and request is not None and self._reads_back(request):
             self._read_written(operation)

@@ -41,7 +41,7 @@ STALE_RATE_PER_S: Final = 120.0
 SECONDS: Final = 20.0
 FAULTS: Final = (
     *("kill the leader", "kill all", "pause one", "pause the leader"),
-    *("the leader alone", "two halves"),
+    *("isolate the leader", "partition into halves"),
 )
 STALE_KEYS: Final = "stale keys"
 """The number of keys whose local reads are not linearizable; this is allowed, and expected."""

@@ -100,13 +100,13 @@ ACTIONS: dict[str, Callable[..., None]] = {
     "heal slow disk": slow_disk,
     "full disk": full_disk,
     "heal full disk": full_disk,
-    "failed sync": failed_sync,
+    "fsync failure": failed_sync,
     "bit flip": bit_flip,
-    "empty disk": empty_disk,
+    "wipe disk": empty_disk,
     "copy disk": copy_disk,  # this and the next: only in the scenarios of tests and mutants
-    "old disk": old_disk,
+    "roll back disk": old_disk,
     "snapshot": snapshot,
-    "check": check,
+    "corruption check": check,
 }
 
 # --- random draws --------------------------------------------------------------------------
@@ -130,7 +130,7 @@ def _draw_full_disk(chooser: FaultChooser) -> None:
 def _draw_failed_sync(chooser: FaultChooser) -> None:
     member = chooser.running()
     if member is not None:
-        chooser.act("failed sync", member=member.number)
+        chooser.act("fsync failure", member=member.number)
 
 
 def _expendable(chooser: FaultChooser) -> Member | None:
@@ -155,7 +155,7 @@ def _draw_empty_disk(chooser: FaultChooser) -> None:
     member = _expendable(chooser)
     if member is None:
         return
-    chooser.act("empty disk", member=member.number, ms=chooser.down_ms())
+    chooser.act("wipe disk", member=member.number, ms=chooser.down_ms())
     others = [one.number for one in chooser.cluster.running() if one is not member]
     if others:
         target = chooser.rng.choice(others)
@@ -171,15 +171,15 @@ def _draw_two_snapshots(chooser: FaultChooser) -> None:
 
 
 def _draw_check(chooser: FaultChooser) -> None:
-    chooser.act("check", number=chooser.chance())
+    chooser.act("corruption check", number=chooser.chance())
 
 
 DRAWS: dict[str, Callable[[FaultChooser], None]] = {
     "slow disk": _draw_slow_disk,
     "full disk": _draw_full_disk,
-    "failed sync": _draw_failed_sync,
+    "fsync failure": _draw_failed_sync,
     "bit flip": _draw_bit_flip,
-    "empty disk": _draw_empty_disk,
-    "two snapshots": _draw_two_snapshots,
-    "check": _draw_check,
+    "wipe disk": _draw_empty_disk,
+    "consecutive snapshots": _draw_two_snapshots,
+    "corruption check": _draw_check,
 }

@@ -78,7 +78,7 @@ def false_refusal(cluster: Cluster, *, members: list[int]) -> None:
             member.deliver(member.incarnation, partial(member.refused_by, leader))
 
 
-CUTS = ("partition", "isolate leader", "one way", "bridge", "long absence")
+CUTS = ("partition", "isolate leader", "one-way partition", "bridge partition", "long partition")
 
 
 def stranger(cluster: Cluster, *, member: int, sender: int, foreign: bool, terms: int) -> None:
@@ -92,7 +92,7 @@ def _stranger_calls(member: Member, sender: int, foreign: bool, terms: int) -> N
     hello = Hello(CLUSTER_ID + 1 if foreign else CLUSTER_ID, sender, member.number)
     rejection = rejection_of(hello, CLUSTER_ID, member.number, member.replica.may_report_removal)
     if rejection is not None:
-        member.world.faults[f"stranger refused: {rejection[1].partition(' (')[0]}"] += 1
+        member.world.faults[f"foreign peer rejected: {rejection[1].partition(' (')[0]}"] += 1
         return
     # This member does not know for certain yet that it was removed.
     term = member.replica.core.term + terms
@@ -102,20 +102,20 @@ def _stranger_calls(member: Member, sender: int, foreign: bool, terms: int) -> N
 ACTIONS: dict[str, Callable[..., None]] = {
     **dict.fromkeys(CUTS, cut),
     **{f"heal {name}": heal for name in CUTS},
-    "loss": loss,
-    "heal loss": loss,
-    "duplicate": duplicate,
-    "heal duplicate": duplicate,
-    "reorder": reorder,
-    "heal reorder": reorder,
+    "message loss": loss,
+    "heal message loss": loss,
+    "message duplication": duplicate,
+    "heal message duplication": duplicate,
+    "message reordering": reorder,
+    "heal message reordering": reorder,
     "clog": clog,
     "heal clog": unclog,
     "delay": delay,
     "heal delay": no_delay,
-    "cut off clients": cut_off_clients,
-    "heal cut off clients": let_clients_in,
-    "stranger": stranger,
-    "false refusal": false_refusal,
+    "partition clients": cut_off_clients,
+    "heal partition clients": let_clients_in,
+    "foreign peer": stranger,
+    "spurious connection refusal": false_refusal,
 }
 
 # --- random draws --------------------------------------------------------------------------
@@ -152,7 +152,7 @@ def _draw_one_way(chooser: FaultChooser) -> None:
     member = chooser.leader_or_any()
     if member is not None:
         into = chooser.rng.random() < 0.5
-        _split(chooser, "one way", [member.number], into=into, out=not into)
+        _split(chooser, "one-way partition", [member.number], into=into, out=not into)
 
 
 def _draw_bridge(chooser: FaultChooser) -> None:
@@ -161,13 +161,15 @@ def _draw_bridge(chooser: FaultChooser) -> None:
     if len(numbers) >= 3:
         chooser.rng.shuffle(numbers)
         middle = len(numbers) // 2
-        _split(chooser, "bridge", numbers[:middle], numbers[middle + 1 :], ms=(1000, 3000))
+        _split(
+            chooser, "bridge partition", numbers[:middle], numbers[middle + 1 :], ms=(1000, 3000)
+        )
 
 
 def _draw_long_absence(chooser: FaultChooser) -> None:
     member = chooser.running()
     if member is not None:
-        _split(chooser, "long absence", [member.number], ms=(4000, 8000))
+        _split(chooser, "long partition", [member.number], ms=(4000, 8000))
 
 
 def _draw_share(name: str, least: float, most: float) -> Callable[[FaultChooser], None]:
@@ -215,8 +217,8 @@ def _draw_delay(chooser: FaultChooser) -> None:
 def _draw_cut_off_clients(chooser: FaultChooser) -> None:
     numbers = chooser.numbers()
     members = sorted(chooser.rng.sample(numbers, chooser.rng.randint(1, len(numbers))))
-    chooser.act("cut off clients", members=members)
-    chooser.later(chooser.rng.choice((300, 1000, 3000)), "heal cut off clients", members=members)
+    chooser.act("partition clients", members=members)
+    chooser.later(chooser.rng.choice((300, 1000, 3000)), "heal partition clients", members=members)
 
 
 def _draw_stranger(chooser: FaultChooser) -> None:
@@ -226,28 +228,28 @@ def _draw_stranger(chooser: FaultChooser) -> None:
     sender = rng.choice(chooser.numbers() if foreign else removed)
     for number in chooser.numbers():
         if number != sender:
-            chooser.act("stranger", member=number, sender=sender, foreign=foreign, terms=1000)
+            chooser.act("foreign peer", member=number, sender=sender, foreign=foreign, terms=1000)
 
 
 def draw_false_refusal(chooser: FaultChooser) -> None:
     """Usually at one member; at a majority it deposes a healthy leader."""
     alone = chooser.rng.random() < 0.9
     members = [chooser.rng.choice(chooser.numbers())] if alone else chooser.majority()
-    chooser.act("false refusal", members=members)
+    chooser.act("spurious connection refusal", members=members)
 
 
 DRAWS: dict[str, Callable[[FaultChooser], None]] = {
     "partition": _draw_partition,
     "isolate leader": _draw_isolate_leader,
-    "one way": _draw_one_way,
-    "bridge": _draw_bridge,
-    "long absence": _draw_long_absence,
-    "loss": _draw_share("loss", 0.005, 0.3),
-    "duplicate": _draw_share("duplicate", 0.01, 0.5),
-    "reorder": _draw_share("reorder", 0.01, 0.4),
+    "one-way partition": _draw_one_way,
+    "bridge partition": _draw_bridge,
+    "long partition": _draw_long_absence,
+    "message loss": _draw_share("message loss", 0.005, 0.3),
+    "message duplication": _draw_share("message duplication", 0.01, 0.5),
+    "message reordering": _draw_share("message reordering", 0.01, 0.4),
     "clog": _draw_clog,
     "slow link": _draw_slow_link,
     "delay": _draw_delay,
-    "cut off clients": _draw_cut_off_clients,
-    "stranger": _draw_stranger,
+    "partition clients": _draw_cut_off_clients,
+    "foreign peer": _draw_stranger,
 }

@@ -38,8 +38,8 @@ ACTIONS: dict[str, Callable[..., None]] = {
     "kill observer": kill,
     "pause observer": pause,
     "heal pause observer": resume,
-    "cut off observer": network.cut,
-    "heal cut off observer": network.heal,
+    "partition observer": network.cut,
+    "heal partition observer": network.heal,
     "slow observer": network.delay,
     "heal slow observer": network.no_delay,
 }
@@ -75,8 +75,8 @@ def _draw_cut(chooser: FaultChooser) -> None:
         if chooser.rng.random() < 0.5:
             others = sorted(chooser.rng.sample(others, (len(others) + 1) // 2))
         details = {"side": [observer], "others": others, "into": True, "out": True}
-        chooser.act("cut off observer", **details)
-        chooser.later(chooser.rng.choice((500, 2000, 5000)), "heal cut off observer", **details)
+        chooser.act("partition observer", **details)
+        chooser.later(chooser.rng.choice((500, 2000, 5000)), "heal partition observer", **details)
 
 
 def _draw_slow(chooser: FaultChooser) -> None:
@@ -107,7 +107,7 @@ def _draw_stale_source(chooser: FaultChooser) -> None:
 DRAWS: dict[str, Callable[[FaultChooser], None]] = {
     "kill observer": _draw_kill,
     "pause observer": _draw_pause,
-    "cut off observer": _draw_cut,
+    "partition observer": _draw_cut,
     "slow observer": _draw_slow,
     "stale source": _draw_stale_source,
 }

@@ -92,15 +92,15 @@ def drift(cluster: Cluster, *, member: int, ppm: int) -> None:
 
 ACTIONS: dict[str, Callable[..., None]] = {
     "kill": kill,
-    "kill at a step": kill_at_step,
-    "kill at a disk call": end_at_call,
-    "power": power,
-    "power at a disk call": end_at_call,
+    "kill in Ready loop": kill_at_step,
+    "kill during I/O": end_at_call,
+    "cut power": power,
+    "cut power during I/O": end_at_call,
     "crash in recovery": crash_in_recovery,
     "pause": pause,
     "heal pause": resume,
-    "wall jump": wall_jump,
-    "drift": drift,
+    "clock jump": wall_jump,
+    "clock drift": drift,
 }
 
 # --- random draws --------------------------------------------------------------------------
@@ -131,14 +131,14 @@ def _draw_kill_everywhere(chooser: FaultChooser) -> None:
 def _draw_kill_at_step(chooser: FaultChooser) -> None:
     member = chooser.running()
     if member is not None:
-        chooser.act("kill at a step", member=member.number, steps=chooser.rng.randint(1, 40))
+        chooser.act("kill in Ready loop", member=member.number, steps=chooser.rng.randint(1, 40))
 
 
 def _draw_kill_at_call(chooser: FaultChooser) -> None:
     member = chooser.running()
     if member is not None:
         calls = chooser.rng.randint(1, 60)
-        chooser.act("kill at a disk call", member=member.number, calls=calls, power=False)
+        chooser.act("kill during I/O", member=member.number, calls=calls, power=False)
 
 
 def _draw_crash_in_recovery(chooser: FaultChooser) -> None:
@@ -167,20 +167,20 @@ def _power_details(chooser: FaultChooser, number: int) -> dict[str, object]:
 def _draw_power(chooser: FaultChooser) -> None:
     member = chooser.running()
     if member is not None:
-        chooser.when_writing(member, "power", **_power_details(chooser, member.number))
+        chooser.when_writing(member, "cut power", **_power_details(chooser, member.number))
 
 
 def _draw_power_at_call(chooser: FaultChooser) -> None:
     member = chooser.running()
     if member is not None:
-        chooser.act("power at a disk call", member=member.number, calls=chooser.rng.randint(1, 60))
+        chooser.act("cut power during I/O", member=member.number, calls=chooser.rng.randint(1, 60))
 
 
 def _cut_power(chooser: FaultChooser, numbers: list[int]) -> None:
     for number in numbers:
-        chooser.act("power", **_power_details(chooser, number))
+        chooser.act("cut power", **_power_details(chooser, number))
         if chooser.rng.random() < 0.2:
-            chooser.act("power at a disk call", member=number, calls=chooser.rng.randint(1, 40))
+            chooser.act("cut power during I/O", member=number, calls=chooser.rng.randint(1, 40))
 
 
 def _draw_power_majority(chooser: FaultChooser) -> None:
@@ -203,7 +203,7 @@ def _draw_pause(chooser: FaultChooser) -> None:
 def _jump(chooser: FaultChooser, number: int) -> None:
     rng = chooser.rng
     seconds = rng.choice((-HOUR_S, -1, 1, HOUR_S, rng.randint(-HOUR_S, HOUR_S)))
-    chooser.act("wall jump", member=number, seconds=seconds)
+    chooser.act("clock jump", member=number, seconds=seconds)
 
 
 def _draw_wall_jump(chooser: FaultChooser) -> None:
@@ -221,23 +221,23 @@ def _draw_drift(chooser: FaultChooser) -> None:
     member = chooser.running()
     if member is not None and chooser.cluster.config.drift:
         ppm = chooser.rng.randint(-MAX_DRIFT_PPM, MAX_DRIFT_PPM)
-        chooser.act("drift", member=member.number, ppm=ppm)
+        chooser.act("clock drift", member=member.number, ppm=ppm)
 
 
 DRAWS: dict[str, Callable[[FaultChooser], None]] = {
     "kill": _draw_kill,
     "kill leader": _draw_kill_leader,
     "kill majority": _draw_kill_majority,
-    "kill everywhere": _draw_kill_everywhere,
-    "kill at a step": _draw_kill_at_step,
-    "kill at a disk call": _draw_kill_at_call,
+    "kill all": _draw_kill_everywhere,
+    "kill in Ready loop": _draw_kill_at_step,
+    "kill during I/O": _draw_kill_at_call,
     "crash in recovery": _draw_crash_in_recovery,
-    "power": _draw_power,
-    "power at a disk call": _draw_power_at_call,
-    "power majority": _draw_power_majority,
-    "power everywhere": _draw_power_everywhere,
+    "cut power": _draw_power,
+    "cut power during I/O": _draw_power_at_call,
+    "cut power to majority": _draw_power_majority,
+    "cut power to all": _draw_power_everywhere,
     "pause": _draw_pause,
-    "wall jump": _draw_wall_jump,
-    "wall jumps": _draw_wall_jumps,
-    "drift": _draw_drift,
+    "clock jump": _draw_wall_jump,
+    "clock jump on all": _draw_wall_jumps,
+    "clock drift": _draw_drift,
 }

@@ -26,7 +26,7 @@ def test_the_report_repeats_the_verdict(verdict: Verdict, status: int, tmp_path:
     stage.slices = [Slice(number / 10, 50, 3, 1, 1, 2.5, 9.0, 40.0) for number in range(1000)]
     stage.latencies_ms = {MARKUP: [1.5, 3.0, 9.9, 1234.5]}
     stage.verdicts = [CheckResult(verdict, MARKUP, MARKUP)]
-    skipped = Stage("two halves", 14, 3, 1, Verdict.SKIPPED, MARKUP)
+    skipped = Stage("partition into halves", 14, 3, 1, Verdict.SKIPPED, MARKUP)
     campaign = Campaign(MARKUP, 7, MARKUP, 321.5, {MARKUP: MARKUP}, [stage, skipped])
     file, page = tmp_path / "campaign.json", tmp_path / "report.html"
     save(campaign, file)

@@ -93,8 +93,8 @@ def test_the_plan_leaves_out_no_fault() -> None:
         chosen = [one for one in found if ("v3" in one.workloads) is has_v3]
         missing = set(FAULTS).difference(*(parts_of(one.fault) for one in chosen))
         assert {one.name for one in missing} <= {
-            "two versions together",
-            "the leader in a minority",
+            "mixed versions",
+            "partition the leader into a minority",
         }
 
 
@@ -153,7 +153,7 @@ def test_stages_after_the_time_limit_are_skipped(tmp_path: Path) -> None:
         ("kill one", "", "compiled"),
         ("sync fails", "", "compiled"),
         ("kill one", "no sync", "plain"),
-        ("kill between two steps of a round", "", "plain"),
+        ("kill in the Ready loop", "", "plain"),
     ],
 )
 def test_only_stages_that_patch_functions_fall_back_to_the_plain_build(

@@ -31,7 +31,7 @@ def test_requests_in_flight_complete_within_half_a_tick(members: int) -> None:
 
 def test_a_power_cut_gives_no_evidence() -> None:
     run, leader = started(CONFIG, seconds=3)
-    act(run, "power", member=leader.number, calls=0, mode="nothing", chance=1, ms=2000)
+    act(run, "cut power", member=leader.number, calls=0, mode="nothing", chance=1, ms=2000)
     advance(run, 0.5)
     assert run.cluster.leader() is None
     end(run)
@@ -43,7 +43,7 @@ def test_a_misled_minority_changes_nothing(members: int) -> None:
     term = leader.replica.core.term
     minority = followers(run, leader)[: members // 2]
     for _ in range(50):
-        act(run, "false refusal", members=[member.number for member in minority])
+        act(run, "spurious connection refusal", members=[member.number for member in minority])
         advance(run, 0.03)
         assert {member.replica.core.term for member in run.cluster.running()} == {term}
         assert {member.replica.core.leader for member in minority} == {leader.number}

@@ -54,9 +54,9 @@ def test_actions_for_members_that_are_not_there_do_nothing() -> None:
 @pytest.mark.parametrize("steps", [1, 2, 3, 5, 8, 13])
 def test_a_kill_happens_at_the_given_step(steps: int) -> None:
     run, leader = started()
-    act(run, "kill at a step", member=leader.number, steps=steps)
+    act(run, "kill in Ready loop", member=leader.number, steps=steps)
     advance(run, 2)
-    assert run.world.faults["killed between two steps"] == 1
+    assert run.world.faults["process killed in Ready loop"] == 1
     end(run)
 
 
@@ -75,7 +75,7 @@ def test_repeated_crashes_during_recovery(power: bool) -> None:
 
 def test_a_kill_at_a_disk_call_loses_nothing_that_was_written() -> None:
     run, leader = started()
-    act(run, "kill at a disk call", member=leader.number, calls=7, power=False)
+    act(run, "kill during I/O", member=leader.number, calls=7, power=False)
     advance(run, 2)
     assert run.world.faults["process killed at a disk call"] == 1
     assert not run.world.faults["power cut"]
@@ -86,7 +86,7 @@ def test_a_kill_at_a_disk_call_loses_nothing_that_was_written() -> None:
 def test_power_fails_at_a_majority(members: int) -> None:
     run, _ = started(QUIET._replace(members=members))
     for number in range(1, members // 2 + 2):
-        act(run, "power", member=number, **POWER)
+        act(run, "cut power", member=number, **POWER)
     advance(run, 3)
     assert run.world.faults["power cut"] == members // 2 + 1
     end(run)
@@ -135,9 +135,9 @@ def test_slow_syncs_leave_the_heartbeats_alone() -> None:
 def test_an_emptied_directory_is_refused_and_its_owner_comes_back_as_another() -> None:
     run, leader = started()
     victim, helper = followers(run, leader)
-    act(run, "empty disk", member=victim.number, ms=1)
+    act(run, "wipe disk", member=victim.number, ms=1)
     advance(run, 1)
-    assert run.world.faults["empty directory refused"] == 1
+    assert run.world.faults["empty data directory rejected"] == 1
     assert victim.lost
     assert not victim.up
     run.operator.starts_added_members = True
@@ -154,9 +154,9 @@ def test_a_directory_that_was_set_back_ends_its_member() -> None:
     victim = followers(run, leader)[0]
     act(run, "copy disk", member=victim.number)
     advance(run, 2)
-    act(run, "old disk", member=victim.number, ms=1)
+    act(run, "roll back disk", member=victim.number, ms=1)
     advance(run, 2)
-    assert run.world.faults["member with an old directory ended itself"] == 1
+    assert run.world.faults["member exited on a rolled-back disk"] == 1
     assert not victim.up
     end(run)
 
@@ -166,12 +166,12 @@ def test_one_way_cuts_are_survived(into: bool) -> None:
     run, leader = started()
     others = [member.number for member in followers(run, leader)]
     details = {"side": [leader.number], "others": others, "into": into, "out": not into}
-    act(run, "one way", **details)
+    act(run, "one-way partition", **details)
     advance(run, 5)
     new = run.cluster.leader()
     assert new is not None
     assert new is not leader
-    act(run, "heal one way", **details)
+    act(run, "heal one-way partition", **details)
     assert not run.cluster.network.cut
     end(run)
 
@@ -179,13 +179,13 @@ def test_one_way_cuts_are_survived(into: bool) -> None:
 def test_clients_are_cut_off_while_members_are_not() -> None:
     run, leader = started()
     members = sorted(run.cluster.members)
-    act(run, "cut off clients", members=members)
+    act(run, "partition clients", members=members)
     advance(run, 2)
     written = run.workload.written
     advance(run, 5)
     assert run.workload.written == written
     assert run.cluster.leader() is leader
-    act(run, "heal cut off clients", members=members)
+    act(run, "heal partition clients", members=members)
     advance(run, 1)
     assert run.workload.written > written
     end(run)
@@ -206,14 +206,14 @@ def test_two_snapshots_close_to_each_other() -> None:
     run, leader = started(QUIET._replace(snapshot_count=1000, think_ms=20))
     away = followers(run, leader)[0]
     cut = isolation(run, away)
-    act(run, "long absence", **cut)
+    act(run, "long partition", **cut)
     advance(run, 3)
     for _ in range(2):
         applied = leader.replica.applied_index
         act(run, "snapshot", members=cut["others"])
         while leader.replica.applied_index < applied + 5:
             advance(run, 0.05)
-    act(run, "heal long absence", **cut)
+    act(run, "heal long partition", **cut)
     advance(run, 3)
     assert run.world.faults["snapshot taken"] == 4
     assert away.replica.snapshot_index
@@ -228,14 +228,14 @@ def test_a_member_unaware_of_its_removal_causes_no_election(
     run, leader = started(QUIET._replace(pre_vote=pre_vote, check_quorum=check_quorum))
     gone = followers(run, leader)[0]
     cut = isolation(run, gone)
-    act(run, "long absence", **cut)
+    act(run, "long partition", **cut)
     act(run, "remove member", ask=leader.number, member=gone.number)
     advance(run, 5)
     term = leader.replica.core.term
-    act(run, "heal long absence", **cut)
+    act(run, "heal long partition", **cut)
     advance(run, 5)
     assert leader.replica.core.term == term
-    assert run.world.faults["removed member left"] == 1
+    assert run.world.faults["removed member exited"] == 1
     end(run)
 
 
@@ -247,10 +247,17 @@ def test_strangers_are_sent_away() -> None:
     term = leader.replica.core.term
     for member in (leader, other):
         for sender, foreign in ((gone.number, False), (other.number, True)):
-            act(run, "stranger", member=member.number, sender=sender, foreign=foreign, terms=1000)
+            act(
+                run,
+                "foreign peer",
+                member=member.number,
+                sender=sender,
+                foreign=foreign,
+                terms=1000,
+            )
     advance(run, 1)
-    assert run.world.faults["stranger refused: removed member"] == 2
-    assert run.world.faults["stranger refused: request cluster ID mismatch"] == 2
+    assert run.world.faults["foreign peer rejected: removed member"] == 2
+    assert run.world.faults["foreign peer rejected: request cluster ID mismatch"] == 2
     assert leader.replica.core.term == term
     end(run)
 
@@ -260,8 +267,8 @@ def test_clocks_drift_and_jump_differently() -> None:
     clocks = [member.clock for member in run.cluster.running()]
     before = [clock.monotonic_ns() for clock in clocks]
     for number, ppm in ((1, 5000), (2, -5000)):
-        act(run, "drift", member=number, ppm=ppm)
-        act(run, "wall jump", member=number, seconds=ppm // 2)
+        act(run, "clock drift", member=number, ppm=ppm)
+        act(run, "clock jump", member=number, seconds=ppm // 2)
     assert [clock.monotonic_ns() for clock in clocks] == before  # no jump
     advance(run, 10)
     passed = [clock.monotonic_ns() - at for clock, at in zip(clocks, before, strict=True)]

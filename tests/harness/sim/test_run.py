@@ -47,7 +47,7 @@ def test_observers_recover_from_replaced_histories_and_stale_sources() -> None:
     result = Run(1, config).execute()
     assert not result.failure, result.failure
     assert result.faults["observer exited after a replacement"] > 0
-    assert result.faults["disk of a source full until it is left"] > 0
+    assert result.faults["disk of an observer's source filled"] > 0
 
 
 @pytest.mark.parametrize("seed", [1, 2])
@@ -55,7 +55,7 @@ def test_a_seed_passes_with_observers_of_observers(seed: int) -> None:
     run = Run(seed, OBSERVED)
     result = run.execute()
     assert not result.failure, result.failure
-    assert result.faults["observer sent elsewhere"] > 0
+    assert result.faults["observer redirected"] > 0
     assert any(len(observer.feeds) for observer in run.cluster.observers.values())
 
 
@@ -188,9 +188,9 @@ def test_a_cluster_whose_members_were_all_removed_ends() -> None:
         run = Run(seed, config, script)
         result = run.execute()
         assert not result.failure, result.failure
-        if "everybody removed" in result.faults:
+        if "all members removed" in result.faults:
             break
-    assert result.faults["removed member left"] == 3
+    assert result.faults["removed member exited"] == 3
     assert not run.cluster.running()
 
 

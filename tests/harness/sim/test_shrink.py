@@ -23,7 +23,7 @@ from kvraft.core.store.store import Store
 
 BOUNDS = Limits(runs=40, seconds=60.0)
 CONFIG = SimConfig(
-    faults=("kill", "power", "kill leader"), fault_every_ms=400, safety_ms=3_000, think_ms=30,
+    faults=("kill", "cut power", "kill leader"), fault_every_ms=400, safety_ms=3_000, think_ms=30,
     clients=2, check_core=False,
 )  # fmt: skip
 

@@ -81,7 +81,10 @@ def test_what_no_event_shows_is_found_by_the_digest() -> None:
 
 def test_digests_are_taken_at_the_same_indexes_everywhere() -> None:
     run = Run(
-        3, SimConfig(members=3, safety_ms=3000, think_ms=20, digest_every=16, faults=("check",))
+        3,
+        SimConfig(
+            members=3, safety_ms=3000, think_ms=20, digest_every=16, faults=("corruption check",)
+        ),
     )
     result = run.execute()
     assert not result.failure

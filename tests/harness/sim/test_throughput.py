@@ -79,4 +79,4 @@ def test_observer_keeps_its_source_during_a_slow_snapshot_transfer():
     advance(run, 1)
     run.cluster.network.throttled[observer.number] = VALUE_BYTES // 10
     assert catch_up_duration_s(run, observer, leader) > 10
-    assert not run.world.faults["silent source given up"]
+    assert not run.world.faults["observer's source timed out"]

@@ -89,7 +89,10 @@ def test_replay_writes_both(tmp_path: Path, capsys: pytest.CaptureFixture[str]) 
 
 
 CONFIG = SimConfig(
-    members=3, safety_ms=3000, fault_every_ms=200, faults=("kill", "power", "pause", "loss", "clog")
+    members=3,
+    safety_ms=3000,
+    fault_every_ms=200,
+    faults=("kill", "cut power", "pause", "message loss", "clog"),
 )
 
 

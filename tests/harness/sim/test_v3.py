@@ -18,7 +18,8 @@ from kvraft.core.mvcc.messages import PutRequest, PutResponse, header_at
 
 CONFIG = SimConfig(
     clients=1, v3_clients=4, v3_slice_units=8, v3_quota_bytes=15_000, v3_auth=True, observers=1,
-    faults=("kill at a step", "long absence"), fault_every_ms=400, safety_ms=4000, think_ms=30,
+    faults=("kill in Ready loop", "long partition"), fault_every_ms=400, safety_ms=4000,
+    think_ms=30,
 )  # fmt: skip
 
 
@@ -31,7 +32,7 @@ def test_a_run_passes_and_exercises_every_feature() -> None:
         "v3 permission denied",
         "v3 quota alarm disarmed",
         "v3 snapshot within a command",
-        "v3 watch overtaken by a compaction",
+        "v3 watch canceled by compaction",
     }
 
 
