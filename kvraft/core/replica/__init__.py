@@ -2,6 +2,8 @@
 
 Start with `ready_loop` (the order of work) and `replica` (the member). Writes pass through
 `proposals`, `forwarder` and `authorization`; quorum reads through `reads`; membership changes
-through `changes` and `membership`. `log_time` is the clock of TTLs, `digests` the corruption check,
-`v3_activation` decides when v3 begins, and `outcomes` has the values shared with the API.
+through `changes` and `membership`. `retention` schedules snapshots and compacts the log.
+`housekeeping` appends a leader's own entries, with `log_time` (the clock of TTLs), `quota` and
+`v3_activation`. `digests` is the corruption check, `renewals` serves leases while the disk is slow,
+and `outcomes` has the values shared with the API.
 """

@@ -53,6 +53,7 @@ from kvraft.core.replica.forwarder import (
     ForwardReply,
     ForwardVerdict,
 )
+from kvraft.core.replica.housekeeping import Housekeeping
 from kvraft.core.replica.log_time import LogTime
 from kvraft.core.replica.membership import Removals
 from kvraft.core.replica.outcomes import (
@@ -77,7 +78,6 @@ from kvraft.core.replica.ready_loop import Work
 from kvraft.core.replica.reauthorization import Reauthorizer
 from kvraft.core.replica.renewals import RenewalLookahead
 from kvraft.core.replica.retention import LogRetention
-from kvraft.core.replica.v3_activation import V3Activation
 from kvraft.core.store import limits as store_limits
 from kvraft.core.store.errors import MalformedCommand, MalformedRequest, StoreError
 from kvraft.core.store.machine import Applied
@@ -140,8 +140,6 @@ class Replica:
     _snapshot_running = False  # a local snapshot is being written
     _snapshot_view: SnapshotView | None = None  # its view, once that is open
     _format_changed = False  # no snapshot has v3 yet, so an earlier release would start on the log
-    _v3_duty_index = 0  # as leader: the last entry that `_maintain_v3` has appended
-    _filler_index = 0  # as leader: the last entry that `_shrink_history` has appended
 
     def __init__(
         self,
@@ -180,8 +178,6 @@ class Replica:
         self.skipped_command: tuple[int, str] | None = None  # last MalformedCommand: index, cause
         # The clock by which keys expire.
         self.log_time = LogTime(time, store.now_ns, _lag_at_last_stamp(core, store, time.wall_ns()))
-        self._last_sync_ns = 0  # when this leader last appended a SYNC
-        self._evictor = quota.HistoryEvictor()
 
         self.disk_full = False  # set by the Ready loop; new writes are rejected meanwhile
         self.checks: CheckListener | None = None  # runs digest checks; None: they are ignored
@@ -212,11 +208,13 @@ class Replica:
 
         self.readiness = Readiness(self, core)  # decides when clients may be served
         self.removals = Removals(member_id, election_ns, tick_ns)  # its own, and those of others
-        self._v3_activation = V3Activation(core, election_ns, enable_v3=settings.enable_v3)
+        self._housekeeping = Housekeeping(
+            self, core, election_ns, enable_v3=settings.enable_v3, quota_bytes=settings.quota_bytes
+        )
         self._retired = False  # stopped or removed: new requests are rejected
         self._published = False  # its name and client URLs are proposed or applied
-        self._last_leader = 0  # the leader at the last leader change
-        self._leader_since_ns = 0  # when that leader appeared; selects the text of a timeout
+        self.last_leader = 0  # the leader at the last leader change
+        self.leader_since_ns = 0  # when that leader appeared
         if self.is_removed(member_id):
             self.removals.own_removal_found(started_ns)
 
@@ -240,11 +238,7 @@ class Replica:
         self.retention.compact()
         if not self._published and self.core.leader:
             self._publish()
-        if self.core.role is Role.LEADER:
-            self._expire_keys(now_ns)
-            self._maintain_v3()
-            if self.settings.quota_bytes:
-                self._shrink_history()
+        self._housekeeping.tick(now_ns)
 
     def receive(self, frame: Frame) -> None:
         if type(frame) is Append or type(frame) is AppendReply:
@@ -418,16 +412,14 @@ class Replica:
         """As the leader, have all members compare their data at one entry of the log."""
         if self.core.role is not Role.LEADER:
             return False
-        return self._append([encode_request(0, Request.check(number))], timed=False)
+        return self._housekeeping.append([encode_request(0, Request.check(number))], timed=False)
 
     def expire_now(self) -> bool:
         """As the leader, expire all keys that are due, without waiting for a tick.
 
         The keys are gone on a member once it has applied the log as it is after this call.
         """
-        if self.core.role is not Role.LEADER:
-            return False
-        return self._append(self._lease_expiries(), timed=True)
+        return self._housekeeping.expire_now()
 
     def transfer_leadership(self, to: int = 0) -> None:
         """As the leader, transfer leadership to this voter, or to any (0) that can take it."""
@@ -548,8 +540,7 @@ class Replica:
         if self._reauthorizer.waiting:
             self._reauthorizer.release()
         self._wake_watchers()
-        if self.settings.quota_bytes:
-            self._shrink_history()
+        self._housekeeping.shrink_history()
 
     # --- snapshots and the retained log ---------------------------------------------------
 
@@ -657,7 +648,7 @@ class Replica:
         changed_at = self.auth_changes.outdated_by(authorization_of(batch))
         if changed_at:
             self._reauthorizer.add_writes(batch, changed_at)
-        elif self._append([pending.payload for pending in batch], timed):
+        elif self._housekeeping.append([pending.payload for pending in batch], timed):
             term = self.core.term
             for pending in batch:
                 pending.term = term
@@ -678,7 +669,7 @@ class Replica:
             )
             if changed_at:
                 return self._inbox.reject(frame, changed_at)
-            if self._append(list(frame.payloads), frame.timed):
+            if self._housekeeping.append(list(frame.payloads), frame.timed):
                 return self._inbox.accept(frame)
         return self._inbox.reject(frame)
 
@@ -689,80 +680,15 @@ class Replica:
         self._enqueue(request_id, pending)
         self.wake()
 
-    def _append(self, payloads: list[bytes], timed: bool) -> bool:
-        """Append payloads to the leader's log, after a SYNC if one is due; False if rejected."""
-        if timed or self.store.has_ttls():
-            now_ns = self.clock.monotonic_ns()
-            if timed or now_ns - self._last_sync_ns >= limits.STAMP_INTERVAL_MS * _NANOS_PER_MS:
-                payloads = [self._make_sync_payload(now_ns), *payloads]
-        try:
-            first = self.core.propose(payloads)
-        except ProposalRefused:
-            return False
-        self.auth_changes.appended(first, payloads)
-        return True
-
-    def _make_sync_payload(self, now_ns: int) -> bytes:
-        self._last_sync_ns = now_ns
-        now_ns, lag_ns = self.log_time.lead(self.core.term), self.log_time.lag_ns()
-        return encode_request(0, Request.sync(now_ns, lag_ns))
-
-    def _expire_keys(self, now_ns: int) -> None:
-        if not self.store.has_ttls():
-            return
-        overdue = now_ns - self._last_sync_ns >= limits.SYNC_INTERVAL_MS * _NANOS_PER_MS
-        if overdue or self.store.expiry_due():
-            self._append([self._make_sync_payload(now_ns)], timed=False)
-
-    def _shrink_history(self) -> None:
-        """As the leader, keep the v2 history within the quota, one round at a time."""
-        if self.core.role is Role.LEADER and self.applied_index >= self._filler_index:
-            now_ns, ahead = self.clock.monotonic_ns(), self.core.log.last - self.applied_index
-            fillers = self._evictor.fillers(self.store, self.settings.quota_bytes, now_ns, ahead)
-            if fillers and self._append(fillers, timed=False):
-                self._filler_index = self.core.log.last
-
     # --- v3 -------------------------------------------------------------------------------
-
-    def _maintain_v3(self) -> None:
-        """As the leader, enable v3 when it is due, and expire leases.
-
-        The next round waits for the last one, so a leader without a quorum does not count time.
-        """
-        if self.core.role is not Role.LEADER or self.applied_index < self._v3_duty_index:
-            return
-        v3 = self.store.v3
-        if v3 is None:
-            if not self.settings.enable_v3 or self._last_leader != self.core.member_id:
-                return  # in the second case, until `_leader_changed` has set `_leader_since_ns`
-            led_ns = self.clock.monotonic_ns() - self._leader_since_ns
-            requests = self._v3_activation.requests(self.members_without_v3(), led_ns)
-            if not requests:
-                return
-            self._append([encode_request(0, request) for request in requests], timed=False)
-        else:
-            expiries = self._lease_expiries()
-            since_ns = self.clock.monotonic_ns() - self._last_sync_ns
-            # The lease clock counts only from the first to the last stamp of a term. So a new
-            # leader stamps at once, then at doubling intervals: short terms must count too.
-            led_ns = self._last_sync_ns - self._leader_since_ns
-            overdue = since_ns >= min(led_ns, limits.SYNC_INTERVAL_MS * _NANOS_PER_MS)
-            if not (expiries or (overdue and v3.leases.by_id)):
-                return
-            self._append(expiries, timed=True)
-        self._v3_duty_index = self.core.log.last
 
     def awaits_v3(self) -> bool:
         """True while a cluster that was bootstrapped with the flag does not have v3 yet."""
-        return self._v3_activation.is_new_cluster and self.store.v3 is None
+        return self._housekeeping.v3_activation.is_new_cluster and self.store.v3 is None
 
     def members_without_v3(self) -> list[int]:
+        """The members whose records do not say that they run with `--enable-v3`."""
         return membership.members_without_v3(self.members, self.store.get_record)
-
-    def _lease_expiries(self) -> list[bytes]:
-        v3 = self.store.v3
-        commands = [] if v3 is None else v3.expiry_commands(self.log_time.now_ns())
-        return [encode_request(0, Request.v3(command)) for command in commands]
 
     def _apply_v3(self, request_id: int, command: bytes, entry: bytes) -> bool:
         """Apply a slice of a v3 entry; False if more slices are needed."""
@@ -853,8 +779,8 @@ class Replica:
             self.members = membership.members_from_records(self.store.records())
             if request.path == membership.removal_record(self.core.member_id):
                 self._undo_removal()
-            self._v3_activation.record_applied(request)
-            self._maintain_v3()
+            self._housekeeping.v3_activation.record_applied(request)
+            self._housekeeping.maintain_v3()
         assert outcome is not None
         self.proposals.complete(request_id, outcome, entry)
 
@@ -920,7 +846,7 @@ class Replica:
         self.store.take_over(old)
         self.applied_index, self.applied_term = meta.index, meta.term
         self.retention.snapshot_restored(meta.index, self.store.restored_bytes)
-        self._format_changed = self._v3_activation.is_new_cluster = False
+        self._format_changed = self._housekeeping.v3_activation.is_new_cluster = False
         self.removals.commit_saved(meta.index)
         if self.is_removed(self.core.member_id):
             self.removals.own_removal_found(self.clock.monotonic_ns())
@@ -942,17 +868,16 @@ class Replica:
         self._share_log_time()
         if self.checks is not None:
             self.checks.leader_changed()
-        if core.leader != self._last_leader:
-            self._last_leader = core.leader
+        if core.leader != self.last_leader:
+            self.last_leader = core.leader
             if core.leader:
-                self._leader_since_ns = self.clock.monotonic_ns()
+                self.leader_since_ns = self.clock.monotonic_ns()
         if core.leader and not self._published:
             self._publish()
         if core.role is Role.LEADER and self.store.get_record(membership.VERSION_RECORD) is None:
             # Ignore the outcome: the next leader tries again if this is still needed.
             self.propose(membership.version_record(self.settings.cluster_version), _ignore)
-        self._v3_duty_index = self._filler_index = 0
-        self._maintain_v3()
+        self._housekeeping.leader_changed()
 
     def _publish(self) -> None:
         """Publish this member's name and client URLs; retried on each tick until it succeeds."""
@@ -971,7 +896,7 @@ class Replica:
         window_ns = 2 * self.settings.election_ticks * self.settings.tick_ms * _NANOS_PER_MS
         if core.leader == 0:
             return Unavailable(TIMED_OUT, definite)
-        if self._leader_since_ns - window_ns <= created_ns <= self._leader_since_ns:
+        if self.leader_since_ns - window_ns <= created_ns <= self.leader_since_ns:
             return Unavailable(LEADER_FAILED, definite)
         return Unavailable(CONNECTION_LOST, definite)
 

@@ -1,0 +1,162 @@
+"""The entries that a leader appends without a client's request.
+
+They stamp log time, by which v2 keys expire; expire v3 leases; create the v3 key space; and evict
+events from the v2 history. Each takes effect on all members at the same index, so only the leader
+decides. A round of v3 entries or of evictions waits until the previous one is applied.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, Protocol
+
+from kvraft.core.raft.core import RaftCore, Role
+from kvraft.core.raft.errors import ProposalRefused
+from kvraft.core.replica import limits, quota
+from kvraft.core.replica.v3_activation import V3Activation
+from kvraft.core.store.request import Request, encode_request
+
+if TYPE_CHECKING:
+    from kvraft.core.replica.authorization import AuthChanges
+    from kvraft.core.replica.log_time import LogTime
+    from kvraft.core.store.store import Store
+    from kvraft.lib.clock import Clock
+
+_STAMP_INTERVAL_NS: Final = limits.STAMP_INTERVAL_MS * 1_000_000
+_SYNC_INTERVAL_NS: Final = limits.SYNC_INTERVAL_MS * 1_000_000
+
+
+class LeaderState(Protocol):
+    """The part of `Replica` that housekeeping reads; it is documented there."""
+
+    store: Store
+    clock: Clock
+    log_time: LogTime
+    auth_changes: AuthChanges
+    applied_index: int
+    last_leader: int
+    leader_since_ns: int
+
+    def members_without_v3(self) -> list[int]: ...
+
+
+class Housekeeping:
+    """Appends a leader's own entries. Except for `append`, it does nothing on other members."""
+
+    def __init__(
+        self,
+        replica: LeaderState,
+        core: RaftCore,
+        election_ns: int,
+        *,
+        enable_v3: bool,
+        quota_bytes: int,
+    ) -> None:
+        """`enable_v3` and `quota_bytes` are those of `ReplicaSettings`."""
+        self.v3_activation = V3Activation(core, election_ns, enable_v3=enable_v3)
+        self._replica = replica
+        self._core = core
+        self._enable_v3 = enable_v3
+        self._quota_bytes = quota_bytes
+        self._evictor = quota.HistoryEvictor()
+        self._last_sync_ns = 0  # when this leader last appended a SYNC
+        self._v3_round_index = 0  # the last entry that `maintain_v3` has appended
+        self._eviction_round_index = 0  # the last entry that `shrink_history` has appended
+
+    def tick(self, now_ns: int) -> None:
+        """Append all that is due at this monotonic time."""
+        if self._core.role is Role.LEADER:
+            self._expire_keys(now_ns)
+            self.maintain_v3()
+            self.shrink_history()
+
+    def leader_changed(self) -> None:
+        """Stop waiting for earlier rounds, whose entries may be lost."""
+        self._v3_round_index = self._eviction_round_index = 0
+        self.maintain_v3()
+
+    def append(self, payloads: list[bytes], timed: bool) -> bool:
+        """Append payloads to the leader's log, after a SYNC if one is due; False if rejected.
+
+        `timed`: a payload starts a TTL, so it needs the current time.
+        """
+        replica = self._replica
+        if timed or replica.store.has_ttls():
+            now_ns = replica.clock.monotonic_ns()
+            if timed or now_ns - self._last_sync_ns >= _STAMP_INTERVAL_NS:
+                payloads = [self._sync_payload(now_ns), *payloads]
+        try:
+            first = self._core.propose(payloads)
+        except ProposalRefused:
+            return False
+        replica.auth_changes.appended(first, payloads)
+        return True
+
+    def expire_now(self) -> bool:
+        """Expire all keys and leases that are due; False if this member cannot append."""
+        return self._core.role is Role.LEADER and self.append(self._lease_expiries(), timed=True)
+
+    def shrink_history(self) -> None:
+        """Keep the v2 history within the quota, if there is one."""
+        replica, core = self._replica, self._core
+        if not self._quota_bytes or core.role is not Role.LEADER:
+            return
+        if replica.applied_index >= self._eviction_round_index:
+            now_ns, ahead = replica.clock.monotonic_ns(), core.log.last - replica.applied_index
+            fillers = self._evictor.fillers(replica.store, self._quota_bytes, now_ns, ahead)
+            if fillers and self.append(fillers, timed=False):
+                self._eviction_round_index = core.log.last
+
+    def maintain_v3(self) -> None:
+        """Enable v3 when it is due, and from then on expire leases.
+
+        The next round waits for the last one, so a leader without a quorum does not count time.
+        """
+        replica, core = self._replica, self._core
+        if core.role is not Role.LEADER or replica.applied_index < self._v3_round_index:
+            return
+        if replica.store.v3 is None:
+            is_due = self._activate_v3()
+        else:
+            is_due = self._expire_leases(has_leases=bool(replica.store.v3.leases.by_id))
+        if is_due:
+            self._v3_round_index = core.log.last
+
+    def _activate_v3(self) -> bool:
+        replica = self._replica
+        if not self._enable_v3 or replica.last_leader != self._core.member_id:
+            return False  # in the second case, until the replica has set `leader_since_ns`
+        led_ns = replica.clock.monotonic_ns() - replica.leader_since_ns
+        requests = self.v3_activation.requests(replica.members_without_v3(), led_ns)
+        if requests:
+            self.append([encode_request(0, request) for request in requests], timed=False)
+        return bool(requests)
+
+    def _expire_leases(self, *, has_leases: bool) -> bool:
+        replica = self._replica
+        expiries = self._lease_expiries()
+        since_ns = replica.clock.monotonic_ns() - self._last_sync_ns
+        # The lease clock counts only from the first to the last stamp of a term. So a new
+        # leader stamps at once, then at doubling intervals: short terms must count too.
+        led_ns = self._last_sync_ns - replica.leader_since_ns
+        overdue = since_ns >= min(led_ns, _SYNC_INTERVAL_NS)
+        if not (expiries or (overdue and has_leases)):
+            return False
+        self.append(expiries, timed=True)
+        return True
+
+    def _lease_expiries(self) -> list[bytes]:
+        v3 = self._replica.store.v3
+        commands = [] if v3 is None else v3.expiry_commands(self._replica.log_time.now_ns())
+        return [encode_request(0, Request.v3(command)) for command in commands]
+
+    def _expire_keys(self, now_ns: int) -> None:
+        store = self._replica.store
+        if store.has_ttls() and (
+            now_ns - self._last_sync_ns >= _SYNC_INTERVAL_NS or store.expiry_due()
+        ):
+            self.append([self._sync_payload(now_ns)], timed=False)
+
+    def _sync_payload(self, now_ns: int) -> bytes:
+        self._last_sync_ns = now_ns
+        log_time = self._replica.log_time
+        return encode_request(0, Request.sync(log_time.lead(self._core.term), log_time.lag_ns()))
