@@ -81,6 +81,11 @@ class KeySpace:
     def size_bytes(self) -> int:
         return self._written_bytes - self._freed_bytes
 
+    @property
+    def freed_bytes(self) -> int:
+        """What all compactions so far have subtracted from `size_bytes`."""
+        return self._freed_bytes
+
     # --- writing ---------------------------------------------------------------------------
 
     def append(self, record: KeyValue) -> None:

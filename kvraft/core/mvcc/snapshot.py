@@ -15,6 +15,7 @@ order, then the history from that revision on. The sections depend on the applie
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterator
 from typing import Any, Final
 from zlib import crc32
@@ -37,15 +38,23 @@ _RECORD_TYPES: Final = [bytes, int, int, int, bytes, int]
 
 
 class MvccView:
-    """A store as of the moment of opening; it must be closed."""
+    """A store as of the moment of opening; it must be closed.
+
+    The view reads its records from the key space, and pins the history for that. A pin also keeps
+    all later records, so once a compaction waits for it, the view collects the records that it has
+    not yielded yet, and unpins. However slow its reader, it keeps no more than it shows.
+    """
 
     def __init__(self, store: MvccStore) -> None:
         keyspace = store.keyspace
-        self._keyspace: KeySpace | None = keyspace
-        self._revision, self._compacted = keyspace.revision, keyspace.compacted
+        self.is_open = True
+        self._keyspace: KeySpace | None = keyspace  # while it is pinned
+        self._compacted = keyspace.compacted
+        self._uncollected = _record_groups(keyspace, keyspace.compacted, keyspace.revision)
+        self._collected: deque[list[KeyValue]] = deque()  # they precede the uncollected groups
         self._header = [
             HEADER,
-            self._revision,
+            keyspace.revision,
             self._compacted,
             store.leases.clock,
             [*store.alarms],
@@ -59,6 +68,7 @@ class MvccView:
             (TOKENS, list(auth.tokens.values())),
         ]
         keyspace.pin(self._compacted)
+        store.views.append(self)
 
     def omit_users(self) -> None:
         """Only while auth is disabled, and before the first section is read."""
@@ -66,7 +76,7 @@ class MvccView:
 
     def sections(self) -> Iterator[list[Any] | None]:
         """Yield the sections, and None after a slice of work that has not filled one."""
-        assert self._keyspace is not None, "the view is closed"
+        assert self.is_open, "the view is closed"
         yield self._header
         count = 0
         for kind, rows in self._tables:
@@ -74,15 +84,46 @@ class MvccView:
             step = SECTION_ROLES if kind == ROLES else SECTION_ROWS
             for start in range(0, len(rows), step):
                 yield [kind, rows[start : start + step]]
-        for records in _record_groups(self._keyspace, self._compacted, self._revision):
+        while self._collected or self._collect_group():
+            records = self._collected.popleft()
             count += len(records)
             yield [RECORDS, records] if records else None
+        assert self.is_open, "the view is closed"
         yield [END, count]
 
+    def reclaim(self, current: KeySpace) -> bool:
+        """Do a slice of the work that lets memory be freed; False if there is none to do now.
+
+        `current` is the store's key space, which a received snapshot may have replaced.
+        """
+        if not self.is_open:
+            if not self._collected:
+                return False
+            self._collected.pop()
+            return True
+        is_overtaken = current is not self._keyspace or current.compacted > self._compacted
+        return is_overtaken and self._collect_group()
+
     def close(self) -> None:
+        """End the view; `reclaim` frees what it has collected. May be called again."""
+        self.is_open = False
+        self._tables = []
+        self._unpin()
+
+    def _collect_group(self) -> bool:
+        """Take the next group from the key space; False if none was left."""
+        records = next(self._uncollected, None)
+        if records is None:
+            self._unpin()
+            return False
+        self._collected.append(records)
+        return True
+
+    def _unpin(self) -> None:
         if self._keyspace is not None:
             self._keyspace.unpin(self._compacted)
             self._keyspace = None
+            self._uncollected = iter(())
 
 
 def hash_keys(keyspace: KeySpace, revision: int) -> Steps[int]:

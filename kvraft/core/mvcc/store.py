@@ -8,7 +8,7 @@ their snapshots.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from kvraft.core.mvcc import errors, messages
 from kvraft.core.mvcc.auth import AuthStore
@@ -40,6 +40,9 @@ from kvraft.core.mvcc.transaction import Transaction
 from kvraft.core.mvcc.validation import all_operations
 from kvraft.lib import protobuf
 
+if TYPE_CHECKING:
+    from kvraft.core.mvcc.snapshot import MvccView
+
 EMPTY_BYTES: Final = 4096  # the size of an empty store; tools take 0 for "unknown"
 LEASE_BYTES: Final = 512  # the memory of a lease and its set of keys; part of format 2
 MAX_ALARMS: Final = 64  # clients may name any member id; more than a cluster has members
@@ -57,6 +60,7 @@ class MvccStore:
         self.leases = Leases(LeaseClock()) if leases is None else leases
         self.alarms: list[AlarmMember] = []
         self.auth = AuthStore()
+        self.views: list[MvccView] = []  # each adds itself, and `reclaim` removes it
         self._meter = Meter()
         self._unfinished: Steps[None] | None = None
         self._response: Any = None  # from `_execute`; see `slices.collect`
@@ -253,14 +257,18 @@ class MvccStore:
         """Free the store that this one replaces, once its readers have finished."""
         old._unfinished = None  # it refers to `old`, and the server does not collect cycles
         self._replaced += [*old._replaced, old.keyspace]
+        self.views += old.views
 
     def reclaim(self) -> bool:
         """Free a slice of memory; True if there is more to do at once."""
+        has_more = any(view.reclaim(self.keyspace) for view in self.views)
+        if not has_more:
+            self.views = [view for view in self.views if view.is_open]
         if self._replaced and not self._replaced[0].is_pinned():
             if not self._replaced[0].release():
                 del self._replaced[0]
             return True
-        return self.keyspace.reclaim()
+        return self.keyspace.reclaim() or has_more
 
 
 def _size_of_puts(request: TxnRequest) -> int:

@@ -125,6 +125,7 @@ class ReplicaSettings(NamedTuple):
     quota_bytes: int = 0  # of the v2 keys and their history; 0: none
     snapshot_log_bytes: int = limits.SNAPSHOT_LOG_BYTES
     memory_log_bytes: int | None = limits.MEMORY_LOG_BYTES  # None: there is no disk to evict to
+    max_retained_bytes: int = 0  # old data that only slow readers keep; 0: no limit
 
 
 class SnapshotJob(NamedTuple):

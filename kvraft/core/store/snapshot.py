@@ -142,6 +142,7 @@ class SnapshotView(FrozenTree):
             yield from _record_chunks(self._records, max_nodes)
             for rows in _group_rows(map(_event_row, self._history), max_nodes):
                 yield _pack([_HISTORY_CHUNK, rows])
+            self._history = []  # a slow reader must not keep the events
             count = 0
             for rows in _group_rows(self._node_rows(), max_nodes):
                 count += len(rows)

@@ -398,6 +398,11 @@ class Store:
         """About the memory of the keys and directories; the same on every member."""
         return self.root.below_bytes
 
+    @property
+    def views(self) -> OpenViews:
+        """The frozen views of this store that are open."""
+        return self._views
+
     def reclaim(self, budget: int) -> bool:
         """Free at most `budget` removed nodes; True if there are more that can be freed."""
         more = self.v3 is not None and self.v3.reclaim()
@@ -487,8 +492,10 @@ class Store:
             self._expirations.add(path, node)
         if old is None:
             self.node_count += 1
-        elif old.expiration_ns:
-            self._expirations.cancel(path, old)
+        else:
+            views.removed_bytes += size_of(old)
+            if old.expiration_ns:
+                self._expirations.cancel(path, old)
         return self._commit_event(
             Event(action, path, event_node, old, index, refresh, self.now_ns), None
         )
@@ -614,6 +621,7 @@ class Store:
             self._views.preserve(parent, path)
         new = File(old.name, value, index, old.created, expiration_ns)
         parent.children[name] = new
+        self._views.removed_bytes += size_of(old)
         if len(value) != len(old.value):
             self._resize(path, len(value) - len(old.value))
         if old.expiration_ns:
@@ -666,7 +674,9 @@ class Store:
         if parent.epoch != self._views.epoch:
             self._views.preserve(parent, path)
         del parent.children[name]
-        self._resize(path, -size_of(node))
+        size = size_of(node)
+        self._resize(path, -size)
+        self._views.removed_bytes += size
         self.node_count -= 1
         if node.expiration_ns:
             self._expirations.cancel(path, node)

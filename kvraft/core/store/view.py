@@ -5,15 +5,15 @@ every view that shows it. Files are immutable and subdirectories are saved the s
 list is the complete state of that moment. A reader iterates over the live children of a directory
 until a list is saved for it, then continues at the same position in that list.
 
-Invariants: `OpenViews.preserve` precedes every change of a directory; a directory that an open view
-may show is not freed; no call visits more nodes than its budget, and none recurses.
+Invariants: a directory is saved before every change, also before it is freed; a view keeps no node
+that was created after it; no call visits more nodes than its budget, and none recurses.
 """
 
 from __future__ import annotations
 
 import re
 from collections import deque
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterator
 from heapq import merge
 from itertools import islice
 from operator import attrgetter
@@ -27,6 +27,8 @@ from kvraft.core.store.ttl import Expirations
 from kvraft.lib.go.json_encoding import escape
 
 _BATCH_NODES = 256  # taken from a directory at once; limits what is held, not what is read
+_REFERENCE_BYTES = 8  # of a node in a list
+_SAVED_BYTES = 200  # of a saved directory, beside those references
 PREVIEW_BYTES = 80  # of a value in a listing of names: one line of a table
 
 
@@ -35,20 +37,21 @@ class SavedDirectory:
 
     __slots__ = ("expiration_ns", "nodes", "users")
 
-    def __init__(self, directory: Directory) -> None:
+    def __init__(self, directory: Directory, users: int) -> None:
         self.nodes = list(directory.children.values())
         self.expiration_ns = directory.expiration_ns
-        self.users = 0  # views that share it
+        self.users = users  # views that share it
 
 
 class OpenViews:
     """The open views of one store."""
 
-    __slots__ = ("_open", "epoch", "garbage")
+    __slots__ = ("_open", "epoch", "garbage", "removed_bytes")
 
     def __init__(self) -> None:
         self.epoch = 0  # of the latest view; directories created later carry it
         self.garbage: list[list[Any]] = []  # lists too long to be freed at once
+        self.removed_bytes = 0  # of all nodes ever replaced or removed, which views may keep
         self._open: dict[FrozenTree, None] = {}
 
     def add(self, view: FrozenTree) -> None:
@@ -66,22 +69,25 @@ class OpenViews:
     def any_open(self) -> bool:
         return bool(self._open)
 
-    def oldest_epoch(self) -> int:
-        """The epoch of the oldest open view; beyond the latest if there is none."""
-        for view in self._open:
-            return view.epoch
-        return self.epoch + 1
+    def evictable(self) -> list[FrozenTree]:
+        """Return the open views that have an `on_evict`, oldest first."""
+        return [view for view in self._open if view.on_evict is not None]
 
     def preserve(self, directory: Directory, path: bytes) -> None:
         """Before a change at `path`, save the directory for the views that show it."""
-        saved: SavedDirectory | None = None
-        for view in self._open:
-            if view.epoch > directory.epoch and view.shows(path):
-                if saved is None:
-                    saved = SavedDirectory(directory)
+        self.preserve_until(self.epoch, directory, path)
+
+    def preserve_until(self, epoch: int, directory: Directory, path: bytes) -> None:
+        """As `preserve`, but only for the views up to this epoch."""
+        views = [view for view in self._open if directory.epoch < view.epoch <= epoch]
+        views = [view for view in views if view.shows(path)]
+        if views:
+            saved = SavedDirectory(directory, len(views))
+            share_bytes = _SAVED_BYTES + _REFERENCE_BYTES * len(saved.nodes) // len(views)
+            for view in views:
                 view.saved[directory] = saved
-                saved.users += 1
-        directory.epoch = self.epoch
+                view.list_bytes += share_bytes
+        directory.epoch = epoch
 
 
 class FrozenTree:
@@ -91,6 +97,9 @@ class FrozenTree:
         self.epoch = 0
         self.path = path
         self.saved: dict[Directory, SavedDirectory] = {}
+        self.list_bytes = 0  # its share of the saved and sorted lists, without their nodes
+        self.on_evict: Callable[[], None] | None = None
+        """Set by a reader that a client can slow down: ends that reader, and closes the view."""
         self._views = views
         self._runs: list[list[Node]] = []  # sorted, but not read yet
 
@@ -130,6 +139,7 @@ class FrozenTree:
             run.reverse()
             runs.append(run)
             self._runs.append(run)
+            self.list_bytes += _REFERENCE_BYTES * len(run)
             yield None
             run = sorted(islice(source, SORT_RUN_NODES), key=_NAME)
         yield from merge(*(_pop_all(run) for run in runs), key=_NAME)
@@ -150,6 +160,7 @@ class FrozenTree:
 
     def close(self) -> None:
         """Release the view; it cannot be read any more."""
+        self.on_evict = None
         self._views.remove(self)
 
 
@@ -310,11 +321,11 @@ class Reclaimer:
     A recursive delete only unlinks the directory. Freeing a million nodes takes most of a second,
     so it is done here in steps, which also cancel the expirations of the removed keys.
 
-    Invariants: only nodes that no request can reach come here; a directory that an open view may
-    show is left alone; nothing visible to a client or another member depends on the progress.
+    Invariants: only nodes that no request can reach come here; a directory is saved for the views
+    that show it; nothing visible to a client or another member depends on the progress.
     """
 
-    __slots__ = ("_expirations", "_views", "_removed", "_stack", "freed")
+    __slots__ = ("_epoch", "_expirations", "_views", "_removed", "_stack", "freed")
 
     def __init__(self, views: OpenViews, expirations: Expirations) -> None:
         self.freed = 0  # nodes freed so far, not counting the removed directories themselves
@@ -322,6 +333,7 @@ class Reclaimer:
         self._expirations = expirations
         self._removed: deque[tuple[int, bytes, Directory]] = deque()
         self._stack: list[tuple[bytes, Directory]] = []  # within the directory being freed
+        self._epoch = 0  # when that was removed; later views do not show it
 
     def add(self, path: bytes, directory: Directory) -> None:
         """Queue a directory that has just been removed from the tree."""
@@ -343,24 +355,25 @@ class Reclaimer:
                 if node.expiration_ns:
                     self._expirations.cancel(below, node)
                 if type(node) is Directory:
-                    self._stack.append((below, node))
+                    self._enter(below, node)
                     break
             else:
                 if not children:
                     self._stack.pop()
                     budget -= 1  # an empty directory is work, too
-        return bool(self._stack or self._views.garbage or self._may_free_next())
-
-    def _may_free_next(self) -> bool:
-        """True if no open view can show the first removed directory."""
-        return bool(self._removed) and self._removed[0][0] < self._views.oldest_epoch()
+        return bool(self._stack or self._views.garbage or self._removed)
 
     def _next_directory(self) -> bool:
-        if not self._may_free_next():
+        if not self._removed:
             return False
-        _, path, directory = self._removed.popleft()
-        self._stack.append((path, directory))
+        self._epoch, path, directory = self._removed.popleft()
+        self._enter(path, directory)
         return True
+
+    def _enter(self, path: bytes, directory: Directory) -> None:
+        if self._views.any_open():
+            self._views.preserve_until(self._epoch, directory, path)
+        self._stack.append((path, directory))
 
     def _free_lists(self, budget: int) -> int:
         garbage = self._views.garbage

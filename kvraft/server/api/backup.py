@@ -57,6 +57,7 @@ class BackupResponse:
         self._loop = loop
         self._on_end = ended
         self._working = False
+        backup.on_evict(self._abort)
 
     def resume(self) -> None:
         """Continue in the next loop iteration."""
@@ -74,6 +75,10 @@ class BackupResponse:
             backup.close()
             self._on_end()
 
+    def _abort(self) -> None:
+        self.abandon()
+        self._exchange.abort_response()
+
     def _step(self) -> None:
         if self._backup is None or self._exchange.paused:
             self._working = False
@@ -81,8 +86,7 @@ class BackupResponse:
         try:
             part = next(self._parts, None)
         except MachineNotSaved:  # the member's log names the failing method
-            self.abandon()
-            self._exchange.abort_response()
+            self._abort()
             return
         if part is None:
             self.abandon()

@@ -68,6 +68,9 @@ class Backup(Protocol):
         part. These may be slow, and may run in any thread, one after another.
         """
 
+    def on_evict(self, abort: Callable[[], None]) -> None:
+        """Name the function that ends this backup if slow readers keep too much memory."""
+
     def close(self) -> None:
         """Release the copy."""
 

@@ -122,6 +122,7 @@ class Listing:
         self._scheduled = False
         self._paused_since_s = 0.0  # when the client stopped reading; 0 while it reads
         self._client_s = 0.0  # time spent waiting for the client to read
+        view.on_evict = self._abort
 
     def resume(self) -> None:
         """Continue in the next loop iteration."""
@@ -141,6 +142,10 @@ class Listing:
         if view is not None:
             self._view = None
             view.close()
+
+    def _abort(self) -> None:
+        self.abandon()
+        self._exchange.abort_response()
 
     def _step(self) -> None:
         self._scheduled = False

@@ -137,6 +137,11 @@ class ServerSettings(NamedTuple):
     from_environment: frozenset[str] = frozenset()
 
     @property
+    def total_quota_bytes(self) -> int:
+        """The sum of the quotas of v2 and v3."""
+        return self.quota_bytes + (self.v3.quota_bytes if self.enable_v3 else 0)
+
+    @property
     def election_ticks(self) -> int:
         """The election timeout in heartbeats."""
         return self.election_ms // self.heartbeat_ms

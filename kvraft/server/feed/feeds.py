@@ -184,8 +184,7 @@ class Feeds:
             feed.read_confirmed = True
             self._call_soon(self.advance)
         elif feed in self._feeds:
-            self.end(feed)
-            feed.link.abort()  # the observer repeats its request at another source
+            self._disconnect(feed)  # the observer repeats its request at another source
 
     def tree(self, now_s: float) -> Tree:
         """Return the tree of all observers that follow this source, directly or through others."""
@@ -267,8 +266,11 @@ class Feeds:
             return
         for feed in list(self._feeds):
             if feed.admitted_ns < limit_ns and feed.snapshot is None:
-                self.end(feed)
-                feed.link.abort()
+                self._disconnect(feed)
+
+    def _disconnect(self, feed: Feed) -> None:
+        self.end(feed)
+        feed.link.abort()
 
     def _verify(self, feed: Feed) -> None:
         """Compare the observer's history with that of this source, which is current."""
@@ -362,13 +364,14 @@ class Feeds:
                 self._encode_notice(NoticeKind.CHECKSUM, log_checksum(replica, meta.index))
             )
         feed.snapshot = self._snapshot_pieces(
-            InstallSnapshot(_OBSERVER_ID, _SOURCE_ID, self._term(), meta)
+            feed, InstallSnapshot(_OBSERVER_ID, _SOURCE_ID, self._term(), meta)
         )
         feed.link.write(next(feed.snapshot))  # at once, so that the keys are frozen as they are
         self._send_piece_soon(feed)
 
-    def _snapshot_pieces(self, message: InstallSnapshot) -> Generator[bytes]:
+    def _snapshot_pieces(self, feed: Feed, message: InstallSnapshot) -> Generator[bytes]:
         view = self._replica.store.snapshot()
+        view.on_evict = partial(self._disconnect, feed)
         try:
             yield self._encoder.encode([message])
             for chunk in view.chunks(SNAPSHOT_CHUNK_NODES):

@@ -71,6 +71,9 @@ class OnlineBackup:
             yield partial(encoder.chunk, chunk)
         yield encoder.end
 
+    def on_evict(self, abort: Callable[[], None]) -> None:
+        self._view.on_evict = abort
+
     def close(self) -> None:
         self._view.close()
 

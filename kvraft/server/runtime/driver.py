@@ -25,6 +25,7 @@ from kvraft.lib.program.logs import logger
 from kvraft.lib.program.process import report_failure
 from kvraft.server.runtime.commit_delay import CommitDelay
 from kvraft.server.runtime.disk_queue import MakeQueue
+from kvraft.server.runtime.slow_readers import SlowReaders
 from kvraft.server.runtime.snapshot_transfers import SnapshotTransfers
 
 if TYPE_CHECKING:
@@ -413,8 +414,10 @@ class Driver:
 
 async def reclaim_regularly(replica: Replica, on_fatal: Callable[[BaseException], None]) -> None:
     """Free removed directories and replaced stores, one slice per event loop iteration."""
+    readers = SlowReaders(replica.store, replica.settings.max_retained_bytes)
     try:
         while True:
+            readers.enforce_limit(replica.store)
             more = replica.store.reclaim(RECLAIM_SLICE_NODES)
             await asyncio.sleep(0 if more else replica.settings.tick_ms / 1000)
     except Exception as error:

@@ -1,15 +1,17 @@
-"""Corrupt v3 sections are rejected as such. `test_model` restores intact ones."""
+"""Views keep only what they show, and corrupt sections are rejected. See also `test_model`."""
 
 from __future__ import annotations
 
 import random
 from contextlib import suppress
+from itertools import islice
 from typing import Any
 
 import pytest
 from msgpack import packb, unpackb
 
 from kvraft.core.mvcc import messages as m
+from kvraft.core.mvcc.snapshot import SECTION_ROWS
 from kvraft.core.mvcc.store import MvccStore
 from kvraft.core.store.errors import CorruptSnapshot
 from kvraft.core.store.snapshot import PAUSE_CHUNK
@@ -38,6 +40,44 @@ def changed(path: tuple[int, ...], value: Any) -> list[bytes]:
         parent = parent[position]
     parent[path[-1]] = value
     return [packb(document) for document in found]
+
+
+def overwrite_and_compact(store: Store, value: bytes) -> None:
+    for number in range(SECTION_ROWS + 20):
+        command(store.v3, put=m.PutRequest(b"%d" % number, value))
+    command(store.v3, compaction=m.CompactionRequest(store.v3.keyspace.revision - 5))
+    for _ in range(3):
+        while store.reclaim(1):
+            pass
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("chunks_read", range(4))
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_paused_view_does_not_keep_later_records(chunks_read: int, is_replaced: bool) -> None:
+    store = with_empty_tree(MvccStore())
+    overwrite_and_compact(store, b"old")
+    expected = list(store.snapshot(comparable=True).chunks(10))
+    chunks = store.snapshot(comparable=True).chunks(10)
+    read = list(islice(chunks, chunks_read))
+    if is_replaced:
+        old, store = store, Store.restore(filter(None, expected))
+        store.take_over(old)
+    for _ in range(3):
+        overwrite_and_compact(store, b"new")
+    assert store.v3.keyspace.record_count == SECTION_ROWS + 20 + 5
+    assert not store.v3._replaced
+    assert b"".join([*read, *chunks]) == b"".join(expected)
+
+
+def test_closed_view_is_freed_in_slices() -> None:
+    store = with_empty_tree(MvccStore())
+    overwrite_and_compact(store, b"old")
+    view = store.snapshot()
+    overwrite_and_compact(store, b"new")
+    view.close()
+    assert [store.reclaim(1) for _ in range(3)] == [True, True, False]
+    assert not store.v3.views
 
 
 def test_pauses_are_skipped() -> None:

@@ -388,12 +388,25 @@ def test_nothing_is_freed_that_a_view_may_show(store: Store) -> None:
     snapshot = store.snapshot()
     remove(store, b"/d", recursive=True)
     later = store.snapshot()
-    assert not store.reclaim(1000)
+    steps(store, 1000)
     assert Value.alive == 50
     assert list(snapshot.chunks(1000)) == expected
     steps(store, 1000)
     assert Value.alive == 0  # the later picture was opened when the directory had gone already
     later.close()
+
+
+@pytest.mark.parametrize("existed", [False, True])
+def test_open_view_keeps_no_node_that_was_created_later(store: Store, existed: bool) -> None:
+    if existed:
+        put(store, b"/d/1/old")
+    expected = chunks_of(store, 1000)
+    snapshot = store.snapshot()
+    fill(store, 50)
+    remove(store, b"/d", recursive=True)
+    steps(store, 1000)
+    assert Value.alive == 0
+    assert list(snapshot.chunks(1000)) == expected
 
 
 def test_lists_that_views_share_go_with_the_last_of_them(store: Store) -> None:

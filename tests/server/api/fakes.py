@@ -54,6 +54,9 @@ class FakeBackup:
         self.taken = 0
         self._parts = parts
 
+    def on_evict(self, abort: Callable[[], None]) -> None:
+        self.evict = abort
+
     def parts(self) -> Iterator[Callable[[], bytes]]:
         for part in self._parts:
             self.taken += 1

@@ -57,6 +57,16 @@ def test_hanging_up_releases_the_view(wire, client):
     assert (backup.closed, backup.taken) == (1, 1)
 
 
+def test_evicted_backup_is_released_and_left_incomplete(wire, client):
+    client.send(get(PATH))
+    wire.loop.run(2)
+    (backup,) = wire.service.backups
+    backup.evict()
+    wire.loop.run()
+    assert (backup.closed, client.closed) == (1, True)
+    assert not client.take().endswith(b"0\r\n\r\n")
+
+
 def test_the_number_at_a_time_is_bounded(wire):
     clients = [wire.client() for _ in range(MAX_BACKUPS + 1)]
     for client in clients:

@@ -115,6 +115,17 @@ def test_long_listings_are_streamed(wire, client):
     assert version.status == 200
 
 
+def test_evicted_listing_is_released_and_left_incomplete(wire, client):
+    _large_directory(wire)
+    client.send(get(b"/v2/keys/d"))
+    (view,) = wire.service.store.views.evictable()
+    view.on_evict()
+    wire.loop.run()
+    assert client.closed
+    assert not wire.service.store.views.any_open()
+    assert not client.take().endswith(b"0\r\n\r\n")
+
+
 def test_long_listings_to_clients_of_other_kinds(wire, client):
     count = _large_directory(wire)
     head = client.request(request(b"HEAD", b"/v2/keys/d"))
@@ -128,7 +139,7 @@ def test_long_listings_to_clients_of_other_kinds(wire, client):
     departed.send(get(b"/v2/keys/d"))
     departed.hang_up()
     wire.loop.run()
-    assert wire.service.store._views.oldest_epoch() > wire.service.store._views.epoch
+    assert not wire.service.store.views.any_open()
 
 
 def test_reads_keep_the_remaining_ttl(wire, client):

@@ -65,6 +65,18 @@ def test_a_full_source_names_those_that_follow_it() -> None:
     assert isinstance(feeds.admit(0, 0, []), Feed)
 
 
+def test_evicted_snapshot_disconnects_its_observer() -> None:
+    member = Member(Turns())
+    member.put("/a", "1")
+    member.forget_log()
+    feed, aborted = follow(member, observed()), []
+    feed.link = SimpleNamespace(abort=lambda: aborted.append(feed))
+    (view,) = member.replica.store.views.evictable()
+    view.on_evict()
+    assert aborted == [feed]
+    assert (len(member.feeds), member.replica.store.views.any_open()) == (0, False)
+
+
 def test_observers_of_observers() -> None:
     turns = Turns()
     member, near, far = Member(turns), observed(), observed()
