@@ -49,7 +49,8 @@ COMPILED: Final = """
     kvraft/server/api/streams kvraft/server/api/v3_metrics
     kvraft/lib/protobuf kvraft/core/mvcc/* kvraft/server/http/header_blocks kvraft/server/http/http2
     kvraft/server/v3/backend kvraft/server/v3/call kvraft/server/v3/gateway kvraft/server/v3/grpc
-    kvraft/server/v3/kv kvraft/server/v3/watch
+    kvraft/server/v3/kv kvraft/server/v3/watch kvraft/server/v3/member_backend
+    kvraft/server/observer/v3_backend
 """.split()
 PLAIN: Final = {
     "kvraft/core/store/machine.py",  # applications subclass its exceptions; compiled classes cannot

@@ -115,7 +115,7 @@ class RunningMember:
         if config.replica.enable_v3:
             from kvraft.server.v3 import api  # nothing of v3 is loaded without it
 
-            self.v3 = api.V3Api(self.member, self.replica, self.client_port, config.v3)
+            self.v3 = api.MemberV3Api(self.member, self.replica, self.client_port, config.v3)
         else:
             self.replica.on_v3_change = cache(_warn_that_v3_is_not_served)
         self._web_ui = MemberRoutes(self)

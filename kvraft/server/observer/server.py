@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from kvraft.lib.http.pool import Pool
     from kvraft.server.bootstrap.settings import ServerSettings
     from kvraft.server.http.port import Port
-    from kvraft.server.observer.v3 import ObserverV3
+    from kvraft.server.observer.v3 import ObserverV3Api
     from kvraft.server.proxy.forwarder import ProxyContext
     from kvraft.server.proxy.health import HealthChecker
 
@@ -58,7 +58,7 @@ class ObserverServer(ProxyServer):
     follower: SourceFollower
     _follower_task: asyncio.Task[None] | None = None
     _peers: ObserverPeers
-    _v3: ObserverV3 | None = None
+    _v3: ObserverV3Api | None = None
     _reclaim_task: asyncio.Task[None] | None = None
 
     def __init__(
@@ -139,10 +139,10 @@ class ObserverServer(ProxyServer):
         if settings.enable_v3:
             from kvraft.server.observer import v3
 
-            self._v3 = v3.ObserverV3(
+            self._v3 = v3.ObserverV3Api(
                 state, follower, upstream, proxy_context, port, settings.v3, self._on_fatal
             )
-            self._v3.api.start()
+            self._v3.start()
         return port
 
     def _start_following(self) -> None:
@@ -155,7 +155,7 @@ class ObserverServer(ProxyServer):
         except ClusterReplaced:
             if self._v3 is not None and self._port is not None:
                 # The process exits at once, and v3 clients would resume their watches unnoticed.
-                self._v3.is_replaced = True
+                self._v3.mark_replaced()
                 await self._port.drain(DRAIN_SECONDS)
             raise
 
@@ -249,4 +249,4 @@ class ObserverServer(ProxyServer):
         if self._reclaim_task is not None:
             self._reclaim_task.cancel()
         if self._v3 is not None:
-            await self._v3.api.stop()
+            await self._v3.stop()

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import secrets
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from kvraft.core.mvcc import errors
 from kvraft.core.mvcc import messages as mvcc
@@ -23,22 +24,84 @@ if TYPE_CHECKING:
     from kvraft.server.api.password import Passwords
     from kvraft.server.v3.backend import Backend
     from kvraft.server.v3.call import Call
+    from kvraft.server.v3.member_backend import MemberBackend
 
 TOKEN_BYTES: Final = 16  # of randomness
 
 _NO_HASHES: Final = Code.INVALID_ARGUMENT, "kvraft: send the password instead of hashedPassword"
 
+ChangeRequest = (
+    EmptyRequest
+    | messages.UserRequest
+    | messages.GrantRoleRequest
+    | messages.RevokeRoleRequest
+    | messages.RoleAddRequest
+    | messages.RoleRequest
+    | messages.GrantRequest
+)
+"""The requests whose attributes are named like those of `AuthChange`."""
+
+T = TypeVar("T")
+
 _log = logger("auth")
 
 
-class AuthService:
-    def __init__(self, backend: Backend, passwords: Passwords) -> None:
+class AuthReads:
+    """The methods that describe users and roles. All of them are linearizable."""
+
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+
+    async def status(self, _: EmptyRequest, __: Call) -> messages.AuthStatusResponse:
+        """Serve AuthStatus, to any client."""
+        await self._backend.read_barrier()
+        auth = self._backend.store.auth
+        header = self._backend.local_header()
+        return messages.AuthStatusResponse(header, auth.is_enabled, auth.revision)
+
+    async def _read(self, call: Call, user: str | None = None, role: str = "") -> AuthStore:
+        """Return the current store to root, to the named user, or to a user with the role."""
+        await self._backend.read_barrier()
+        rights = self._backend.store.rights(call.caller)
+        if user != call.caller.name and role not in rights.roles:
+            rights.require_root()
+        return self._backend.store.auth
+
+    async def get_user(self, request: messages.UserRequest, call: Call) -> messages.RolesResponse:
+        """Serve UserGet, to root and to that user."""
+        user = (await self._read(call, user=request.user)).user(request.user)
+        return messages.RolesResponse(self._backend.local_header(), user.roles)
+
+    async def get_role(self, request: messages.RoleRequest, call: Call) -> messages.RoleGetResponse:
+        """Serve RoleGet, to root and to the users that have the role."""
+        role = (await self._read(call, role=request.role)).role(request.role)
+        return messages.RoleGetResponse(self._backend.local_header(), role.permissions)
+
+    async def list_users(self, _: EmptyRequest, call: Call) -> messages.UserListResponse:
+        """Serve UserList, to root."""
+        names = sorted((await self._read(call)).users)
+        return messages.UserListResponse(self._backend.local_header(), names)
+
+    async def list_roles(self, _: EmptyRequest, call: Call) -> messages.RolesResponse:
+        """Serve RoleList, to root."""
+        names = sorted((await self._read(call)).roles)
+        return messages.RolesResponse(self._backend.local_header(), names)
+
+
+class AuthWrites:
+    """Logins, and changes of users and roles. The store authorizes a change when it applies it."""
+
+    def __init__(self, backend: MemberBackend, passwords: Passwords) -> None:
         self._backend = backend
         self._passwords = passwords
 
     async def authenticate(
         self, request: messages.AuthenticateRequest, call: Call
     ) -> messages.AuthenticateResponse:
+        """Serve Authenticate: check the password, and return a token that all members accept.
+
+        An unknown user gets the same error as a wrong password.
+        """
         backend = self._backend
         await backend.read_barrier()
         if not backend.store.auth.is_enabled:
@@ -61,55 +124,25 @@ class AuthService:
             raise RpcError(*errors.AUTH_FAILED) from None  # the password has changed meanwhile
         return messages.AuthenticateResponse(backend.local_header(), token)
 
-    # --- reads -----------------------------------------------------------------------------
-
-    async def status(self, _: EmptyRequest, __: Call) -> messages.AuthStatusResponse:
-        await self._backend.read_barrier()
-        auth = self._backend.store.auth
-        header = self._backend.local_header()
-        return messages.AuthStatusResponse(header, auth.is_enabled, auth.revision)
-
-    async def _read(self, call: Call, user: str | None = None, role: str = "") -> AuthStore:
-        """Return the current store to root, to the named user, or to a user with the role."""
-        await self._backend.read_barrier()
-        rights = self._backend.store.rights(call.caller)
-        if user != call.caller.name and role not in rights.roles:
-            rights.require_root()
-        return self._backend.store.auth
-
-    async def get_user(self, request: messages.UserRequest, call: Call) -> messages.RolesResponse:
-        user = (await self._read(call, user=request.user)).user(request.user)
-        return messages.RolesResponse(self._backend.local_header(), user.roles)
-
-    async def get_role(self, request: messages.RoleRequest, call: Call) -> messages.RoleGetResponse:
-        role = (await self._read(call, role=request.role)).role(request.role)
-        return messages.RoleGetResponse(self._backend.local_header(), role.permissions)
-
-    async def list_users(self, _: EmptyRequest, call: Call) -> messages.UserListResponse:
-        names = sorted((await self._read(call)).users)
-        return messages.UserListResponse(self._backend.local_header(), names)
-
-    async def list_roles(self, _: EmptyRequest, call: Call) -> messages.RolesResponse:
-        names = sorted((await self._read(call)).roles)
-        return messages.RolesResponse(self._backend.local_header(), names)
-
-    # --- changes ---------------------------------------------------------------------------
-
-    async def change(self, action: int, request: Any, call: Call) -> EmptyResponse:
-        """Serve a request whose attributes are named like those of `AuthChange`."""
+    async def change(self, action: int, request: ChangeRequest, call: Call) -> EmptyResponse:
+        """Serve a method that needs no more than its request, such as RoleAdd or AuthEnable."""
         return await self._propose(AuthChange(action, **request._asdict()), call)
 
     async def add_user(self, request: messages.UserAddRequest, call: Call) -> EmptyResponse:
+        """Serve UserAdd. Only the hash of the password enters the log."""
         no_password = request.options is not None and request.options.no_password
         password_hash = "" if no_password else await self._hash(request, call)
-        return await self._propose(AuthChange(mvcc.USER_ADD, request.name, "", password_hash), call)
+        change = AuthChange(mvcc.USER_ADD, user=request.name, password_hash=password_hash)
+        return await self._propose(change, call)
 
     async def change_password(self, request: messages.PasswordRequest, call: Call) -> EmptyResponse:
+        """Serve UserChangePassword, which invalidates the user's tokens."""
         change = AuthChange(mvcc.USER_CHANGE_PASSWORD, request.name)
         password_hash = await self._hash(request, call)
         return await self._propose(change._replace(password_hash=password_hash), call)
 
     async def grant_permission(self, request: messages.GrantRequest, call: Call) -> EmptyResponse:
+        """Serve RoleGrantPermission; it replaces a permission for the same keys."""
         if request.permission is None:
             raise RpcError(*errors.PERMISSION_NOT_GIVEN)
         access, key, range_end = request.permission
@@ -120,6 +153,7 @@ class AuthService:
         return await self.change(mvcc.ROLE_GRANT_PERMISSION, request, call)
 
     async def revoke_permission(self, request: messages.RevokeRequest, call: Call) -> EmptyResponse:
+        """Serve RoleRevokePermission; the keys must be exactly those that were granted."""
         change = AuthChange(mvcc.ROLE_REVOKE_PERMISSION, role=request.role)
         permission = Permission(key=request.key, range_end=request.range_end)
         return await self._propose(change._replace(permission=permission), call)
@@ -130,8 +164,7 @@ class AuthService:
         await self._backend.require_root(call.caller)  # before any CPU is spent
         if request.hashed_password:  # ignoring it would set an empty password
             raise RpcError(*_NO_HASHES)
-        hashed: str = await _in_thread(partial(self._passwords.hash, request.password.encode()))
-        return hashed
+        return await _in_thread(partial(self._passwords.hash, request.password.encode()))
 
     async def _propose(self, change: AuthChange, call: Call) -> EmptyResponse:
         command = self._backend.command(call.caller)._replace(auth=change)
@@ -139,9 +172,9 @@ class AuthService:
         return response
 
 
-async def _in_thread(submit: partial[None]) -> Any:
-    """Await a job of `Passwords`."""
-    done: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+async def _in_thread(submit: Callable[[Callable[[T | None], None]], None]) -> T:
+    """Await a job of `Passwords`. Raises RpcError if its queue is full."""
+    done: asyncio.Future[T | None] = asyncio.get_running_loop().create_future()
     submit(partial(complete, done))
     result = await done
     if result is None:

@@ -29,7 +29,8 @@ from kvraft.server.api.v3_metrics import CANCELED, OK, MethodMetrics
 from kvraft.server.http.buffers import Reservation
 from kvraft.server.http.limits import HEAVY_BYTES
 from kvraft.server.http.scheduling import Share
-from kvraft.server.v3.backend import Backend, complete, response_of, unavailable
+from kvraft.server.v3.backend import Backend, complete, unavailable
+from kvraft.server.v3.member_backend import MemberBackend, Outcome, response_of
 from kvraft.server.v3.messages import HealthResponse
 
 MAX_CALLS: Final = 65536  # in progress on a member; each takes about 5 KB
@@ -61,10 +62,18 @@ class Read:
         self.compute = compute
 
 
+class Write:
+    """A command that a member proposes; its response is that of the call."""
+
+    def __init__(self, backend: MemberBackend, command: Command) -> None:
+        self.backend = backend
+        self.command = command
+
+
 class Method(NamedTuple):
     """A method's request class and its implementation.
 
-    A unary handler takes the request and the `Call`, and returns a `Command` to propose, a `Read`,
+    A unary handler takes the request and the `Call`, and returns a `Write`, a `Read`,
     or a coroutine. That returns the response, or `Steps` that compute it. A streaming handler is a
     coroutine function that takes the `Call`. Each checks the permissions of `Call.caller`.
     """
@@ -252,12 +261,12 @@ class Call:
                 return
             self._awaits_request = False
             plan = self.method.handler(request, self)
-            if type(plan) is Command:
-                self.backend.submit_with(plan, self._on_outcome)
+            if isinstance(plan, Write):
+                plan.backend.submit_with(plan.command, self._on_outcome)
             elif isinstance(plan, Read):
                 self._read = plan
                 if plan.is_linearizable:
-                    self.backend.member.read_barrier(self._on_barrier)
+                    self.backend.start_read_barrier(self._on_barrier)
                 else:
                     self._on_barrier(None)
             else:
@@ -267,7 +276,7 @@ class Call:
 
     # The replica calls the next two while it applies entries: an exception would stop the member.
 
-    def _on_outcome(self, outcome: Any) -> None:
+    def _on_outcome(self, outcome: Outcome) -> None:
         try:
             if not self.has_ended:
                 self._has_written = True

@@ -96,10 +96,10 @@ class GrpcCall(Call):
         return client_address(self._stream.connection.transport)
 
     def _common_name(self) -> str:
-        if self.token or not self.backend.config.trusts_common_name:
+        if self.token or not self.backend.trusts_common_name:
             return ""
-        # A relayed connection has the proxy's certificate, and an observer cannot forward a name.
-        if self._stream.connection.preface != PREFACE or self.backend.upstream is not None:
+        # A relayed connection has the proxy's certificate.
+        if self._stream.connection.preface != PREFACE:
             return ""
         return common_name(self._stream.connection.transport)
 

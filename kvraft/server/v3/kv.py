@@ -6,7 +6,7 @@ import asyncio
 import math
 import secrets
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from kvraft.core.mvcc import errors, validation
 from kvraft.core.mvcc.errors import RpcError
@@ -14,7 +14,6 @@ from kvraft.core.mvcc.leases import MAX_TTL_S
 from kvraft.core.mvcc.messages import (
     READ,
     Caller,
-    Command,
     CompactionRequest,
     DeleteRangeRequest,
     EmptyRequest,
@@ -32,8 +31,9 @@ from kvraft.core.mvcc.messages import (
     TxnResponse,
 )
 from kvraft.core.mvcc.slices import Steps
-from kvraft.server.v3.backend import Backend, response_of
-from kvraft.server.v3.call import Call, Read
+from kvraft.server.v3.backend import Backend
+from kvraft.server.v3.call import Call, Read, Write
+from kvraft.server.v3.member_backend import MemberBackend, Outcome, response_of
 
 MAX_PIPELINED_RENEWALS: Final = 256  # of one stream that share a batch of the log
 RENEWAL_COST_US: Final = 40  # of proposing and applying one
@@ -41,7 +41,9 @@ TRIM_POLL_S: Final = 0.02  # while a physical compaction waits; a fifth of the d
 MIN_TTL_ELECTIONS: Final = 1.5  # as etcd: a shorter lease could not be renewed across an election
 
 
-class KvService:
+class KvReads:
+    """The methods that need only the local store."""
+
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
 
@@ -68,23 +70,50 @@ class KvService:
         store.rights(call.caller).require_txn(request)
         return (yield from store.read_only_txn(request, call.count_records))
 
-    def put(self, request: PutRequest, call: Call) -> Command:
-        validation.validate_put(request)
-        return self._backend.command(call.caller, request)
-
-    def delete_range(self, request: DeleteRangeRequest, call: Call) -> Command:
-        validation.validate_delete_range(request)
-        return self._backend.command(call.caller)._replace(delete_range=request)
-
-    def txn(self, request: TxnRequest, call: Call) -> Command | Read:
+    def txn(self, request: TxnRequest, call: Call) -> Read | None:
+        """Validate a transaction, and serve it if it has only ranges; else return None."""
         validation.validate_txn(request, self._backend.config.max_txn_ops)
         serializable = []
         for op in validation.all_operations(request):
             if op.request_range is None:
-                return self._backend.command(call.caller, txn=request)
+                return None
             serializable.append(op.request_range.serializable)
         is_serializable = serializable and all(serializable)  # compares must not be stale either
         return Read(not is_serializable, partial(self._read_only_txn, request, call))
+
+    async def time_to_live(
+        self, request: LeaseTimeToLiveRequest, call: Call
+    ) -> Steps[LeaseTimeToLiveResponse]:
+        await self._backend.read_barrier()
+        return self._backend.store.time_to_live(request, self._backend.now_ns(), call.caller)
+
+    async def leases(self, _: EmptyRequest, call: Call) -> Steps[LeaseLeasesResponse]:
+        await self._backend.read_barrier()
+        return self._backend.store.list_leases(call.caller)
+
+
+class KvWrites:
+    """The methods that need a member's log. The store authorizes a command when it applies it."""
+
+    def __init__(self, backend: MemberBackend, reads: KvReads) -> None:
+        self._backend = backend
+        self._reads = reads
+
+    def put(self, request: PutRequest, call: Call) -> Write:
+        validation.validate_put(request)
+        return Write(self._backend, self._backend.command(call.caller, request))
+
+    def delete_range(self, request: DeleteRangeRequest, call: Call) -> Write:
+        validation.validate_delete_range(request)
+        command = self._backend.command(call.caller)._replace(delete_range=request)
+        return Write(self._backend, command)
+
+    def txn(self, request: TxnRequest, call: Call) -> Write | Read:
+        """Serve Txn; one that has only ranges bypasses the log."""
+        read = self._reads.txn(request, call)
+        if read is not None:
+            return read
+        return Write(self._backend, self._backend.command(call.caller, txn=request))
 
     async def compact(self, request: CompactionRequest, call: Call) -> EmptyResponse:
         backend = self._backend
@@ -107,13 +136,13 @@ class KvService:
         response: LeaseResponse = await self._backend.propose(command)
         return response
 
-    def revoke(self, request: LeaseRef, call: Call) -> Command:
-        return self._backend.command(call.caller)._replace(revoke=request)
+    def revoke(self, request: LeaseRef, call: Call) -> Write:
+        return Write(self._backend, self._backend.command(call.caller)._replace(revoke=request))
 
     async def keep_alive(self, call: Call) -> None:
         while True:
             await self._backend.wait_for_turn(call.share)
-            renewals: list[asyncio.Future[Any]] = []
+            renewals: list[asyncio.Future[Outcome]] = []
             while len(renewals) < MAX_PIPELINED_RENEWALS and (request := call.poll()) is not None:
                 command = self._backend.command(call.caller)._replace(keep_alive=request)
                 renewals.append(self._backend.submit(command))
@@ -124,13 +153,3 @@ class KvService:
                 if call.input_ended:
                     return
                 await call.wait()
-
-    async def time_to_live(
-        self, request: LeaseTimeToLiveRequest, call: Call
-    ) -> Steps[LeaseTimeToLiveResponse]:
-        await self._backend.read_barrier()
-        return self._backend.store.time_to_live(request, self._backend.member.now_ns(), call.caller)
-
-    async def leases(self, _: EmptyRequest, call: Call) -> Steps[LeaseLeasesResponse]:
-        await self._backend.read_barrier()
-        return self._backend.store.list_leases(call.caller)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.core.mvcc import errors, messages
 from kvraft.core.mvcc.auth import ROOT, partial_protection
@@ -39,6 +39,7 @@ from kvraft.server.v3.messages import (
 if TYPE_CHECKING:
     from kvraft.server.v3.backend import Backend
     from kvraft.server.v3.call import Call
+    from kvraft.server.v3.member_backend import MemberBackend
 
 SERVER_VERSION: Final = V3_SERVER_VERSION
 CLUSTER_VERSION: Final = "3.5.0"
@@ -48,20 +49,61 @@ REVISION_MODE_AGE_S: Final = 5.0  # newer revisions are kept too, so that a page
 MAX_SAMPLE_INTERVAL_S: Final = 360.0  # between two periodic compactions; else retention / 10
 LEADER_POLL_S: Final = 0.005  # while MoveLeader waits for the election, which takes milliseconds
 
+_SERVING: Final = 1  # of grpc.health.v1
+
 _log = logger("etcdserver")
 
 
-class MaintenanceService:
+class _Sample(NamedTuple):
+    """The store's revision at one log time."""
+
+    time_s: float
+    revision: int
+
+
+class MaintenanceReads:
+    """The methods that need only the local store."""
+
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
 
-    def _require_identity(self, caller: Caller) -> None:
-        """Admit any user, and any name in a trusted certificate: probes need no user."""
-        if caller.password_revision or not caller.name:
-            self._backend.store.rights(caller)
+    async def alarms(self, request: AlarmRequest, call: Call) -> AlarmResponse:
+        """Serve Alarm with the action GET: list the alarms of one kind, or all (0)."""
+        backend = self._backend
+        await backend.read_barrier()
+        _require_identity(backend, call.caller)
+        alarms = [alarm for alarm in backend.store.alarms if request.alarm in (0, alarm.alarm)]
+        return AlarmResponse(backend.local_header(), alarms)
+
+    async def hash_kv(self, request: HashKvRequest, call: Call) -> Steps[HashKvResponse]:
+        """Serve HashKV to root: a checksum of the history up to a revision, or the newest (0)."""
+        await self._backend.require_root(call.caller)
+        return self._hash(request.revision)
+
+    def _hash(self, revision: int) -> Steps[HashKvResponse]:
+        keyspace, header = self._backend.store.keyspace, self._backend.local_header()
+        keyspace.check_readable(revision)
+        compacted = keyspace.compacted or -1
+        checksum = yield from hash_keys(keyspace, revision if revision > 0 else keyspace.revision)
+        return HashKvResponse(header, checksum, compacted)
+
+    async def health(self, request: HealthRequest, _: Call) -> HealthResponse:
+        """Serve gRPC's health check, which only shows that this process responds."""
+        if request.service:
+            raise RpcError(Code.NOT_FOUND, "unknown service")
+        return HealthResponse(status=_SERVING)
+
+
+class MemberMaintenance:
+    """The methods that need a member's log or Raft state."""
+
+    def __init__(self, backend: MemberBackend, reads: MaintenanceReads) -> None:
+        self._backend = backend
+        self._reads = reads
 
     async def status(self, _: EmptyRequest, call: Call) -> StatusResponse:
-        self._require_identity(call.caller)
+        """Serve Status from this member's own state; it needs no quorum."""
+        _require_identity(self._backend, call.caller)
         store, raft = self._backend.store, status_of(self._backend.replica)
         problems = [] if raft.leader else [errors.NO_LEADER[1]]
         problems += [f"memberID:{alarm.member_id} alarm:NOSPACE " for alarm in store.alarms]
@@ -79,12 +121,10 @@ class MaintenanceService:
         )
 
     async def alarm(self, request: AlarmRequest, call: Call) -> AlarmResponse:
+        """Serve Alarm: list alarms, raise NOSPACE, or disarm one."""
         backend = self._backend
         if request.action == messages.ALARM_GET:
-            await backend.read_barrier()
-            self._require_identity(call.caller)
-            alarms = [alarm for alarm in backend.store.alarms if request.alarm in (0, alarm.alarm)]
-            return AlarmResponse(self._backend.local_header(), alarms)
+            return await self._reads.alarms(request, call)
         if request.action == messages.ALARM_ACTIVATE and request.alarm > messages.NOSPACE:
             reason = "kvraft: only NOSPACE can be raised; a member with corrupt data stops instead"
             raise RpcError(Code.UNIMPLEMENTED, reason)
@@ -97,18 +137,8 @@ class MaintenanceService:
         await self._backend.require_root(call.caller)
         return EmptyResponse(self._backend.local_header())
 
-    async def hash_kv(self, request: HashKvRequest, call: Call) -> Steps[HashKvResponse]:
-        await self._backend.require_root(call.caller)
-        return self._hash(request.revision)
-
-    def _hash(self, revision: int) -> Steps[HashKvResponse]:
-        keyspace, header = self._backend.store.keyspace, self._backend.local_header()
-        keyspace.check_readable(revision)
-        compacted = keyspace.compacted or -1
-        checksum = yield from hash_keys(keyspace, revision if revision > 0 else keyspace.revision)
-        return HashKvResponse(header, checksum, compacted)
-
     async def move_leader(self, request: MoveLeaderRequest, call: Call) -> EmptyResponse:
+        """Serve MoveLeader on the leader; it succeeds once the target is known to lead."""
         backend, target = self._backend, request.target_id
         await backend.require_root(call.caller)
         raft = status_of(backend.replica)
@@ -118,7 +148,7 @@ class MaintenanceService:
             raise RpcError(*errors.BAD_TRANSFEREE)
         deadline_s = backend.port.loop.time() + 2 * backend.election_s
         if target != raft.member_id:
-            await backend.raft_member.transfer_leadership(target)
+            await backend.member.transfer_leadership(target)
         while status_of(backend.replica).leader != target:
             if backend.port.loop.time() > deadline_s:
                 raise RpcError(*errors.TIMED_OUT)
@@ -126,30 +156,26 @@ class MaintenanceService:
         return EmptyResponse(self._backend.local_header())
 
     async def member_list(self, request: MemberListRequest, call: Call) -> MemberListResponse:
+        """Serve MemberList; the list may be stale unless the request is linearizable."""
         if request.linearizable:
             await self._backend.read_barrier()
-        self._require_identity(call.caller)
+        _require_identity(self._backend, call.caller)
         learners = status_of(self._backend.replica).learners
         members = [
             MemberEntry(info.id, info.name, info.peer_urls, info.client_urls, info.id in learners)
-            for info in self._backend.raft_member.members()
+            for info in self._backend.member.members()
         ]
         return MemberListResponse(header_at(0), members)
-
-    async def health(self, request: HealthRequest, _: Call) -> HealthResponse:
-        if request.service:
-            raise RpcError(Code.NOT_FOUND, "unknown service")
-        return HealthResponse(1)
 
 
 class Upkeep:
     """Compacts the history automatically, and warns about the quota and an unprotected API."""
 
-    def __init__(self, backend: Backend) -> None:
+    def __init__(self, backend: MemberBackend) -> None:
         config = backend.config
         self._backend = backend
         self._keep_s = REVISION_MODE_AGE_S if config.keep_revisions else config.keep_history_s
-        self._samples: deque[tuple[float, int]] = deque()  # log time and revision
+        self._samples: deque[_Sample] = deque()  # oldest first
         self._deferred_revision = 0
         self._warnings = DedupLogger(_log)
         self._auth_warnings = DedupLogger(_log)
@@ -172,13 +198,17 @@ class Upkeep:
                 _log.debug("compacted the v3 history at revision %d", revision)
 
     def _revision_to_compact(self) -> int:
-        """Every member takes samples, so that a new leader can continue."""
-        samples, now_s = self._samples, self._backend.member.now_ns() / 1e9
-        if not samples or now_s - samples[-1][0] >= min(self._keep_s / 10, MAX_SAMPLE_INTERVAL_S):
-            samples.append((now_s, self._backend.store.keyspace.revision))
+        """Return the newest revision that has become old enough; not positive if there is none.
+
+        Every member takes samples, so that a new leader can continue.
+        """
+        samples, now_s = self._samples, self._backend.now_ns() / 1e9
+        interval_s = min(self._keep_s / 10, MAX_SAMPLE_INTERVAL_S)
+        if not samples or now_s - samples[-1].time_s >= interval_s:
+            samples.append(_Sample(now_s, self._backend.store.keyspace.revision))
         revision = 0
-        while now_s - samples[0][0] >= self._keep_s:
-            revision = samples.popleft()[1]
+        while now_s - samples[0].time_s >= self._keep_s:
+            revision = samples.popleft().revision
         return revision - self._backend.config.keep_revisions
 
     def _warn_about_quota(self) -> None:
@@ -199,3 +229,9 @@ class Upkeep:
             )
         else:
             self._warnings.update()
+
+
+def _require_identity(backend: Backend, caller: Caller) -> None:
+    """Admit any user, and any name in a trusted certificate: probes need no user."""
+    if caller.password_revision or not caller.name:
+        backend.store.rights(caller)

@@ -1,12 +1,12 @@
-"""Which calls change nothing: observers serve them, and read-only proxies permit only them."""
+"""Which calls change nothing: a read-only proxy permits only them."""
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 from kvraft.core.mvcc import validation
 from kvraft.core.mvcc.errors import Code, RpcError
-from kvraft.core.mvcc.messages import ALARM_GET
+from kvraft.core.mvcc.messages import ALARM_GET, AlarmRequest, TxnRequest
 from kvraft.server.v3.call import Call, Method
 
 _READS: Final = frozenset(
@@ -19,14 +19,13 @@ _READS: Final = frozenset(
 _READ_ONLY: Final = Code.PERMISSION_DENIED, "kvraft: this proxy is read-only"
 
 
-def is_read(name: str, request: Any = None) -> bool:
+def is_read(name: str, request: object = None) -> bool:
     """Whether a call of this method is a read; without a request, whether all its calls are."""
-    name = name.partition("/")[2]
-    if request is not None and name == "Txn":
+    if isinstance(request, TxnRequest):
         return all(op.request_range is not None for op in validation.all_operations(request))
-    if request is not None and name == "Alarm":
-        return bool(request.action == ALARM_GET)
-    return name in _READS
+    if isinstance(request, AlarmRequest):
+        return request.action == ALARM_GET
+    return name.partition("/")[2] in _READS
 
 
 def reject_writes(name: str, method: Method) -> Method:
@@ -34,7 +33,7 @@ def reject_writes(name: str, method: Method) -> Method:
     if is_read(name) or name.endswith("/Authenticate"):
         return method
 
-    def serve(request: Any, call: Call) -> Any:
+    def serve(request: object, call: Call) -> object:
         if not is_read(name, request):
             raise RpcError(*_READ_ONLY)
         return method.handler(request, call)

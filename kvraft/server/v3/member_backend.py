@@ -1,0 +1,116 @@
+"""The v3 API's view of a member, which can propose commands to the log. Methods raise RpcError."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from kvraft.core.mvcc import errors
+from kvraft.core.mvcc.errors import RpcError
+from kvraft.core.mvcc.messages import Caller, Command, PutRequest, TokenUse, TxnRequest
+from kvraft.core.replica.outcomes import Unavailable
+from kvraft.core.store.machine import Applied
+from kvraft.lib import protobuf
+from kvraft.server.v3.backend import Backend, complete, unavailable
+
+if TYPE_CHECKING:
+    from kvraft.core.replica.reads import Barrier
+    from kvraft.core.replica.replica import Replica
+    from kvraft.server.bootstrap.settings import V3Config
+    from kvraft.server.http.port import Port
+    from kvraft.server.runtime.member import Member
+
+TOKEN_SLACK: Final = 0.1  # of its TTL: how much longer a token lives, and how often it is renewed
+
+Outcome = Applied | Unavailable
+"""What became of a proposed command; see `response_of`."""
+
+
+class MemberBackend(Backend):
+    """The backend of a member."""
+
+    def __init__(self, member: Member, replica: Replica, port: Port, config: V3Config) -> None:
+        super().__init__(replica, port, config)
+        self.member = member
+
+    def cluster_id(self) -> int:
+        """See `Backend.cluster_id`."""
+        return self.member.cluster_id
+
+    def is_accepting(self) -> bool:
+        """See `Backend.is_accepting`."""
+        return self.member.accepting()
+
+    def has_leader(self) -> bool:
+        """See `Backend.has_leader`."""
+        return self.replica.core.leader != 0
+
+    def rejection(self) -> RpcError | None:
+        """Return None: a member always serves serializable reads, however stale."""
+        return None
+
+    def start_read_barrier(self, done: Barrier) -> None:
+        """See `Backend.start_read_barrier`."""
+        self.member.read_barrier(done)
+
+    # --- the log ---------------------------------------------------------------------------
+
+    def command(
+        self, caller: Caller, put: PutRequest | None = None, txn: TxnRequest | None = None
+    ) -> Command:
+        """Return a command of a caller. Only users can write to the log while auth is enabled."""
+        auth = self.store.auth
+        if auth.is_enabled:
+            auth.user_of(caller)
+        quota_bytes, proposer = self.config.quota_bytes, self.member_id
+        if caller.name:
+            return Command(quota_bytes, proposer, put, txn=txn, caller=caller)
+        return Command(quota_bytes, proposer, put, None, txn)
+
+    def submit(self, command: Command) -> asyncio.Future[Outcome]:
+        """Propose a command; the future's result is for `response_of`."""
+        outcome: asyncio.Future[Outcome] = self.port.loop.create_future()
+        self.submit_with(command, partial(complete, outcome))
+        return outcome
+
+    def submit_with(self, command: Command, done: Callable[[Outcome], None]) -> None:
+        """Propose a command, and call `done` exactly once with its outcome.
+
+        If the command is too large, this raises RpcError instead.
+        """
+        payload = protobuf.encode(command)
+        if len(payload) > self.config.max_request_bytes:
+            raise RpcError(*errors.REQUEST_TOO_LARGE)
+        timed = not (command.grant is None and command.keep_alive is None and command.token is None)
+        self.member.submit_v3(payload, done, timed=timed)
+
+    async def propose(self, command: Command) -> Any:
+        """Replicate and apply a command, and return its response."""
+        return response_of(await self.submit(command))
+
+    # --- tokens ----------------------------------------------------------------------------
+
+    async def add_token(self, token: bytes, caller: Caller) -> None:
+        """Make a new token identify this caller on all members."""
+        await self.propose(self._token_command(token, caller, is_new=True))
+
+    def _token_command(self, token: bytes, caller: Caller, *, is_new: bool) -> Command:
+        lifetime_ns = int(self.config.token_ttl_s * (1 + TOKEN_SLACK) * 1e9)
+        use = TokenUse(self._digest(token), lifetime_ns, is_new)
+        return self.command(caller)._replace(token=use)
+
+    def _start_token_renewal(self, token: bytes, caller: Caller) -> asyncio.Future[Any]:
+        return self.submit(self._token_command(token, caller, is_new=False))
+
+
+def response_of(outcome: Outcome) -> Any:
+    """Return the response in the outcome of a proposal, or raise its error."""
+    if isinstance(outcome, Unavailable):
+        raise unavailable(outcome)
+    response = outcome.result
+    if type(response) is RpcError:
+        # A new one: the traceback of this one would refer to the frames that refer to it.
+        raise RpcError(response.code, response.message)
+    return response
