@@ -104,6 +104,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is {{ $value | humanize }} entries behind the other members"
 
+      - alert: KvraftCatchUpTooSlow
+        expr: increase(kvraft_catch_up_too_slow_total[15m]) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "A member or observer receives the log from {{ $labels.instance }} more slowly than clients write"
+
       - alert: KvraftPeerLost
         expr: kvraft_peer_connected == 0
         for: 1m

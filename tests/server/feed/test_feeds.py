@@ -145,3 +145,47 @@ async def test_an_observer_feeds_others_only_while_it_follows_a_source():
     assert peers.admit_observer(0, 0, []) == ()
     follower.search.url = "http://a:1"
     assert isinstance(peers.admit_observer(0, 0, []), ObserverConnection)
+
+
+def test_observer_needs_one_snapshot_although_its_source_takes_others_meanwhile() -> None:
+    turns = Turns()
+    member, state = Member(turns), observed()
+    replica, log = member.replica, member.replica.core.log
+    member.forget_log()
+    feed = follow(member, state)
+    member.feeds.pause(feed)
+    snapshot_index = replica.applied_index
+    for number in range(20):
+        member.put("/a", str(number))
+    stored = list(log.entries)
+    log.evict(replica.applied_index - 5)
+    replica.snapshot_done(replica.begin_snapshot().meta)
+    assert replica.retained_index() == snapshot_index
+
+    member.feeds.resume(feed)
+    turns.all()
+    assert state.replica.applied_index == snapshot_index
+    assert replica.log_read_done(replica.take_log_read(), stored)
+    member.feeds.advance()
+    assert_same(state, member)
+    assert state.replica.snapshot_index == snapshot_index
+    assert replica.retained_index() is None
+
+
+def test_observer_that_waits_for_the_disk_is_not_told_that_it_is_current() -> None:
+    turns = Turns()
+    member, state = Member(turns), observed()
+    replica = member.replica
+    feed = member.feeds.admit(0, 0, (), state.checksum_and_clock())
+    member.feeds.begin(feed, Wire(state))
+    member.feeds.tick()
+    member.feeds.pause(feed)
+    member.put("/a", "1")
+    replica.core.log.evict(replica.applied_index)
+    replica.clock.advance(10**9)
+    replica.up_to_date_ns = replica.clock.monotonic_ns()
+    state.replica.clock.advance(10**9)
+    feed.read_confirmed = True
+    member.feeds.resume(feed)
+    member.feeds.tick()
+    assert (state.staleness_s(), feed.read_confirmed) == (1, True)

@@ -56,6 +56,7 @@ CASES: Final = {
         "kvraft_commit_index": ("50000+60000x20", "0+60000x20"),
         "kvraft_applied_index": ("0+30000x20", "0+60000x20"),
     },
+    "KvraftCatchUpTooSlow": {"kvraft_catch_up_too_slow_total": ("0x5 1x14", ZERO)},
     "KvraftPeerLost": {"kvraft_peer_connected": (ZERO, ONE)},
     "KvraftPeersSlow": {"kvraft_peer_round_trip_seconds": ("0.2x20", "0.01x20")},
     "KvraftClocksDiffer": {"kvraft_peer_clock_difference_seconds": ("-2x20", "0.1x20")},
