@@ -17,6 +17,7 @@ from typing import (
     Annotated,
     Any,
     Final,
+    Generic,
     NamedTuple,
     TypeVar,
     Union,
@@ -27,6 +28,7 @@ from typing import (
 
 MAX_DEPTH: Final = 100  # of nested messages, as in Google's parsers: each level is a stack frame
 SLICE_BYTES: Final = 16 << 10  # encoded between two pauses: at most 700 small messages, 2 ms
+SLICE_FIELDS: Final = 1000  # decoded between two pauses: 1 ms
 LIST_ITEM_BYTES: Final = 256  # assumed for each item, to give up on a long list before encoding it
 
 INT64: Final = 0
@@ -81,11 +83,12 @@ class Field(NamedTuple):
 class FieldSchema:
     """How one attribute is encoded."""
 
-    def __init__(self, position: int, name: str, annotation: Any) -> None:
+    def __init__(self, position: int, name: str, annotation: Any, default: object) -> None:
         options = Field()
         if get_origin(annotation) is Annotated:
             annotation, options = get_args(annotation)
         self.position = position
+        self.default = default
         self.name = options.name or name
         self.number = options.number or position + 1
         self.enum = options.enum
@@ -98,7 +101,15 @@ class FieldSchema:
             ENUM if self.enum else UINT64 if options.unsigned else _KINDS.get(annotation, MESSAGE)
         )
         self.is_varint = self.kind <= ENUM
-        self.tag = _varint(self.number << 3 | (_VARINT if self.is_varint else _LENGTH_DELIMITED))
+        self.tag_number = self.number << 3 | (_VARINT if self.is_varint else _LENGTH_DELIMITED)
+        self.tag = _varint(self.tag_number)
+        self._schema: Schema | None = None
+
+    def schema(self) -> Schema:
+        """Return the schema of a field that is a message, on demand, since it may be recursive."""
+        if self._schema is None:
+            self._schema = schema_of(self.message)
+        return self._schema
 
 
 class Schema:
@@ -106,9 +117,15 @@ class Schema:
 
     def __init__(self, message: Any) -> None:
         hints = get_type_hints(message, include_extras=True)
-        self.fields = [FieldSchema(at, name, hints[name]) for at, name in enumerate(hints)]
-        self.by_number = {field.number: field for field in self.fields}
         self.defaults: list[Any] = list(message())
+        self.fields = [
+            FieldSchema(at, name, hints[name], self.defaults[at]) for at, name in enumerate(hints)
+        ]
+        self.message = message
+        self.by_number = {field.number: field for field in self.fields}
+        self.by_tag: list[FieldSchema | None] = [None] * (max(self.by_number, default=0) + 1 << 3)
+        for field in self.fields:
+            self.by_tag[field.tag_number] = field
         self.has_lists = any(field.repeated for field in self.fields)
 
 
@@ -127,14 +144,15 @@ def schema_of(message: type) -> Schema:
 
 def encode(message: tuple[Any, ...]) -> bytes:
     out: list[bytes] = []
-    _put_message(out, message, _SHORT, 0)
+    _put_message(out, schema_of(type(message)), message, _SHORT, 0)
     return b"".join(out)
 
 
 def encode_if_small(message: tuple[Any, ...], first: int = 0) -> bytes | None:
     """Encode the fields from this position on; None if that may take a whole slice."""
     out: list[bytes] = []
-    return b"".join(out) if _put_message(out, message, SLICE_BYTES, first) < SLICE_BYTES else None
+    size = _put_message(out, schema_of(type(message)), message, SLICE_BYTES, first)
+    return b"".join(out) if size < SLICE_BYTES else None
 
 
 def encode_in_slices(
@@ -187,12 +205,14 @@ def may_be_large(message: tuple[Any, ...]) -> bool:
     return False
 
 
-def _put_message(out: list[bytes], message: tuple[Any, ...], room: int, first: int) -> int:
+def _put_message(
+    out: list[bytes], schema: Schema, message: tuple[Any, ...], room: int, first: int
+) -> int:
     """Append the encoding and return its size, or give up and return at least `room`."""
     size = 0
-    for field in schema_of(type(message)).fields:
+    for field in schema.fields:
         value = message[field.position]
-        if value is None or field.position < first:
+        if value is field.default or field.position < first:
             continue
         if field.repeated:
             if LIST_ITEM_BYTES * len(value) > room:
@@ -201,7 +221,7 @@ def _put_message(out: list[bytes], message: tuple[Any, ...], room: int, first: i
                 size += _put_field(out, field, item, room - size)
                 if size >= room:
                     break
-        elif value or field.kind == MESSAGE:
+        elif field.kind == MESSAGE or value:
             size += _put_field(out, field, value, room - size)
         if size >= room:
             break
@@ -214,7 +234,7 @@ def _put_field(out: list[bytes], field: FieldSchema, value: Any, room: int) -> i
     if kind == MESSAGE:
         at = len(out)
         out.append(b"")
-        size = _put_message(out, value, room, 0)
+        size = _put_message(out, field.schema(), value, room, 0)
         out[at] = length = _BYTE[size] if size < 0x80 else _varint(size)
         return len(tag) + len(length) + size
     if kind <= ENUM:
@@ -251,71 +271,95 @@ def decode(message: type[M], data: bytes, max_fields: int, max_depth: int = MAX_
 
     `max_fields` limits the work: a megabyte can hold half a million empty messages.
     """
-    decoded: M = _Decoder(data, max_fields).message(message, len(data), max_depth)
+    decoded = Decoder(message, data, max_fields, max_depth).advance(_SHORT)
+    assert decoded is not None
     return decoded
 
 
-class _Decoder:
-    def __init__(self, data: bytes, max_fields: int) -> None:
+class _OpenMessage:
+    """A message whose fields are being decoded. Unless it is the outermost, it is a field too."""
+
+    def __init__(
+        self, schema: Schema, end: int, outer: _OpenMessage | None, field: FieldSchema | None
+    ) -> None:
+        self.schema = schema
+        self.values = schema.defaults.copy()
+        self.end = end
+        self.outer = outer
+        self.field = field
+
+    def append(self, field: FieldSchema, item: object) -> None:
+        items = self.values[field.position]
+        if isinstance(items, list):
+            items.append(item)
+        else:
+            self.values[field.position] = [item]
+
+
+class Decoder(Generic[M]):
+    """As `decode`, but it can pause between any two fields."""
+
+    def __init__(
+        self, message: type[M], data: bytes, max_fields: int, max_depth: int = MAX_DEPTH
+    ) -> None:
         self._data = data
         self._at = 0
         self._fields_left = max_fields
+        self._depth_left = max_depth - 1
+        self._innermost = _OpenMessage(schema_of(message), len(data), None, None)
 
-    def message(self, message: Any, end: int, depth_left: int) -> Any:
-        if not depth_left:
-            raise TooManyFields("messages are nested too deeply")
-        schema = schema_of(message)
-        values = schema.defaults.copy()
-        while self._at < end:
-            self._count_field()
-            tag = self._varint(end)
-            field = schema.by_number.get(tag >> 3)
-            wire_type = tag & 7
-            if field is None:
-                self._skip(tag, end)
-                continue
-            if wire_type == (_VARINT if field.is_varint else _LENGTH_DELIMITED):
-                value = self._value(field, end, depth_left)
-                if not field.repeated:
-                    values[field.position] = value
+    def advance(self, field_count: int = SLICE_FIELDS) -> M | None:
+        """Decode so many fields; return the message if it is complete. Raises DecodeError."""
+        current = self._innermost
+        value: object
+        pause_at = self._fields_left - field_count
+        while self._fields_left > pause_at:
+            end = current.end
+            if self._at == end:
+                message: M = new_message(current.schema.message, current.values)
+                outer, field, value = current.outer, current.field, message
+                if outer is None or field is None:
+                    return message
+                current = outer
+                self._depth_left += 1
+            else:
+                self._count_field()
+                tag, by_tag = self._varint(end), current.schema.by_tag
+                field = by_tag[tag] if tag < len(by_tag) else None
+                if field is None:
+                    self._unusual_field(current, tag)
                     continue
-                items = [value]
-            elif wire_type == _LENGTH_DELIMITED and field.repeated:
-                items = self._packed(field, self._end_of_value(end))
+                if field.is_varint:
+                    value = _number(field, self._varint(end))
+                elif field.kind == MESSAGE:
+                    current = _OpenMessage(field.schema(), self._end_of_value(end), current, field)
+                    self._depth_left -= 1
+                    if self._depth_left < 0:
+                        raise TooManyFields("messages are nested too deeply")
+                    continue
+                else:
+                    end = self._end_of_value(end)
+                    data, self._at = self._data[self._at : end], end
+                    value = data if field.kind == BYTES else _text(field, data)
+            if field.repeated:
+                current.append(field, value)
             else:
-                raise DecodeError(f"wrong wire type {wire_type} for field {field.name}")
-            if values[field.position]:
-                values[field.position] += items
-            else:
-                values[field.position] = items
-        return new_message(message, values)
+                current.values[field.position] = value
+        self._innermost = current
+        return None
 
-    def _value(self, field: FieldSchema, end: int, depth_left: int) -> Any:
-        kind = field.kind
-        if field.is_varint:
-            number = self._varint(end)
-            if kind == BOOL:
-                return number != 0
-            is_negative = number >= _SHORT and kind != UINT64 and number >> 63
-            return number - (1 << 64) if is_negative else number
-        end = self._end_of_value(end)
-        if kind == MESSAGE:
-            return self.message(field.message, end, depth_left - 1)
-        data = self._data[self._at : end]
-        self._at = end
-        if kind == BYTES:
-            return data
-        try:
-            return data.decode()
-        except UnicodeDecodeError:
-            raise DecodeError(f"field {field.name} is not valid UTF-8") from None
-
-    def _packed(self, field: FieldSchema, end: int) -> list[Any]:
-        items = []
+    def _unusual_field(self, current: _OpenMessage, tag: int) -> None:
+        """Skip an unknown field, or decode a packed list."""
+        field, wire_type = current.schema.by_number.get(tag >> 3), tag & 7
+        if field is None:
+            self._skip(tag, current.end)
+            return
+        if wire_type != _LENGTH_DELIMITED or not field.repeated:
+            raise DecodeError(f"wrong wire type {wire_type} for field {field.name}")
+        end = self._end_of_value(current.end)
         while self._at < end:
             self._count_field()
-            items.append(self._value(field, end, 0))
-        return items
+            current.append(field, _number(field, self._varint(end)))
 
     def _count_field(self) -> None:
         self._fields_left -= 1
@@ -359,3 +403,17 @@ class _Decoder:
                 return number if shift < 63 else number & _UINT64_MASK
             shift += 7
         raise DecodeError("unexpected end of the message" if at >= end else "integer overflow")
+
+
+def _number(field: FieldSchema, varint: int) -> object:
+    if field.kind == BOOL:
+        return varint != 0
+    is_negative = varint >= _SHORT and field.kind != UINT64 and varint >> 63
+    return varint - (1 << 64) if is_negative else varint
+
+
+def _text(field: FieldSchema, data: bytes) -> str:
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        raise DecodeError(f"field {field.name} is not valid UTF-8") from None

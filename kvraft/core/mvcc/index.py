@@ -43,16 +43,53 @@ def visible(versions: Any, revision: int) -> KeyValue | None:
     return record if record.version and record.mod_revision <= revision else None
 
 
+def _fingerprint(key: bytes) -> str:
+    """Return 16 bits of a key's hash as a character, since `str.find` scans those fastest."""
+    return chr(hash(key) & 0xFFFF)
+
+
 class Page:
     """Consecutive keys. `versions` has, for each, one record or a list of records, oldest first."""
 
-    def __init__(self, keys: list[bytes], versions: list[Any], modified: int) -> None:
+    def __init__(
+        self, keys: list[bytes], versions: list[Any], fingerprints: str, modified: int
+    ) -> None:
         self.keys = keys
         self.versions = versions
+        self._fingerprints = fingerprints  # one for each key
         self.modified = modified  # no later revision has changed this page
         self.live = len(self.records(0, len(keys), modified))  # keys that are not deleted
         self._counted_at = 0  # clients page through one past revision, and each page is counted
         self._counted = 0
+
+    def find(self, key: bytes) -> int:
+        """Return the position of a key, or -1.
+
+        In a large store, each step of a binary search would miss the CPU's caches twice.
+        """
+        fingerprint = _fingerprint(key)
+        at = self._fingerprints.find(fingerprint)
+        while at >= 0 and self.keys[at] != key:
+            at = self._fingerprints.find(fingerprint, at + 1)
+        return at
+
+    def insert(self, record: KeyValue) -> None:
+        """Add the first record of a key that the page does not have."""
+        key, fingerprints = record.key, self._fingerprints
+        at = bisect_left(self.keys, key)
+        self.keys.insert(at, key)
+        self.versions.insert(at, record)
+        self._fingerprints = fingerprints[:at] + _fingerprint(key) + fingerprints[at:]
+
+    def remove(self, at: int) -> None:
+        """Remove the deleted key at this position."""
+        del self.keys[at], self.versions[at]
+        self._fingerprints = self._fingerprints[:at] + self._fingerprints[at + 1 :]
+
+    def part(self, low: int, high: int) -> Page:
+        """Return a new page with the keys at these positions."""
+        fingerprints = self._fingerprints[low:high]
+        return Page(self.keys[low:high], self.versions[low:high], fingerprints, self.modified)
 
     def records(self, low: int, high: int, revision: int) -> list[KeyValue]:
         """Return the states at a revision of the keys at these positions."""
@@ -82,14 +119,14 @@ class KeyIndex:
     """The versions of all keys, in key order."""
 
     def __init__(self) -> None:
-        self._pages = [Page([], [], 0)]
+        self._pages = [Page([], [], "", 0)]
         self._bounds = [b""]  # page n has the keys from bounds[n] up to bounds[n + 1]
 
     def versions(self, key: bytes) -> Any:
         """Return a key's record or list of records; None if the key is unknown."""
         page = self._pages[bisect_right(self._bounds, key) - 1]
-        at = bisect_left(page.keys, key)
-        return page.versions[at] if at < len(page.keys) and page.keys[at] == key else None
+        at = page.find(key)
+        return None if at < 0 else page.versions[at]
 
     def get(self, key: bytes, revision: int) -> KeyValue | None:
         versions = self.versions(key)
@@ -128,15 +165,13 @@ class KeyIndex:
         key = record.key
         number = bisect_right(self._bounds, key) - 1
         page = self._pages[number]
-        keys = page.keys
         page.modified = max(page.modified, record.mod_revision)
         if record.version:
             page.live += 1
-        at = bisect_left(keys, key)
-        if at == len(keys) or keys[at] != key:
-            keys.insert(at, key)
-            page.versions.insert(at, record)
-            if len(keys) > PAGE_KEYS:
+        at = page.find(key)
+        if at < 0:
+            page.insert(record)
+            if len(page.keys) > PAGE_KEYS:
                 self._split(number)
             return None
         versions = page.versions[at]
@@ -153,18 +188,15 @@ class KeyIndex:
 
     def _split(self, number: int) -> None:
         page, half = self._pages[number], PAGE_KEYS // 2
-        self._pages[number : number + 1] = [
-            Page(page.keys[:half], page.versions[:half], page.modified),
-            Page(page.keys[half:], page.versions[half:], page.modified),
-        ]
+        self._pages[number : number + 1] = [page.part(0, half), page.part(half, len(page.keys))]
         self._bounds.insert(number + 1, page.keys[half])
 
     def trim(self, key: bytes, revision: int) -> int:
         """Drop and count the versions of a key that no read or watch from `revision` on needs."""
         number = bisect_right(self._bounds, key) - 1
         page = self._pages[number]
-        at = bisect_left(page.keys, key)
-        if at == len(page.keys) or page.keys[at] != key:
+        at = page.find(key)
+        if at < 0:
             return 0
         versions = page.versions[at]
         if type(versions) is not list:
@@ -176,7 +208,7 @@ class KeyIndex:
         if len(versions) == 1:
             page.versions[at] = versions[0]
         elif not versions:
-            del page.keys[at], page.versions[at]
+            page.remove(at)
             if number and not page.keys:
                 del self._pages[number], self._bounds[number]
         return first

@@ -224,7 +224,8 @@ class KeySpace:
                 self._finish_trim()
                 return False
             record = history[at]
-            self.record_count -= self.index.trim(record.key, oldest)
+            if record.version != 1:  # else it replaces at most a tombstone, which had its turn
+                self.record_count -= self.index.trim(record.key, oldest)
             if record.mod_revision < oldest:
                 history[at] = _TRIMMED
                 self._blocks.pop(self._dropped + at, None)

@@ -59,6 +59,7 @@ class Transaction:
         self._leases = leases
         self._meter = meter
         self._responds = responds
+        self._put_response: ResponseOp | None = None
         self._results: list[list[KeyValue]] = []  # of its ranges
         self._result_count = 0  # of the records in those
         self.is_too_large = False  # the response of `txn` is incomplete, and must not be sent
@@ -156,31 +157,35 @@ class Transaction:
             raise RpcError(*errors.KEY_NOT_FOUND)
 
     def put(self, request: PutRequest) -> PutResponse:
+        old = self._write(request)
+        return new_message(
+            PutResponse, (header_at(self.revision), old if request.prev_kv else None)
+        )
+
+    def _write(self, request: PutRequest) -> KeyValue | None:
+        """Add the record of a put, and return the one that it replaces."""
         self._keyspace.puts += 1
-        revision = self.revision = int(self._write_revision)
-        old = self._index.get(request.key, revision)
-        if old is None:
-            fields = (
-                request.key,
-                self._write_revision,
-                self._write_revision,
-                1,
-                request.value,
-                request.lease,
-            )
-        else:
-            value = old.value if request.ignore_value else request.value
-            lease = old.lease if request.ignore_lease else request.lease
-            fields = (
-                old.key,
-                old.create_revision,
-                self._write_revision,
-                old.version + 1,
-                value,
-                lease,
-            )
+        self.revision = self._write_revision
+        key, value, lease, version = request.key, request.value, request.lease, 1
+        create_revision = mod_revision = self._write_revision
+        old = self._index.get(key, self.revision)
+        if old is not None:
+            key, create_revision, version = old.key, old.create_revision, old.version + 1
+            value = old.value if request.ignore_value else value
+            lease = old.lease if request.ignore_lease else lease
+        fields = (key, create_revision, mod_revision, version, value, lease)
         self._keyspace.append(new_message(KeyValue, fields))
-        return new_message(PutResponse, (header_at(revision), old if request.prev_kv else None))
+        return old
+
+    def _put_in_txn(self, request: PutRequest) -> ResponseOp:
+        """All puts without `prev_kv` share one response."""
+        if request.prev_kv and self._responds:
+            return ResponseOp(response_put=self.put(request))
+        if self._put_response is None:
+            self._put_response = new_message(ResponseOp, (None, self.put(request), None, None))
+        else:
+            self._write(request)
+        return self._put_response
 
     def delete_range(self, request: DeleteRangeRequest) -> Steps[DeleteRangeResponse]:
         self._keyspace.deletes += 1
@@ -273,9 +278,7 @@ class Transaction:
         responses = []
         for op in request.success if succeeded else request.failure:
             if op.request_put is not None:
-                responses.append(
-                    new_message(ResponseOp, (None, self.put(op.request_put), None, None))
-                )
+                responses.append(self._put_in_txn(op.request_put))
             elif op.request_delete_range is not None:
                 deleted = yield from self.delete_range(op.request_delete_range)
                 responses.append(ResponseOp(None, None, deleted))

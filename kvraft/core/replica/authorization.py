@@ -32,7 +32,7 @@ RECORD_OPS: Final = (Op.PUT_RECORD, Op.DELETE_RECORD)
 _BELOW_RECORDS: Final = RECORDS + b"/"
 # Fields of a v3 `Command` are encoded in order. If only its two numbers precede `caller` or `auth`,
 # it is about auth or a token. So the leader need not decode the commands on keys.
-_IS_ABOUT_AUTH: Final = re.compile(rb"(?:[\x08\x10][\x80-\xff]*[\x00-\x7f])*[\x62\x6a]").match
+_IS_ABOUT_AUTH: Final = re.compile(rb"(?:[\x08\x10][\x80-\xff]*+[\x00-\x7f])*[\x62\x6a]").match
 
 
 class Authorization(NamedTuple):
