@@ -308,7 +308,7 @@ class Decoder(Generic[M]):
         self._depth_left = max_depth - 1
         self._innermost = _OpenMessage(schema_of(message), len(data), None, None)
 
-    def advance(self, field_count: int = SLICE_FIELDS) -> M | None:
+    def advance(self, field_count: int) -> M | None:
         """Decode so many fields; return the message if it is complete. Raises DecodeError."""
         current = self._innermost
         value: object
@@ -347,6 +347,12 @@ class Decoder(Generic[M]):
                 current.values[field.position] = value
         self._innermost = current
         return None
+
+    def finish_in_slices(self) -> Generator[None, None, M]:
+        """Decode the rest, and yield after each slice of work."""
+        while (message := self.advance(SLICE_FIELDS)) is None:
+            yield
+        return message
 
     def _unusual_field(self, current: _OpenMessage, tag: int) -> None:
         """Skip an unknown field, or decode a packed list."""

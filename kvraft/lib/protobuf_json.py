@@ -18,6 +18,8 @@ from typing import Any, Final
 from kvraft.lib import protobuf
 from kvraft.lib.protobuf import DecodeError, FieldSchema, M, TooManyFields, TrailingData, schema_of
 
+SLICE_MESSAGES: Final = 300  # decoded between two pauses: 1 ms
+
 _URL_SAFE: Final = str.maketrans("-_", "+/")
 _NUMBER: Final = re.compile(r" *-?[0-9]+(\.[0-9]+)?([eE][-+]?[0-9]{1,9})? *")
 _SURROGATE: Final = re.compile(r"[\ud800-\udfff]")
@@ -82,22 +84,42 @@ def _encode_scalar(field: FieldSchema, value: Any) -> bytes:
 
 def decode_all(message: type[M], data: bytes, max_fields: int) -> list[M]:
     """Decode concatenated documents, ignoring unknown fields. Raises DecodeError."""
+    messages: list[M] = []
+    for _ in _decode_documents(message, data, max_fields, messages):
+        pass
+    return messages
+
+
+def decode_in_slices(message: type[M], data: bytes, max_fields: int) -> Generator[None, None, M]:
+    """Decode the first document, which must exist. Yields after each slice of work."""
+    messages: list[M] = []
+    for count, _ in enumerate(_decode_documents(message, data, max_fields, messages)):
+        if messages:
+            break
+        if count % SLICE_MESSAGES == 0:
+            yield
+    return messages[0]
+
+
+def _decode_documents(
+    message: type[M], data: bytes, max_fields: int, messages: list[M]
+) -> Generator[None, None, None]:
+    """Append to `messages`. Yields before each message at any depth, and after each document."""
     field_count = sum(map(data.count, (b",", b"{", b"[")))
     text = data.decode("utf-8-sig", "replace")
-    messages: list[M] = []
     at = _skip_blanks(text, 0)
     while at < len(text):
         if field_count + len(messages) > max_fields:  # a document may be a bare `null`
             raise TooManyFields("the message has too many fields")
         try:
             document, end = _parse_document(text, at)
-            messages.append(_decode_message(message, document, protobuf.MAX_DEPTH))
+            messages.append((yield from _decode_message(message, document, protobuf.MAX_DEPTH)))
         except DecodeError as error:
             if messages:
                 raise TrailingData(str(error), messages, text[at:].encode()) from None
             raise
+        yield
         at = _skip_blanks(text, end)
-    return messages
 
 
 def _parse_document(text: str, at: int) -> tuple[Any, int]:
@@ -123,7 +145,8 @@ def _fields_by_name(message: type) -> dict[str, FieldSchema]:
     }
 
 
-def _decode_message(message: Any, document: Any, depth_left: int) -> Any:
+def _decode_message(message: Any, document: Any, depth_left: int) -> Generator[None, None, Any]:
+    yield
     if not depth_left:
         raise TooManyFields("messages are nested too deeply")
     if document is None:
@@ -136,19 +159,20 @@ def _decode_message(message: Any, document: Any, depth_left: int) -> Any:
         field = fields.get(name)
         if field is None or value is None or (field.repeated and value == []):
             continue
-        if not field.repeated:
-            values[field.position] = _decode_value(field, value, depth_left)
-        elif isinstance(value, list):
-            values[field.position] = [_decode_value(field, item, depth_left) for item in value]
-        else:
+        if field.repeated and not isinstance(value, list):
             raise DecodeError(f"field {name} must be an array")
+        items = []
+        for item in value if field.repeated else (value,):
+            if field.kind == protobuf.MESSAGE:
+                items.append((yield from _decode_message(field.message, item, depth_left - 1)))
+            else:
+                items.append(_decode_scalar(field, item))
+        values[field.position] = items if field.repeated else items[0]
     return message._make(values)
 
 
-def _decode_value(field: FieldSchema, value: Any, depth_left: int) -> Any:
+def _decode_scalar(field: FieldSchema, value: Any) -> Any:
     kind = field.kind
-    if kind == protobuf.MESSAGE:
-        return _decode_message(field.message, value, depth_left - 1)
     if kind == protobuf.BYTES:
         return _decode_base64(field, value)
     if kind in (protobuf.BOOL, protobuf.STRING):

@@ -11,6 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kvraft.core.mvcc.slices import collect
 from kvraft.lib import protobuf, protobuf_json
 from kvraft.lib.protobuf import DecodeError, Field, TooManyFields
 
@@ -161,6 +162,17 @@ def test_nested_lists_are_encoded_in_slices(codec):
     data, pauses = encoded(codec, message)
     assert from_binary(data) == message if codec is protobuf else from_json(data) == [message]
     assert pauses >= len(data) // (2 * protobuf.SLICE_BYTES)
+
+
+def test_long_messages_are_decoded_in_slices():
+    message = Sample(child=Sample(children=[Sample(1)] * 2000))
+    for steps in (
+        protobuf.Decoder(Sample, protobuf.encode(message), 9999).finish_in_slices(),
+        protobuf_json.decode_in_slices(Sample, encoded(protobuf_json, message)[0] + b"{", 9999),
+    ):
+        decoded = []
+        assert len(list(collect(steps, decoded))) >= 4
+        assert decoded == [message]
 
 
 def test_only_a_small_message_is_encoded_at_once():

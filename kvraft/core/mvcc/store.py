@@ -104,7 +104,9 @@ class MvccStore:
         """Never yields after its first visible change."""
         if self._meter.spend(COMMAND_COST_US + min(len(payload) // 16, 500)):
             yield
-        command = protobuf.decode(Command, payload, _UNLIMITED, protobuf.MAX_DEPTH + 1)
+        decoder = protobuf.Decoder(Command, payload, _UNLIMITED, protobuf.MAX_DEPTH + 1)
+        while (command := decoder.advance(protobuf.SLICE_FIELDS)) is None:
+            yield
         if self.auth.is_enabled and command.expire is None:
             self.rights(command.caller or messages.ANONYMOUS).require_command(command)
         transaction = Transaction(self.keyspace, self.leases.by_id, self._meter, responds=responds)

@@ -181,11 +181,12 @@ class Transaction:
         """All puts without `prev_kv` share one response."""
         if request.prev_kv and self._responds:
             return ResponseOp(response_put=self.put(request))
-        if self._put_response is None:
-            self._put_response = new_message(ResponseOp, (None, self.put(request), None, None))
+        shared = self._put_response
+        if shared is None:
+            shared = self._put_response = ResponseOp(None, self.put(request))
         else:
             self._write(request)
-        return self._put_response
+        return shared
 
     def delete_range(self, request: DeleteRangeRequest) -> Steps[DeleteRangeResponse]:
         self._keyspace.deletes += 1

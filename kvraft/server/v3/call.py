@@ -17,14 +17,14 @@ from typing import Any, Final, NamedTuple
 
 from kvraft.core.mvcc import errors
 from kvraft.core.mvcc.errors import Code, RpcError
-from kvraft.core.mvcc.messages import ANONYMOUS, Caller, Command, WatchResponse
+from kvraft.core.mvcc.messages import ANONYMOUS, Caller, Command, TxnRequest, WatchResponse
 from kvraft.core.mvcc.slices import Steps, finish, release
 from kvraft.core.mvcc.transaction import record_count
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.lib.http.slots import PRESSURE_THRESHOLD
 from kvraft.lib.program.logs import logger
 from kvraft.lib.program.memory import report_exhaustion
-from kvraft.lib.protobuf import DecodeError, TooManyFields, may_be_large, new_message
+from kvraft.lib.protobuf import DecodeError, Decoder, TooManyFields, may_be_large, new_message
 from kvraft.server.api.v3_metrics import CANCELED, OK, MethodMetrics
 from kvraft.server.http.buffers import Reservation
 from kvraft.server.http.limits import HEAVY_BYTES
@@ -38,6 +38,7 @@ MAX_RESPONSE_BYTES: Final = (1 << 31) - 1  # no gRPC client accepts more
 UNCOUNTED_REQUEST_BYTES: Final = 256  # a smaller request is a part of those 5 KB
 DECODED_FACTOR: Final = 16  # lists of small messages take so many times their encoded size,
 MAX_DECODED_BYTES: Final = 256 << 10  # until the limit of fields stops them
+LONG_TXN_FIELDS: Final = 4000  # decoded in 4 ms; a Txn without nesting has 2,500
 EVENT_BYTES: Final = 80  # of a response that waits to be encoded; its records are the store's
 UNCOUNTED_EVENTS: Final = 50  # 4 KB
 RECORD_BYTES: Final = 8  # of a result that waits to be encoded: a reference into the store
@@ -68,6 +69,13 @@ class Write:
     def __init__(self, backend: MemberBackend, command: Command) -> None:
         self.backend = backend
         self.command = command
+
+
+class LongTxn:
+    """Stands for a `TxnRequest` with so many fields that it is decoded in slices."""
+
+    def __init__(self, decoding: Steps[TxnRequest]) -> None:
+        self.decoding = decoding
 
 
 class Method(NamedTuple):
@@ -179,6 +187,14 @@ class Call:
             else:
                 self._spawn(self._admit())
 
+    def _decode_binary(self, data: bytes) -> Any:
+        """Return the request in a message, or a `LongTxn`. Raises DecodeError."""
+        message = self.method.request
+        max_fields = self.backend.max_fields_of(message)
+        decoder = Decoder(message, data, max_fields)
+        request = decoder.advance(LONG_TXN_FIELDS if message is TxnRequest else max_fields + 1)
+        return LongTxn(decoder.finish_in_slices()) if request is None else request
+
     def end(self, error: RpcError | None) -> None:
         """Stop the method, and send the call's status."""
         if not self.has_ended:
@@ -260,19 +276,42 @@ class Call:
             if request is None:
                 return
             self._awaits_request = False
-            plan = self.method.handler(request, self)
-            if isinstance(plan, Write):
-                plan.backend.submit_with(plan.command, self._on_outcome)
-            elif isinstance(plan, Read):
-                self._read = plan
-                if plan.is_linearizable:
-                    self.backend.start_read_barrier(self._on_barrier)
-                else:
-                    self._on_barrier(None)
+            if type(request) is LongTxn:
+                self._task = self.backend.port.loop.create_task(self._serve_long_txn(request))
             else:
-                self._spawn(plan)
+                self._carry_out(self.method.handler(request, self))
         except Exception as failure:
             self._fail(failure)
+
+    async def _serve_long_txn(self, txn: LongTxn) -> None:
+        """Validating it and encoding its command each take a turn of their own."""
+        backend = self.backend
+        try:
+            request = await backend.run(txn.decoding, self.share)
+            await backend.wait_for_turn(self.share)
+            began_s = perf_counter()
+            plan = self.method.handler(request, self)
+            backend.charge(began_s)
+            if isinstance(plan, Write):
+                await backend.wait_for_turn(self.share)
+            self._task, began_s = None, perf_counter()
+            self._carry_out(plan)
+            backend.charge(began_s)
+        except Exception as failure:
+            self._task = None
+            self._fail(_rejection(failure) if isinstance(failure, DecodeError) else failure)
+
+    def _carry_out(self, plan: Any) -> None:
+        if isinstance(plan, Write):
+            plan.backend.submit_with(plan.command, self._on_outcome)
+        elif isinstance(plan, Read):
+            self._read = plan
+            if plan.is_linearizable:
+                self.backend.start_read_barrier(self._on_barrier)
+            else:
+                self._on_barrier(None)
+        else:
+            self._spawn(plan)
 
     # The replica calls the next two while it applies entries: an exception would stop the member.
 
@@ -349,10 +388,8 @@ class Call:
         began_s = perf_counter()
         try:
             return self._take_request()
-        except TooManyFields:
-            raise RpcError(*errors.TOO_MANY_OPS) from None
         except DecodeError as error:
-            raise RpcError(Code.INVALID_ARGUMENT, f"cannot decode the request: {error}") from None
+            raise _rejection(error) from None
         finally:
             self.backend.charge(began_s)
 
@@ -464,8 +501,15 @@ class Call:
         return pieces
 
 
+def _rejection(error: DecodeError) -> RpcError:
+    if isinstance(error, TooManyFields):
+        return RpcError(*errors.TOO_MANY_OPS)
+    return RpcError(Code.INVALID_ARGUMENT, f"cannot decode the request: {error}")
+
+
 def memory_of(request: Any, size: int) -> int:
     """Estimate what a decoded request of this size takes while its call is in progress."""
     if size <= UNCOUNTED_REQUEST_BYTES:
         return 0
-    return size + (min(DECODED_FACTOR * size, MAX_DECODED_BYTES) if may_be_large(request) else 0)
+    has_lists = type(request) is LongTxn or may_be_large(request)
+    return size + (min(DECODED_FACTOR * size, MAX_DECODED_BYTES) if has_lists else 0)

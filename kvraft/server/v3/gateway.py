@@ -13,12 +13,13 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
 from kvraft.core.mvcc.errors import Code, RpcError
+from kvraft.core.mvcc.messages import TxnRequest
 from kvraft.core.mvcc.slices import Steps
 from kvraft.lib import protobuf, protobuf_json
 from kvraft.server.api.access import client_address
 from kvraft.server.http.buffers import Reservation
 from kvraft.server.http.response import JSON, STATUS_TEXT
-from kvraft.server.v3.call import Call, Method, memory_of
+from kvraft.server.v3.call import Call, LongTxn, Method, memory_of
 from kvraft.server.v3.grpc import encode_message, message_too_large
 
 if TYPE_CHECKING:
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
 
 MAX_CHUNK_BYTES: Final = 4 << 20  # a larger response is split into chunks: 2 ms of copying each
 JSON_OVERHEAD_BYTES: Final = 64 << 10  # names and punctuation, beside the base64 of a message
+LONG_TXN_OBJECTS: Final = 1000  # of JSON, decoded in 4 ms; a Txn without nesting has 640
 
 BINARY_REQUEST: Final = b"application/x-kvraft-protobuf"  # in Content-Type: one plain message
 BINARY_RESPONSE: Final = b"application/x-kvraft-grpc"  # in Accept: length-prefixed messages
@@ -145,7 +147,9 @@ class GatewayCall(Call):
         if self._exchange.content_type == BINARY_REQUEST:
             if self._has_request or not self.input_ended:
                 return [], body
-            return [protobuf.decode(request, body, max_fields)], b""
+            return [self._decode_binary(body)], b""
+        if request is TxnRequest and self.input_ended and body.count(b"{") > LONG_TXN_OBJECTS:
+            return [LongTxn(protobuf_json.decode_in_slices(request, body, 2 * max_fields))], b""
         try:
             return protobuf_json.decode_all(request, body, 2 * max_fields), b""
         except protobuf.TrailingData as trailing:

@@ -131,8 +131,7 @@ class GrpcCall(Call):
                     data = decompress(self._encoding, data, self.backend.max_message_bytes)
                     if not self._stream.has_room_for(len(data)):
                         raise RpcError(*TOO_MANY_REQUESTS)
-                message = self.method.request
-                request = protobuf.decode(message, data, self.backend.max_fields_of(message))
+                request = self._decode_binary(data)
                 if memory := memory_of(request, len(data)):
                     self._request_bytes = memory
                     self._stream.count_input(memory)

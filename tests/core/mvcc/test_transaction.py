@@ -1,4 +1,4 @@
-"""The size of a transaction's results. `test_model` has what transactions read and write."""
+"""The size of transactions and their results. `test_model` has what they read and write."""
 
 import tracemalloc
 
@@ -82,3 +82,11 @@ def test_keys_only_does_not_copy_the_records():
     assert peak_bytes < 30 * 20 * KEY_COUNT
     kvs = response.responses[0].response_txn.responses[0].response_range.kvs
     assert kvs[:2] == [kvs[0], kvs[1]] == [m.KeyValue(key, 2, 2, 1) for key in (b"k000", b"k001")]
+
+
+def test_long_command_is_decoded_in_slices():
+    store, payload = MvccStore(), encode(txn=m.TxnRequest(failure=ranges(ALL, 1000)))
+    slice_count = 1
+    while store.apply(payload, responds=True) is None:
+        slice_count += 1
+    assert slice_count > 5

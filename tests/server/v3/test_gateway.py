@@ -255,3 +255,11 @@ async def test_an_open_body_is_limited(server):
     await client.watch(open_body(b"watch", b'{"create_request":{"key":"aw=="}}{'))
     response = await client.request(chunk(b" " * 2 * server.backend.max_message_bytes))
     assert json.loads(response.body.splitlines()[-1])["error"]["code"] == 8
+
+
+@pytest.mark.parametrize(("key", "status"), [("aw==", 200), ("?", 400)])
+async def test_long_txn_is_served_or_rejected(server, key, status):
+    reads = [{"request_txn": {"failure": [{"request_range": {"key": "aw=="}}] * 30}}] * 30
+    body = json.dumps({"success": [*reads, {"request_put": {"key": key}}]}).encode()
+    response = await server.connect(Client).request(post(b"kv/txn", body))
+    assert (response.status, server.backend.store.keyspace.puts) == (status, status == 200)

@@ -164,6 +164,32 @@ async def test_nested_transactions_may_use_their_whole_allowance(server, count, 
 
 
 @pytest.mark.ci
+@pytest.mark.parametrize(
+    ("tail", "status"),
+    [
+        (b"", OK),
+        (b"\x12", (3, "cannot decode the request: unexpected end of the message")),
+        (b"\x12\x00", errors.KEY_NOT_FOUND),
+        (b"\x50\x00" * 40_000, errors.TOO_MANY_OPS),
+    ],
+    ids=["valid", "truncated", "empty operation", "too many fields"],
+)
+async def test_long_txn_is_decoded_in_slices(server, tail, status):
+    client = server.connect(Client)
+    await client.put(b"")
+    slots = client.protocol.share.long_jobs
+    for _ in range(SHARE_LONG_JOBS):
+        await slots.acquire()
+    reads = [mvcc.RequestOp(request_range=mvcc.RangeRequest(b"k"))] * 60
+    nested = [mvcc.RequestOp(request_txn=mvcc.TxnRequest(failure=reads))] * 40
+    stream = client.open(TXN, framed(protobuf.encode(mvcc.TxnRequest(success=nested)) + tail))
+    await until(lambda: slots._waiters)
+    assert server.backend.store.keyspace.txns == 0
+    slots.release()
+    assert await client.status(stream) == status
+
+
+@pytest.mark.ci
 async def test_messages_are_independent_of_frames(server):
     client = server.connect(Client)
     body = b"".join(framed(mvcc.LeaseRef(number)) for number in (1, 2, 3))
