@@ -35,6 +35,7 @@ DIRECTORY_MODE: Final = 0o700
 FILE_MODE: Final = 0o600
 
 _MAX_ZERO_BYTES: Final = 512 << 10  # written at once; a longer extension begins with a hole
+_ZERO_PAGE: Final = bytes(4096)
 _NO_SPACE: Final = frozenset((errno.ENOSPC, errno.EDQUOT))
 # From file systems that cannot sync a directory: VM shared folders, some CIFS and FUSE mounts.
 _NO_DIRECTORY_SYNC: Final = frozenset(
@@ -147,7 +148,10 @@ class PosixFiles:
         # Not ftruncate or fallocate: after those, the first write to each block still changes the
         # file system's metadata, which doubles the time of its sync.
         start = max(os.fstat(handle).st_size, size - _MAX_ZERO_BYTES)
-        os.pwrite(handle, bytes(max(0, size - start)), start)
+        # Page by page: Linux caches one large write in large folios, and each later sync of a
+        # small record then writes a whole folio to the disk.
+        for offset in range(start, size, len(_ZERO_PAGE)):
+            os.pwrite(handle, _ZERO_PAGE[: size - offset], offset)
 
     def open_read(self, path: str) -> int:
         return os.open(path, os.O_RDONLY | os.O_CLOEXEC)

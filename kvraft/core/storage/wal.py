@@ -462,8 +462,6 @@ class Wal:
         chain = framer.chain
         offset = framer.offset
         data = framer.frame(kind, index, payload)
-        if framer.offset > self._preallocated_bytes:
-            self._preallocate(len(data))
         try:
             written = self._files.write(self._handle, data)
             if written != len(data):
@@ -471,6 +469,8 @@ class Wal:
         except OSError as error:
             framer.chain = chain
             self._undo_write(offset, error)
+        if framer.offset > self._preallocated_bytes:
+            self._preallocate(len(data))
         try:
             self._files.sync(self._handle)
         except OSError as error:
@@ -479,7 +479,7 @@ class Wal:
             self._undo_write(offset, error)
 
     def _preallocate(self, record_bytes: int) -> None:
-        """Extend the file beyond the next record. Most of the file remains records, so that readers
+        """Extend the file beyond the last record. Most of the file remains records, so that readers
         see few zeros and its size stays meaningful.
         """
         if self._segment_bytes < WAL_PREALLOCATE_BYTES:
