@@ -327,7 +327,7 @@ class Driver:
 
     def send(self, frames: list[Frame]) -> None:
         if self._commit_delay is not None:
-            frames = self._commit_delay.filter(frames, monotonic())
+            frames = self._commit_delay.filter(frames, monotonic(), self._replica.core.voter_peers)
         self._transmit(frames)
 
     def _transmit(self, frames: list[Frame]) -> None:

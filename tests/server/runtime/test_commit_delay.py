@@ -1,4 +1,4 @@
-"""When the commit index waits for the next entries, and when it is sent at once."""
+"""When a commit index or a heartbeat is held, and when it is sent at once."""
 
 from __future__ import annotations
 
@@ -7,7 +7,8 @@ import asyncio
 import pytest
 
 from kvraft.core.raft.entry import Entry
-from kvraft.core.raft.message import Append, ReadReply
+from kvraft.core.raft.message import Append, Heartbeat, ReadReply
+from kvraft.core.raft.progress import Progress
 from kvraft.core.replica.forwarder import ForwardReply, ForwardVerdict
 from kvraft.server.runtime.commit_delay import HOLD_S, MIN_RUN_APPENDS, CommitDelay
 
@@ -86,3 +87,60 @@ async def test_nothing_is_sent_after_cancel():
     leader.delay.cancel()
     await asyncio.sleep(3 * HOLD_S)  # timers run in order, so the canceled one would have run
     assert leader.released.empty()
+
+
+def heartbeat(to, read_round):
+    return Heartbeat(to, 1, 1, 0, read_round, 0)
+
+
+class ReadingLeader(Leader):
+    def __init__(self, voters, learners=()):
+        super().__init__()
+        self.voters = [Progress(member, 1, 0, 1, 1) for member in voters]
+        self.followers = [*voters, *learners]
+        self.round = 0
+
+    def read(self, replying, after_s=HOLD_S / 2):
+        """Return the followers that are sent the heartbeat at once."""
+        self.round += 1
+        self.now_s += after_s
+        frames = [heartbeat(member, self.round) for member in self.followers]
+        sent = [frame.to for frame in self.delay.filter(frames, self.now_s, self.voters)]
+        for voter in self.voters:
+            if voter.member in replying:
+                voter.read_round = self.round
+        return sent
+
+
+async def test_occasional_heartbeats_go_to_all_members():
+    leader = ReadingLeader([2, 3], learners=[4])
+    for _ in range(20):
+        assert leader.read([2], after_s=2 * HOLD_S) == [2, 3, 4]
+
+
+@pytest.mark.parametrize(
+    ("voters", "fastest"), [([2], [2]), ([2, 3], [3]), ([2, 3, 4], [2, 4]), ([2, 3, 4, 5], [4, 5])]
+)
+async def test_run_of_reads_sends_heartbeats_to_the_fastest_majority(voters, fastest):
+    leader = ReadingLeader(voters, learners=[9])
+    assert leader.read(fastest) == [*voters, 9]
+    for _ in range(20):
+        assert leader.read(fastest) == fastest
+    others = [member for member in leader.followers if member not in fastest]
+    assert await leader.released.get() == [heartbeat(member, leader.round) for member in others]
+
+
+async def test_voter_that_stops_replying_is_replaced():
+    leader = ReadingLeader([2, 3])
+    leader.read([2, 3])
+    assert leader.read([]) == [2]
+    assert await leader.released.get() == [heartbeat(3, leader.round)]
+    leader.voters[1].read_round = leader.round
+    assert leader.read([3]) == [3]
+
+
+async def test_append_does_not_supersede_a_held_heartbeat():
+    leader = ReadingLeader([2, 3])
+    leader.read([2])
+    leader.read([2])
+    assert leader.delay.filter([entries(3, 1)], leader.now_s) == [heartbeat(3, 2), entries(3, 1)]
