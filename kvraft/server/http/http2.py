@@ -1,8 +1,9 @@
 """One HTTP/2 connection (RFC 9113): frames, streams and flow control.
 
 Each new stream gets a `StreamHandler`: a gRPC call from `Port.open_call`, any other request from
-`Port.open_request`. Output is collected, and written after the input that caused it, or once per
-event loop iteration. Streams with queued data take turns, so a blocked one delays no other.
+`Port.open_request`. Output is collected, and written after the input that caused it, once per
+event loop iteration, or after a batch of responses. Streams with queued data take turns, so a
+blocked one delays no other.
 
 Limits: a stream's unconsumed input is limited by its window, and all input and output by the port's
 totals. The last fifth of each total is reserved for connections that hold little. Input is not read
@@ -58,6 +59,9 @@ CREDIT_BYTES: Final = 32 << 10  # consumed input is returned in one WINDOW_UPDAT
 CONNECTION_WINDOW_BYTES: Final = 16 << 20  # in flight; it is returned on arrival
 WRITE_SLICE_BYTES: Final = 256 << 10  # framed and written per iteration: 0.5 ms with TLS
 TURN_FRAMES: Final = 32  # parsed in a row while other connections wait: about a millisecond
+# Written together, at most: the client handles them and sends its next requests, while the server
+# works on the others. A write for fewer would cost more than that gains.
+WRITE_BATCH_RESPONSES: Final = 16
 FRAME_OVERHEAD_BYTES: Final = 250  # of that slice for each frame, so that tiny frames count too
 FRAME_COST_US: Final = 5  # of receiving a frame, apart from its payload (see `scheduling`)
 STREAM_COST_US: Final = 75  # of a whole small call
@@ -252,6 +256,7 @@ class Http2Connection(asyncio.Protocol):
         self._send_window = _DEFAULT_WINDOW
         self._sendable: dict[Stream, None] = {}  # have data and window; in turn
         self._output: list[bytes] = []
+        self._output_responses = 0  # see `write_if_batch_is_full`
         self._allowance = WRITE_SLICE_BYTES  # of data until the next write
         self._flush_scheduled = False
         self._parse_scheduled = False
@@ -687,6 +692,12 @@ class Http2Connection(asyncio.Protocol):
                 self._send(WINDOW_UPDATE, 0, stream.id, _uint32(room))
         self._close_stream(stream)
 
+    def write_if_batch_is_full(self) -> None:
+        """Count a response that need not wait for the others of this event loop iteration."""
+        self._output_responses += 1
+        if self._output_responses >= WRITE_BATCH_RESPONSES:
+            self._write_output()
+
     def send_now(self, stream: Stream, data: bytes) -> bool:
         """Send data in one frame, unless it has to queue for a window or for its turn."""
         size = len(data)
@@ -727,15 +738,19 @@ class Http2Connection(asyncio.Protocol):
             self._send_queued(stream)
         self._allowance = WRITE_SLICE_BYTES
         self._flush_scheduled = False
-        if self._output and not self.transport.is_closing():
-            output, self._output = b"".join(self._output), []
-            self.transport.write(output)
+        self._write_output()
         if self._can_send_data():
             self._flush_scheduled = True
             self.port.budget.spend_on_bytes(WRITE_SLICE_BYTES)
             self.port.budget.later(self._flush)
         elif self._final_stream >= 0 and not self._streams:
             self._close()
+
+    def _write_output(self) -> None:
+        self._output_responses = 0
+        if self._output and not self.transport.is_closing():
+            output, self._output = b"".join(self._output), []
+            self.transport.write(output)
 
     def _can_send_data(self) -> bool:
         can_write = not (self._writing_paused or self._closing)

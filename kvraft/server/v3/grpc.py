@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from kvraft.core.mvcc.errors import TOO_MANY_REQUESTS, Code, RpcError
 from kvraft.core.mvcc.slices import Steps
+from kvraft.core.replica.outcomes import Unavailable
 from kvraft.lib import protobuf
 from kvraft.server.api.access import client_address, common_name
 from kvraft.server.http.http2 import GRPC_HEADERS, PREFACE, READ_ONLY_PREFACE, Stream, grpc_status
@@ -139,6 +140,11 @@ class GrpcCall(Call):
         if buffer and self.input_ended:
             raise RpcError(Code.INTERNAL, "grpc: the last message is truncated")
         return None
+
+    def _on_barrier(self, problem: Unavailable | None) -> None:
+        super()._on_barrier(problem)
+        # Not after writes: clients that return in two groups would pay for two syncs.
+        self._stream.connection.write_if_batch_is_full()
 
     def _is_heavy(self) -> bool:
         return self._stream.connection.is_heavy()

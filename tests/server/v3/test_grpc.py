@@ -105,6 +105,18 @@ async def test_invalid_calls(server):
         await server.released()
 
 
+@pytest.mark.ci
+async def test_responses_to_reads_are_written_before_all_requests_are_served(server):
+    client, written = server.connect(Client), []
+    await client.put(b"v")
+    client.write = written.append
+    streams = range(3, 3 + 4 * h2.WRITE_BATCH_RESPONSES, 2)
+    calls = [(frames.headers(id_, RANGE), *frames.data(id_, GET, h2.END_STREAM)) for id_ in streams]
+    client.send_only(*(frame for call in calls for frame in call))
+    await until(lambda: b"".join(written).count(b"grpc-status") == len(calls))
+    assert max(each.count(b"grpc-status") for each in written) <= h2.WRITE_BATCH_RESPONSES
+
+
 def compressed(data):
     return b"\1" + framed(data)[1:]
 
