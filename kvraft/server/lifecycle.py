@@ -63,6 +63,10 @@ async def _start(settings: ServerSettings, shutdown: Shutdown) -> Server:
         return await _start_proxy(settings, shutdown)
     process.check_descriptor_limit()
     try:
+        if mode is ProcessKind.MEMBER:
+            # Loading its data creates millions of objects and no garbage. Scanning them would take
+            # a fifth of a restart. `GarbageCollector` takes over once the member runs.
+            gc.disable()
         return await start_member(settings, shutdown.fatal, on_removed=lambda: shutdown.begin(0))
     except ClusterFull as full:
         if mode is ProcessKind.MEMBER or settings.discovery_fallback != "proxy":
@@ -262,7 +266,8 @@ class GarbageCollector:
         self._handle: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
-        gc.collect()
+        if gc.isenabled():  # else the caller has ruled out garbage
+            gc.collect()
         gc.freeze()
         gc.disable()
         self._schedule()

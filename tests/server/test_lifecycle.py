@@ -56,6 +56,20 @@ async def test_few_young_objects_are_left_alone(monkeypatch: pytest.MonkeyPatch)
         gc.unfreeze()
 
 
+@pytest.mark.asyncio
+async def test_objects_loaded_without_collection_are_frozen_unscanned() -> None:
+    own = GarbageCollector()
+    gc.disable()
+    try:
+        before = gc.get_stats()
+        own.start()
+        assert gc.get_stats() == before
+        assert gc.get_freeze_count() > 0
+    finally:
+        own.stop()
+        gc.unfreeze()
+
+
 def test_stopping_what_was_never_started_is_harmless() -> None:
     GarbageCollector().stop()
     assert gc.isenabled()
