@@ -144,10 +144,10 @@ def _drops_last_deletion(
         yield [record for record in batch if record.version or record.mod_revision > first]
 
 
-@wraps(MvccRestorer, "_add_record")
-def _restarts_versions(original: Function, restorer: MvccRestorer, row: list[Any]) -> None:
+@wraps(MvccRestorer, "_read_record")
+def _restarts_versions(original: Function, restorer: MvccRestorer, row: list[Any]) -> Any:
     compacted = row[2] < restorer.store.keyspace.compacted
-    original(restorer, [*row[:3], 1, *row[4:]] if compacted else row)
+    return original(restorer, [*row[:3], 1, *row[4:]] if compacted else row)
 
 
 @wraps(MvccStore, "_check_quota")

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterator
-from operator import itemgetter
+from operator import itemgetter, lt
 from typing import Any, Final
 
 from kvraft.core.mvcc.messages import KeyValue
@@ -185,6 +185,24 @@ class KeyIndex:
         if previous.version:
             page.live -= 1
         return previous
+
+    def append_page(self, records: list[KeyValue]) -> bool:
+        """Add records as the last page, which takes no search. False if they do not make one.
+
+        They do if there are enough, and their keys ascend from beyond the greatest known key.
+        """
+        if not PAGE_KEYS // 4 < len(records) <= PAGE_KEYS:
+            return False
+        keys = [record.key for record in records]
+        last_keys = self._pages[-1].keys
+        greatest = last_keys[-1] if last_keys else self._bounds[-1]
+        if not all(map(lt, [greatest, *keys], keys)):
+            return False
+        modified = max(map(MOD_REVISION, records))
+        fingerprints = "".join([_fingerprint(key) for key in keys])
+        self._pages.append(Page(keys, list(records), fingerprints, modified))
+        self._bounds.append(keys[0])
+        return True
 
     def _split(self, number: int) -> None:
         page, half = self._pages[number], PAGE_KEYS // 2

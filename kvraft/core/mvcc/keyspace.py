@@ -109,6 +109,21 @@ class KeySpace:
             if record.mod_revision == self.compacted:
                 self._freed_bytes = self._garbage_bytes
 
+    def extend(self, records: list[KeyValue]) -> None:
+        """Append the records of a snapshot; those that precede the history, a page at a time."""
+        precede_history = all(
+            record.version and record.mod_revision < self.compacted for record in records
+        )
+        if not (precede_history and self.index.append_page(records)):
+            for record in records:
+                self.append(record)
+            return
+        self.record_count += len(records)
+        for record in records:
+            self._written_bytes += size_of(record.key, record.value)
+            if record.lease:
+                self._move_to_lease(record.key, 0, record.lease)
+
     def _move_to_lease(self, key: bytes, old: int, new: int) -> None:
         if old and not self.lease_keys[old].remove(key):
             del self.lease_keys[old]

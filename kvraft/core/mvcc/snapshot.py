@@ -28,13 +28,13 @@ from kvraft.core.mvcc.leases import Lease, LeaseClock, Leases
 from kvraft.core.mvcc.messages import AlarmMember, Caller, KeyValue, Permission
 from kvraft.core.mvcc.slices import BATCH, Meter, Steps
 from kvraft.core.mvcc.store import MvccStore
+from kvraft.lib.protobuf import new_message
 
 SECTION_ROWS: Final = 500  # restoring one takes about 2 ms
 SECTION_ROLES: Final = 4  # each may have thousands of permissions
 SECTION_BYTES: Final = 1 << 20  # a section ends early at large values: 1 ms of copying
 
 HEADER, LEASES, RECORDS, END, AUTH, USERS, ROLES, TOKENS = range(8)
-_RECORD_TYPES: Final = [bytes, int, int, int, bytes, int]
 
 
 class MvccView:
@@ -187,14 +187,15 @@ class MvccRestorer:
             _require(all(lease_id in leases for lease_id in keyspace.lease_keys))
             self.is_complete = True
             return
+        self._row_count += len(rows)
+        if kind == RECORDS:
+            self.store.keyspace.extend([self._read_record(row) for row in rows])
+            return
         for row in rows:
-            self._row_count += 1
             if kind == LEASES:
                 lease = Lease(*_integers(row))
                 _require(lease.id not in self.store.leases.by_id)
                 self.store.leases.put(lease)
-            elif kind == RECORDS:
-                self._add_record(row)
             else:
                 self._add_auth_row(kind, row)
 
@@ -213,17 +214,18 @@ class MvccRestorer:
             digest, deadline_ns, caller = _typed(row, bytes, int, list)
             auth.tokens[digest] = Token(digest, deadline_ns, Caller(*_typed(caller, str, int)))
 
-    def _add_record(self, row: list[Any]) -> None:
-        _require([type(field) for field in row] == _RECORD_TYPES)
-        record, keyspace = KeyValue(*row), self.store.keyspace
-        _require(
-            bool(record.key) and self._last_revision <= record.mod_revision <= keyspace.revision
-        )
+    def _read_record(self, row: Any) -> KeyValue:
+        key, created, modified, version, value, lease = row
+        _require(type(key) is type(value) is bytes)
+        _require(type(created) is type(modified) is type(version) is type(lease) is int)
+        keyspace = self.store.keyspace
+        _require(bool(key) and self._last_revision <= modified <= keyspace.revision)
+        record: KeyValue = new_message(KeyValue, row)
         # A deleted key on a lease could never be detached from it.
-        _require(record.version > 0 or record == KeyValue(record.key, 0, record.mod_revision))
-        if record.mod_revision >= keyspace.compacted:
-            self._last_revision = record.mod_revision
-        keyspace.append(record)
+        _require(version > 0 or record == KeyValue(key, 0, modified))
+        if modified >= keyspace.compacted:
+            self._last_revision = modified
+        return record
 
 
 def _integers(row: list[Any]) -> list[int]:

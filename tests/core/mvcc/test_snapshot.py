@@ -11,6 +11,7 @@ import pytest
 from msgpack import packb, unpackb
 
 from kvraft.core.mvcc import messages as m
+from kvraft.core.mvcc.index import KeyIndex
 from kvraft.core.mvcc.snapshot import SECTION_ROWS
 from kvraft.core.mvcc.store import MvccStore
 from kvraft.core.store.errors import CorruptSnapshot
@@ -80,6 +81,54 @@ def test_closed_view_is_freed_in_slices() -> None:
     assert not store.v3.views
 
 
+def compacted_store() -> MvccStore:
+    """Two sections of keys precede the history, and a third has both. Every tenth key is leased."""
+    store = MvccStore()
+    command(store, grant=m.LeaseGrantRequest(5, 1))
+    for number in range(2 * SECTION_ROWS + 20):
+        lease = 0 if number % 10 else 1
+        store.keyspace.append(m.KeyValue(b"key%04d" % number, 2, 2, 1, b"v", lease))
+    store.keyspace.commit(2)
+    command(store, put=m.PutRequest(b"key0003", b"overwritten"))
+    command(store, compaction=m.CompactionRequest(3))
+    command(store, delete_range=m.DeleteRangeRequest(b"key0010"))
+    return store
+
+
+def test_keys_before_the_history_are_restored_without_searches(monkeypatch) -> None:
+    chunks = list(with_empty_tree(compacted_store()).snapshot().chunks(10))
+    added, add = [], KeyIndex.add
+    monkeypatch.setattr(KeyIndex, "add", lambda *args: added.append(args) or add(*args))
+    Store.restore(chunks)
+    assert len(added) == 21  # the third section
+
+
+def test_store_restored_in_pages_behaves_like_the_original() -> None:
+    original = compacted_store()
+    restored = Store.restore(with_empty_tree(original).snapshot().chunks(10)).v3
+    assert restored.keyspace.index.live_count() == original.keyspace.index.live_count()
+    for request in (
+        {"put": m.PutRequest(b"before all keys", b"v")},
+        {"put": m.PutRequest(b"key0500", b"first of a page", prev_kv=True)},
+        {"revoke": m.LeaseRef(1)},
+        {"compaction": m.CompactionRequest(6)},
+    ):
+        assert command(restored, **request) == command(original, **request)
+        assert keys_of(restored) == keys_of(original)
+        assert restored.keyspace.size_bytes == original.keyspace.size_bytes
+    assert with_empty_tree(restored).digest() == with_empty_tree(original).digest()
+
+
+@pytest.mark.parametrize("fault", ["swapped keys", "swapped sections"])
+def test_unsorted_keys_are_restored_in_order(fault: str) -> None:
+    original = compacted_store()
+    chunks = with_empty_tree(original).snapshot().chunks(10)
+    found = [unpackb(chunk) for chunk in chunks if chunk != PAUSE_CHUNK]
+    items = found[RECORDS][1][1] if fault == "swapped keys" else found
+    items[RECORDS], items[RECORDS + 1] = items[RECORDS + 1], items[RECORDS]
+    assert keys_of(Store.restore(map(packb, found)).v3) == keys_of(original)
+
+
 def test_pauses_are_skipped() -> None:
     chunks = [packb(document) for document in documents()]
     paused = [*chunks[:RECORDS], PAUSE_CHUNK, *chunks[RECORDS:]]
@@ -104,6 +153,9 @@ def test_missing_and_repeated_sections_are_rejected(first: int) -> None:
         pytest.param((V3_HEADER, 1, 2), 6, id="compacted beyond the revision"),
         pytest.param((LEASES, 1, 1, 0, 1), 2, id="a key without its lease"),
         pytest.param((RECORDS, 1, 1, 0, 0), b"", id="an empty key"),
+        pytest.param((RECORDS, 1, 1, 0, 4), "v", id="a value that is text"),
+        pytest.param((RECORDS, 1, 1, 0, 3), 1.0, id="a version that is a float"),
+        pytest.param((RECORDS, 1, 1, 0), [b"a", 2, 2, 1, b"v"], id="a record without its lease"),
         pytest.param((RECORDS, 1, 1, 0, 2), 5, id="history out of order"),
         pytest.param((RECORDS, 1, 1, -1, 5), 1, id="a tombstone with a lease"),
     ],
