@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
-from typing import Any, Final
+from typing import Final
 
 from kvraft.core.mvcc import errors, messages
 from kvraft.core.mvcc.index import interval_end, prefix_end
@@ -39,6 +39,7 @@ SHARED_EVENTS: Final = 16  # of the last read, which are kept for the next watch
 EVENT_OVERHEAD_BYTES: Final = 64  # an upper limit for the encoding beside keys and values
 
 NO_WATCH: Final = -1
+_NO_RESPONSE: Final = WatchResponse()
 
 Interval = tuple[bytes, bytes | None]
 
@@ -79,6 +80,15 @@ class _Read:
         self.last = last
         self.events = events
         self.next_revision = watcher.next_revision
+        self._response = _NO_RESPONSE
+        self._watch_id = self._revision = -1  # of that response
+
+    def response(self, watch_id: int, revision: int) -> WatchResponse:
+        """Return the events as a response; the last one again, if it is equal."""
+        if watch_id != self._watch_id or revision != self._revision:
+            self._watch_id, self._revision = watch_id, revision
+            self._response = WatchResponse(header_at(revision), watch_id, events=self.events)
+        return self._response
 
     def suits(self, watcher: Watcher) -> bool:
         return (
@@ -190,7 +200,7 @@ class WatchHub:
         self._awaiting_progress = {}
         for session in sessions:
             session.wake()
-            if meter.spend(20):
+            if meter.spend(10):
                 yield
 
     def _match(
@@ -367,19 +377,32 @@ class WatchSession:
                 keyspace.unpin(first)
             read = _Read(watcher, first, last, events)
             hub.last_read = read if len(events) <= SHARED_EVENTS else None
-        events, watcher.next_revision = read.events, read.next_revision
+        self._advance(watcher, read)
+        if not read.events:
+            return []
+        response = read.response(watcher.id, hub.revision)
+        if not watcher.allows_fragments:
+            return [response]
+        return (yield from _fragments(response, self._max_message_bytes))
+
+    def next_shared_response(self) -> WatchResponse | None:
+        """As `next_responses`, if another watcher has just read the same events; else None."""
+        read = self._hub.last_read
+        if read is None or not read.events or not self._behind:
+            return None
+        watcher = next(iter(self._behind))
+        if watcher.allows_fragments or not read.suits(watcher):
+            return None
+        self._advance(watcher, read)
+        return read.response(watcher.id, self._hub.revision)
+
+    def _advance(self, watcher: Watcher, read: _Read) -> None:
+        watcher.next_revision = read.next_revision
+        watcher.is_idle = watcher.is_idle and not read.events
         del self._behind[watcher]
         watcher.is_behind = False
         if watcher.next_revision <= watcher.behind_until:
             self.mark_behind(watcher)
-        if not events:
-            return []
-        watcher.is_idle = False
-        fields: Any = (header_at(hub.revision), watcher.id, False, False, 0, "", False, events)
-        response = new_message(WatchResponse, fields)
-        if not watcher.allows_fragments:
-            return [response]
-        return (yield from _fragments(response, self._max_message_bytes))
 
     def _read_events(self, watcher: Watcher, keyspace: KeySpace) -> Steps[list[Event]]:
         """Read whole revisions, and advance the watcher past them."""

@@ -41,10 +41,15 @@ class _Sender:
             and call.is_waiting()
             and self.auth_revision == backend.store.auth.revision
         ):
-            while session.has_short_work() and not (backend.port.budget.full or call.is_blocked()):
-                began_s = perf_counter()
-                responses = finish(session.next_responses())
-                backend.charge(began_s)
+            while not (backend.port.budget.full or call.is_blocked()):
+                if (shared := session.next_shared_response()) is not None:
+                    responses = [shared]
+                elif session.has_short_work():
+                    began_s = perf_counter()
+                    responses = finish(session.next_responses())
+                    backend.charge(began_s)
+                else:
+                    break
                 if len(responses) > 1 or (responses and not call.send_if_small(responses[0])):
                     self.unsent = responses
                     break

@@ -272,3 +272,20 @@ def test_a_compaction_frees_the_sorted_blocks(watched: Watched) -> None:
     while not keyspace.is_trimmed(10):
         keyspace.reclaim()
     assert list(keyspace._blocks) == [BLOCK_RECORDS]
+
+
+def test_a_read_is_shared_only_with_watchers_that_would_repeat_it(watched: Watched) -> None:
+    options = [{}, {"watch_id": 7}, {"prev_kv": True}, {"fragment": True}, {"start_revision": 1}]
+    command(watched.store, put=m.PutRequest(b"a"))
+    assert not watched.hub.needs_dispatch()
+    watched.create(b"a")
+    sessions = [WatchSession(watched.hub, lambda: None, 1 << 20) for _ in options]
+    for session, each in zip(sessions, options, strict=True):
+        session.handle(m.WatchRequest(m.WatchCreateRequest(b"a", **each)))
+    command(watched.store, put=m.PutRequest(b"a"))
+    finish(watched.hub.dispatch())
+    assert watched.session.next_shared_response() is None
+    [first] = watched.responses()
+    shared = [session.next_shared_response() for session in sessions]
+    assert shared == [first, first._replace(watch_id=7), None, None, None]
+    assert [session.has_work() for session in sessions] == [False, False, True, True, True]
