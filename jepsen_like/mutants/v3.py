@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from jepsen_like.mutants.mutant import Function, OneTest, SimRuns, define, replaces, wraps
 from jepsen_like.mutants.situations import ROUGH
-from kvraft.core.mvcc import errors, snapshot
+from kvraft.core.mvcc import errors, snapshot, watch
 from kvraft.core.mvcc.auth import AuthStore
 from kvraft.core.mvcc.errors import RpcError
 from kvraft.core.mvcc.keyspace import KeySpace
@@ -75,10 +75,11 @@ def _splits_revisions(original: Function, session: WatchSession) -> Steps[list[W
     return [one._replace(fragment=False) for one in responses]
 
 
-@wraps(WatchSession, "_read_events")
-def _sorts_by_key(original: Function, *arguments: Any) -> Steps[list[Any]]:
-    events = yield from original(*arguments)
-    return sorted(events, key=lambda event: (event.kv.mod_revision, event.kv.key))
+@wraps(watch, "read_events")
+def _sorts_by_key(original: Function, *arguments: Any) -> Steps[Any]:
+    batch = yield from original(*arguments)
+    batch.events.sort(key=lambda event: (event.kv.mod_revision, event.kv.key))
+    return batch
 
 
 @wraps(WatchSession, "next_responses")

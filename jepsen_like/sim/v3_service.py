@@ -15,7 +15,7 @@ from unittest.mock import patch
 
 from jepsen_like.base import MILLISECOND_NS
 from jepsen_like.sim.observer import Observer
-from kvraft.core.mvcc import index, keyspace, slices, snapshot, store, transaction, watch
+from kvraft.core.mvcc import events, index, keyspace, slices, snapshot, store, transaction, watch
 from kvraft.core.mvcc.errors import RpcError
 from kvraft.core.mvcc.messages import WatchRequest, WatchResponse
 from kvraft.core.mvcc.slices import Steps
@@ -40,7 +40,7 @@ def small_limits(slice_units: int) -> Iterator[None]:
     applies = slice_units and BUILD == "plain"
     limits = {**SMALL_LIMITS, "SLICE_US": slice_units} if applies else {}
     with ExitStack() as stack:
-        for module in (index, keyspace, slices, snapshot, store, transaction, watch):
+        for module in (events, index, keyspace, slices, snapshot, store, transaction, watch):
             for name in limits.keys() & vars(module).keys():
                 stack.enter_context(patch.object(module, name, limits[name]))
         yield

@@ -1,4 +1,11 @@
-"""The Watch service: connects the hub and the sessions of `core.mvcc.watch` to calls."""
+"""The Watch service: connects the hub and the sessions of `core.mvcc.watch` to calls.
+
+Each stream has a task, which handles its requests and sends its events as fast as the client reads.
+Most changes are small and find that task idle, so the dispatch sends them itself (`_Sender`).
+
+Invariants: one dispatch runs at a time; a session is used by its task, or by its sender while that
+task waits; no event is sent under permissions that have changed without a new check.
+"""
 
 from __future__ import annotations
 
@@ -10,10 +17,10 @@ from typing import TYPE_CHECKING, Final
 
 from kvraft.core.mvcc import errors
 from kvraft.core.mvcc.errors import Code, RpcError
-from kvraft.core.mvcc.index import interval_end
+from kvraft.core.mvcc.intervals import Interval
 from kvraft.core.mvcc.messages import READ, Caller, WatchCreateRequest, WatchRequest, WatchResponse
 from kvraft.core.mvcc.slices import Meter, Steps, advance, finish
-from kvraft.core.mvcc.watch import NO_WATCH, Interval, WatchHub, WatchSession
+from kvraft.core.mvcc.watch import WatchHub, WatchSession, rejection, watched_interval
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -21,6 +28,9 @@ if TYPE_CHECKING:
     from kvraft.server.v3.backend import Backend
     from kvraft.server.v3.call import Call
 
+AUTHORIZE_COST_US: Final = 10  # of one watcher
+
+# etcd gives these errors as the reason of a rejection, in the format of Go's gRPC library.
 _DENIED: Final = f"rpc error: code = PermissionDenied desc = {errors.PERMISSION_DENIED[1]}"
 _INVALID_TOKEN: Final = f"rpc error: code = Unauthenticated desc = {errors.INVALID_TOKEN[1]}"
 
@@ -29,46 +39,56 @@ class _Sender:
     """Sends the new events of an idle stream without resuming its task, which costs more."""
 
     def __init__(self, call: Call) -> None:
-        self.call = call
+        self._call = call
         self.auth_revision = call.backend.store.auth.revision  # that permits its watchers
         self.idle_session: WatchSession | None = None  # while the task waits for work
-        self.unsent: list[WatchResponse] = []  # left to the task
+        self.unsent: list[WatchResponse] = []  # the task must send these first
+
+    def is_authorized(self) -> bool:
+        """False if users or roles have changed since the watchers were last checked."""
+        return self.auth_revision == self._call.backend.store.auth.revision
 
     def on_work(self) -> None:
-        call, session, backend = self.call, self.idle_session, self.call.backend
-        if (
-            session is not None
-            and call.is_waiting()
-            and self.auth_revision == backend.store.auth.revision
-        ):
-            while not (backend.port.budget.full or call.is_blocked()):
-                if (shared := session.next_shared_response()) is not None:
-                    responses = [shared]
-                elif session.has_short_work():
-                    began_s = perf_counter()
-                    responses = finish(session.next_responses())
-                    backend.charge(began_s)
-                else:
-                    break
-                if len(responses) > 1 or (responses and not call.send_if_small(responses[0])):
-                    self.unsent = responses
-                    break
+        """Do the session's short work, and wake the task if any is left."""
+        session = self.idle_session
+        if session is not None and self._call.is_waiting() and self.is_authorized():
+            while self._send_next(session):
                 if not session.has_work():
                     return
-        call.wake()
+        self._call.wake()
+
+    def _send_next(self, session: WatchSession) -> bool:
+        """Serve one watcher; False if the task has to take over."""
+        call, backend = self._call, self._call.backend
+        if backend.port.budget.full or call.is_blocked():
+            return False
+        if (shared := session.next_shared_response()) is not None:
+            responses = [shared]
+        elif session.has_short_work():
+            began_s = perf_counter()
+            responses = finish(session.next_responses())
+            backend.charge(began_s)
+        else:
+            return False
+        if len(responses) > 1 or (responses and not call.send_if_small(responses[0])):
+            self.unsent = responses
+            return False
+        return True
 
 
 class WatchService:
+    """The watches of a member or observer, whose owner runs both `*_forever` coroutines."""
+
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
         self._hub: WatchHub | None = None  # created for the first watch
         self._sessions: dict[WatchSession, Callable[[], None]] = {}  # with what wakes their tasks
         self._dispatch: Steps[None] | None = None  # that is in progress
-        self._changed = asyncio.Event()
-        self._notification_round = 0
+        self._changed = asyncio.Event()  # `dispatch_forever` has work
+        self._notification_round = 0  # counts the intervals of progress notifications
 
     def on_change(self) -> None:
-        """Called after the replica has applied entries or a snapshot, or a session has closed."""
+        """Begin a dispatch. Call this after applying entries or a snapshot; it does not block."""
         hub = self._hub
         if hub is None or self._dispatch is not None or not hub.needs_dispatch():
             return
@@ -87,6 +107,7 @@ class WatchService:
         return len(self._sessions), 0 if self._hub is None else self._hub.watcher_count
 
     async def dispatch_forever(self) -> None:
+        """Run the slices that `on_change` has left, and dispatch what has changed meanwhile."""
         while True:
             await self._changed.wait()
             self._changed.clear()
@@ -96,12 +117,14 @@ class WatchService:
                 self._dispatch = None
 
     async def notify_forever(self) -> None:
+        """Have each stream send its progress notifications, once per configured interval."""
         while True:
             await asyncio.sleep(self._backend.config.progress_notify_s)
             self._notification_round += 1
             await self.wake_all()
 
     async def wake_all(self) -> None:
+        """Make each stream check its permissions and notifications, one per loop iteration."""
         for wake in list(self._sessions.values()):
             wake()
             await asyncio.sleep(0)
@@ -110,6 +133,7 @@ class WatchService:
     def _session(
         self, wake: Callable[[], None], on_work: Callable[[], None]
     ) -> Iterator[WatchSession]:
+        """Open a session. `wake_all` calls `wake`, and the hub calls `on_work`."""
         backend = self._backend
         if self._hub is None:
             self._hub = WatchHub(lambda: backend.store.keyspace)
@@ -123,20 +147,23 @@ class WatchService:
             self.on_change()
 
     async def watch(self, call: Call) -> None:
-        """Serve one stream. Requests and events take turns, so that neither starves the other."""
+        """Serve one stream. Requests and events take turns, so that neither starves the other.
+
+        It runs until the call ends, also after the client's last request. Raises RpcError.
+        """
         backend, notified = self._backend, self._notification_round
         sender = _Sender(call)
         with self._session(call.wake, sender.on_work) as session:
             while True:
                 await backend.wait_for_turn(call.share)
-                request = call.poll()
+                request: WatchRequest | None = call.poll()
                 responses = [] if request is None else await self._handle(call, session, request)
                 if session.has_work():
                     responses += await backend.run(session.next_responses(), call.share)
                 elif notified != self._notification_round:
                     notified = self._notification_round
                     responses += session.progress_notifications()
-                elif request is None and sender.auth_revision == backend.store.auth.revision:
+                elif request is None and sender.is_authorized():
                     sender.idle_session = session
                     try:
                         await call.wait()
@@ -144,7 +171,7 @@ class WatchService:
                         sender.idle_session = None
                     responses, sender.unsent = sender.unsent, []
                     await call.wait_until_unblocked()
-                while sender.auth_revision != backend.store.auth.revision:
+                while not sender.is_authorized():
                     sender.auth_revision = backend.store.auth.revision
                     await backend.run(self._reauthorize(session, call.caller))
                 for response in responses:
@@ -155,23 +182,24 @@ class WatchService:
     ) -> list[WatchResponse]:
         backend, create = self._backend, request.create_request
         if create is not None and backend.store.auth.is_enabled:
-            key = create.key or b"\0"
-            interval = key, interval_end(key, create.range_end)
+            interval = watched_interval(create)
             if self._denial(call.caller, interval):
-                await backend.catch_up()
+                await backend.catch_up()  # the permission may have been granted just now
             if reason := self._denial(call.caller, interval):
-                return [WatchResponse(backend.local_header(), NO_WATCH, True, True, 0, reason)]
+                return [rejection(backend.store.keyspace.revision, reason)]
         return session.handle(request)
 
     def _reauthorize(self, session: WatchSession, caller: Caller) -> Steps[None]:
-        """End the stream if a watcher is no longer permitted. Go's client would close a canceled
-        watcher without an error; this way it creates all again, and reports the denied one.
+        """End the stream with an RpcError if a watcher is no longer permitted.
+
+        Go's client would close a canceled watcher without an error. This way it creates all
+        watchers again, and reports the denied one.
         """
         meter = Meter()
         for watcher in session.watchers():
-            if self._denial(caller, watcher.interval):
+            if self._denial(caller, watcher.selection.interval):
                 raise RpcError(*errors.WATCH_REVOKED)
-            if meter.spend(10):
+            if meter.spend(AUTHORIZE_COST_US):
                 yield
 
     def _denial(self, caller: Caller, interval: Interval) -> str:
@@ -183,7 +211,10 @@ class WatchService:
         return ""
 
     async def wait_for_event(self, request: WatchCreateRequest) -> WatchResponse:
-        """Return a watcher's first response that has events, or that cancels it."""
+        """Return a watcher's first response that has events, or that cancels it.
+
+        Locks and elections wait with this. It checks no permissions.
+        """
         woken = asyncio.Event()
         with self._session(woken.set, woken.set) as session:
             responses = session.handle(WatchRequest(request))

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from kvraft.core.mvcc import events as events_module
 from kvraft.core.mvcc import index, keyspace, slices, snapshot, transaction, validation, watch
 from kvraft.core.mvcc import messages as m
 from kvraft.core.mvcc import store as store_module
@@ -310,7 +311,16 @@ def run(seed: int, runs: int) -> None:
 
 @pytest.mark.parametrize("runs", [5, pytest.param(80, marks=pytest.mark.slow)])
 def test_with_tiny_pages_and_slices(monkeypatch: pytest.MonkeyPatch, seed: int, runs: int) -> None:
-    for module in (index, keyspace, slices, snapshot, store_module, transaction, watch):
+    for module in (
+        events_module,
+        index,
+        keyspace,
+        slices,
+        snapshot,
+        store_module,
+        transaction,
+        watch,
+    ):
         for name in TINY.keys() & vars(module).keys():
             monkeypatch.setattr(module, name, TINY[name])
     run(seed, runs)

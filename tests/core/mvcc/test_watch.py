@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from kvraft.core.mvcc import messages as m
+from kvraft.core.mvcc.events import RESPONSE_REVISIONS
 from kvraft.core.mvcc.keyspace import BLOCK_RECORDS, KeySpace
 from kvraft.core.mvcc.slices import BATCH, collect, finish
 from kvraft.core.mvcc.store import MvccStore
@@ -17,7 +18,6 @@ from kvraft.core.mvcc.watch import (
     MAX_WATCH_KEY_BYTES,
     MAX_WATCHERS,
     NO_WATCH,
-    RESPONSE_REVISIONS,
     WatchHub,
     WatchSession,
 )

@@ -1,0 +1,112 @@
+"""Turns a part of the history into the events of one watch response.
+
+Nothing here knows a watcher: the same selection and revisions give the same events, so `watch` can
+hand one read to many watchers.
+
+Invariant: events are in the order of their writing, and a batch never holds part of a revision.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from kvraft.core.mvcc.intervals import Interval, is_single_key
+from kvraft.core.mvcc.keyspace import KeySpace
+from kvraft.core.mvcc.messages import DELETE, PUT, Event, KeyValue, WatchResponse
+from kvraft.core.mvcc.slices import BATCH, Meter, Steps
+from kvraft.lib.protobuf import new_message
+
+RESPONSE_REVISIONS: Final = 1000  # of one response, as in etcd
+RESPONSE_BYTES: Final = 512 << 10  # no further revision is added; clients accept 4 MiB by default
+READ_REVISIONS: Final = 1 << 16  # searched for one response, while the stream's other watchers wait
+EVENT_OVERHEAD_BYTES: Final = 64  # an upper limit for the encoding beside keys and values
+EVENT_COST_US: Final = 2  # building one event
+
+
+class Selection(NamedTuple):
+    """Which changes become events, and what these contain."""
+
+    interval: Interval
+    wants_puts: bool
+    wants_deletes: bool
+    prev_kv_after: int | None  # events of later revisions have the previous value; None: none has
+
+
+class EventBatch(NamedTuple):
+    """The events of consecutive revisions."""
+
+    events: list[Event]
+    next_revision: int  # the first one that the batch does not cover
+
+
+def read_events(
+    keyspace: KeySpace, selection: Selection, first: int, last: int
+) -> Steps[EventBatch]:
+    """Read the revisions from `first` on: up to `last`, or until the response is full.
+
+    The caller has pinned `first`. A batch may be empty although later revisions have events.
+    """
+    start, end = selection.interval
+    changes: Iterable[tuple[list[KeyValue], int]]
+    if is_single_key(selection.interval):
+        versions = keyspace.changes_of(start, first, last)
+        changes = [(versions, 1)]
+        if len(versions) == BATCH:
+            last = versions[-1].mod_revision
+    else:
+        last = min(last, first + READ_REVISIONS - 1)
+        changes = keyspace.changes_in(start, end, first, last)
+    events: list[Event] = []
+    size_bytes = revision_count = revision = 0
+    meter = Meter()
+    for records, cost_us in changes:
+        if meter.spend(cost_us):
+            yield
+        for record in records:
+            if record.mod_revision != revision:
+                revision = record.mod_revision
+                if size_bytes >= RESPONSE_BYTES or revision_count == RESPONSE_REVISIONS:
+                    return EventBatch(events, next_revision=revision)
+                revision_count += 1
+            if selection.wants_puts if record.version else selection.wants_deletes:
+                event = _event(keyspace, record, selection.prev_kv_after)
+                events.append(event)
+                size_bytes += _size_of(event)
+            if meter.spend(EVENT_COST_US):
+                yield
+    return EventBatch(events, next_revision=max(first, last + 1))
+
+
+def fragments(response: WatchResponse, max_bytes: int) -> Steps[list[WatchResponse]]:
+    """Split a response between its events. All parts but the last are marked as fragments.
+
+    Only a part with a single event can exceed `max_bytes`.
+    """
+    parts: list[list[Event]] = [[]]
+    size_bytes, meter = 0, Meter()
+    for event in response.events:
+        size_bytes += _size_of(event)
+        if size_bytes > max_bytes and parts[-1]:
+            parts.append([])
+            size_bytes = _size_of(event)
+        parts[-1].append(event)
+        if meter.spend(1):
+            yield
+    return [response._replace(events=part, fragment=part is not parts[-1]) for part in parts]
+
+
+def _event(keyspace: KeySpace, record: KeyValue, prev_kv_after: int | None) -> Event:
+    previous = None
+    if prev_kv_after is not None and record.mod_revision > prev_kv_after:
+        previous = keyspace.index.get(record.key, record.mod_revision - 1)
+    kind = PUT if record.version else DELETE
+    return new_message(Event, (kind, record, previous))
+
+
+def _size_of(event: Event) -> int:
+    size_bytes = 0
+    for record in (event.kv, event.prev_kv):
+        if record is not None:
+            size_bytes += len(record.key) + len(record.value) + EVENT_OVERHEAD_BYTES
+    return size_bytes
