@@ -15,7 +15,7 @@ from __future__ import annotations
 from asyncio import AbstractEventLoop
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Protocol, runtime_checkable
 
 from kvraft.core.auth.model import USERS
 from kvraft.core.replica.outcomes import Unavailable
@@ -103,13 +103,22 @@ class BackupResponse:
             self.resume()
 
 
+@runtime_checkable
+class BackupSource(Protocol):
+    """A service that makes backups. An observer is none: it forwards these requests."""
+
+    def begin_backup(self, *, passwords: bool = True, v3_users: bool = True) -> Backup:
+        """Freeze what this member has applied, with or without the hashes of passwords."""
+
+
 class BackupRoute:
     """Serves `/v2/admin/backup`."""
 
-    __slots__ = ("_loop", "_running", "_service")
+    __slots__ = ("_loop", "_running", "_service", "_source")
 
-    def __init__(self, service: Service, loop: AbstractEventLoop) -> None:
+    def __init__(self, service: Service, source: BackupSource, loop: AbstractEventLoop) -> None:
         self._service = service
+        self._source = source
         self._loop = loop
         self._running = 0
 
@@ -167,7 +176,7 @@ class BackupRoute:
             self._reject(exchange, _BUSY)
             return
         try:
-            backup = self._service.begin_backup(passwords=passwords, v3_users=v3_users)
+            backup = self._source.begin_backup(passwords=passwords, v3_users=v3_users)
         except MachineNotSaved as error:
             self._reject(exchange, str(error))
             return
@@ -202,4 +211,5 @@ class BackupRoute:
 def add_backup_route(
     router: Router[MemberConnection], service: Service, loop: AbstractEventLoop
 ) -> None:
-    router.add(PATH, (b"GET", b"HEAD"), BackupRoute(service, loop))
+    if isinstance(service, BackupSource):
+        router.add(PATH, (b"GET", b"HEAD"), BackupRoute(service, service, loop))

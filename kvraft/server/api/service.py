@@ -151,9 +151,6 @@ class Service(Protocol):
     def observer_stats(self) -> dict[str, object]:
         """The document of `/v2/stats/observers`: who follows this member, directly or not."""
 
-    def begin_backup(self, *, passwords: bool = True, v3_users: bool = True) -> Backup:
-        """Freeze what this member has applied, with or without the hashes of passwords."""
-
     def accepting(self) -> bool:
         """False until this member may authorize and serve requests.
 

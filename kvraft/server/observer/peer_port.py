@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from kvraft.core.replica import membership
 from kvraft.lib.go.json_encoding import go_json
@@ -19,13 +19,12 @@ from kvraft.server.transport.listener import Document
 if TYPE_CHECKING:
     from kvraft.server.observer.follower import SourceFollower
     from kvraft.server.observer.replica import ObserverState
-    from kvraft.server.transport.handshake import Hello
 
 _log = logger("observer")
 
 
 class ObserverPeers:
-    """Implements `transport.listener.PeerPort` for other observers."""
+    """Implements `transport.ports.PeerPort` for other observers."""
 
     def __init__(self, state: ObserverState, follower: SourceFollower, max_observers: int) -> None:
         self._state = state
@@ -55,20 +54,3 @@ class ObserverPeers:
 
     def warn(self, text: str) -> None:
         _log.warning("%s", text)
-
-    def receive_frames(self, frames: list[Any]) -> None:
-        raise NotImplementedError
-
-    def count_received(self, member_id: int, size: int) -> None:
-        """Do nothing: members send no frames to an observer's peer port."""
-
-    async def receive_snapshot(
-        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
-    ) -> None:
-        raise NotImplementedError
-
-    def on_peer_connected(self, hello: Hello) -> None:
-        """Do nothing: members never connect to an observer."""
-
-    def is_removed(self, member_id: int) -> bool:
-        return False

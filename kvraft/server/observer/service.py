@@ -6,7 +6,7 @@ Requests that need a member are forwarded by `upstream.py` before they get here.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, NoReturn
+from typing import TYPE_CHECKING
 
 from prometheus_client.core import GaugeMetricFamily
 
@@ -147,9 +147,6 @@ class ObserverService:
 
     def observer_stats(self) -> dict[str, object]:
         return {}
-
-    def begin_backup(self, *, passwords: bool = True, v3_users: bool = True) -> NoReturn:
-        raise NotImplementedError
 
     # --- diagnostics ---------------------------------------------------------------------
 

@@ -451,7 +451,7 @@ class Member:
             raise ConnectionError("the member is unreachable")
         return document.body
 
-    # --- for peers: `transport.listener.PeerPort` ------------------------------------------
+    # --- for peers: `transport.ports.PeerPort` and `MemberPort` ----------------------------
 
     def receive_frames(self, frames: list[Any]) -> None:
         self._driver.receive_frames(frames)

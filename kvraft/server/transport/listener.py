@@ -10,10 +10,10 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable
 from functools import partial
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, cast
+from typing import TYPE_CHECKING, Final, NamedTuple, cast
 from urllib.parse import unquote_to_bytes
 
 import httptools
@@ -33,9 +33,10 @@ from kvraft.server.transport.handshake import (
     pair_from_headers,
     rejection_of,
 )
+from kvraft.server.transport.ports import PeerPort, as_member
 
 if TYPE_CHECKING:
-    from kvraft.server.transport.codec import Frame, FromWire
+    from kvraft.server.transport.codec import FromWire
 
 
 _PLAIN_ERROR_HEADERS: Final = (
@@ -64,48 +65,6 @@ def request_path(target: bytes) -> str | None:
     return unquote_to_bytes(path).decode("utf-8", "replace")
 
 
-class PeerPort(Protocol):
-    """The listener's interface to the member."""
-
-    @property
-    def cluster_id(self) -> int: ...
-
-    @property
-    def member_id(self) -> int: ...
-
-    def receive_frames(self, frames: list[Frame]) -> None:
-        """Deliver a member's frames, in order."""
-
-    def count_received(self, member_id: int, size: int) -> None:
-        """Count bytes of frames received from a member."""
-
-    def receive_snapshot(
-        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
-    ) -> Coroutine[Any, Any, None]:
-        """Receive a snapshot from the rest of this connection."""
-
-    def document(self, path: str) -> Document | None:
-        """Return the document at this path; None if there is none."""
-
-    def on_peer_connected(self, hello: Hello) -> None:
-        """Record that another member of the cluster has connected."""
-
-    def admit_observer(
-        self, index: int, term: int, urls: Sequence[str], verify: tuple[int, int] | None = None
-    ) -> asyncio.Protocol | Sequence[str]:
-        """Admit an observer that has the log up to this entry, and can be followed at `urls`.
-
-        Returns the protocol that feeds it or, if there is no room, the URLs of other sources.
-        `verify`: see `VERIFY_HEADER`.
-        """
-
-    def is_removed(self, member_id: int) -> bool:
-        """Whether this member was permanently removed from the cluster, and may be notified."""
-
-    def warn(self, text: str) -> None:
-        """Log a warning for the operator."""
-
-
 class PeerConnection(asyncio.Protocol):
     """One accepted connection on the peer port."""
 
@@ -117,6 +76,7 @@ class PeerConnection(asyncio.Protocol):
         on_stream_closed: Callable[[int], None] = lambda _: None,
     ) -> None:
         self._port = port
+        self._member = as_member(port)
         self._on_stream_closed = on_stream_closed
         self._from_wire = from_wire
         self._connections = connections
@@ -250,12 +210,12 @@ class PeerConnection(asyncio.Protocol):
             self._port.warn(rejection[1])
             self._reject(*rejection)
             return
-        assert hello is not None
+        assert hello is not None and self._member is not None
         assert self._transport is not None
         self._cancel_timeout()
         self.sender = hello.sender
         self._transport.write(UPGRADE_RESPONSE)
-        self._port.on_peer_connected(hello)
+        self._member.on_peer_connected(hello)
         if path == STREAM_PATH:
             for connection in self._connections:
                 if connection.sender == self.sender:
@@ -287,12 +247,15 @@ class PeerConnection(asyncio.Protocol):
         feed.connection_made(transport)
 
     def _rejection(self, hello: Hello | None, path: str) -> tuple[int, str] | None:
-        port = self._port
+        port, member = self._port, self._member
         if path not in (STREAM_PATH, SNAPSHOT_PATH):
             return 404, "404 page not found"
         if hello is None:
             return 400, "missing or malformed cluster id, sender or recipient"
-        return rejection_of(hello, port.cluster_id, port.member_id, port.is_removed)
+        if member is None:
+            rejection = rejection_of(hello, port.cluster_id, port.member_id, lambda _: False)
+            return rejection or (404, "an observer accepts no streams from members")
+        return rejection_of(hello, port.cluster_id, port.member_id, member.is_removed)
 
     def _respond(
         self, status: int, headers: str, body: bytes, *, head_only: bool, keep_alive: bool
@@ -323,8 +286,8 @@ class PeerConnection(asyncio.Protocol):
     # --- frames -------------------------------------------------------------------------
 
     def _receive(self, data: bytes) -> None:
-        assert self._decoder is not None
-        self._port.count_received(self.sender, len(data))
+        assert self._decoder is not None and self._member is not None
+        self._member.count_received(self.sender, len(data))
         try:
             frames = list(self._decoder.feed(data))
             for frame in frames:
@@ -335,11 +298,11 @@ class PeerConnection(asyncio.Protocol):
             self.abort()
             return
         if frames:
-            self._port.receive_frames(frames)
+            self._member.receive_frames(frames)
 
     def _start_snapshot(self, rest: bytes) -> None:
         transport = self._transport
-        assert transport is not None
+        assert transport is not None and self._member is not None
         reader = asyncio.StreamReader()
         protocol = asyncio.StreamReaderProtocol(reader)
         transport.set_protocol(protocol)
@@ -347,7 +310,7 @@ class PeerConnection(asyncio.Protocol):
         if rest:
             reader.feed_data(rest)
         writer = asyncio.StreamWriter(transport, protocol, reader, asyncio.get_running_loop())
-        self._task = asyncio.create_task(self._port.receive_snapshot(reader, writer))
+        self._task = asyncio.create_task(self._member.receive_snapshot(reader, writer))
         self._task.add_done_callback(partial(self._end_snapshot, writer))
 
     def _end_snapshot(self, writer: asyncio.StreamWriter, _task: asyncio.Task[None]) -> None:
