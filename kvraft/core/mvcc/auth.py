@@ -28,6 +28,8 @@ EXPIRE_TOKENS: Final = 100  # dropped per login or renewal, which adds at most o
 
 
 class User(NamedTuple):
+    """One user; its roles are sorted, and exist, except perhaps `root`."""
+
     name: str
     password_hash: str  # empty if the user cannot log in
     password_revision: int  # the auth revision that set the password; its tokens carry it
@@ -35,22 +37,30 @@ class User(NamedTuple):
 
 
 class Role(NamedTuple):
+    """One role; its permissions are sorted by key, and may overlap."""
+
     name: str
     permissions: tuple[Permission, ...]
 
 
 class Token(NamedTuple):
+    """One login. It is void once its caller's password has changed."""
+
     digest: bytes
     deadline_ns: int  # in log time
     caller: Caller
 
 
 class KeyRanges:
-    """The keys that one role may read, or may write, as sorted and disjoint intervals."""
+    """The keys that one role may read, or may write, as sorted and disjoint intervals.
+
+    The permissions [a, c), [b, e) and [x, z) become [a, e) and [x, z). Then `reach(b)` is e, and
+    `reach(f)` is f, which is not covered.
+    """
 
     def __init__(self, permissions: Sequence[Permission], access: int) -> None:
         self._starts: list[bytes] = []
-        self._ends: list[bytes | None] = []
+        self._ends: list[bytes | None] = []  # None: up to the last possible key
         for permission in permissions:  # sorted by key
             if permission.access not in (access, messages.READWRITE):
                 continue
@@ -71,7 +81,17 @@ class KeyRanges:
         return None if end is None else max(key, end)
 
 
+class _RoleRanges:
+    """The merged permissions of one role."""
+
+    def __init__(self, role: Role) -> None:
+        self.readable = KeyRanges(role.permissions, messages.READ)
+        self.writable = KeyRanges(role.permissions, messages.WRITE)
+
+
 class AuthStore:
+    """All users, roles and tokens."""
+
     def __init__(self) -> None:
         self.is_enabled = False
         self.revision = 1  # counts the changes, but not those of tokens
@@ -79,7 +99,7 @@ class AuthStore:
         self.roles: dict[str, Role] = {}
         self.tokens: OrderedDict[bytes, Token] = OrderedDict()  # least recently renewed first
         self._size_bytes = 0
-        self._ranges: dict[str, tuple[KeyRanges, KeyRanges]] = {}  # by role; built on first use
+        self._ranges: dict[str, _RoleRanges] = {}  # by role; built on first use
         self._holders: dict[str, set[str]] = {}  # by role: the users that have it
 
     # --- queries ---------------------------------------------------------------------------
@@ -94,28 +114,28 @@ class AuthStore:
         raise RpcError(*(errors.PERMISSION_DENIED if caller.name else errors.USER_EMPTY))
 
     def user(self, name: str) -> User:
+        """Return a user, or raise RpcError."""
         if name not in self.users:
             raise RpcError(*errors.USER_NOT_FOUND)
         return self.users[name]
 
     def role(self, name: str) -> Role:
+        """Return a role, or raise RpcError."""
         if name not in self.roles:
             raise RpcError(*errors.ROLE_NOT_FOUND)
         return self.roles[name]
 
     def ranges(self, role: str, access: int) -> KeyRanges:
         """Return the keys of an existing role for READ or WRITE."""
-        both = self._ranges.get(role)
-        if both is None:
-            permissions = self.roles[role].permissions
-            both = KeyRanges(permissions, messages.READ), KeyRanges(permissions, messages.WRITE)
-            self._ranges[role] = both
-        return both[1] if access == messages.WRITE else both[0]
+        ranges = self._ranges.get(role)
+        if ranges is None:
+            ranges = self._ranges[role] = _RoleRanges(self.roles[role])
+        return ranges.writable if access == messages.WRITE else ranges.readable
 
     # --- changes ---------------------------------------------------------------------------
 
     def use_token(self, use: TokenUse, caller: Caller, now_ns: int) -> None:
-        """Add or renew a token."""
+        """Add or renew a token, and drop some expired ones. A renewal revives no dropped token."""
         if not self.is_enabled:
             raise RpcError(*errors.AUTH_NOT_ENABLED)
         tokens = self.tokens
@@ -193,7 +213,8 @@ class AuthStore:
                 self._revoke_role(self.users[holder], name)
         else:
             permission, old = change.permission or Permission(), self.role(name).permissions
-            permissions = [each for each in old if each[1:] != permission[1:]]
+            keys = permission.key, permission.range_end
+            permissions = [each for each in old if (each.key, each.range_end) != keys]
             if action == messages.ROLE_GRANT_PERMISSION:
                 permissions.append(permission)
                 permissions.sort(key=lambda each: each.key)
@@ -213,6 +234,7 @@ class AuthStore:
         self._size_bytes -= ITEM_OVERHEAD_BYTES + len(role)
 
     def put_user(self, user: User) -> None:
+        """Add or replace a user, who must keep all roles. Raises RpcError at a size limit."""
         old = self.users.get(user.name)
         self._resize(0 if old is None else _user_bytes(old), _user_bytes(user))
         self.users[user.name] = user
@@ -220,6 +242,7 @@ class AuthStore:
             self._holders.setdefault(role, set()).add(user.name)
 
     def put_role(self, role: Role) -> None:
+        """Add or replace a role. Raises RpcError at a size limit."""
         old = self.roles.get(role.name)
         self._resize(0 if old is None else _role_bytes(old), _role_bytes(role))
         self.roles[role.name] = role

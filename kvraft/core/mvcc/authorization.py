@@ -33,10 +33,12 @@ class Rights:
         self.is_root = ROOT in self.roles
 
     def require_root(self) -> None:
+        """Require the role `root`; everybody has it while auth is disabled."""
         if not self.is_root:
             raise RpcError(*errors.PERMISSION_DENIED)
 
     def require_range(self, access: int, key: bytes, range_end: bytes = b"") -> None:
+        """Require READ or WRITE for the keys that a request's `key` and `range_end` name."""
         self.require_interval(access, key, interval_end(key, range_end))
 
     def require_interval(self, access: int, start: bytes, end: bytes | None) -> None:
@@ -94,6 +96,11 @@ class Rights:
             self.require_range(READ, request.key, request.range_end)
 
     def require_command(self, command: Command) -> None:
+        """Require what a command of the log needs.
+
+        Any user may grant leases and log in. A lease is renewed or revoked by whoever may write all
+        its keys. Compaction, alarms and changes of auth need root.
+        """
         if command.put is not None:
             self._require_put(command.put)
         elif command.txn is not None:

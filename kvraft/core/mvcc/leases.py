@@ -5,7 +5,15 @@ advances only between two stamps of the same term. So no lease expires early or 
 
 A change of leader also restarts a lease at its full TTL, since its client may have to reconnect.
 Unlike in etcd, only changes before the original deadline count. So elections add at most one TTL
-and the grace period, and keep no lease alive.
+and the grace period, and keep no lease alive. For a lease of 10 s:
+
+    log time   lease clock   entry                  deadline
+    100        0             stamp, grant           10
+    104        4             stamp                  10
+    130        4             new leader, stamp      4 + 10 + 1 = 15; the lease still stores 10
+    136        10            stamp, expire          15, now stored; the lease is `_RESTARTED`
+    138        10            new leader, stamp      15
+    143        15            stamp, expire          the lease is revoked
 """
 
 from __future__ import annotations
@@ -17,10 +25,12 @@ MAX_TTL_S: Final = 9_000_000_000  # as etcd
 RECONNECT_GRACE_NS: Final = 1_000_000_000  # added to a restarted TTL: the default election timeout
 
 _NS: Final = 1_000_000_000
-_RESTARTED: Final = -1
+_RESTARTED: Final = -1  # as a lease's epoch: leader changes have extended it since its renewal
 
 
 class Lease(NamedTuple):
+    """One lease; its keys are in `KeySpace.lease_keys`."""
+
     deadline_ns: int  # on the lease clock; first, so that leases sort by it
     id: int
     ttl_s: int
@@ -28,10 +38,12 @@ class Lease(NamedTuple):
 
 
 class LeaseClock(NamedTuple):
+    """The lease clock as of the last applied entry."""
+
     now_ns: int = 0
     stamp_ns: int = 0  # the log time of the last stamp; 0 if this term has had none
     epoch: int = 0  # the number of leader changes
-    epoch_start_ns: int = 0
+    epoch_start_ns: int = 0  # `now_ns` at the last of them
 
 
 class Leases:
@@ -46,11 +58,19 @@ class Leases:
     def advance(self, log_ns: int) -> None:
         """Apply a stamp of log time."""
         clock = self.clock
-        self.clock = LeaseClock(self._now_ns(log_ns), log_ns, clock.epoch, clock.epoch_start_ns)
+        self.clock = LeaseClock(
+            now_ns=self._now_ns(log_ns),
+            stamp_ns=log_ns,
+            epoch=clock.epoch,
+            epoch_start_ns=clock.epoch_start_ns,
+        )
 
     def leader_changed(self) -> None:
+        """Apply the first entry of a term: the clock stands still until that term's first stamp."""
         clock = self.clock
-        self.clock = LeaseClock(clock.now_ns, 0, clock.epoch + 1, clock.now_ns)
+        self.clock = LeaseClock(
+            now_ns=clock.now_ns, stamp_ns=0, epoch=clock.epoch + 1, epoch_start_ns=clock.now_ns
+        )
 
     def _now_ns(self, log_ns: int) -> int:
         clock = self.clock
@@ -65,6 +85,7 @@ class Leases:
         self.put(Lease(self.clock.now_ns + ttl_s * _NS, lease_id, ttl_s, self.clock.epoch))
 
     def put(self, lease: Lease) -> None:
+        """Add a lease, or replace the one with its id."""
         old = self.by_id.get(lease.id)
         if old is not None:
             del self._by_deadline[bisect_left(self._by_deadline, old)]
@@ -72,10 +93,12 @@ class Leases:
         insort(self._by_deadline, lease)
 
     def remove(self, lease_id: int) -> None:
+        """Remove a lease, which must exist; the caller deletes its keys."""
         self.revocations += 1
         del self._by_deadline[bisect_left(self._by_deadline, self.by_id.pop(lease_id))]
 
     def remaining_s(self, lease: Lease, log_ns: int) -> int:
+        """Return the whole seconds until a lease expires, at this estimate of log time."""
         return max(0, self._deadline_ns(lease) - self._now_ns(log_ns)) // _NS
 
     def due(self, log_ns: int, count: int) -> list[int]:
@@ -95,6 +118,7 @@ class Leases:
         return False
 
     def _deadline_ns(self, lease: Lease) -> int:
+        """Return a lease's deadline, extended if the leader has changed since its renewal."""
         if lease.epoch in (self.clock.epoch, _RESTARTED):
             return lease.deadline_ns
         return self.clock.epoch_start_ns + lease.ttl_s * _NS + RECONNECT_GRACE_NS

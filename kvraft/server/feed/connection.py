@@ -24,6 +24,7 @@ class ObserverConnection(asyncio.Protocol):
         self._feed = feed
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Start the feed, with a limit on the bytes that wait for a slow observer."""
         # uvloop's transports do not derive from asyncio's, they only behave like them.
         link = cast("asyncio.Transport", transport)
         link.set_write_buffer_limits(FEED_UNSENT_BYTES)
@@ -39,12 +40,15 @@ class ObserverConnection(asyncio.Protocol):
             self._feed.link.abort()
 
     def connection_lost(self, exc: Exception | None) -> None:
+        """End the feed, which frees its slot."""
         self._feeds.end(self._feed)
 
     def pause_writing(self) -> None:
+        """Pause the feed, because the observer reads slowly."""
         self._feeds.pause(self._feed)
 
     def resume_writing(self) -> None:
+        """Resume the feed, because the observer has caught up."""
         self._feeds.resume(self._feed)
 
 

@@ -34,6 +34,7 @@ class SourceReads:
         self._start_round()
 
     def cancel(self, done: ReadDone) -> None:
+        """Forget a read, so that `done` is not called; it need not be pending."""
         self._waiting.pop(done, None)
         if self._round is not None:
             self._round.pop(done, None)

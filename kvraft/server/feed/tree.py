@@ -18,15 +18,9 @@ from typing import Any, Final, NamedTuple
 from kvraft.server.feed.protocol import READ_REQUEST, decode_clock
 from kvraft.server.transport.codec import RecordDecoder, record_header
 
-REPORT_INTERVAL_S: Final = (
-    1  # between two reports of an observer, so that many cost a source little
-)
-REPORT_BYTES_PER_S: Final = (
-    8 << 10
-)  # per second: longer reports come less often, for the same reason
-MAX_REPORTED_OBSERVERS: Final = (
-    256  # listed in a report: more than people read; the rest is counted
-)
+REPORT_INTERVAL_S: Final = 1  # between reports of an observer, so that many cost a source little
+REPORT_BYTES_PER_S: Final = 8 << 10  # longer reports come less often, for the same reason
+MAX_REPORTED_OBSERVERS: Final = 256  # listed in a report: more than people read; others are counted
 MAX_TEXT_BYTES: Final = 128  # of a name or a URL in a report: people do not read longer ones
 MAX_VERSION_CHARS: Final = 16  # more than any release has
 MAX_URLS: Final = 3  # client URLs of one observer
@@ -48,7 +42,11 @@ class Observer(NamedTuple):
 
 
 class Tree(NamedTuple):
-    """Observers in preorder: each comes before those that follow it."""
+    """Observers in preorder: each comes before those that follow it.
+
+    source --+-- a ---- c        name:  a  c  b
+             +-- b               level: 1  2  1
+    """
 
     observers: Sequence[Observer]
     more: int  # further observers that are not listed
@@ -106,7 +104,14 @@ def own_entry(name: str, client_urls: Iterable[str], watchers: int, clients: int
     """Build an observer's entry on itself, at level 0."""
     urls = [url for url in client_urls if len(url.encode()) <= MAX_TEXT_BYTES]
     short = name.encode("utf-8", "replace")[:MAX_TEXT_BYTES].decode("utf-8", "ignore")
-    return Observer(0, short, urls[:MAX_URLS], 0, watchers, clients)
+    return Observer(
+        level=0,
+        name=short,
+        client_urls=urls[:MAX_URLS],
+        behind=0,
+        watchers=watchers,
+        clients=clients,
+    )
 
 
 def encode_report(applied: int, own: Observer, below: Tree) -> bytes:
@@ -121,7 +126,7 @@ class Branch:
     def __init__(self) -> None:
         self.requests_read = False  # until the source takes the request
         self._records = RecordDecoder(MAX_REPORT_BYTES)
-        self._tree = Tree((), 1)  # an observer of an earlier release never reports
+        self._tree = Tree((), more=1)  # an observer of an earlier release never reports
         self._applied = self._source_applied = 0
         self._report_deadline_s = -math.inf  # when another report should have come
 
@@ -139,10 +144,8 @@ class Branch:
                 clock_ns = reading_ns
                 continue
             self._applied, self._tree = _decode_report(body)
-            self._source_applied, self._report_deadline_s = (
-                applied,
-                now_s + 2 * _report_interval_s(body),
-            )
+            self._source_applied = applied
+            self._report_deadline_s = now_s + 2 * _report_interval_s(body)
         return clock_ns
 
     def tree(self, applied: int, now_s: float) -> Tree:

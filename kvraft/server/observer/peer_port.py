@@ -36,11 +36,13 @@ class ObserverPeers:
 
     @property
     def cluster_id(self) -> int:
+        """The cluster's ID; 0 until a source has reported it."""
         return self._follower.cluster_id
 
     def admit_observer(
         self, index: int, term: int, urls: Sequence[str], verify: tuple[int, int] | None = None
     ) -> asyncio.Protocol | Sequence[str]:
+        """See `PeerPort.admit_observer`; it admits none while it has no source itself."""
         if not self._follower.search.url:
             return ()  # without a source, this copy may be stale
         return admit(self.feeds, index, term, urls, verify)
@@ -53,4 +55,5 @@ class ObserverPeers:
         return Document("application/json", go_json(documents) + b"\n", has_cluster_id_header=True)
 
     def warn(self, text: str) -> None:
+        """See `PeerPort.warn`."""
         _log.warning("%s", text)

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from kvraft.core.raft.core import RaftCore
 from kvraft.core.raft.entry import HardState, SnapshotMeta
-from kvraft.core.raft.message import Append, Heartbeat, InstallSnapshot, MalformedMessage
+from kvraft.core.raft.message import Append, Heartbeat, InstallSnapshot, MalformedMessage, Message
 from kvraft.core.raft.settings import RaftSettings
 from kvraft.core.replica.limits import KEPT_LOG_BYTES
 from kvraft.core.replica.replica import Replica
@@ -35,7 +35,6 @@ from kvraft.server.transport.codec import RecordDecoder, decode_frame
 if TYPE_CHECKING:
     from kvraft.core.raft.core import Randomness
     from kvraft.core.raft.entry import Entry
-    from kvraft.core.raft.message import InstallSnapshot
     from kvraft.core.replica.replica import ReplicaSettings
     from kvraft.lib.clock import Clock
     from kvraft.server.feed.feeds import Feeds
@@ -59,6 +58,7 @@ class ClusterReplaced(StorageError):
 
     @classmethod
     def at(cls, cluster_index: int, own_index: int) -> ClusterReplaced:
+        """Return the error for a cluster whose log does not continue that of this observer."""
         return cls(
             f"cannot follow the cluster: its history was replaced. Its log is at index "
             f"{cluster_index}, and does not contain this observer's log up to index {own_index}; "
@@ -73,10 +73,18 @@ class NullMachine:
         """See `Machine`."""
 
     def snapshot(self) -> Iterable[bytes]:
+        """See `Machine`."""
         return ()
 
     def restore(self, parts: Iterable[bytes]) -> None:
         """See `Machine`."""
+
+
+class _Progress(NamedTuple):
+    """How far a copy has come."""
+
+    raft_index: int
+    key_index: int  # of the v2 store
 
 
 class ObserverState:
@@ -89,15 +97,15 @@ class ObserverState:
         core = RaftCore(
             RaftSettings(member_id, settings.election_ticks),
             rng,
-            hard_state=HardState(0, 0, 0),
+            hard_state=HardState(term=0, vote=0, commit=0),
             snapshot=None,
             entries=[],
             applied=0,
         )
         # Without a name it publishes nothing.
         settings = settings._replace(name="", memory_log_bytes=None)
-        self.replica = Replica(settings, core, Store(), clock, 1, NullMachine())
-        self._apply_waiters: dict[Callable[[], None], tuple[int, int]] = {}
+        self.replica = Replica(settings, core, Store(), clock, incarnation=1, machine=NullMachine())
+        self._apply_waiters: dict[Callable[[], None], _Progress] = {}
         self.reads = SourceReads()
         self.feeds: Feeds | None = None  # of observers that follow this one
         self.is_applying = False  # `work` has stopped within an entry, and must be called again
@@ -115,6 +123,7 @@ class ObserverState:
         )
 
     def is_healthy(self) -> bool:
+        """Whether clients may read, and a source has recently confirmed the copy."""
         return self.accepting() and self.staleness_s() < SOURCE_SILENCE_S
 
     def confirm(self, up_to_date_ns: int, *, proven: bool = True) -> None:
@@ -140,7 +149,7 @@ class ObserverState:
             checksum = UNKNOWN_CHECKSUM
         return checksum, replica.clock.monotonic_ns()
 
-    def receive(self, frame: Any) -> None:
+    def receive(self, frame: Message) -> None:
         """Process a frame from the source. Raises UnusableSource or MalformedMessage."""
         if type(frame) is Append and frame.prev_index > self.replica.applied_index:
             raise MalformedMessage(
@@ -183,13 +192,17 @@ class ObserverState:
 
     def once_applied(self, index: int, call: Callable[[], None], *, key_index: int = 0) -> None:
         """Run `call` once the entry at `index` is applied and the store has reached `key_index`."""
-        if self._has_applied(index, key_index):
+        wanted = _Progress(index, key_index)
+        if self._has_applied(wanted):
             call()
         else:
-            self._apply_waiters[call] = index, key_index
+            self._apply_waiters[call] = wanted
 
-    def _has_applied(self, index: int, key_index: int) -> bool:
-        return index <= self.replica.applied_index and key_index <= self.replica.store.index
+    def _has_applied(self, wanted: _Progress) -> bool:
+        replica = self.replica
+        return (
+            wanted.raft_index <= replica.applied_index and wanted.key_index <= replica.store.index
+        )
 
     def cancel_once_applied(self, call: Callable[[], None]) -> None:
         """Cancel a call of `once_applied`."""
@@ -213,7 +226,7 @@ class ObserverState:
             self.feeds.advance()
         self._drop_old_entries()
         for call in [
-            call for call, wanted in self._apply_waiters.items() if self._has_applied(*wanted)
+            call for call, wanted in self._apply_waiters.items() if self._has_applied(wanted)
         ]:
             del self._apply_waiters[call]
             call()

@@ -15,7 +15,13 @@ class SourceSearch:
     """Tries every known source once per round.
 
     A full source suggests others, which are tried in the same round. Following a source does not
-    end the round: when it is lost, the next one is tried at once.
+    end the round: when it is lost, the next one is tried at once. With the members A, B and C:
+
+        next() -> A    is full, and suggests its observer X    lost([X])
+        next() -> B    accepts; later it becomes stale         accepted(B), lost()
+        next() -> C    is down                                 lost()
+        next() -> X    is down                                 lost()
+        next() -> None                                         pause_s(), begin()
     """
 
     def __init__(self, sources: Callable[[], Sequence[str]]) -> None:
@@ -32,6 +38,7 @@ class SourceSearch:
         self._same_cluster: dict[str, bool | None] = {}  # by member; None: no response this round
 
     def begin(self) -> None:
+        """Start a round over the current sources; the one that was followed last comes last."""
         self.rounds += 1
         self.followed = False
         self._untried = deque(sorted(self._sources(), key=lambda url: url == self._last_url))

@@ -190,10 +190,11 @@ class ObserverServer(ProxyServer):
         settings, port = self._settings, self._port
         advertised = "advertise-client-urls" in settings.given
         v3 = port.metrics.v3 if isinstance(port, ClientPort) else None
+        _, v3_watchers = (0, 0) if v3 is None else v3.watch_counts()
         own = own_entry(
             settings.name if "name" in settings.given else socket.gethostname(),
             settings.advertise_client_urls if advertised else settings.listen_client_urls,
-            watchers=state.replica.store.hub.count + (0 if v3 is None else v3.watch_counts()[1]),
+            watchers=state.replica.store.hub.count + v3_watchers,
             clients=0 if port is None else len(port.connections),
         )._replace(version=__version__)
         below = self._peers.feeds.tree(asyncio.get_running_loop().time())
@@ -204,6 +205,7 @@ class ObserverServer(ProxyServer):
         return self.state.accepting()
 
     def status(self) -> str:
+        """Return a line for the service manager that says what the observer is doing."""
         source = self.follower.search.url
         if not source:
             return "looking for a member to follow"
@@ -227,6 +229,7 @@ class ObserverServer(ProxyServer):
         self._follower_task.cancel()
 
     async def resume(self) -> None:
+        """Continue after `pause`, and find a source again."""
         assert self._port is not None, "started"
         for listener in self._listeners:
             await listener.resume()
@@ -242,6 +245,7 @@ class ObserverServer(ProxyServer):
             connection.abort()
 
     async def stop(self) -> None:
+        """Finish the requests in progress, then disconnect from the source and from observers."""
         await super().stop()  # first: draining writes wait until they are applied here
         await self._stop_following()
         if self._follower_task is not None:

@@ -42,6 +42,7 @@ class ObserverMetrics(ProxyMetrics):
         super().__init__()
 
     def collect(self) -> Iterator[Metric]:
+        """Yield the metrics of a proxy, of v3 calls, and of the copy."""
         yield from super().collect()
         if self.http is not None and self.http.v3 is not None:
             yield from grpc_metrics(self.http.v3)
@@ -91,31 +92,39 @@ class ObserverService:
 
     @property
     def store(self) -> Store:
+        """The copy; a snapshot may replace it, so it must not be kept."""
         return self._state.replica.store
 
     @property
     def applied_index(self) -> int:
+        """See `Service.applied_index`."""
         return self._state.replica.applied_index
 
     @property
     def applied_term(self) -> int:
+        """See `Service.applied_term`."""
         return self._state.replica.applied_term
 
     @property
     def cluster_version(self) -> str | None:
+        """See `Service.cluster_version`."""
         version = self.store.get_record(membership.VERSION_RECORD)
         return None if version is None else version.decode()
 
     def now_ns(self) -> int:
+        """Return the log time, which the source's heartbeats keep current."""
         return self._state.replica.log_time.now_ns()
 
     def members(self) -> list[MemberInfo]:
+        """Return the members as of the applied index."""
         return list(self._state.replica.members.values())
 
     def accepting(self) -> bool:
+        """See `ObserverState.accepting`."""
         return self._state.accepting()
 
     def confirm_quorum(self, done: Callable[[bool], None]) -> None:
+        """Report at once whether a source has recently confirmed the copy."""
         done(self._state.is_healthy())
 
     # --- operations that need a member ---------------------------------------------------
@@ -126,14 +135,17 @@ class ObserverService:
     def propose(
         self, request: Request, done: WriteDone, authorizer: Authorizer | None = None
     ) -> None:
+        """Report that the write certainly did not happen."""
         done(_NEEDS_MEMBER)
 
     def read_barrier(self, done: BarrierDone) -> None:
+        """Report that no barrier is available: v2's quorum reads are forwarded."""
         done(_NEEDS_MEMBER)
 
     def change_membership(
         self, change: MemberChange, done: ChangeDone, authorizer: Authorizer | None = None
     ) -> None:
+        """Report that the change certainly did not happen."""
         done(_NEEDS_MEMBER)
 
     def leader(self) -> None:
@@ -143,26 +155,33 @@ class ObserverService:
         """See `Service.leader_stats`."""
 
     def self_stats(self) -> dict[str, object]:
+        """Return no statistics: requests for them are forwarded."""
         return {}
 
     def observer_stats(self) -> dict[str, object]:
+        """Return no statistics: requests for them are forwarded."""
         return {}
 
     # --- diagnostics ---------------------------------------------------------------------
 
     @property
     def diagnostics(self) -> ObserverService:
+        """This object, which also implements `Diagnostics`."""
         return self
 
     def explain_delay(self, began_s: float, ended_s: float, local: bool) -> str:
+        """See `Diagnostics.explain_delay`; a local read waits for no disk and no leader."""
         return "the response itself was slow"
 
     def metrics(self, http: HttpMetrics, done: Callable[[bytes], None]) -> None:
+        """See `Diagnostics.metrics`."""
         self._metrics.http = http
         done(self._metrics.exposition())
 
     def variables(self) -> dict[str, object]:
+        """Return no variables: requests for them are forwarded."""
         return {}
 
     def set_log_level(self, level: str) -> bool:
+        """Change nothing: the request is forwarded."""
         return False

@@ -39,7 +39,7 @@ _find_commit_index: Final = re.compile(rb'(?m)^"raft\.status": .*?"commit":(\d+)
 
 
 class ObserverUpstream:
-    """Implements `api.service.Upstream`."""
+    """Implements `api.client_port.Upstream`."""
 
     def __init__(
         self,
@@ -63,11 +63,13 @@ class ObserverUpstream:
         )
 
     def forward(self, exchange: Exchange) -> None:
+        """Forward a request from the fast path; a read fails instead if the copy is too stale."""
         exchange.path, _, exchange.query = exchange.target.partition(b"?")
         if not self._reject_if_stale(exchange):
             self._proxy.forward(exchange)
 
     def try_forward(self, exchange: Exchange) -> bool:
+        """Forward or reject a request; False if the observer's own routes must serve it."""
         path = exchange.path
         if path in _LOCAL_PATHS or path.startswith(self._local_prefixes):
             return False
@@ -87,13 +89,16 @@ class ObserverUpstream:
         return True
 
     def describe_staleness(self) -> str:
+        """Return the message of the error for a copy that is not current."""
         behind_s = self._state.staleness_s()
         return f"this observer is {behind_s:.0f} s behind the cluster, which exceeds --max-behind"
 
     def is_current(self) -> bool:
+        """Whether the copy is within `--max-behind`."""
         return self._state.staleness_s() <= self._max_behind_s
 
     def age_header(self) -> bytes:
+        """Return the header `X-Kvraft-Behind`; empty while the staleness is negligible."""
         behind_s = self._state.staleness_s()
         return b"X-Kvraft-Behind: %d\r\n" % behind_s if behind_s > REPORTED_STALENESS_S else b""
 
