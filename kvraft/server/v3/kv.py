@@ -48,6 +48,7 @@ class KvReads:
         self._backend = backend
 
     def range(self, request: RangeRequest, call: Call) -> Read:
+        """Serve Range; a single key is read without slices."""
         validation.validate_range(request)
         read = self.read if request.range_end else self._get
         return Read(not request.serializable, partial(read, request, call.caller))
@@ -84,10 +85,12 @@ class KvReads:
     async def time_to_live(
         self, request: LeaseTimeToLiveRequest, call: Call
     ) -> Steps[LeaseTimeToLiveResponse]:
+        """Serve LeaseTimeToLive, linearizably; the TTL of a lease that does not exist is -1."""
         await self._backend.read_barrier()
         return self._backend.store.time_to_live(request, self._backend.now_ns(), call.caller)
 
     async def leases(self, _: EmptyRequest, call: Call) -> Steps[LeaseLeasesResponse]:
+        """Serve LeaseLeases, linearizably."""
         await self._backend.read_barrier()
         return self._backend.store.list_leases(call.caller)
 
@@ -100,10 +103,12 @@ class KvWrites:
         self._reads = reads
 
     def put(self, request: PutRequest, call: Call) -> Write:
+        """Serve Put."""
         validation.validate_put(request)
         return Write(self._backend, self._backend.command(call.caller, request))
 
     def delete_range(self, request: DeleteRangeRequest, call: Call) -> Write:
+        """Serve DeleteRange."""
         validation.validate_delete_range(request)
         command = self._backend.command(call.caller)._replace(delete_range=request)
         return Write(self._backend, command)
@@ -116,6 +121,7 @@ class KvWrites:
         return Write(self._backend, self._backend.command(call.caller, txn=request))
 
     async def compact(self, request: CompactionRequest, call: Call) -> EmptyResponse:
+        """Serve Compact; a physical one responds once this member has freed the memory."""
         backend = self._backend
         command = backend.command(call.caller)._replace(compaction=request)
         response: EmptyResponse = await backend.propose(command)
@@ -128,6 +134,7 @@ class KvWrites:
     # --- leases ----------------------------------------------------------------------------
 
     async def grant(self, request: LeaseGrantRequest, call: Call) -> LeaseResponse:
+        """Serve LeaseGrant. It raises a TTL that is too short, and draws an id if there is none."""
         if request.ttl > MAX_TTL_S:
             raise RpcError(*errors.TTL_TOO_LARGE)
         ttl_s = max(request.ttl, math.ceil(MIN_TTL_ELECTIONS * self._backend.election_s))
@@ -137,9 +144,11 @@ class KvWrites:
         return response
 
     def revoke(self, request: LeaseRef, call: Call) -> Write:
+        """Serve LeaseRevoke, which deletes the lease's keys in one revision."""
         return Write(self._backend, self._backend.command(call.caller)._replace(revoke=request))
 
     async def keep_alive(self, call: Call) -> None:
+        """Serve LeaseKeepAlive: respond in order, with TTL 0 for a lease that has ended."""
         while True:
             await self._backend.wait_for_turn(call.share)
             renewals: list[asyncio.Future[Outcome]] = []
