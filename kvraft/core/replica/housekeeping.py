@@ -18,6 +18,7 @@ from kvraft.core.store.request import Request, encode_request
 if TYPE_CHECKING:
     from kvraft.core.replica.authorization import AuthChanges
     from kvraft.core.replica.log_time import LogTime
+    from kvraft.core.replica.replica import ReplicaSettings
     from kvraft.core.store.store import Store
     from kvraft.lib.clock import Clock
 
@@ -28,6 +29,7 @@ _SYNC_INTERVAL_NS: Final = limits.SYNC_INTERVAL_MS * 1_000_000
 class LeaderState(Protocol):
     """The part of `Replica` that housekeeping reads; it is documented there."""
 
+    settings: ReplicaSettings
     store: Store
     clock: Clock
     log_time: LogTime
@@ -55,7 +57,6 @@ class Housekeeping:
         self.v3_activation = V3Activation(core, election_ns, enable_v3=enable_v3)
         self._replica = replica
         self._core = core
-        self._enable_v3 = enable_v3
         self._quota_bytes = quota_bytes
         self._evictor = quota.HistoryEvictor()
         self._last_sync_ns = 0  # when this leader last appended a SYNC
@@ -123,7 +124,7 @@ class Housekeeping:
 
     def _activate_v3(self) -> bool:
         replica = self._replica
-        if not self._enable_v3 or replica.last_leader != self._core.member_id:
+        if not replica.settings.enable_v3 or replica.last_leader != self._core.member_id:
             return False  # in the second case, until the replica has set `leader_since_ns`
         led_ns = replica.clock.monotonic_ns() - replica.leader_since_ns
         requests = self.v3_activation.requests(replica.members_without_v3(), led_ns)
