@@ -21,11 +21,11 @@ from kvraft.lib.http.guards import Guards
 from kvraft.lib.http.slots import listen_backlog
 from kvraft.lib.net.tls import TlsError
 from kvraft.lib.net.urls import parse_address
-from kvraft.lib.program import daemon, logs, process
+from kvraft.lib.program import daemon, logs, memory, process
 from kvraft.lib.program.daemon import Server, Shutdown
 from kvraft.lib.program.process import ExitStatus, StartRefused, start_refused
 from kvraft.lib.versions import server_version
-from kvraft.server.bootstrap import addresses, process_kind, replica_builder
+from kvraft.server.bootstrap import addresses, process_kind, replica_builder, sizing
 from kvraft.server.bootstrap.addresses import ListenGroup, SocketsByUrl
 from kvraft.server.bootstrap.certificates import Certificates
 from kvraft.server.bootstrap.discovery_errors import ClusterFull
@@ -59,8 +59,10 @@ async def _start(settings: ServerSettings, shutdown: Shutdown) -> Server:
     logs.emit(lines)
     settings, lines = await without_unusable_ports(settings)
     logs.emit(lines)
+    settings, lines = sizing.fit_to_memory(settings, memory.available_bytes())
     if mode is ProcessKind.PROXY or (mode is ProcessKind.EMPTY and settings.proxy != "off"):
         return await _start_proxy(settings, shutdown)
+    logs.emit(lines)  # about quotas, which only members enforce
     process.check_descriptor_limit()
     try:
         if mode is ProcessKind.MEMBER:
@@ -185,6 +187,8 @@ async def start_member(
         peers = [(sockets, certificates.peer.listener(url)) for url, sockets in bound[0].items()]
         opened = await open_member(settings, certificates.peer.client_context, peer_sockets=peers)
         running = RunningMember(config, opened, *bound, on_fatal=on_fatal, on_removed=on_removed)
+        limits = settings.memory
+        running.client_port.limit_buffers(limits.request_bytes, limits.response_bytes)
         server = MemberServer(running, certificates, monitoring, owns_process=owns_process)
         try:
             await server.start()

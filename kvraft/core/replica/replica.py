@@ -125,6 +125,7 @@ class ReplicaSettings(NamedTuple):
     quota_bytes: int = 0  # of the v2 keys and their history; 0: none
     snapshot_log_bytes: int = limits.SNAPSHOT_LOG_BYTES
     memory_log_bytes: int | None = limits.MEMORY_LOG_BYTES  # None: there is no disk to evict to
+    max_pending_bytes: int = limits.MAX_PENDING_BYTES
     max_retained_bytes: int = 0  # old data that only slow readers keep; 0: no limit
 
 
@@ -185,7 +186,7 @@ class Replica:
         self.wake: Callable[[], None] = _ignore  # called when an authorizer has resubmitted work
         self.on_v3_change: Callable[[], None] = _ignore  # called after `store.v3` may have changed
 
-        self.proposals = ProposalTable()  # pending writes of this member's clients
+        self.proposals = ProposalTable(settings.max_pending_bytes)  # of this member's clients
         self._reads = ReadQueue()  # pending quorum reads
         self._renewals = RenewalLookahead(core, self.proposals, clock)  # while the disk is slow
         self._outbox = ForwardOutbox(member_id, incarnation)  # writes forwarded to the leader

@@ -222,7 +222,10 @@ class Store:
         assert type(node) is Directory
         view = DirectoryView(self._views, node, clean(path), recursive, sorted_, now_ns)
         document = view.open_unless_small(GET_INLINE_NODES)
-        return view if document is None else document
+        if document is not None:
+            return document
+        self._views.index = self.index
+        return view
 
     def names(self, path: bytes, query: NameQuery, now_ns: int) -> NameListing:
         """List the names below a directory; like a view of `get_body`, it must be closed.
@@ -234,6 +237,7 @@ class Store:
             raise StoreError(ErrorKind.NOT_A_DIRECTORY, clean(path), self.index)
         names = NameListing(self._views, node, clean(path), query, now_ns)
         names.open()
+        self._views.index = self.index
         return names
 
     def frozen_tree(self, path: bytes) -> tuple[Node, FrozenTree]:
@@ -368,7 +372,7 @@ class Store:
         """
         machine = None if comparable else self.machine
         state = StoreState()
-        state.index = self.index
+        state.index = self._views.index = self.index
         state.now_ns = self.now_ns
         state.root = self.root
         state.v3 = self.v3
@@ -493,7 +497,7 @@ class Store:
         if old is None:
             self.node_count += 1
         else:
-            views.removed_bytes += size_of(old)
+            views.count_removal(old)
             if old.expiration_ns:
                 self._expirations.cancel(path, old)
         return self._commit_event(
@@ -621,7 +625,7 @@ class Store:
             self._views.preserve(parent, path)
         new = File(old.name, value, index, old.created, expiration_ns)
         parent.children[name] = new
-        self._views.removed_bytes += size_of(old)
+        self._views.count_removal(old)
         if len(value) != len(old.value):
             self._resize(path, len(value) - len(old.value))
         if old.expiration_ns:
@@ -674,9 +678,8 @@ class Store:
         if parent.epoch != self._views.epoch:
             self._views.preserve(parent, path)
         del parent.children[name]
-        size = size_of(node)
-        self._resize(path, -size)
-        self._views.removed_bytes += size
+        self._resize(path, -size_of(node))
+        self._views.count_removal(node)
         self.node_count -= 1
         if node.expiration_ns:
             self._expirations.cancel(path, node)

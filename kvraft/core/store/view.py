@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 
 from kvraft.core.store.event import lifetime_json, remaining_seconds
 from kvraft.core.store.limits import RECLAIM_BACKLOG, SORT_RUN_NODES, VIEW_CHUNK_BYTES
-from kvraft.core.store.node import Directory, File, Node
+from kvraft.core.store.node import Directory, File, Node, size_of
 from kvraft.core.store.path import is_below
 from kvraft.core.store.ttl import Expirations
 from kvraft.lib.go.json_encoding import escape
@@ -46,32 +46,40 @@ class SavedDirectory:
 class OpenViews:
     """The open views of one store."""
 
-    __slots__ = ("_open", "epoch", "garbage", "removed_bytes")
+    __slots__ = ("_open", "epoch", "garbage", "index", "removed_bytes")
 
     def __init__(self) -> None:
         self.epoch = 0  # of the latest view; directories created later carry it
         self.garbage: list[list[Any]] = []  # lists too long to be freed at once
-        self.removed_bytes = 0  # of all nodes ever replaced or removed, which views may keep
+        self.index = 0  # the store's, when it last opened a view
+        self.removed_bytes = 0  # of all nodes so far that left the tree while a view may show them
         self._open: dict[FrozenTree, None] = {}
 
     def add(self, view: FrozenTree) -> None:
         """Open a view: from now on its content does not change."""
         self.epoch += 1
         view.epoch = self.epoch
+        view.is_open = True
         self._open[view] = None
 
     def remove(self, view: FrozenTree) -> None:
         """Close a view; harmless if it is not open."""
         if view in self._open:
             del self._open[view]
+            view.is_open = False
             self.garbage.extend(view.release_lists())
 
     def any_open(self) -> bool:
         return bool(self._open)
 
-    def evictable(self) -> list[FrozenTree]:
-        """Return the open views that have an `on_evict`, oldest first."""
-        return [view for view in self._open if view.on_evict is not None]
+    def count_removal(self, node: Node) -> None:
+        """Note that a node has been replaced or removed."""
+        if self._open and (node.modified if type(node) is File else node.created) <= self.index:
+            self.removed_bytes += size_of(node)
+
+    def all_open(self) -> list[FrozenTree]:
+        """Return the open views, oldest first."""
+        return list(self._open)
 
     def preserve(self, directory: Directory, path: bytes) -> None:
         """Before a change at `path`, save the directory for the views that show it."""
@@ -95,6 +103,7 @@ class FrozenTree:
 
     def __init__(self, views: OpenViews, path: bytes) -> None:
         self.epoch = 0
+        self.is_open = False
         self.path = path
         self.saved: dict[Directory, SavedDirectory] = {}
         self.list_bytes = 0  # its share of the saved and sorted lists, without their nodes

@@ -21,17 +21,21 @@ from kvraft.lib.program import logs
 
 ADVICE: Final = "raise the limit, or store less; --quota-backend-bytes limits a member's keys"
 
+_ADDRESS_SPACE: Final = "address space limit (RLIMIT_AS)"
+_UNUSED_ADDRESS_BYTES: Final = 250_000_000  # libraries, and the stacks and arenas of threads
 # With the field of /proc/self/statm that counts against each.
 _RESOURCES: Final = (
-    ("address space limit (RLIMIT_AS)", resource.RLIMIT_AS, 0),
+    (_ADDRESS_SPACE, resource.RLIMIT_AS, 0),
     ("data size limit (RLIMIT_DATA)", resource.RLIMIT_DATA, 5),
 )
-# By the controllers in /proc/self/cgroup: the mount point, the file with the limit, and the fields
+# By the controllers in /proc/self/cgroup: the mount point, the files with limits, and the fields
 # of memory.stat that count. The page cache does not, since the kernel frees it when necessary.
+# Beyond memory.high the kernel throttles a process so much that it misses its heartbeats.
 _CGROUPS: Final = {
-    "": ("sys/fs/cgroup", "memory.max", ("anon", "shmem")),
-    "memory": ("sys/fs/cgroup/memory", "memory.limit_in_bytes", ("total_rss", "total_shmem")),
+    "": ("sys/fs/cgroup", ("memory.max", "memory.high"), ("anon", "shmem")),
+    "memory": ("sys/fs/cgroup/memory", ("memory.limit_in_bytes",), ("total_rss", "total_shmem")),
 }
+_INHERITED_LIMIT: Final = "hierarchical_memory_limit"  # cgroup v1: also of hidden ancestors
 _UNLIMITED_BYTES: Final = 1 << 62  # cgroup v1 shows no limit as a number above this
 _RESERVE_BYTES: Final = 4 << 20  # for the last log line; Python allocates in arenas of 1 MiB
 
@@ -57,6 +61,17 @@ def nearest_limit(root: str = "") -> Usage:
     return max(usages, key=lambda usage: usage.ratio)
 
 
+def available_bytes(root: str = "") -> int | None:
+    """Return the memory that the smallest limit allows this process; None if it has no limit."""
+    return min(map(_usable_bytes, (*_resource_usages(root), *_cgroup_usages(root))), default=None)
+
+
+def _usable_bytes(usage: Usage) -> int:
+    if usage.name != _ADDRESS_SPACE:
+        return usage.limit_bytes
+    return max(usage.limit_bytes - _UNUSED_ADDRESS_BYTES, usage.limit_bytes // 4)
+
+
 def _resource_usages(root: str) -> Iterator[Usage]:
     for name, kind, field in _RESOURCES:
         limit = resource.getrlimit(kind)[0]
@@ -73,15 +88,17 @@ def _cgroup_usages(root: str) -> Iterator[Usage]:
         controllers, _, path = line.partition(":")[2].partition(":/")
         if not line or controllers not in _CGROUPS:
             continue
-        mount, limit_file, fields = _CGROUPS[controllers]
+        mount, limit_files, fields = _CGROUPS[controllers]
         group = root
         for name in (mount, *filter(None, path.split("/"))):
             group += f"/{name}"
-            limit = _read(f"{group}/{limit_file}").strip()
-            if limit.isdecimal() and int(limit) < _UNLIMITED_BYTES:
-                rows = map(str.split, _read(f"{group}/memory.stat").splitlines())
-                used = sum(int(row[1]) for row in rows if row and row[0] in fields)
-                yield Usage("cgroup memory limit", used, int(limit))
+            rows = map(str.split, _read(f"{group}/memory.stat").splitlines())
+            stat = {row[0]: row[-1] for row in rows if row}
+            limits = [_read(f"{group}/{file}").strip() for file in limit_files]
+            for limit in (*limits, stat.get(_INHERITED_LIMIT, "")):
+                if limit.isdecimal() and int(limit) < _UNLIMITED_BYTES:
+                    used = sum(int(stat.get(field, 0)) for field in fields)
+                    yield Usage("cgroup memory limit", used, int(limit))
 
 
 def _read(path: str) -> str:

@@ -103,7 +103,8 @@ def replica_settings(settings: ServerSettings) -> ReplicaSettings:
         strict_reconfig=settings.strict_reconfig_check,
         enable_v3=settings.enable_v3,
         quota_bytes=settings.quota_bytes,
-        max_retained_bytes=settings.total_quota_bytes,
+        max_pending_bytes=settings.memory.pending_bytes,
+        max_retained_bytes=settings.memory.retained_bytes or settings.total_quota_bytes,
     )
 
 

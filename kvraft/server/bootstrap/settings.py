@@ -17,7 +17,7 @@ from contextlib import suppress
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, NamedTuple, TextIO
 
-from kvraft.core.replica.limits import DEFAULT_SNAPSHOT_COUNT
+from kvraft.core.replica.limits import DEFAULT_SNAPSHOT_COUNT, MAX_PENDING_BYTES
 from kvraft.lib.go.durations import parse_seconds
 from kvraft.lib.net.urls import (
     MAX_PORT,
@@ -39,6 +39,7 @@ from kvraft.lib.program.process import StartRefused, start_refused
 from kvraft.lib.quoting import quote, without_credentials
 from kvraft.lib.versions import version_text
 from kvraft.server.bootstrap import etcd3_flags, server_flags
+from kvraft.server.http.limits import MAX_BUFFERED_BODY_BYTES, MAX_UNSENT_BYTES
 
 if TYPE_CHECKING:
     from kvraft.server.transport.tls import TlsFiles
@@ -71,6 +72,15 @@ class V3Config(NamedTuple):
     progress_notify_s: float = 600
     token_ttl_s: int = 300
     trusts_common_name: bool = False  # a client certificate names the user of a gRPC call
+
+
+class MemoryLimits(NamedTuple):
+    """The limits beside the quotas; `sizing` lowers them if the process has a memory limit."""
+
+    request_bytes: int = MAX_BUFFERED_BODY_BYTES
+    response_bytes: int = MAX_UNSENT_BYTES
+    pending_bytes: int = MAX_PENDING_BYTES
+    retained_bytes: int = 0  # by slow readers; 0: as much as the quotas
 
 
 class ServerSettings(NamedTuple):
@@ -135,6 +145,7 @@ class ServerSettings(NamedTuple):
     quota_bytes: int = 0  # of the v2 keys; 0: none
     v3: V3Config = V3Config()
     from_environment: frozenset[str] = frozenset()
+    memory: MemoryLimits = MemoryLimits()
 
     @property
     def total_quota_bytes(self) -> int:

@@ -99,6 +99,11 @@ class Port(ConnectionSlots[PortConnection]):
         """The size of the responses to clients that do not keep up."""
         return self.response_buffers.used_bytes
 
+    def limit_buffers(self, request_bytes: int, response_bytes: int) -> None:
+        """Replace the default limits of `buffered_bytes` and `unsent_bytes`."""
+        self.request_buffers.limit_bytes = request_bytes
+        self.response_buffers.limit_bytes = response_bytes
+
     def connection(self) -> HttpConnection | PausedConnection:
         """Create the protocol of a new connection: the factory for `listen`."""
         connection = self.new_connection(self)

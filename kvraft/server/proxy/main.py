@@ -204,6 +204,7 @@ class ProxyServer(Server):
         self._port = port = self._create_port(
             ProxyContext(self._director, upstream, health, ProxyMetrics(), name)
         )
+        port.limit_buffers(settings.memory.request_bytes, settings.memory.response_bytes)
         port.start()
         loop = asyncio.get_running_loop()
         self._bound = clients, metrics = await addresses.bind_all(

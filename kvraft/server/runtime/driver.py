@@ -414,11 +414,12 @@ class Driver:
 
 async def reclaim_regularly(replica: Replica, on_fatal: Callable[[BaseException], None]) -> None:
     """Free removed directories and replaced stores, one slice per event loop iteration."""
-    readers = SlowReaders(replica.store, replica.settings.max_retained_bytes)
+    settings = replica.settings
+    readers = SlowReaders(replica.store, settings.max_retained_bytes, settings.quota_bytes)
     try:
         while True:
             readers.enforce_limit(replica.store)
             more = replica.store.reclaim(RECLAIM_SLICE_NODES)
-            await asyncio.sleep(0 if more else replica.settings.tick_ms / 1000)
+            await asyncio.sleep(0 if more else settings.tick_ms / 1000)
     except Exception as error:
         on_fatal(error)

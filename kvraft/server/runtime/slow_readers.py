@@ -7,8 +7,8 @@ view that was opened before the removal, up to the size of that view:
     view A opens     30 MB removed     view B opens     500 MB removed
     at 100 MB        A keeps 30 MB     at 100 MB        B keeps 100 MB
 
-Beyond the limit, the reader that keeps most is disconnected. The limit is never below the size of a
-view, so a single reader always finishes, however slow it is.
+Beyond the limit, the reader that keeps most is disconnected. Normally the limit is the quota, so a
+single reader finishes, however slow it is.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class _Account:
 
     def retained(self) -> dict[FrozenTree, int]:
         """Forget the closed views, and return the bytes that are charged to each of the others."""
-        self.opened = {view: at for view, at in self.opened.items() if view.on_evict is not None}
+        self.opened = {view: at for view, at in self.opened.items() if view.is_open}
         charges, until = {}, self._now
         for view, opened in reversed(self.opened.items()):
             removed_bytes = until.removed_bytes - opened.removed_bytes
@@ -62,16 +62,14 @@ class _Account:
             until = opened
         return charges
 
-    def largest_view_bytes(self) -> int:
-        return max((opened.size_bytes for opened in self.opened.values()), default=0)
-
 
 class SlowReaders:
     """Watches the views of a replica's store, also after a snapshot has replaced that store."""
 
-    def __init__(self, store: Store, limit_bytes: int) -> None:
-        """A limit of 0 is none."""
-        self._limit_bytes = limit_bytes and max(limit_bytes, MIN_RETAINED_BYTES)
+    def __init__(self, store: Store, limit_bytes: int, quota_bytes: int = 0) -> None:
+        """A limit of 0 is none. The readers may also use what v2 leaves of its quota."""
+        self._quota_bytes = quota_bytes
+        self._limit_bytes = limit_bytes
         self._views = store.views
         self._v2, self._v3 = _Account(_v2_mark(store)), _Account(_v3_mark(store))
 
@@ -80,31 +78,34 @@ class SlowReaders:
         if not self._limit_bytes:
             return
         is_replaced, self._views = store.views is not self._views, store.views
-        views = store.views.evictable()
+        views = store.views.all_open()
         snapshots: list[FrozenTree] = [view for view in views if type(view) is SnapshotView]
         self._v2.update(views, _v2_mark(store), is_replaced=is_replaced)
         self._v3.update(snapshots, _v3_mark(store), is_replaced=is_replaced)
-        while self._v2.opened and self._evict_one():
+        unused_bytes = max(0, self._quota_bytes - store.keys_bytes - store.history.size_bytes)
+        while self._v2.opened and self._evict_one(self._limit_bytes + unused_bytes):
             pass
 
-    def _evict_one(self) -> bool:
+    def _evict_one(self, limit_bytes: int) -> bool:
         """Disconnect the reader that keeps most; False if the readers are within the limit."""
         charges = self._v2.retained()
         for view, size_bytes in self._v3.retained().items():
             charges[view] += size_bytes
-        largest_bytes = self._v2.largest_view_bytes() + self._v3.largest_view_bytes()
-        total_bytes = sum(charges.values())
-        if total_bytes <= max(self._limit_bytes, largest_bytes):
+        for view in [view for view in charges if view.on_evict is None]:
+            limit_bytes -= charges.pop(view)  # the member's own snapshot takes precedence
+        total_bytes, limit_bytes = sum(charges.values()), max(limit_bytes, MIN_RETAINED_BYTES)
+        if total_bytes <= limit_bytes:
             return False
         view = max(charges, key=charges.__getitem__)
         _log.warning(
-            "%d slow backups, listings or observers keep %d MB of old data, more than the quota; "
+            "%d slow backups, listings or observers keep %d MB of old data, and %d MB are allowed; "
             "disconnecting the one that keeps most",
             len(charges),
             total_bytes // 10**6,
+            limit_bytes // 10**6,
         )
         evict, view.on_evict = view.on_evict, None
-        assert evict is not None, "closed views are not charged"
+        assert evict is not None, "the others were removed above"
         evict()
         return True
 

@@ -30,6 +30,16 @@ V1_STAT = "rss 1\ntotal_cache 900\ntotal_rss 80\n"
             {"memory/memory.limit_in_bytes": str(2**63 - 4096), "memory/memory.stat": V1_STAT},
             0,
         ),
+        ("0::/", {"memory.max": "max", "memory.high": "100", "memory.stat": V2_STAT}, 0.8),
+        ("0::/", {"memory.max": "200", "memory.high": "100", "memory.stat": V2_STAT}, 0.8),
+        (
+            "4:memory:/",
+            {
+                "memory/memory.limit_in_bytes": str(2**63 - 4096),
+                "memory/memory.stat": V1_STAT + "hierarchical_memory_limit 100",
+            },
+            0.8,
+        ),
         ("", {}, 0),
     ],
 )
@@ -41,6 +51,7 @@ def test_cgroup_limits_are_compared_with_memory_that_cannot_be_freed(
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text + "\n")
     assert memory.nearest_limit(str(tmp_path)).ratio == ratio
+    assert memory.available_bytes(str(tmp_path)) == (100 if ratio else None)
 
 
 @pytest.mark.parametrize(
@@ -52,6 +63,18 @@ def test_resource_limits(tmp_path, monkeypatch, kind, ratio):
     limits = {kind: 100 * resource.getpagesize()}
     monkeypatch.setattr(resource, "getrlimit", lambda k: (limits.get(k, resource.RLIM_INFINITY), 0))
     assert memory.nearest_limit(str(tmp_path)).ratio == ratio
+
+
+@pytest.mark.parametrize(
+    ("limits_mb", "available_mb"),
+    [((1000, 900), 750), ((1000, 700), 700), ((200, 700), 50)],
+)
+def test_unused_address_space_is_not_available(tmp_path, monkeypatch, limits_mb, available_mb):
+    (tmp_path / "proc/self").mkdir(parents=True)
+    (tmp_path / "proc/self/statm").write_text("90 1 1 1 0 50 0\n")
+    limits = dict(zip((resource.RLIMIT_AS, resource.RLIMIT_DATA), limits_mb, strict=True))
+    monkeypatch.setattr(resource, "getrlimit", lambda kind: (limits[kind] * 10**6, 0))
+    assert memory.available_bytes(str(tmp_path)) == available_mb * 10**6
 
 
 @pytest.mark.parametrize(

@@ -118,7 +118,7 @@ def test_long_listings_are_streamed(wire, client):
 def test_evicted_listing_is_released_and_left_incomplete(wire, client):
     _large_directory(wire)
     client.send(get(b"/v2/keys/d"))
-    (view,) = wire.service.store.views.evictable()
+    (view,) = wire.service.store.views.all_open()
     view.on_evict()
     wire.loop.run()
     assert client.closed

@@ -71,7 +71,7 @@ def test_evicted_snapshot_disconnects_its_observer() -> None:
     member.forget_log()
     feed, aborted = follow(member, observed()), []
     feed.link = SimpleNamespace(abort=lambda: aborted.append(feed))
-    (view,) = member.replica.store.views.evictable()
+    (view,) = member.replica.store.views.all_open()
     view.on_evict()
     assert aborted == [feed]
     assert (len(member.feeds), member.replica.store.views.any_open()) == (0, False)

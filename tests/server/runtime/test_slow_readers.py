@@ -37,9 +37,9 @@ def put_v3(store):
 
 
 class Member:
-    def __init__(self, limit_bytes):
+    def __init__(self, limit_bytes, quota_bytes=0):
         self.store = with_empty_tree(MvccStore())
-        self.readers = SlowReaders(self.store, limit_bytes)
+        self.readers = SlowReaders(self.store, limit_bytes, quota_bytes)
         self.evicted = []
 
     def read_slowly(self, name, view=None):
@@ -56,8 +56,8 @@ class Member:
     "rewrite", [set_v2, update_v2, recreate_v2, pytest.param(put_v3, marks=pytest.mark.ci)]
 )
 class TestRewrittenStore:
-    def test_readers_that_began_together_finish_even_beyond_the_quota(self, rewrite):
-        member = Member(1)
+    def test_readers_that_began_together_finish(self, rewrite):
+        member = Member(21 * MB)
         rewrite(member.store)
         for name in "abc":
             member.read_slowly(name)
@@ -89,6 +89,39 @@ def test_readers_of_replaced_stores_are_limited():
     assert len(member.evicted) == 2
 
 
+def test_reader_is_not_charged_for_values_that_it_never_showed():
+    member = Member(1)
+    set_v2(member.store)
+    member.read_slowly("a")
+    for _ in range(100):
+        member.store.apply(Request(Op.SET, KEYS[0], VALUE))
+    member.tick()
+    assert member.evicted == []
+
+
+@pytest.mark.parametrize(("quota_bytes", "evicted"), [(0, ["a"]), (500 * MB, [])])
+def test_readers_may_use_what_v2_leaves_of_its_quota(quota_bytes, evicted):
+    member = Member(1, quota_bytes)
+    set_v2(member.store)
+    member.read_slowly("a")
+    set_v2(member.store)
+    member.tick()
+    assert member.evicted == evicted
+
+
+def test_readers_give_way_to_a_snapshot_of_the_member():
+    member = Member(30 * MB)
+    set_v2(member.store)
+    member.read_slowly("a")
+    set_v2(member.store)
+    member.tick()
+    own = member.store.snapshot()
+    set_v2(member.store)
+    member.tick()
+    assert (member.evicted, own.is_open) == (["a"], True)
+
+
+@pytest.mark.ci
 def test_listings_are_not_charged_for_v3():
     member = Member(1)
     set_v2(member.store)

@@ -1,8 +1,11 @@
 """Member processes with --quota-backend-bytes, and with a limit on their memory."""
 
+import json
 import shutil
+from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
+from itertools import count
 
 import pytest
 
@@ -45,8 +48,8 @@ def test_a_member_with_more_than_its_new_quota_starts_and_recovers_by_a_delete(o
 @needs_prlimit
 @pytest.mark.parametrize("size", [MB // 5, MB])
 def test_with_a_quota_a_member_survives_floods_under_a_memory_limit(one, size):
-    one.prefix = ("prlimit", f"--data={364 * MB}")
-    start(one, "--quota-backend-bytes", str(32 * MB))  # the limit is what the manual recommends
+    one.prefix = ("prlimit", f"--data={296 * MB}")
+    start(one, "--quota-backend-bytes", str(32 * MB))  # the limit follows the sizing rule
     form = "value=" + "x" * size
 
     def flood(keys):
@@ -68,12 +71,57 @@ def test_with_a_quota_a_member_survives_floods_under_a_memory_limit(one, size):
     put(one, "new", "x" * size)
 
 
+def fill_v2(connection, size):
+    """Write until the quota rejects a key; return the bytes written."""
+    for number in count():
+        status = connection.exchange("PUT", f"/v2/keys/{number}", "value=" + "x" * size, FORM)[0]
+        if status != 201:
+            assert status == 403
+            return number * size
+
+
+def fill_v3(connection, size):
+    """Overwrite keys without compaction until the alarm; return the bytes that the quota counts."""
+    keys = range(min(128, MB // size))
+    value = b64encode(bytes(size)).decode()
+    puts = [{"request_put": {"key": b64encode(b"%d" % n).decode(), "value": value}} for n in keys]
+    for number in count():
+        status, _, body = connection.exchange("POST", "/v3/kv/txn", json.dumps({"success": puts}))
+        if status != 200:
+            assert b"database space exceeded" in body
+            return number * len(keys) * (size + 256)
+
+
+@needs_prlimit
+@pytest.mark.parametrize(
+    ("limit", "size", "enable_v3"),
+    [
+        (f"--data={320 * MB}", MB // 2, True),
+        pytest.param(f"--data={400 * MB}", MB, False, marks=pytest.mark.slow),
+        pytest.param(f"--data={320 * MB}", 1000, True, marks=pytest.mark.slow),
+        pytest.param(f"--as={750 * MB}", MB, True, marks=pytest.mark.slow),
+    ],
+)
+def test_default_quotas_reject_writes_before_memory_runs_out(one, limit, size, enable_v3):
+    one.prefix, flags = ("prlimit", limit), ["--enable-v3"] * enable_v3
+    start(one, *flags)
+    with closing(Connection(one.client_url)) as connection:
+        assert fill_v2(connection, size) > 10 * MB
+        assert not enable_v3 or fill_v3(connection, size) > 10 * MB
+    assert one.call("GET", "/v2/admin/backup").status == 200
+    one.kill()
+    start(one, *flags)
+    assert len(value_of(one, "0")) == size
+    assert one.call("GET", "/health").status == 503
+    assert one.call("DELETE", "/v2/keys/0").status == 200
+
+
 @pytest.mark.slow
 @needs_prlimit
 @pytest.mark.parametrize("limit", ["as", "data"])
 def test_without_a_quota_a_member_warns_and_exits_at_its_memory_limit(one, limit):
     one.prefix = ("prlimit", f"--{limit}={500 * MB}")
-    start(one)
+    start(one, "--quota-backend-bytes=-1")
     written = 0
 
     def write():

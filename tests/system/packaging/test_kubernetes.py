@@ -20,6 +20,7 @@ import yaml
 from jepsen_like.cluster import probes
 from jepsen_like.cluster.members import Member, call, launch, wait_until
 from jepsen_like.cluster.namespaces import Namespaces
+from kvraft.server.bootstrap import sizing
 from tests.system.integration.support import log_of, members_of, put, value_of, wait_for_log
 
 DIRECTORY: Final = Path(__file__).parents[3] / "packaging/kubernetes"
@@ -113,6 +114,16 @@ def passes(pod: Member, probe: str) -> bool:
     port = next(p["containerPort"] for p in container["ports"] if p["name"] == request["port"])
     assert pod.running, log_of(pod)
     return call(f"http://{pod.host}:{port}", "GET", request["path"], None, timeout_s).status == 200
+
+
+def test_memory_limit_follows_the_sizing_rule() -> None:
+    (container,) = pod_specs()[0]["containers"]
+    variables = {one["name"]: one.get("value") for one in container["env"]}
+    data_bytes = 2 * int(variables["ETCD_QUOTA_BACKEND_BYTES"])  # for v2, and again for v3
+    resources = container["resources"]
+    assert resources["requests"]["memory"] == resources["limits"]["memory"]
+    limit_bytes = int(resources["limits"]["memory"].removesuffix("Gi")) << 30
+    assert limit_bytes >= sizing.BASE_BYTES + sizing.DATA_FACTOR * data_bytes
 
 
 def test_only_evictions_within_the_disruption_budget_replace_pods() -> None:
