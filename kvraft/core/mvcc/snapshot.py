@@ -10,14 +10,25 @@
     [3, number of rows]
 
 Records come in two runs: the keys that were last written before the compacted revision, in key
-order, then the history from that revision on. The sections depend on the applied log alone.
+order, then the history from that revision on. For example:
+
+    revision    2        3        4        5           6
+    write       put b    put a    put c    delete c    put b      then: compact at revision 5
+
+    first run   a@3, b@2            what a read at revision 5 sees of the older records
+    second run  c@5 (deleted), b@6  what a watch from revision 5 receives; c@4 is gone
+
+So each key's versions are in order, and a restore only appends them.
+
+`MvccView` writes the sections, and `MvccRestorer` reads them. Invariant: they depend on the applied
+log alone, not on how far compacted records have been freed, or on writes while they are read.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
-from typing import Any, Final
+from collections.abc import Iterator, Sequence
+from typing import Any, Final, TypeAlias
 from zlib import crc32
 
 from msgpack import packb
@@ -34,7 +45,18 @@ SECTION_ROWS: Final = 500  # restoring one takes about 2 ms
 SECTION_ROLES: Final = 4  # each may have thousands of permissions
 SECTION_BYTES: Final = 1 << 20  # a section ends early at large values: 1 ms of copying
 
-HEADER, LEASES, RECORDS, END, AUTH, USERS, ROLES, TOKENS = range(8)
+# The kinds of sections; part of format 2.
+HEADER: Final = 0
+LEASES: Final = 1
+RECORDS: Final = 2
+END: Final = 3
+AUTH: Final = 4
+USERS: Final = 5
+ROLES: Final = 6
+TOKENS: Final = 7
+
+Section: TypeAlias = list[object]
+"""A kind, followed by its fields as the module's docstring lists them."""
 
 
 class MvccView:
@@ -46,13 +68,14 @@ class MvccView:
     """
 
     def __init__(self, store: MvccStore) -> None:
+        """Freeze the last committed revision. Of leases and auth, only references are copied."""
         keyspace = store.keyspace
         self.is_open = True
         self._keyspace: KeySpace | None = keyspace  # while it is pinned
         self._compacted = keyspace.compacted
         self._uncollected = _record_groups(keyspace, keyspace.compacted, keyspace.revision)
         self._collected: deque[list[KeyValue]] = deque()  # they precede the uncollected groups
-        self._header = [
+        self._header: Section = [
             HEADER,
             keyspace.revision,
             self._compacted,
@@ -60,7 +83,7 @@ class MvccView:
             [*store.alarms],
         ]
         auth = store.auth
-        self._tables: list[tuple[int, list[Any]]] = [
+        self._tables: list[tuple[int, Sequence[object]]] = [
             (LEASES, list(store.leases.by_id.values())),
             (AUTH, [[auth.is_enabled, auth.revision]] if auth.revision > 1 else []),
             (USERS, list(auth.users.values())),
@@ -71,11 +94,17 @@ class MvccView:
         store.views.append(self)
 
     def omit_users(self) -> None:
-        """Only while auth is disabled, and before the first section is read."""
-        self._tables = [table for table in self._tables if table[0] != USERS]
+        """Leave out the users, and so their password hashes.
 
-    def sections(self) -> Iterator[list[Any] | None]:
-        """Yield the sections, and None after a slice of work that has not filled one."""
+        Only while auth is disabled, and before the first section is read.
+        """
+        self._tables = [(kind, rows) for kind, rows in self._tables if kind != USERS]
+
+    def sections(self) -> Iterator[Section | None]:
+        """Yield the sections, and None after a slice of work that has not filled one.
+
+        The store may change between two of them. A view can be read once.
+        """
         assert self.is_open, "the view is closed"
         yield self._header
         count = 0
@@ -127,7 +156,10 @@ class MvccView:
 
 
 def hash_keys(keyspace: KeySpace, revision: int) -> Steps[int]:
-    """Return a checksum of the records up to a readable revision; equal on equal members."""
+    """Return a checksum of the records up to a readable revision; equal on equal members.
+
+    It covers the history too, so it changes with a compaction.
+    """
     compacted, checksum = keyspace.compacted, 0
     keyspace.pin(compacted)
     try:
@@ -157,6 +189,7 @@ def _record_groups(keyspace: KeySpace, compacted: int, revision: int) -> Iterato
 
 
 def _record_batches(keyspace: KeySpace, compacted: int, revision: int) -> Iterator[list[KeyValue]]:
+    """Yield both runs, visiting at most `BATCH` keys per batch. The caller pins `compacted`."""
     if compacted:
         for page, low, high in keyspace.index.spans(b"", None, BATCH):
             records = page.records(low, high, compacted)
@@ -165,26 +198,28 @@ def _record_batches(keyspace: KeySpace, compacted: int, revision: int) -> Iterat
 
 
 class MvccRestorer:
-    """Builds a store from its sections. Corrupt ones may raise any exception."""
+    """Builds a store from its sections; `store` may be used once `is_complete` is true.
+
+    The sections come from a disk or a peer, so each field is validated. A corrupt section may raise
+    any exception, which `store.snapshot.Restorer` turns into CorruptSnapshot.
+    """
 
     def __init__(self, kind: int, revision: int, compacted: int, clock: Any, alarms: Any) -> None:
+        """Begin with the fields of the header section."""
         _require(kind == HEADER and 0 <= compacted <= revision and revision > 0)
         leases = Leases(LeaseClock(*_integers(clock)))
         self.store = MvccStore(KeySpace(*_integers([revision, compacted])), leases)
         self.store.alarms = [AlarmMember(*_integers(alarm)) for alarm in alarms]
         self.is_complete = False
-        self._last_revision = 0
+        self._last_revision = 0  # of the second run so far
         self._row_count = 0
 
     def feed(self, kind: int, rows: Any) -> None:
+        """Add the next section. In the last one, `rows` is the number of all rows before it."""
         _require(kind in range(LEASES, TOKENS + 1) and not self.is_complete)
         if kind == END:
-            leases, keyspace = self.store.leases.by_id, self.store.keyspace
-            auth = self.store.auth
             _require(rows == self._row_count)
-            roles = {role for user in auth.users.values() for role in user.roles}
-            _require(roles <= {ROOT, *auth.roles})
-            _require(all(lease_id in leases for lease_id in keyspace.lease_keys))
+            self._validate_references()
             self.is_complete = True
             return
         self._row_count += len(rows)
@@ -198,6 +233,13 @@ class MvccRestorer:
                 self.store.leases.put(lease)
             else:
                 self._add_auth_row(kind, row)
+
+    def _validate_references(self) -> None:
+        """Each role of a user, and each lease of a key, must exist."""
+        auth, leases = self.store.auth, self.store.leases.by_id
+        roles = {role for user in auth.users.values() for role in user.roles}
+        _require(roles <= {ROOT, *auth.roles})
+        _require(all(lease_id in leases for lease_id in self.store.keyspace.lease_keys))
 
     def _add_auth_row(self, kind: int, row: list[Any]) -> None:
         auth = self.store.auth
@@ -234,6 +276,7 @@ def _integers(row: list[Any]) -> list[int]:
 
 
 def _typed(row: list[Any], *types: type) -> list[Any]:
+    """Return the row if its fields have exactly these types."""
     _require(tuple(map(type, row)) == types)
     return row
 

@@ -12,7 +12,7 @@ from msgpack import packb, unpackb
 
 from kvraft.core.mvcc import messages as m
 from kvraft.core.mvcc.index import KeyIndex
-from kvraft.core.mvcc.snapshot import SECTION_ROWS
+from kvraft.core.mvcc.snapshot import SECTION_ROWS, MvccView
 from kvraft.core.mvcc.store import MvccStore
 from kvraft.core.store.errors import CorruptSnapshot
 from kvraft.core.store.snapshot import PAUSE_CHUNK
@@ -127,6 +127,18 @@ def test_unsorted_keys_are_restored_in_order(fault: str) -> None:
     items = found[RECORDS][1][1] if fault == "swapped keys" else found
     items[RECORDS], items[RECORDS + 1] = items[RECORDS + 1], items[RECORDS]
     assert keys_of(Store.restore(map(packb, found)).v3) == keys_of(original)
+
+
+def test_records_come_in_the_two_runs_of_the_documented_example() -> None:
+    store = MvccStore()
+    for key in (b"b", b"a", b"c"):
+        command(store, put=m.PutRequest(key))
+    command(store, delete_range=m.DeleteRangeRequest(b"c"))
+    command(store, put=m.PutRequest(b"b"))
+    command(store, compaction=m.CompactionRequest(5))
+    _header, (_, records), _end = MvccView(store).sections()
+    found = [(record.key, record.mod_revision) for record in records]
+    assert found == [(b"a", 3), (b"b", 2), (b"c", 5), (b"b", 6)]
 
 
 def test_pauses_are_skipped() -> None:
