@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from kvraft.core.replica import limits
 from kvraft.core.replica.outcomes import MemberInfo, Unavailable
@@ -17,8 +17,7 @@ from kvraft.core.replica.proposals import BatchDelay
 
 if TYPE_CHECKING:
     from kvraft.core.raft.core import RaftCore
-
-LEADER_DEADLINE_ELECTIONS: Final = 2  # the longest randomized election timeout
+    from kvraft.lib.clock import Clock
 
 Barrier = Callable[[Unavailable | None], None]
 _Waiting = list[tuple[int, Barrier]]
@@ -127,6 +126,7 @@ class ReadSource(Protocol):
     """The part of `Replica` that readiness depends on."""
 
     core: RaftCore
+    clock: Clock
     applied_index: int
     members: dict[int, MemberInfo]
 
@@ -136,8 +136,10 @@ class ReadSource(Protocol):
 class Readiness:
     """Decides when a member that has just started may serve clients. Once ready, it stays so."""
 
-    def __init__(self, replica: ReadSource, core: RaftCore) -> None:
+    def __init__(self, replica: ReadSource, core: RaftCore, leader_deadline_ns: int) -> None:
+        """`leader_deadline_ns`: the monotonic time by which a leader should have appeared."""
         self._replica = replica
+        self._leader_deadline_ns = leader_deadline_ns
         self._recovered_commit = core.commit
         self._recovered_last = core.log.last
         self._accepting = False
@@ -149,18 +151,14 @@ class Readiness:
         """True once everything this member knew to be committed is applied.
 
         A joining member must have applied its own addition. After a restart, entries beyond the
-        recorded commit index may be committed too: wait for them until the leader deadline. A
-        sole voter waits for all of them: it has committed them alone, and can do so again.
+        recorded commit index may be committed too: wait for them until the leader deadline.
         """
         if not self._accepting:
             replica = self._replica
-            core = replica.core
-            is_sole_voter = core.membership.voters == (core.member_id,)
-            may_skip_tail = not is_sole_voter and self._is_past_deadline()
             self._accepting = (
-                core.member_id in replica.members
+                replica.core.member_id in replica.members
                 and replica.applied_index >= self._recovered_commit
-                and (replica.applied_index >= self._recovered_last or may_skip_tail)
+                and (replica.applied_index >= self._recovered_last or self._is_past_deadline())
             )
         return self._accepting
 
@@ -169,13 +167,24 @@ class Readiness:
 
         Auth may have been enabled, or a permission revoked, while the member was down, so it
         catches up first. If no leader appears, reads are authorized by the records it has. Writes
-        are checked again by the leader that appends them.
+        are checked again by the leader that appends them. No client is served before this.
         """
         if not self._auth_is_current:
             self._auth_is_current = self.accepting() and (
-                self._caught_up or (self._replica.core.leader == 0 and self._is_past_deadline())
+                self._caught_up or self._may_serve_without_leader()
             )
         return self._auth_is_current
+
+    def _may_serve_without_leader(self) -> bool:
+        """True if no leader has appeared in time. Ticks measure that, so a pause does not count.
+
+        A sole voter may have acknowledged its whole log, and needs nobody to commit it again.
+        """
+        core = self._replica.core
+        is_sole_voter = core.membership.voters == (core.member_id,)
+        if is_sole_voter and self._replica.applied_index < self._recovered_last:
+            return False
+        return core.leader == 0 and core.ticks >= 2 * core.settings.election_ticks
 
     def catch_up(self) -> None:
         """Wait for what was committed before this start; called at the start and on each tick."""
@@ -188,6 +197,4 @@ class Readiness:
         self._caught_up = failure is None
 
     def _is_past_deadline(self) -> bool:
-        """True once a leader should have appeared. In ticks, so that a pause does not count."""
-        core = self._replica.core
-        return core.ticks >= LEADER_DEADLINE_ELECTIONS * core.settings.election_ticks
+        return self._replica.clock.monotonic_ns() >= self._leader_deadline_ns

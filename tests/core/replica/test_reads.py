@@ -181,11 +181,13 @@ def test_sole_voter_serves_only_after_applying_its_whole_log() -> None:
     cluster = restarted_after_a_write(1)
     cluster.slow = {1}
     cluster.tick(5 * ELECTION_TICKS)
-    assert not cluster[1].readiness.accepting()
+    assert not cluster[1].readiness.auth_is_current()
     cluster.slow = set()
     cluster.write(1)
     cluster.tick(2 * ELECTION_TICKS)
-    assert cluster[1].readiness.accepting()
+    cluster[1].readiness.catch_up()
+    cluster.tick()
+    assert cluster[1].readiness.auth_is_current()
     assert cluster.value(1, b"/key") == b"new"
 
 
@@ -194,6 +196,6 @@ def test_pause_during_the_start_does_not_end_the_wait_for_a_leader() -> None:
     cluster.isolate(1)
     cluster.clock.advance(60 * 10**9)
     cluster.tick()
-    assert not cluster[1].readiness.accepting()
+    assert not cluster[1].readiness.auth_is_current()
     cluster.tick(2 * ELECTION_TICKS)
-    assert cluster[1].readiness.accepting()
+    assert cluster[1].readiness.auth_is_current()
