@@ -2,7 +2,8 @@
 
 The reader returns entries in the order in which they were written, including those that were
 replaced later; `raft/backlog.py` selects the right ones. It keeps no file open between two reads,
-so it needs no cleanup. Its caller keeps the segments from being purged.
+so it needs no cleanup. Its caller keeps the entries that it still needs from being purged; the
+segment that it has just finished may be purged between two reads.
 """
 
 from __future__ import annotations
@@ -52,6 +53,8 @@ class WalReader:
             if position < 0:
                 raise Corrupt(self._directory, 0, f"entry {self._first} is missing", DAMAGED)
             return names[position]
+        if names and names[0].sequence > self._segment.sequence:  # it has been purged
+            return names[0]
         for name in names:
             if name.sequence == self._segment.sequence + 1:
                 return name
@@ -78,9 +81,12 @@ class WalReader:
         return entries if unframer.offset > start else None
 
     def _read_block(self, path: str) -> bytes:
-        """Read from the current offset; the result has at least the whole first record."""
+        """Read from the current offset; the result has the whole first record, if there is one."""
         files, offset = self._files, self._unframer.offset
-        handle = files.open_read(path)
+        try:
+            handle = files.open_read(path)
+        except FileNotFoundError:
+            return b""
         try:
             header = self._unframer.header(files.read_at(handle, HEADER_BYTES, offset))
             if header is None or header.length > wal.WAL_RECORD_BYTES:
