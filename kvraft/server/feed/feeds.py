@@ -253,7 +253,8 @@ class Feeds:
                 feed.link.write(data)
             if feed.backlog is not None and feed.snapshot is None:
                 feed.backlog.advance(feed.position.index)
-                if feed.position.index >= applied:
+                # While a congested link drains, the observer falls behind again.
+                if feed.position.index >= applied and not feed.paused:
                     self._end_backlog(feed)
             if feed.read_confirmed and feed.is_open() and feed.position.index >= applied:
                 feed.read_confirmed = False

@@ -189,3 +189,24 @@ def test_observer_that_waits_for_the_disk_is_not_told_that_it_is_current() -> No
     member.feeds.resume(feed)
     member.feeds.tick()
     assert (state.staleness_s(), feed.read_confirmed) == (1, True)
+
+
+def test_log_is_retained_until_the_link_of_a_catching_up_observer_has_drained() -> None:
+    turns = Turns()
+    member, state = Member(turns), observed()
+    member.forget_log()
+    feed = follow(member, state)
+    member.put("/a", "1")
+    wire = feed.link
+
+    def write_and_congest(data: bytes) -> None:
+        wire.write(data)
+        if feed.snapshot is None:
+            member.feeds.pause(feed)
+
+    feed.link = SimpleNamespace(write=write_and_congest)
+    turns.all()
+    assert_same(state, member)
+    assert member.replica.retained_index() is not None
+    member.feeds.resume(feed)
+    assert member.replica.retained_index() is None
