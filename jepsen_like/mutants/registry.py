@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from jepsen_like.mutants import (
+    catch_up,
     consensus,
     layers,
     membership,
@@ -25,6 +26,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *store.MUTANTS,
     *storage.MUTANTS,
     *observers.MUTANTS,
+    *catch_up.MUTANTS,
     *v3.MUTANTS,
     *layers.MUTANTS,
 )

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, NamedTuple
 
 from jepsen_like.base import MILLISECOND_NS
+from kvraft.core.replica import limits
 from kvraft.core.replica.replica import ReplicaSettings
 
 if TYPE_CHECKING:
@@ -17,6 +18,9 @@ class SimConfig(NamedTuple):
     election_ticks: int = 10
     snapshot_count: int = 50
     snapshot_keep_entries: int = 10
+    snapshot_log_bytes: int = limits.SNAPSHOT_LOG_BYTES
+    memory_log_bytes: int = limits.MEMORY_LOG_BYTES
+    small_log_limits: bool = False  # see `log_limits.py`
     segment_bytes: int = 16 << 10
     pre_vote: bool = True
     check_quorum: bool = True
@@ -57,6 +61,7 @@ class SimConfig(NamedTuple):
     false_refusal_every_ms: int = 0  # between wrong reports that the leader is down; 0: none
     link_bytes_per_s: int = 0  # of each link, in each direction; 0: no limit
     disk_bytes_per_s: int = 0  # of each disk thread; 0: no limit
+    catch_up: bool = False  # in the end a process returns over a slow link, under steady writes
 
     @property
     def tick_ns(self) -> int:
@@ -82,6 +87,8 @@ class SimConfig(NamedTuple):
             request_timeout_ms=self.request_timeout_ms,
             snapshot_count=self.snapshot_count,
             snapshot_keep_entries=self.snapshot_keep_entries,
+            snapshot_log_bytes=self.snapshot_log_bytes,
+            memory_log_bytes=self.memory_log_bytes,
             cluster_version="2.3.0",
             strict_reconfig=self.strict_reconfig,
             enable_v3=self.v3_clients > 0,
@@ -137,7 +144,11 @@ FALSE_REFUSALS_EVERY_MS = (0, 100, 1000)
 
 
 THROUGHPUT_SHARE = 0.25  # of the runs: links and disks take time by the size of their data
+CATCH_UP_SHARE = 0.4  # of those runs: the catch-up phase follows; it costs as much as a run
 BYTES_PER_S = (100_000, 300_000, 3_000_000)  # the lowest takes a second for a snapshot
+
+
+SMALL_LOG_SHARE = 0.4  # of the runs: entries are evicted from memory, and read back from the WAL
 
 
 TIMINGS = ((29, 271), (101, 521), (100, 2000))  # tick and election timeout in ms
@@ -170,8 +181,30 @@ def with_throughput(rng: random.Random, config: SimConfig) -> SimConfig:
     """Limit the throughput of links and disks, in some runs."""
     if rng.random() >= THROUGHPUT_SHARE:
         return config
-    return config._replace(
+    config = config._replace(
         link_bytes_per_s=rng.choice(BYTES_PER_S), disk_bytes_per_s=rng.choice(BYTES_PER_S)
+    )
+    return with_catch_up(config) if rng.random() < CATCH_UP_SHARE else config
+
+
+def with_catch_up(config: SimConfig) -> SimConfig:
+    """Add the catch-up phase. As in production, the log's tail outlasts one pause of a feed."""
+    return config._replace(
+        catch_up=True,
+        snapshot_keep_entries=max(config.snapshot_keep_entries, 10),
+        memory_log_bytes=max(config.memory_log_bytes, 15_000),
+    )
+
+
+def with_small_log(rng: random.Random, config: SimConfig) -> SimConfig:
+    """Let a few entries reach the limits of the log, in some runs."""
+    if rng.random() >= SMALL_LOG_SHARE:
+        return config
+    return config._replace(
+        snapshot_count=rng.choice((config.snapshot_count, limits.DEFAULT_SNAPSHOT_COUNT)),
+        snapshot_log_bytes=rng.choice((500, 2000, 20_000)),
+        memory_log_bytes=rng.choice((300, 2000, 10_000)),
+        small_log_limits=True,
     )
 
 

@@ -358,7 +358,13 @@ class Member(Process):
         self._call_soon(_nothing)
 
     def apply(self, committed: list[Entry]) -> None:
-        self.comparison.apply(self.replica, committed, self.cluster.config.digest_every, self.tally)
+        core, config = self.replica.core, self.cluster.config
+        first, withheld = core.log.first, core.withheld_reply
+        self.comparison.apply(self.replica, committed, config.digest_every, self.tally)
+        if core.log.first > first:
+            self.world.faults["log entries evicted from memory"] += 1
+        if withheld is not None and core.withheld_reply is None:
+            self.world.faults["append reply withheld until applied"] += 1
 
     def _show(self) -> None:
         recorder = self.world.recorder
@@ -634,10 +640,16 @@ class KillableReplica:
         return self._replica.take_log_read()
 
     def log_read_done(self, backlog: Backlog, entries: list[Entry] | None) -> bool:
+        if entries:
+            receiver = "a member" if backlog.member else "an observer"
+            self._member.world.faults[f"log read back from the WAL for {receiver}"] += 1
         return self._replica.log_read_done(backlog, entries)
 
     def retained_index(self) -> int | None:
-        return self._replica.retained_index()
+        index = self._replica.retained_index()
+        if index is not None:
+            self._member.world.faults["purge during a catch-up"] += 1
+        return index
 
 
 class LedgerListener:

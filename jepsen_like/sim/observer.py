@@ -70,6 +70,7 @@ class Observer(Process):
         self.clock.wall_offset_ns = self.rng.randint(-200, 200) * MILLISECOND_NS
         self.world.note("observer", self.name, "starts, incarnation", self.incarnation)
         self.state = ComparedState(self)
+        self.replica.retention.on_slow_receiver = self.count_slow_receiver
         most = self.cluster.config.feeds_of_observer
         self.feeds = Feeds(self.state.replica, most, self._call_soon, self.state.reads)
         self.state.feeds = self.feeds
@@ -244,6 +245,7 @@ class ComparedState(ObserverState):
         self._comparison = StateComparison(
             observer.number, observer.cluster.reference, observer.cluster.agreed
         )
+        self._observer = observer
         self._every = config.digest_every
         self._histories = observer.cluster.histories
         self._digest: bytes | None = None
@@ -263,6 +265,7 @@ class ComparedState(ObserverState):
 
     def install(self, message: InstallSnapshot, store: Store) -> None:
         before = self.replica.applied_index
+        self._observer.received_snapshots += 1
         self._digest = None
         super().install(message, store)
         if self.replica.applied_index < before:

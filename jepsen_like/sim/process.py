@@ -9,6 +9,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from jepsen_like.sim.cluster import Cluster
+    from kvraft.core.replica.retention import SlowReceiver
 
 
 class Process:
@@ -22,6 +23,7 @@ class Process:
         self.up = False
         self.paused = False
         self.fed_frames = self.fed_bytes = 0  # sent to the observers that follow it
+        self.received_snapshots = 0  # completely, by all incarnations
         self._waiting: list[Callable[[], None]] = []
 
     def is_running(self, incarnation: int) -> bool:
@@ -45,6 +47,11 @@ class Process:
 
     def _call_soon(self, action: Callable[[], None]) -> None:
         self.deliver_after(0, action)
+
+    def count_slow_receiver(self, receiver: SlowReceiver) -> None:
+        kind = "member" if receiver.member else "observer"
+        what = "dropped at the retention limit" if receiver.dropped else "reported as growing"
+        self.world.fault(f"{kind} backlog {what}", self.number)
 
     def pause(self) -> None:
         """Stop scheduling the process; inputs wait in its sockets."""

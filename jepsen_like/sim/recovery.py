@@ -77,3 +77,6 @@ def recover(member: Member) -> None:
         recovered, store, member.tally,
     )  # fmt: skip
     member.replica.checks = member.comparison
+    member.replica.retention.on_slow_receiver = member.count_slow_receiver
+    if member.replica.core.log.offset(member.replica.core.log.last) > config.memory_log_bytes:
+        member.world.faults["restart with a log above the memory limit"] += 1

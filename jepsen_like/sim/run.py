@@ -3,8 +3,9 @@
 Safety: anything may fail, and invariants are checked at every step. Liveness: a random majority is
 healed, and the others are stopped permanently. Within a budget of election timeouts the healed
 members must converge, accept writes and expire keys, and each must serve clients and be a voter.
-Then the whole history is checked. A run with too few successful writes also fails. Finally, if
-there are observers, the cluster's history is replaced under them (`replacement.py`).
+Then the whole history is checked. A run with too few successful writes also fails. In some runs, a
+member or observer must then catch up over a slow link (`catch_up.py`). Finally, if there are
+observers, the cluster's history is replaced under them (`replacement.py`).
 """
 
 from __future__ import annotations
@@ -19,8 +20,17 @@ from jepsen_like.check.registers import check_registers
 from jepsen_like.check.responses import check_local_reads, check_order, check_reads, check_responses
 from jepsen_like.check.ttls import check_expired, check_ttls
 from jepsen_like.check.watches import check_watches
+from jepsen_like.sim.catch_up import CatchUp
 from jepsen_like.sim.cluster import Cluster
-from jepsen_like.sim.config import SimConfig, draw_config, with_refusals, with_throughput, with_v3
+from jepsen_like.sim.config import (
+    SimConfig,
+    draw_config,
+    with_refusals,
+    with_small_log,
+    with_throughput,
+    with_v3,
+)
+from jepsen_like.sim.log_limits import small_log_limits
 from jepsen_like.sim.nemesis import Executor, Nemesis
 from jepsen_like.sim.operator import Operator
 from jepsen_like.sim.replacement import Replacements
@@ -88,10 +98,14 @@ class Run:
         """Run all phases; the first violation ends the run."""
         failure = ""
         try:
-            with small_limits(self.config.v3_slice_units):
+            with (
+                small_limits(self.config.v3_slice_units),
+                small_log_limits(self.config.small_log_limits),
+            ):
                 self.safety()
                 self.liveness()
                 self.verify()
+                self.catch_up()
                 self.replace_histories()
         except (Violation, InvariantViolation) as error:
             failure = f"{type(error).__name__}: {error}"
@@ -141,7 +155,9 @@ class Run:
             if not member.gone and (member.up or not (member.corrupted or member.lost))
         ]
         # With membership changes under way, the size of a majority is not known here.
-        least = len(startable) if self.operator.changes else cluster.quorum()
+        # The catch-up phase needs a member beyond the majority.
+        heals_all = self.operator.changes or self.config.catch_up
+        least = len(startable) if heals_all else cluster.quorum()
         size = self._rng.randint(least, len(startable))
         healed = sorted(self._rng.sample(startable, size), key=lambda member: member.number)
         world.note("healed:", [member.number for member in healed])
@@ -267,6 +283,10 @@ class Run:
         self.operator.check()
         cluster.auth.check()
 
+    def catch_up(self) -> None:
+        if self.config.catch_up and self.operator.has_members():
+            CatchUp(self.cluster).run()
+
     def replace_histories(self) -> None:
         if self.config.replacements and self.operator.has_members():
             self.world.inspect = None  # each wait of this phase has its own limit
@@ -276,6 +296,7 @@ class Run:
 def _config_of(world: World, v3: bool = False) -> SimConfig:
     rng = world.rng("shape")
     config = with_v3(rng, draw_config(rng)) if v3 else draw_config(rng)
+    config = with_small_log(world.rng("log shape"), config)
     config = with_throughput(world.rng("throughput shape"), config)
     return with_refusals(world.rng("refusal shape"), config)
 

@@ -81,11 +81,16 @@ class _Transfer:
             and self._network.reachable(*self._link)
         )
 
+    def _is_reset(self) -> bool:
+        """A throttled link is reliable, so that the duration of its transfer is predictable."""
+        is_reliable = self._peer.number in self._network.throttled
+        return not is_reliable and self._sender.rng.random() < RESET_PROBABILITY
+
     def _deliver(self, action: Callable[[], None]) -> None:
         self._peer.deliver(self._incarnations[1], action)
 
     def _send_next_chunk(self) -> None:
-        if not self._is_connected() or self._sender.rng.random() < RESET_PROBABILITY:
+        if not self._is_connected() or self._is_reset():
             self._abort()
         elif self._sent_chunks == len(self._chunks):
             self._deliver(self._receiver.finish)
@@ -187,6 +192,7 @@ class Receiver:
         if self._failed:
             return
         member = self._member
+        member.received_snapshots += 1
         store = Store(self._restorer.finish())
         member.replica.receive_snapshot(self._message, store)
         self._ended(True)
