@@ -208,8 +208,7 @@ class Replica:
         self.snapshot_checksums: dict[int, int] = {}  # observer: log checksum by snapshot index
         self.up_to_date_ns = started_ns  # for observers: the store has all commits up to this time
 
-        # Decides when clients may be served. A leader gets two election timeouts to appear.
-        self.readiness = Readiness(self, core, started_ns + 2 * election_ns)
+        self.readiness = Readiness(self, core, started_ns + 2 * election_ns)  # to serve clients
         self.removals = Removals(member_id, election_ns, tick_ns)  # its own, and those of others
         self._housekeeping = Housekeeping(
             self, core, election_ns, enable_v3=settings.enable_v3, quota_bytes=settings.quota_bytes

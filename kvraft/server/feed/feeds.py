@@ -82,9 +82,7 @@ class Feed:
         self.piece_scheduled = False  # the next piece of the snapshot is about to be sent
         self.branch = Branch()
         self.admitted_ns = admitted_ns
-        self.unverified_checksum: int | None = (
-            None  # its log checksum, until that has been compared
-        )
+        self.unverified_checksum: int | None = None  # of its log, until that has been compared
         self.clock_offset_ns: int | None = None  # from the source's clock; None: release 0.3.0
         self.read_confirmed = False  # a `READ` notice follows the applied entries
 
@@ -151,6 +149,7 @@ class Feeds:
         self.advance()
 
     def end(self, feed: Feed) -> None:
+        """Forget an observer, and release its snapshot and backlog; a second call does nothing."""
         self._feeds.pop(feed, None)
         self._end_backlog(feed)
         if feed.snapshot is not None:
