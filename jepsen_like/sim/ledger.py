@@ -101,6 +101,10 @@ class Ledger:
         found.term, found.vote = recovered.hard_state.term, recovered.hard_state.vote
         found.snapshot = recovered.snapshot.index if recovered.snapshot is not None else 0
         found.log = {entry.index: entry.term for entry in recovered.entries}
+        if recovered.evicted is not None:
+            log = recovered.evicted.log
+            evicted = range(log.compacted + 1, log.first)
+            found.log = {index: log.term_at(index) for index in evicted} | found.log
         if durable.known and not member.rolled_back:
             candidates = [durable]
             if durable.pending is not None:

@@ -59,7 +59,9 @@ def recover(member: Member) -> None:
         Storage.create(
             files, DATA_DIR, identity, entries, state, segment_bytes=config.segment_bytes
         ).close()
-    member.storage, recovered = Storage.open(files, DATA_DIR, segment_bytes=config.segment_bytes)
+    member.storage, recovered = Storage.open(
+        files, DATA_DIR, segment_bytes=config.segment_bytes, evict=True
+    )
     store = Store()
     if recovered.snapshot is not None:
         store = Store.restore(member.storage.read_snapshot(recovered.snapshot))

@@ -91,7 +91,7 @@ def open_storage(
 ) -> OpenedMember:
     """Open or create the data. Raises StorageError; Locked if it is in use."""
     if Storage.exists(files, data_dir):
-        storage, recovered = Storage.open(files, data_dir, segment_bytes=segment_bytes)
+        storage, recovered = Storage.open(files, data_dir, segment_bytes=segment_bytes, evict=True)
         return _restore_member(files, data_dir, storage, recovered, (), initial.known_members)
     make_dirs(files, data_dir)
     identity, entries, state, initial_member_ids, known_members = initial
@@ -108,7 +108,7 @@ def reopen_storage(files: Files, data_dir: str) -> OpenedMember | None:
     """
     if not Storage.exists(files, data_dir):
         return None
-    storage, recovered = Storage.open(files, data_dir)
+    storage, recovered = Storage.open(files, data_dir, evict=True)
     if recovered.snapshot is None and not recovered.entries:
         storage.close()
         return None

@@ -92,8 +92,7 @@ class RunningMember:
             config.machine,
             config.log_clock,
         )
-        # The replica frees these as it replays them; they can be as large as the store.
-        opened.recovered.entries.clear()
+        opened.recovered.entries.clear()  # or they would stay in memory until the member stops
         self.member = Member(
             identity,
             self.replica,

@@ -5,6 +5,8 @@ enough for its receiver (`replica/retention.py`). And it holds the next few of t
 evicted from memory: the sender asks `source`, and if that returns None, the driver reads the
 write-ahead log and calls `fill`.
 
+A member that restarts from a long log reads it back in the same way, as its own receiver.
+
 The write-ahead log also has entries that a later leader replaced. The log still knows the term of
 each evicted entry, and index and term identify an entry (Paper 5.3), so `fill` skips the others.
 """
@@ -31,7 +33,7 @@ class Backlog:
         self.next_read = 0  # the index that the next read must begin with
         self.needs_read = False  # the driver has yet to start that read
         self.reader: Callable[[], list[Entry]] | None = None  # the driver's; None: open a new one
-        self._is_waiting = False  # for `fill`
+        self.is_waiting = False  # for `fill`
         self._log = log
         self._loaded: RaftLog | None = None
 
@@ -51,8 +53,8 @@ class Backlog:
         if loaded is not None and loaded.first <= first <= loaded.last:
             return loaded
         self._loaded = None
-        if not self._is_waiting:
-            self._is_waiting = self.needs_read = True
+        if not self.is_waiting:
+            self.is_waiting = self.needs_read = True
             if first != self.next_read:
                 self.next_read, self.reader = first, None
         return None
@@ -61,7 +63,7 @@ class Backlog:
         """Take the entries that `reader` returned. False if they skip one that is needed."""
         log, first = self._log, self.next_read
         if first <= log.compacted:  # an acknowledgement has overtaken the read
-            self._is_waiting, self.reader = False, None
+            self.is_waiting, self.reader = False, None
             return True
         entries: list[Entry] = []
         for entry in stored:
@@ -76,5 +78,5 @@ class Backlog:
             entries.append(entry)
         self._loaded = RaftLog(first - 1, log.term_at(first - 1), entries)
         self.next_read = first + len(entries)
-        self._is_waiting = False
+        self.is_waiting = False
         return True

@@ -46,6 +46,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from kvraft.core.raft import confchange, election, limits, replication
+from kvraft.core.raft.backlog import Backlog
 from kvraft.core.raft.entry import (
     EMPTY_MEMBERSHIP,
     ConfChange,
@@ -146,6 +147,7 @@ class RaftCore:
         "progress",
         "reads",
         "reads_failed",
+        "replay",
         "rng",
         "role",
         "send_pending",
@@ -173,25 +175,28 @@ class RaftCore:
         snapshot: SnapshotMeta | None,
         entries: list[Entry],
         applied: int,
+        evicted: RaftLog | None = None,
     ) -> None:
         """Start from the durable state: `entries` follow the snapshot, or index 0 without one.
 
         `applied`: the last entry in the driver's state, at least that of the snapshot.
+        `evicted`: the committed entries between the snapshot and `entries`, if there are any.
         """
         settings.validate()
         base_index, base_term, membership = snapshot or (0, 0, EMPTY_MEMBERSHIP)
         self.settings = settings  # fixed for the lifetime of the core
         self.rng = rng  # draws election timeouts and the first id of forwarded reads
         self.member_id = settings.member_id  # this member
-        self.log = RaftLog(base_index, base_term, entries)  # the entries after the last compaction
+        self.log = evicted or RaftLog(base_index, base_term, [])  # after the last compaction
+        self.log.append_durable(entries)
+        self.replay = Backlog(self.log, applied)  # reads back the evicted entries for applying
         self.term = hard_state.term  # the latest term seen
         self.vote = hard_state.vote  # the candidate voted for in `term`; 0: none
         self.commit = max(hard_state.commit, base_index)  # the highest index known to be committed
-        assert self.commit <= self.log.last, "the commit index is beyond the end of the log"
+        assert self.log.first - 1 <= self.commit <= self.log.last, "commit is outside the log"
         assert base_index <= applied <= self.commit, "the applied index is out of range"
         assert self.log.last_term() <= self.term, "the log has a later term than the hard state"
-        self.delivered = applied  # the last entry given to the driver for applying
-        self.applied = applied  # the last entry that the driver has reported as applied
+        self.delivered = self.applied = applied  # given to the driver for applying; and confirmed
         self.log.applied(applied)
         self.membership: Membership = membership  # voters and learners as of `applied`
         self.snapshot: SnapshotMeta | None = snapshot  # the newest durable one, for slow followers
@@ -226,13 +231,10 @@ class RaftCore:
         self.reads_failed: list[int] = []  # contexts of reads that lost their leader
         self.state_changed = True  # role, term or leader may differ from `_last_soft_state`
         self._last_soft_state = (FOLLOWER, -1, 0)  # role, term and leader as of the last Ready
-
         self._outstanding_persist: Persist | None = None  # the one write that is being executed
-        self._durable_term = self.term  # the term on disk
-        self._durable_vote = self.vote  # the vote on disk
-        self._persisting_term = self.term  # the term in the latest Persist
-        self._persisting_vote = self.vote  # the vote in the latest Persist
-        self._persisting_commit = hard_state.commit  # the commit index in the latest Persist
+        self._durable_term, self._durable_vote = self.term, self.vote  # on the disk
+        self._persisting_term, self._persisting_vote = self.term, self.vote  # in the last Persist
+        self._persisting_commit = hard_state.commit  # the commit index in the last Persist
         self._flush_commit = False  # write the commit index even without entries; no sync needed
         self._sync_commit = False  # write and sync the commit index: a removal was applied
         election.restart_timer(self)
@@ -544,6 +546,7 @@ class RaftCore:
             self.delivered < self.commit
             and self.delivered < log.durable
             and self.installing is None
+            and not self.replay.is_waiting
         ):
             return True
         if self.reads_failed or self.forwarded.waiting:
@@ -607,12 +610,14 @@ class RaftCore:
 
     def _next_committed(self) -> list[Entry]:
         """Take the next batch of entries to apply: committed, and durable here."""
-        log = self.log
         first = self.delivered + 1
-        last = min(self.commit, log.durable, first + limits.MAX_APPLY_ENTRIES - 1)
+        last = min(self.commit, self.log.durable, first + limits.MAX_APPLY_ENTRIES - 1)
         if last < first or self.installing is not None:
             return []
-        last = log.fit(first, last, limits.MAX_APPLY_BYTES)
+        log = self.replay.source(first)
+        if log is None:
+            return []
+        last = log.fit(first, min(last, log.last), limits.MAX_APPLY_BYTES)
         self.delivered = last
         return log.slice(first, last)
 

@@ -70,7 +70,7 @@ def check(core: RaftCore, entries: bool = True) -> None:
     if core.installing is None:
         if core.delivered > log.durable:
             raise _violation(me, "delivered an entry that is not durable")
-        if log.first - 1 > core.applied:
+        if log.compacted > core.applied:
             raise _violation(me, "compacted an unapplied entry")
     if not log.durable <= log.persisting_index <= log.last:
         raise _violation(me, "durable, persisting and last index out of order")

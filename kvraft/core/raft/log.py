@@ -79,8 +79,8 @@ class RaftLog:
         self.sizes = [0]
         self.last = base_index
         self.configs: deque[int] = deque()
-        self.append(entries)
-        self.durable = self.persisting_index = self.last
+        self.durable = self.persisting_index = base_index
+        self.append_durable(entries)
 
     def term_at(self, index: int) -> int:
         """The term of the entry at `index`; UNKNOWN_TERM if it is compacted or not there."""
@@ -177,6 +177,11 @@ class RaftLog:
         configs = [entry[1] for entry in entries if entry[2]]
         if configs:
             self.configs.extend(configs)
+
+    def append_durable(self, entries: list[Entry]) -> None:
+        """Append entries that were read from the disk."""
+        self.append(entries)
+        self.durable = self.persisting_index = self.last
 
     def merge(self, prev_index: int, entries: list[Entry], commit: int) -> None:
         """Make the log hold `entries` after `prev_index`, which is known to match.

@@ -24,6 +24,7 @@ from kvraft.core.raft.core import RaftCore
 from kvraft.core.raft.entry import Entry, SnapshotMeta
 from kvraft.core.raft.progress import SNAPSHOT
 from kvraft.core.replica import limits
+from kvraft.errors import StorageError
 
 _EVICTION_STEPS: Final = 16  # to replace all entries in memory: freeing a step takes a millisecond
 
@@ -151,9 +152,9 @@ class LogRetention:
 
     def take_read(self) -> Backlog | None:
         """Return a backlog whose next entries the driver must now read from the disk."""
-        log = self._core.log
-        if log.compacted < log.first - 1:
-            for backlog in self.backlogs():
+        core = self._core
+        if core.log.compacted < core.log.first - 1 or core.replay.needs_read:
+            for backlog in (core.replay, *self.backlogs()):
                 if backlog.needs_read:
                     backlog.needs_read = False
                     return backlog
@@ -163,11 +164,18 @@ class LogRetention:
         """Pass on what was read; None if that failed. Returns False if the log is unreadable.
 
         A new snapshot then replaces the evicted entries, for this receiver and for a restart.
+        Raises StorageError if this member has yet to apply them.
         """
         core = self._core
         core.send_pending = core.send_pending or bool(core.progress)
-        if entries is not None and backlog.fill(entries, core.commit):
+        is_obsolete = backlog.next_read <= core.log.compacted
+        if (entries is not None or is_obsolete) and backlog.fill(entries or [], core.commit):
             return True
+        if backlog is core.replay:
+            raise StorageError(
+                f"cannot read the log again from entry {backlog.next_read} on, although it was"
+                " intact at the start; check the disk, then run kvraft verify"
+            )
         if backlog not in self.backlogs():
             return True  # it was dropped meanwhile, and its entries were purged
         self._unreadable_index = core.log.first - 1

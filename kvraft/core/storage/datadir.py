@@ -104,8 +104,9 @@ class Recovered(NamedTuple):
     identity: Identity
     hard_state: HardState
     snapshot: SnapshotMeta | None
-    entries: list[Entry]  # after the snapshot
+    entries: list[Entry]  # after the snapshot, and after `evicted`
     repaired: list[str]  # repairs, for the log of the server
+    evicted: recover.Evicted | None = None
 
 
 class Paths(NamedTuple):
@@ -284,9 +285,12 @@ class Storage:
         wal_dir: str | None = None,
         *,
         segment_bytes: int = WAL_SEGMENT_BYTES,
+        evict: bool = False,
     ) -> tuple[Storage, Recovered]:
         """Recover the state of a stopped member. Safe to repeat after a crash at any point; if it
         refuses the data, it has changed nothing.
+
+        `evict`: leave most of a long log on the disk, where a running member can read it back.
         """
         paths = Paths.of(data_dir, wal_dir)
         if not cls.exists(files, data_dir, wal_dir):
@@ -295,7 +299,7 @@ class Storage:
             make_dirs(files, paths.snap)
         locks = _lock_and_clean(files, paths)
         with _release_on_error(files, paths, locks[0]):
-            plan = recover.recover(files, paths.wal, paths.snap)
+            plan = recover.recover(files, paths.wal, paths.snap, evict=evict)
             log = _repair(files, paths, plan, segment_bytes)
         return cls(files, paths, locks, log), recovered(plan)
 
@@ -434,7 +438,7 @@ class Storage:
 
 def recovered(plan: recover.RecoveryPlan) -> Recovered:
     end = plan.log_end
-    return Recovered(end.identity, end.state, plan.snapshot, plan.entries, plan.notes)
+    return Recovered(end.identity, end.state, plan.snapshot, plan.entries, plan.notes, plan.evicted)
 
 
 def _create_directories(files: Files, paths: Paths, restoring: bool) -> Locks:

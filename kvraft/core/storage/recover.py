@@ -6,7 +6,8 @@ files again.
 
 Order: the last segment is read first, because its head and its records name the valid snapshots.
 The newest of those whose file is intact is the base; the log is then replayed from the last segment
-that begins at or before the base, through all later ones.
+that begins at or before the base, through all later ones. That log can be larger than the snapshot,
+so a starting member asks for the committed entries of all but the last segment to be evicted.
 
 Rules:
   - Only the very end of the last segment can be torn. It is cut only if the verdict of
@@ -26,7 +27,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from kvraft.core.raft.entry import Entry, SnapshotMeta
+from kvraft.core.raft.entry import Entry, EntryKind, SnapshotMeta
+from kvraft.core.raft.log import RaftLog
 from kvraft.core.storage import snapshots
 from kvraft.core.storage.advice import DAMAGED, DATA_DIR, REPLACE
 from kvraft.core.storage.record import MAGIC, Record, Scan, Tail, scan
@@ -55,12 +57,20 @@ class Segment(NamedTuple):
     scan: Scan
 
 
+class Evicted(NamedTuple):
+    """The committed entries after the snapshot that were validated, but not kept in memory."""
+
+    log: RaftLog  # has their terms and sizes
+    configs: list[Entry]  # the membership changes among them
+
+
 class RecoveryPlan(NamedTuple):
     """The state that a start begins with, and the repairs before it."""
 
     log_end: SegmentHead  # the log's end, as the head of a next segment: writing continues there
     snapshot: SnapshotMeta | None
-    entries: list[Entry]  # after the snapshot
+    evicted: Evicted | None
+    entries: list[Entry]  # after the snapshot and the evicted ones
     last: Segment
     torn: bool  # the last segment has a tail to cut, of which a copy is kept
     bad_snapshots: list[SnapshotMeta]  # to set aside
@@ -76,6 +86,7 @@ class _Replay:
         self.base_term = head.prior_term
         self.entries: list[Entry] = []
         self.state = head.state
+        self.evicted: Evicted | None = None  # up to `base`
 
     @property
     def last_index(self) -> int:
@@ -125,10 +136,29 @@ class _Replay:
         self.base = meta.index
         self.base_term = meta.term
         self.entries.clear()
+        self.evicted = None
         self.state = adopted_state(self.state, meta)
 
+    def evict(self, snapshot: SnapshotMeta | None) -> None:
+        """Evict the committed entries after the snapshot, except for the last entry of the log."""
+        index, term = (0, 0) if snapshot is None else (snapshot.index, snapshot.term)
+        last = min(self.state.commit, self.last_index - 1)
+        if last <= max(index, self.base):
+            return
+        if self.evicted is None:
+            if self.base > index or (snapshot is not None and not self.contains(snapshot)):
+                return  # inconsistent, which `_replay` reports
+            self.evicted = Evicted(RaftLog(index, term, []), [])
+        log, configs = self.evicted
+        batch = self.entries[log.last - self.base : last - self.base]
+        configs += [entry for entry in batch if entry.kind == EntryKind.CONFIG]
+        log.append_durable(batch)
+        log.evict(last)
+        del self.entries[: last - self.base]
+        self.base, self.base_term = last, batch[-1].term
 
-def recover(files: Files, wal_dir: str, snap_dir: str) -> RecoveryPlan:
+
+def recover(files: Files, wal_dir: str, snap_dir: str, *, evict: bool = False) -> RecoveryPlan:
     """Read the log and snapshots; raises Corrupt or ForeignData on any inconsistency."""
     names = consecutive_segments(segment_names(files.list_dir(wal_dir)))
     last = read_segment(files, wal_dir, names[-1])
@@ -149,7 +179,7 @@ def recover(files: Files, wal_dir: str, snap_dir: str) -> RecoveryPlan:
             continue
         base = meta
         break
-    replay = _replay(files, wal_dir, names, last, base, "; ".join(notes))
+    replay = _replay(files, wal_dir, names, last, base, "; ".join(notes), evict)
     newest = recorded[-1].index if recorded else 0
     orphans = [name for name in found if name.index > newest]
     _check_orphans(files, snap_dir, orphans, replay.last_index, last.head.identity.cluster_id)
@@ -169,6 +199,7 @@ def recover(files: Files, wal_dir: str, snap_dir: str) -> RecoveryPlan:
     return RecoveryPlan(
         log_end=log_end,
         snapshot=base,
+        evicted=replay.evicted,
         entries=replay.entries,
         last=last,
         torn=last.scan.tail is Tail.TORN,
@@ -250,6 +281,7 @@ def _replay(
     last: Segment,
     base: SnapshotMeta | None,
     context: str,
+    evict: bool,
 ) -> _Replay:
     index = base.index if base is not None else 0
     first = first_needed_segment(names, index)
@@ -265,11 +297,14 @@ def _replay(
             _check_continuity(previous, segment, replay)
             replay.state = segment.head.state
         _replay_segment(segment, replay)
-        previous = segment
+        if evict and segment is not last:
+            replay.evict(base)
+        # Without its contents, so that they are freed before the next segment is read.
+        previous = segment = segment._replace(data=b"", scan=segment.scan._replace(records=[]))
     if replay is None:
         raise _log_gap_error(wal_dir, index, 0, context)
     _check_tail(last, replay)
-    if replay.base > index or replay.last_index < index:
+    if (replay.base > index and replay.evicted is None) or replay.last_index < index:
         raise _log_gap_error(wal_dir, index, replay.base + 1, context)
     if base is not None and not replay.contains(base):
         reason = f"entry {base.index} does not match the snapshot"
@@ -277,8 +312,8 @@ def _replay(
     if replay.state.commit > replay.last_index:
         reason = f"entries up to {replay.state.commit} were committed, but the log ends at"
         raise Corrupt(last.path, last.scan.end, f"{reason} {replay.last_index}", DAMAGED)
-    del replay.entries[: index - replay.base]
-    if base is not None:
+    if base is not None and replay.evicted is None:
+        del replay.entries[: index - replay.base]
         replay.base, replay.base_term = base.index, base.term
     return replay
 

@@ -197,7 +197,8 @@ async def _open_storage_with_retry(
     waiting = False
     while True:
         try:
-            return Storage.open(files, settings.data_dir, settings.wal_dir)
+            evict = not settings.force_new_cluster  # which replays the log offline
+            return Storage.open(files, settings.data_dir, settings.wal_dir, evict=evict)
         except DiskFull as error:
             if not waiting:
                 _log.error("%s; startup will continue once there is space", error)
@@ -283,12 +284,12 @@ def cluster_mismatch_warning(settings: ServerSettings, recovered: Recovered, sto
 def _warn_about_unlisted_members(
     settings: ServerSettings, recovered: Recovered, store: Store
 ) -> None:
-    from kvraft.server.bootstrap.replay import last_index, members_at
+    from kvraft.server.bootstrap.replay import latest_members
 
     listed = {url for urls in settings.initial_cluster.values() for url in urls}
     unlisted = [
         f"{member.name or 'NAME'}={url}"
-        for member in members_at(recovered, store, last_index(recovered)).members.values()
+        for member in latest_members(recovered, store)
         if member.name not in settings.initial_cluster and listed.isdisjoint(member.peer_urls)
         for url in member.peer_urls
     ]

@@ -27,6 +27,7 @@ from kvraft.server.bootstrap import replica_builder
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from kvraft.core.replica.outcomes import MemberInfo
     from kvraft.core.replica.replica import Replica
     from kvraft.core.storage import Recovered
 
@@ -54,6 +55,7 @@ class StoreSummary(NamedTuple):
 
 def replay(recovered: Recovered, store: Store, commit: int) -> Replica:
     """Apply the log to the store of its snapshot, up to an index that the log reaches."""
+    assert recovered.evicted is None, "an offline replay needs all entries"
     hard_state = recovered.hard_state._replace(commit=commit)
     replica = replica_builder.build_replica(
         _CONFIG,
@@ -84,6 +86,15 @@ def members_at(recovered: Recovered, store: Store, commit: int) -> Replica:
         for entry in recovered.entries
     ]
     return replay(recovered._replace(entries=entries), records, commit)
+
+
+def latest_members(recovered: Recovered, store: Store) -> list[MemberInfo]:
+    """Return the members at the end of the log, whether committed or not, also after eviction."""
+    first = 1 if recovered.snapshot is None else recovered.snapshot.index + 1
+    kept = (*replica_builder.evicted_configs(recovered), *recovered.entries)
+    entries = [entry._replace(index=index) for index, entry in enumerate(kept, first)]
+    renumbered = recovered._replace(entries=entries, evicted=None)
+    return list(members_at(renumbered, store, last_index(renumbered)).members.values())
 
 
 def last_index(recovered: Recovered) -> int:

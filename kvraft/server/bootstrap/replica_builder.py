@@ -108,11 +108,16 @@ def replica_settings(settings: ServerSettings) -> ReplicaSettings:
     )
 
 
+def evicted_configs(recovered: Recovered) -> list[Entry]:
+    """Return the membership changes between the snapshot and `recovered.entries`."""
+    return [] if recovered.evicted is None else recovered.evicted.configs
+
+
 def stored_records(recovered: Recovered, store: Store) -> dict[bytes, bytes]:
     """Return this member's records in the data directory, whether committed or not."""
     own_id = recovered.identity.member_id
     records = dict(store.records())
-    for entry in recovered.entries:
+    for entry in (*evicted_configs(recovered), *recovered.entries):
         if entry.kind == EntryKind.CONFIG:
             change = decode_conf_change(entry.data)
             context = membership.decode_context(change.context)
@@ -152,5 +157,6 @@ def build_replica(
         snapshot=snapshot,
         entries=recovered.entries,
         applied=snapshot.index if snapshot is not None else 0,
+        evicted=None if recovered.evicted is None else recovered.evicted.log,
     )
     return Replica(settings, core, store, clock, incarnation, machine, log_clock)

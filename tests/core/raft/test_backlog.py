@@ -5,8 +5,10 @@ import random
 import pytest
 
 from kvraft.core.raft.backlog import Backlog
+from kvraft.core.raft.core import RaftCore
 from kvraft.core.raft.entry import NO_STATE, Entry, HardState
 from kvraft.core.raft.log import UNKNOWN_TERM, RaftLog
+from kvraft.core.raft.settings import RaftSettings
 from kvraft.core.storage import Identity, Storage, wal_reader
 from kvraft.errors import Corrupt
 from tests.core.storage.fakedisk import FakeDisk
@@ -118,3 +120,28 @@ def test_reader_reports_a_damaged_last_segment(fault):
     read = storage.log_reader(1)
     with pytest.raises(Corrupt):
         assert read() + read() == []
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_restart_delivers_the_evicted_entries_from_the_disk(seed):
+    rng, disk = random.Random(seed), FakeDisk()
+    storage, entries = written_log(rng, disk)
+    storage.close()
+    storage, found = Storage.open(disk, "/data", evict=True)
+    assert 0 < len(found.entries) < len(entries)
+    core = RaftCore(
+        RaftSettings(1),
+        rng,
+        hard_state=found.hard_state,
+        snapshot=None,
+        entries=found.entries,
+        applied=0,
+        evicted=found.evicted.log,
+    )
+    delivered = []
+    while core.has_ready():
+        delivered += core.ready().committed
+        if core.replay.needs_read:
+            assert not core.has_ready()
+            read_back(core.replay, storage, len(delivered) + 1, core.commit)
+    assert delivered == entries[: found.hard_state.commit]
