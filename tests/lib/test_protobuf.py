@@ -84,7 +84,7 @@ def test_known_encodings(message, binary, text):
     assert encoded(protobuf_json, message)[0] == text.encode()
 
 
-def test_other_forms_of_input():
+def test_noncanonical_input_is_decoded():
     unknown = "5001 59 0000000000000000 62 01ff 6d 00000000"
     sent = bytes.fromhex(f"0801 32020001 {unknown} 3001 0802 1805")
     assert from_binary(sent) == Sample(2, is_set=True, colors=[0, 1, 1])

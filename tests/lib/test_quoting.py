@@ -24,7 +24,7 @@ from kvraft.lib.quoting import one_line, quote, without_credentials
         ("variable ETCD_DISCOVERY_PROXY=user:se=cret@h", "variable ETCD_DISCOVERY_PROXY=***@h"),
     ],
 )
-def test_credentials_are_left_out(text: str, left: str) -> None:
+def test_credentials_are_redacted(text: str, left: str) -> None:
     assert without_credentials(text) == left
 
 
@@ -35,11 +35,11 @@ def test_credentials_are_left_out(text: str, left: str) -> None:
         *("mail me@home", "no such user: a@b", "http://h:1 to a@b"),
     ],
 )
-def test_other_text_stays(text: str) -> None:
+def test_text_without_credentials_is_unchanged(text: str) -> None:
     assert without_credentials(text) == text
 
 
-def test_one_line_shows_what_people_write_and_no_end_of_a_line() -> None:
+def test_one_line_escapes_line_breaks_and_keeps_printable_text() -> None:
     assert one_line("a\r\nb\x1b\t\u3000👩\u200d💻") == "a\\r\\nb\\x1b\t\u3000👩\u200d💻"
 
 
@@ -67,6 +67,6 @@ def test_quote_in_ascii_and_as_a_character():
 
 
 @given(st.text())
-def test_python_reads_what_is_quoted(text):
+def test_quoted_text_is_a_valid_python_literal(text):
     assert ast.literal_eval(quote(text)) == text
     assert ast.literal_eval(quote(text, ascii_only=True)) == text

@@ -1,4 +1,4 @@
-"""Flags in Go's spelling, and the order in which words after a command are parsed."""
+"""Go-style flags, and the order in which the arguments of a command are parsed."""
 
 import pytest
 from hypothesis import example, given
@@ -78,17 +78,17 @@ def test_malformed_flags(words, error):
     assert after_command(*words.split()).error == error
 
 
-def test_a_list_collects_and_splits_nothing():
+def test_list_flag_accumulates_values_without_splitting_commas():
     parsed = after_command("--roles", "a,b", "-roles=c", "u")
     assert parsed.flags.items("roles") == ("a,b", "c")
     assert after_command("u").flags.items("roles") == ()
 
 
-def test_two_names_of_one_flag():
+def test_using_two_names_of_one_flag_is_reported():
     parsed = parse(FLAGS, ["-o", "json", "--output", "simple"])
     assert parsed.two_forms == "Cannot use two forms of the same flag: o output"
     assert parse(FLAGS, ["-o", "json", "-o", "simple"]).two_forms is None
-    # what was read before a mistake counts, the mistake itself does not
+    # Flags before a syntax error are checked; the invalid flag itself is not.
     assert parse(FLAGS, ["-o=json", "--output=x", "--bogus"]).two_forms is not None
     assert parse(FLAGS, ["--help", "-h=x"]).two_forms is None
 
@@ -186,7 +186,7 @@ WORDS = st.lists(
 @given(WORDS)
 @example(["k", "-x", "v", "--", "-x", "--"])
 def test_rearranging_is_a_stable_sort(words):
-    """The rule said differently: three kinds of place, each keeping its inner order."""
+    """Flags come first, then earlier arguments, then `--` and the rest, each in input order."""
     flag_seen = False
     end_seen = False
     kinds = []
@@ -219,8 +219,8 @@ ARGUMENTS = st.lists(
 
 @pytest.mark.ci
 @given(SETTINGS, ARGUMENTS, SPELLINGS, st.booleans())
-def test_every_spelling_says_the_same(settings, arguments, rng, behind):
-    """Flags in front of all arguments or behind all of them mean the same, however written."""
+def test_all_flag_spellings_parse_to_the_same_values(settings, arguments, rng, flags_last):
+    """Flags mean the same before and after the arguments, in any spelling."""
     words = []
     for name, value in settings:
         dash = rng.choice(["-", "--"])
@@ -228,7 +228,7 @@ def test_every_spelling_says_the_same(settings, arguments, rng, behind):
             words.append(f"{dash}{name}={value}")
         else:
             words += [dash + name, value]
-    line = [*arguments, *words] if behind else [*words, *arguments]
+    line = [*arguments, *words] if flags_last else [*words, *arguments]
     parsed = after_command(*line) if "--" not in line else parse(FLAGS, [*words, *arguments])
     assert parsed.error is None
     assert parsed.arguments == arguments
@@ -242,6 +242,6 @@ def test_every_spelling_says_the_same(settings, arguments, rng, behind):
 
 @pytest.mark.ci
 @given(st.lists(st.text(max_size=6), max_size=6))
-def test_nothing_makes_it_stumble(words):
+def test_arbitrary_arguments_do_not_crash_the_parser(words):
     parsed = after_command(*words)
     assert len(parsed.arguments) <= len(words)

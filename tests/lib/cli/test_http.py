@@ -1,4 +1,4 @@
-"""Single exchanges: time limits, kept connections, and what may go wrong on the way."""
+"""Single HTTP requests: timeouts, connection reuse and transport errors."""
 
 import asyncio
 import socket
@@ -14,7 +14,7 @@ from tests.support.scripted import Stub, answer, head
 
 
 def no_tls():
-    raise AssertionError("not asked for")
+    raise AssertionError("TLS must not be used")
 
 
 @pytest.fixture
@@ -26,13 +26,13 @@ def get(transport, url, **limits):
     return transport.exchange("GET", parse_url(url), **limits)
 
 
-def failing(call):
+def transport_error(call):
     with pytest.raises(TransportError) as caught:
         call()
     return caught.value
 
 
-def test_a_request_and_its_answer(transport):
+def test_request_is_sent_and_response_is_parsed(transport):
     with Stub(lambda _: answer(201, b"\xff", X_Etcd_Index="5")) as stub:
         reply = transport.exchange(
             "PUT",
@@ -46,10 +46,10 @@ def test_a_request_and_its_answer(transport):
         {"content-length": "1", "x-etcd-index": "5"},
         b"\xff",
     )
-    (asked,) = stub.seen
-    assert (asked.method, asked.target, asked.body) == ("PUT", "/a%20b?x=1", b"\x00v")
-    assert asked.headers["host"] == stub.host
-    assert asked.headers["content-type"] == "text/x"
+    (request,) = stub.seen
+    assert (request.method, request.target, request.body) == ("PUT", "/a%20b?x=1", b"\x00v")
+    assert request.headers["host"] == stub.host
+    assert request.headers["content-type"] == "text/x"
 
 
 def test_a_connection_that_the_server_closed_is_replaced(transport):
@@ -60,38 +60,43 @@ def test_a_connection_that_the_server_closed_is_replaced(transport):
 
     with Stub(lambda _: answer(200)) as stub:
         get(transport, stub.url)
-        # behind our back: the next request has to notice before it sends anything
-        for writer in [*stub.serving.values()]:  # its thread changes the original
+        # The server closes the connection; the client must detect that before it sends.
+        for writer in [*stub.serving.values()]:  # a copy: the server thread modifies the dict
             writer.get_extra_info("socket").shutdown(socket.SHUT_RDWR)
         get(transport, stub.url)
         transport.close()
     assert stub.connections == 2
 
 
-def test_an_answer_has_a_bound(transport, monkeypatch):
+def test_oversized_response_is_rejected(transport, monkeypatch):
     monkeypatch.setattr(http, "MAX_RESPONSE_BYTES", 10)
     with Stub(lambda _: answer(200, "x" * 11)) as stub:
-        assert failing(lambda: get(transport, stub.url)).text == "the response is too large"
+        assert transport_error(lambda: get(transport, stub.url)).text == "the response is too large"
 
 
-def test_hosts_and_schemes_that_lead_nowhere(transport):
-    assert failing(lambda: get(transport, "http:///x")).text == "http: no Host in request URL"
-    assert failing(lambda: get(transport, "")).text == 'unsupported protocol scheme ""'
-    assert failing(lambda: get(transport, "ftp://h")).text == 'unsupported protocol scheme "ftp"'
-    refused = failing(lambda: get(transport, "http://127.0.0.1:99999"))
-    assert refused.text == "dial tcp: address 99999: invalid port"
+def test_invalid_host_scheme_or_port_is_reported(transport):
+    assert (
+        transport_error(lambda: get(transport, "http:///x")).text == "http: no Host in request URL"
+    )
+    assert transport_error(lambda: get(transport, "")).text == 'unsupported protocol scheme ""'
+    assert (
+        transport_error(lambda: get(transport, "ftp://h")).text
+        == 'unsupported protocol scheme "ftp"'
+    )
+    error = transport_error(lambda: get(transport, "http://127.0.0.1:99999"))
+    assert error.text == "dial tcp: address 99999: invalid port"
 
 
-def test_no_limit_counts_a_look_up(transport, monkeypatch):
-    """The first name server is dead: each question takes 5 s, and is asked once."""
-    asked = []
+def test_dns_lookup_time_does_not_count_toward_timeouts(transport, monkeypatch):
+    """The first name server is dead: each lookup is slow, and the result is cached."""
+    lookups = []
     passed_s = 0.0
     real_s = time.monotonic
     monkeypatch.setattr(time, "monotonic", lambda: real_s() + passed_s)
 
     def slow(host, port, _limit_s):
         nonlocal passed_s
-        asked.append(host)
+        lookups.append(host)
         passed_s += 500
         return socket.getaddrinfo("127.0.0.1", port, type=socket.SOCK_STREAM)
 
@@ -104,7 +109,7 @@ def test_no_limit_counts_a_look_up(transport, monkeypatch):
             transport.close()
     assert transport.now_s() < deadline
     assert transport.clone().now_s() < deadline
-    assert asked == ["slow.invalid"]
+    assert lookups == ["slow.invalid"]
 
 
 @pytest.mark.parametrize(
@@ -116,24 +121,24 @@ def test_no_limit_counts_a_look_up(transport, monkeypatch):
         ("m0.:2379", "m0.:2379"),
     ],
 )
-def test_the_host_header_holds_no_zone(host, sent):
+def test_host_header_omits_ipv6_zone(host, sent):
     head = http._request_bytes("GET", Url("http", host), (), None)
     assert f"\r\nHost: {sent}\r\n".encode() in head
 
 
-def test_an_answer_has_to_begin_in_time(transport):
+def test_late_response_headers_raise_header_timeout(transport):
     with Stub(lambda _: b"") as stub, pytest.raises(HeaderTimeout):
         get(transport, stub.url, header_timeout_s=0.05, deadline=time.monotonic() + 60)
 
 
-def test_everything_has_to_end_in_time(transport):
+def test_request_past_its_deadline_raises_deadline_exceeded(transport):
     with Stub(lambda _: b"") as stub, pytest.raises(DeadlineExceeded):
         get(transport, stub.url, header_timeout_s=60, deadline=time.monotonic() + 0.05)
     with pytest.raises(DeadlineExceeded):
         get(transport, stub.url, deadline=time.monotonic() - 1)
 
 
-def test_only_the_beginning_of_an_answer_is_bound_by_the_header_timeout(transport):
+def test_header_timeout_does_not_apply_to_the_body(transport):
     async def dribble(_, writer):
         writer.write(head(200, 1))
         await asyncio.sleep(0.2)
@@ -145,7 +150,7 @@ def test_only_the_beginning_of_an_answer_is_bound_by_the_header_timeout(transpor
         transport.close()
 
 
-def test_credentials_of_the_url(transport):
+def test_url_credentials_are_sent_as_basic_auth(transport):
     with Stub(lambda _: answer(200)) as stub:
         get(transport, stub.url.replace("//", "//al:pw@"))
         transport.close()
@@ -155,11 +160,11 @@ def test_credentials_of_the_url(transport):
 def test_only_a_read_is_repeated_when_an_idle_connection_closes(transport):
     with Stub(lambda _: None if len(stub.seen) % 2 == 0 else answer(200)) as stub:
         assert [get(transport, stub.url).status for _ in range(2)] == [200, 200]
-        failing(lambda: transport.exchange("PUT", parse_url(stub.url)))
+        transport_error(lambda: transport.exchange("PUT", parse_url(stub.url)))
     assert [seen.method for seen in stub.seen] == ["GET", "GET", "GET", "PUT"]
 
 
-def test_addresses_outlast_a_resolver_outage_but_not_their_name(transport, monkeypatch):
+def test_cached_addresses_survive_dns_outage_but_not_name_removal(transport, monkeypatch):
     def resolve(host, port, flags=0, **how):
         if flags or errors:
             raise socket.gaierror(socket.EAI_NONAME if flags else errors.pop(), "failed")
@@ -174,4 +179,4 @@ def test_addresses_outlast_a_resolver_outage_but_not_their_name(transport, monke
         errors.append(socket.EAI_AGAIN)
         assert get(transport, url).status == 200
         errors.append(socket.EAI_NONAME)
-        assert "no such host" in failing(lambda: get(transport, url)).text
+        assert "no such host" in transport_error(lambda: get(transport, url)).text

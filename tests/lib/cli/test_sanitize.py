@@ -1,4 +1,4 @@
-"""Keys and values on a terminal, which must not be steered by them, and in pipes."""
+"""Escaping of control characters in keys and values that are printed to a terminal."""
 
 import pytest
 
@@ -19,10 +19,10 @@ SHOWN = "a\\x1b]0;title\\x07\\x1b[2J\\x9b1m\\x85\\u202egpj\\u2028\\u2066\\x7f\\x
         ("a\u200b\ufeff\U000e0041", "a\\u200b\\ufeff\\U000e0041"),
     ],
 )
-def test_characters_that_steer_a_terminal_are_escaped(text, shown):
+def test_terminal_control_characters_are_escaped(text, shown):
     assert escape_controls(text) == shown
 
 
-def test_a_name_stays_on_its_line():
+def test_on_one_line_escapes_line_breaks():
     assert on_one_line("/a\n/b\tc\x1b") == "/a\\n/b\\tc\\x1b"
     assert on_one_line("/a\r\n/b") == "/a\\x0d\\n/b"

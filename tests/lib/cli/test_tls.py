@@ -1,4 +1,4 @@
-"""Certificates: refused files, and failed handshakes."""
+"""TLS for command-line clients: invalid certificate files and failed handshakes."""
 
 from __future__ import annotations
 
@@ -43,42 +43,44 @@ def files(tmp_path_factory):
     )
 
 
-def refused(call):
+def config_error(call):
     with pytest.raises(ConfigError) as caught:
         call()
     assert caught.value.code == 1
     return caught.value.message
 
 
-def test_files_that_do_not_go_together(files, tmp_path):
+def test_incomplete_or_unreadable_tls_files_are_rejected(files, tmp_path):
     both = "KeyFile and CertFile must both be present"
-    assert refused(lambda: make_context(TlsFiles("none", "c", ""))) == f"{both}[key: , cert: c]"
-    assert refused(lambda: make_context(TlsFiles("", "", "k"))) == f"{both}[key: k, cert: ]"
+    assert (
+        config_error(lambda: make_context(TlsFiles("none", "c", ""))) == f"{both}[key: , cert: c]"
+    )
+    assert config_error(lambda: make_context(TlsFiles("", "", "k"))) == f"{both}[key: k, cert: ]"
     none = str(tmp_path / "none")
     missing = f"open {none}: no such file or directory"
-    assert refused(lambda: make_context(TlsFiles("", none, "k"))) == missing
-    assert refused(lambda: make_context(TlsFiles("", files.cert, none))) == missing
-    assert refused(lambda: make_context(TlsFiles(none, "", ""))) == missing
-    assert refused(lambda: make_context(TlsFiles(str(tmp_path), "", ""))) == (
+    assert config_error(lambda: make_context(TlsFiles("", none, "k"))) == missing
+    assert config_error(lambda: make_context(TlsFiles("", files.cert, none))) == missing
+    assert config_error(lambda: make_context(TlsFiles(none, "", ""))) == missing
+    assert config_error(lambda: make_context(TlsFiles(str(tmp_path), "", ""))) == (
         f"read {tmp_path}: is a directory"
     )
     make_context(TlsFiles("", "", ""))
 
 
-def test_files_that_hold_something_else(files, tmp_path):
-    """The tests of `lib/net` and `server/transport` have the other reasons."""
+def test_invalid_certificate_or_mismatched_key_is_rejected(files, tmp_path):
+    """The tests of `lib/net` and `server/transport` cover the other errors."""
     text = tmp_path / "text"
     text.write_text("hello")
     for cert, key, message in (
         (str(text), files.key, "tls: failed to find any PEM data in certificate input"),
         (files.cert, files.other_key, "tls: private key does not match public key"),
     ):
-        assert refused(partial(make_context, TlsFiles("", cert, key))) == message
-    # a file without authorities: no server is trusted
+        assert config_error(partial(make_context, TlsFiles("", cert, key))) == message
+    # a file without CA certificates: no server is trusted
     assert make_context(TlsFiles(str(text), "", "")).get_ca_certs() == []
 
 
-def test_both_sides_know_each_other(files):
+def test_mutual_tls_succeeds_and_reuses_the_connection(files):
     with Stub(lambda _: answer(200, "safe"), files.server) as stub:
         transport = Transport(lambda: make_context(TlsFiles(files.ca, files.cert, files.key)))
         for _ in range(2):
@@ -96,18 +98,18 @@ def failure(url, files):
     return caught.value.text
 
 
-def test_strangers(files):
+def test_unknown_ca_wrong_host_or_missing_client_certificate_fails(files):
     with Stub(lambda _: answer(200), files.server) as stub:
-        stranger = TlsFiles(files.other_ca, files.cert, files.key)
-        assert failure(stub.url, stranger) == "x509: certificate signed by unknown authority"
+        wrong_ca = TlsFiles(files.other_ca, files.cert, files.key)
+        assert failure(stub.url, wrong_ca) == "x509: certificate signed by unknown authority"
         known = TlsFiles(files.ca, files.cert, files.key)
         other_name = stub.url.replace("127.0.0.1", "localhost")
         assert failure(other_name, known) == "x509: certificate is not valid for localhost"
-        # this server resets the connection, and what it has said before may be lost with that
+        # this server resets the connection, so its TLS alert may be lost
         assert "operation not permitted" not in failure(stub.url, TlsFiles(files.ca, "", ""))
 
 
-def test_a_server_without_tls(files):
+def test_https_to_a_plain_http_server_fails(files):
     with Stub(lambda _: answer(200)) as stub:
         url = stub.url.replace("http:", "https:")
         text = "tls: first record does not look like a TLS handshake"

@@ -1,4 +1,4 @@
-"""URLs as Go reads them."""
+"""URL parsing that matches Go's."""
 
 import posixpath
 
@@ -36,7 +36,7 @@ from kvraft.lib.cli.url import (
         ("", "http:", ("", 80)),
     ],
 )
-def test_endpoints_as_given(text, url, address):
+def test_endpoint_is_parsed_into_url_and_address(text, url, address):
     found = parse_endpoint(text)
     assert str(found) == url
     assert found.address == address
@@ -76,19 +76,19 @@ def test_invalid_urls(text, error):
     with pytest.raises(UrlError) as caught:
         parse_url(text)
     assert str(caught.value) == error
-    with pytest.raises(ConfigError) as refused:
+    with pytest.raises(ConfigError) as rejected:
         parse_endpoint(text)
-    assert (refused.value.text, refused.value.code) == (error + "\n", 1)
+    assert (rejected.value.text, rejected.value.code) == (error + "\n", 1)
 
 
 def test_urls_that_are_invalid_only_with_a_scheme():
     for text, shown in (("%41", "%41"), (" ", "%20")):
-        with pytest.raises(ConfigError) as refused:
+        with pytest.raises(ConfigError) as rejected:
             parse_endpoint(text)
-        assert refused.value.message == f'parse "http://{shown}": invalid URL escape "{shown}"'
+        assert rejected.value.message == f'parse "http://{shown}": invalid URL escape "{shown}"'
 
 
-def test_a_foreign_spelling_of_a_path_is_kept():
+def test_nonstandard_path_escaping_is_preserved():
     assert str(parse_url("http://h/a%2Fb%61?x=%41")) == "http://h/a%2Fb%61?x=%41"
     assert parse_url("http://h/a%2Fb").path == "/a/b"
     assert parse_url("/else?a=b").target == "/else?a=b"
@@ -101,7 +101,7 @@ def test_paths_are_escaped_as_go_does():
     )
 
 
-def test_forms():
+def test_form_encoding():
     assert encode_form([("ttl", "5"), ("value", "a b&c=d+%~-._é\udc80")]) == (
         "ttl=5&value=a+b%26c%3Dd%2B%25~-._%C3%A9%80"
     )
@@ -137,7 +137,7 @@ def test_cleaning_agrees_with_posix(path):
 
 
 @given(st.text(max_size=30))
-def test_nothing_makes_the_parser_stumble(text):
+def test_arbitrary_text_is_parsed_or_raises_url_error(text):
     try:
         url = parse_url(text)
     except UrlError:

@@ -1,4 +1,4 @@
-"""Durations as Go writes them."""
+"""Parsing and formatting of Go durations."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from kvraft.server.discovery import settings as discovery
     ("text", "seconds"),
     [("30s", 30), ("1m3.5s", 63.5), ("2h", 7200), ("250ms", 0.25), ("3µs", 3e-6), ("0", 0)],
 )
-def test_what_go_writes_is_read(text: str, seconds: float) -> None:
+def test_go_duration_round_trips(text: str, seconds: float) -> None:
     assert read_duration(text) == pytest.approx(seconds)
     assert go_duration(seconds) in (text, "2h0m0s", "0s")
 
@@ -31,7 +31,7 @@ def test_what_go_writes_is_read(text: str, seconds: float) -> None:
         ("1 s", 'time: invalid duration "1 s"'),
     ],
 )
-def test_what_is_none_is_refused_in_the_words_of_go(text: str, reason: str) -> None:
+def test_invalid_duration_raises_go_error_message(text: str, reason: str) -> None:
     with pytest.raises(ValueError, match=reason):
         read_duration(text)
 
@@ -58,7 +58,7 @@ def test_whole_units_are_never_rounded():
             parse_whole(text)
 
 
-def test_every_program_takes_the_same_syntax():
+def test_all_commands_accept_the_same_duration_syntax():
     words = ["--heartbeat-interval=0.2s", "--election-timeout=2s", "--max-behind=1m"]
     member = server.parse(words, {"ETCD_CORRUPT_CHECK_INTERVAL": "1d"})
     assert (member.heartbeat_ms, member.election_ms, member.max_behind_s) == (200, 2000, 60)

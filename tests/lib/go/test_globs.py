@@ -1,4 +1,4 @@
-"""Patterns of keys against a search that tries everything, and against hostile ones."""
+"""Key globs, compared with a brute-force matcher and tested with pathological patterns."""
 
 from __future__ import annotations
 
@@ -11,20 +11,20 @@ from kvraft.lib.go.globs import PatternError, literal_start, translate
 PARTS = {"a": "a", "b": "b", "/": "/", "?": "ab", "[ab]": "ab", "[^a]": "bc", "\\*": "*"}
 
 
-def fits(pattern: str, key: str) -> bool:
+def matches(pattern: str, key: str) -> bool:
     return translate(pattern).fullmatch(key) is not None
 
 
-def fits_somehow(parts: list[str], key: str) -> bool:
-    """By trying each length for each star."""
+def matches_by_brute_force(parts: list[str], key: str) -> bool:
+    """Try each length for each star."""
     if not parts:
         return not key
     if parts[0] == "*":
         return any(
-            "/" not in key[:length] and fits_somehow(parts[1:], key[length:])
+            "/" not in key[:length] and matches_by_brute_force(parts[1:], key[length:])
             for length in range(len(key) + 1)
         )
-    return bool(key) and key[0] in PARTS[parts[0]] and fits_somehow(parts[1:], key[1:])
+    return bool(key) and key[0] in PARTS[parts[0]] and matches_by_brute_force(parts[1:], key[1:])
 
 
 @pytest.mark.parametrize(
@@ -47,7 +47,7 @@ def fits_somehow(parts: list[str], key: str) -> bool:
     ],
 )
 def test_patterns(pattern: str, fitting: list[str], others: list[str]) -> None:
-    assert [key for key in fitting + others if fits(pattern, key)] == fitting
+    assert [key for key in fitting + others if matches(pattern, key)] == fitting
 
 
 @pytest.mark.parametrize(
@@ -63,24 +63,24 @@ def test_bad_patterns(pattern: str) -> None:
     st.lists(st.sampled_from([*(part for part in PARTS if part != "[^a]"), "*", "*"]), max_size=7),
     st.text("ab/*", max_size=9),
 )
-def test_patterns_fit_what_a_search_finds(parts: list[str], key: str) -> None:
-    # `?` may be any character, and the search knows some
+def test_globs_agree_with_brute_force_matcher(parts: list[str], key: str) -> None:
+    # `?` matches any character, but the brute-force matcher supports only `a` and `b`
     searched = key if "?" not in parts else key.replace("*", "a")
-    assert fits("".join(parts), searched) == fits_somehow(parts, searched)
+    assert matches("".join(parts), searched) == matches_by_brute_force(parts, searched)
 
 
 @settings(max_examples=50)
 @given(st.lists(st.sampled_from(["a", "[^a]", "*"]), max_size=7), st.text("abc", max_size=9))
-def test_all_but_some_characters(parts: list[str], key: str) -> None:
-    assert fits("".join(parts), key) == fits_somehow(parts, key)
+def test_negated_class_agrees_with_brute_force_matcher(parts: list[str], key: str) -> None:
+    assert matches("".join(parts), key) == matches_by_brute_force(parts, key)
 
 
-def test_many_stars_cost_no_more_than_their_number() -> None:
-    """One that tries all lengths would not end."""
-    assert not fits("*a" * 60 + "b", "a" * 3000)
-    assert fits("*a" * 60, "a" * 3000)
+def test_many_stars_do_not_cause_exponential_backtracking() -> None:
+    """A backtracking matcher would not finish."""
+    assert not matches("*a" * 60 + "b", "a" * 3000)
+    assert matches("*a" * 60, "a" * 3000)
 
 
-def test_what_keys_begin_with() -> None:
+def test_literal_start_stops_at_first_special_character() -> None:
     starts = {"/a/*": "/a/", "/a?": "/a", "/[a]": "/", "/a\\*": "/a", "/a": "/a"}
     assert {pattern: literal_start(pattern) for pattern in starts} == starts

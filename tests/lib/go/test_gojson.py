@@ -52,7 +52,7 @@ VALUES = st.recursive(
         ("tree", "invalid character 'e' in literal true (expecting 'u')"),
     ],
 )
-def test_where_reading_stops(text: str, error: str) -> None:
+def test_invalid_character_is_reported_as_in_go(text: str, error: str) -> None:
     assert syntax_error(text) == error
 
 
@@ -60,19 +60,19 @@ def test_where_reading_stops(text: str, error: str) -> None:
     "text",
     ["", " ", "{", "[1", "[1,", '{"a"', '{"a":', '"abc', '"\\', '"\\u12', "tr", "-", "1.", "1e"],
 )
-def test_json_that_is_cut_off(text: str) -> None:
+def test_truncated_json_reports_unexpected_end(text: str) -> None:
     assert syntax_error(text) == "unexpected end of JSON input"
 
 
 @pytest.mark.ci
 @given(VALUES)
-def test_json_is_let_pass(value: object) -> None:
+def test_valid_json_has_no_syntax_error(value: object) -> None:
     assert syntax_error(json.dumps(value)) is None
     assert syntax_error(json.dumps(value, indent=2, ensure_ascii=False)) is None
 
 
 @given(st.text(alphabet='{}[]":,\\ tru1-.e\nu0'))
-def test_it_agrees_with_a_full_reader_on_what_is_json(text: str) -> None:
+def test_syntax_check_agrees_with_json_loads(text: str) -> None:
     try:
         json.loads(text)
     except ValueError:

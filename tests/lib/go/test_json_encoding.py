@@ -26,5 +26,5 @@ from kvraft.lib.go.json_encoding import go_json
         ({"b": [1, "x"], "a": ()}, '{"b":[1,"x"],"a":[]}'),
     ],
 )
-def test_documents(value, text):
+def test_values_are_encoded_as_in_go(value, text):
     assert go_json(value) == text.encode()

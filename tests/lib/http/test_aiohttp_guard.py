@@ -1,4 +1,4 @@
-"""The guards and deadlines in front of a server of aiohttp's."""
+"""Host and Origin checks, timeouts and the connection limit of an aiohttp server."""
 
 import asyncio
 import logging
@@ -15,18 +15,18 @@ from tests.support.raw_http import Connection, connecting
 
 pytestmark = pytest.mark.asyncio
 
-TEXTS = RejectionTexts(host=b"%b is no name of ours; use the address\n", origin=b"use curl\n")
-PLACES = 4
+TEXTS = RejectionTexts(host=b"%b is not an allowed host; use the address\n", origin=b"use curl\n")
+MAX_CONNECTIONS = 4
 BROWSER = "User-Agent: Mozilla/5.0"
 LATER_S = 10_000
 
 
 class World:
-    """An application behind its front, and those who connect to it."""
+    """A guarded application and its clients."""
 
     def __init__(self, server):
         self.server = server
-        self.answering = asyncio.Event()
+        self.handler_started = asyncio.Event()
 
     def sweep(self, later_s):
         """Run the timer's check as if so much time had passed."""
@@ -40,7 +40,7 @@ async def world():
         return web.Response(text=f"{request.method} {len(await request.read())}")
 
     async def slow(_request):
-        world.answering.set()
+        world.handler_started.set()
         await asyncio.Event().wait()
         raise AssertionError
 
@@ -55,14 +55,14 @@ async def world():
     await runner.setup()
     log = logging.getLogger("kvraft.test")
     guards = Guards(["kv.example"], texts=TEXTS)
-    world = World(GuardedApplication(runner, guards, log, PLACES))
+    world = World(GuardedApplication(runner, guards, log, MAX_CONNECTIONS))
     await world.server.open(host="127.0.0.1", port=0)
     async with connecting(*world.server.addresses[0]) as world.connect:
         yield world
     await world.server.cleanup()
 
 
-async def test_requests_pass_by_host_and_origin(world, tmp_path):
+async def test_browser_requests_are_checked_by_host_and_origin(world, tmp_path):
     client = await world.connect()
 
     async def result(method, *headers):
@@ -70,7 +70,7 @@ async def test_requests_pass_by_host_and_origin(world, tmp_path):
         return response.status, response.text
 
     evil, foreign = "Host: evil.example:80", "Origin: http://evil.example"
-    rejected = (403, "evil.example:80 is no name of ours; use the address\n")
+    rejected = (403, "evil.example:80 is not an allowed host; use the address\n")
     for method in ("GET", "PUT"):
         assert await result(method, BROWSER, evil) == rejected
         for headers in ([evil], [BROWSER], [BROWSER, "Host: KV.example:80"]):
@@ -96,7 +96,7 @@ async def test_requests_pass_by_host_and_origin(world, tmp_path):
         ),
     ],
 )
-async def test_slow_clients_are_cut_off(world, sent, timeout_s):
+async def test_slow_client_is_disconnected(world, sent, timeout_s):
     client = await world.connect()
     client.writer.write(sent.encode())
     await until(lambda: world.server.slots.connections)
@@ -107,7 +107,7 @@ async def test_slow_clients_are_cut_off(world, sent, timeout_s):
     assert await client.is_closed()
 
 
-async def test_a_kept_connection_rests_longer_than_one_that_has_begun(world):
+async def test_idle_timeout_applies_to_keep_alive_connection(world):
     client = await world.connect()
     assert (await client.request("GET", "/")).status == 200
     world.sweep(slots.HEAD_TIMEOUT_S + 1)
@@ -116,32 +116,32 @@ async def test_a_kept_connection_rests_longer_than_one_that_has_begun(world):
     assert await client.is_closed()
 
 
-async def test_a_client_that_waits_for_a_response_is_not_cut_off(world):
+async def test_client_waiting_for_a_response_is_not_disconnected(world):
     client = await world.connect()
     client.send("GET", "/slow")
-    await world.answering.wait()
+    await world.handler_started.wait()
     (connection,) = world.server.slots.connections
     world.sweep(LATER_S)
     assert connection in world.server.slots.connections
     assert not connection.is_evictable()
 
 
-async def test_silent_clients_do_not_keep_others_out(world):
-    """Beyond the bound others are refused until the next look, and then get a place."""
+async def test_stalled_clients_are_evicted_at_the_connection_limit(world):
+    """Clients beyond the limit are rejected until the next sweep, and then get a slot."""
     slots = world.server.slots
-    silent = [await world.connect() for _ in range(PLACES)]
-    for client in silent:
+    stalled = [await world.connect() for _ in range(MAX_CONNECTIONS)]
+    for client in stalled:
         client.writer.write(b"GET / HT")
-    await until(lambda: len(slots.connections) == PLACES)
+    await until(lambda: len(slots.connections) == MAX_CONNECTIONS)
     rejected = await (await world.connect()).response()
     assert (rejected.status, rejected.text) == (503, "too many connections\n")
     slots.stop()
-    slots.start()  # the timer looks at once
+    slots.start()  # the timer sweeps immediately
     assert (await (await world.connect()).request("GET", "/")).status == 200
-    assert len(slots.connections) == PLACES
+    assert len(slots.connections) == MAX_CONNECTIONS
 
 
-async def test_a_mistake_is_logged_and_gets_a_500(world, caplog):
+async def test_handler_exception_is_logged_and_returns_500(world, caplog):
     assert (await (await world.connect()).request("GET", "/broken")).status == 500
     (record,) = caplog.records
     assert str(record.exc_info[1]) == "a mistake"

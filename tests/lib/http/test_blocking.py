@@ -1,4 +1,4 @@
-"""Requests over a plain socket: how answers end, and what may go wrong on the way."""
+"""The blocking HTTP client: response framing and transport errors."""
 
 import errno
 import socket
@@ -13,33 +13,33 @@ from kvraft.lib.http.message import ConnectError, ConnectionLost, ReadTimeout
 from tests.server.transport.authority import Authority
 from tests.support.scripted import Stub, answer, sends
 
-LIMIT_S = 60  # longer than any test takes
+READ_TIMEOUT_S = 60  # longer than any test takes
 
 
 def body_of(connection):
     with closing(connection):
-        return b"".join(iter(lambda: connection.read(LIMIT_S), b""))
+        return b"".join(iter(lambda: connection.read(READ_TIMEOUT_S), b""))
 
 
 def get(server):
-    return body_of(blocking.get(server, "/", LIMIT_S))
+    return body_of(blocking.get(server, "/", READ_TIMEOUT_S))
 
 
-def failing(call, kind):
+def error_message(call, kind):
     with pytest.raises(kind) as caught:
         call()
     return str(caught.value)
 
 
-def test_a_request_and_its_answer():
+def test_request_is_sent_and_response_is_parsed():
     with Stub(lambda _: answer(404, "none", X="5")) as stub:
-        connection = blocking.get(stub.url, "/a?b=c", LIMIT_S, [("A", "b")])
+        connection = blocking.get(stub.url, "/a?b=c", READ_TIMEOUT_S, [("A", "b")])
         assert connection.response.status == 404
         assert (b"X", b"5") in connection.response.fields
         assert body_of(connection) == b"none"
-    (asked,) = stub.seen
-    assert str(asked) == "GET /a?b=c"
-    assert (asked.headers["host"], asked.headers["a"]) == (stub.host, "b")
+    (request,) = stub.seen
+    assert str(request) == "GET /a?b=c"
+    assert (request.headers["host"], request.headers["a"]) == (stub.host, "b")
 
 
 @pytest.mark.parametrize(
@@ -56,7 +56,7 @@ def test_a_request_and_its_answer():
         (b"HTTP/1.1 200 OK\r\nContent-Length: 1\r\nConnection: close\r\n\r\nxsurplus", b"x"),
     ],
 )
-def test_ways_to_end_an_answer(sent, body):
+def test_body_is_read_with_each_kind_of_framing(sent, body):
     with Stub(lambda _: sent) as stub:
         assert get(stub.url) == body
 
@@ -73,62 +73,64 @@ def test_ways_to_end_an_answer(sent, body):
         ),
     ],
 )
-def test_broken_answers(sent, text):
+def test_truncated_or_malformed_response_raises_connection_lost(sent, text):
     with Stub(lambda _: sent) as stub:
-        assert failing(lambda: get(stub.url), ConnectionLost) == text
+        assert error_message(lambda: get(stub.url), ConnectionLost) == text
 
 
-def test_a_connection_takes_one_request_after_another():
+def test_connection_is_reused_for_sequential_requests():
     with Stub(lambda seen: answer(200, seen.target)) as stub:
         host, port = stub.host.split(":")
-        sock = blocking.connect(blocking.addresses_of(host, int(port)), LIMIT_S)
+        sock = blocking.connect(blocking.addresses_of(host, int(port)), READ_TIMEOUT_S)
         with closing(Connection(sock)) as connection:
             for target in ("/a", "/b"):
                 assert not connection.is_stale()
-                connection.send(f"GET {target} HTTP/1.1\r\n\r\n".encode(), LIMIT_S)
-                assert connection.read(LIMIT_S) == target.encode()
-                assert connection.read(LIMIT_S) == b""
+                connection.send(f"GET {target} HTTP/1.1\r\n\r\n".encode(), READ_TIMEOUT_S)
+                assert connection.read(READ_TIMEOUT_S) == target.encode()
+                assert connection.read(READ_TIMEOUT_S) == b""
                 assert connection.response.keep_alive
     assert stub.connections == 1
 
 
-def test_a_refusal_before_everything_is_sent_is_heard():
+def test_early_error_response_is_read_while_still_sending():
     ours, theirs = socket.socketpair()
 
-    def refuse():
+    def reject():
         with theirs:
             theirs.recv(1)
             theirs.sendall(answer(413, "too much", Connection="close"))
-            theirs.shutdown(socket.SHUT_RD)  # what still comes fails
+            theirs.shutdown(socket.SHUT_RD)  # further sends fail
 
-    thread = threading.Thread(target=refuse)
+    thread = threading.Thread(target=reject)
     thread.start()
     connection = Connection(ours)
     try:
-        connection.send(b"x" * (8 << 20), LIMIT_S)
+        connection.send(b"x" * (8 << 20), READ_TIMEOUT_S)
         assert body_of(connection) == b"too much"
     finally:
         thread.join()
 
 
-def test_a_silent_server_is_left():
+def test_unresponsive_server_raises_read_timeout():
     with Stub(lambda _: b"") as stub:
-        assert failing(lambda: blocking.get(stub.url, "/", 0.05), ReadTimeout) == "i/o timeout"
+        assert (
+            error_message(lambda: blocking.get(stub.url, "/", 0.05), ReadTimeout) == "i/o timeout"
+        )
         stub.act = sends(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n")
-        with closing(blocking.get(stub.url, "/", LIMIT_S)) as connection:
-            failing(lambda: connection.read(0.05), ReadTimeout)
+        with closing(blocking.get(stub.url, "/", READ_TIMEOUT_S)) as connection:
+            error_message(lambda: connection.read(0.05), ReadTimeout)
 
 
-def test_certificates_are_judged(tmp_path):
+def test_server_certificate_is_verified(tmp_path):
     authority = Authority(tmp_path)
     with Stub(lambda _: answer(200, "safe"), authority.server_context()) as stub:
-        known = blocking.get(stub.url, "/", LIMIT_S, context=authority.context())
+        known = blocking.get(stub.url, "/", READ_TIMEOUT_S, context=authority.context())
         assert body_of(known) == b"safe"
-        refused = failing(lambda: get(stub.url), ConnectError)
-    assert refused == "x509: certificate signed by unknown authority"
+        message = error_message(lambda: get(stub.url), ConnectError)
+    assert message == "x509: certificate signed by unknown authority"
 
 
-# --- ways to a server -----------------------------------------------------------------------
+# --- connecting -----------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -141,16 +143,16 @@ def test_certificates_are_judged(tmp_path):
         (TimeoutError(), "dial tcp: lookup h.invalid: i/o timeout"),
     ],
 )
-def test_a_name_that_leads_nowhere(error, text, monkeypatch):
+def test_failed_lookup_raises_connect_error(error, text, monkeypatch):
     def fail(*_):
         raise error
 
     monkeypatch.setattr("kvraft.lib.net.lookup.look_up", fail)
-    assert failing(lambda: get("http://h.invalid"), ConnectError) == text
+    assert error_message(lambda: get("http://h.invalid"), ConnectError) == text
 
 
 class Failing(socket.socket):
-    """A socket whose calls fail as a system's do."""
+    """A socket whose calls raise OS errors."""
 
     failure = OSError()
 
@@ -174,11 +176,11 @@ class Failing(socket.socket):
         (None, "i/o timeout"),
     ],
 )
-def test_reasons_for_a_failed_connection(number, words, monkeypatch):
+def test_connect_error_names_the_cause(number, words, monkeypatch):
     error = OSError(number, "x") if number else TimeoutError("timed out")
     monkeypatch.setattr(Failing, "failure", error)
     monkeypatch.setattr(socket, "socket", Failing)
-    text = failing(lambda: get("http://127.0.0.1:9"), ConnectError)
+    text = error_message(lambda: get("http://127.0.0.1:9"), ConnectError)
     assert text == f"dial tcp 127.0.0.1:9: {words}"
 
 
@@ -186,8 +188,8 @@ def test_reasons_for_a_failed_connection(number, words, monkeypatch):
     ("number", "words"),
     [(errno.ETIMEDOUT, "connection timed out"), (errno.ECONNRESET, "connection reset by peer")],
 )
-def test_a_connection_that_is_lost_while_waiting(number, words, monkeypatch):
+def test_connection_lost_while_reading_names_the_cause(number, words, monkeypatch):
     monkeypatch.setattr(Failing, "failure", OSError(number, "x"))
     with closing(Connection(Failing())) as connection:
-        text = failing(lambda: connection.send(b"x", LIMIT_S), ConnectionLost)
+        text = error_message(lambda: connection.send(b"x", READ_TIMEOUT_S), ConnectionLost)
     assert text == f"read tcp ?: read: {words}"

@@ -1,4 +1,4 @@
-"""How a connection may end, for the clients with and without an event loop."""
+"""Behavior that the blocking and asyncio HTTP clients share."""
 
 import asyncio
 from contextlib import closing, nullcontext

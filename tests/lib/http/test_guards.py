@@ -21,7 +21,7 @@ from kvraft.lib.http.guards import MAX_KNOWN_HOSTS, Guards
         (b"[evil.example]", False),
     ],
 )
-def test_hosts(host, passes):
+def test_only_ip_addresses_localhost_and_allowed_hosts_are_accepted(host, passes):
     guards = Guards(["kv.example"])
     assert guards.accepts_host(host) is passes
     assert (host in guards.known_hosts) is passes
@@ -29,7 +29,7 @@ def test_hosts(host, passes):
     assert Guards(["*"]).accepts_host(host)
 
 
-def test_known_hosts_stay_bounded():
+def test_known_hosts_cache_is_limited():
     guards = Guards()
     for number in range(3 * MAX_KNOWN_HOSTS):
         guards.accepts_host(b"host%d" % number)
@@ -50,7 +50,7 @@ def test_well_formed_hosts(host, well_formed):
     assert Guards().is_well_formed(host) is well_formed
 
 
-def test_origins():
+def test_only_same_or_allowed_origins_are_accepted():
     guards = Guards(None, ["http://a.example"])
     assert guards.accepts_origin(b"http://a.example", b"kv:1")
     assert guards.accepts_origin(b"http://kv:1", b"kv:1")

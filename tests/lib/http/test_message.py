@@ -10,7 +10,7 @@ BODY = b"a\r\n b\n\n"
 
 
 @pytest.mark.parametrize("end", [b"\r\n", b"\n"])
-def test_folded_headers_wherever_the_data_is_split(end):
+def test_folded_headers_are_parsed_at_any_split_point(end):
     lines = [b"HTTP/1.1 100 Continue", b"", b"HTTP/1.1 200 OK", b"X: a", b"\tb", b" c"]
     data = end.join([*lines, b"Content-Length:", b" %d" % len(BODY), b"", BODY])
     splits = [[data[:at], data[at:]] for at in range(len(data))]

@@ -1,4 +1,4 @@
-"""Connections to members: when they are used again, how long an answer may take, how it may end."""
+"""The connection pool: reuse, response timeouts and incomplete responses."""
 
 import asyncio
 from contextlib import asynccontextmanager
@@ -18,14 +18,14 @@ REQUEST = b"GET /a HTTP/1.1\r\nHost: a\r\n\r\n"
 
 
 class RecordingHandler:
-    """Notes what it hears."""
+    """Records the callbacks that it receives."""
 
     def __init__(self):
         self.connection = None
         self.head = None
         self.pieces = []
         self.error = None
-        self.over = asyncio.Event()
+        self.finished = asyncio.Event()
 
     def on_headers(self, status, headers, has_length, body, complete):
         assert self.head is None
@@ -33,19 +33,19 @@ class RecordingHandler:
         self.on_body(body, complete)
 
     def on_body(self, data, complete):
-        assert not self.over.is_set()
+        assert not self.finished.is_set()
         self.pieces.append(data)
         if complete:
-            self.over.set()
+            self.finished.set()
 
     def on_error(self, error):
-        assert not self.over.is_set()
+        assert not self.finished.is_set()
         self.error = error
-        self.over.set()
+        self.finished.set()
 
     async def end(self):
         async with asyncio.timeout(TIMEOUT_S):
-            await self.over.wait()
+            await self.finished.wait()
         if self.error is not None:
             raise self.error
         return b"".join(self.pieces)
@@ -59,7 +59,7 @@ async def pool(response_timeout_ms=0):
     assert not opened.connections
 
 
-async def test_only_a_watch_may_take_longer_than_members_do(member):
+async def test_response_timeout_does_not_apply_to_watches(member):
     member.act = never_respond
     async with pool(response_timeout_ms=50) as opened:
         watch, read = RecordingHandler(), RecordingHandler()
@@ -68,7 +68,7 @@ async def test_only_a_watch_may_take_longer_than_members_do(member):
         opened.send(member.url, read, REQUEST, open_ended=False)
         with pytest.raises(ReadTimeout, match="timed out waiting for the member"):
             await read.end()
-        assert not watch.over.is_set(), "it began before the other request"
+        assert not watch.finished.is_set(), "it began before the other request"
 
 
 @pytest.mark.parametrize(
@@ -81,7 +81,9 @@ async def test_only_a_watch_may_take_longer_than_members_do(member):
         (OK.replace(b"Content-Type", b"Connection: close\r\nContent-Type"), b"{}", 2),
     ],
 )
-async def test_connections_are_used_again_after_a_whole_answer(member, raw, body, connections):
+async def test_connection_is_reused_after_a_complete_keep_alive_response(
+    member, raw, body, connections
+):
     member.act = sends(raw)
     async with pool() as opened:
         for _ in range(2):
@@ -91,8 +93,8 @@ async def test_connections_are_used_again_after_a_whole_answer(member, raw, body
     assert member.connections == connections
 
 
-async def test_a_usual_answer_is_the_same_in_one_piece_and_in_two(member):
-    """A whole one is not given to the parser."""
+async def test_response_is_the_same_in_one_segment_or_two(member):
+    """A response that arrives in one segment bypasses the parser."""
     raw = (
         b"HTTP/1.1 404 Not Found\r\nContent-Type: application/json\r\nX-Etcd-Cluster-Id: 7e\r\n"
         b"X-Etcd-Index: 7\r\nDate: Sat, 21 Nov 2026 15:32:23 GMT\r\nContent-Length: 3\r\n\r\n{}\n"
@@ -124,7 +126,7 @@ async def test_a_usual_answer_is_the_same_in_one_piece_and_in_two(member):
     assert member.connections == 1
 
 
-async def test_an_answer_may_last_until_the_connection_ends(member):
+async def test_response_body_may_end_at_connection_close(member):
     member.act = breaks(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n400 Bad Request")
     async with pool() as opened:
         handler = RecordingHandler()
@@ -140,13 +142,13 @@ async def test_an_answer_may_last_until_the_connection_ends(member):
         b"HTTP/1.1 200 OK\r\nContent-Le",
         b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\n{}",
         b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\n{}\r\n",
-        OK + OK,  # whose is the second one?
+        OK + OK,  # the second response has no request
         OK + b"x",
         b"SSH-2.0\r\n\r\n",
         b"HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\n",
     ],
 )
-async def test_incomplete_answers_are_broken(member, raw):
+async def test_incomplete_or_malformed_response_raises_connection_lost(member, raw):
     member.act = breaks(raw)
     async with pool() as opened:
         handler = RecordingHandler()
@@ -156,7 +158,7 @@ async def test_incomplete_answers_are_broken(member, raw):
 
 
 @pytest.mark.parametrize("size", [SMALL_RESPONSE_BYTES, SMALL_RESPONSE_BYTES + 1])
-async def test_only_a_small_answer_is_awaited_whole(member, size):
+async def test_small_response_is_buffered_and_large_one_is_streamed(member, size):
     more = asyncio.Event()
 
     async def script(_, writer):
@@ -178,25 +180,25 @@ async def test_only_a_small_answer_is_awaited_whole(member, size):
             assert len(handler.pieces) == 1
 
 
-async def test_a_write_does_not_take_a_connection_that_has_ended(member):
+async def test_write_does_not_reuse_a_closed_connection(member):
     async with pool() as opened:
         handler = RecordingHandler()
         opened.send(member.url, handler, REQUEST)
         await handler.end()
         for writer in member.serving.values():
             writer.transport.get_extra_info("socket").shutdown(2)
-        again = RecordingHandler()  # in the same turn of the loop, which so has not heard of it
+        again = RecordingHandler()  # before the event loop can see the close
         opened.send(member.url, again, REQUEST, safe=False)
         assert await again.end() == b"{}"
     assert member.connections == 2
 
 
-async def test_a_request_given_up_while_connecting_is_not_sent(member):
+async def test_request_cancelled_while_connecting_is_not_sent(member):
     async with pool() as opened:
         gone, handler = RecordingHandler(), RecordingHandler()
         opened.send(member.url, gone, REQUEST)
         opened.cancel(gone)
         opened.send(member.url, handler, REQUEST)
         await handler.end()
-        assert not gone.over.is_set()
+        assert not gone.finished.is_set()
     assert len(member.seen) == 1

@@ -1,4 +1,4 @@
-"""Connections are told apart by the user of this machine that has opened them."""
+"""Connections are admitted by the local user that opened them."""
 
 import asyncio
 import os
@@ -11,13 +11,13 @@ import uvloop
 from kvraft.lib.http import user_gate
 from kvraft.lib.http.user_gate import UserGate, open_netlink, with_gate
 
-OWNER = os.getuid() or 65534  # root would always be let in
+OWNER = os.getuid() or 65534  # root would always be admitted
 OTHER = OWNER - 1
 
 
 @contextmanager
-def called(port):
-    """A connection of the owner's."""
+def owner_connection(port):
+    """Connect as the owner."""
     before = os.geteuid()
     os.seteuid(OWNER)
     try:
@@ -31,12 +31,12 @@ def called(port):
 
 def test_only_connections_of_the_user_are_admitted():
     with socket.create_server(("127.0.0.1", 0)) as listening, open_netlink() as kernel:
-        with called(listening.getsockname()[1]) as client:
+        with owner_connection(listening.getsockname()[1]) as client:
             accepted, _ = listening.accept()
             assert UserGate(OWNER, kernel).admits(accepted)
             assert not UserGate(OTHER, kernel).admits(accepted)
             client.shutdown(socket.SHUT_WR)
-            assert UserGate(OWNER, kernel).admits(accepted), "the answer is still wanted"
+            assert UserGate(OWNER, kernel).admits(accepted), "a half-closed client still reads"
         assert not UserGate(OTHER, kernel).admits(accepted), "a closed socket looks like root's"
         accepted.close()
         with socket.create_connection(listening.getsockname()):
@@ -46,16 +46,16 @@ def test_only_connections_of_the_user_are_admitted():
             accepted.close()
 
 
-def test_a_system_that_does_not_tell(monkeypatch):
-    """All clients would be refused, with a wrong reason."""
-    for number in (0, 99):  # another kind of netlink, which knows no connections, and none at all
+def test_missing_sock_diag_raises_peer_user_unavailable(monkeypatch):
+    """Otherwise all clients would be rejected with a misleading error."""
+    for number in (0, 99):  # a netlink family without socket information, and an invalid one
         monkeypatch.setattr(user_gate, "NETLINK_SOCK_DIAG", number)
         with pytest.raises(user_gate.PeerUserUnavailable):
             open_netlink()
 
 
-async def answer(user):
-    """The answer that the owner gets of a server that is there for a user."""
+async def response_to_owner(user):
+    """Return what the owner receives from a server that admits only `user`."""
 
     class Greeting(asyncio.Protocol):
         def connection_made(self, transport):
@@ -68,7 +68,7 @@ async def answer(user):
     async with await loop.create_server(
         with_gate(UserGate(user, kernel), Greeting), sock=listening
     ) as server:
-        with called(server.sockets[0].getsockname()[1]) as client:
+        with owner_connection(server.sockets[0].getsockname()[1]) as client:
             reader, writer = await asyncio.open_connection(sock=client)
             try:
                 return await reader.read()
@@ -80,6 +80,6 @@ async def answer(user):
 
 
 @pytest.mark.parametrize("run", [asyncio.run, uvloop.run])
-def test_a_server_that_is_closed_to_others(run):
-    assert run(answer(OWNER)) == b"hello"
-    assert run(answer(OTHER)) == b""
+def test_gated_server_responds_only_to_its_user(run):
+    assert run(response_to_owner(OWNER)) == b"hello"
+    assert run(response_to_owner(OTHER)) == b""

@@ -21,14 +21,14 @@ from kvraft.lib.net.addresses import host_header, server_address
         ("https://[fe80::1%25br-0.1]:2380", "fe80::1%br-0.1", "fe80::1", "[fe80::1]:2380"),
     ],
 )
-def test_a_host_in_its_forms(url, host, certified, header):
+def test_url_yields_socket_host_tls_name_and_host_header(url, host, certified, header):
     address = server_address(url)
     assert address == (host, 2380)
     assert address.tls_server_name == certified
     assert address.header == header
 
 
-def test_ports_that_are_left_out():
+def test_port_defaults_by_scheme():
     assert server_address("http://m0").port == 80
     assert server_address("https://m0").port == 443
 

@@ -8,7 +8,7 @@ import pytest
 from kvraft.lib.net import lookup
 
 
-def test_localhost():
+def test_localhost_resolves():
     assert {address[4][1] for address in lookup.look_up("localhost", 5, 10)} == {5}
 
 
@@ -21,7 +21,7 @@ def test_localhost():
     ],
 )
 @pytest.mark.parametrize("server", ["", "10.0.0.1"])
-def test_unknown_names(error, reason, server, monkeypatch):
+def test_lookup_error_names_host_server_and_cause(error, reason, server, monkeypatch):
     def fail(*_, **__):
         raise error
 
@@ -33,7 +33,7 @@ def test_unknown_names(error, reason, server, monkeypatch):
     assert caught.value.args == (f"lookup h.x{where}: {reason}",)
 
 
-def test_a_lookup_that_takes_too_long(monkeypatch):
+def test_slow_lookup_times_out(monkeypatch):
     over = threading.Event()
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: over.wait(10))
     with pytest.raises(TimeoutError):
@@ -41,7 +41,7 @@ def test_a_lookup_that_takes_too_long(monkeypatch):
     over.set()
 
 
-def test_the_name_server(tmp_path):
+def test_first_name_server_is_read_from_resolv_conf(tmp_path):
     file = tmp_path / "resolv.conf"
     file.write_text("# nameserver 1.1.1.1\nsearch x\nnameserver\t10.0.0.1\nnameserver 10.0.0.2\n")
     assert lookup.first_name_server(str(file)) == "10.0.0.1"

@@ -1,4 +1,4 @@
-"""Real members, `kvraftctl` and the client library where names are hard to reach."""
+"""Real members, `kvraftctl` and the client library on networks with DNS or IPv6 faults."""
 
 import subprocess
 import sys
@@ -13,8 +13,8 @@ pytestmark = [
     pytest.mark.timeout(300),
 ]
 
-# One etcd-like server at the first host, for clients that come by its name.
-USING = """
+# One etcd-like server at the first host, for clients that connect by host name.
+CLIENT_SCRIPT = """
 import subprocess, sys, tempfile
 from pathlib import Path
 from benchmarks import network
@@ -49,21 +49,21 @@ def run(kind, *words):
 
 
 @pytest.mark.parametrize("kind", ["ipv6-dropped", "dead-name-server"])
-def test_a_new_cluster_takes_a_write(kind):
-    said = run(kind, "-m", "benchmarks.firstwrite", "--here", "--server", "kvraft")
-    assert "after all listened" in said
+def test_new_cluster_accepts_a_write_despite_network_faults(kind):
+    output = run(kind, "-m", "benchmarks.firstwrite", "--here", "--server", "kvraft")
+    assert "after all listened" in output
 
 
-def test_clients_reach_a_host_whose_first_address_is_silent():
-    assert "by ctl\nby ctl\n" in run("ipv6-dropped", "-c", USING)
+def test_clients_reach_a_host_whose_first_address_is_unresponsive():
+    assert "by ctl\nby ctl\n" in run("ipv6-dropped", "-c", CLIENT_SCRIPT)
 
 
-def test_service_records_are_searched_for():
-    """As those of a service in Kubernetes: `etcd` stands for `etcd.example.test`."""
-    asking = (
+def test_srv_lookup_uses_search_domains():
+    """As for a Kubernetes service, `etcd` expands to `etcd.example.test`."""
+    script = (
         "import asyncio; from kvraft.server.bootstrap.srv import srv_cluster;"
         "print(asyncio.run(srv_cluster('etcd', 'here', ['http://m1.example.test:2380'])))"
     )
-    found = run("kubernetes", "-c", asking)
+    found = run("kubernetes", "-c", script)
     assert "here=http://m1.example.test:2380" in found
     assert found.count("=http://") == 3

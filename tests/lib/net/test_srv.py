@@ -1,4 +1,4 @@
-"""Service records, from name servers that answer, refuse, or are not there."""
+"""SRV lookups against name servers that respond, return errors, or are unreachable."""
 
 import asyncio
 import socket
@@ -18,7 +18,7 @@ _RESOLVER = dns.resolver.Resolver
 
 
 class NameServer(asyncio.DatagramProtocol):
-    """Answers every question with the same records, or an error; None means silence."""
+    """Responds to every query with the same records or error code; with None, never responds."""
 
     def __init__(self, records):
         self._records = records
@@ -31,18 +31,18 @@ class NameServer(asyncio.DatagramProtocol):
         if self._records is None:
             return
         query = dns.message.from_wire(data)
-        answer = dns.message.make_response(query)
+        response = dns.message.make_response(query)
         if isinstance(self._records, list):
             name = query.question[0].name
             if self._records:
-                answer.answer.append(dns.rrset.from_text(name, 60, "IN", "SRV", *self._records))
+                response.answer.append(dns.rrset.from_text(name, 60, "IN", "SRV", *self._records))
         else:
-            answer.set_rcode(self._records)
-        self._transport.sendto(answer.to_wire(), addr)
+            response.set_rcode(self._records)
+        self._transport.sendto(response.to_wire(), addr)
 
 
-def use(port, monkeypatch):
-    """Have this machine ask at that port of its own."""
+def use_name_server(port, monkeypatch):
+    """Send DNS queries to this local port."""
 
     def resolver():
         made = _RESOLVER(configure=False)
@@ -54,13 +54,13 @@ def use(port, monkeypatch):
 
 
 async def looked_up(records, monkeypatch):
-    """The outcome of a name server's answer; `{port}` is that one's."""
+    """Return the records, or the error message with `{port}` instead of the server's port."""
     loop = asyncio.get_running_loop()
     transport, _ = await loop.create_datagram_endpoint(
         lambda: NameServer(records), local_addr=("127.0.0.1", 0)
     )
     port = transport.get_extra_info("sockname")[1]
-    use(port, monkeypatch)
+    use_name_server(port, monkeypatch)
     try:
         return await srv.find(NAME)
     except SrvLookupError as error:
@@ -70,7 +70,7 @@ async def looked_up(records, monkeypatch):
         transport.close()
 
 
-async def test_records_in_order(monkeypatch):
+async def test_records_are_sorted_by_priority_and_weight(monkeypatch):
     records = ["20 0 2380 c.example.com.", "10 1 2380 b.example.com.", "10 5 2381 a.example.com."]
     found = await looked_up(records, monkeypatch)
     assert found == [
@@ -81,7 +81,7 @@ async def test_records_in_order(monkeypatch):
     assert found[0].host == "a.example.com"
 
 
-async def test_failed_lookups(monkeypatch):
+async def test_lookup_error_names_the_cause(monkeypatch):
     where = f"lookup {NAME} on 127.0.0.1:{{port}}"
     assert await looked_up(dns.rcode.NXDOMAIN, monkeypatch) == f"{where}: no such host; for certain"
     assert await looked_up([], monkeypatch) == f"{where}: no such host; for certain"
@@ -92,18 +92,18 @@ async def test_failed_lookups(monkeypatch):
     assert await looked_up(None, monkeypatch) == f"{where}: i/o timeout"
 
 
-async def test_a_port_without_a_name_server_is_told_at_once(monkeypatch):
-    """Not when all the time is up: this test would not end."""
+async def test_closed_name_server_port_fails_immediately(monkeypatch):
+    """Waiting for the lookup timeout would hang this test."""
     monkeypatch.setattr(srv, "SRV_LOOKUP_TIMEOUT_S", 1e6)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as taken:
         taken.bind(("127.0.0.1", 0))
         taken.connect(("127.0.0.1", 9))  # bound to this peer, so its port stays taken
-        use(taken.getsockname()[1], monkeypatch)
+        use_name_server(taken.getsockname()[1], monkeypatch)
         with pytest.raises(SrvLookupError, match="connection refused: no name server is listening"):
             await srv.find(NAME)
 
 
-async def test_a_machine_without_name_servers(monkeypatch):
+async def test_missing_resolver_configuration_is_reported(monkeypatch):
     def fail():
         raise dns.resolver.NoResolverConfiguration
 

@@ -1,4 +1,4 @@
-"""Our clients verify servers, and explain unusable files and refusals."""
+"""Clients verify servers, and explain unusable files and TLS alerts."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ PEM = serialization.Encoding.PEM
 
 
 class Signed:
-    """A certificate as the commands of many manuals make it: an authority has no keyUsage."""
+    """A certificate as many tutorials create it: a CA has no keyUsage."""
 
     def __init__(self, directory: Path, name: str, issuer: Signed | None, *, ca: bool) -> None:
         self.key = ec.generate_private_key(ec.SECP256R1())
@@ -59,7 +59,7 @@ class Signed:
 
 
 def accepts(client: ssl.SSLContext, server: Signed) -> bool:
-    """The client goes on when this server shows its certificate."""
+    """Return whether the client accepts this server's certificate."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(server.file, server.key_file)
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -75,22 +75,22 @@ def accepts(client: ssl.SSLContext, server: Signed) -> bool:
     return True
 
 
-MAKERS: dict[str, Callable[[str], ssl.SSLContext]] = {
-    "everybody": client_context,
+CONTEXT_FACTORIES: dict[str, Callable[[str], ssl.SSLContext]] = {
+    "shared": client_context,
     "kvraftctl": lambda path: make_context(TlsFiles(path, "", "")),
     "library": lambda path: Client(ca_file=path)._tls or default_context(),
 }
 
 
-@pytest.mark.parametrize("maker", MAKERS)
-def test_who_is_trusted(tmp_path: Path, maker: str) -> None:
-    """An authority without keyUsage, an intermediate one, and the server's own certificate."""
+@pytest.mark.parametrize("maker", CONTEXT_FACTORIES)
+def test_root_intermediate_or_server_certificate_can_be_trusted(tmp_path: Path, maker: str) -> None:
+    """A CA without keyUsage, an intermediate CA, and the server's own certificate."""
     root = Signed(tmp_path, "root", None, ca=True)
     middle = Signed(tmp_path, "middle", root, ca=True)
     server = Signed(tmp_path, "server", middle, ca=False)
     direct = Signed(tmp_path, "direct", root, ca=False)
     stranger = Signed(tmp_path, "stranger", None, ca=True)
-    make = MAKERS[maker]
+    make = CONTEXT_FACTORIES[maker]
     assert accepts(make(str(root.file)), direct)
     assert accepts(make(str(middle.file)), server)
     assert accepts(make(str(server.file)), server)
@@ -98,10 +98,10 @@ def test_who_is_trusted(tmp_path: Path, maker: str) -> None:
     assert not accepts(make(str(direct.file)), server)
 
 
-@pytest.mark.parametrize("maker", MAKERS)
+@pytest.mark.parametrize("maker", CONTEXT_FACTORIES)
 def test_flags_do_not_depend_on_the_version_of_python(tmp_path: Path, maker: str) -> None:
-    """From 3.13 on, contexts that Python makes for clients refuse what Go takes."""
-    context = MAKERS[maker](str(Signed(tmp_path, "root", None, ca=True).file))
+    """From 3.13 on, Python's default client contexts reject certificates that Go accepts."""
+    context = CONTEXT_FACTORIES[maker](str(Signed(tmp_path, "root", None, ca=True).file))
     for made in (context, default_context()):
         assert not made.verify_flags & ssl.VERIFY_X509_STRICT
         assert made.verify_flags & ssl.VERIFY_X509_PARTIAL_CHAIN
@@ -109,21 +109,21 @@ def test_flags_do_not_depend_on_the_version_of_python(tmp_path: Path, maker: str
         assert (made.verify_mode, made.check_hostname) == (ssl.CERT_REQUIRED, True)
 
 
-def test_a_context_of_the_program_stays_as_it_is() -> None:
+def test_caller_supplied_context_is_not_modified() -> None:
     own = ssl.create_default_context()
     flags = own.verify_flags
     assert Client(tls=own)._tls is own
     assert own.verify_flags == flags
 
 
-def test_a_key_may_stand_beside_its_certificate(tmp_path: Path) -> None:
+def test_key_and_certificate_may_share_a_file(tmp_path: Path) -> None:
     files = Authority(tmp_path).issue("client")
     both = tmp_path / "both.pem"
     both.write_bytes(Path(files.key_file).read_bytes() + Path(files.cert_file).read_bytes())
     client_context("", str(both))
 
 
-def test_unusable_files_are_named_everywhere(
+def test_unusable_key_is_explained_by_clients_server_and_backup(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     files = Authority(tmp_path).issue("client")
@@ -161,7 +161,7 @@ def test_unusable_files_are_named_everywhere(
         ("TLSV1_UNRECOGNIZED_NAME", "unrecognized name", False),
     ],
 )
-def test_refusals_in_the_words_of_go(code: str, text: str, of_certificates: bool) -> None:
+def test_tls_alerts_use_go_error_messages(code: str, text: str, of_certificates: bool) -> None:
     words = code.lower().replace("_", " ")
     for error in (
         ssl.SSLError(1, f"[SSL: {code}] {words} (_ssl.c:2570)"),
@@ -172,7 +172,7 @@ def test_refusals_in_the_words_of_go(code: str, text: str, of_certificates: bool
         assert is_certificate_rejected(error) == of_certificates
 
 
-def test_other_failures_are_no_refusals() -> None:
+def test_local_errors_are_not_reported_as_tls_alerts() -> None:
     for error in (
         ConnectionResetError(104, "Connection reset by peer"),
         ssl.SSLError(1, "[SSL: CERTIFICATE_VERIFY_FAILED] certificate verify failed (_ssl.c:1)"),

@@ -1,4 +1,4 @@
-"""kvraft/lib/net/urls.py: what passes, and the text of what does not."""
+"""kvraft/lib/net/urls.py: valid URLs, and the error messages for invalid ones."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ NO_PORT = 'URL address does not have the form "host:port": '
         ),
     ],
 )
-def test_refused(text: str, error: str) -> None:
+def test_invalid_url_is_rejected(text: str, error: str) -> None:
     with pytest.raises(UrlError) as caught:
         urls.normalize_urls([text])
     assert str(caught.value) == error
@@ -68,7 +68,7 @@ def test_refused(text: str, error: str) -> None:
         ),
     ],
 )
-def test_accepted(text: str, url: str, address: Address) -> None:
+def test_valid_url_is_normalized_and_parsed(text: str, url: str, address: Address) -> None:
     assert urls.normalize_url(text) == url
     assert urls.parse_address(url) == address
 
@@ -85,7 +85,7 @@ def test_a_list_is_sorted_as_text() -> None:
     assert urls.normalize_urls(given) == ("http://a:1", "http://b:10", "http://b:9")
 
 
-def test_an_empty_list_is_refused() -> None:
+def test_empty_url_list_is_rejected() -> None:
     with pytest.raises(UrlError, match="^no valid URLs given$"):
         urls.normalize_urls([])
 
@@ -97,7 +97,7 @@ def test_an_empty_list_is_refused() -> None:
         ("::1:1", "address ::1:1: too many colons in address"),
     ],
 )
-def test_split_host_port_refuses(text: str, error: str) -> None:
+def test_split_host_port_rejects_invalid_address(text: str, error: str) -> None:
     with pytest.raises(UrlError) as caught:
         urls.split_host_port(text)
     assert str(caught.value) == error
@@ -131,7 +131,7 @@ def test_resolving_an_address_needs_no_name_server() -> None:
     assert urls.resolve_host("::1") == "::1"
 
 
-def test_any_kind_of_url_can_be_checked() -> None:
+def test_syntax_check_accepts_any_scheme() -> None:
     urls.check_url_syntax("app://some/where?x=%zz")
     with pytest.raises(UrlError):
         urls.check_url_syntax("http://a b")

@@ -16,23 +16,23 @@ from tests.support.loops import until
 
 
 class Manager(Notifier):
-    """A service manager that writes down what it hears."""
+    """A service manager that records the notifications that it receives."""
 
     def __init__(self, connected=True):
         super().__init__({})
         self.received = []
-        self._there = connected
+        self._connected = connected
 
     @property
     def connected(self):
-        return self._there
+        return self._connected
 
     def _send(self, text):
         self.received.append(text)
 
 
 class Server:
-    """A server that becomes ready when the test says so."""
+    """A server that becomes ready when the test sets `is_ready`."""
 
     is_ready = False
 
@@ -44,7 +44,7 @@ class Server:
 
 
 @pytest.fixture(autouse=True)
-def _hurried(monkeypatch):
+def _short_ticks(monkeypatch):
     monkeypatch.setattr(daemon, "_WAITING_TICK_S", 0.001)
     monkeypatch.setattr(daemon, "_TICK_S", 0.001)
 
@@ -52,8 +52,8 @@ def _hurried(monkeypatch):
 @pytest.mark.asyncio
 async def test_ready_when_the_member_can_serve():
     manager, server = Manager(), Server()
-    watched = StatusReporter(server, manager)
-    watched.start()
+    reporter = StatusReporter(server, manager)
+    reporter.start()
     await until(lambda: "STATUS=waiting" in manager.received)
     assert manager.received == ["EXTEND_TIMEOUT_USEC=120000000", "STATUS=waiting"]
     server.is_ready = True
@@ -61,45 +61,45 @@ async def test_ready_when_the_member_can_serve():
     assert manager.received[2:] == ["READY=1", "STATUS=serving"]
     await asyncio.sleep(0.01)
     assert manager.received.count("READY=1") == 1
-    await watched.stop()
+    await reporter.stop()
 
 
 @pytest.mark.asyncio
 async def test_without_systemd_the_server_is_not_polled():
     manager = Manager(connected=False)
-    watched = StatusReporter(Server(), manager)
-    watched.start()
+    reporter = StatusReporter(Server(), manager)
+    reporter.start()
     await asyncio.sleep(0.01)
-    await watched.stop()
+    await reporter.stop()
     assert manager.received == []
 
 
 @pytest.mark.asyncio
-async def test_repetitions_are_flushed(monkeypatch):
+async def test_reporter_flushes_repeated_log_lines(monkeypatch):
     flushed = asyncio.Event()
     monkeypatch.setattr(logs, "flush_repeats", flushed.set)
-    watched = StatusReporter(Server(), Manager(connected=False))
-    watched.start()
+    reporter = StatusReporter(Server(), Manager(connected=False))
+    reporter.start()
     await asyncio.wait_for(flushed.wait(), 10)
-    await watched.stop()
+    await reporter.stop()
 
 
 @pytest.mark.parametrize(("used", "warns"), [(79, False), (80, True), (100, True)])
 @pytest.mark.asyncio
-async def test_many_descriptors_in_use(monkeypatch, caplog, used, warns):
+async def test_high_descriptor_usage_logs_one_warning(monkeypatch, caplog, used, warns):
     monkeypatch.setattr(resource, "getrlimit", lambda _what: (100, 100))
     monkeypatch.setattr(daemon, "count_descriptors", lambda: used)
     monkeypatch.setattr(daemon, "_DESCRIPTOR_CHECK_S", 0.0)
-    watched = StatusReporter(Server(), Manager(connected=False))
-    watched.start()
+    reporter = StatusReporter(Server(), Manager(connected=False))
+    reporter.start()
     await asyncio.sleep(0.05)
-    await watched.stop()
+    await reporter.stop()
     text = f"80% of the file descriptor limit is used [used = {used}, limit = 100]"
     found = [r.getMessage() for r in caplog.records if "file descriptor" in r.getMessage()]
     assert found == ([text] if warns else [])  # once, although it was checked many times
 
 
-def test_a_refusal_is_the_status(tmp_path, monkeypatch):
+def test_startup_error_is_reported_as_status(tmp_path, monkeypatch):
     async def start(shutdown):
         raise start_refused("port 2379 is taken")
 
@@ -113,7 +113,7 @@ def test_a_refusal_is_the_status(tmp_path, monkeypatch):
 
 
 @pytest.mark.asyncio
-async def test_a_second_signal_does_not_wait_for_the_first(monkeypatch):
+async def test_second_signal_kills_without_waiting_for_shutdown(monkeypatch):
     killed = []
     monkeypatch.setattr(process, "die_by", killed.append)
     shutdown = daemon.Shutdown()
@@ -126,7 +126,7 @@ async def test_a_second_signal_does_not_wait_for_the_first(monkeypatch):
 
 
 class Session:
-    """The terminal and the shell of this process, and what became of it."""
+    """A fake terminal and parent shell; records reloads and the exit of the process."""
 
     def __init__(self):
         self.terminal = True
@@ -161,7 +161,7 @@ async def hang_up(session, times=1):
 
 
 @pytest.mark.asyncio
-async def test_a_terminal_that_is_gone(session):
+async def test_sighup_exits_if_the_terminal_is_closed(session):
     Hangup().handle(session.reload)
     session.terminal = False
     await hang_up(session)
@@ -170,7 +170,7 @@ async def test_a_terminal_that_is_gone(session):
 
 @pytest.mark.parametrize("what", ["terminal", "shell"])
 @pytest.mark.asyncio
-async def test_a_terminal_that_goes_just_after_the_signal(session, what):
+async def test_sighup_exits_if_terminal_or_shell_closes_just_afterwards(session, what):
     Hangup().handle(session.reload)
     await hang_up(session)
     assert not session.died.is_set()
@@ -179,17 +179,17 @@ async def test_a_terminal_that_goes_just_after_the_signal(session, what):
 
 
 @pytest.mark.asyncio
-async def test_files_are_read_while_the_terminal_is_there(session, monkeypatch):
+async def test_sighup_reloads_while_the_terminal_is_open(session, monkeypatch):
     monkeypatch.setattr("kvraft.lib.program.daemon.HANGUP_S", 0)
     Hangup().handle(session.reload)
-    session.shell = 1  # the script that started it has ended long ago
+    session.shell = 1  # the script that started it exited long ago
     await hang_up(session)
     await hang_up(session, 2)
     assert not session.died.is_set()
 
 
 @pytest.mark.asyncio
-async def test_nohup_and_services_have_no_terminal_to_lose(session):
+async def test_sighup_reloads_under_nohup_and_in_services(session):
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     ignoring = Hangup()
     signal.signal(signal.SIGHUP, signal.SIG_DFL)

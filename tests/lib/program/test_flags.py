@@ -70,7 +70,7 @@ def test_a_value_may_look_like_a_flag_and_hold_equal_signs():
         (["--"], []),
     ],
 )
-def test_reading_stops_at_a_plain_word(argv, left):
+def test_parsing_stops_at_first_positional_argument(argv, left):
     assert _flag_set().parse(argv) == left
 
 
@@ -208,7 +208,7 @@ def _variables(argv, environ):
     return found, [f"{letters[line.level]} {line.text}" for line in found.lines]
 
 
-def test_a_variable_fills_a_flag():
+def test_environment_variable_sets_a_flag():
     found, lines = _variables([], {"HOME": "/", "ETCD_MAX_WALS": "7", "ETCD_DEBUG": "true"})
     assert (found.number("max-wals"), found.boolean("debug")) == (7, True)
     assert found.given == {"max-wals", "debug"}
@@ -218,7 +218,7 @@ def test_a_variable_fills_a_flag():
     ]
 
 
-def test_a_flag_beats_its_variable():
+def test_flag_overrides_its_environment_variable():
     found, lines = _variables(["--name", "x"], {"ETCD_NAME": "y"})
     assert found.text("name") == "x"
     assert lines == [

@@ -1,4 +1,4 @@
-"""kvraft/lib/program/logs.py: the form of a line, and which lines appear."""
+"""kvraft/lib/program/logs.py: log formats, levels and merging of repeated lines."""
 
 import io
 import json
@@ -25,7 +25,7 @@ LINE = re.compile(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{6} ([CEWNIDT]) \| (\w+): 
 
 @pytest.fixture(autouse=True)
 def _restored():
-    """Nothing set here may reach other tests."""
+    """Restore the logging configuration after each test."""
     root = logging.getLogger(logs.ROOT)
     loggers = [root, *map(logging.getLogger, ("asyncio", "aiohttp"))]
     before = [(log, log.handlers[:], log.propagate) for log in loggers]
@@ -60,7 +60,7 @@ def _lines(stream):
     return [match.groups() for match in found if match]
 
 
-def test_form_of_a_line(monkeypatch):
+def test_text_line_format(monkeypatch):
     monkeypatch.setattr("time.localtime", __import__("time").gmtime)
     line = LogLine(logging.INFO, "etcdserver", "name = default")
     formatter = LineFormatter()
@@ -82,7 +82,7 @@ def test_every_level_has_its_letter(stream):
     assert "".join(letter for letter, _package, _text in _lines(stream)) == "TDINWEC"
 
 
-def test_levels_of_packages(stream):
+def test_log_level_can_be_set_per_package(stream):
     logs.configure(logging.INFO, [("quiet", logging.ERROR), ("loud", logging.DEBUG)], stream)
     for package in ("quiet", "loud", "other"):
         for level in (logging.DEBUG, logging.INFO, logging.ERROR):
@@ -117,18 +117,18 @@ def test_a_client_cannot_forge_a_line(stream):
     assert line[2] == "no such user: x\\n2026 C | raft: lost\\r\\x1b[2J\té"
 
 
-UNSEEN = "\x9b2J \x85 \u2028 \u202e \u2066 \x7f \ufeff \U000e0041 \udc9b"
+UNPRINTABLE = "\x9b2J \x85 \u2028 \u202e \u2066 \x7f \ufeff \U000e0041 \udc9b"
 
 
 @pytest.mark.parametrize("form", ["text", "journal", "json"])
 def test_control_characters_are_escaped(stream, form):
     formatter = logs.formatter_for("json" if form == "json" else "text", form == "journal")
     logs.configure(stream=stream, formatter=formatter)
-    _fail("etcdhttp", "no such user: %s", UNSEEN, why=UNSEEN)
+    _fail("etcdhttp", "no such user: %s", UNPRINTABLE, why=UNPRINTABLE)
     text = stream.getvalue()
     assert text.replace("\n", "").isprintable()
     if form == "json":
-        assert json.loads(text)["msg"] == f"no such user: {UNSEEN}"
+        assert json.loads(text)["msg"] == f"no such user: {UNPRINTABLE}"
     else:
         shown = r"\x9b2J \x85 \u2028 \u202e \u2066 \x7f \ufeff \U000e0041 \x9b"
         assert f"no such user: {shown}\n" in text
@@ -136,7 +136,7 @@ def test_control_characters_are_escaped(stream, form):
 
 
 @pytest.mark.parametrize("form", ["text", "journal", "json"])
-def test_passwords_in_urls_are_left_out(stream, form):
+def test_passwords_in_urls_are_redacted(stream, form):
     formatter = logs.formatter_for("json" if form == "json" else "text", form == "journal")
     logs.configure(stream=stream, formatter=formatter)
     url = "https://user:secret@d.example.com/token"
@@ -146,7 +146,7 @@ def test_passwords_in_urls_are_left_out(stream, form):
     assert text.count("https://***@d.example.com/token") == 3
 
 
-def test_the_trace_of_an_exception_follows_its_line(stream):
+def test_traceback_follows_its_log_line(stream):
     _fail("etcdserver", "failed")
     first, *rest = stream.getvalue().splitlines()
     assert first.endswith(" E | etcdserver: failed")
@@ -194,7 +194,7 @@ def test_one_json_object_per_line():
     assert "\n" not in text
 
 
-def test_a_trace_is_a_field_of_the_object(stream):
+def test_traceback_is_a_json_field(stream):
     logs.configure(stream=stream, formatter=JsonFormatter())
     _fail("etcdserver", "failed")
     (text,) = stream.getvalue().splitlines()
@@ -254,7 +254,7 @@ def test_repeated_lines_are_merged():
     assert repeats.filter(_record("etcdhttp", "failed: a"))
 
 
-def test_merging_keeps_few_lines_in_mind():
+def test_repeat_filter_tracks_a_limited_number_of_lines():
     repeats = RepeatFilter(_Clock())
     for number in range(MAX_MERGED_LINES):
         assert repeats.filter(_record("rafthttp", "line %d", number))
@@ -263,7 +263,7 @@ def test_merging_keeps_few_lines_in_mind():
     assert not repeats.filter(_record("rafthttp", "line 0"))
 
 
-def test_summaries_reach_the_log(stream, monkeypatch):
+def test_flush_logs_a_summary_of_merged_lines(stream, monkeypatch):
     monkeypatch.setattr(logs, "MERGE_SECONDS", 0.0)
     for _time in range(5):
         logs.logger("etcdhttp").error("failed")
@@ -274,7 +274,7 @@ def test_summaries_reach_the_log(stream, monkeypatch):
     ]
 
 
-def test_a_problem_is_logged_when_it_begins(caplog):
+def test_persistent_error_is_logged_only_when_it_begins(caplog):
     problems = DedupLogger(logger("fleet"), logging.ERROR)
     for now in (["a", "b"], ["b", "a", "100 %s"], ["b"], [], ["b", "b"]):
         problems.update(*now)

@@ -86,7 +86,7 @@ def test_unused_address_space_is_not_available(tmp_path, monkeypatch, limits_mb,
         (OSError(errno.EIO, ""), False),
     ],
 )
-def test_a_failed_allocation_is_recognized_behind_another_error(cause, expected):
+def test_failed_allocation_is_recognized_in_the_exception_chain(cause, expected):
     error = ValueError()
     error.__context__ = cause
     assert memory.is_exhaustion(error) is expected

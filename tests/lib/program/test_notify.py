@@ -1,4 +1,4 @@
-"""kvraft/lib/program/notify.py: what systemd hears."""
+"""kvraft/lib/program/notify.py: the notifications that systemd receives."""
 
 import asyncio
 import itertools
@@ -18,10 +18,10 @@ class Manager:
         self._socket.bind(address)
         self._socket.settimeout(10)
 
-    def hears(self):
+    def receive(self):
         return self._socket.recv(4096).decode()
 
-    def hears_nothing(self):
+    def is_empty(self):
         self._socket.setblocking(False)
         try:
             self._socket.recv(4096)
@@ -40,7 +40,7 @@ def manager(tmp_path):
     made.close()
 
 
-def test_without_a_socket_systemd_hears_nothing():
+def test_notifier_does_nothing_without_a_socket():
     notifier = Notifier({"WATCHDOG_USEC": "1000000"})
     assert not notifier.connected
     assert notifier.watchdog_s is None
@@ -49,43 +49,43 @@ def test_without_a_socket_systemd_hears_nothing():
     notifier.close()
 
 
-def test_a_socket_that_is_not_there_is_an_error_in_the_log_only(caplog, tmp_path):
+def test_missing_socket_is_only_logged(caplog, tmp_path):
     notifier = Notifier({"NOTIFY_SOCKET": str(tmp_path / "gone")})
     notifier.ready()
     (record,) = caplog.records
     assert "failed to notify systemd for readiness" in record.getMessage()
 
 
-def test_states(manager, tmp_path):
+def test_each_state_change_is_sent_once(manager, tmp_path):
     notifier = Notifier({"NOTIFY_SOCKET": str(tmp_path / "notify")})
     assert notifier.connected
     notifier.still_starting(30)
-    assert manager.hears() == "EXTEND_TIMEOUT_USEC=30000000"
+    assert manager.receive() == "EXTEND_TIMEOUT_USEC=30000000"
     notifier.ready()
-    assert manager.hears() == "READY=1"
+    assert manager.receive() == "READY=1"
     notifier.status("member 1\nleads")
     notifier.status("member 1\nleads")
-    assert manager.hears() == "STATUS=member 1 leads"
+    assert manager.receive() == "STATUS=member 1 leads"
     notifier.reloading()
-    assert manager.hears().startswith("RELOADING=1\nMONOTONIC_USEC=")
+    assert manager.receive().startswith("RELOADING=1\nMONOTONIC_USEC=")
     notifier.stopping()
-    assert manager.hears() == "STOPPING=1"
+    assert manager.receive() == "STOPPING=1"
     notifier.close()
     notifier.ready()
-    assert manager.hears_nothing()
+    assert manager.is_empty()
 
 
-def test_an_abstract_socket():
+def test_abstract_socket_is_supported():
     name = f"kvraft-test-{os.getpid()}"
     manager = Manager("\0" + name)
     notifier = Notifier({"NOTIFY_SOCKET": "@" + name})
     notifier.ready()
-    assert manager.hears() == "READY=1"
+    assert manager.receive() == "READY=1"
     notifier.close()
     manager.close()
 
 
-def test_a_manager_that_went_away_does_no_harm(manager, tmp_path, caplog):
+def test_closed_manager_socket_is_only_logged(manager, tmp_path, caplog):
     notifier = Notifier({"NOTIFY_SOCKET": str(tmp_path / "notify")})
     manager.close()
     notifier.ready()
@@ -94,7 +94,7 @@ def test_a_manager_that_went_away_does_no_harm(manager, tmp_path, caplog):
 
 
 def fill(path):
-    """Send messages of other services until there is no room; how many there are."""
+    """Send messages of other services until the socket is full; return their number."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as others:
         others.connect(path)
         others.setblocking(False)
@@ -118,8 +118,8 @@ async def test_messages_wait_while_the_socket_is_full(manager, tmp_path):
     notifier.ready()
     notifier.stopping()
     for _ in range(flood):
-        assert manager.hears() == "of another service"
-    received = [await asyncio.to_thread(manager.hears) for _ in range(4)]
+        assert manager.receive() == "of another service"
+    received = [await asyncio.to_thread(manager.receive) for _ in range(4)]
     assert [text.partition("=")[0] for text in received] == [
         "STATUS",
         "RELOADING",
@@ -128,7 +128,7 @@ async def test_messages_wait_while_the_socket_is_full(manager, tmp_path):
     ]
     assert received[0] == "STATUS=serving"
     notifier.close()
-    assert manager.hears_nothing()
+    assert manager.is_empty()
 
 
 @pytest.mark.parametrize(
@@ -142,20 +142,20 @@ async def test_messages_wait_while_the_socket_is_full(manager, tmp_path):
         ({"WATCHDOG_USEC": "2500000", "WATCHDOG_PID": "1"}, None),
     ],
 )
-def test_the_interval_of_the_watchdog(manager, tmp_path, environ, seconds):
+def test_watchdog_interval_is_read_from_the_environment(manager, tmp_path, environ, seconds):
     notifier = Notifier({"NOTIFY_SOCKET": str(tmp_path / "notify"), **environ})
     assert notifier.watchdog_s == seconds
     notifier.close()
 
 
 @pytest.mark.asyncio
-async def test_the_loop_reports_until_it_is_closed(manager, tmp_path):
+async def test_watchdog_pings_until_notifier_is_closed(manager, tmp_path):
     environ = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": "20000"}
     notifier = Notifier(environ)
     notifier.start_watchdog()
     for _time in range(3):
-        assert await asyncio.to_thread(manager.hears) == "WATCHDOG=1"
+        assert await asyncio.to_thread(manager.receive) == "WATCHDOG=1"
     notifier.close()
     await asyncio.sleep(0.03)
-    while not manager.hears_nothing():
+    while not manager.is_empty():
         pass

@@ -21,20 +21,20 @@ from kvraft.lib.program.optional_deps import NotInstalled, import_optional
 from kvraft.lib.program.process import StartRefused
 
 
-class Ended(BaseException):
-    """In place of the end of the test's process."""
+class Exited(BaseException):
+    """Raised instead of exiting the test process."""
 
 
 @pytest.fixture
-def ends(monkeypatch):
-    """Notes the end of the process instead of ending it."""
+def exits(monkeypatch):
+    """Record exits and signals instead of terminating the process."""
     found = []
 
-    def leave(code):
+    def fake_exit(code):
         found.append(("exit", code))
-        raise Ended
+        raise Exited
 
-    monkeypatch.setattr(os, "_exit", leave)
+    monkeypatch.setattr(os, "_exit", fake_exit)
     monkeypatch.setattr(os, "kill", lambda _pid, number: found.append(("signal", number)))
     monkeypatch.setattr(logging, "shutdown", lambda: None)
     before = signal.getsignal(signal.SIGTERM)
@@ -42,21 +42,21 @@ def ends(monkeypatch):
     signal.signal(signal.SIGTERM, before)
 
 
-def test_a_process_ends_by_the_signal(ends):
+def test_die_by_restores_default_handler_and_sends_the_signal(exits):
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     process.die_by(signal.SIGTERM)
-    assert ends == [("signal", signal.SIGTERM)]
+    assert exits == [("signal", signal.SIGTERM)]
     assert signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
 
 
-def test_pid_1_ends_with_status_0(ends, monkeypatch):
+def test_pid_1_exits_with_status_0(exits, monkeypatch):
     monkeypatch.setattr(os, "getpid", lambda: 1)
-    with pytest.raises(Ended):
+    with pytest.raises(Exited):
         process.die_by(signal.SIGTERM)
-    assert ends == [("exit", 0)]
+    assert exits == [("exit", 0)]
 
 
-def test_the_form_of_the_log_depends_on_where_it_goes(monkeypatch):
+def test_log_format_depends_on_the_destination(monkeypatch):
     here = files.descriptor_identity(2)
     assert ":" in here
     assert files.descriptor_identity(9999) == ""
@@ -68,13 +68,13 @@ def test_the_form_of_the_log_depends_on_where_it_goes(monkeypatch):
     assert type(process.log_formatter("text", {"JOURNAL_STREAM": ""})) is LineFormatter
 
 
-def test_the_standard_loop_does_where_there_is_no_other(monkeypatch):
+def test_asyncio_loop_is_used_without_uvloop(monkeypatch):
     monkeypatch.setitem(sys.modules, "uvloop", None)
     assert process.event_loop_runner() is asyncio.run
 
 
 @pytest.mark.ci
-def test_closed_standard_streams_are_filled():
+def test_closed_standard_streams_are_opened_on_devnull():
     script = (
         "import os\n"
         "from kvraft.lib.files import fill_standard_streams\n"
@@ -90,14 +90,14 @@ def test_closed_standard_streams_are_filled():
 
 
 @pytest.fixture
-def _same_limit():
+def _restore_limit():
     before = resource.getrlimit(resource.RLIMIT_NOFILE)
     yield
     resource.setrlimit(resource.RLIMIT_NOFILE, before)
 
 
-@pytest.mark.usefixtures("_same_limit")
-def test_the_limit_is_raised_as_far_as_it_goes():
+@pytest.mark.usefixtures("_restore_limit")
+def test_descriptor_limit_is_raised_within_the_hard_limit():
     _soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (256, hard))
     process.raise_descriptor_limit()
@@ -116,7 +116,7 @@ def test_the_raised_limit_has_room_for_all_clients(monkeypatch):
 
 
 @pytest.mark.parametrize("limit", [0, 150, 151, resource.RLIM_INFINITY])
-def test_too_few_descriptors(monkeypatch, limit):
+def test_low_descriptor_limit_prevents_startup(monkeypatch, limit):
     monkeypatch.setattr(resource, "getrlimit", lambda _what: (limit, limit))
     if limit == resource.RLIM_INFINITY or limit > RESERVED_DESCRIPTORS:
         process.check_descriptor_limit()
@@ -131,7 +131,7 @@ def test_too_few_descriptors(monkeypatch, limit):
 
 
 @pytest.mark.parametrize("module", ["jinja2.sandbox", "pyroute2", "dbus_fast"])
-def test_the_advice_installs_the_library_for_this_interpreter(monkeypatch, module):
+def test_missing_library_error_suggests_pip_for_this_interpreter(monkeypatch, module):
     monkeypatch.setitem(sys.modules, module, None)
     with pytest.raises(
         NotInstalled, match=r"^this needs \w+, which is not installed; run "

@@ -59,7 +59,7 @@ supervisor = Supervisor("owner", [b"sh", b"-c", sys.argv[1].encode()], 1000)
 supervisor.start({})
 sys.stdin.read()
 """
-# Runs `kvraftctl` with a default grace period that ends at once.
+# Runs `kvraftctl` with a default grace period of zero.
 NO_GRACE = """\
 from kvraft.lib import limits
 limits.GRACE_S = 0
@@ -192,7 +192,7 @@ def test_a_service_keeps_running_after_a_signal_that_the_command_handles(machine
     ("trap", "number", "status"),
     [("", signal.SIGUSR1, -signal.SIGUSR1), ("trap 'exit 0' INT;", signal.SIGINT, 0)],
 )
-def test_a_signal_that_ends_the_command_stops_its_processes(machines, trap, number, status):
+def test_signal_that_terminates_the_command_stops_its_descendants(machines, trap, number, status):
     process, daemon = script(
         machines,
         f"{trap} {DAEMON.format('')}; {IDLE}",
@@ -317,7 +317,7 @@ def inherit_unusual_state():
 @pytest.mark.parametrize(
     "command", ["grep -E ^Sig(Blk|Ign) /proc/self/status", "ls /proc/self/fd", "env", "./job a"]
 )
-def test_the_command_sees_what_it_sees_under_flock(machines, tmp_path, command):
+def test_command_inherits_the_same_state_as_under_flock(machines, tmp_path, command):
     (tmp_path / "job").write_text('echo "$0" "$@"; exit 9')
     (tmp_path / "job").chmod(0o755)
     wrappers = (
@@ -362,7 +362,7 @@ def test_a_missing_interpreter_is_named(machines, tmp_path):
 
 @pytest.mark.ci
 @AS_ROOT
-def test_as_pid_1_of_a_container(machines):
+def test_wrapper_as_pid_1_exits_and_releases_the_lock_on_sigterm(machines):
     container = ("unshare", "--pid", "--fork", "--kill-child", "--mount-proc")
     if subprocess.run([*container, "true"], check=False).returncode:
         pytest.skip("needs pid namespaces")

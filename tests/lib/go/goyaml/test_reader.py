@@ -1,4 +1,4 @@
-"""Trees with their lines, and the errors in wrong documents."""
+"""The YAML reader: trees, line numbers, and errors for invalid documents."""
 
 from __future__ import annotations
 
@@ -27,19 +27,19 @@ def plain(node):
     return [plain(each) for each in node.items]
 
 
-def refusal(text):
-    with pytest.raises(DocumentError) as refused:
+def error_message(text):
+    with pytest.raises(DocumentError) as caught:
         read(text, yaml, MAX)
-    return str(refused.value)
+    return str(caught.value)
 
 
-def test_what_go_yaml_reads():
+def test_documents_parse_as_in_go_yaml():
     """Recorded from go-yaml 2.2.1, except the keys, which stay as they were written."""
     for text, value in (
         ("a: {b: [1, x]}\nc: '1'\nd: |\n  e\n", {"a": {"b": [1, "x"]}, "c": "1", "d": "e\n"}),
         ("a: &x {b: 1}\nc: [*x, *x]", {"a": {"b": 1}, "c": [{"b": 1}, {"b": 1}]}),
         ("a: &x 1\nb: &x 2\nc: *x", {"a": 1, "b": 2, "c": 2}),
-        # of two equal keys the later one counts, and `<<` counts at its position
+        # of two equal keys the later one wins, and `<<` applies at its position
         ("a: {b: 1}\na: {c: 2}", {"a": {"c": 2}}),
         ("a: &x {b: 1, c: 1}\nd: {<<: *x, b: 2}", {"a": {"b": 1, "c": 1}, "d": {"b": 2, "c": 1}}),
         ("a: &x {b: 1}\nd: {b: 2, <<: *x}", {"a": {"b": 1}, "d": {"b": 1}}),
@@ -57,7 +57,7 @@ def test_what_go_yaml_reads():
         assert plain(read(text, yaml, MAX).root) == value, text
 
 
-def test_lines():
+def test_nodes_have_line_numbers():
     document = read("a:\n- 1\n\n- b: 2\n---\nc", yaml, MAX)
     ((key, value),) = document.root.items
     assert (key.line, [each.line for each in value.items]) == (1, [2, 4])
@@ -65,7 +65,7 @@ def test_lines():
     assert read("a: 1\n---\n", yaml, MAX).next_line == 0
 
 
-def test_wrong_documents():
+def test_invalid_document_error_has_line_and_cause():
     for text, reason in (
         ("a:\n  b: 1\n c: 2", "line 3: did not find expected key"),
         ("a:\n\tb: 1", "line 2: this line is indented with a tab; use spaces"),
@@ -85,28 +85,28 @@ def test_wrong_documents():
         ("a: @b", 'line 1: "@" cannot begin a value without quotes'),
         ("a:\n- !!int b", "line 2: b is not a valid !!int"),
     ):
-        assert refusal(text) == reason
+        assert error_message(text) == reason
 
 
-def test_values_are_counted_while_they_are_read():
+def test_size_and_depth_limits_apply_while_parsing():
     """Each of these would fill the memory or the stack if it was read to its end."""
     many = "a: [\n" + "a,\n" * 2_000_000 + "]"
-    assert refusal(many) == f"line {MAX - 1}: the document has more than {MAX} values"
+    assert error_message(many) == f"line {MAX - 1}: the document has more than {MAX} values"
     bomb = ["a0: &a0 [x, x, x, x, x, x, x, x, x, x]"]
     bomb += [f"a{n}: &a{n} [{', '.join([f'*a{n - 1}'] * 10)}]" for n in range(1, 12)]
-    assert refusal("\n".join(bomb)) == f"line 3: the document has more than {MAX} values"
+    assert error_message("\n".join(bomb)) == f"line 3: the document has more than {MAX} values"
     text = f"a: &a {'x' * 100 * CHARS_PER_VALUE}\nb: [{'*a, ' * 50}]"
-    assert refusal(text) == f"line 2: the document has more than {MAX} values"
+    assert error_message(text) == f"line 2: the document has more than {MAX} values"
     deep = f"line 1: nested more than {MAX_DEPTH} levels deep"
-    assert refusal("[" * 1_000_000) == deep
-    assert refusal("- " * 1_000_000) == deep
+    assert error_message("[" * 1_000_000) == deep
+    assert error_message("- " * 1_000_000) == deep
     assert plain(read(f"a:\n  {'-' * 500_000}b", yaml, MAX).root) == {"a": f"{'-' * 500_000}b"}
     half = MAX_DEPTH // 2
     nested = f"- &a {'[' * half}{']' * half}\n- {'[' * half}*a{']' * half}"
-    assert refusal(nested) == deep.replace("line 1", "line 2")
+    assert error_message(nested) == deep.replace("line 1", "line 2")
 
 
-def test_files_as_they_are_saved():
+def test_utf8_and_utf16_are_decoded_and_other_encodings_rejected():
     text = "a: é\nb: 1\n"
     for encoding in ("utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"):
         assert decode(text.encode(encoding)) == text, encoding
@@ -115,6 +115,6 @@ def test_files_as_they_are_saved():
         (text.encode("latin-1"), "line 1: invalid UTF-8; save the file as UTF-8"),
         (text.encode("utf-16")[:-1], "line 2: invalid UTF-16; save the file as UTF-8"),
     ):
-        with pytest.raises(DocumentError) as refused:
+        with pytest.raises(DocumentError) as caught:
             decode(data)
-        assert str(refused.value) == reason
+        assert str(caught.value) == reason

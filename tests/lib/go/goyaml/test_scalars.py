@@ -1,4 +1,4 @@
-"""The values of words; each was recorded from go-yaml 2.2.1, built with Go 1.19."""
+"""Values of YAML scalars; each was recorded from go-yaml 2.2.1, built with Go 1.19."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ UNTAGGED: dict[str, Value] = {
     "~": None,
     "Null": None,
     "": None,
-    # numbers, times and more to other readers of YAML
+    # strings here, but numbers, timestamps or special values in other YAML parsers
     "22:22": "22:22",
     "2222:22": "2222:22",
     "52:54:00:12:34:56": "52:54:00:12:34:56",
@@ -56,7 +56,7 @@ UNTAGGED: dict[str, Value] = {
 }
 
 
-def test_words_without_a_tag():
+def test_untagged_scalars_resolve_as_in_go_yaml():
     found = {text: resolve(text) for text in UNTAGGED}
     assert found == UNTAGGED
     assert {text: type(value) for text, value in found.items()} == {
@@ -65,7 +65,7 @@ def test_words_without_a_tag():
     assert math.isnan(float(resolve(".NaN") or 0))
 
 
-def test_words_with_a_tag():
+def test_tagged_scalars_are_converted_or_rejected():
     tag = "tag:yaml.org,2002:"
     for kind, text, value in (
         ("int", "5", 5),
@@ -86,7 +86,7 @@ def test_words_with_a_tag():
             tagged(tag + kind, text)
 
 
-def test_long_numbers_take_no_time():
+def test_long_numbers_resolve_in_linear_time():
     """Quadratic steps would need hours for these."""
     digits = "9" * 1_000_000
     assert resolve(digits) == digits
@@ -95,7 +95,7 @@ def test_long_numbers_take_no_time():
     assert resolve(f"0.{digits}") == 1.0
 
 
-def test_values_are_shown_as_go_does():
+def test_scalars_are_formatted_as_in_go():
     for value, text in (
         (True, "true"),
         (18446744073709551615, "18446744073709551615"),

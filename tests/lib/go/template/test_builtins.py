@@ -1,4 +1,4 @@
-"""The functions that every template has, called as the execution calls them."""
+"""The built-in template functions, called directly."""
 
 from __future__ import annotations
 
@@ -100,7 +100,7 @@ def test_errors(name, arguments, text):
     assert str(caught.value) == text
 
 
-def test_a_part_of_a_list_has_its_type():
+def test_slice_keeps_the_list_type():
     part = call("slice", Slice(ANYTHING, [1, 2]), 1)
     assert part.type_name == ANYTHING
 

@@ -79,6 +79,6 @@ def test_numbers(source, expected):
         ("0x1i", 'illegal number syntax: "0x1i"'),
     ],
 )
-def test_what_is_no_number(source, message):
+def test_invalid_number_is_rejected(source, message):
     with pytest.raises(ValueError, match=message):
         number(source)

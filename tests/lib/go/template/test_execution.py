@@ -69,7 +69,7 @@ def render(text):
     return Template.parse("t", text, FUNCTIONS).render(dict(DATA))
 
 
-def refusal(text):
+def error_message(text):
     template = Template.parse("t", text, FUNCTIONS)
     with pytest.raises(TemplateError) as caught:
         template.render(dict(DATA))
@@ -98,16 +98,16 @@ def refusal(text):
         ("{{join nil}}{{join .none}}{{join (words `a` `b`)}}", "ab"),
     ],
 )
-def test_what_templates_do(text, expected):
+def test_template_renders_expected_text(text, expected):
     assert render(text) == expected
 
 
-def test_a_template_is_rendered_as_often_as_wanted():
+def test_template_can_be_rendered_repeatedly():
     template = Template.parse("t", "{{$x := .}}{{range seq 2}}{{$x}}{{end}}", FUNCTIONS)
     assert [template.render("a"), template.render("b")] == ["aa", "bb"]
 
 
-def test_functions_replace_those_of_the_language():
+def test_custom_function_overrides_builtin():
     own = {"or": function("(int, int) int")(lambda first, second: first | second)}
     assert Template.parse("t", "{{or 1 2}}", own).render() == "3"
 
@@ -123,7 +123,7 @@ def test_functions_replace_those_of_the_language():
     ],
 )
 def test_errors_include_the_position(text, place):
-    assert refusal(text).startswith(f"template: t:{place}")
+    assert error_message(text).startswith(f"template: t:{place}")
 
 
 @pytest.mark.parametrize(
@@ -139,16 +139,16 @@ def test_errors_include_the_position(text, place):
         ("{{fold 9999}}", "a value is nested too deeply"),
     ],
 )
-def test_why_templates_stop(text, message):
-    assert refusal(text).endswith(f">: {message}")
+def test_execution_error_names_the_cause(text, message):
+    assert error_message(text).endswith(f">: {message}")
 
 
-def test_templates_may_call_themselves_within_a_bound(monkeypatch):
+def test_template_recursion_depth_is_limited(monkeypatch):
     recursive = "{{define `u`}}{{if .}}{{template `u` (slice . 1)}}{{end}}{{end}}{{template `u` .}}"
     assert Template.parse("t", recursive, FUNCTIONS).render("x" * 3000) == ""
     monkeypatch.setattr("kvraft.lib.go.template.execution.MAX_TEMPLATE_DEPTH", 50)
     endless = "{{define `u`}}{{template `u`}}{{end}}{{template `u`}}"
-    assert refusal(endless).endswith("exceeded maximum template depth (50)")
+    assert error_message(endless).endswith("exceeded maximum template depth (50)")
 
 
 def calls_in(work):
@@ -178,11 +178,11 @@ def calls_in(work):
         "{{define `u`}} {{end}}{{template `u`}}",
     ],
 )
-def test_ten_times_the_text_takes_ten_times_the_time(piece):
+def test_render_cost_is_linear_in_template_size(piece):
     assert calls_in(lambda: render(piece * 500)) < 11 * calls_in(lambda: render(piece * 50))
 
 
-def test_ten_times_the_items_take_ten_times_the_time():
+def test_render_cost_is_linear_in_item_count():
     template = Template.parse("t", "{{range $i, $x := .}}{{$i}}{{len $x}}{{end}}", FUNCTIONS)
     short, long = (Slice(STRINGS, ["x"] * count) for count in (100, 1000))
     assert calls_in(lambda: template.render(long)) < 11 * calls_in(lambda: template.render(short))
@@ -198,7 +198,7 @@ PIECES = (
 @pytest.mark.ci
 @settings(max_examples=200)
 @given(st.lists(st.sampled_from([*PIECES, " ", "\n"]), max_size=25))
-def test_any_text_gives_a_text_or_one_error(pieces):
+def test_arbitrary_template_renders_or_raises_template_error(pieces):
     for text in ("".join(pieces), "{{" + " ".join(pieces) + "}}"):
         try:
             made = Template.parse("t", text, FUNCTIONS).render(Pair("k", dict(DATA)))
@@ -216,17 +216,17 @@ def test_text_without_actions_stays_as_it_is(text):
 # each block, and leaves loops by an exception; the execution does none of this.
 
 
-class Leave(Exception):
-    """A `break` or `continue` on its way to the loop."""
+class LoopExit(Exception):
+    """A `break` or `continue` that propagates to the enclosing loop."""
 
 
-def some_body(random, depth, in_loop):
+def random_body(random, depth, in_loop):
     kinds = ["show", ":=", "="]
     kinds += ["break", "continue"] * in_loop + ["if", "range"] * (depth > 0)
-    return [some_statement(random, kind, depth, in_loop) for kind in random.choices(kinds, k=3)]
+    return [random_statement(random, kind, depth, in_loop) for kind in random.choices(kinds, k=3)]
 
 
-def some_statement(random, kind, depth, in_loop):
+def random_statement(random, kind, depth, in_loop):
     name, number = random.choice("xy"), random.randrange(4)
     if kind in ("break", "continue"):
         return (kind,)
@@ -234,10 +234,10 @@ def some_statement(random, kind, depth, in_loop):
         return (kind, name)
     if kind in (":=", "="):
         return (kind, name, number)
-    otherwise = some_body(random, depth - 1, in_loop)
+    otherwise = random_body(random, depth - 1, in_loop)
     if kind == "if":
-        return (kind, name, some_body(random, depth - 1, in_loop), otherwise)
-    return (kind, name, number, some_body(random, depth - 1, True), otherwise)
+        return (kind, name, random_body(random, depth - 1, in_loop), otherwise)
+    return (kind, name, number, random_body(random, depth - 1, True), otherwise)
 
 
 def written(body):
@@ -277,14 +277,14 @@ def interpret(body, variables, printed):
                 if not number:  # the variable is still the list
                     interpret(otherwise, variables.new_child({name: []}), printed)
             case (keyword,):
-                raise Leave(keyword)
+                raise LoopExit(keyword)
 
 
 def loop(name, number, body, variables, printed):
     for item in range(number):
         try:
             interpret(body, variables.new_child({name: item}), printed)
-        except Leave as leave:
+        except LoopExit as leave:
             if leave.args == ("break",):
                 return
 
@@ -292,8 +292,8 @@ def loop(name, number, body, variables, printed):
 @pytest.mark.ci
 @settings(max_examples=100)
 @given(st.integers(0, 1 << 32))
-def test_statements_do_what_the_model_does(seed):
-    body = some_body(Random(seed), depth=3, in_loop=False)
+def test_nested_statements_match_the_reference_model(seed):
+    body = random_body(Random(seed), depth=3, in_loop=False)
     printed = []
     interpret(body, ChainMap({"x": 0, "y": 1}), printed)
     template = Template.parse("t", "{{$x := 0}}{{$y := 1}}" + written(body), FUNCTIONS)

@@ -36,7 +36,7 @@ def test_tokens_of_actions(text, expected):
     assert kinds(text) == expected
 
 
-def test_tokens_know_their_place_and_the_blanks_before_them():
+def test_tokens_record_position_and_preceding_whitespace():
     assert tokens("é{{ a\n\t.b}}") == [
         Token(Kind.TEXT, "é", 0),
         Token(Kind.OPENING, "{{", 1),
@@ -51,7 +51,7 @@ def test_tokens_know_their_place_and_the_blanks_before_them():
     ("template", "expected"),
     [("a {{/* }} */}} b", ["a ", " b"]), ("a {{- /* one\ntwo */ -}} b", ["a", "b"])],
 )
-def test_comments_leave_nothing(template, expected):
+def test_comments_produce_no_text(template, expected):
     assert text_of(template) == expected
 
 
@@ -104,5 +104,5 @@ def test_a_syntax_error_is_the_last_token(template, position, message):
         (Token(Kind.NAME, "abcdefghijk", 0), '"abcdefghij"...'),
     ],
 )
-def test_tokens_as_messages_name_them(token, shown):
+def test_token_format_in_error_messages(token, shown):
     assert token.shown() == shown

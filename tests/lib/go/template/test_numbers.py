@@ -32,11 +32,11 @@ def test_shortest_floats(number, text):
 
 
 @given(st.floats(allow_nan=False, allow_infinity=False))
-def test_shortest_floats_follow_the_rule(number):
+def test_shortest_float_round_trips_and_uses_go_exponent_format(number):
     text = float_text(number)
     mantissa, mark, exponent = text.partition("e")
     assert float(text) == number
-    assert str(float(text)) == str(number), "the sign of zero counts"
+    assert str(float(text)) == str(number), "the sign of zero must be kept"
     digits = mantissa.lstrip("-").replace(".", "").strip("0")
     assert (
         len(digits) == len(Decimal(repr(abs(number))).normalize().as_tuple().digits) or not number
@@ -76,7 +76,7 @@ def test_parse_integer(text, number):
 
 
 @pytest.mark.parametrize("text", ["", " 5", "5 ", "1_000", "0x1", "1.0", "+", "--1", "٣", "5\n"])
-def test_what_is_no_integer(text):
+def test_invalid_integer_is_rejected(text):
     with pytest.raises(FunctionError, match=r"^strconv\.Atoi: parsing \".*\": invalid syntax$"):
         parse_integer(text)
 
@@ -105,16 +105,16 @@ def test_wrap(number):
 
 
 @given(st.binary())
-def test_any_bytes_are_a_string(data):
+def test_arbitrary_bytes_round_trip_through_text(data):
     assert to_bytes(to_text(data)) == data
 
 
-def test_characters_that_do_not_exist():
+def test_invalid_code_points_become_replacement_characters():
     assert character(0x41) == "A"
     assert [character(code) for code in (-1, 0xD800, 0x110000)] == ["\ufffd"] * 3
     assert well_formed("a\udcff\ud800b") == "a\ufffd\ufffdb"
 
 
-def test_between_backquotes():
+def test_is_raw_accepts_only_text_that_can_be_backquoted():
     assert is_raw("a\\b\té")
     assert not any(map(is_raw, ("`", "\n", "\x7f", "\ufeff", "\udcff")))

@@ -1,4 +1,4 @@
-"""Parsed templates, and the errors in wrong ones."""
+"""The template parser: syntax trees and syntax errors."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from kvraft.lib.go.template.pipelines import MAX_PARENTHESES
 FUNCTIONS = frozenset(("f", "g"))
 
 
-def refusal(text):
+def error_message(text):
     with pytest.raises(TemplateError) as caught:
         parse("t", text, FUNCTIONS)
     return str(caught.value)
@@ -38,7 +38,7 @@ def test_statements():
     assert str(scope.pipeline) == "$x := 3"
 
 
-def test_templates_by_name():
+def test_define_and_block_create_named_templates():
     bodies = parse(
         "t", '{{define "a"}}1{{end}} {{template `a` .x}}{{block "b" 2}}3{{end}}', FUNCTIONS
     )
@@ -52,7 +52,7 @@ def test_templates_by_name():
 
 
 @pytest.mark.parametrize("first", [" \n", "x"])
-def test_an_empty_template_gives_way_to_another_of_its_name(first):
+def test_nonempty_definition_overrides_empty_one(first):
     second = "x" if first != "x" else " \n"
     text = f'{{{{define "a"}}}}{first}{{{{end}}}}{{{{define "a"}}}}{second}{{{{end}}}}'
     assert parse("t", text, FUNCTIONS)["a"] == (Text("x"),)
@@ -68,12 +68,12 @@ def test_an_empty_template_gives_way_to_another_of_its_name(first):
         "$x, $y := f",
     ],
 )
-def test_pipelines_print_themselves(pipeline):
+def test_pipeline_str_reproduces_its_source(pipeline):
     (statement,) = parse("t", f"{{{{range {pipeline}}}}}{{{{end}}}}", FUNCTIONS)["t"]
     assert str(statement.pipeline) == pipeline
 
 
-def test_a_pipe_may_lead_nowhere():
+def test_trailing_pipe_is_accepted():
     (statement,) = parse("t", "{{f | }}", FUNCTIONS)["t"]
     assert str(statement.pipeline) == "f"
 
@@ -109,8 +109,8 @@ def test_a_pipe_may_lead_nowhere():
         ("{{range f}}{{break f}}{{end}}", 'unexpected "f" in {{break}}'),
     ],
 )
-def test_what_is_wrong_with_a_template(text, message):
-    assert refusal(text).startswith(f"template: t:1: {message}")
+def test_syntax_error_names_the_cause(text, message):
+    assert error_message(text).startswith(f"template: t:1: {message}")
 
 
 @pytest.mark.parametrize(
@@ -124,23 +124,23 @@ def test_what_is_wrong_with_a_template(text, message):
     ],
 )
 def test_messages_name_the_line(text, message):
-    assert refusal(text).startswith(f"template: {message}")
+    assert error_message(text).startswith(f"template: {message}")
 
 
-def test_variables_end_with_the_statement_that_declared_them():
+def test_variables_are_scoped_to_their_statement():
     parse("t", "{{$x := 1}}{{if $y := 2}}{{$x}}{{$y}}{{else}}{{$y}}{{end}}{{$x}}", FUNCTIONS)
-    assert "undefined" in refusal('{{$x := 1}}{{define "a"}}{{$x}}{{end}}')
+    assert "undefined" in error_message('{{$x := 1}}{{define "a"}}{{$x}}{{end}}')
 
 
-def test_parentheses_nest_within_a_bound():
+def test_parenthesis_depth_is_limited():
     fits = "(" * MAX_PARENTHESES + "1" + ")" * MAX_PARENTHESES
     parse("t", f"{{{{{fits}}}}}", FUNCTIONS)
-    assert refusal(f"{{{{({fits})}}}}") == (
+    assert error_message(f"{{{{({fits})}}}}") == (
         f"template: t:1: more than {MAX_PARENTHESES} nested parentheses"
     )
 
 
-def test_statements_nest_without_a_bound():
+def test_statement_depth_is_unlimited():
     deep = 2000
     (statement,) = parse("t", "{{if 1}}" * deep + "{{end}}" * deep, FUNCTIONS)["t"]
     assert isinstance(statement, If)

@@ -1,4 +1,4 @@
-"""`print`, `println` and `printf` write what Go's own would write."""
+"""`print`, `println` and `printf` produce the same output as in Go."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ NESTED = {"b": Slice(ANYTHING, [1.0, "x", None, True, {"k": "v"}]), "a": {"z": 1
         (Slice("[]time.Time", [Time()]), "[noon]"),
     ],
 )
-def test_values_in_text(value, text):
+def test_default_format_of_values(value, text):
     assert text_of(value) == text
     assert sprintf("%v", [value]) == text
 
@@ -148,11 +148,11 @@ def test_printf(template, operands, text):
         ("%10000000d", [5], "%!(NOVERB)%!(EXTRA int=5)"),
     ],
 )
-def test_errors_of_printf_stand_in_the_text(template, operands, text):
+def test_printf_errors_appear_in_the_output(template, operands, text):
     assert sprintf(template, operands) == text
 
 
-def test_print_puts_blanks_between_what_are_no_strings():
+def test_print_adds_spaces_between_non_string_operands():
     assert join([1, 2, "a", "b", 3, 4]) == "1 2ab3 4"
     assert join([True, None]) == "true <nil>"
     assert join([]) == ""
@@ -161,14 +161,14 @@ def test_print_puts_blanks_between_what_are_no_strings():
 
 
 @given(st.integers(-(1 << 63), (1 << 63) - 1), st.integers(0, 30), st.sampled_from(["", "-", "0"]))
-def test_integers_as_python_writes_them(number, width, flag):
+def test_integer_formats_match_python(number, width, flag):
     align = {"": ">", "-": "<", "0": "0="}[flag]
     for verb in "dxXob":
         assert sprintf(f"%{flag}{width or ''}{verb}", [number]) == f"{number:{align}{width}{verb}}"
 
 
 @given(st.text(), st.integers(0, 20))
-def test_strings_as_python_writes_them(text, width):
+def test_string_formats_match_python(text, width):
     assert (
         sprintf(f"%{width or ''}s|%-{width or ''}s", [text] * 2)
         == f"{text:>{width}}|{text:<{width}}"
@@ -181,6 +181,6 @@ def test_strings_as_python_writes_them(text, width):
     st.text(alphabet="%[]1230.*-+# dsqxvfgTUce\u00e9"),
     st.lists(st.sampled_from([1, "s", 2.5, None, WORDS])),
 )
-def test_any_format_gives_some_text(template, operands):
+def test_arbitrary_format_does_not_crash(template, operands):
     text = sprintf(template, operands)
     assert "%" in template or text.startswith(template)

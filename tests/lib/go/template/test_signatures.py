@@ -15,7 +15,7 @@ from kvraft.lib.go.template.signatures import (
 from kvraft.lib.go.template.values import MISSING, STRINGS, Integer, Slice
 
 
-def test_a_declaration_gives_the_types_of_the_parameters():
+def test_declaration_determines_parameter_types():
     @function("(string, ...interface {}) (string, error)")
     def printf(text, *values):
         return text
@@ -39,19 +39,19 @@ def test_a_declaration_gives_the_types_of_the_parameters():
         (MISSING, "string", "invalid value; expected string"),
     ],
 )
-def test_values_of_another_type_are_refused(value, wanted, text):
+def test_value_of_wrong_type_is_rejected(value, wanted, text):
     with pytest.raises(ArgumentError) as caught:
         accept(value, wanted)
     assert str(caught.value) == text
 
 
-def test_a_named_type_of_lists_passes_for_the_plain_one():
+def test_named_slice_type_is_accepted_as_its_underlying_type():
     pairs = Slice("memkv.KVPairs", (), "[]memkv.KVPair")
     assert accept(pairs, "[]memkv.KVPair") is pairs
     assert accept(pairs, "interface {}") is pairs
 
 
-def test_what_is_missing_arrives_as_nil():
+def test_missing_value_is_passed_as_nil():
     assert accept(MISSING, "interface {}") is None
     assert accept(MISSING, STRINGS) == []
     assert accept(MISSING, "map[string]interface {}") == {}
@@ -74,7 +74,7 @@ HALF = Constant(0, "0.5", 0.5, None, 0.5)
         (HALF, "float64", 0.5),
     ],
 )
-def test_constants_take_the_type_that_is_wanted(constant, wanted, value):
+def test_constant_is_converted_to_parameter_type(constant, wanted, value):
     found = accept_constant(constant, wanted)
     assert (found, type(found)) == (value, type(value))
 
@@ -88,12 +88,12 @@ def test_constants_take_the_type_that_is_wanted(constant, wanted, value):
         (WORD, STRINGS, 'can\'t handle "a" for arg of type []string'),
     ],
 )
-def test_constants_of_another_type_are_refused(constant, wanted, text):
+def test_constant_of_wrong_type_is_rejected(constant, wanted, text):
     with pytest.raises(ArgumentError) as caught:
         accept_constant(constant, wanted)
     assert str(caught.value) == text
 
 
-def test_nil_is_nothing_of_some_types():
+def test_nil_is_accepted_for_interface_and_slice():
     assert accept_nil("interface {}") is None
     assert accept_nil(STRINGS) == []
