@@ -4,6 +4,17 @@ A field's number is its position from 1, and its type follows from its annotatio
 `bool`, `bytes`, `str`, `Message | None`, or a `Sequence` of these. `Annotated[..., Field(...)]`
 overrides the rest. The members of a `oneof` are plain fields.
 
+    class PutRequest(NamedTuple):
+        key: bytes = b""
+        value: bytes = b""
+        lease: int = 0
+
+    encode(PutRequest(b"k", lease=300)) == bytes.fromhex("0a 01 6b  18 ac 02")
+
+A field begins with its *tag*, which is its number times 8 plus its wire type. 0a is field 1 with a
+length, here 1. 18 is field 3 as a *varint*: 7 bits per byte, the lowest first, and the top bit set
+in all bytes but the last. A field with its default value, such as `value`, is left out.
+
 Invariants: decode(type(m), encode(m)) == m, with lists for sequences; any other input gives a
 message or raises DecodeError.
 """
@@ -45,12 +56,20 @@ _LENGTH_DELIMITED: Final = 2
 _FIXED32: Final = 5
 _UINT64_MASK: Final = (1 << 64) - 1
 _SHORT: Final = 1 << 56  # compiled code needs no object for a smaller integer
+_UNLIMITED: Final = _SHORT  # as a number of bytes or fields
 _BYTE: Final = [bytes([number]) for number in range(256)]
 
-M = TypeVar("M", bound=tuple[Any, ...])
+Message = tuple[object, ...]
+"""An instance of any message class."""
+Value = Any
+"""The value of a field; its `FieldSchema` says of which type."""
+M = TypeVar("M", bound=Message)
 
 new_message: Final = tuple.__new__
-"""Builds a message from all its fields, in a third of the time that its class takes."""
+"""Builds a message from all its fields, in a third of the time that its class takes.
+
+Only for code that runs per key or per read. Pass variables with the names of the fields.
+"""
 
 
 class DecodeError(ValueError):
@@ -64,7 +83,7 @@ class TooManyFields(DecodeError):
 class TrailingData(DecodeError):
     """The input begins with valid documents. The rest is invalid, or still incomplete."""
 
-    def __init__(self, reason: str, messages: list[Any], rest: bytes) -> None:
+    def __init__(self, reason: str, messages: list[Value], rest: bytes) -> None:
         super().__init__(reason)
         self.messages = messages
         self.rest = rest
@@ -96,7 +115,7 @@ class FieldSchema:
         self.repeated = get_origin(annotation) is Sequence
         if self.repeated or get_origin(annotation) in (Union, UnionType):
             annotation = get_args(annotation)[0]
-        self.message: Any = annotation  # the class, if this is a message
+        self.message: type[Message] = annotation  # the class, if this is a message
         self.kind: int = (
             ENUM if self.enum else UINT64 if options.unsigned else _KINDS.get(annotation, MESSAGE)
         )
@@ -115,15 +134,16 @@ class FieldSchema:
 class Schema:
     """The fields of one message class."""
 
-    def __init__(self, message: Any) -> None:
+    def __init__(self, message: type[Message]) -> None:
         hints = get_type_hints(message, include_extras=True)
-        self.defaults: list[Any] = list(message())
+        self.defaults: list[Value] = list(message())
         self.fields = [
             FieldSchema(at, name, hints[name], self.defaults[at]) for at, name in enumerate(hints)
         ]
         self.message = message
         self.by_number = {field.number: field for field in self.fields}
-        self.by_tag: list[FieldSchema | None] = [None] * (max(self.by_number, default=0) + 1 << 3)
+        tag_count = (max(self.by_number, default=0) + 1) << 3
+        self.by_tag: list[FieldSchema | None] = [None] * tag_count
         for field in self.fields:
             self.by_tag[field.tag_number] = field
         self.has_lists = any(field.repeated for field in self.fields)
@@ -132,7 +152,8 @@ class Schema:
 _schemas: Final[dict[object, Schema]] = {}
 
 
-def schema_of(message: type) -> Schema:
+def schema_of(message: type[Message]) -> Schema:
+    """Return the schema of a message class, which is derived once from its annotations."""
     schema = _schemas.get(message)
     if schema is None:
         schema = _schemas[message] = Schema(message)
@@ -142,13 +163,14 @@ def schema_of(message: type) -> Schema:
 # --- encoding --------------------------------------------------------------------------------
 
 
-def encode(message: tuple[Any, ...]) -> bytes:
+def encode(message: Message) -> bytes:
+    """Encode a message at once. For one that may be large, use `encode_in_slices`."""
     out: list[bytes] = []
-    _put_message(out, schema_of(type(message)), message, _SHORT, 0)
+    _put_message(out, schema_of(type(message)), message, _UNLIMITED, 0)
     return b"".join(out)
 
 
-def encode_if_small(message: tuple[Any, ...], first: int = 0) -> bytes | None:
+def encode_if_small(message: Message, first: int = 0) -> bytes | None:
     """Encode the fields from this position on; None if that may take a whole slice."""
     out: list[bytes] = []
     size = _put_message(out, schema_of(type(message)), message, SLICE_BYTES, first)
@@ -156,7 +178,7 @@ def encode_if_small(message: tuple[Any, ...], first: int = 0) -> bytes | None:
 
 
 def encode_in_slices(
-    message: tuple[Any, ...], on_slice: Callable[[int], None] | None = None
+    message: Message, on_slice: Callable[[int], None] | None = None
 ) -> Generator[None, None, list[bytes]]:
     """Encode a message of any size. Yields after each slice of work; returns the pieces.
 
@@ -166,14 +188,14 @@ def encode_in_slices(
     out: list[bytes] = []
     size = 0
     for field in schema_of(type(message)).fields:
-        value = message[field.position]
+        value: Value = message[field.position]
         if not field.repeated:
             if not value and (value is None or field.kind != MESSAGE):
                 continue
             value = (value,)
         for item in value:
             if field.kind != MESSAGE or not may_be_large(item):
-                size += _put_field(out, field, item, _SHORT)
+                size += _put_field(out, field, item, _UNLIMITED)
             else:
                 inner = yield from encode_in_slices(item, on_slice)
                 start = field.tag + _varint(sum(map(len, inner)))
@@ -192,26 +214,24 @@ def encode_in_slices(
     return pieces
 
 
-def may_be_large(message: tuple[Any, ...]) -> bool:
+def may_be_large(message: Message) -> bool:
     """True if the message, or one within it, can have repeated fields."""
     schema = schema_of(type(message))
     if schema.has_lists:
         return True
     for field in schema.fields:
         if field.kind == MESSAGE:
-            value = message[field.position]
+            value: Value = message[field.position]
             if value is not None and may_be_large(value):
                 return True
     return False
 
 
-def _put_message(
-    out: list[bytes], schema: Schema, message: tuple[Any, ...], room: int, first: int
-) -> int:
+def _put_message(out: list[bytes], schema: Schema, message: Message, room: int, first: int) -> int:
     """Append the encoding and return its size, or give up and return at least `room`."""
     size = 0
     for field in schema.fields:
-        value = message[field.position]
+        value: Value = message[field.position]
         if value is field.default or field.position < first:
             continue
         if field.repeated:
@@ -228,7 +248,8 @@ def _put_message(
     return size
 
 
-def _put_field(out: list[bytes], field: FieldSchema, value: Any, room: int) -> int:
+def _put_field(out: list[bytes], field: FieldSchema, value: Value, room: int) -> int:
+    """Append the tag and one value, and return their size; `room` is for `_put_message`."""
     tag, kind = field.tag, field.kind
     out.append(tag)
     if kind == MESSAGE:
@@ -271,7 +292,7 @@ def decode(message: type[M], data: bytes, max_fields: int, max_depth: int = MAX_
 
     `max_fields` limits the work: a megabyte can hold half a million empty messages.
     """
-    decoded = Decoder(message, data, max_fields, max_depth).advance(_SHORT)
+    decoded = Decoder(message, data, max_fields, max_depth).advance(_UNLIMITED)
     assert decoded is not None
     return decoded
 
@@ -316,10 +337,11 @@ class Decoder(Generic[M]):
         while self._fields_left > pause_at:
             end = current.end
             if self._at == end:
-                message: M = new_message(current.schema.message, current.values)
+                message: Value = new_message(current.schema.message, current.values)
                 outer, field, value = current.outer, current.field, message
                 if outer is None or field is None:
-                    return message
+                    complete: M = message
+                    return complete
                 current = outer
                 self._depth_left += 1
             else:

@@ -3,6 +3,9 @@
 Output has the field names of the .proto file, base64 for bytes, strings for 64-bit integers and
 names for enums, and omits default values. Input may also use camelCase, null, arrays for bytes, and
 integers in any notation of JSON, quoted or not: all that etcd 3.4 or 3.5 accepts.
+
+    PutRequest(b"k", lease=300, prev_kv=True)       {"key":"aw==","lease":"300","prev_kv":true}
+    the same, as input only                         {"key":[107],"lease":3e2,"prevKv":true}
 """
 
 from __future__ import annotations
@@ -13,10 +16,19 @@ from binascii import a2b_base64, b2a_base64
 from collections.abc import Callable, Generator
 from decimal import Decimal, InvalidOperation
 from functools import cache
-from typing import Any, Final
+from typing import Final
 
 from kvraft.lib import protobuf
-from kvraft.lib.protobuf import DecodeError, FieldSchema, M, TooManyFields, TrailingData, schema_of
+from kvraft.lib.protobuf import (
+    DecodeError,
+    FieldSchema,
+    M,
+    Message,
+    TooManyFields,
+    TrailingData,
+    Value,
+    schema_of,
+)
 
 SLICE_MESSAGES: Final = 300  # decoded between two pauses: 1 ms
 
@@ -28,9 +40,9 @@ _DECODER: Final = json.JSONDecoder(parse_float=Decimal)  # a float would round a
 
 
 def encode_in_slices(
-    message: tuple[Any, ...], on_slice: Callable[[int], None] | None = None
+    message: Message, on_slice: Callable[[int], None] | None = None
 ) -> Generator[None, None, list[bytes]]:
-    """See `protobuf.encode_in_slices`."""
+    """Encode a message as one JSON object, in the way of `protobuf.encode_in_slices`."""
     pieces: list[bytes] = []
     out = bytearray()
     yield from _put_message(message, out, pieces, on_slice)
@@ -39,7 +51,7 @@ def encode_in_slices(
 
 
 def _put_message(
-    message: tuple[Any, ...],
+    message: Message,
     out: bytearray,
     pieces: list[bytes],
     on_slice: Callable[[int], None] | None,
@@ -47,7 +59,7 @@ def _put_message(
     out += b"{"
     comma = b""
     for field in schema_of(type(message)).fields:
-        value = message[field.position]
+        value: Value = message[field.position]
         if not value and (value is None or field.repeated or field.kind != protobuf.MESSAGE):
             continue
         out += b'%b"%b":%b' % (comma, field.name.encode(), b"[" * field.repeated)
@@ -69,7 +81,7 @@ def _put_message(
     out += b"}"
 
 
-def _encode_scalar(field: FieldSchema, value: Any) -> bytes:
+def _encode_scalar(field: FieldSchema, value: Value) -> bytes:
     if field.kind == protobuf.BYTES:
         return b'"%b"' % b2a_base64(value, newline=False)
     if field.kind == protobuf.BOOL:
@@ -83,7 +95,10 @@ def _encode_scalar(field: FieldSchema, value: Any) -> bytes:
 
 
 def decode_all(message: type[M], data: bytes, max_fields: int) -> list[M]:
-    """Decode concatenated documents, ignoring unknown fields. Raises DecodeError."""
+    """Decode concatenated documents, ignoring unknown fields.
+
+    Raises DecodeError; TrailingData if some documents were valid.
+    """
     messages: list[M] = []
     for _ in _decode_documents(message, data, max_fields, messages):
         pass
@@ -122,7 +137,7 @@ def _decode_documents(
         at = _skip_blanks(text, end)
 
 
-def _parse_document(text: str, at: int) -> tuple[Any, int]:
+def _parse_document(text: str, at: int) -> tuple[object, int]:
     try:
         return _DECODER.raw_decode(text, at)
     except InvalidOperation:
@@ -137,7 +152,7 @@ def _skip_blanks(text: str, at: int) -> int:
 
 
 @cache
-def _fields_by_name(message: type) -> dict[str, FieldSchema]:
+def _fields_by_name(message: type[Message]) -> dict[str, FieldSchema]:
     return {
         name: field
         for field in schema_of(message).fields
@@ -145,7 +160,9 @@ def _fields_by_name(message: type) -> dict[str, FieldSchema]:
     }
 
 
-def _decode_message(message: Any, document: Any, depth_left: int) -> Generator[None, None, Any]:
+def _decode_message(
+    message: type[M], document: object, depth_left: int
+) -> Generator[None, None, M]:
     yield
     if not depth_left:
         raise TooManyFields("messages are nested too deeply")
@@ -161,17 +178,17 @@ def _decode_message(message: Any, document: Any, depth_left: int) -> Generator[N
             continue
         if field.repeated and not isinstance(value, list):
             raise DecodeError(f"field {name} must be an array")
-        items = []
+        items: list[object] = []
         for item in value if field.repeated else (value,):
             if field.kind == protobuf.MESSAGE:
                 items.append((yield from _decode_message(field.message, item, depth_left - 1)))
             else:
                 items.append(_decode_scalar(field, item))
         values[field.position] = items if field.repeated else items[0]
-    return message._make(values)
+    return protobuf.new_message(message, values)
 
 
-def _decode_scalar(field: FieldSchema, value: Any) -> Any:
+def _decode_scalar(field: FieldSchema, value: Value) -> object:
     kind = field.kind
     if kind == protobuf.BYTES:
         return _decode_base64(field, value)
@@ -194,7 +211,7 @@ def _decode_scalar(field: FieldSchema, value: Any) -> Any:
     return int(value)
 
 
-def _decode_base64(field: FieldSchema, value: Any) -> bytes:
+def _decode_base64(field: FieldSchema, value: object) -> bytes:
     """Accept both alphabets, with or without padding; ignore line breaks, as Go does."""
     if type(value) is list and all(type(item) is int and 0 <= item < 256 for item in value):
         return bytes(value)

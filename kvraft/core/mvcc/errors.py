@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import Final
+from typing import Final, NamedTuple
 
 from kvraft.errors import KvraftError
 
@@ -26,6 +26,13 @@ class Code(IntEnum):
     UNAUTHENTICATED = 16
 
 
+class Status(NamedTuple):
+    """The arguments of an `RpcError`. Only kvraft's own messages begin with `kvraft:`."""
+
+    code: Code
+    message: str
+
+
 class RpcError(KvraftError):
     """A call failed: `raise RpcError(*EMPTY_KEY)`."""
 
@@ -35,36 +42,46 @@ class RpcError(KvraftError):
         self.message = message
 
 
-EMPTY_KEY: Final = Code.INVALID_ARGUMENT, "etcdserver: key is not provided"
-KEY_NOT_FOUND: Final = Code.INVALID_ARGUMENT, "etcdserver: key not found"
-VALUE_PROVIDED: Final = Code.INVALID_ARGUMENT, "etcdserver: value is provided"
-LEASE_PROVIDED: Final = Code.INVALID_ARGUMENT, "etcdserver: lease is provided"
-TOO_MANY_OPS: Final = Code.INVALID_ARGUMENT, "etcdserver: too many operations in txn request"
-DUPLICATE_KEY: Final = Code.INVALID_ARGUMENT, "etcdserver: duplicate key given in txn request"
-INVALID_SORT: Final = Code.INVALID_ARGUMENT, "etcdserver: invalid sort option"
-REQUEST_TOO_LARGE: Final = Code.INVALID_ARGUMENT, "etcdserver: request is too large"
-LEASE_NOT_FOUND: Final = Code.NOT_FOUND, "etcdserver: requested lease not found"
-NO_SPACE: Final = Code.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded"
-TOO_MANY_REQUESTS: Final = Code.RESOURCE_EXHAUSTED, "etcdserver: too many requests"
-LEASE_EXISTS: Final = Code.FAILED_PRECONDITION, "etcdserver: lease already exists"
-NOT_LEADER: Final = Code.FAILED_PRECONDITION, "etcdserver: not leader"
-BAD_TRANSFEREE: Final = Code.FAILED_PRECONDITION, "etcdserver: bad leader transferee"
-AUTH_NOT_ENABLED: Final = Code.FAILED_PRECONDITION, "etcdserver: authentication is not enabled"
-COMPACTED: Final = Code.OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted"
-FUTURE_REVISION: Final = (
+EMPTY_KEY: Final = Status(Code.INVALID_ARGUMENT, "etcdserver: key is not provided")
+KEY_NOT_FOUND: Final = Status(Code.INVALID_ARGUMENT, "etcdserver: key not found")
+VALUE_PROVIDED: Final = Status(Code.INVALID_ARGUMENT, "etcdserver: value is provided")
+LEASE_PROVIDED: Final = Status(Code.INVALID_ARGUMENT, "etcdserver: lease is provided")
+TOO_MANY_OPS: Final = Status(
+    Code.INVALID_ARGUMENT, "etcdserver: too many operations in txn request"
+)
+DUPLICATE_KEY: Final = Status(
+    Code.INVALID_ARGUMENT, "etcdserver: duplicate key given in txn request"
+)
+INVALID_SORT: Final = Status(Code.INVALID_ARGUMENT, "etcdserver: invalid sort option")
+REQUEST_TOO_LARGE: Final = Status(Code.INVALID_ARGUMENT, "etcdserver: request is too large")
+LEASE_NOT_FOUND: Final = Status(Code.NOT_FOUND, "etcdserver: requested lease not found")
+NO_SPACE: Final = Status(Code.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded")
+TOO_MANY_REQUESTS: Final = Status(Code.RESOURCE_EXHAUSTED, "etcdserver: too many requests")
+LEASE_EXISTS: Final = Status(Code.FAILED_PRECONDITION, "etcdserver: lease already exists")
+NOT_LEADER: Final = Status(Code.FAILED_PRECONDITION, "etcdserver: not leader")
+BAD_TRANSFEREE: Final = Status(Code.FAILED_PRECONDITION, "etcdserver: bad leader transferee")
+AUTH_NOT_ENABLED: Final = Status(
+    Code.FAILED_PRECONDITION, "etcdserver: authentication is not enabled"
+)
+COMPACTED: Final = Status(
+    Code.OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted"
+)
+FUTURE_REVISION: Final = Status(
     Code.OUT_OF_RANGE,
     "etcdserver: mvcc: required revision is a future revision",
 )
-TTL_TOO_LARGE: Final = Code.OUT_OF_RANGE, "etcdserver: too large lease TTL"
-NO_LEADER: Final = Code.UNAVAILABLE, "etcdserver: no leader"
-STOPPED: Final = Code.UNAVAILABLE, "etcdserver: server stopped"
-TIMED_OUT: Final = Code.UNAVAILABLE, "etcdserver: request timed out"
-RESPONSE_TOO_LARGE: Final = Code.RESOURCE_EXHAUSTED, "kvraft: response is too large; set a limit"
-APPLIED_RESPONSE_TOO_LARGE: Final = (
+TTL_TOO_LARGE: Final = Status(Code.OUT_OF_RANGE, "etcdserver: too large lease TTL")
+NO_LEADER: Final = Status(Code.UNAVAILABLE, "etcdserver: no leader")
+STOPPED: Final = Status(Code.UNAVAILABLE, "etcdserver: server stopped")
+TIMED_OUT: Final = Status(Code.UNAVAILABLE, "etcdserver: request timed out")
+RESPONSE_TOO_LARGE: Final = Status(
+    Code.RESOURCE_EXHAUSTED, "kvraft: response is too large; set a limit"
+)
+APPLIED_RESPONSE_TOO_LARGE: Final = Status(
     Code.RESOURCE_EXHAUSTED,
     "kvraft: response is too large; set a limit; the request itself has been applied",
 )
-UNREAD_RESPONSES: Final = (
+UNREAD_RESPONSES: Final = Status(
     Code.RESOURCE_EXHAUSTED,
     (
         "kvraft: cannot send a large response while other clients do not read theirs; the request "
@@ -72,36 +89,42 @@ UNREAD_RESPONSES: Final = (
     ),
 )
 
-USER_EMPTY: Final = Code.INVALID_ARGUMENT, "etcdserver: user name is empty"
-ROLE_EMPTY: Final = Code.INVALID_ARGUMENT, "etcdserver: role name is empty"
-PERMISSION_NOT_GIVEN: Final = Code.INVALID_ARGUMENT, "etcdserver: permission not given"
-INVALID_AUTH_MANAGEMENT: Final = Code.INVALID_ARGUMENT, "etcdserver: invalid auth management"
-AUTH_FAILED: Final = (
+USER_EMPTY: Final = Status(Code.INVALID_ARGUMENT, "etcdserver: user name is empty")
+ROLE_EMPTY: Final = Status(Code.INVALID_ARGUMENT, "etcdserver: role name is empty")
+PERMISSION_NOT_GIVEN: Final = Status(Code.INVALID_ARGUMENT, "etcdserver: permission not given")
+INVALID_AUTH_MANAGEMENT: Final = Status(
+    Code.INVALID_ARGUMENT, "etcdserver: invalid auth management"
+)
+AUTH_FAILED: Final = Status(
     Code.INVALID_ARGUMENT,
     "etcdserver: authentication failed, invalid user ID or password",
 )
-PERMISSION_DENIED: Final = Code.PERMISSION_DENIED, "etcdserver: permission denied"
-NO_ROOT_USER: Final = Code.FAILED_PRECONDITION, "etcdserver: root user does not exist"
-NO_ROOT_ROLE: Final = Code.FAILED_PRECONDITION, "etcdserver: root user does not have root role"
-USER_EXISTS: Final = Code.FAILED_PRECONDITION, "etcdserver: user name already exists"
-USER_NOT_FOUND: Final = Code.FAILED_PRECONDITION, "etcdserver: user name not found"
-ROLE_EXISTS: Final = Code.FAILED_PRECONDITION, "etcdserver: role name already exists"
-ROLE_NOT_FOUND: Final = Code.FAILED_PRECONDITION, "etcdserver: role name not found"
-ROLE_NOT_GRANTED: Final = Code.FAILED_PRECONDITION, "etcdserver: role is not granted to the user"
-PERMISSION_NOT_GRANTED: Final = (
+PERMISSION_DENIED: Final = Status(Code.PERMISSION_DENIED, "etcdserver: permission denied")
+NO_ROOT_USER: Final = Status(Code.FAILED_PRECONDITION, "etcdserver: root user does not exist")
+NO_ROOT_ROLE: Final = Status(
+    Code.FAILED_PRECONDITION, "etcdserver: root user does not have root role"
+)
+USER_EXISTS: Final = Status(Code.FAILED_PRECONDITION, "etcdserver: user name already exists")
+USER_NOT_FOUND: Final = Status(Code.FAILED_PRECONDITION, "etcdserver: user name not found")
+ROLE_EXISTS: Final = Status(Code.FAILED_PRECONDITION, "etcdserver: role name already exists")
+ROLE_NOT_FOUND: Final = Status(Code.FAILED_PRECONDITION, "etcdserver: role name not found")
+ROLE_NOT_GRANTED: Final = Status(
+    Code.FAILED_PRECONDITION, "etcdserver: role is not granted to the user"
+)
+PERMISSION_NOT_GRANTED: Final = Status(
     Code.FAILED_PRECONDITION,
     "etcdserver: permission is not granted to the role",
 )
-INVALID_TOKEN: Final = Code.UNAUTHENTICATED, "etcdserver: invalid auth token"
-WATCH_REVOKED: Final = (
+INVALID_TOKEN: Final = Status(Code.UNAUTHENTICATED, "etcdserver: invalid auth token")
+WATCH_REVOKED: Final = Status(
     Code.UNAVAILABLE,
     "kvraft: a watcher has lost its permission, or its user's password has changed; watch again",
 )
-AUTH_RECORD_TOO_LARGE: Final = (
+AUTH_RECORD_TOO_LARGE: Final = Status(
     Code.RESOURCE_EXHAUSTED,
     "kvraft: this user or role would be too large; use shorter names, and grant prefixes",
 )
-TOO_MANY_AUTH_RECORDS: Final = (
+TOO_MANY_AUTH_RECORDS: Final = Status(
     Code.RESOURCE_EXHAUSTED,
     "kvraft: there are too many users, roles and permissions; delete some",
 )

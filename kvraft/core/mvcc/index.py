@@ -1,6 +1,33 @@
 """Sorted collections of keys, in pages: no operation moves or rehashes more than one page.
 
 `KeyIndex` has all retained versions of each key, `KeySet` the keys of one lease.
+
+A key that is put at revisions 2 and 4, deleted at 5 and put again at 8 has four records. The
+deletion is a *tombstone*, a record with version 0. After it the key begins anew:
+
+    mod_revision       2    4    5    8
+    create_revision    2    2    0    8
+    version            1    2    0    1
+
+A read sees the last record up to its revision, unless that is a tombstone:
+
+    get(key, 1)  None           get(key, 6)  None
+    get(key, 3)  the put at 2   get(key, 9)  the put at 8
+
+After a compaction, `trim` drops the records that no read or watch from that revision on needs:
+
+    trim(key, 3)  keeps 2 4 5 8   a read at 3 still sees the put at 2
+    trim(key, 4)  keeps   4 5 8
+    trim(key, 5)  keeps     5 8   a watch from 5 on still reports the deletion
+    trim(key, 6)  keeps       8   without the put at 8, the key would now leave the index
+
+The pages divide the key space at their *bounds*. With at most four keys per page:
+
+    bounds   ""        "k"              add("m")   ""        "k"      "n"
+    keys     [a c f]   [k n p t]        ------->   [a c f]   [k m]    [n p t]
+
+Invariants: the keys of a page are sorted, and lie between its bound and the next. The records of a
+key ascend by `mod_revision`. Only the first page may be empty.
 """
 
 from __future__ import annotations
@@ -8,7 +35,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterator
 from operator import itemgetter, lt
-from typing import Any, Final
+from typing import Final
 
 from kvraft.core.mvcc.messages import KeyValue
 
@@ -16,6 +43,9 @@ PAGE_KEYS: Final = 1024  # a fuller page is split; inserting into one moves 8 KB
 
 MOD_REVISION: Final = itemgetter(KeyValue._fields.index("mod_revision"))
 _FIRST: Final = itemgetter(0)
+
+Versions = KeyValue | list[KeyValue]
+"""The retained records of a key, oldest first. Most keys have only one, and need no list."""
 
 
 def interval_end(key: bytes, range_end: bytes) -> bytes | None:
@@ -31,16 +61,20 @@ def prefix_end(prefix: bytes) -> bytes | None:
     return stem[:-1] + bytes([stem[-1] + 1]) if stem else None
 
 
-def visible(versions: Any, revision: int) -> KeyValue | None:
+def visible(versions: Versions, revision: int) -> KeyValue | None:
     """Return a key's state at a revision; None if it does not exist then."""
-    record: KeyValue
-    if type(versions) is list:
+    if isinstance(versions, list):
         record = versions[-1]
         if record.mod_revision > revision:
-            record = versions[max(0, bisect_right(versions, revision, key=MOD_REVISION) - 1)]
+            record = versions[_position_at(versions, revision)]
     else:
         record = versions
     return record if record.version and record.mod_revision <= revision else None
+
+
+def _position_at(versions: list[KeyValue], revision: int) -> int:
+    """Return the position of the last record up to a revision; 0 if all are later."""
+    return max(0, bisect_right(versions, revision, key=MOD_REVISION) - 1)
 
 
 def _fingerprint(key: bytes) -> str:
@@ -49,10 +83,10 @@ def _fingerprint(key: bytes) -> str:
 
 
 class Page:
-    """Consecutive keys. `versions` has, for each, one record or a list of records, oldest first."""
+    """Consecutive keys, and at the same positions their `versions`."""
 
     def __init__(
-        self, keys: list[bytes], versions: list[Any], fingerprints: str, modified: int
+        self, keys: list[bytes], versions: list[Versions], fingerprints: str, modified: int
     ) -> None:
         self.keys = keys
         self.versions = versions
@@ -109,6 +143,7 @@ class Page:
         return self._counted if revision == self._counted_at else -1
 
     def count(self, low: int, high: int, revision: int) -> int:
+        """Count the keys at these positions that exist at a revision, by visiting them."""
         count = len(self.records(low, high, revision))
         if high - low == len(self.keys):
             self._counted_at, self._counted = revision, count
@@ -122,13 +157,14 @@ class KeyIndex:
         self._pages = [Page([], [], "", 0)]
         self._bounds = [b""]  # page n has the keys from bounds[n] up to bounds[n + 1]
 
-    def versions(self, key: bytes) -> Any:
-        """Return a key's record or list of records; None if the key is unknown."""
-        page = self._pages[bisect_right(self._bounds, key) - 1]
+    def versions(self, key: bytes) -> Versions | None:
+        """Return the records of a key, which the caller must not change; None if it has none."""
+        page = self._pages[self._page_of(key)]
         at = page.find(key)
         return None if at < 0 else page.versions[at]
 
     def get(self, key: bytes, revision: int) -> KeyValue | None:
+        """Return a key's state at an untrimmed revision; None if it does not exist then."""
         versions = self.versions(key)
         return None if versions is None else visible(versions, revision)
 
@@ -144,7 +180,7 @@ class KeyIndex:
         The index may change between two spans, but a span must be used before it does.
         """
         while end is None or start < end:
-            number = bisect_right(self._bounds, start) - 1
+            number = self._page_of(start)
             page = self._pages[number]
             keys = page.keys
             low = bisect_left(keys, start)
@@ -163,7 +199,7 @@ class KeyIndex:
     def add(self, record: KeyValue) -> KeyValue | None:
         """Add the newest version of a key; return the one before it, which may be a tombstone."""
         key = record.key
-        number = bisect_right(self._bounds, key) - 1
+        number = self._page_of(key)
         page = self._pages[number]
         page.modified = max(page.modified, record.mod_revision)
         if record.version:
@@ -175,8 +211,7 @@ class KeyIndex:
                 self._split(number)
             return None
         versions = page.versions[at]
-        previous: KeyValue
-        if type(versions) is list:
+        if isinstance(versions, list):
             previous = versions[-1]
             versions.append(record)
         else:
@@ -204,6 +239,9 @@ class KeyIndex:
         self._bounds.append(keys[0])
         return True
 
+    def _page_of(self, key: bytes) -> int:
+        return bisect_right(self._bounds, key) - 1
+
     def _split(self, number: int) -> None:
         page, half = self._pages[number], PAGE_KEYS // 2
         self._pages[number : number + 1] = [page.part(0, half), page.part(half, len(page.keys))]
@@ -211,15 +249,15 @@ class KeyIndex:
 
     def trim(self, key: bytes, revision: int) -> int:
         """Drop and count the versions of a key that no read or watch from `revision` on needs."""
-        number = bisect_right(self._bounds, key) - 1
+        number = self._page_of(key)
         page = self._pages[number]
         at = page.find(key)
         if at < 0:
             return 0
         versions = page.versions[at]
-        if type(versions) is not list:
+        if not isinstance(versions, list):
             versions = [versions]
-        first = max(0, bisect_right(versions, revision, key=MOD_REVISION) - 1)
+        first = _position_at(versions, revision)
         if not versions[first].version and versions[first].mod_revision < revision:
             first += 1
         del versions[:first]
@@ -246,6 +284,7 @@ class KeySet:
         self.pages = [[key]]
 
     def add(self, key: bytes) -> None:
+        """Add a key that is not in the set."""
         number = self._page_of(key)
         page = self.pages[number]
         insort(page, key)
@@ -271,6 +310,7 @@ class KeySet:
         return []
 
     def first_from(self, key: bytes) -> bytes | None:
+        """Return the least key that is not less than `key`; None if there is none."""
         number = self._page_of(key)
         for page in self.pages[number : number + 2]:
             at = bisect_left(page, key)

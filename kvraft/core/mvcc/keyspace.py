@@ -4,8 +4,17 @@ A write appends records of revision `revision + 1`, which no reader sees until `
 revision is a stable view, and both reads and writes can pause between slices.
 
 A compaction takes effect at once, and `reclaim` frees the memory later. A reader that pauses pins
-its revision against that. Invariant: `revision`, `compacted` and `size_bytes` depend on the log
-alone, not on how far `reclaim` has come.
+its revision against that. Here a2 is the record of key a at revision 2:
+
+                   history          revision  compacted  oldest  size_bytes counts
+    four puts      a2 b3 a4 b5      5         0          0       a2 b3 a4 b5
+    compact(4)     a2 b3 a4 b5      5         4          0          b3 a4 b5
+    reclaim()            a4 b5      5         4          4          b3 a4 b5
+
+Now a2 is freed. b3 has left the history, but stays in the index, since a read at 4 sees it.
+
+Invariants: `oldest <= compacted <= revision`. `revision`, `compacted` and `size_bytes` depend on
+the log alone, not on how far `reclaim` has come.
 """
 
 from __future__ import annotations
@@ -79,6 +88,7 @@ class KeySpace:
 
     @property
     def size_bytes(self) -> int:
+        """The sum of `size_of` over the records that no compaction has discarded."""
         return self._written_bytes - self._freed_bytes
 
     @property
@@ -89,7 +99,7 @@ class KeySpace:
     # --- writing ---------------------------------------------------------------------------
 
     def append(self, record: KeyValue) -> None:
-        """Add the newest version of a key, or its tombstone."""
+        """Add the newest version of a key, or its tombstone. Readers see it after `commit`."""
         key = record.key
         previous = self.index.add(record)
         size = size_of(key, record.value)
@@ -133,6 +143,7 @@ class KeySpace:
             self.lease_keys[new] = KeySet(key)
 
     def commit(self, revision: int) -> None:
+        """Make the records up to this revision visible; all of them must have been appended."""
         self.revision = revision
 
     def compact(self, revision: int) -> None:
@@ -201,18 +212,18 @@ class KeySpace:
     def changes_of(self, key: bytes, first: int, last: int) -> list[KeyValue]:
         """Return the first batch of one key's records in these revisions."""
         versions = self.index.versions(key)
-        if type(versions) is not list:
+        if not isinstance(versions, list):
             versions = [] if versions is None else [versions]
         at = bisect_left(versions, first, key=MOD_REVISION)
         end = bisect_right(versions, last, key=MOD_REVISION)
-        found: list[KeyValue] = versions[at : min(end, at + BATCH)]
-        return found
+        return versions[at : min(end, at + BATCH)]
 
     def pin(self, revision: int) -> None:
         """Keep everything from this revision on, which is not before `oldest`, until `unpin`."""
         self._pins[revision] = self._pins.get(revision, 0) + 1
 
     def unpin(self, revision: int) -> None:
+        """Undo one `pin` of this revision."""
         self._pins[revision] -= 1
         if not self._pins[revision]:
             del self._pins[revision]
@@ -256,6 +267,7 @@ class KeySpace:
             self._head = 0
 
     def is_pinned(self) -> bool:
+        """True while any reader holds a pin."""
         return bool(self._pins)
 
     def release(self) -> bool:

@@ -7,7 +7,7 @@ protocol and of the log's format. This module is never compiled, since that woul
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Annotated, Any, Final, NamedTuple
+from typing import Annotated, Final, NamedTuple, overload
 
 from kvraft.lib.protobuf import Field, new_message
 
@@ -34,11 +34,11 @@ class KeyValue(NamedTuple):
     """One version of a key. A deletion is a tombstone: only `key` and `mod_revision` are set."""
 
     key: bytes = b""
-    create_revision: int = 0
-    mod_revision: int = 0
-    version: int = 0
+    create_revision: int = 0  # of its first put since it was last deleted
+    mod_revision: int = 0  # that wrote this record
+    version: int = 0  # the number of puts from `create_revision` on
     value: bytes = b""
-    lease: int = 0
+    lease: int = 0  # 0: none
 
 
 def without_value(record: KeyValue) -> KeyValue:
@@ -59,7 +59,11 @@ class KeysOnly(Sequence[KeyValue]):  # noqa: PLW1641  # unhashable, as a list
     def __iter__(self) -> Iterator[KeyValue]:
         return map(without_value, self.records)
 
-    def __getitem__(self, at: int | slice) -> Any:
+    @overload
+    def __getitem__(self, at: int) -> KeyValue: ...
+    @overload
+    def __getitem__(self, at: slice) -> KeysOnly: ...
+    def __getitem__(self, at: int | slice) -> KeyValue | KeysOnly:
         if isinstance(at, slice):
             return KeysOnly(self.records[at])
         return without_value(self.records[at])
@@ -87,13 +91,17 @@ class EmptyResponse(NamedTuple):
 
 
 def header_at(revision: int) -> ResponseHeader:
-    return new_message(ResponseHeader, (0, 0, revision, 0))
+    """Return a header without the fields that the server fills in."""
+    cluster_id = member_id = raft_term = 0
+    return new_message(ResponseHeader, (cluster_id, member_id, revision, raft_term))
 
 
 # --- keys ------------------------------------------------------------------------------------
 
 
 class RangeRequest(NamedTuple):
+    """Reads `key`, or the keys from it up to `range_end`. A number of 0 sets no condition."""
+
     key: bytes = b""
     range_end: bytes = b""
     limit: int = 0
@@ -112,11 +120,13 @@ class RangeRequest(NamedTuple):
 class RangeResponse(NamedTuple):
     header: ResponseHeader | None = None
     kvs: Sequence[KeyValue] = ()
-    more: bool = False
-    total: Annotated[int, Field("count")] = 0
+    more: bool = False  # the limit has left out records
+    total: Annotated[int, Field("count")] = 0  # keys in the interval, before limit and filters
 
 
 class PutRequest(NamedTuple):
+    """Writes a key. The `ignore_` flags keep that part of an existing key as it is."""
+
     key: bytes = b""
     value: bytes = b""
     lease: int = 0
@@ -131,6 +141,8 @@ class PutResponse(NamedTuple):
 
 
 class DeleteRangeRequest(NamedTuple):
+    """Deletes `key`, or the keys from it up to `range_end`."""
+
     key: bytes = b""
     range_end: bytes = b""
     prev_kv: bool = False
@@ -143,6 +155,8 @@ class DeleteRangeResponse(NamedTuple):
 
 
 class Compare(NamedTuple):
+    """Holds if the `target` of each key stands in relation `result` to the field of that name."""
+
     result: Annotated[int, Field(enum=("EQUAL", "GREATER", "LESS", "NOT_EQUAL"))] = EQUAL
     target: Annotated[int, Field(enum=("VERSION", "CREATE", "MOD", "VALUE", "LEASE"))] = VERSION
     key: bytes = b""
@@ -164,6 +178,8 @@ class RequestOp(NamedTuple):
 
 
 class ResponseOp(NamedTuple):
+    """The response to a `RequestOp`; exactly one field is set."""
+
     response_range: RangeResponse | None = None
     response_put: PutResponse | None = None
     response_delete_range: DeleteRangeResponse | None = None
@@ -171,6 +187,8 @@ class ResponseOp(NamedTuple):
 
 
 class TxnRequest(NamedTuple):
+    """Executes `success` if all compares hold, and otherwise `failure`, in one revision."""
+
     compare: Sequence[Compare] = ()
     success: Sequence[RequestOp] = ()
     failure: Sequence[RequestOp] = ()
@@ -183,6 +201,8 @@ class TxnResponse(NamedTuple):
 
 
 class CompactionRequest(NamedTuple):
+    """Discards the history before `revision`. `physical` waits until its memory is freed."""
+
     revision: int = 0
     physical: bool = False
 

@@ -1,4 +1,16 @@
-"""Long work as generators that yield after each slice, so that the caller can do other work."""
+"""Long work as generators that yield after each slice, so that the caller can do other work.
+
+    def total(records: list[KeyValue], meter: Meter) -> Steps[int]:
+        size = 0
+        for record in records:
+            size += len(record.value)
+            if meter.spend(1):
+                yield
+        return size
+
+Other steps call this with `yield from`. The server runs it with `Backend.run`, between other work
+on the event loop; a tool runs it with `finish`.
+"""
 
 from __future__ import annotations
 
@@ -72,7 +84,7 @@ def sort(items: list[T], key: Callable[[T], Any], reverse: bool, count: int) -> 
     return result
 
 
-def release(message: Sequence[Any]) -> Steps[None]:
+def release(message: Sequence[object]) -> Steps[None]:
     """Empty the long lists within a message: freeing a million items at once takes 50 ms."""
     for field in message:
         if isinstance(field, list) and len(field) > SLICE_US:

@@ -8,7 +8,7 @@ their snapshots.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from kvraft.core.mvcc import errors, messages
 from kvraft.core.mvcc.auth import AuthStore
@@ -39,6 +39,7 @@ from kvraft.core.mvcc.slices import BATCH, Meter, Steps, advance
 from kvraft.core.mvcc.transaction import Transaction
 from kvraft.core.mvcc.validation import all_operations
 from kvraft.lib import protobuf
+from kvraft.lib.protobuf import Message
 
 if TYPE_CHECKING:
     from kvraft.core.mvcc.snapshot import MvccView
@@ -48,6 +49,8 @@ LEASE_BYTES: Final = 512  # the memory of a lease and its set of keys; part of f
 MAX_ALARMS: Final = 64  # clients may name any member id; more than a cluster has members
 EXPIRE_LEASES: Final = 1000  # expiries proposed per tick: some 10 ms; the next tick continues
 COMMAND_COST_US: Final = 15  # the work of decoding a small command (see `slices`)
+DECODED_BYTES_PER_US: Final = 16  # of a command with many small fields
+MAX_DECODING_US: Final = 500  # a longer command has large values, or is decoded in slices
 
 _UNLIMITED: Final = 1 << 30  # the proposer has limited the command
 
@@ -63,7 +66,7 @@ class MvccStore:
         self.views: list[MvccView] = []  # each adds itself, and `reclaim` removes it
         self._meter = Meter()
         self._unfinished: Steps[None] | None = None
-        self._response: Any = None  # from `_execute`; see `slices.collect`
+        self._response: Message | RpcError | None = None  # from `_execute`; see `slices.collect`
         self._replaced: list[KeySpace] = []  # by snapshots, and not yet freed
 
     @property
@@ -72,11 +75,12 @@ class MvccStore:
         return EMPTY_BYTES + self.keyspace.size_bytes + LEASE_BYTES * len(self.leases.by_id)
 
     def rights(self, caller: Caller) -> Rights:
+        """Return what a caller may do now. Raises RpcError if auth is enabled and it is no user."""
         return Rights(self.auth, self.keyspace, caller)
 
     # --- the log ---------------------------------------------------------------------------
 
-    def apply(self, payload: bytes, *, responds: bool) -> Any:
+    def apply(self, payload: bytes, *, responds: bool) -> Message | RpcError | None:
         """Apply a slice of a command. Returns its response or RpcError, or None if unfinished.
 
         An unfinished command must be passed again. `responds`: a client waits on this member.
@@ -102,7 +106,8 @@ class MvccStore:
 
     def _execute(self, payload: bytes, responds: bool) -> Steps[None]:
         """Never yields after its first visible change."""
-        if self._meter.spend(COMMAND_COST_US + min(len(payload) // 16, 500)):
+        decoding_us = min(len(payload) // DECODED_BYTES_PER_US, MAX_DECODING_US)
+        if self._meter.spend(COMMAND_COST_US + decoding_us):
             yield
         decoder = protobuf.Decoder(Command, payload, _UNLIMITED, protobuf.MAX_DEPTH + 1)
         while (command := decoder.advance(protobuf.SLICE_FIELDS)) is None:
@@ -110,7 +115,7 @@ class MvccStore:
         if self.auth.is_enabled and command.expire is None:
             self.rights(command.caller or messages.ANONYMOUS).require_command(command)
         transaction = Transaction(self.keyspace, self.leases.by_id, self._meter, responds=responds)
-        response: Any
+        response: Message | RpcError
         if command.put is not None:
             self._check_quota(command, size_of(command.put.key, command.put.value))
             transaction.check_lease(command.put)
@@ -132,7 +137,7 @@ class MvccStore:
         self.keyspace.commit(transaction.revision)
         self._response = response
 
-    def _execute_without_keys(self, command: Command) -> Any:
+    def _execute_without_keys(self, command: Command) -> Message:
         header = header_at(self.keyspace.revision)
         if command.keep_alive is not None:
             lease = self.leases.by_id.get(command.keep_alive.id)
@@ -194,6 +199,10 @@ class MvccStore:
         return Transaction(self.keyspace, (), self._meter).get(request)
 
     def range(self, request: RangeRequest) -> Steps[RangeResponse]:
+        """Execute a validated and authorized Range. Raises RpcError for an unreadable revision.
+
+        The response shows one revision, whatever is applied between the slices.
+        """
         self.keyspace.check_readable(request.revision)
         pinned = self.keyspace.compacted
         self.keyspace.pin(pinned)
@@ -226,7 +235,7 @@ class MvccStore:
     ) -> Steps[LeaseTimeToLiveResponse]:
         """Describe a lease. A long list of keys may reflect writes during the call."""
         keys: list[bytes] = []
-        self.rights(caller)
+        self.rights(caller)  # rejects a caller that is not a user
         while request.keys and request.id in self.keyspace.lease_keys:
             self.rights(caller).require_lease(messages.READ, request.id)
             batch = self.keyspace.lease_keys[request.id].after(keys[-1] if keys else b"", 8 * BATCH)
@@ -238,11 +247,14 @@ class MvccStore:
         header = header_at(self.keyspace.revision)
         lease = self.leases.by_id.get(request.id)
         if lease is None:
-            return LeaseTimeToLiveResponse(header, request.id, -1)
+            return LeaseTimeToLiveResponse(header, request.id, ttl=-1)
         remaining_s = self.leases.remaining_s(lease, log_ns)
-        return LeaseTimeToLiveResponse(header, lease.id, remaining_s, lease.ttl_s, keys)
+        return LeaseTimeToLiveResponse(
+            header, lease.id, ttl=remaining_s, granted_ttl=lease.ttl_s, keys=keys
+        )
 
     def list_leases(self, caller: Caller = messages.ANONYMOUS) -> Steps[LeaseLeasesResponse]:
+        """List the IDs of all leases. Raises RpcError unless the caller may read all their keys."""
         header, meter = header_at(self.keyspace.revision), Meter()
         leases, rights = [], self.rights(caller)
         for lease_id in list(self.leases.by_id):

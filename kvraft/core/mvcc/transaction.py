@@ -42,11 +42,12 @@ MAX_TXN_RECORDS: Final = 4_000_000
 
 _SORT_FIELDS: Final = ("key", "version", "create_revision", "mod_revision", "value")
 _SORT_KEYS: Final = [itemgetter(KeyValue._fields.index(name)) for name in _SORT_FIELDS]
+_ALL: Final = -1  # as a number of records
 _ABSENT: Final = KeyValue()
 
 
 class Transaction:
-    """The reads and writes of one request."""
+    """The reads and writes of one request. Its reads see its own earlier writes."""
 
     def __init__(
         self, keyspace: KeySpace, leases: Container[int], meter: Meter, *, responds: bool = True
@@ -73,11 +74,11 @@ class Transaction:
         self._keyspace.ranges += 1
         revision = request.revision if request.revision > 0 else self.revision
         record = self._index.get(request.key, revision)
-        records = []
+        kvs = []
         if record is not None and not request.count_only and _passes_filters(record, request):
-            records.append(without_value(record) if request.keys_only else record)
-        total = 0 if record is None else 1
-        return new_message(RangeResponse, (header_at(self.revision), records, False, total))
+            kvs.append(without_value(record) if request.keys_only else record)
+        header, more, total = header_at(self.revision), False, 0 if record is None else 1
+        return new_message(RangeResponse, (header, kvs, more, total))
 
     def range(self, request: RangeRequest) -> Steps[RangeResponse]:
         """Read at a revision that the caller has checked."""
@@ -98,7 +99,7 @@ class Transaction:
         needs_all = (
             filtered or not limit or (needs_sort and request.sort_order != messages.NO_ORDER)
         )
-        wanted = 0 if request.count_only else -1 if needs_all else limit + 1
+        wanted = 0 if request.count_only else _ALL if needs_all else limit + 1
         end = interval_end(request.key, request.range_end)
         records, total = yield from self._read(request.key, end, revision, wanted)
         if filtered:
@@ -116,7 +117,7 @@ class Transaction:
     def _read(
         self, start: bytes, end: bytes | None, revision: int, wanted: int
     ) -> Steps[tuple[list[KeyValue], int]]:
-        """Return the first `wanted` records of an interval (-1: all), and its number of keys."""
+        """Return the first `wanted` records of an interval, or _ALL, and its number of keys."""
         records: list[KeyValue] = []
         if wanted:
             for page, low, high in self._index.spans(start, end, BATCH):
@@ -148,19 +149,20 @@ class Transaction:
     # --- Put and DeleteRange ---------------------------------------------------------------
 
     def check_lease(self, request: PutRequest) -> None:
+        """Raise RpcError if a put names a lease that does not exist."""
         if request.lease and request.lease not in self._leases:
             raise RpcError(*errors.LEASE_NOT_FOUND)
 
     def check_existence(self, request: PutRequest) -> None:
+        """Raise RpcError if a put keeps the value or lease of a key that does not exist."""
         needs_key = request.ignore_value or request.ignore_lease
         if needs_key and self._index.get(request.key, self.revision) is None:
             raise RpcError(*errors.KEY_NOT_FOUND)
 
     def put(self, request: PutRequest) -> PutResponse:
+        """Write a key. The request must have passed `check_lease` and `check_existence`."""
         old = self._write(request)
-        return new_message(
-            PutResponse, (header_at(self.revision), old if request.prev_kv else None)
-        )
+        return PutResponse(header_at(self.revision), prev_kv=old if request.prev_kv else None)
 
     def _write(self, request: PutRequest) -> KeyValue | None:
         """Add the record of a put, and return the one that it replaces."""
@@ -183,12 +185,13 @@ class Transaction:
             return ResponseOp(response_put=self.put(request))
         shared = self._put_response
         if shared is None:
-            shared = self._put_response = ResponseOp(None, self.put(request))
+            shared = self._put_response = ResponseOp(response_put=self.put(request))
         else:
             self._write(request)
         return shared
 
     def delete_range(self, request: DeleteRangeRequest) -> Steps[DeleteRangeResponse]:
+        """Add a tombstone for each key of an interval; without keys, the revision stays."""
         self._keyspace.deletes += 1
         deleted = 0
         previous: list[KeyValue] = []
@@ -215,11 +218,15 @@ class Transaction:
 
     def _delete(self, key: bytes) -> None:
         self.revision = self._write_revision
-        self._keyspace.append(KeyValue(key, 0, self.revision, 0, b"", 0))
+        self._keyspace.append(KeyValue(key, mod_revision=self.revision))
 
     # --- Txn -------------------------------------------------------------------------------
 
     def txn(self, request: TxnRequest) -> Steps[TxnResponse]:
+        """Compare, check the operations of the chosen branches, and then execute them in order.
+
+        Raises RpcError before any change. Afterwards, the caller must look at `is_too_large`.
+        """
         outcomes: list[bool] = []
         taken: list[RequestOp] = []
         # A compaction may be applied while a read-only transaction compares.
@@ -239,12 +246,16 @@ class Transaction:
         succeeded, responses = yield from self._execute(request, iter(outcomes))
         if self.is_too_large:
             yield from self._release_results()
-        return new_message(TxnResponse, (header_at(self.revision), succeeded, responses))
+        return TxnResponse(header_at(self.revision), succeeded, responses)
 
     def _choose_path(
         self, request: TxnRequest, outcomes: list[bool], taken: list[RequestOp]
     ) -> Steps[None]:
-        """Evaluate all compares, nested ones too, on the state before the transaction."""
+        """Evaluate all compares, nested ones too, on the state before the transaction.
+
+        Appends to `outcomes` whether each Txn on the path succeeds, outer ones first, and to
+        `taken` the other operations on that path.
+        """
         succeeded = yield from self._compare_all(request.compare)
         outcomes.append(succeeded)
         for op in request.success if succeeded else request.failure:
@@ -275,6 +286,7 @@ class Transaction:
     def _execute(
         self, request: TxnRequest, outcomes: Iterator[bool]
     ) -> Steps[tuple[bool, list[ResponseOp]]]:
+        """Follow the `outcomes` of `_choose_path`; return this Txn's, and its responses."""
         succeeded = next(outcomes)
         responses = []
         for op in request.success if succeeded else request.failure:
@@ -282,15 +294,13 @@ class Transaction:
                 responses.append(self._put_in_txn(op.request_put))
             elif op.request_delete_range is not None:
                 deleted = yield from self.delete_range(op.request_delete_range)
-                responses.append(ResponseOp(None, None, deleted))
+                responses.append(ResponseOp(response_delete_range=deleted))
             elif op.request_txn is not None:
                 nested = yield from self._execute(op.request_txn, outcomes)
-                responses.append(
-                    ResponseOp(None, None, None, TxnResponse(ResponseHeader(), *nested))
-                )
+                responses.append(ResponseOp(response_txn=TxnResponse(ResponseHeader(), *nested)))
             elif op.request_range is not None and self._responds:
                 read = yield from self.range(op.request_range)
-                responses.append(ResponseOp(read))
+                responses.append(ResponseOp(response_range=read))
                 self._count_result(len(read.kvs))
             if self._meter.spend(2 * WRITE_COST_US):
                 yield
@@ -335,23 +345,28 @@ def _passes_filters(record: KeyValue, request: RangeRequest) -> bool:
 
 
 def _holds(compare: Compare, record: KeyValue) -> bool:
-    target = compare.target
-    actual: Any = 0
-    operand: Any = 0
-    if target == messages.MOD:
-        actual, operand = record.mod_revision, compare.mod_revision
-    elif target == messages.CREATE:
-        actual, operand = record.create_revision, compare.create_revision
-    elif target == messages.VERSION:
-        actual, operand = record.version, compare.version
-    elif target == messages.VALUE:
-        actual, operand = record.value, compare.value
-    elif target == messages.LEASE:
-        actual, operand = record.lease, compare.lease
+    """An unknown target compares as equal, and an unknown result holds, as in etcd."""
+    order = _order(compare, record)
     if compare.result == messages.EQUAL:
-        return bool(actual == operand)
+        return order == 0
     if compare.result == messages.GREATER:
-        return bool(actual > operand)
+        return order > 0
     if compare.result == messages.LESS:
-        return bool(actual < operand)
-    return compare.result != messages.NOT_EQUAL or bool(actual != operand)
+        return order < 0
+    return compare.result != messages.NOT_EQUAL or order != 0
+
+
+def _order(compare: Compare, record: KeyValue) -> int:
+    """Return a number with the sign of the record's target minus the compare's operand."""
+    target = compare.target
+    if target == messages.MOD:
+        return record.mod_revision - compare.mod_revision
+    if target == messages.CREATE:
+        return record.create_revision - compare.create_revision
+    if target == messages.VERSION:
+        return record.version - compare.version
+    if target == messages.LEASE:
+        return record.lease - compare.lease
+    if target == messages.VALUE and record.value != compare.value:
+        return 1 if record.value > compare.value else -1
+    return 0

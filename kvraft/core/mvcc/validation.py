@@ -1,4 +1,7 @@
-"""Rejects malformed requests, in etcd's order, before they are proposed. All raise RpcError."""
+"""Rejects malformed requests with RpcError, in etcd's order, before they are proposed.
+
+The checks need no store. `transaction` has those that do, and relies on these.
+"""
 
 from __future__ import annotations
 
@@ -20,12 +23,14 @@ from kvraft.core.mvcc.messages import (
 
 
 def validate_range(request: RangeRequest) -> None:
+    """Require a key, and a known sort order and sort target."""
     _require_key(request.key)
     if not (0 <= request.sort_order <= DESCEND and 0 <= request.sort_target <= BY_VALUE):
         raise RpcError(*errors.INVALID_SORT)
 
 
 def validate_put(request: PutRequest) -> None:
+    """Require a key, and no value or lease that the request also tells the store to ignore."""
     _require_key(request.key)
     if request.ignore_value and request.value:
         raise RpcError(*errors.VALUE_PROVIDED)
@@ -34,10 +39,15 @@ def validate_put(request: PutRequest) -> None:
 
 
 def validate_delete_range(request: DeleteRangeRequest) -> None:
+    """Require a key."""
     _require_key(request.key)
 
 
 def validate_txn(request: TxnRequest, max_ops: int) -> None:
+    """Validate all operations at every depth, and reject a branch that changes a key twice.
+
+    `max_ops` limits each list. A nested transaction gets what its parent's longest list leaves.
+    """
     _validate_shape(request, max_ops)
     for branch in (request.success, request.failure):
         if len(branch) > 1 or (branch and branch[0].request_txn is not None):
@@ -69,7 +79,7 @@ def _validate_shape(request: TxnRequest, max_ops: int) -> None:
     for compare in request.compare:
         _require_key(compare.key)
     for op in [*request.success, *request.failure]:
-        if op.count(None) != len(op) - 1:
+        if op.count(None) != len(op) - 1:  # exactly one field must be set
             raise RpcError(*errors.KEY_NOT_FOUND)  # etcd's error for an empty operation
         if op.request_range is not None:
             validate_range(op.request_range)
