@@ -31,11 +31,12 @@ from kvraft.server.proxy.forwarder import record_failure
 from kvraft.server.proxy.main import RESPONSE_SLACK_MS
 from kvraft.server.proxy.metrics import FAILED_GETTING
 from kvraft.server.v3.api import V3Api
+from kvraft.server.v3.call import Handler, Plan, RequestStream, untyped
 from kvraft.server.v3.gateway import BINARY_REQUEST, BINARY_RESPONSE
 from kvraft.server.v3.kv import MAX_PIPELINED_RENEWALS
 from kvraft.server.v3.messages import CampaignRequest
 from kvraft.server.v3.read_only import is_read
-from kvraft.server.v3.routes import Handler, ReadServices, Route
+from kvraft.server.v3.routes import ReadServices, Route
 
 if TYPE_CHECKING:
     from kvraft.server.api.client_port import ClientPort
@@ -80,18 +81,20 @@ class ObserverV3Api(V3Api):
         """End all calls from now on, because the cluster no longer has the history of this copy."""
         self._copy.is_replaced = True
 
-    def _handler_of(self, route: Route) -> Handler:
+    def _handler_of(self, route: Route) -> Handler[object]:
         forward = partial(self._forward, route)
         if route.read is None:
-            return partial(_serve_each, forward) if route.is_streaming else forward
+            return (
+                untyped(partial(_serve_each, forward)) if route.is_streaming else untyped(forward)
+            )
         read = route.read(self._reads)
         if route.member is None:
             return read
 
-        def read_or_forward(request: Request, call: Call) -> object:
-            return (read if is_read(route.name, request) else forward)(request, call)
+        def read_or_forward(request: Request, call: Call) -> Plan:
+            return read(request, call) if is_read(route.name, request) else forward(request, call)
 
-        return read_or_forward
+        return untyped(read_or_forward)
 
     async def _forward(self, route: Route, request: Request, call: Call) -> list[bytes]:
         forwarded = ForwardedCall(route.paths.split()[0], request, call.token, call.is_binary)
@@ -225,11 +228,15 @@ class CallForwarder:
         return response
 
 
-async def _serve_each(serve: Callable[[Request, Call], Awaitable[list[bytes]]], call: Call) -> None:
+async def _serve_each(
+    serve: Callable[[Request, Call], Awaitable[list[bytes]]],
+    stream: RequestStream[Request],
+    call: Call,
+) -> None:
     """Forward the requests of LeaseKeepAlive as unary calls, several at a time."""
     while True:
         requests: list[Request] = []
-        while len(requests) < MAX_PIPELINED_RENEWALS and (request := call.poll()) is not None:
+        while len(requests) < MAX_PIPELINED_RENEWALS and (request := stream.poll()) is not None:
             requests.append(request)
         if requests:
             for response in await asyncio.gather(*[serve(each, call) for each in requests]):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from kvraft.core.mvcc import errors
 from kvraft.core.mvcc.errors import RpcError
@@ -17,13 +17,13 @@ from kvraft.server.api.v3_metrics import MethodMetrics, V3Metrics
 from kvraft.server.http.response import JSON, PLAIN_ERROR, V3_PREFIXES, V3_READ_ONLY_PREFIX
 from kvraft.server.http.router import NOT_FOUND, reject_method
 from kvraft.server.v3.backend import Backend
-from kvraft.server.v3.call import Method
+from kvraft.server.v3.call import Handler, Method
 from kvraft.server.v3.gateway import GatewayCall
 from kvraft.server.v3.grpc import open_call
 from kvraft.server.v3.maintenance import CLUSTER_VERSION, SERVER_VERSION, Upkeep
 from kvraft.server.v3.member_backend import MemberBackend
 from kvraft.server.v3.read_only import reject_writes
-from kvraft.server.v3.routes import ROUTES, Handler, MemberServices, ReadServices, Route
+from kvraft.server.v3.routes import ROUTES, MemberServices, ReadServices, Route
 
 if TYPE_CHECKING:
     from kvraft.core.replica.replica import Replica
@@ -46,7 +46,7 @@ class V3Api:
         backend: Backend,
         port: ClientPort,
         reads: ReadServices,
-        handler_of: Callable[[Route], Handler],
+        handler_of: Callable[[Route], Handler[object]],
         on_fatal: Callable[[BaseException], None],
     ) -> None:
         """`handler_of` decides how this process serves a method."""
@@ -76,7 +76,7 @@ class V3Api:
 
     def start(self) -> None:
         """Start the background tasks; a failure of one is fatal."""
-        jobs: list[Coroutine[Any, Any, None]] = [
+        jobs: list[Coroutine[object, None, None]] = [
             self._watches.dispatch_forever(),
             self._watches.notify_forever(),
             self._check_calls_forever(),
@@ -133,7 +133,7 @@ class V3Api:
             try:
                 await self.backend.wait_until_started()
             except RpcError as error:
-                if error.message != errors.TIMED_OUT[1] and not has_warned:
+                if error.message != errors.TIMED_OUT.message and not has_warned:
                     has_warned = True
                     _log.warning("%s", error.message.removeprefix("kvraft: "))
         _log.info("enabled capabilities for version 3.5")  # etcd's line, which tools wait for
@@ -149,7 +149,7 @@ class MemberV3Api(V3Api):
         reads = ReadServices(backend)
         services = MemberServices(backend, reads, port.access.passwords)
 
-        def handler_of(route: Route) -> Handler:
+        def handler_of(route: Route) -> Handler[object]:
             if route.member is not None:
                 return route.member(services)
             assert route.read is not None, "a route has a handler"
@@ -165,7 +165,7 @@ class MemberV3Api(V3Api):
             await asyncio.sleep(UPKEEP_INTERVAL_S)
 
 
-def _method(route: Route, handler: Handler) -> Method:
+def _method(route: Route, handler: Handler[object]) -> Method:
     return Method(
         route.request,
         handler,

@@ -1,5 +1,18 @@
 """One call of the v3 API, independent of its transport.
 
+`grpc` and `gateway` implement the abstract methods of `Call`. A unary call takes these steps:
+
+    start           admit it, and identify its caller
+    wake            take the request once it is complete, and pass it to the method's handler
+    the handler     validates the request, and returns a plan:
+                      Write       propose its command, and wait until that is applied
+                      Read        wait for a read barrier if it is linearizable, then compute it
+                      coroutine   run it
+    _respond        encode the result, in slices if it is large, and write it
+    end             send the status
+
+The handler of a streaming call is a coroutine that reads a `RequestStream` and calls `send`.
+
 A task costs more than a small read or write, so a call has one only while it runs a coroutine, or
 computes or encodes a large response.
 
@@ -11,20 +24,36 @@ from __future__ import annotations
 
 import asyncio
 import re
+from abc import abstractmethod
 from collections.abc import Callable, Coroutine
 from time import perf_counter
-from typing import Any, Final, NamedTuple
+from typing import Final, Generic, NamedTuple, TypeVar, cast
 
 from kvraft.core.mvcc import errors
 from kvraft.core.mvcc.errors import Code, RpcError
-from kvraft.core.mvcc.messages import ANONYMOUS, Caller, Command, TxnRequest, WatchResponse
+from kvraft.core.mvcc.messages import (
+    ANONYMOUS,
+    Caller,
+    Command,
+    ResponseHeader,
+    TxnRequest,
+    WatchResponse,
+)
 from kvraft.core.mvcc.slices import Steps, finish, release
 from kvraft.core.mvcc.transaction import record_count
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.lib.http.slots import PRESSURE_THRESHOLD
 from kvraft.lib.program.logs import logger
 from kvraft.lib.program.memory import report_exhaustion
-from kvraft.lib.protobuf import DecodeError, Decoder, TooManyFields, may_be_large, new_message
+from kvraft.lib.protobuf import (
+    DecodeError,
+    Decoder,
+    M,
+    Message,
+    TooManyFields,
+    may_be_large,
+    new_message,
+)
 from kvraft.server.api.v3_metrics import CANCELED, OK, MethodMetrics
 from kvraft.server.http.buffers import Reservation
 from kvraft.server.http.limits import HEAVY_BYTES
@@ -54,11 +83,20 @@ _UNITS_S: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, 
 
 _log = logger("etcdserver")
 
+R = TypeVar("R")
+
+Result = Message | Steps[Message] | list[bytes]
+"""A response, the steps that compute it, or its pieces if it is already encoded."""
+Job = Coroutine[object, None, Result | None]
+"""The work of a call that has to wait; None if it has no result that is still to be sent."""
+
 
 class Read:
     """A read of the local store. `compute` returns the response, or `Steps` that compute it."""
 
-    def __init__(self, is_linearizable: bool, compute: Callable[[], Any]) -> None:
+    def __init__(
+        self, is_linearizable: bool, compute: Callable[[], Message | Steps[Message]]
+    ) -> None:
         self.is_linearizable = is_linearizable
         self.compute = compute
 
@@ -74,28 +112,38 @@ class Write:
 class LongTxn:
     """Stands for a `TxnRequest` with so many fields that it is decoded in slices."""
 
-    def __init__(self, decoding: Steps[TxnRequest]) -> None:
+    def __init__(self, decoding: Steps[Message]) -> None:
         self.decoding = decoding
 
 
+Plan = Read | Write | Job
+"""What a handler leaves to its call."""
+Handler = Callable[[R, "Call"], Plan]
+"""Implements a method. It takes a request, or for a streaming method a `RequestStream`.
+
+It checks the permissions of `Call.caller`, except those of a `Write`, which the store checks. It
+may raise RpcError, and so may its plan.
+"""
+
+
 class Method(NamedTuple):
-    """A method's request class and its implementation.
+    """A method's request class and its implementation; see `untyped`."""
 
-    A unary handler takes the request and the `Call`, and returns a `Write`, a `Read`,
-    or a coroutine. That returns the response, or `Steps` that compute it. A streaming handler is a
-    coroutine function that takes the `Call`. Each checks the permissions of `Call.caller`.
-    """
-
-    request: Any
-    handler: Callable[..., Any]
+    request: type[Message]
+    handler: Handler[object]
     is_streaming: bool = False
     may_block: bool = False  # it can wait indefinitely, although it is unary
     is_public: bool = False  # it needs no user, and ignores a token
     metrics: MethodMetrics = MethodMetrics()  # `V3Api` gives each method its own
 
 
+def untyped(handler: Handler[R]) -> Handler[object]:
+    """Return a handler for a table of methods. A call passes it only `Method.request`."""
+    return cast("Handler[object]", handler)
+
+
 class Call:
-    """The base class of the transports, which implement the methods that raise here."""
+    """The state of a call, from its headers to its status; the base class of the transports."""
 
     share: Share | None = None  # of its connection, if that has concurrent calls
 
@@ -127,16 +175,50 @@ class Call:
         self._has_begun = False  # the member has started, and the caller is known
         self._awaits_request = False  # of a unary method
         self._read: Read | None = None  # that waits for its barrier
-        self._job: Coroutine[Any, Any, Any] | None = None  # until the task begins to run it
+        self._job: Job | None = None  # until the task begins to run it
         self._task: asyncio.Task[None] | None = None
         self._waiter: asyncio.Future[None] | None = None
         method.metrics.started += 1
 
     # --- the transport's part --------------------------------------------------------------
 
+    @abstractmethod
     def address(self) -> str:
         """Return the client's IP address."""
-        raise NotImplementedError
+
+    @abstractmethod
+    def _take_request(self) -> Message | LongTxn | None:
+        """Consume and return the next request; None if it has not arrived completely.
+
+        Raises RpcError if it is too large or truncated, and DecodeError if it is invalid. After new
+        input, the transport calls `wake`; it sets `input_ended` once no more can come.
+        """
+
+    @abstractmethod
+    def _encode(self, response: Message) -> Steps[list[bytes]]:
+        """Return a response as pieces for `_write`, without sending anything.
+
+        Passes the size of each slice to `_count_encoding`, which may raise. The steps may be
+        abandoned, and begun again for the same response.
+        """
+
+    @abstractmethod
+    def _write(self, pieces: list[bytes]) -> None:
+        """Queue one encoded response, after the headers if it is the first.
+
+        Never waits or rejects. From here on, the transport accounts for the memory.
+        """
+
+    @abstractmethod
+    def is_blocked(self) -> bool:
+        """True while the client is behind in reading; `wake` is called when it has caught up."""
+
+    @abstractmethod
+    def _send_status(self, error: RpcError | None) -> None:
+        """End the response after all that was written, with an error or with success.
+
+        Called at most once, possibly before any `_write`. Nothing is written afterwards.
+        """
 
     def _common_name(self) -> str:
         """Return the user that the client's certificate names; empty if that does not count."""
@@ -146,31 +228,14 @@ class Call:
         """False if `_take_request` has nothing to do."""
         return True
 
-    def _take_request(self) -> Any:
-        """Return the next complete request, or None. Raises RpcError or DecodeError."""
-        raise NotImplementedError
-
     def _is_heavy(self) -> bool:
         """True if its connection must leave the port's reserve to others."""
         return False
 
-    def _encode(self, response: Any) -> Steps[list[bytes]]:
-        """Passes the size of each slice to `_count_encoding`."""
-        raise NotImplementedError
-
-    def _write(self, pieces: list[bytes]) -> None:
-        raise NotImplementedError
-
-    def is_blocked(self) -> bool:
-        """True while the client is behind in reading; `wake` is called when it has caught up."""
-        raise NotImplementedError
-
-    def _send_status(self, error: RpcError | None) -> None:
-        raise NotImplementedError
-
     # --- for the transport -----------------------------------------------------------------
 
     def start(self) -> None:
+        """Admit the call and begin its method, or end it with the reason. Called once."""
         backend = self.backend
         if backend.call_count >= MAX_CALLS:
             self.end(RpcError(*errors.TOO_MANY_REQUESTS))
@@ -187,7 +252,7 @@ class Call:
             else:
                 self._spawn(self._admit())
 
-    def _decode_binary(self, data: bytes) -> Any:
+    def _decode_binary(self, data: bytes) -> Message | LongTxn:
         """Return the request in a message, or a `LongTxn`. Raises DecodeError."""
         message = self.method.request
         max_fields = self.backend.max_fields_of(message)
@@ -225,11 +290,15 @@ class Call:
             self._job = None
 
     def shut_down(self) -> None:
+        """End the call if it might never end by itself, because the port is draining."""
         if self.method.is_streaming or self.method.may_block:
             self.end(self.backend.rejection() or RpcError(*errors.STOPPED))
 
     def check_deadline(self, now_s: float) -> None:
-        """gRPC clients cancel a call at its deadline, so the server spares each call a timer."""
+        """End the call if it is overdue or has lost its leader. Called about once a second.
+
+        gRPC clients cancel a call at its deadline, so the server spares each call a timer.
+        """
         if self.token and self.caller.name:  # its client needs the token to reconnect
             self.backend.renew_token(self.token, OPEN_CALL_TOKEN_SHARE)
         timeout = _TIMEOUT.fullmatch(self._timeout)
@@ -265,7 +334,8 @@ class Call:
     def _begin(self) -> None:
         self._has_begun = True
         if self.method.is_streaming:
-            self._spawn(self.method.handler(self))
+            requests: RequestStream[Message] = RequestStream(self)
+            self._carry_out(self.method.handler(requests, self))
         else:
             self._awaits_request = True
             self._serve_request()
@@ -276,7 +346,7 @@ class Call:
             if request is None:
                 return
             self._awaits_request = False
-            if type(request) is LongTxn:
+            if isinstance(request, LongTxn):
                 self._task = self.backend.port.loop.create_task(self._serve_long_txn(request))
             else:
                 self._carry_out(self.method.handler(request, self))
@@ -301,7 +371,7 @@ class Call:
             self._task = None
             self._fail(_rejection(failure) if isinstance(failure, DecodeError) else failure)
 
-    def _carry_out(self, plan: Any) -> None:
+    def _carry_out(self, plan: Plan) -> None:
         if isinstance(plan, Write):
             plan.backend.submit_with(plan.command, self._on_outcome)
         elif isinstance(plan, Read):
@@ -332,7 +402,7 @@ class Call:
         except Exception as failure:
             self._fail(failure)
 
-    def _respond(self, result: Any) -> None:
+    def _respond(self, result: Result) -> None:
         # Some clients half-close in a frame of its own, which should not find the stream reset.
         if self.input_ended and self.send_if_small(result):
             self.end(None)
@@ -348,7 +418,7 @@ class Call:
             _log.exception("cannot serve a v3 call")
             self.end(RpcError(Code.INTERNAL, "kvraft: internal error; see the member's log"))
 
-    def _spawn(self, job: Coroutine[Any, Any, Any]) -> None:
+    def _spawn(self, job: Job) -> None:
         self._job = job
         self._task = self.backend.port.loop.create_task(self._run())
 
@@ -381,7 +451,7 @@ class Call:
         """True while the method is in `wait`, and nothing has woken or stopped it."""
         return self._waiter is not None and not self.has_ended
 
-    def poll(self) -> Any:
+    def _poll(self) -> Message | LongTxn | None:
         """Return the next request if it has arrived; else None."""
         if not self._may_have_request():
             return None
@@ -393,39 +463,35 @@ class Call:
         finally:
             self.backend.charge(began_s)
 
-    async def receive(self) -> Any:
-        """Return the request of a method that takes exactly one."""
-        while (request := self._poll_required()) is None:
-            await self.wait()
-        return request
-
-    def _poll_required(self) -> Any:
-        request = self.poll()
+    def _poll_required(self) -> Message | LongTxn | None:
+        request = self._poll()
         if request is None and self.input_ended:
             raise RpcError(Code.INVALID_ARGUMENT, "the call has no request message")
         return request
 
-    async def send(self, response: Any) -> None:
+    async def send(self, response: Message | list[bytes]) -> None:
         """Send a response of a stream, and wait until the client can take another."""
         if not self.send_if_small(response):
-            if type(response) is WatchResponse and len(response.events) > UNCOUNTED_EVENTS:
+            if isinstance(response, WatchResponse) and len(response.events) > UNCOUNTED_EVENTS:
                 self._count_encoding(EVENT_BYTES * len(response.events))
             await self._send(response)
         await self.wait_until_unblocked()
 
     async def wait_until_unblocked(self) -> None:
+        """Wait until the client has read enough to take another response."""
         while self.is_blocked():
             await self.wait()
 
-    def send_if_small(self, result: Any) -> bool:
-        """Send a response that needs neither slices nor a turn."""
+    def send_if_small(self, result: Result) -> bool:
+        """Send a response if it needs neither slices nor a turn; return whether it was sent."""
         backend = self.backend
         if backend.port.budget.full or not isinstance(result, tuple):
             return False
         began_s = perf_counter()
         pieces: list[bytes] = []
         if not self.is_binary:
-            pieces = [] if any(result[1:]) else finish(self._compute_and_encode(result))
+            has_only_header = not any(result[1:])
+            pieces = finish(self._compute_and_encode(result)) if has_only_header else []
         elif message := backend.encode_if_small(result):
             self.method.metrics.sent_bytes += len(message)
             pieces = [message]
@@ -434,15 +500,17 @@ class Call:
         backend.charge(began_s)
         return bool(pieces)
 
-    async def _send(self, result: Any) -> None:
+    async def _send(self, result: Result) -> None:
         try:
-            if type(result) is not list:
-                result = await self.backend.run(self._compute_and_encode(result), self.share)
-            elif len(result) > 1:  # at an observer: a member has encoded it
-                self._count_encoding(sum(map(len, result)))
+            if isinstance(result, list):
+                pieces = result
+                if len(pieces) > 1:
+                    self._count_encoding(sum(map(len, pieces)))
+            else:
+                pieces = await self.backend.run(self._compute_and_encode(result), self.share)
         finally:
             self._encoding_memory.resize(0)
-        self._write(result)
+        self._write(pieces)
 
     def count_records(self, count: int) -> None:
         """Count records of a result until it is encoded; raise RpcError if there is no room."""
@@ -469,7 +537,7 @@ class Call:
             raise RpcError(*errors.RESPONSE_TOO_LARGE)
         memory.add(size)
 
-    def _encode_if_short(self, response: Any) -> list[bytes]:
+    def _encode_if_short(self, response: Message) -> list[bytes]:
         """Return nothing for a large response: it waits for its turn without holding a slice."""
         steps, counted = self._encode(response), self._encoding_memory.size_bytes
         try:
@@ -483,12 +551,11 @@ class Call:
         self._encoding_memory.resize(counted)
         return []
 
-    def _compute_and_encode(self, result: Any) -> Steps[list[bytes]]:
+    def _compute_and_encode(self, result: Message | Steps[Message]) -> Steps[list[bytes]]:
         """One job, so that a large result does not wait in memory for its turn to be encoded."""
         response = result if isinstance(result, tuple) else (yield from result)
         if type(response) is not HealthResponse:
-            header = self.backend.header(response[0].revision)
-            response = new_message(type(response), (header, *response[1:]))
+            response = self._with_complete_header(response)
         must_queue = self.backend.would_queue_long_job(self.share)
         pieces = self._encode_if_short(response) if must_queue else []
         if not pieces:
@@ -500,6 +567,28 @@ class Call:
             yield from release(response)
         return pieces
 
+    def _with_complete_header(self, response: Message) -> Message:
+        """The header is the first field of all responses, and handlers set only its revision."""
+        revision = cast(ResponseHeader, response[0]).revision
+        return new_message(type(response), (self.backend.header(revision), *response[1:]))
+
+
+class RequestStream(Generic[M]):
+    """The requests of a streaming call. Its methods raise RpcError for invalid input."""
+
+    def __init__(self, call: Call) -> None:
+        self._call = call
+
+    def poll(self) -> M | None:
+        """Return the next request if it has arrived; else None. `Call.wait` waits for input."""
+        return cast("M | None", self._call._poll())
+
+    async def receive(self) -> M:
+        """Return the request of a method that takes exactly one."""
+        while (request := self._call._poll_required()) is None:
+            await self._call.wait()
+        return cast(M, request)
+
 
 def _rejection(error: DecodeError) -> RpcError:
     if isinstance(error, TooManyFields):
@@ -507,9 +596,9 @@ def _rejection(error: DecodeError) -> RpcError:
     return RpcError(Code.INVALID_ARGUMENT, f"cannot decode the request: {error}")
 
 
-def memory_of(request: Any, size: int) -> int:
+def memory_of(request: Message | LongTxn, size: int) -> int:
     """Estimate what a decoded request of this size takes while its call is in progress."""
     if size <= UNCOUNTED_REQUEST_BYTES:
         return 0
-    has_lists = type(request) is LongTxn or may_be_large(request)
+    has_lists = isinstance(request, LongTxn) or may_be_large(request)
     return size + (min(DECODED_FACTOR * size, MAX_DECODED_BYTES) if has_lists else 0)

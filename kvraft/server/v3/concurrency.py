@@ -56,7 +56,7 @@ from kvraft.server.v3.messages import (
 
 if TYPE_CHECKING:
     from kvraft.server.v3.backend import Backend
-    from kvraft.server.v3.call import Call
+    from kvraft.server.v3.call import Call, RequestStream
     from kvraft.server.v3.kv import KvReads, KvWrites
     from kvraft.server.v3.watch import WatchService
 
@@ -84,9 +84,9 @@ class ElectionReads:
             raise RpcError(*_NO_LEADER)
         return LeaderResponse(response.header, response.kvs[0])
 
-    async def observe(self, call: Call) -> None:
+    async def observe(self, requests: RequestStream[LeaderRequest], call: Call) -> None:
         """Send every value of every leader, reading the key space at each revision that matters."""
-        first = _first_contender((await call.receive()).name)
+        first = _first_contender((await requests.receive()).name)
         response = await self.read(call, first)
         assert response.header is not None
         revision = response.header.revision

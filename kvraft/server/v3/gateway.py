@@ -9,13 +9,15 @@ from __future__ import annotations
 
 import json
 from collections import deque
+from collections.abc import Sequence
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from kvraft.core.mvcc.errors import Code, RpcError
 from kvraft.core.mvcc.messages import TxnRequest
 from kvraft.core.mvcc.slices import Steps
 from kvraft.lib import protobuf, protobuf_json
+from kvraft.lib.protobuf import Message
 from kvraft.server.api.access import client_address
 from kvraft.server.http.buffers import Reservation
 from kvraft.server.http.response import JSON, STATUS_TEXT
@@ -48,7 +50,7 @@ _HTTP_STATUS: Final = {
 
 
 class GatewayCall(Call):
-    """Implements `exchange.Stream`."""
+    """A `Call` over one HTTP exchange. Implements `exchange.Stream` for its response."""
 
     is_open_ended = False
 
@@ -69,7 +71,7 @@ class GatewayCall(Call):
         self.is_open_ended = method.is_streaming or method.may_block
         self._exchange = exchange
         self._calls = calls
-        self._requests: deque[Any] = deque()
+        self._requests: deque[Message | LongTxn] = deque()
         self._has_request = False
         self._has_new_input = True
         self._input = bytearray(exchange.body)  # not yet decoded
@@ -87,6 +89,7 @@ class GatewayCall(Call):
         exchange.defer_response(self)
 
     def start(self) -> None:
+        """As `Call.start`, but drop a call that could wait forever for a client that has left."""
         if self.is_open_ended:
             if self._exchange.is_half_closed():  # while this request was queued
                 self.abandon()
@@ -96,6 +99,7 @@ class GatewayCall(Call):
         super().start()
 
     def address(self) -> str:
+        """See `Call.address`."""
         return client_address(self._exchange.transport)
 
     def _on_more_body(self, data: bytes) -> None:
@@ -119,13 +123,14 @@ class GatewayCall(Call):
         size = exchange.port.max_body_bytes if exchange.body_too_large else len(self._input)
         return message_too_large(size * 3 // 4, min(limit, size * 3 // 4 - 1))
 
-    def _take_request(self) -> Any:
+    def _take_request(self) -> Message | LongTxn | None:
         if self._has_new_input and not self._requests:
             self._has_new_input = False
             self._read_input()
         return self._requests.popleft() if self._requests else None
 
     def _read_input(self) -> None:
+        """Move the complete requests from the input to `_requests`."""
         if self._is_too_large():
             raise self._size_error()
         body = bytes(self._input)
@@ -133,14 +138,14 @@ class GatewayCall(Call):
         self._input = bytearray(rest)
         self._input_memory.resize(len(rest))
         self.method.metrics.received_bytes += max(0, len(body) - len(rest))
-        if not (requests or self._has_request) and self.input_ended:
+        if not (requests or self._has_request) and self.input_ended:  # as etcd: like `{}`
             requests = [self.method.request()]
         if requests:
             self._has_request = True
             self._requests.extend(requests)
             self._request_memory.resize(memory_of(requests[0], len(body)))
 
-    def _decode(self, body: bytes) -> tuple[list[Any], bytes]:
+    def _decode(self, body: bytes) -> tuple[Sequence[Message | LongTxn], bytes]:
         """Return the complete requests, and the rest of an open body."""
         request = self.method.request
         max_fields = self.backend.max_fields_of(request)
@@ -163,7 +168,7 @@ class GatewayCall(Call):
                 raise
             return [], body
 
-    def _encode(self, response: Any) -> Steps[list[bytes]]:
+    def _encode(self, response: Message) -> Steps[list[bytes]]:
         if self.is_binary:
             return (yield from encode_message(response, self._count_encoding))
         pieces = yield from protobuf_json.encode_in_slices(response, self._count_encoding)
@@ -186,6 +191,7 @@ class GatewayCall(Call):
                 self._exchange.respond_with_stream(self._headers, self)
 
     def is_blocked(self) -> bool:
+        """See `Call.is_blocked`."""
         return bool(self._queue) or self._exchange.paused
 
     def _send_status(self, error: RpcError | None) -> None:
@@ -203,6 +209,7 @@ class GatewayCall(Call):
         self.resume()
 
     def resume(self) -> None:
+        """Write queued chunks while the client reads and the loop has time; then end or wake."""
         exchange, budget = self._exchange, self.backend.port.budget
         if self not in self._calls or not self._has_sent_headers:
             return
@@ -227,6 +234,7 @@ class GatewayCall(Call):
             self.wake()
 
     def abandon(self) -> None:
+        """Stop the method and free all buffers, because the connection has closed."""
         self.reset()
         self._release()
 

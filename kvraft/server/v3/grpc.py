@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, Final
+from typing import Final
 
 from kvraft.core.mvcc.errors import TOO_MANY_REQUESTS, Code, RpcError
 from kvraft.core.mvcc.slices import Steps
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.lib import protobuf
+from kvraft.lib.protobuf import Message
 from kvraft.server.api.access import client_address, common_name
 from kvraft.server.http.http2 import GRPC_HEADERS, PREFACE, READ_ONLY_PREFACE, Stream, grpc_status
 from kvraft.server.v3.backend import Backend, message_prefix
-from kvraft.server.v3.call import Call, Method, memory_of
+from kvraft.server.v3.call import Call, LongTxn, Method, memory_of
 from kvraft.server.v3.compression import decompress
 
 MAX_QUEUED_BYTES: Final = 16 << 10  # of a stream's responses, before its method has to wait
@@ -45,7 +46,7 @@ def message_too_large(size: int, limit: int) -> RpcError:
     return RpcError(Code.RESOURCE_EXHAUSTED, message)
 
 
-def encode_message(response: Any, on_slice: Callable[[int], None]) -> Steps[list[bytes]]:
+def encode_message(response: Message, on_slice: Callable[[int], None]) -> Steps[list[bytes]]:
     pieces = yield from protobuf.encode_in_slices(response, on_slice)
     pieces[0] = message_prefix(sum(map(len, pieces))) + pieces[0]
     return pieces
@@ -107,7 +108,7 @@ class GrpcCall(Call):
     def _may_have_request(self) -> bool:
         return bool(self._request_bytes or self._input)
 
-    def _take_request(self) -> Any:
+    def _take_request(self) -> Message | LongTxn | None:
         buffer = self._input
         if self._request_bytes:
             self._stream.count_input(-self._request_bytes)
@@ -149,7 +150,7 @@ class GrpcCall(Call):
     def _is_heavy(self) -> bool:
         return self._stream.connection.is_heavy()
 
-    def _encode(self, response: Any) -> Steps[list[bytes]]:
+    def _encode(self, response: Message) -> Steps[list[bytes]]:
         return encode_message(response, self._count_encoding)
 
     def _write(self, pieces: list[bytes]) -> None:

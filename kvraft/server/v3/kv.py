@@ -32,7 +32,7 @@ from kvraft.core.mvcc.messages import (
 )
 from kvraft.core.mvcc.slices import Steps
 from kvraft.server.v3.backend import Backend
-from kvraft.server.v3.call import Call, Read, Write
+from kvraft.server.v3.call import Call, Read, RequestStream, Write
 from kvraft.server.v3.member_backend import MemberBackend, Outcome, response_of
 
 MAX_PIPELINED_RENEWALS: Final = 256  # of one stream that share a batch of the log
@@ -66,7 +66,7 @@ class KvReads:
             store.rights(caller).require_range(READ, request.key, request.range_end)
         return (yield from store.range(request))
 
-    def _read_only_txn(self, request: TxnRequest, call: Call) -> Steps[TxnResponse]:
+    def _compute_txn(self, request: TxnRequest, call: Call) -> Steps[TxnResponse]:
         store = self._backend.store
         store.rights(call.caller).require_txn(request)
         return (yield from store.read_only_txn(request, call.count_records))
@@ -80,7 +80,13 @@ class KvReads:
                 return None
             serializable.append(op.request_range.serializable)
         is_serializable = serializable and all(serializable)  # compares must not be stale either
-        return Read(not is_serializable, partial(self._read_only_txn, request, call))
+        return Read(not is_serializable, partial(self._compute_txn, request, call))
+
+    def read_only_txn(self, request: TxnRequest, call: Call) -> Read:
+        """Serve a Txn of which the caller knows that it has only ranges."""
+        read = self.txn(request, call)
+        assert read is not None, "an observer forwards a Txn that writes"
+        return read
 
     async def time_to_live(
         self, request: LeaseTimeToLiveRequest, call: Call
@@ -147,12 +153,14 @@ class KvWrites:
         """Serve LeaseRevoke, which deletes the lease's keys in one revision."""
         return Write(self._backend, self._backend.command(call.caller)._replace(revoke=request))
 
-    async def keep_alive(self, call: Call) -> None:
+    async def keep_alive(self, requests: RequestStream[LeaseRef], call: Call) -> None:
         """Serve LeaseKeepAlive: respond in order, with TTL 0 for a lease that has ended."""
         while True:
             await self._backend.wait_for_turn(call.share)
             renewals: list[asyncio.Future[Outcome]] = []
-            while len(renewals) < MAX_PIPELINED_RENEWALS and (request := call.poll()) is not None:
+            while (
+                len(renewals) < MAX_PIPELINED_RENEWALS and (request := requests.poll()) is not None
+            ):
                 command = self._backend.command(call.caller)._replace(keep_alive=request)
                 renewals.append(self._backend.submit(command))
             self._backend.port.budget.spend(RENEWAL_COST_US * len(renewals))

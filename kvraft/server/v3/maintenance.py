@@ -105,7 +105,7 @@ class MemberMaintenance:
         """Serve Status from this member's own state; it needs no quorum."""
         _require_identity(self._backend, call.caller)
         store, raft = self._backend.store, status_of(self._backend.replica)
-        problems = [] if raft.leader else [errors.NO_LEADER[1]]
+        problems = [] if raft.leader else [errors.NO_LEADER.message]
         problems += [f"memberID:{alarm.member_id} alarm:NOSPACE " for alarm in store.alarms]
         return StatusResponse(
             self._backend.local_header(),

@@ -7,7 +7,7 @@ from typing import Final
 from kvraft.core.mvcc import validation
 from kvraft.core.mvcc.errors import Code, RpcError
 from kvraft.core.mvcc.messages import ALARM_GET, AlarmRequest, TxnRequest
-from kvraft.server.v3.call import Call, Method
+from kvraft.server.v3.call import Call, Method, Plan
 
 _READS: Final = frozenset(
     (
@@ -33,7 +33,7 @@ def reject_writes(name: str, method: Method) -> Method:
     if is_read(name) or name.endswith("/Authenticate"):
         return method
 
-    def serve(request: object, call: Call) -> object:
+    def serve(request: object, call: Call) -> Plan:
         if not is_read(name, request):
             raise RpcError(*_READ_ONLY)
         return method.handler(request, call)

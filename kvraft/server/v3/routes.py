@@ -8,12 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.core.mvcc import messages as mvcc
 from kvraft.core.mvcc.errors import Code, RpcError
+from kvraft.lib.protobuf import M, Message
 from kvraft.server.v3 import messages
-from kvraft.server.v3.auth import AuthReads, AuthWrites
+from kvraft.server.v3.auth import AuthReads, AuthWrites, ChangeRequest
+from kvraft.server.v3.call import Handler, RequestStream, untyped
 from kvraft.server.v3.concurrency import Contenders, ElectionReads
 from kvraft.server.v3.kv import KvReads, KvWrites
 from kvraft.server.v3.maintenance import MaintenanceReads, MemberMaintenance
@@ -23,9 +25,6 @@ if TYPE_CHECKING:
     from kvraft.server.api.password import Passwords
     from kvraft.server.v3.backend import Backend
     from kvraft.server.v3.member_backend import MemberBackend
-
-Handler = Callable[..., Any]
-"""See `call.Method`."""
 
 
 class ReadServices:
@@ -54,16 +53,57 @@ class Route(NamedTuple):
 
     name: str  # its gRPC path
     paths: str  # in the JSON gateway, separated by blanks
-    request: type
-    read: Callable[[ReadServices], Handler] | None = None
-    member: Callable[[MemberServices], Handler] | None = None
+    request: type[Message]
+    read: Callable[[ReadServices], Handler[object]] | None = None
+    member: Callable[[MemberServices], Handler[object]] | None = None
     is_streaming: bool = False
     may_block: bool = False
     is_public: bool = False
 
 
-def _auth_change(name: str, path: str, request: type, action: int) -> Route:
-    return Route(AUTH + name, path, request, member=lambda s: partial(s.auth.change, action))
+def _unary(
+    name: str,
+    paths: str,
+    request: type[M],
+    *,
+    read: Callable[[ReadServices], Handler[M]] | None = None,
+    member: Callable[[MemberServices], Handler[M]] | None = None,
+    may_block: bool = False,
+    is_public: bool = False,
+) -> Route:
+    """Return a route. The signature lets mypy check that its handlers take its request class."""
+    return Route(
+        name,
+        paths,
+        request,
+        read=None if read is None else lambda services: untyped(read(services)),
+        member=None if member is None else lambda services: untyped(member(services)),
+        may_block=may_block,
+        is_public=is_public,
+    )
+
+
+def _stream(
+    name: str,
+    paths: str,
+    request: type[M],
+    *,
+    read: Callable[[ReadServices], Handler[RequestStream[M]]] | None = None,
+    member: Callable[[MemberServices], Handler[RequestStream[M]]] | None = None,
+) -> Route:
+    """As `_unary`, for a streaming method."""
+    return Route(
+        name,
+        paths,
+        request,
+        read=None if read is None else lambda services: untyped(read(services)),
+        member=None if member is None else lambda services: untyped(member(services)),
+        is_streaming=True,
+    )
+
+
+def _auth_change(name: str, path: str, request: type[ChangeRequest], action: int) -> Route:
+    return _unary(AUTH + name, path, request, member=lambda s: partial(s.auth.change, action))
 
 
 def _not_served(name: str, path: str, advice: str) -> Route:
@@ -71,7 +111,7 @@ def _not_served(name: str, path: str, advice: str) -> Route:
         method = name.partition("/")[2]
         raise RpcError(Code.UNIMPLEMENTED, f"kvraft does not serve {method}: {advice}")
 
-    return Route(name, path, mvcc.EmptyRequest, read=lambda _: fail, is_public=True)
+    return _unary(name, path, mvcc.EmptyRequest, read=lambda _: fail, is_public=True)
 
 
 KV: Final = "etcdserverpb.KV/"
@@ -84,55 +124,57 @@ AUTH: Final = "etcdserverpb.Auth/"
 
 # fmt: off
 ROUTES: Final = (
-    Route(KV + "Range", "kv/range", mvcc.RangeRequest, read=lambda s: s.kv.range),
-    Route(KV + "Put", "kv/put", mvcc.PutRequest, member=lambda s: s.kv.put),
-    Route(KV + "DeleteRange", "kv/deleterange", mvcc.DeleteRangeRequest,
-          member=lambda s: s.kv.delete_range),
-    Route(KV + "Txn", "kv/txn", mvcc.TxnRequest,
-          read=lambda s: s.kv.txn, member=lambda s: s.kv.txn),
-    Route(KV + "Compact", "kv/compaction", mvcc.CompactionRequest, member=lambda s: s.kv.compact),
-    Route("etcdserverpb.Watch/Watch", "watch", mvcc.WatchRequest,
-          read=lambda s: s.watches.watch, is_streaming=True),
+    _unary(KV + "Range", "kv/range", mvcc.RangeRequest, read=lambda s: s.kv.range),
+    _unary(KV + "Put", "kv/put", mvcc.PutRequest, member=lambda s: s.kv.put),
+    _unary(KV + "DeleteRange", "kv/deleterange", mvcc.DeleteRangeRequest,
+           member=lambda s: s.kv.delete_range),
+    _unary(KV + "Txn", "kv/txn", mvcc.TxnRequest,
+           read=lambda s: s.kv.read_only_txn, member=lambda s: s.kv.txn),
+    _unary(KV + "Compact", "kv/compaction", mvcc.CompactionRequest, member=lambda s: s.kv.compact),
+    _stream("etcdserverpb.Watch/Watch", "watch", mvcc.WatchRequest,
+            read=lambda s: s.watches.watch),
 
-    Route(LEASE + "LeaseGrant", "lease/grant", mvcc.LeaseGrantRequest, member=lambda s: s.kv.grant),
-    Route(LEASE + "LeaseRevoke", "lease/revoke kv/lease/revoke", mvcc.LeaseRef,
-          member=lambda s: s.kv.revoke),
-    Route(LEASE + "LeaseKeepAlive", "lease/keepalive", mvcc.LeaseRef,
-          member=lambda s: s.kv.keep_alive, is_streaming=True),
-    Route(LEASE + "LeaseTimeToLive", "lease/timetolive kv/lease/timetolive",
-          mvcc.LeaseTimeToLiveRequest, read=lambda s: s.kv.time_to_live),
-    Route(LEASE + "LeaseLeases", "lease/leases kv/lease/leases", mvcc.EmptyRequest,
-          read=lambda s: s.kv.leases),
+    _unary(LEASE + "LeaseGrant", "lease/grant", mvcc.LeaseGrantRequest,
+           member=lambda s: s.kv.grant),
+    _unary(LEASE + "LeaseRevoke", "lease/revoke kv/lease/revoke", mvcc.LeaseRef,
+           member=lambda s: s.kv.revoke),
+    _stream(LEASE + "LeaseKeepAlive", "lease/keepalive", mvcc.LeaseRef,
+            member=lambda s: s.kv.keep_alive),
+    _unary(LEASE + "LeaseTimeToLive", "lease/timetolive kv/lease/timetolive",
+           mvcc.LeaseTimeToLiveRequest, read=lambda s: s.kv.time_to_live),
+    _unary(LEASE + "LeaseLeases", "lease/leases kv/lease/leases", mvcc.EmptyRequest,
+           read=lambda s: s.kv.leases),
 
-    Route(LOCK + "Lock", "lock/lock", messages.CampaignRequest,
-          member=lambda s: s.contenders.lock, may_block=True),
-    Route(LOCK + "Unlock", "lock/unlock", messages.UnlockRequest,
-          member=lambda s: s.contenders.unlock),
-    Route(ELECTION + "Campaign", "election/campaign", messages.CampaignRequest,
-          member=lambda s: s.contenders.campaign, may_block=True),
-    Route(ELECTION + "Proclaim", "election/proclaim", messages.ProclaimRequest,
-          member=lambda s: s.contenders.proclaim),
-    Route(ELECTION + "Resign", "election/resign", messages.ProclaimRequest,
-          member=lambda s: s.contenders.resign),
-    Route(ELECTION + "Leader", "election/leader", messages.LeaderRequest,
-          read=lambda s: s.elections.leader),
-    Route(ELECTION + "Observe", "election/observe", messages.LeaderRequest,
-          read=lambda s: s.elections.observe, is_streaming=True),
+    _unary(LOCK + "Lock", "lock/lock", messages.CampaignRequest,
+           member=lambda s: s.contenders.lock, may_block=True),
+    _unary(LOCK + "Unlock", "lock/unlock", messages.UnlockRequest,
+           member=lambda s: s.contenders.unlock),
+    _unary(ELECTION + "Campaign", "election/campaign", messages.CampaignRequest,
+           member=lambda s: s.contenders.campaign, may_block=True),
+    _unary(ELECTION + "Proclaim", "election/proclaim", messages.ProclaimRequest,
+           member=lambda s: s.contenders.proclaim),
+    _unary(ELECTION + "Resign", "election/resign", messages.ProclaimRequest,
+           member=lambda s: s.contenders.resign),
+    _unary(ELECTION + "Leader", "election/leader", messages.LeaderRequest,
+           read=lambda s: s.elections.leader),
+    _stream(ELECTION + "Observe", "election/observe", messages.LeaderRequest,
+            read=lambda s: s.elections.observe),
 
-    Route(MAINTENANCE + "Status", "maintenance/status", mvcc.EmptyRequest,
-          member=lambda s: s.maintenance.status),
-    Route(MAINTENANCE + "Alarm", "maintenance/alarm", mvcc.AlarmRequest,
-          read=lambda s: s.maintenance.alarms, member=lambda s: s.maintenance.alarm),
-    Route(MAINTENANCE + "Defragment", "maintenance/defragment", mvcc.EmptyRequest,
-          member=lambda s: s.maintenance.defragment),
-    Route(MAINTENANCE + "HashKV", "maintenance/hashkv maintenance/hash", messages.HashKvRequest,
-          read=lambda s: s.maintenance.hash_kv),
-    Route(MAINTENANCE + "MoveLeader", "maintenance/transfer-leadership", messages.MoveLeaderRequest,
-          member=lambda s: s.maintenance.move_leader),
-    Route(CLUSTER + "MemberList", "cluster/member/list", messages.MemberListRequest,
-          member=lambda s: s.maintenance.member_list),
-    Route("grpc.health.v1.Health/Check", "", messages.HealthRequest,
-          read=lambda s: s.maintenance.health, is_public=True),
+    _unary(MAINTENANCE + "Status", "maintenance/status", mvcc.EmptyRequest,
+           member=lambda s: s.maintenance.status),
+    _unary(MAINTENANCE + "Alarm", "maintenance/alarm", mvcc.AlarmRequest,
+           read=lambda s: s.maintenance.alarms, member=lambda s: s.maintenance.alarm),
+    _unary(MAINTENANCE + "Defragment", "maintenance/defragment", mvcc.EmptyRequest,
+           member=lambda s: s.maintenance.defragment),
+    _unary(MAINTENANCE + "HashKV", "maintenance/hashkv maintenance/hash", messages.HashKvRequest,
+           read=lambda s: s.maintenance.hash_kv),
+    _unary(MAINTENANCE + "MoveLeader", "maintenance/transfer-leadership",
+           messages.MoveLeaderRequest,
+           member=lambda s: s.maintenance.move_leader),
+    _unary(CLUSTER + "MemberList", "cluster/member/list", messages.MemberListRequest,
+           member=lambda s: s.maintenance.member_list),
+    _unary("grpc.health.v1.Health/Check", "", messages.HealthRequest,
+           read=lambda s: s.maintenance.health, is_public=True),
 
     _not_served(CLUSTER + "MemberAdd", "cluster/member/add",
                 "use `kvraftctl member add`, or `kvraft --join`"),
@@ -145,30 +187,32 @@ ROUTES: Final = (
     _not_served(MAINTENANCE + "Downgrade", "maintenance/downgrade",
                 "use `kvraft restore` with an old backup"),
 
-    Route(AUTH + "Authenticate", "auth/authenticate", messages.AuthenticateRequest,
-          member=lambda s: s.auth.authenticate, is_public=True),
-    Route(AUTH + "AuthStatus", "auth/status", mvcc.EmptyRequest,
-          read=lambda s: s.auth.status, is_public=True),
+    _unary(AUTH + "Authenticate", "auth/authenticate", messages.AuthenticateRequest,
+           member=lambda s: s.auth.authenticate, is_public=True),
+    _unary(AUTH + "AuthStatus", "auth/status", mvcc.EmptyRequest,
+           read=lambda s: s.auth.status, is_public=True),
     _auth_change("AuthEnable", "auth/enable", mvcc.EmptyRequest, mvcc.AUTH_ENABLE),
     _auth_change("AuthDisable", "auth/disable", mvcc.EmptyRequest, mvcc.AUTH_DISABLE),
-    Route(AUTH + "UserAdd", "auth/user/add", messages.UserAddRequest,
-          member=lambda s: s.auth.add_user),
-    Route(AUTH + "UserGet", "auth/user/get", messages.UserRequest, read=lambda s: s.auth.get_user),
-    Route(AUTH + "UserList", "auth/user/list", mvcc.EmptyRequest, read=lambda s: s.auth.list_users),
+    _unary(AUTH + "UserAdd", "auth/user/add", messages.UserAddRequest,
+           member=lambda s: s.auth.add_user),
+    _unary(AUTH + "UserGet", "auth/user/get", messages.UserRequest, read=lambda s: s.auth.get_user),
+    _unary(AUTH + "UserList", "auth/user/list", mvcc.EmptyRequest,
+           read=lambda s: s.auth.list_users),
     _auth_change("UserDelete", "auth/user/delete", messages.UserRequest, mvcc.USER_DELETE),
-    Route(AUTH + "UserChangePassword", "auth/user/changepw", messages.PasswordRequest,
-          member=lambda s: s.auth.change_password),
+    _unary(AUTH + "UserChangePassword", "auth/user/changepw", messages.PasswordRequest,
+           member=lambda s: s.auth.change_password),
     _auth_change("UserGrantRole", "auth/user/grant",
                  messages.GrantRoleRequest, mvcc.USER_GRANT_ROLE),
     _auth_change("UserRevokeRole", "auth/user/revoke",
                  messages.RevokeRoleRequest, mvcc.USER_REVOKE_ROLE),
     _auth_change("RoleAdd", "auth/role/add", messages.RoleAddRequest, mvcc.ROLE_ADD),
-    Route(AUTH + "RoleGet", "auth/role/get", messages.RoleRequest, read=lambda s: s.auth.get_role),
-    Route(AUTH + "RoleList", "auth/role/list", mvcc.EmptyRequest, read=lambda s: s.auth.list_roles),
+    _unary(AUTH + "RoleGet", "auth/role/get", messages.RoleRequest, read=lambda s: s.auth.get_role),
+    _unary(AUTH + "RoleList", "auth/role/list", mvcc.EmptyRequest,
+           read=lambda s: s.auth.list_roles),
     _auth_change("RoleDelete", "auth/role/delete", messages.RoleRequest, mvcc.ROLE_DELETE),
-    Route(AUTH + "RoleGrantPermission", "auth/role/grant", messages.GrantRequest,
-          member=lambda s: s.auth.grant_permission),
-    Route(AUTH + "RoleRevokePermission", "auth/role/revoke", messages.RevokeRequest,
-          member=lambda s: s.auth.revoke_permission),
+    _unary(AUTH + "RoleGrantPermission", "auth/role/grant", messages.GrantRequest,
+           member=lambda s: s.auth.grant_permission),
+    _unary(AUTH + "RoleRevokePermission", "auth/role/revoke", messages.RevokeRequest,
+           member=lambda s: s.auth.revoke_permission),
 )
 # fmt: on

@@ -26,13 +26,13 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from kvraft.server.v3.backend import Backend
-    from kvraft.server.v3.call import Call
+    from kvraft.server.v3.call import Call, RequestStream
 
 AUTHORIZE_COST_US: Final = 10  # of one watcher
 
 # etcd gives these errors as the reason of a rejection, in the format of Go's gRPC library.
-_DENIED: Final = f"rpc error: code = PermissionDenied desc = {errors.PERMISSION_DENIED[1]}"
-_INVALID_TOKEN: Final = f"rpc error: code = Unauthenticated desc = {errors.INVALID_TOKEN[1]}"
+_DENIED: Final = f"rpc error: code = PermissionDenied desc = {errors.PERMISSION_DENIED.message}"
+_INVALID_TOKEN: Final = f"rpc error: code = Unauthenticated desc = {errors.INVALID_TOKEN.message}"
 
 
 class _Sender:
@@ -146,7 +146,7 @@ class WatchService:
             session.close()
             self.on_change()
 
-    async def watch(self, call: Call) -> None:
+    async def watch(self, requests: RequestStream[WatchRequest], call: Call) -> None:
         """Serve one stream. Requests and events take turns, so that neither starves the other.
 
         It runs until the call ends, also after the client's last request. Raises RpcError.
@@ -156,7 +156,7 @@ class WatchService:
         with self._session(call.wake, sender.on_work) as session:
             while True:
                 await backend.wait_for_turn(call.share)
-                request: WatchRequest | None = call.poll()
+                request = requests.poll()
                 responses = [] if request is None else await self._handle(call, session, request)
                 if session.has_work():
                     responses += await backend.run(session.next_responses(), call.share)

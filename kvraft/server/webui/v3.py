@@ -17,7 +17,7 @@ from kvraft.core.mvcc.index import PAGE_KEYS, prefix_end
 from kvraft.core.mvcc.messages import READ, EmptyRequest, KeyValue
 from kvraft.core.mvcc.slices import Meter, Steps
 from kvraft.core.store.view import PREVIEW_BYTES
-from kvraft.server.v3.call import Call, Method
+from kvraft.server.v3.call import Call, Method, untyped
 from kvraft.server.webui.routes import MAX_NAMES, MAX_TEXT_BYTES
 
 if TYPE_CHECKING:
@@ -156,6 +156,6 @@ async def _locks(_: EmptyRequest, call: Call) -> list[bytes]:
 
 
 METHODS: Final = {
-    b"ui/names": Method(NamesRequest, _names),
-    b"ui/locks": Method(EmptyRequest, _locks),
+    b"ui/names": Method(NamesRequest, untyped(_names)),
+    b"ui/locks": Method(EmptyRequest, untyped(_locks)),
 }
