@@ -4,6 +4,24 @@ Decoding with `hpack` costs more than the rest of a call. The server therefore a
 table of size 0. Once the client has complied, a field's bytes always mean the same, and are looked
 up in a cache, as are whole blocks. Only `grpc-timeout` differs in each call; its few characters are
 decoded here.
+
+For example, a call with a timeout of five seconds may send this block:
+
+    83                                 :method: POST, an index into the static table
+    04 02 "/m"                         :path from that table, with a literal value
+    00 0c "grpc-timeout" 02 "5S"       a literal name and value
+
+`hpack` decodes each of these fields once. Then the decoder holds:
+
+    fields          83 -> (:method, POST)     04 02 "/m" -> (:path, /m)     ...
+    timeout name    00 0c "grpc-timeout"
+
+The next call's block, with `02 "4S"`, is put together from those, and cached without the value:
+
+    blocks          83 04 02 "/m" 00 0c "grpc-timeout" -> {:method: POST, :path: /m, ...}
+
+From then on, a call of this method costs a search for the timeout's name, and one lookup. Most
+clients send strings in Huffman code, which changes these bytes but not the method.
 """
 
 from __future__ import annotations
@@ -24,6 +42,11 @@ EMPTY_TABLE: Final = b"\x20"
 """Begins a block to declare that the encoder uses no dynamic table."""
 
 _FIELD_OVERHEAD_BYTES: Final = 32  # RFC 7541, section 4.1
+# The first bits of a field say what it is (section 6); the other bits begin an integer.
+_INDEXED: Final = 0x80  # name and value are in a table
+_ADDED_TO_TABLE: Final = 0x40  # a literal value that the dynamic table would keep
+_HUFFMAN: Final = 0x80  # in the first byte of a string, before its length
+_LENGTH_MASK: Final = 0x7F
 _TIMEOUT: Final = b"grpc-timeout"
 # By the next 8 bits of a Huffman-coded timeout: its next character, and the length of that code.
 _CODES: Final = {
@@ -43,6 +66,7 @@ class BlockDecoder:
     """Decodes the blocks of one connection; it must see all of them, in order."""
 
     def __init__(self, max_bytes: int = MAX_HEADER_BYTES) -> None:
+        """`max_bytes` limits the decoded size of a block."""
         self._max_bytes = max_bytes
         self._decoder = Decoder(max_bytes)
         self._is_stateless = False
@@ -52,7 +76,7 @@ class BlockDecoder:
 
     def decode(self, block: bytes) -> dict[bytes, bytes]:
         """Return the last value of each field. Raises BlockError."""
-        if not self._is_stateless or (block and block[0] & 0xE0 == 0x20):
+        if not self._is_stateless or (block and _is_table_size_update(block[0])):
             fields = dict(self._decode(block))
             self._is_stateless = self._decoder.header_table_size == 0
             return fields
@@ -60,7 +84,7 @@ class BlockDecoder:
         timeout_at = block.find(name) if name else -1
         if 0 <= timeout_at < len(block) - len(name):
             at = timeout_at + len(name)
-            end = at + 1 + (block[at] & 0x7F)
+            end = at + 1 + (block[at] & _LENGTH_MASK)
             timeout = _decode_timeout(block[at:end], 0)
             key = block[:at] + block[end:]
         is_usual = timeout_at < 0 or bool(timeout)
@@ -104,7 +128,7 @@ class BlockDecoder:
                 return _TIMEOUT, value
         field = self._decode(encoded)[0]
         if field[0] == _TIMEOUT:  # not in the static table, so its name is a literal
-            length, at = _read_integer(encoded, 1, 0x7F)
+            length, at = _read_integer(encoded, 1, _LENGTH_MASK)
             if self._timeout_name != encoded[: at + length]:
                 self._timeout_name = encoded[: at + length]
                 self._blocks.clear()  # their keys depend on it
@@ -124,10 +148,10 @@ class BlockDecoder:
 
 def _decode_timeout(field: bytes, at: int) -> bytes:
     """Decode the value at this position; empty if it is unusual, and left to `hpack`."""
-    length = field[at] & 0x7F
+    length = field[at] & _LENGTH_MASK
     if length > _MAX_TIMEOUT_BYTES or at + 1 + length != len(field):
         return b""
-    if not field[at] & 0x80:
+    if not field[at] & _HUFFMAN:
         return field[at + 1 :]
     value: list[int] = []
     bits = count = 0  # not yet decoded
@@ -145,19 +169,26 @@ def _decode_timeout(field: bytes, at: int) -> bytes:
         bits &= (1 << count) - 1
 
 
+def _is_table_size_update(first: int) -> bool:
+    return first & 0xE0 == 0x20
+
+
 def _end_of_field(block: bytes, at: int) -> int:
+    """Return where the field at this position ends, without decoding it."""
     first = block[at]
-    if first & 0xE0 == 0x20:
+    if _is_table_size_update(first):
         raise BlockError("a table size update follows a field")
-    index, at = _read_integer(block, at, 0x7F if first & 0x80 else 0x3F if first & 0x40 else 0x0F)
-    if not first & 0x80:
-        for _ in range(1 if index else 2):  # the value; without an index, first the name
-            length, at = _read_integer(block, at, 0x7F)
-            at += length
+    if first & _INDEXED:
+        return _read_integer(block, at, 0x7F)[1]
+    index, at = _read_integer(block, at, 0x3F if first & _ADDED_TO_TABLE else 0x0F)
+    for _ in range(1 if index else 2):  # the value; without an index, first the name
+        length, at = _read_integer(block, at, _LENGTH_MASK)
+        at += length
     return at
 
 
 def _read_integer(block: bytes, at: int, mask: int) -> tuple[int, int]:
+    """Return the integer that begins in the masked bits (section 5.1), and where it ends."""
     if at >= len(block):
         raise BlockError("a field is truncated")
     number = block[at] & mask
