@@ -7,6 +7,7 @@ Start reading at `port.py`. There are two extension points:
 
 * Routes: `Router.add`. A member adds its routes in `api.client_port.ClientPort.__init__`.
 * gRPC: `Port.open_call`. A connection that begins with the preface of HTTP/2 is handed to `http2`
-  (frames and flow control) with `header_blocks` (HPACK); they are loaded on first use. After
-  `Port.serve_routes_over_http2`, `http2_request` passes its other requests to the routes.
+  (streams), which uses `http2_frames`, `http2_flow` (flow control) and `header_blocks` (HPACK);
+  they are loaded on first use. After `Port.serve_routes_over_http2`, `http2_request` passes its
+  other requests to the routes.
 """

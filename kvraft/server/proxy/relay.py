@@ -14,7 +14,7 @@ import asyncio
 from typing import TYPE_CHECKING, Final, cast
 
 from kvraft.lib.program import logs
-from kvraft.server.http.http2 import PREFACE, READ_ONLY_PREFACE, RELAYED_PREFACE
+from kvraft.server.http.http2_frames import PREFACE, READ_ONLY_PREFACE, RELAYED_PREFACE
 
 if TYPE_CHECKING:
     from kvraft.server.http.port import Port

@@ -13,8 +13,17 @@ import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, cast
 
+from kvraft.lib.grpc_codes import Code
 from kvraft.server.http import http2 as h2
 from kvraft.server.http.header_blocks import EMPTY_TABLE, encode_block
+from kvraft.server.http.http2_flow import CREDIT_BYTES
+from kvraft.server.http.http2_frames import (
+    CONNECTION,
+    INITIAL_WINDOW_SIZE,
+    NO_FLAGS,
+    SETTING,
+    frame_header,
+)
 
 if TYPE_CHECKING:
     from kvraft.server.http.port import Port
@@ -22,9 +31,8 @@ if TYPE_CHECKING:
 
 WINDOW_BYTES: Final = 256 << 10  # of a call in each direction; below any window of a member
 
-_UNAVAILABLE: Final = 14
-_LOST: Final = h2.grpc_status(_UNAVAILABLE, "proxy: the connection to a member has failed")
-_LOOP: Final = h2.grpc_status(_UNAVAILABLE, "proxy: an endpoint of a proxy is another proxy")
+_LOST: Final = h2.grpc_status(Code.UNAVAILABLE, "proxy: the connection to a member has failed")
+_LOOP: Final = h2.grpc_status(Code.UNAVAILABLE, "proxy: an endpoint of a proxy is another proxy")
 
 
 class CallRelays:
@@ -66,37 +74,39 @@ class _MemberLink:
         self._block_prefix = EMPTY_TABLE  # lets the member cache the blocks
         relay.connection_made(cast(asyncio.Transport, self))
         relay.data_received(h2.PREFACE)
-        self.send(h2.SETTINGS, 0, 0, h2.SETTING.pack(h2.INITIAL_WINDOW, WINDOW_BYTES))
-        self.send_credit(0, h2.CONNECTION_WINDOW_BYTES)
+        self.send(
+            h2.SETTINGS, NO_FLAGS, CONNECTION, SETTING.pack(INITIAL_WINDOW_SIZE, WINDOW_BYTES)
+        )
+        self.send_credit(CONNECTION, h2.CONNECTION_WINDOW_BYTES)
 
     def open_call(self, stream: h2.Stream) -> _Call:
         self.calls[stream.id] = call = _Call(self, stream)
         block, self._block_prefix = self._block_prefix + encode_block(stream.headers.items()), b""
-        for kind, flags, fragment in h2.split_block(block, 0):
+        for kind, flags, fragment in h2.split_block(block, NO_FLAGS):
             self.send(kind, flags, stream.id, fragment)
         return call
 
     def send(self, kind: int, flags: int, stream_id: int, payload: bytes) -> None:
         if self._relay is not None:
-            header = h2.pack_frame_header(len(payload) << 8 | kind, flags, stream_id)
+            header = frame_header(kind, flags, stream_id, len(payload))
             self._relay.data_received(header + payload)
 
     def send_credit(self, stream_id: int, size: int) -> None:
-        self.send(h2.WINDOW_UPDATE, 0, stream_id, size.to_bytes(4))
+        self.send(h2.WINDOW_UPDATE, NO_FLAGS, stream_id, size.to_bytes(4))
 
     def _on_frame(self, kind: int, flags: int, stream_id: int, payload: bytes) -> None:
         if kind == h2.DATA:
             self._credit_bytes += len(payload)
             if self._credit_bytes >= h2.CONNECTION_WINDOW_BYTES // 4:
-                self.send_credit(0, self._credit_bytes)
+                self.send_credit(CONNECTION, self._credit_bytes)
                 self._credit_bytes = 0
         if stream_id in self.calls:
             self.calls[stream_id].on_frame(kind, flags, payload)
         elif kind == h2.PING and not flags & h2.ACK:
-            self.send(h2.PING, h2.ACK, 0, payload)
+            self.send(h2.PING, h2.ACK, CONNECTION, payload)
         elif kind == h2.SETTINGS and not flags & h2.ACK:
-            self.member_window = dict(h2.SETTING.iter_unpack(payload))[h2.INITIAL_WINDOW]
-            self.send(h2.SETTINGS, h2.ACK, 0, b"")
+            self.member_window = dict(SETTING.iter_unpack(payload))[INITIAL_WINDOW_SIZE]
+            self.send(h2.SETTINGS, h2.ACK, CONNECTION, b"")
             self._return_credit()
         elif kind == h2.GOAWAY:
             self.accepts_calls = False
@@ -187,7 +197,7 @@ class _Call:
             self.return_credit()
 
     def drained(self) -> None:
-        if self._output_bytes >= h2.CREDIT_BYTES:
+        if self._output_bytes >= CREDIT_BYTES:
             self._link.send_credit(self._stream.id, self._output_bytes)
             self._output_bytes = 0
 
@@ -199,4 +209,4 @@ class _Call:
 
     def reset(self) -> None:
         if self._link.calls.pop(self._stream.id, None) is not None:
-            self._link.send(h2.RST_STREAM, 0, self._stream.id, h2.CANCEL.to_bytes(4))
+            self._link.send(h2.RST_STREAM, NO_FLAGS, self._stream.id, h2.CANCEL.to_bytes(4))

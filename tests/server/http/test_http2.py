@@ -480,7 +480,7 @@ def test_any_input_keeps_the_protocol_and_the_byte_counts(steps, noise):
                 stream.queue_memory.size_bytes for stream in streams
             )
             buffered = [
-                *map(len, connection._block),
+                *map(len, connection.reader._fragments),
                 *(each.input_memory.size_bytes for each in streams),
             ]
             assert client.port.buffered_bytes == sum(buffered)
