@@ -32,27 +32,27 @@ LEFT_OUT: Final = pytest.StashKey[set[str]]()  # why tests were deselected
 forget_where_things_were_made()
 Member.launch = staticmethod(forkserver.start)
 
-# As the Makefile does: a process that a test starts would compile all that it loads, which takes
-# longer than all else in a start.
+# As in the Makefile: without cached bytecode, each subprocess would spend most of its startup time
+# compiling the modules that it imports.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
 
 Run = Callable[[Coroutine[Any, Any, None]], None]
 
 
-def _tells_of_no_slow_callback(record: logging.LogRecord) -> bool:
+def _is_not_slow_callback_warning(record: logging.LogRecord) -> bool:
     return not (record.name == "asyncio" and str(record.msg).startswith("Executing %s took"))
 
 
 @pytest.fixture(autouse=True)
-def _log_levels_stay(caplog: pytest.LogCaptureFixture) -> Iterator[None]:
-    """A test that lets our loggers say more must not make them say it in the tests behind it:
-    pytest keeps what is logged, so that measurements of memory would see it.
+def _restore_log_level(caplog: pytest.LogCaptureFixture) -> Iterator[None]:
+    """Keep one test's log level from affecting later tests: pytest retains log records, which
+    would distort memory measurements.
 
-    On a busy machine asyncio finds callbacks slow. A test that fails shows that; what `caplog`
-    gives to tests, which compare all of it, has only what the machine's speed does not change.
+    Also hide asyncio's slow-callback warnings from `caplog`, because they depend on the machine's
+    load and tests compare the whole log. The report of a failed test still shows them.
     """
-    caplog.handler.addFilter(_tells_of_no_slow_callback)
+    caplog.handler.addFilter(_is_not_slow_callback_warning)
     logger = logging.getLogger("kvraft")
     level = logger.level
     yield
@@ -80,7 +80,7 @@ def run(request: pytest.FixtureRequest) -> Run:
 
 @pytest.fixture
 def seed(pytestconfig: pytest.Config) -> int:
-    """For tests that draw what they do: the same in each run, and a new one in the slow runs."""
+    """The seed for randomized tests: fixed by default, and new in each run with --slow."""
     drawn = random.SystemRandom().randrange(1 << 32) if pytestconfig.getoption("--slow") else 1
     seed = int(os.environ.get("SEED", drawn))
     print(f"repeat with SEED={seed}")
@@ -90,8 +90,8 @@ def seed(pytestconfig: pytest.Config) -> int:
 def pytest_asyncio_loop_factories(
     item: pytest.Item,
 ) -> dict[str, Callable[[], asyncio.AbstractEventLoop]]:
-    """`mark.asyncio(loop_factories=["virtual"])` asks for a loop in which time jumps to the next
-    timer, `tests.support.loops.each_loop` for the loops of servers."""
+    """`mark.asyncio(loop_factories=["virtual"])` selects a loop in which time jumps to the next
+    timer; `tests.support.loops.each_loop` selects the loops that servers use."""
     marker = item.get_closest_marker("asyncio")
     if marker is not None and "loop_factories" in marker.kwargs:
         return {"virtual": VirtualLoop, **LOOPS}
@@ -104,8 +104,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def load_profile(*, slow: bool) -> None:
-    """A test machine may stall for longer than Hypothesis tolerates by default. Examples found
-    before are not consulted: each run starts from nothing."""
+    """A test machine may stall for longer than Hypothesis tolerates by default. There is no example
+    database, so runs are independent of each other."""
     settings.register_profile(
         "kvraft",
         deadline=None,
@@ -118,13 +118,13 @@ def load_profile(*, slow: bool) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    # A shell has it ignored for what runs behind `&`: programs that tests interrupt would go on.
+    # A shell ignores SIGINT in background jobs; tests could not interrupt their subprocesses.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     if config.getoption("--tier") in ("nightly", "release"):
         config.option.slow = True
     config.stash[LEFT_OUT] = set()
     load_profile(slow=config.getoption("--slow"))
-    if not hasattr(config, "workerinput"):  # the workers end with what they belong to
+    if not hasattr(config, "workerinput"):  # xdist workers exit with their controller
         end_with_this_process()
 
 
@@ -154,21 +154,21 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 
 
 def pytest_collectstart() -> None:
-    """All that is collected stays: looking through it for garbage took an eighth of the time."""
+    """Collection creates little garbage, and the garbage collector took 12% of its time."""
     gc.disable()
 
 
 def pytest_collection_finish() -> None:
-    """Thousands of tests and all that was imported stay until the end. A collection of garbage need
-    not look through them each time: it would hold up whatever test it happens in."""
+    """Freeze the collected tests and imported modules, which live until the end. Scanning them in
+    each garbage collection would stall the test that is running."""
     gc.collect()
     gc.freeze()
     gc.enable()
 
 
-def put_the_longest_first(items: list[pytest.Item]) -> None:
-    """Files whose tests are given the most time lead: none of them shall run alone at the end,
-    while other processes have nothing left to do."""
+def sort_longest_first(items: list[pytest.Item]) -> None:
+    """Run the files with the longest timeouts first, so that no long test runs alone at the end
+    while the other workers are idle."""
     allowed_s: dict[Path, float] = {}
     for item in items:
         marker = item.get_closest_marker("timeout")
@@ -179,7 +179,7 @@ def put_the_longest_first(items: list[pytest.Item]) -> None:
 
 @pytest.hookimpl(trylast=True)  # after -m and -k: what they deselect is not reported
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    put_the_longest_first(items)
+    sort_longest_first(items)
     tier, reasons = config.getoption("--tier"), tiers.missing_requirements()
     if not config.getoption("--slow"):
         reasons |= dict.fromkeys(tiers.SLOW_MARKERS, "run them with --slow or `make test-slow`")

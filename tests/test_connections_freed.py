@@ -1,9 +1,8 @@
-"""Connections leave nothing behind that only the garbage collector could free.
+"""Closed connections leave no reference cycles.
 
-A member's own collector looks at young objects only (`server/lifecycle.py`): a connection that has
-lived for long, and then belongs to a cycle of references, stays for ever. So these tests open and
-end connections with the collector switched off, in all the ways that clients know, and count
-what there is of each type of object.
+A member collects only young objects (`server/lifecycle.py`), so a long-lived connection in a
+reference cycle would never be freed. These tests disable the garbage collector, open and close
+connections in many behaviors, and count the objects of each type.
 """
 
 from __future__ import annotations
@@ -44,7 +43,7 @@ pytestmark = pytest.mark.skipif(
     "uvloop" not in LOOPS, reason="asyncio's own transports refer to themselves"
 )
 
-CONNECTIONS = 20  # in each way; a cache that keeps something once does not look like a leak
+CONNECTIONS = 20  # per behavior; enough to distinguish a leak from a cache entry
 TIMEOUT_S = 20.0
 GET = b"GET /version HTTP/1.1\r\nHost: 127.0.0.1\r\n"
 PUT = b"PUT /v2/keys/a HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: 9\r\n"
@@ -57,43 +56,43 @@ class Behavior(NamedTuple):
     """How a client uses a connection."""
 
     sent: bytes
-    answered: bool = True
-    until_the_end: bool = False  # the server ends it
+    reads_response: bool = True
+    reads_to_eof: bool = False  # the server closes the connection
     reset: bool = False
 
 
 BEHAVIORS = {
-    "says nothing": Behavior(b"", answered=False),
-    "asks once": Behavior(GET + b"\r\n"),
-    "asks for several things at once": Behavior(3 * (GET + b"\r\n")),
-    "sends half a head": Behavior(GET, answered=False),
-    "sends half a body": Behavior(PUT + b"\r\nvalue", answered=False),
-    "sends what is no HTTP": Behavior(b"\x00\x01\r\n\r\n", until_the_end=True),
-    "wants no second answer": Behavior(GET + b"Connection: close\r\n\r\n", until_the_end=True),
+    "sends nothing": Behavior(b"", reads_response=False),
+    "sends one request": Behavior(GET + b"\r\n"),
+    "pipelines requests": Behavior(3 * (GET + b"\r\n")),
+    "sends partial headers": Behavior(GET, reads_response=False),
+    "sends half a body": Behavior(PUT + b"\r\nvalue", reads_response=False),
+    "sends invalid HTTP": Behavior(b"\x00\x01\r\n\r\n", reads_to_eof=True),
+    "disables keep-alive": Behavior(GET + b"Connection: close\r\n\r\n", reads_to_eof=True),
     "offers another protocol": Behavior(GET + b"Connection: Upgrade\r\nUpgrade: h2c\r\n\r\n"),
-    "asks for what there is not": Behavior(GET.replace(b"version", b"nothing") + b"\r\n"),
-    "goes without a word": Behavior(GET + b"\r\n", reset=True),
-    "goes before it is answered": Behavior(GET + b"\r\n", answered=False, reset=True),
+    "requests an unknown path": Behavior(GET.replace(b"version", b"nothing") + b"\r\n"),
+    "resets after the response": Behavior(GET + b"\r\n", reset=True),
+    "resets before the response": Behavior(GET + b"\r\n", reads_response=False, reset=True),
 }
 WATCHES = {
     "watches": Behavior(GET.replace(b"/version", b"/v2/keys/a?wait=true") + b"\r\n"),
-    "watches until it is gone": Behavior(
+    "resets a streaming watch": Behavior(
         GET.replace(b"/version", b"/v2/keys/a?wait=true&stream=true") + b"\r\n", reset=True
     ),
 }
 
 
-async def use(connect: Connect, way: Behavior) -> None:
-    """One connection from its beginning to its end."""
+async def use(connect: Connect, behavior: Behavior) -> None:
+    """Open a connection, use it as described, and close it."""
     reader, writer = await connect()
-    writer.write(way.sent)
-    if way.until_the_end:
+    writer.write(behavior.sent)
+    if behavior.reads_to_eof:
         await reader.read()
-    elif way.answered:
+    elif behavior.reads_response:
         await reader.readuntil(b"\r\n\r\n")
-    if way.reset:
-        no_farewell = struct.pack("ii", 1, 0)
-        writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, no_farewell)
+    if behavior.reset:
+        no_linger = struct.pack("ii", 1, 0)
+        writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, no_linger)
     writer.close()
     with contextlib.suppress(OSError):
         await writer.wait_closed()
@@ -104,7 +103,7 @@ def objects() -> Counter[type]:
 
 
 async def assert_no_leak(name: str, once: Callable[[], Awaitable[None]]) -> None:
-    """Do something many times: in the end there are no more objects than before."""
+    """Assert that calling `once` many times does not increase the number of objects."""
     objects()  # fills caches of the abstract classes
     for _ in range(3):
         await once()
@@ -126,10 +125,9 @@ async def assert_no_leak(name: str, once: Callable[[], Awaitable[None]]) -> None
 
 
 def run(main: Callable[[], Awaitable[None]]) -> None:
-    """On the server's loop: asyncio's own transports refer to themselves.
+    """Run on uvloop, like the server: asyncio's own transports contain reference cycles.
 
-    What other tests have left is neither counted nor looked through, which would take most of the
-    time.
+    Objects from earlier tests are frozen, because scanning them would take most of the time.
     """
 
     async def started() -> None:
@@ -154,125 +152,132 @@ async def client_port(authority: Authority | None = None) -> AsyncIterator[Conne
     listener = await listen(loop, port.connection, [sock], context)
     port.start()
     number = listener.sockets[0].getsockname()[1]
-    trusting = None if authority is None else authority.context()
+    client_context = None if authority is None else authority.context()
     try:
-        yield lambda: asyncio.open_connection("127.0.0.1", number, ssl=trusting)
+        yield lambda: asyncio.open_connection("127.0.0.1", number, ssl=client_context)
     finally:
         listener.close()
         await port.drain(1)
 
 
 @pytest.mark.ci
-def test_clients_of_a_member() -> None:
+def test_client_connections_do_not_leak() -> None:
     async def main() -> None:
         async with client_port() as connect:
-            for name, way in (BEHAVIORS | WATCHES).items():
-                await assert_no_leak(name, lambda way=way: use(connect, way))
+            for name, behavior in (BEHAVIORS | WATCHES).items():
+                await assert_no_leak(name, lambda behavior=behavior: use(connect, behavior))
 
     run(main)
 
 
 @pytest.mark.ci
-def test_clients_of_a_member_with_tls(tmp_path: Path) -> None:
+def test_tls_client_connections_do_not_leak(tmp_path: Path) -> None:
     async def main() -> None:
         async with client_port(Authority(tmp_path)) as connect:
-            for name in ("says nothing", "asks once", "goes without a word", "watches"):
+            for name in (
+                "sends nothing",
+                "sends one request",
+                "resets after the response",
+                "watches",
+            ):
                 await assert_no_leak(
-                    name, lambda way=(BEHAVIORS | WATCHES)[name]: use(connect, way)
+                    name, lambda behavior=(BEHAVIORS | WATCHES)[name]: use(connect, behavior)
                 )
 
     run(main)
 
 
 @pytest.mark.ci
-def test_clients_of_a_proxy(tmp_path: Path) -> None:
+def test_proxy_connections_do_not_leak(tmp_path: Path) -> None:
     async def main() -> None:
         async with MemberBehindProxy() as member, proxying(tmp_path, member) as (proxy, _):
 
-            async def once(way: Behavior) -> None:
-                await use(lambda: asyncio.open_connection(*proxy.addresses[0]), way)
+            async def once(behavior: Behavior) -> None:
+                await use(lambda: asyncio.open_connection(*proxy.addresses[0]), behavior)
                 member.seen.clear()
 
-            for name, way in (BEHAVIORS | WATCHES).items():
-                if name != "asks for several things at once":  # more than the member here can take
-                    await assert_no_leak(name, lambda way=way: once(way))
+            for name, behavior in (BEHAVIORS | WATCHES).items():
+                if name != "pipelines requests":  # the fake member does not support pipelining
+                    await assert_no_leak(name, lambda behavior=behavior: once(behavior))
 
     run(main)
 
 
 # aiohttp keeps a cycle for a malformed request, which dies young, and so is collected.
-WELL_FORMED = {name: way for name, way in BEHAVIORS.items() if name != "sends what is no HTTP"}
+WELL_FORMED = {
+    name: behavior for name, behavior in BEHAVIORS.items() if name != "sends invalid HTTP"
+}
 
 
-def test_clients_of_the_discovery_service() -> None:
+def test_discovery_service_connections_do_not_leak() -> None:
     async def main() -> None:
         async with World() as world:
             host, _, port = world.url.removeprefix("http://").partition(":")
 
-            async def once(way: Behavior) -> None:
-                await use(lambda: asyncio.open_connection(host, int(port)), way)
+            async def once(behavior: Behavior) -> None:
+                await use(lambda: asyncio.open_connection(host, int(port)), behavior)
 
-            for name, way in WELL_FORMED.items():
-                await assert_no_leak(name, lambda way=way: once(way))
+            for name, behavior in WELL_FORMED.items():
+                await assert_no_leak(name, lambda behavior=behavior: once(behavior))
 
     run(main)
 
 
-def test_callers_of_the_peer_port() -> None:
-    greeting = upgrade_request(STREAM_PATH, "127.0.0.1", HELLO)
-    ways = BEHAVIORS | {
-        "is a member": Behavior(greeting),
+def test_peer_connections_do_not_leak() -> None:
+    handshake = upgrade_request(STREAM_PATH, "127.0.0.1", HELLO)
+    behaviors = BEHAVIORS | {
+        "is a member": Behavior(handshake),
         "is a member of another cluster": Behavior(
             upgrade_request(STREAM_PATH, "127.0.0.1", HELLO._replace(cluster_id=7)),
-            until_the_end=True,
+            reads_to_eof=True,
         ),
         "sends a snapshot": Behavior(upgrade_request(SNAPSHOT_PATH, "127.0.0.1", HELLO)),
-        "sends broken frames": Behavior(greeting + b"\xff" * 64, until_the_end=True),
+        "sends broken frames": Behavior(handshake + b"\xff" * 64, reads_to_eof=True),
     }
 
     async def main() -> None:
         async with listening(FakeMember()) as port:
 
-            async def once(way: Behavior) -> None:
-                await use(lambda: asyncio.open_connection("127.0.0.1", port.number), way)
+            async def once(behavior: Behavior) -> None:
+                await use(lambda: asyncio.open_connection("127.0.0.1", port.number), behavior)
                 port.member.callers.clear()
                 port.member.warnings.clear()
 
-            for name, way in ways.items():
-                await assert_no_leak(name, lambda way=way: once(way))
+            for name, behavior in behaviors.items():
+                await assert_no_leak(name, lambda behavior=behavior: once(behavior))
 
     run(main)
 
 
-class Caller(asyncio.StreamReaderProtocol):
-    """The client's end of a connection that knows no socket."""
+class MemoryClientProtocol(asyncio.StreamReaderProtocol):
+    """The client's end of an in-memory connection."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = transport
         super().connection_made(transport)
 
 
-def test_connections_within_a_program() -> None:
+def test_in_memory_connections_do_not_leak() -> None:
     async def main() -> None:
         loop = asyncio.get_running_loop()
         port = ClientPort(FakeService(), loop)
 
         async def connect() -> Streams:
             reader = asyncio.StreamReader()
-            client = Caller(reader)
+            client = MemoryClientProtocol(reader)
             connect_protocols(loop, client, port.connection())
             return reader, asyncio.StreamWriter(client.transport, client, reader, loop)
 
-        for name, way in BEHAVIORS.items():
-            if not way.reset:
-                await assert_no_leak(name, lambda way=way: use(connect, way))
+        for name, behavior in BEHAVIORS.items():
+            if not behavior.reset:
+                await assert_no_leak(name, lambda behavior=behavior: use(connect, behavior))
 
     run(main)
 
 
-def test_greetings_among_members() -> None:
+def test_handshake_parser_does_not_leak() -> None:
     async def main() -> None:
-        async def answered(data: bytes) -> None:
+        async def parse(data: bytes) -> None:
             reader = HandshakeParser()
             with contextlib.suppress(HandshakeError):
                 reader.feed(data)
@@ -284,6 +289,6 @@ def test_greetings_among_members() -> None:
             b"what?\r\n\r\n",
             UPGRADE_RESPONSE,
         ):
-            await assert_no_leak(repr(data), lambda data=data: answered(data))
+            await assert_no_leak(repr(data), lambda data=data: parse(data))
 
     run(main)

@@ -70,7 +70,7 @@ def imported():
     return {name: list(imports(parse(path.read_text("utf-8")))) for name, path in MODULES.items()}
 
 
-def test_one_module_touches_the_disk():
+def test_disk_access_goes_through_lib_files():
     assert disk_calls(MODULES["kvraft.lib.files"]), "this test no longer recognizes disk calls"
     found = {
         name: calls
@@ -96,7 +96,7 @@ def test_modules_load_without_cycles(imported):
     assert set(TopologicalSorter(graph).static_order()) >= MODULES.keys()
 
 
-def test_old_paths_are_only_for_users(imported):
+def test_project_does_not_use_old_import_paths(imported):
     stale = {
         (module, name)
         for module, names in imported.items()
@@ -113,7 +113,7 @@ def requirements():
     return dict(re.findall(r"^([\w-]+) >= ([\d.]+)", config["options"]["install_requires"], re.M))
 
 
-def test_what_is_imported_is_required(imported):
+def test_imported_packages_match_install_requires(imported):
     """Our installation must not depend on what another package happens to require."""
     packages = {
         name.partition(".")[0]

@@ -1,4 +1,4 @@
-"""kvraft/main.py: the first word, which may make it something else than a server."""
+"""kvraft/main.py: subcommand dispatch, and the modules that are imported at startup."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def _restore_the_collector():
 
 
 @pytest.mark.parametrize(
-    ("words", "first_line"),
+    ("arguments", "first_line"),
     [
         (["version"], "etcd Version: 2.3.8"),
         (["help"], server_flags.USAGE.splitlines()[0]),
@@ -30,34 +30,34 @@ def _restore_the_collector():
         (["help", "dev"], "usage: kvraft dev"),
     ],
 )
-def test_help_and_version_as_subcommands(
-    words: list[str], first_line: str, capsys: pytest.CaptureFixture[str]
+def test_help_and_version_work_as_subcommands(
+    arguments: list[str], first_line: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    with pytest.raises(SystemExit) as ended:
-        main(words)
-    assert not ended.value.code
+    with pytest.raises(SystemExit) as exit_info:
+        main(arguments)
+    assert not exit_info.value.code
     out, err = capsys.readouterr()
     assert out.startswith(first_line)
     assert err == ""
 
 
-def test_a_word_that_is_no_command(
+def test_unknown_subcommand_prints_a_hint_on_a_terminal(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def said(*words: str) -> str:
-        with pytest.raises(SystemExit) as ended:
-            main(list(words))
-        assert ended.value.code == 1
+    def last_error_line(*arguments: str) -> str:
+        with pytest.raises(SystemExit) as exit_info:
+            main(list(arguments))
+        assert exit_info.value.code == 1
         return capsys.readouterr().err.splitlines()[-1]
 
-    assert "is not a valid flag" in said("dve")
+    assert "is not a valid flag" in last_error_line("dve")
     monkeypatch.setattr("sys.stderr.isatty", lambda: True)
-    assert said("dve", "--nodes", "1") == 'hint: did you mean "kvraft dev --nodes 1"?'
-    assert said("zzz").startswith('hint: "kvraft dev" starts a development cluster')
+    assert last_error_line("dve", "--nodes", "1") == 'hint: did you mean "kvraft dev --nodes 1"?'
+    assert last_error_line("zzz").startswith('hint: "kvraft dev" starts a development cluster')
 
 
-# An interpreter with this in its environment writes the name of each module that it loads.
-LISTING = {"PYTHONPROFILEIMPORTTIME": "1"}
+# Makes Python print the name of each module that it imports.
+TRACE_IMPORTS = {"PYTHONPROFILEIMPORTTIME": "1"}
 
 
 def loaded(written: str) -> set[str]:
@@ -68,7 +68,7 @@ def loaded(written: str) -> set[str]:
 def test_the_version_is_printed_without_loading_the_server() -> None:
     command = (*KVRAFT, "--version")
     done = subprocess.run(
-        command, env=os.environ | LISTING, capture_output=True, text=True, check=True
+        command, env=os.environ | TRACE_IMPORTS, capture_output=True, text=True, check=True
     )
     modules = loaded(done.stderr)
     assert done.stdout.startswith("etcd Version: 2.3.8\n")
@@ -79,11 +79,11 @@ def test_the_version_is_printed_without_loading_the_server() -> None:
 
 
 @pytest.mark.ci
-def test_a_member_loads_only_what_it_needs(tmp_path: Path) -> None:
-    """Modules for few members or rare requests are loaded when needed: starts are many."""
+def test_member_does_not_import_optional_modules_at_startup(tmp_path: Path) -> None:
+    """Rarely used modules are imported on demand, to keep startup fast."""
     with Cluster(KVRAFT, 1, tmp_path) as cluster:
         (member,) = cluster.members
-        member.environment = LISTING
+        member.environment = TRACE_IMPORTS
         cluster.start()
         modules = loaded(member.log_file.read_text())
     assert "kvraft.server.lifecycle" in modules

@@ -14,7 +14,7 @@ from tests.support.syntaxtree import parse
 
 ROOT: Final = Path(__file__).parent.parent
 MAX_LINE_CHARS: Final = 100
-MAX_MODULE_LINES: Final = 1000  # then it does two things
+MAX_MODULE_LINES: Final = 1000  # a longer module has more than one job
 MAX_FUNCTION_LINES: Final = 70  # what fits on a screen
 
 CONFORMANCE: Final = ROOT / "tests" / "system" / "conformance"
@@ -42,14 +42,13 @@ LIMITS: Final = [path for path in SOURCES if path.name == "limits.py"]
 FUNCTION: Final = ast.FunctionDef | ast.AsyncFunctionDef
 
 
-# Kept trees of all modules would be looked through by each collection of garbage from then on,
-# in whatever test that happens.
+# Syntax trees are not cached: every later garbage collection would scan them and stall a test.
 def text_of(path: Path) -> str:
     return (ROOT / path).read_text("utf-8")
 
 
 def code_lines(node: ast.FunctionDef | ast.AsyncFunctionDef) -> int:
-    """Lines of a function without its docstring: explaining more is never a fault."""
+    """Count a function's lines without its docstring, so that documentation is not penalized."""
     assert node.end_lineno is not None
     body = node.body[0]
     documented = ast.get_docstring(node, clean=False) is not None and body.end_lineno is not None
@@ -61,7 +60,7 @@ def functions(node: ast.AST) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef]
     for inner in ast.iter_child_nodes(node):
         if isinstance(inner, FUNCTION):
             yield inner
-        if not isinstance(inner, ast.expr):  # no function with a name stands in one
+        if not isinstance(inner, ast.expr):  # an expression cannot contain a `def`
             yield from functions(inner)
 
 
@@ -74,41 +73,41 @@ def annotated(tree: ast.Module) -> bool:
     )
 
 
-def untidy(path: Path) -> list[str]:
+def style_violations(path: Path) -> list[str]:
     text = text_of(path)
     tree = parse(text, str(path))
     lines = text.splitlines()
-    wrong = [
+    violations = [
         f"{path}:{number}: {len(line)} characters"
         for number, line in enumerate(lines, 1)
         if len(line) > MAX_LINE_CHARS
     ]
-    wrong += [
+    violations += [
         f"{path}:{text.count(chr(10), 0, found.start()) + 1}: unfinished: {found[0]}"
         for found in UNFINISHED.finditer(text)
         if path != Path("tests/test_tidy.py")
     ]
     if len(lines) > MAX_MODULE_LINES:
-        wrong.append(f"{path}: {len(lines)} lines")
+        violations.append(f"{path}: {len(lines)} lines")
     if text.strip() and ast.get_docstring(tree, clean=False) is None:
-        wrong.append(f"{path}: no module docstring")
+        violations.append(f"{path}: no module docstring")
     if annotated(tree) and ("from __future__ import annotations" in text) is (path in EVALUATED):
-        wrong.append(f"{path}: annotations are postponed everywhere but in a few modules")
-    wrong += [
+        violations.append(f"{path}: annotations are postponed everywhere but in a few modules")
+    violations += [
         f"{path}:{node.lineno}: {node.name} has {code_lines(node)} lines"
         for node in functions(tree)
         if code_lines(node) > MAX_FUNCTION_LINES
     ]
-    return wrong
+    return violations
 
 
-def test_modules_are_tidy() -> None:
+def test_modules_follow_the_house_style() -> None:
     assert len(SOURCES) > 1000
-    wrong = [line for path in SOURCES for line in untidy(path)]
-    assert not wrong, "\n".join(wrong)
+    violations = [line for path in SOURCES for line in style_violations(path)]
+    assert not violations, "\n".join(violations)
 
 
-def careless_limits(path: Path) -> list[str]:
+def limit_violations(path: Path) -> list[str]:
     lines = text_of(path).splitlines()
     limits = [
         node
@@ -116,7 +115,7 @@ def careless_limits(path: Path) -> list[str]:
         if isinstance(node, ast.Assign | ast.AnnAssign)
     ]
     assert limits, path
-    wrong = []
+    violations = []
     names = []
     for node in limits:
         target = node.target if isinstance(node, ast.AnnAssign) else node.targets[0]
@@ -126,15 +125,15 @@ def careless_limits(path: Path) -> list[str]:
         above = lines[first - 2].strip()
         reason = any("#" in line for line in lines[first - 1 : last])
         if not reason and not (above.startswith("#") and not above.startswith("# ---")):
-            wrong.append(f"{path}:{first}: no reason given for {name}")
+            violations.append(f"{path}:{first}: no reason given for {name}")
     repeated = [name for name, count in Counter(names).items() if count > 1]
-    return wrong + [f"{path}: {name} is set more than once" for name in repeated]
+    return violations + [f"{path}: {name} is set more than once" for name in repeated]
 
 
 def test_every_limit_has_a_reason_and_one_value() -> None:
     assert LIMITS
-    wrong = [line for path in LIMITS for line in careless_limits(path)]
-    assert not wrong, "\n".join(wrong)
+    violations = [line for path in LIMITS for line in limit_violations(path)]
+    assert not violations, "\n".join(violations)
 
 
 def test_every_limit_is_used() -> None:
@@ -151,15 +150,15 @@ def test_every_limit_is_used() -> None:
     assert not unused
 
 
-def test_packages_have_a_place_for_their_tests() -> None:
+def test_every_package_has_a_test_directory() -> None:
     """Tests mirror the packages: tests/core/raft/test_log.py is for kvraft/core/raft/log.py."""
     packages = {path.parent.relative_to("kvraft") for path in SOURCES if path.parts[0] == "kvraft"}
     missing = [str(name) for name in sorted(packages) if not (ROOT / "tests" / name).is_dir()]
     assert not missing
 
 
-def test_annotations_are_for_users_too() -> None:
-    """Without a marker in the installed package type checkers take all of it for Any."""
+def test_packages_ship_the_py_typed_marker() -> None:
+    """Without the marker, type checkers treat the whole installed package as Any."""
     packaging = configparser.ConfigParser()
     packaging.read(ROOT / "setup.cfg")
     assert packaging["options.package_data"]["*"] == "py.typed"

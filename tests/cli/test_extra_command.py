@@ -11,7 +11,7 @@ from kvraft.core.replica.replica import TIMED_OUT
 from kvraft_cli.mirror import store_io
 from kvraft_cli.mirror.export_file import ExportHeader, encode
 from tests.cli.conftest import Ran, closed_url, kvraftctl
-from tests.support.scripted import Stub, answer
+from tests.support.scripted import Stub, http_response
 
 
 def test_every_command_has_help_with_examples_and_codes():
@@ -93,13 +93,13 @@ def keys_of(url, path="", allowed="/v2/keys"):
 
     def answering(seen):
         if not seen.target.startswith(path + allowed):
-            return answer(403, "<html>forbidden</html>", Content_Type="text/html")
+            return http_response(403, "<html>forbidden</html>", Content_Type="text/html")
         kind = seen.headers.get("content-type")
         headers = {"Content-Type": kind} if kind else {}
         with closing(http.client.HTTPConnection(url.removeprefix("http://"))) as server:
             server.request(seen.method, seen.target.removeprefix(path), seen.body, headers)
             reply = server.getresponse()
-            return answer(reply.status, reply.read(), Content_Type="application/json")
+            return http_response(reply.status, reply.read(), Content_Type="application/json")
 
     return answering
 
@@ -143,7 +143,7 @@ def test_top_asks_a_member_that_only_a_reverse_proxy_reaches(source):
         if seen.target != "/etcd/v2/members":
             return passing(seen)
         body = passing(seen).partition(b"\r\n\r\n")[2]
-        return answer(200, body.replace(source.url.encode(), unreachable))
+        return http_response(200, body.replace(source.url.encode(), unreachable))
 
     with Stub(answering) as proxy:
         kvraftctl("--endpoints", f"{proxy.url}/etcd", "top", "--once", "--interval", "0.1")
@@ -159,12 +159,12 @@ def test_a_wrong_path_is_not_taken_for_an_empty_cluster(source, target):
     ):
         assert kvraftctl(*words)[:2] == (2, ""), words
     assert source.keys() == before
-    with Stub(lambda _: answer(404, "<html>not found</html>")) as proxy:
+    with Stub(lambda _: http_response(404, "<html>not found</html>")) as proxy:
         assert "including its path" in kvraftctl("--endpoints", proxy.url, "export").err
 
 
 def test_a_cluster_without_a_quorum_is_not_taken_for_a_missing_server():
-    with Stub(lambda _: answer(500, {"message": TIMED_OUT})) as survivor:
+    with Stub(lambda _: http_response(500, {"message": TIMED_OUT})) as survivor:
         urls = f"{survivor.url},{closed_url()}"
         ran = kvraftctl("--no-sync", "--endpoints", urls, "export", terminal=True)
     assert "cluster-health` shows whether the cluster has a quorum" in ran.err

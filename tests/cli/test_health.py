@@ -4,7 +4,7 @@ import pytest
 
 from kvraft.client.codec import is_healthy, object_of
 from tests.cli.conftest import Ran, kvraftctl
-from tests.support.scripted import Stub, answer, by_path
+from tests.support.scripted import Stub, by_path, http_response
 
 
 def health(*says):
@@ -16,9 +16,9 @@ def health(*says):
     def answering(asked):
         if asked.target == "/v2/members":
             listed = [{"id": str(number), "clientURLs": [url]} for number, url in enumerate(urls)]
-            return answer(200, {"members": listed})
+            return http_response(200, {"members": listed})
         said = says[int(asked.target.split("/")[1])]
-        return answer(503, said) if said else None
+        return http_response(503, said) if said else None
 
     with Stub(answering) as stub:
         urls = [f"{stub.url}/{number}" for number in range(len(says))]
@@ -59,9 +59,11 @@ def test_a_member_that_takes_no_writes_says_why():
 def test_a_member_with_an_unknown_name_is_found_at_the_given_endpoint():
     away = "http://infra0.invalid:2379"
     routes = {
-        "/v2/members": answer(200, {"members": [{"id": i, "clientURLs": [away]} for i in "ab"]}),
-        "/v2/stats/self": answer(200, {"id": "a"}),
-        "/health": answer(200, '{"health": "true"}'),
+        "/v2/members": http_response(
+            200, {"members": [{"id": i, "clientURLs": [away]} for i in "ab"]}
+        ),
+        "/v2/stats/self": http_response(200, {"id": "a"}),
+        "/health": http_response(200, '{"health": "true"}'),
     }
     with Stub(by_path(routes)) as stub:
         ran = kvraftctl("--endpoints", stub.url, "cluster-health")

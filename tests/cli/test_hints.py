@@ -23,7 +23,7 @@ from kvraft_cli.main import run
 from kvraft_cli.table import EXTRA_COMMANDS
 from tests.cli.conftest import Stream, closed_url, kvraftctl, on_one_terminal
 from tests.server.transport.authority import Authority
-from tests.support.scripted import Stub, answer, by_path
+from tests.support.scripted import Stub, by_path, http_response
 
 
 def told(*words):
@@ -125,7 +125,10 @@ def test_hints_come_before_a_pager_takes_the_terminal():
 def test_a_wrong_password_is_told():
     refused = {"errorCode": 110, "message": "x", "cause": "Insufficient credentials", "index": 0}
     unauthorized = {"message": "Insufficient credentials"}
-    routes = {"/v2/keys/a": answer(401, refused), "/v2/auth/users": answer(401, unauthorized)}
+    routes = {
+        "/v2/keys/a": http_response(401, refused),
+        "/v2/auth/users": http_response(401, unauthorized),
+    }
     with Stub(by_path(routes)) as stub:
         access = ("--no-sync", "--endpoints", stub.url)
         for command in (("get", "/a"), ("user", "list")):
@@ -140,7 +143,9 @@ def test_a_wrong_password_is_told():
 def test_a_url_with_the_wrong_scheme():
     no_tls = TransportError("tls: first record does not look like a TLS handshake")
     assert "an http:// URL?" in failure_hint(command_failure(no_tls), [], {})
-    with Stub(lambda _: answer(400, "Client sent an HTTP request to an HTTPS server.\n")) as stub:
+    with Stub(
+        lambda _: http_response(400, "Client sent an HTTP request to an HTTPS server.\n")
+    ) as stub:
         assert "an https:// URL?" in told("--endpoints", stub.url, "get", "/a")
 
 
@@ -261,7 +266,7 @@ def test_hints_for_tls_name_the_missing_flags(tmp_path, command):
     server = authority.issue("server", "127.0.0.1")
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=authority.file)
     context.load_cert_chain(server.cert_file, server.key_file)
-    with Stub(lambda _: answer(200, "{}"), tls=context) as stub:
+    with Stub(lambda _: http_response(200, "{}"), tls=context) as stub:
         assert "--ca-file FILE" in told("--endpoints", stub.url, *command.split())
         trusting = ("--ca-file", str(authority.file), "--endpoints")
         other_name = stub.url.replace("127.0.0.1", "localhost")

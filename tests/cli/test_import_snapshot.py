@@ -14,7 +14,7 @@ from kvraft_cli.mirror.export_file import ExportHeader, KeyRecord, encode
 from kvraft_cli.snapshot_04 import Snapshot
 from tests.cli.conftest import Ran, kvraftctl
 from tests.cli.test_snapshot_04 import NOW, directory, file
-from tests.support.scripted import Stub, answer
+from tests.support.scripted import Stub, http_response
 
 STAMP = re.compile(r"^\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{6} I \| ", re.MULTILINE)
 
@@ -105,7 +105,7 @@ def test_the_first_failure_stops_all_workers():
 def test_a_refusal_is_told(tmp_path):
     snap = write(tmp_path / "s", file("/k", "v"))
     body = '{"errorCode":102,"message":"Not a file","cause":"/k","index":9}'
-    with Stub(lambda asked: answer(403, body)) as stub:
+    with Stub(lambda asked: http_response(403, body)) as stub:
         ran = kvraftctl("--no-sync", "--endpoints", stub.url, "import", "--snap", snap)
     assert (ran.code, ran.out) == (1, f"starting to import snapshot {snap} with 10 clients\n")
     assert STAMP.sub("", ran.err).splitlines()[-1] == (
@@ -160,7 +160,7 @@ def test_a_person_sees_a_bar(tmp_path):
 
     def answering(asked):
         taken.append(urllib.parse.unquote(asked.body.decode()))
-        return answer(201, '{"action":"set","node":{"key":"/a"}}')
+        return http_response(201, '{"action":"set","node":{"key":"/a"}}')
 
     with Stub(answering) as stub:
         words = ("--no-sync", "--endpoints", stub.url, "import", "--snap", snap)

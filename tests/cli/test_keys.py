@@ -9,7 +9,7 @@ import pytest
 
 from kvraft_cli.commands.keys import MAX_STDIN_BYTES
 from tests.cli.conftest import Ran, kvraftctl
-from tests.support.scripted import Seen, Stub, answer
+from tests.support.scripted import Seen, Stub, http_response
 
 FILE = {"key": "/k", "value": "v", "createdIndex": 3, "modifiedIndex": 4}
 DIRECTORY = {"key": "/d", "dir": True, "createdIndex": 3, "modifiedIndex": 4}
@@ -31,7 +31,7 @@ class Asked(NamedTuple):
 
 
 def ran(*words, typed=b"", node=FILE, action="set"):
-    reply = answer(200, {"action": action, "node": node}, X_Etcd_Index="9")
+    reply = http_response(200, {"action": action, "node": node}, X_Etcd_Index="9")
     return ran_against([reply], words, typed)
 
 
@@ -145,27 +145,27 @@ def test_a_listing_shows_directories_before_their_content():
     assert ran("ls", "-p", node=node).out == "/d/e/\n/d/e/k\n/d/\u00fc/\n/d/z\n"
     assert ran("ls", "-p", node=FILE).out == "/k\n"
     assert ran("ls", "-p", node=DIRECTORY).out == ""
-    half = answer(200, r'{"node":{"key":"/\ud800"}}')
+    half = http_response(200, r'{"node":{"key":"/\ud800"}}')
     assert ran_against([half], ["ls"]).out == "/\ufffd\n"
 
 
 def test_a_listing_that_breaks_off_is_an_error():
     body = json.dumps({"action": "get", "node": {**DIRECTORY, "nodes": [FILE, FILE]}})
-    whole = answer(200, body, Connection="close")
+    whole = http_response(200, body, Connection="close")
     torn = whole[: whole.rindex(b"{")]
     for replies, out in (([torn], "/k\n"), ([torn[:-80], whole], "")):
         made = ran_against(replies, ["ls"])
         assert made.code == 4
         assert made.out == out
         assert "unexpected EOF" in made.err
-    made = ran_against([answer(200, body[:-3])], ["ls"])
+    made = ran_against([http_response(200, body[:-3])], ["ls"])
     assert (made.code, made.out) == (4, "/k\n/k\n")
     assert made.err.startswith("Error:  client: response is invalid json. ")
 
 
 def test_printed_keys_are_not_asked_for_again():
     body = json.dumps({"action": "get", "node": {**DIRECTORY, "nodes": [FILE, FILE]}})
-    whole = answer(200, body, Connection="close")
+    whole = http_response(200, body, Connection="close")
     with Stub(lambda _: whole[: whole.rindex(b"{")]) as one, Stub(lambda _: whole) as other:
         made = kvraftctl("--no-sync", "--endpoints", f"{one.url},{other.url}", "ls")
         assert made in (
@@ -184,13 +184,16 @@ def test_outputs():
 
 def test_refusals():
     body = '{"errorCode":105,"message":"Key already exists","cause":"/k","index":8}'
-    made = ran_against([answer(412, body)], ["mk", "k", "v"])
+    made = ran_against([http_response(412, body)], ["mk", "k", "v"])
     assert made[:3] == (4, "", "Error:  105: Key already exists (/k) [8]\n")
-    made = ran_against([answer(200, "<html>")], ["get", "k"])
+    made = ran_against([http_response(200, "<html>")], ["get", "k"])
     assert made.code == 4
     assert made.err.startswith("Error:  client: response is invalid json. ")
-    assert ran_against([answer(200, "")], ["ls"]).err == "Error:  client: response body is empty\n"
-    made = ran_against([answer(503)], ["mkdir", "k"])
+    assert (
+        ran_against([http_response(200, "")], ["ls"]).err
+        == "Error:  client: response body is empty\n"
+    )
+    made = ran_against([http_response(503)], ["mkdir", "k"])
     assert made.err == (
         "Error:  client: etcd cluster is unavailable or misconfigured\n"
         "error #0: client: etcd member URL has no leader\n\n"

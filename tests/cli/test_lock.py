@@ -18,7 +18,7 @@ from kvraft.testing.fakekeys import FakeKeys, Fault
 from kvraft_cli.commands import lock
 from tests.cli.conftest import closed_url, kvraftctl
 from tests.cli.test_main import finished, start
-from tests.support.scripted import Stub, answer
+from tests.support.scripted import Stub, http_response
 
 pytestmark = pytest.mark.ci
 
@@ -219,7 +219,7 @@ def test_input_after_the_password_is_for_the_command(machines):
 
 def test_a_role_without_the_locks_is_told_what_to_grant():
     denied = '{"errorCode":110,"message":"The request requires user authentication","index":0}'
-    with Stub(lambda _: answer(401, denied)) as stub:
+    with Stub(lambda _: http_response(401, denied)) as stub:
         code, _, error = finished("--no-sync", "--endpoints", stub.url, "lock", "x", "--", "true")
     assert code == 2
     assert b"`kvraftctl role grant ROLE --path '/_locks/*' --readwrite`" in error

@@ -19,11 +19,11 @@ from kvraft_cli.context import Context
 from kvraft_cli.help_text import application_help, command_help, group_help
 from kvraft_cli.table import AUTH, COMMANDS, EXTRA_COMMANDS, GLOBAL_FLAGS, PROGRAM, Group
 from tests.cli.conftest import Stream, kvraftctl
-from tests.support.scripted import Stub, answer
+from tests.support.scripted import Stub, http_response
 
 PROGRAM_WORDS = (sys.executable, "-m", "kvraft_cli.main")
 NODE = {"key": "/k", "value": "é", "createdIndex": 3, "modifiedIndex": 4}
-SET = answer(200, json.dumps({"action": "set", "node": NODE}, ensure_ascii=False))
+SET = http_response(200, json.dumps({"action": "set", "node": NODE}, ensure_ascii=False))
 
 
 def environment(**more):

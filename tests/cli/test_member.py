@@ -5,7 +5,7 @@ import json
 import pytest
 
 from tests.cli.conftest import Ran, kvraftctl
-from tests.support.scripted import Stub, answer
+from tests.support.scripted import Stub, http_response
 
 FIRST = {"id": "1a", "name": "n1", "peerURLs": ["http://a:1", "http://a:2"], "clientURLs": ["u"]}
 NEW = {"id": "4d", "name": "", "peerURLs": ["http://d:1"], "clientURLs": []}
@@ -28,7 +28,7 @@ class Cluster:
 
     def put(self, method, path, status, body=""):
         text = body if isinstance(body, str) else json.dumps(body)
-        self.answers[method, path] = answer(status, text)
+        self.answers[method, path] = http_response(status, text)
 
     def members(self, *members):
         self.put("GET", "/v2/members", 200, {"members": members})
@@ -37,7 +37,9 @@ class Cluster:
         return kvraftctl("--no-sync", "--endpoints", self.stub.url, *words, typed=typed)
 
     def _answer(self, asked):
-        return self.answers.get((asked.method, asked.target), answer(404, "404 page not found\n"))
+        return self.answers.get(
+            (asked.method, asked.target), http_response(404, "404 page not found\n")
+        )
 
 
 @pytest.fixture

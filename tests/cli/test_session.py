@@ -19,7 +19,7 @@ from kvraft_cli.session import Session
 from tests.cli.conftest import closed_url
 from tests.lib.cli.test_http import no_tls
 from tests.server.transport.authority import Authority
-from tests.support.scripted import Stub, answer, by_path
+from tests.support.scripted import Stub, by_path, http_response
 from tests.support.sockets import silent_address
 
 transports = []
@@ -59,7 +59,7 @@ def refused(url):
 
 
 def test_paths_are_cleaned_and_escaped_behind_the_endpoints_own():
-    with Stub(lambda _: answer(200)) as stub:
+    with Stub(lambda _: http_response(200)) as stub:
         api = session(stub.url + "/pre/")
         api.request("GET", "/v2/keys//a b/", query=[("x", "1 2")])
         api.request("PUT", "/v2/keys/../k", b"value=1", FORM)
@@ -73,7 +73,10 @@ def test_paths_are_cleaned_and_escaped_behind_the_endpoints_own():
 
 def test_the_next_endpoint_is_asked_until_one_answers():
     dead = closed_url()
-    with Stub(lambda _: answer(500)) as ill, Stub(lambda _: answer(404, "no")) as well:
+    with (
+        Stub(lambda _: http_response(500)) as ill,
+        Stub(lambda _: http_response(404, "no")) as well,
+    ):
         api = session(dead, ill.url, well.url)
         assert api.request("GET", "/x").body == b"no"
         # and stays the one that is asked
@@ -86,7 +89,7 @@ def test_all_attempts_are_told():
     dead = closed_url()
 
     def by_turn(asked):
-        return answer(int(asked.target.removeprefix("/")))
+        return http_response(int(asked.target.removeprefix("/")))
 
     with Stub(by_turn) as stub:
         for status, text in (
@@ -105,7 +108,7 @@ def test_a_member_that_says_why_it_refuses_is_quoted():
     cause = "etcdserver: no space left on the device of the data directory"
     key = {"errorCode": 300, "message": "Raft Internal Error", "cause": cause, "index": 0}
     for document in (key, {"message": cause}):
-        with Stub(lambda _, said=document: answer(500, said)) as stub:
+        with Stub(lambda _, said=document: http_response(500, said)) as stub:
             api = session(stub.url)
             with pytest.raises(ClusterUnavailable) as caught:
                 api.request("PUT", "/x")
@@ -127,7 +130,7 @@ def test_the_detail_is_numbered():
 
 def slow(_):
     time.sleep(0.2)
-    return answer(200, "late")
+    return http_response(200, "late")
 
 
 def test_header_timeout_names_the_endpoint():
@@ -146,9 +149,9 @@ def test_a_write_that_waits_for_space_is_explained():
 
     def full(asked):
         if asked.target == "/health":
-            return answer(503, '{"health": "false", "reason": "no space"}\n')
+            return http_response(503, '{"health": "false", "reason": "no space"}\n')
         waiting.wait(10)
-        return answer(200, "late")
+        return http_response(200, "late")
 
     with Stub(full) as stub:
         api = session(stub.url, timeout_s=0.5)
@@ -186,9 +189,9 @@ def test_no_endpoints():
 
 def test_redirects_keep_method_body_and_credentials():
     lines = []
-    with Stub(lambda _: answer(200, "here")) as there:
+    with Stub(lambda _: http_response(200, "here")) as there:
         location = there.url + "/else%2F?a=b"
-        with Stub(lambda _: answer(307, Location=location)) as stub:
+        with Stub(lambda _: http_response(307, Location=location)) as stub:
             api = session(stub.url, credentials="al:pw", lines=lines)
             assert api.request("PUT", "/x", b"value=1", FORM).body == b"here"
     (asked,) = there.seen
@@ -212,8 +215,8 @@ def test_redirects_keep_method_body_and_credentials():
 def test_redirects_that_lead_nowhere(location, text):
     def redirect(asked):
         if location is None:
-            return answer(307)
-        return answer(302, Location=stub.url if location == "again" else location)
+            return http_response(307)
+        return http_response(302, Location=stub.url if location == "again" else location)
 
     with Stub(redirect) as stub:
         api = session(stub.url)
@@ -223,7 +226,7 @@ def test_redirects_that_lead_nowhere(location, text):
 
 def members(*urls):
     listed = [{"id": str(n), "name": "n", "clientURLs": list(u)} for n, u in enumerate(urls)]
-    return answer(200, {"members": listed})
+    return http_response(200, {"members": listed})
 
 
 def test_the_members_urls_replace_the_given_ones():
@@ -259,17 +262,17 @@ def test_no_server_to_synchronise_with():
 @pytest.mark.parametrize(
     "bad",
     [
-        answer(404, "no"),
-        answer(500),
-        answer(200, "<html>"),
-        answer(200, "[]"),
-        answer(200, '{"members": [1]}'),
-        answer(200, '{"members": [{"clientURLs": ["http://h:x"]}]}'),
+        http_response(404, "no"),
+        http_response(500),
+        http_response(200, "<html>"),
+        http_response(200, "[]"),
+        http_response(200, '{"members": [1]}'),
+        http_response(200, '{"members": [{"clientURLs": ["http://h:x"]}]}'),
     ],
 )
 def test_old_servers_list_their_members_elsewhere(bad):
     dead = closed_url()
-    peers = answer(200, "http://a:1, http://b:2")
+    peers = http_response(200, "http://a:1, http://b:2")
     with Stub(by_path({"/v2/members": bad, "/v2/peers": peers})) as stub:
         api = session(dead, stub.url)
         api.synchronise()
@@ -282,25 +285,31 @@ HTML = "<html>sign in, please</html>"
 @pytest.mark.parametrize(
     ("listed", "peers"),
     [
-        (answer(200, HTML), answer(200, HTML)),
-        (answer(401, HTML), answer(401, HTML)),
-        (answer(403), answer(403)),
-        (answer(404, "no"), answer(404, "no")),
-        (answer(500), answer(500)),
-        (answer(502, HTML), None),
-        (answer(403), None),
-        (answer(200, "[" * 5000), answer(404)),
-        (answer(200, '{"members": 5}'), answer(404)),
-        (answer(200, '{"members": [{"clientURLs": ["localhost:2379"]}]}'), answer(404)),
-        (answer(200, '{"members": [{"clientURLs": ["http://"]}]}'), answer(200, "a, b")),
-        (answer(200, "{}"), None),
+        (http_response(200, HTML), http_response(200, HTML)),
+        (http_response(401, HTML), http_response(401, HTML)),
+        (http_response(403), http_response(403)),
+        (http_response(404, "no"), http_response(404, "no")),
+        (http_response(500), http_response(500)),
+        (http_response(502, HTML), None),
+        (http_response(403), None),
+        (http_response(200, "[" * 5000), http_response(404)),
+        (http_response(200, '{"members": 5}'), http_response(404)),
+        (
+            http_response(200, '{"members": [{"clientURLs": ["localhost:2379"]}]}'),
+            http_response(404),
+        ),
+        (
+            http_response(200, '{"members": [{"clientURLs": ["http://"]}]}'),
+            http_response(200, "a, b"),
+        ),
+        (http_response(200, "{}"), None),
         (members(), None),
         (members([]), None),
     ],
 )
 def test_the_given_endpoints_stay_where_no_others_are_listed(listed, peers):
     """Something in between may pass on the keys only, and members need not publish any URL."""
-    key = answer(404, '{"errorCode": 100}')
+    key = http_response(404, '{"errorCode": 100}')
     routes = {"/v2/members": listed, "/v2/peers": peers, "/v2/keys/a": key}
     with Stub(lambda asked: routes[asked.target]) as stub:
         api = session(stub.url)
@@ -350,9 +359,9 @@ def test_endpoints_come_in_random_order():
 
 def test_a_password_never_goes_from_https_to_http(tmp_path):
     authority = Authority(tmp_path)
-    found = answer(200, "here")
+    found = http_response(200, "here")
     with Stub(by_path({"/v2/keys/a": found})) as clear:
-        away = answer(307, Location=clear.url + "/v2/keys/a")
+        away = http_response(307, Location=clear.url + "/v2/keys/a")
         routes = {
             "/v2/members": members([clear.url]),
             "/v2/keys/a": found,
@@ -377,7 +386,7 @@ def test_a_password_never_goes_from_https_to_http(tmp_path):
 @pytest.mark.ci
 def test_where_no_member_is_found_the_given_endpoint_goes_on():
     """As curl does: members may advertise names that only they know."""
-    key = answer(200, "here")
+    key = http_response(200, "here")
     unknown = ["http://infra0.invalid:2379", closed_url()]
     with Stub(by_path({"/v2/members": members(unknown), "/v2/keys/a": key})) as stub:
         api = session()

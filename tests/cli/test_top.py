@@ -21,7 +21,7 @@ from kvraft_cli.member_status import (
     with_own_versions,
 )
 from tests.cli.conftest import Stream, kvraftctl
-from tests.support.scripted import Stub, answer, by_path
+from tests.support.scripted import Stub, by_path, http_response
 
 METRICS = """\
 # TYPE kvraft_term gauge
@@ -129,8 +129,8 @@ def test_a_member_with_an_unknown_name_is_found_at_the_given_endpoint():
     away = "http://infra0.invalid:2379"
     listed = [{"id": each, "name": f"n{each}", "clientURLs": [away]} for each in "ab"]
     routes = {
-        "/v2/members": answer(200, {"members": listed}),
-        "/v2/stats/self": answer(200, {"id": "a", "state": "StateLeader"}),
+        "/v2/members": http_response(200, {"members": listed}),
+        "/v2/stats/self": http_response(200, {"id": "a", "state": "StateLeader"}),
     }
     with Stub(by_path(routes)) as stub:
         ran = kvraftctl("--endpoints", stub.url, "top", "--json", "--interval", "0.1")
@@ -218,11 +218,11 @@ def test_one_table_is_printed_without_a_terminal(start_member):
 def test_a_password_goes_only_where_it_is_needed():
     """Members may advertise anything, and list the members without a login."""
     listed = {"id": "1a", "name": "n", "peerURLs": []}
-    routes = {"/v2/members/leader": answer(200, listed)}
+    routes = {"/v2/members/leader": http_response(200, listed)}
 
     def answering(asked):
         members = {"members": [{**listed, "clientURLs": [advertised.url]}]}
-        return by_path({**routes, "/v2/members": answer(200, members)})(asked)
+        return by_path({**routes, "/v2/members": http_response(200, members)})(asked)
 
     with Stub(answering) as advertised, Stub(answering) as given:
         login = ("--endpoints", given.url, "-u", "al:pw")

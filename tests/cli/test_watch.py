@@ -10,9 +10,9 @@ from kvraft.lib.cli.errors import Failure
 from kvraft_cli.commands import watch
 from kvraft_cli.commands.watch import split_key_and_command, start_error_text
 from tests.cli.test_keys import ran_against
-from tests.support.scripted import answer
+from tests.support.scripted import http_response
 
-END = answer(400, '{"errorCode":401,"message":"cleared","cause":"c","index":9}')
+END = http_response(400, '{"errorCode":401,"message":"cleared","cause":"c","index":9}')
 CLEARED = "Error:  401: cleared (c) [9]\n"
 
 
@@ -23,7 +23,7 @@ def keeps_the_handler(monkeypatch):
 
 def event(index, action="set", **fields):
     node = {"key": "/k", "value": f"v{index}", "modifiedIndex": index, **fields}
-    return answer(200, {"action": action, "node": node}, X_Etcd_Index="7")
+    return http_response(200, {"action": action, "node": node}, X_Etcd_Index="7")
 
 
 def indices(made):
@@ -51,7 +51,7 @@ def test_the_first_request(words, target):
 
 
 def test_on_and_on():
-    replies = [answer(200), event(5), event(9, "expire", value=""), answer(200), END]
+    replies = [http_response(200), event(5), event(9, "expire", value=""), http_response(200), END]
     made = ran_against(replies, ["watch", "--forever", "--recursive", "k"])
     assert made[:3] == (4, "[set] /k\nv5\n[expire] /k\n\n", CLEARED)
     assert indices(made) == [0, 0, 6, 10, 10]

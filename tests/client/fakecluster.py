@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple, Self
 from urllib.parse import parse_qs, unquote
 
-from tests.support.scripted import Close, Scripted, Seen, answer, head, resets
+from tests.support.scripted import Close, Scripted, Seen, head, http_response, resets
 
 
 @dataclass(frozen=True)
@@ -208,7 +208,7 @@ class FakeCluster:
     def _send(
         self, writer: asyncio.StreamWriter, status: int, index: int, body: dict[str, Any]
     ) -> None:
-        writer.write(answer(status, body, **self._headers(index)))
+        writer.write(http_response(status, body, **self._headers(index)))
 
 
 def in_scope(key: str, watched: str) -> bool:

@@ -26,7 +26,17 @@ from kvraft.client.responses import ApiResponse
 from kvraft.lib.net.dns_cache import DNS_CACHE
 from tests.client.conftest import InOrder
 from tests.conftest import Run
-from tests.support.scripted import SUCCESS, Act, Scripted, Seen, breaks, head, resets, says, sends
+from tests.support.scripted import (
+    SUCCESS,
+    Act,
+    Scripted,
+    Seen,
+    breaks,
+    head,
+    resets,
+    responds,
+    sends,
+)
 
 BODY = b'{"action":"set","node":{"key":"/a","value":"1"}}'
 
@@ -42,12 +52,14 @@ UNCLEAR: dict[str, Act] = {
     "half a chunk": breaks(head(200) + b"30\r\n" + BODY[:20]),
     "no last chunk": breaks(head(200) + b"%x\r\n%b\r\n" % (len(BODY), BODY)),
     "no HTTP": breaks(b"SSH-2.0-OpenSSH_9.2\r\n\r\n"),
-    "no JSON": says(200, b"<html>Welcome to the hotel</html>"),
-    "an empty success": says(200),
-    "another document": says(200, {"health": "true"}),
-    "unavailable": says(503, b"upstream connect error or disconnect/reset before headers"),
+    "no JSON": responds(200, b"<html>Welcome to the hotel</html>"),
+    "an empty success": responds(200),
+    "another document": responds(200, {"health": "true"}),
+    "unavailable": responds(503, b"upstream connect error or disconnect/reset before headers"),
 }
-OVERLOADED = says(500, {"errorCode": 300, "message": "m", "cause": "etcdserver: too many requests"})
+OVERLOADED = responds(
+    500, {"errorCode": 300, "message": "m", "cause": "etcdserver: too many requests"}
+)
 SILENT: dict[str, Act] = {
     "no answer": sends(b""),
     "no body comes": sends(head(200, length=len(BODY))),
@@ -208,9 +220,9 @@ async def test_a_kept_connection_that_the_server_closes() -> None:
 @pytest.mark.asyncio
 async def test_refusals_end_the_call() -> None:
     refusals = {
-        KeyNotFound: says(404, {"errorCode": 100, "message": "Key not found", "index": 3}),
-        CompareFailed: says(412, {"errorCode": 101, "message": "Compare failed", "index": 3}),
-        Unauthorized: says(401, {"errorCode": 110, "message": "no", "index": 0}),
+        KeyNotFound: responds(404, {"errorCode": 100, "message": "Key not found", "index": 3}),
+        CompareFailed: responds(412, {"errorCode": 101, "message": "Compare failed", "index": 3}),
+        Unauthorized: responds(401, {"errorCode": 110, "message": "no", "index": 0}),
     }
 
     for kind, act in refusals.items():
@@ -236,10 +248,10 @@ async def test_all_endpoints_in_rounds() -> None:
 @pytest.mark.asyncio
 async def test_endpoints_that_members_advertise() -> None:
     def members(*urls: str) -> Act:
-        return says(200, {"members": [{"id": "1", "name": "m", "clientURLs": list(urls)}]})
+        return responds(200, {"members": [{"id": "1", "name": "m", "clientURLs": list(urls)}]})
 
     async with Scripted() as server, Client(server.url, sync_endpoints=True) as client:
-        server.act = says(500)  # who cannot list the members may still serve keys
+        server.act = responds(500)  # who cannot list the members may still serve keys
         with pytest.raises(ReadFailed):
             await client.sync()
         server.act = members("http://a:1/", "https://b:1", "ftp://c:1")

@@ -14,11 +14,11 @@ from kvraft.client.errors import DidNotHappen, OutcomeUnknown, ReadFailed
 from tests.client.conftest import InOrder
 from tests.conftest import Run
 from tests.server.transport.authority import Authority
-from tests.support.scripted import Act, Scripted, breaks, says
+from tests.support.scripted import Act, Scripted, breaks, responds
 
 
 def to(url: str, status: int = 307) -> Act:
-    return says(status, Location=url)
+    return responds(status, Location=url)
 
 
 def test_a_redirect_keeps_method_body_and_credentials_within_the_cluster(run: Run) -> None:
@@ -77,7 +77,7 @@ async def test_a_password_never_goes_from_https_to_http(authority: Authority) ->
             server.act = to(clear.url + "/v2/keys/a")
             assert (await client.get("/a")).value == "1"
         async with Client(server.url, **access) as client:
-            server.act = says(200, {"members": [{"id": "1", "clientURLs": [clear.url]}]})
+            server.act = responds(200, {"members": [{"id": "1", "clientURLs": [clear.url]}]})
             assert await client.sync() == []
             assert client.endpoints == [server.url]
             server.act = to(clear.url + "/v2/auth/users/al")
@@ -161,7 +161,7 @@ async def test_connections_come_from_the_connector_and_go_back_to_it() -> None:
             server.act = breaks(b"")
             with pytest.raises(OutcomeUnknown):
                 await client.set("/a", "2")
-            server.act = says(200, {"action": "get", "node": {"key": "/a", "value": "1"}})
+            server.act = responds(200, {"action": "get", "node": {"key": "/a", "value": "1"}})
             assert (await client.get("/a")).value == "1"  # the limit of one is free again
         assert not connector.closed
 

@@ -5,7 +5,7 @@ import base64
 import pytest
 
 from kvraft.client.store_access import InvalidStoreSettings, StoreAccess
-from tests.support.scripted import Scripted, says
+from tests.support.scripted import Scripted, responds
 
 pytestmark = pytest.mark.asyncio
 
@@ -32,7 +32,7 @@ async def test_unusable_store_settings_are_named(tmp_path):
 
 async def test_a_user_in_the_endpoints_logs_in():
     wanted = "Basic " + base64.b64encode(b"me:p@ss:word").decode()
-    async with Scripted(says(200, {})) as server:
+    async with Scripted(responds(200, {})) as server:
         place = server.url.removeprefix("http://")
         for access in (
             StoreAccess([f"http://me:p%40ss%3Aword@{place}/"]),

@@ -23,7 +23,7 @@ from tests.client.conftest import InOrder
 from tests.client.fakecluster import Change, FakeCluster, Faults, in_scope
 from tests.conftest import Run
 from tests.support.loops import until
-from tests.support.scripted import Scripted, says, sends
+from tests.support.scripted import Scripted, responds, sends
 
 KEY: Final = "/w"
 
@@ -372,7 +372,7 @@ async def test_a_watch_that_never_began_leaves_nothing_behind() -> None:
 @pytest.mark.asyncio
 async def test_what_waiting_cannot_cure_is_raised() -> None:
     refusal = {"errorCode": 110, "message": "no", "cause": "Insufficient", "index": 0}
-    async with Scripted(says(401, refusal)) as server, Client(server.url) as client:
+    async with Scripted(responds(401, refusal)) as server, Client(server.url) as client:
         for after_index, initial in ((None, False), (3, False), (None, True)):
             with pytest.raises(Unauthorized):
                 await anext(client.watch(KEY, after_index=after_index, initial=initial))
@@ -380,7 +380,7 @@ async def test_what_waiting_cannot_cure_is_raised() -> None:
 
 @pytest.mark.asyncio
 async def test_it_says_what_is_wrong() -> None:
-    async with Scripted(says(502, b"bad day")) as server, Client(server.url) as client:
+    async with Scripted(responds(502, b"bad day")) as server, Client(server.url) as client:
         events = client.watch(KEY, after_index=3)
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(anext(events), 0.3)
@@ -407,10 +407,10 @@ async def test_an_outage_is_told_once_for_all_watches(caplog: pytest.LogCaptureF
             await asyncio.wait_for(asyncio.gather(*waiting), 20)
 
         await next_events()
-        cluster.members[0].act = says(502, b"bad day")
+        cluster.members[0].act = responds(502, b"bad day")
         await next_events()
         assert not outages(caplog), "another member has served the watches"
-        cluster.members[1].act = says(503, b"worse")
+        cluster.members[1].act = responds(503, b"worse")
         waiting = [asyncio.ensure_future(value_of(watch)) for watch in watches]
         await until(lambda: outages(caplog))
         for member, act in zip(cluster.members, acts, strict=True):
@@ -433,7 +433,7 @@ async def test_a_member_that_restarts_is_no_outage(
     monkeypatch.setattr(watcher, "OUTAGE_LOG_DELAY_S", 1e6)
     async with FakeCluster() as cluster, Client(cluster.urls) as client:
         member, watch = cluster.members[0], client.watch(KEY, after_index=10)
-        act, member.act = member.act, says(502, b"it restarts")
+        act, member.act = member.act, responds(502, b"it restarts")
         waiting = asyncio.ensure_future(value_of(watch))
         await until(lambda: len(member.seen) > 2)
         member.act = act

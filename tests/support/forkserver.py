@@ -1,7 +1,7 @@
-"""Members that need not load kvraft: forks of a process that has done so.
+"""Starts members quickly, by forking a process that has already imported kvraft.
 
-Loading it is most of what the start of a member costs, and the tests start hundreds. The process
-has no threads and does nothing but fork; a fork calls the server's `main` as the command does.
+Imports take most of a member's startup time, and the tests start hundreds of members. The fork
+server has no threads and only forks; each child calls the server's `main`, as the command does.
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ from typing import IO, Final, NoReturn
 from jepsen_like.cluster.members import KVRAFT, launch
 
 ROOT: Final = Path(__file__).parents[2]
-# With PYTHONSAFEPATH an installed kvraft comes before the sources that lie here.
+# With PYTHONSAFEPATH an installed kvraft takes precedence over this checkout.
 PROGRAM: Final = (
     f"import sys; sys.path.append({str(ROOT)!r}); from tests.support.forkserver import main; main()"
 )
 REQUEST_BYTES: Final = 1 << 20  # flags and environment
-# All modules that servers load, so that edits of the sources meanwhile do not reach the forks.
+# Imported up front, so that editing the sources during a run does not affect the forks.
 LOADED: Final = (
     "kvraft.main",
     "kvraft.server.lifecycle",
@@ -39,64 +39,68 @@ LOADED: Final = (
 
 
 class Fork(subprocess.Popen[bytes]):
-    """A member, with what `subprocess.Popen` offers for a process without pipes."""
+    """A forked member, with the interface of a `subprocess.Popen` that has no pipes."""
 
     def __init__(
         self, arguments: Sequence[str], log: IO[bytes], environment: Mapping[str, str]
     ) -> None:
-        self._child_created = False  # for what it inherits: there is nothing to reap
+        self._child_created = False  # tells Popen that there is no child to reap
         self.args = arguments
         self.stdin = self.stdout = self.stderr = None
         self.returncode = None
         request = json.dumps([arguments[len(KVRAFT) :], dict(environment), os.getcwd()])
-        told, tell = os.pipe()
-        socket.send_fds(_forkserver(), [request.encode()], [log.fileno(), tell])
-        os.close(tell)
-        self._told = os.fdopen(told, "rb", buffering=0)
-        self.pid = int(self._told.readline())
+        status_reader, status_writer = os.pipe()
+        socket.send_fds(_forkserver(), [request.encode()], [log.fileno(), status_writer])
+        os.close(status_writer)
+        self._status_reader = os.fdopen(status_reader, "rb", buffering=0)
+        self.pid = int(self._status_reader.readline())
 
     def poll(self) -> int | None:
-        return self._ended(0)
+        return self._wait_for_status(0)
 
     def wait(self, timeout: float | None = None) -> int:
-        status = self._ended(None if timeout is None else timeout * 1000)
+        status = self._wait_for_status(None if timeout is None else timeout * 1000)
         if status is None:
             assert timeout is not None
             raise subprocess.TimeoutExpired(self.args, timeout)
         return status
 
-    def _ended(self, timeout_ms: float | None) -> int | None:
+    def _wait_for_status(self, timeout_ms: float | None) -> int | None:
         if self.returncode is None:
             poll = select.poll()
-            poll.register(self._told, select.POLLIN)
+            poll.register(self._status_reader, select.POLLIN)
             if poll.poll(timeout_ms):
-                with self._told:
-                    self.returncode = int(self._told.readline())
+                with self._status_reader:
+                    self.returncode = int(self._status_reader.readline())
         return self.returncode
 
 
 def start(
     arguments: Sequence[str], log: IO[bytes], environment: Mapping[str, str]
 ) -> subprocess.Popen[bytes]:
-    """Start a server; one that is not kvraft's, or behind another command, as any program."""
-    loaded_otherwise = any(
+    """Fork a member if possible; start any other command as an ordinary subprocess."""
+    needs_new_interpreter = any(
         name.startswith(("LD_", "PYTHON", "MALLOC_")) and os.environ.get(name) != value
         for name, value in environment.items()
     )
-    if sys.platform != "linux" or loaded_otherwise or tuple(arguments[: len(KVRAFT)]) != KVRAFT:
+    if (
+        sys.platform != "linux"
+        or needs_new_interpreter
+        or tuple(arguments[: len(KVRAFT)]) != KVRAFT
+    ):
         return launch(arguments, log, environment)
     return Fork(arguments, log, environment)
 
 
 @cache
 def _forkserver() -> socket.socket:
-    """The socket for requests; the process behind it ends with this one."""
-    ours, its = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-    with its:
+    """Start the fork server and return its request socket. The server exits with this process."""
+    ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    with theirs:
         process = subprocess.Popen(
-            [sys.executable, "-c", PROGRAM, str(its.fileno())],
+            [sys.executable, "-c", PROGRAM, str(theirs.fileno())],
             cwd=ROOT,
-            pass_fds=[its.fileno()],
+            pass_fds=[theirs.fileno()],
         )
 
     def end() -> None:
@@ -111,7 +115,7 @@ def _forkserver() -> socket.socket:
 
 
 def serve(requests: socket.socket) -> None:
-    """Fork for each request; write the fork's pid into its pipe, and its exit code at the end."""
+    """Fork for each request; write the fork's pid into the pipe, and later the exit code."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the tests
     woken, wake = os.pipe()
     os.set_blocking(wake, False)
@@ -122,48 +126,48 @@ def serve(requests: socket.socket) -> None:
         readable, _, _ = select.select([requests, woken], [], [])
         if woken in readable:
             os.read(woken, 4096)
-            _tell_who_ended(pipes)
+            _report_exits(pipes)
         if requests in readable:
             request, descriptors, _, _ = socket.recv_fds(requests, REQUEST_BYTES, 2)
             if not request:
                 return
-            log, tell = descriptors
+            log, status_writer = descriptors
             pid = os.fork()
             if pid == 0:
                 _become_member(log, *json.loads(request))
             os.close(log)
-            os.write(tell, b"%d\n" % pid)
-            pipes[pid] = tell
+            os.write(status_writer, b"%d\n" % pid)
+            pipes[pid] = status_writer
 
 
-def _tell_who_ended(pipes: dict[int, int]) -> None:
+def _report_exits(pipes: dict[int, int]) -> None:
     while pipes:
         pid, status = os.waitpid(-1, os.WNOHANG)
         if not pid:
             return
-        tell = pipes.pop(pid)
+        status_writer = pipes.pop(pid)
         try:
-            os.write(tell, b"%d\n" % os.waitstatus_to_exitcode(status))
+            os.write(status_writer, b"%d\n" % os.waitstatus_to_exitcode(status))
         except BrokenPipeError:
             pass  # the test has ended
-        os.close(tell)
+        os.close(status_writer)
 
 
 def _become_member(
     log: int, flags: list[str], environment: dict[str, str], directory: str
 ) -> NoReturn:
-    """In the fork: leave nothing of the process that it comes from, and run the server."""
+    """In the child: reset the state inherited from the fork server, and run the member."""
     from kvraft.main import main
 
     signal.set_wakeup_fd(-1)
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     signal.signal(signal.SIGINT, signal.default_int_handler)
-    nowhere = os.open(os.devnull, os.O_RDONLY)
-    for stream, place in enumerate((nowhere, log, log)):
-        os.dup2(place, stream)
+    devnull = os.open(os.devnull, os.O_RDONLY)
+    for stream, source in enumerate((devnull, log, log)):
+        os.dup2(source, stream)
     for descriptor in map(int, os.listdir("/proc/self/fd")):
         if descriptor > 2:
-            with suppress(OSError):  # the one that the list was read from
+            with suppress(OSError):  # the descriptor of listdir itself is closed already
                 os.close(descriptor)
     os.chdir(directory)
     os.environ.clear()

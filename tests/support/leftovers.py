@@ -1,7 +1,7 @@
-"""Ends the programs that a run of the tests leaves behind, however the run itself has ended.
+"""Stops the processes that a test run leaves behind, even if the run was killed.
 
-A run that is killed cannot end its servers. So a small process beside it waits until it is gone,
-then looks for what carries the mark of the run in its environment, and for all that this started.
+A killed run cannot stop its servers. A small watchdog process therefore waits for the run to exit,
+then stops each process that has the run's mark in its environment, and that process's descendants.
 """
 
 from __future__ import annotations
@@ -15,16 +15,16 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
-MARK: Final = "KVRAFT_TESTS"  # in the environment of all that a run starts
-PATIENCE_S: Final = 10.0  # a leader hands over before it ends
+MARK: Final = "KVRAFT_TESTS"  # an environment variable that the run's processes inherit
+GRACE_PERIOD_S: Final = 10.0  # a leader transfers leadership before it exits
 POLL_S: Final = 0.1
 
 
 def end_with_this_process() -> None:
-    """End all that this process starts from now on, directly or not, soon after it."""
+    """Stop all future descendants of this process soon after it exits."""
     if sys.platform != "linux":
         return
-    # A run within a test of another one has a mark of its own.
+    # A nested test run gets its own mark.
     mark = f"{os.getpid()}-{time.time_ns()}"
     unmarked = {name: value for name, value in os.environ.items() if name != MARK}
     os.environ[MARK] = mark
@@ -32,7 +32,7 @@ def end_with_this_process() -> None:
         sys.executable,
         [sys.executable, "-I", "-S", __file__, str(os.getpid()), mark],
         unmarked,
-        # who reads what the run prints does not wait for this process too
+        # otherwise a reader of the run's output would also wait for the watchdog
         file_actions=[
             (os.POSIX_SPAWN_OPEN, stream, os.devnull, os.O_RDWR, 0) for stream in range(3)
         ],
@@ -41,23 +41,23 @@ def end_with_this_process() -> None:
 
 
 def started_with(mark: str) -> set[int]:
-    """The processes with this mark, and all below them: some have an environment of their own."""
+    """The marked processes and their descendants, which may have a different environment."""
     wanted = f"{MARK}={mark}".encode()
     found = set()
     children: dict[int, list[int]] = {}
-    for place in Path("/proc").glob("[0-9]*"):
+    for entry in Path("/proc").glob("[0-9]*"):
         try:
-            parent = int((place / "stat").read_text().rpartition(")")[2].split()[1])
-            children.setdefault(parent, []).append(int(place.name))
-            if wanted in (place / "environ").read_bytes().split(b"\0"):
-                found.add(int(place.name))
+            parent = int((entry / "stat").read_text().rpartition(")")[2].split()[1])
+            children.setdefault(parent, []).append(int(entry.name))
+            if wanted in (entry / "environ").read_bytes().split(b"\0"):
+                found.add(int(entry.name))
         except OSError:
-            continue  # ended meanwhile, or of another user
-    below = list(found)
-    while below:
-        more = set(children.get(below.pop(), ())) - found
+            continue  # already exited, or owned by another user
+    pending = list(found)
+    while pending:
+        more = set(children.get(pending.pop(), ())) - found
         found |= more
-        below += more
+        pending += more
     return found
 
 
@@ -66,21 +66,21 @@ def send(number: int, processes: Iterable[int]) -> None:
         try:
             os.kill(process, number)
         except ProcessLookupError:
-            pass  # ended meanwhile
+            pass  # already exited
 
 
 def main(run: int, mark: str) -> None:
-    """Wait for the end of the run; ask what is left to end, and kill what does not."""
+    """Wait for the run to exit, then stop its processes: first SIGTERM, later SIGKILL."""
     try:
         select.select([os.pidfd_open(run)], [], [])
     except ProcessLookupError:
         pass  # gone already
     left = started_with(mark)
     send(signal.SIGTERM, left)
-    deadline = time.monotonic() + PATIENCE_S
+    deadline = time.monotonic() + GRACE_PERIOD_S
     while left and time.monotonic() < deadline:
         time.sleep(POLL_S)
-        # what has lost its parent may no longer be found by it
+        # an orphan can no longer be found through its parent
         left = {process for process in left if Path(f"/proc/{process}").exists()} | started_with(
             mark
         )

@@ -22,24 +22,24 @@ LOOPS: Final[dict[str, Callable[[], asyncio.AbstractEventLoop]]] = {
 each_loop: Final = pytest.mark.asyncio(loop_factories=list(LOOPS))
 """Runs a coroutine function as a test, on each of the loops."""
 
-PATIENCE_S: Final = 60.0  # on a busy machine
+TIMEOUT_S: Final = 60.0  # on a busy machine
+PATIENCE_S: Final = TIMEOUT_S  # the former name, kept importable
 
 
 async def until(reached: Callable[[], object]) -> None:
-    """Let the loop work until something is so that no event announces."""
-    async with asyncio.timeout(PATIENCE_S):
+    """Poll until a condition holds; for conditions that have no event to wait for."""
+    async with asyncio.timeout(TIMEOUT_S):
         while not reached():  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(0.001)
 
 
 def forget_where_things_were_made() -> None:
-    """Debug mode without its stacks, which took a quarter of the time of tests with an event loop.
+    """Disable debug mode's creation tracebacks, which took 25% of the time of asynchronous tests.
 
-    A loop that is asked says that it is not in debug mode: futures, tasks and handles then keep no
-    stack of where they were made. What debug mode finds, the loop looks for by itself, and goes on
-    to: calls from a wrong thread, callbacks that are coroutines or slow, and where a coroutine was
-    made that nobody awaits. uvloop's handles keep their stack all the same. For it the disk is
-    asked whether each file on it has changed, and none does.
+    `get_debug` returns False, so futures, tasks and handles do not record where they were created.
+    The loop reads its own flag and keeps its checks: calls from the wrong thread, slow callbacks,
+    coroutines used as callbacks, and the origin of coroutines that are never awaited. uvloop's
+    handles still record a traceback, so `linecache` is kept from checking each file for changes.
     """
     asyncio.BaseEventLoop.get_debug = lambda loop: False
     if uvloop is not None:

@@ -1,4 +1,4 @@
-"""Checks of HTML pages: nesting, no foreign resources, data that stays data."""
+"""Checks of HTML pages: correct nesting, no external resources, no inline event handlers."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ class _Checker(HTMLParser):
     def __init__(self) -> None:
         super().__init__(convert_charrefs=True)
         self.open: list[str] = []
-        self.wrong: list[str] = []
+        self.errors: list[str] = []
         self.ids: set[str] = set()
         self.blocks: dict[str, str] = {}
         self._block = ""
@@ -23,10 +23,10 @@ class _Checker(HTMLParser):
         for name, value in values.items():
             local = (value or "").startswith("#")
             if (name in LOADING and not local) or name.startswith("on"):
-                self.wrong.append(f"<{tag} {name}={value!r}>")
+                self.errors.append(f"<{tag} {name}={value!r}>")
         own = values.get("id")
         if own in self.ids:
-            self.wrong.append(f"id {own} twice")
+            self.errors.append(f"id {own} twice")
         if own:
             self.ids.add(own)
         if tag not in VOID:
@@ -41,7 +41,7 @@ class _Checker(HTMLParser):
 
     def handle_endtag(self, tag: str) -> None:
         if not self.open or self.open.pop() != tag:
-            self.wrong.append(f"</{tag}> out of place")
+            self.errors.append(f"</{tag}> out of place")
 
     def handle_data(self, data: str) -> None:
         if self.open and self.open[-1] == "script":
@@ -49,10 +49,10 @@ class _Checker(HTMLParser):
 
 
 def check_page(text: str) -> dict[str, str]:
-    """Assert that all is well; the contents of the script blocks, by their ids."""
+    """Assert that the page is valid, and return the contents of its script blocks by id."""
     assert text.startswith("<!DOCTYPE html>")
     checker = _Checker()
     checker.feed(text)
     checker.close()
-    assert not checker.wrong + checker.open
+    assert not checker.errors + checker.open
     return checker.blocks

@@ -19,7 +19,7 @@ TIMEOUT_S = 30.0  # on a busy machine
 def request(
     method: bytes, target: bytes, body: bytes | None = None, *headers: bytes, host: bytes = HOST
 ) -> bytes:
-    """The bytes of a request; a body is a form unless the headers say something else."""
+    """The bytes of a request; a body is a form unless the headers set another content type."""
     lines = [b"%b %b HTTP/1.1\r\n" % (method, target), host]
     lines += [header + b"\r\n" for header in headers]
     if body is not None:
@@ -49,7 +49,7 @@ class Response(NamedTuple):
         return dict(self.fields)
 
     def header(self, name: str) -> str | None:
-        """The first header of this name, in any spelling."""
+        """The first header of this name, ignoring case."""
         wanted = name.lower().encode()
         return next((value.decode() for key, value in self.fields if key.lower() == wanted), None)
 
@@ -68,7 +68,7 @@ def _parse_head(head: bytes) -> Response:
 
 
 def parse_responses(data: bytes, heads: Container[int] = ()) -> list[Response]:
-    """Parse a series of complete responses; `heads` are the positions of those to HEAD."""
+    """Parse a series of complete responses; `heads` has the positions of responses to HEAD."""
     found: list[Response] = []
     while data:
         head, separator, data = data.partition(b"\r\n\r\n")
@@ -86,7 +86,7 @@ def parse_responses(data: bytes, heads: Container[int] = ()) -> list[Response]:
 
 
 def parse_response(data: bytes, *, head: bool = False) -> Response:
-    """Parse exactly one response; `head`: it is that to a HEAD request."""
+    """Parse exactly one response; set `head` if the request was a HEAD request."""
     (only,) = parse_responses(data, [0] if head else [])
     return only
 

@@ -1,7 +1,7 @@
-"""A server that answers as a test tells it to, byte for byte, and remembers what it was asked.
+"""An HTTP server that sends scripted responses, byte for byte, and records the requests.
 
-`Scripted` is for tests that have an event loop, `Stub` for those that block. Only with answers made
-of bytes can a test break a connection at a chosen moment.
+`Scripted` is for tests that have an event loop, `Stub` for those that block. Responses are raw
+bytes, so that a test can break a connection at any point.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from kvraft.client.loopthread import Portal
 
 
 class Seen(NamedTuple):
-    """One request as it arrived; the headers are found by their names in any spelling."""
+    """A received request. Header names are case-insensitive."""
 
     method: str
     target: str
@@ -33,19 +33,19 @@ class Seen(NamedTuple):
 
 
 Act = Callable[[Seen, asyncio.StreamWriter], Awaitable[None]]
-Answering = Callable[[Seen], bytes | None]
-"""What is sent back, perhaps nothing yet; None hangs up."""
+Responder = Callable[[Seen], bytes | None]
+"""Returns the bytes to send, which may be empty, or None to close the connection."""
 
 
 class Close(Exception):
-    """End the connection in order."""
+    """Raised by an action to close the connection gracefully."""
 
 
 async def read_head(reader: asyncio.StreamReader) -> tuple[str, list[tuple[str, str]]]:
-    """The first line and the headers of a request or an answer."""
+    """The first line and the headers of a request or a response."""
     first = (await reader.readuntil(b"\n")).decode("latin-1").rstrip("\r\n")
     if "HTTP/1." not in first:
-        raise Close(first)  # a client of another protocol may wait for an answer
+        raise Close(first)  # a client of another protocol may wait for a response
     headers = []
     while line := (await reader.readuntil(b"\n")).decode("latin-1").rstrip("\r\n"):
         name, _, value = line.partition(": ")
@@ -53,7 +53,7 @@ async def read_head(reader: asyncio.StreamReader) -> tuple[str, list[tuple[str, 
     return first, headers
 
 
-# --- answers ----------------------------------------------------------------------------
+# --- responses --------------------------------------------------------------------------
 
 
 def head(status: int, length: int | None = None, **headers: object) -> bytes:
@@ -64,27 +64,27 @@ def head(status: int, length: int | None = None, **headers: object) -> bytes:
     return "\r\n".join([*lines, "", ""]).encode()
 
 
-def answer(status: int, body: object = b"", **headers: object) -> bytes:
-    """A whole answer; what is neither text nor bytes is sent as JSON."""
+def http_response(status: int, body: object = b"", **headers: object) -> bytes:
+    """A complete response. A body other than text or bytes is encoded as JSON."""
     text = body if isinstance(body, str | bytes) else json.dumps(body)
     data = text.encode() if isinstance(text, str) else text
     return head(status, len(data), **headers) + data
 
 
-def by_path(routes: dict[str, bytes]) -> Answering:
-    """Answers by path, without the query."""
-    unknown = answer(404, "404 page not found\n")
+def by_path(routes: dict[str, bytes]) -> Responder:
+    """Select the response by path, ignoring the query."""
+    unknown = http_response(404, "404 page not found\n")
     return lambda seen: routes.get(seen.target.partition("?")[0], unknown)
 
 
 # --- what a server does with a request --------------------------------------------------
 
 
-def sends(said: Answering | bytes | None) -> Act:
-    """These bytes, whole answer or not, or what a function says."""
+def sends(source: Responder | bytes | None) -> Act:
+    """Send these bytes, or the function's result. They need not be a complete response."""
 
     async def act(seen: Seen, writer: asyncio.StreamWriter) -> None:
-        text = said(seen) if callable(said) else said
+        text = source(seen) if callable(source) else source
         writer.write(text or b"")
         if text is None or b"Connection: close" in text:
             raise Close
@@ -92,15 +92,15 @@ def sends(said: Answering | bytes | None) -> Act:
     return act
 
 
-def says(status: int, body: object = b"", **headers: object) -> Act:
-    """A whole answer, of which a HEAD request gets the head."""
-    whole = answer(status, body, **headers)
-    begins = whole[: whole.index(b"\r\n\r\n") + 4]
-    return sends(lambda seen: begins if seen.method == "HEAD" else whole)
+def responds(status: int, body: object = b"", **headers: object) -> Act:
+    """Send a complete response, or only its headers for a HEAD request."""
+    whole = http_response(status, body, **headers)
+    headers_only = whole[: whole.index(b"\r\n\r\n") + 4]
+    return sends(lambda seen: headers_only if seen.method == "HEAD" else whole)
 
 
 def breaks(data: bytes = b"") -> Act:
-    """So many bytes of an answer, then the end of the connection."""
+    """Send part of a response, then close the connection."""
 
     async def act(_: Seen, writer: asyncio.StreamWriter) -> None:
         writer.write(data)
@@ -110,30 +110,30 @@ def breaks(data: bytes = b"") -> Act:
 
 
 async def resets(_: Seen, writer: asyncio.StreamWriter) -> None:
-    """Not an end, but an abort."""
+    """Reset the connection."""
     sock: socket.socket = writer.get_extra_info("socket")
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     raise Close
 
 
 RESULT: Final = {"action": "get", "node": {"key": "/a", "value": "1", "modifiedIndex": 7}}
-SUCCESS: Final = says(200, RESULT, X_Etcd_Index=7)
+SUCCESS: Final = responds(200, RESULT, X_Etcd_Index=7)
 
 
 # --- servers ----------------------------------------------------------------------------
 
 
 class Scripted:
-    """Gives each request to `act`, on a free port of this machine."""
+    """Listens on a free local port, and passes each request to `act`."""
 
     def __init__(self, act: Act = SUCCESS, *, tls: ssl.SSLContext | None = None) -> None:
         self.act = act
         self.seen: list[Seen] = []
-        self.connections = 0  # that there have been
+        self.connections = 0  # accepted so far
         self.serving: dict[asyncio.Task[Any], asyncio.StreamWriter] = {}
         self.port = 0
         self._tls = tls
-        self._mistake: Exception | None = None
+        self._failure: Exception | None = None
 
     @property
     def host(self) -> str:
@@ -153,25 +153,25 @@ class Scripted:
             task.cancel()
         if self.serving:
             await asyncio.wait(self.serving)
-        await asyncio.sleep(0)  # sockets are closed a turn of the loop later
-        if self._mistake is not None:
-            raise self._mistake
+        await asyncio.sleep(0)  # sockets are closed in the next loop iteration
+        if self._failure is not None:
+            raise self._failure
 
     async def listen(self) -> None:
-        """On the port that it had before, if there was one."""
+        """Start listening, on the previous port if there was one."""
         self._server = await asyncio.start_server(
             self.serve, "127.0.0.1", self.port, limit=1 << 22, ssl=self._tls
         )
         self.port = self._server.sockets[0].getsockname()[1]
 
     def cut(self) -> None:
-        """Be gone from one moment to the next."""
+        """Stop listening and abort all connections, as in a crash."""
         self._server.close()
         for writer in self.serving.values():
             writer.transport.abort()
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """One connection, to its end."""
+        """Serve one connection until it closes."""
         task = asyncio.current_task()
         assert task is not None
         self.serving[task] = writer
@@ -188,23 +188,23 @@ class Scripted:
         except (Close, OSError, EOFError, asyncio.CancelledError):
             pass
         except Exception as error:
-            self._mistake = error  # an assertion of the test, say
+            self._failure = error  # for example, a failed assertion in the action
         finally:
             del self.serving[task]
             writer.close()
 
     async def take(self, seen: Seen, writer: asyncio.StreamWriter) -> None:
-        """One request."""
+        """Record and handle one request."""
         self.seen.append(seen)
         await self.act(seen, writer)
 
 
 class Stub(Scripted):
-    """A server in a thread of its own; `answering` may block."""
+    """A server in a thread of its own; `responder` may block."""
 
-    def __init__(self, answering: Answering, tls: ssl.SSLContext | None = None) -> None:
+    def __init__(self, responder: Responder, tls: ssl.SSLContext | None = None) -> None:
         async def act(seen: Seen, writer: asyncio.StreamWriter) -> None:
-            text = await asyncio.to_thread(answering, seen)
+            text = await asyncio.to_thread(responder, seen)
             await sends(text)(seen, writer)
 
         super().__init__(act, tls=tls)
@@ -217,3 +217,7 @@ class Stub(Scripted):
 
     def __exit__(self, *_error: object) -> None:
         self._running.close()
+
+
+# Former names, kept importable.
+Answering, answer, says = Responder, http_response, responds

@@ -1,4 +1,4 @@
-"""Sockets for tests of what is served at them."""
+"""Sockets for tests of listeners and connection timeouts."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ async def sockets_at(url: str) -> tuple[socket.socket, ...]:
 
 @contextlib.contextmanager
 def silent_address() -> Iterator[tuple[str, int]]:
-    """An address without answers: its queue is full, so the kernel drops new connections."""
+    """An unresponsive address: its backlog is full, so the kernel drops new connections."""
     with contextlib.ExitStack() as stack:
         listener = stack.enter_context(socket.create_server(("127.0.0.1", 0), backlog=0))
         for _ in range(3):

@@ -7,9 +7,9 @@ import gc
 
 
 def parse(text: str, path: str = "<text>") -> ast.Module:
-    """As `ast.parse`, without a collection of garbage meanwhile.
+    """Like `ast.parse`, but with garbage collection disabled.
 
-    A finalizer that prints a traceback parses the line, too, and Python 3.11 then reports a fault
+    A finalizer that prints a traceback parses the line, too, and Python 3.11 then raises an error
     in the outer call (python/cpython#106905).
     """
     was_enabled = gc.isenabled()

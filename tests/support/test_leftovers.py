@@ -10,7 +10,7 @@ from typing import Final
 
 import pytest
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells who started whom")
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux's /proc")
 
 TIMEOUT_MS: Final = 60_000  # on a busy machine
 RUN: Final = '''
@@ -21,19 +21,19 @@ end_with_this_process()
 sleep = [sys.executable, "-c", "import time; time.sleep(600)"]
 start = f"""
 import subprocess
-below = subprocess.Popen({sleep}, env={{}})
-print(below.pid, flush=True)
-below.wait()
+child = subprocess.Popen({sleep}, env={{}})
+print(child.pid, flush=True)
+child.wait()
 """
-away = subprocess.Popen(sleep, start_new_session=True)
-print(away.pid, flush=True)
+detached = subprocess.Popen(sleep, start_new_session=True)
+print(detached.pid, flush=True)
 subprocess.run([sys.executable, "-c", start], start_new_session=True)
 '''
 
 
 @pytest.mark.ci
-def test_what_a_killed_run_has_started_ends() -> None:
-    """In a session of its own, too, and with an environment that says nothing of the run."""
+def test_descendants_of_a_killed_run_are_stopped() -> None:
+    """This includes processes in a new session, and processes with an empty environment."""
     with subprocess.Popen([sys.executable, "-c", RUN], stdout=subprocess.PIPE, text=True) as run:
         assert run.stdout is not None
         started = [os.pidfd_open(int(run.stdout.readline())) for _ in range(2)]
@@ -41,5 +41,5 @@ def test_what_a_killed_run_has_started_ends() -> None:
     for process in started:
         poll = select.poll()
         poll.register(process, select.POLLIN)
-        assert poll.poll(TIMEOUT_MS), "it still runs"
+        assert poll.poll(TIMEOUT_MS), "the process is still running"
         os.close(process)

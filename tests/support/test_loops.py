@@ -9,7 +9,7 @@ import threading
 from tests.conftest import Run
 
 
-def test_a_call_from_a_wrong_thread_is_refused(run: Run) -> None:
+def test_call_from_the_wrong_thread_is_rejected(run: Run) -> None:
     problems: list[str] = []
 
     def call(loop: asyncio.AbstractEventLoop) -> None:

@@ -11,7 +11,7 @@ from tests.support.syntaxtree import parse
 
 
 class Parsing:
-    """Garbage that parses when it is collected, as a traceback does that is printed then."""
+    """Garbage whose finalizer calls `ast.parse`, as printing a traceback would."""
 
     def __init__(self) -> None:
         self.itself = self
@@ -21,7 +21,7 @@ class Parsing:
 
 
 @pytest.mark.ci
-def test_garbage_does_not_disturb(request: pytest.FixtureRequest) -> None:
+def test_parse_is_safe_from_finalizers_that_parse(request: pytest.FixtureRequest) -> None:
     text = "\n".join(f"a{number} = {number}" for number in range(5000))
     thresholds = gc.get_threshold()
     request.addfinalizer(lambda: gc.set_threshold(*thresholds))

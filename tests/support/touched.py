@@ -1,8 +1,8 @@
-"""`python -m tests.support.touched`: the tests of what has changed since main, for `make check`.
+"""`python -m tests.support.touched`: selects the tests for changes since main, for `make check`.
 
-Tests mirror the packages. A module that has a test file of its name gets this one, any other module
-all tests of its package; a page of the manual has its examples run. What else depends on a change
-shows in `make test` or `make ci`.
+Tests mirror the packages. A module selects the test file of the same name, or else all tests of its
+package. A page of the manual selects its examples. Indirect effects of a change are left to
+`make test` and `make ci`.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ MIRRORS: Final = {
     "benchmarks": Path("tests/benchmarks"),
 }
 ALWAYS: Final = ("tests/test_layering.py", "tests/test_tidy.py")
-# The ground under all packages: members in memory run most of it.
-GROUND: Final = "tests/embedded"
+# For top-level modules, which all packages use: in-memory members exercise most of their code.
+TOP_LEVEL_TESTS: Final = "tests/embedded"
 EXAMPLES: Final = "tests/docs/test_examples.py::test_examples_do_what_the_page_shows"
 
 
@@ -42,14 +42,14 @@ def changed() -> list[str]:
 
 def mirror_of(source: Path) -> Path:
     """The directory with the tests of a source file's package."""
-    place = MIRRORS[source.parts[0]].joinpath(*source.parts[1:-1])
-    while not (ROOT / place).is_dir():
-        place = place.parent
-    return place
+    directory = MIRRORS[source.parts[0]].joinpath(*source.parts[1:-1])
+    while not (ROOT / directory).is_dir():
+        directory = directory.parent
+    return directory
 
 
 def tests_of(file: str) -> str | None:
-    """The argument of pytest for a file of the repository; None if there is no test for it."""
+    """The pytest argument that selects a file's tests, or None if it has no tests."""
     path = Path(file)
     top = path.parts[0]
     if path.suffix == ".md":
@@ -60,11 +60,11 @@ def tests_of(file: str) -> str | None:
         return None if len(path.parts) == 2 else str(path.parent)
     if top not in MIRRORS:
         return None
-    place = mirror_of(path)
-    own = place / f"test_{path.stem}.py"
+    directory = mirror_of(path)
+    own = directory / f"test_{path.stem}.py"
     if (ROOT / own).exists():
         return str(own)
-    return GROUND if place == Path("tests") else str(place)
+    return TOP_LEVEL_TESTS if directory == Path("tests") else str(directory)
 
 
 def touched(files: Iterable[str]) -> list[str]:

@@ -15,11 +15,11 @@ from kvraft.core.mvcc.messages import ANONYMOUS, LeaseGrantRequest, PutRequest
 from kvraft.core.mvcc.store import EXPIRE_LEASES
 from kvraft.embedded.settings import memory_peer_url
 from kvraft.testing import AsyncCluster, Cluster
-from tests.support.loops import PATIENCE_S, until
+from tests.support.loops import TIMEOUT_S, until
 
 
 def post(url: str, path: str, **request: Any) -> Any:
-    response = call(url, "POST", f"/v3/{path}", timeout_s=PATIENCE_S, document=request)
+    response = call(url, "POST", f"/v3/{path}", timeout_s=TIMEOUT_S, document=request)
     assert response.status == 200, response
     return response.body
 

@@ -11,7 +11,7 @@ from kvraft_cli.load_generator import make_server
 from kvraft_cli.mirror.bulk_writer import BulkWriter, put, refresh
 from kvraft_cli.mirror.tree import Entry
 from tests.cli.conftest import closed_url
-from tests.support.scripted import Scripted, breaks, says
+from tests.support.scripted import Scripted, breaks, responds
 
 pytestmark = pytest.mark.asyncio
 
@@ -73,7 +73,7 @@ async def test_sent_writes_count_after_their_task_was_cancelled(start_member):
 
 
 async def test_connections_are_kept_and_get_the_password():
-    async with Scripted(says(201, DONE)) as server, writer_to(server.url) as writer:
+    async with Scripted(responds(201, DONE)) as server, writer_to(server.url) as writer:
         assert await writer.write([PUT]) == [True]
         puts = [put("/b", Entry("2"), 5, new=False)] * 9
         assert await writer.write(puts) == await writer.write(puts) == [True] * 9
@@ -86,10 +86,10 @@ async def test_connections_are_kept_and_get_the_password():
 @pytest.mark.parametrize(
     "act",
     [
-        says(412, {"errorCode": 105, "message": "Key already exists", "index": 1}),
-        says(401, {"message": "Insufficient credentials"}),
-        says(307, Location="http://127.0.0.1:1/"),
-        says(429),
+        responds(412, {"errorCode": 105, "message": "Key already exists", "index": 1}),
+        responds(401, {"message": "Insufficient credentials"}),
+        responds(307, Location="http://127.0.0.1:1/"),
+        responds(429),
     ],
 )
 async def test_a_refusal_is_for_the_client_to_explain(act):
@@ -99,10 +99,10 @@ async def test_a_refusal_is_for_the_client_to_explain(act):
 @pytest.mark.parametrize(
     "act",
     [
-        says(500, "no"),
-        says(503, {"errorCode": 300, "cause": "etcdserver: request timed out"}),
-        says(200, "<html>"),
-        says(204),
+        responds(500, "no"),
+        responds(503, {"errorCode": 300, "cause": "etcdserver: request timed out"}),
+        responds(200, "<html>"),
+        responds(204),
         breaks(b"HTTP/1.1 201 Created\r\n"),
         breaks(b"nonsense\r\n\r\n"),
         breaks(),
@@ -128,7 +128,7 @@ async def test_a_server_that_is_silent_or_away(monkeypatch):
 
 async def test_a_connection_that_ends_is_replaced():
     async with (
-        Scripted(says(201, DONE, Connection="close")) as server,
+        Scripted(responds(201, DONE, Connection="close")) as server,
         writer_to(server.url) as writer,
     ):
         assert [await writer.write([PUT]) for _ in range(6)] == [[True]] * 6

@@ -16,7 +16,7 @@ from kvraft_cli.mirror import store_io
 from kvraft_cli.mirror.engine import Mirror, MirrorSettings
 from kvraft_cli.mirror.tree import DifferenceKind, compare, flatten
 from tests.cli.mirror.server import Server
-from tests.support.loops import PATIENCE_S
+from tests.support.loops import TIMEOUT_S
 
 pytestmark = pytest.mark.asyncio
 
@@ -67,7 +67,7 @@ class Pair:
             await self.mirror.stop()
 
     async def until(self, what):
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             while not await what():  # noqa: ASYNC110
                 await asyncio.sleep(0.005)
 

@@ -17,7 +17,7 @@ from kvraft_cli.mirror import store_io
 from kvraft_cli.mirror.export_file import records_of, sort_records
 from kvraft_cli.mirror.store_io import Listing, RecordListing
 from kvraft_cli.mirror.tree import Entry, flatten
-from tests.support.scripted import Stub, answer
+from tests.support.scripted import Stub, http_response
 
 NAMES = st.text(min_size=1, max_size=4).map(lambda name: name.replace("/", "|").replace(".", "|"))
 KEYS = st.lists(NAMES, min_size=1, max_size=3).map(lambda names: "/" + "/".join(names))
@@ -96,7 +96,7 @@ def test_incomplete_listings_are_noticed(text):
 @pytest.mark.asyncio
 async def test_a_listing_written_anew_is_read_as_a_whole():
     body = json.dumps({"action": "get", "node": {"dir": True, "nodes": [LISTING["node"]]}})
-    with Stub(lambda _: answer(200, body, X_Etcd_Index="7")) as stub:
+    with Stub(lambda _: http_response(200, body, X_Etcd_Index="7")) as stub:
         async with Client(stub.url) as client:
             tree = await read_tree(client, "/")
     assert tree == ({"/a": Entry("x")}, 7)

@@ -14,7 +14,7 @@ import pytest
 from jepsen_like.cluster.config import HARNESSED
 from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.faults.steps import heal, wait_until_all_vote
-from tests.support.scripted import Act, Scripted, answer, sends
+from tests.support.scripted import Act, Scripted, http_response, sends
 
 
 async def injected_after(
@@ -23,7 +23,7 @@ async def injected_after(
     """The responses that the members had left when the harness was ready for the next injection."""
 
     def serves(texts: deque[str]) -> Act:
-        return sends(lambda _: answer(200, texts.popleft() if len(texts) > 1 else texts[0]))
+        return sends(lambda _: http_response(200, texts.popleft() if len(texts) > 1 else texts[0]))
 
     async with AsyncExitStack() as stack:
         members = [Scripted(serves(texts)) for texts in metrics.values()]

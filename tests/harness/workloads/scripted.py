@@ -43,7 +43,7 @@ class OneMember:
 
 def answer(status: int, document: object, index: int = 9) -> bytes:
     """A complete response with a JSON document, or with these bytes."""
-    return scripted.answer(status, document, X_Etcd_Index=index)
+    return scripted.http_response(status, document, X_Etcd_Index=index)
 
 
 def stream(*documents: Any, index: int = 9) -> bytes:

@@ -16,7 +16,7 @@ from kvraft.layers.confd.settings import ConfdSettings
 from kvraft.lib.net.srv import SrvLookupError, SrvRecord
 from tests.layers.confd.fakes import FakeStore, resource, updater_for
 from tests.server.transport.authority import Authority
-from tests.support.scripted import Stub, answer
+from tests.support.scripted import Stub, http_response
 
 LISTING = {
     "action": "get",
@@ -89,8 +89,8 @@ def test_a_missing_directory_or_a_skipped_key_does_not_delay_exec(tmp_path, valu
 def strict(seen):
     """A store that wants a password."""
     if seen.headers.get("authorization") == f"Basic {base64.b64encode(b'me:word').decode()}":
-        return answer(200, LISTING, X_Etcd_Index=5)
-    return answer(401, {"message": "Insufficient credentials"})
+        return http_response(200, LISTING, X_Etcd_Index=5)
+    return http_response(401, {"message": "Insufficient credentials"})
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from kvraft.lib.cli import http
 from kvraft.lib.cli.errors import DeadlineExceeded, HeaderTimeout, TransportError
 from kvraft.lib.cli.http import Transport
 from kvraft.lib.cli.url import Url, parse_url
-from tests.support.scripted import Stub, answer, head
+from tests.support.scripted import Stub, head, http_response
 
 
 def no_tls():
@@ -33,7 +33,7 @@ def transport_error(call):
 
 
 def test_request_is_sent_and_response_is_parsed(transport):
-    with Stub(lambda _: answer(201, b"\xff", X_Etcd_Index="5")) as stub:
+    with Stub(lambda _: http_response(201, b"\xff", X_Etcd_Index="5")) as stub:
         reply = transport.exchange(
             "PUT",
             parse_url(f"{stub.url}/a%20b?x=1"),
@@ -53,12 +53,12 @@ def test_request_is_sent_and_response_is_parsed(transport):
 
 
 def test_a_connection_that_the_server_closed_is_replaced(transport):
-    with Stub(lambda _: answer(200, Connection="close")) as stub:
+    with Stub(lambda _: http_response(200, Connection="close")) as stub:
         get(transport, stub.url)
         get(transport, stub.url)
     assert stub.connections == 2
 
-    with Stub(lambda _: answer(200)) as stub:
+    with Stub(lambda _: http_response(200)) as stub:
         get(transport, stub.url)
         # The server closes the connection; the client must detect that before it sends.
         for writer in [*stub.serving.values()]:  # a copy: the server thread modifies the dict
@@ -70,7 +70,7 @@ def test_a_connection_that_the_server_closed_is_replaced(transport):
 
 def test_oversized_response_is_rejected(transport, monkeypatch):
     monkeypatch.setattr(http, "MAX_RESPONSE_BYTES", 10)
-    with Stub(lambda _: answer(200, "x" * 11)) as stub:
+    with Stub(lambda _: http_response(200, "x" * 11)) as stub:
         assert transport_error(lambda: get(transport, stub.url)).text == "the response is too large"
 
 
@@ -101,7 +101,7 @@ def test_dns_lookup_time_does_not_count_toward_timeouts(transport, monkeypatch):
         return socket.getaddrinfo("127.0.0.1", port, type=socket.SOCK_STREAM)
 
     monkeypatch.setattr("kvraft.lib.net.lookup.look_up", slow)
-    with Stub(lambda _: answer(200, "here")) as stub:
+    with Stub(lambda _: http_response(200, "here")) as stub:
         url = f"http://slow.invalid:{stub.host.rpartition(':')[2]}"
         deadline = time.monotonic() + 100
         for _ in range(2):
@@ -151,14 +151,14 @@ def test_header_timeout_does_not_apply_to_the_body(transport):
 
 
 def test_url_credentials_are_sent_as_basic_auth(transport):
-    with Stub(lambda _: answer(200)) as stub:
+    with Stub(lambda _: http_response(200)) as stub:
         get(transport, stub.url.replace("//", "//al:pw@"))
         transport.close()
     assert stub.seen[0].headers["authorization"] == "Basic YWw6cHc="
 
 
 def test_only_a_read_is_repeated_when_an_idle_connection_closes(transport):
-    with Stub(lambda _: None if len(stub.seen) % 2 == 0 else answer(200)) as stub:
+    with Stub(lambda _: None if len(stub.seen) % 2 == 0 else http_response(200)) as stub:
         assert [get(transport, stub.url).status for _ in range(2)] == [200, 200]
         transport_error(lambda: transport.exchange("PUT", parse_url(stub.url)))
     assert [seen.method for seen in stub.seen] == ["GET", "GET", "GET", "PUT"]
@@ -171,7 +171,7 @@ def test_cached_addresses_survive_dns_outage_but_not_name_removal(transport, mon
         return system("127.0.0.1", port, **how)
 
     system, errors = socket.getaddrinfo, []
-    with Stub(lambda _: answer(200, Connection="close")) as stub:
+    with Stub(lambda _: http_response(200, Connection="close")) as stub:
         monkeypatch.setattr(socket, "getaddrinfo", resolve)
         monkeypatch.setattr(http, "DNS_FRESH_S", 0)
         url = f"http://store.invalid:{stub.port}"

@@ -13,7 +13,7 @@ from kvraft.lib.cli.http import Transport
 from kvraft.lib.cli.tls import TlsFiles, make_context
 from kvraft.lib.cli.url import parse_url
 from tests.server.transport.authority import Authority
-from tests.support.scripted import Stub, answer
+from tests.support.scripted import Stub, http_response
 
 
 class Files(NamedTuple):
@@ -81,7 +81,7 @@ def test_invalid_certificate_or_mismatched_key_is_rejected(files, tmp_path):
 
 
 def test_mutual_tls_succeeds_and_reuses_the_connection(files):
-    with Stub(lambda _: answer(200, "safe"), files.server) as stub:
+    with Stub(lambda _: http_response(200, "safe"), files.server) as stub:
         transport = Transport(lambda: make_context(TlsFiles(files.ca, files.cert, files.key)))
         for _ in range(2):
             assert transport.exchange("GET", parse_url(stub.url)).body == b"safe"
@@ -99,7 +99,7 @@ def failure(url, files):
 
 
 def test_unknown_ca_wrong_host_or_missing_client_certificate_fails(files):
-    with Stub(lambda _: answer(200), files.server) as stub:
+    with Stub(lambda _: http_response(200), files.server) as stub:
         wrong_ca = TlsFiles(files.other_ca, files.cert, files.key)
         assert failure(stub.url, wrong_ca) == "x509: certificate signed by unknown authority"
         known = TlsFiles(files.ca, files.cert, files.key)
@@ -110,7 +110,7 @@ def test_unknown_ca_wrong_host_or_missing_client_certificate_fails(files):
 
 
 def test_https_to_a_plain_http_server_fails(files):
-    with Stub(lambda _: answer(200)) as stub:
+    with Stub(lambda _: http_response(200)) as stub:
         url = stub.url.replace("http:", "https:")
         text = "tls: first record does not look like a TLS handshake"
         assert failure(url, TlsFiles(files.ca, "", "")) in (text, "EOF")

@@ -11,7 +11,7 @@ from kvraft.lib.http import blocking
 from kvraft.lib.http.blocking import Connection
 from kvraft.lib.http.message import ConnectError, ConnectionLost, ReadTimeout
 from tests.server.transport.authority import Authority
-from tests.support.scripted import Stub, answer, sends
+from tests.support.scripted import Stub, http_response, sends
 
 READ_TIMEOUT_S = 60  # longer than any test takes
 
@@ -32,7 +32,7 @@ def error_message(call, kind):
 
 
 def test_request_is_sent_and_response_is_parsed():
-    with Stub(lambda _: answer(404, "none", X="5")) as stub:
+    with Stub(lambda _: http_response(404, "none", X="5")) as stub:
         connection = blocking.get(stub.url, "/a?b=c", READ_TIMEOUT_S, [("A", "b")])
         assert connection.response.status == 404
         assert (b"X", b"5") in connection.response.fields
@@ -79,7 +79,7 @@ def test_truncated_or_malformed_response_raises_connection_lost(sent, text):
 
 
 def test_connection_is_reused_for_sequential_requests():
-    with Stub(lambda seen: answer(200, seen.target)) as stub:
+    with Stub(lambda seen: http_response(200, seen.target)) as stub:
         host, port = stub.host.split(":")
         sock = blocking.connect(blocking.addresses_of(host, int(port)), READ_TIMEOUT_S)
         with closing(Connection(sock)) as connection:
@@ -98,7 +98,7 @@ def test_early_error_response_is_read_while_still_sending():
     def reject():
         with theirs:
             theirs.recv(1)
-            theirs.sendall(answer(413, "too much", Connection="close"))
+            theirs.sendall(http_response(413, "too much", Connection="close"))
             theirs.shutdown(socket.SHUT_RD)  # further sends fail
 
     thread = threading.Thread(target=reject)
@@ -123,7 +123,7 @@ def test_unresponsive_server_raises_read_timeout():
 
 def test_server_certificate_is_verified(tmp_path):
     authority = Authority(tmp_path)
-    with Stub(lambda _: answer(200, "safe"), authority.server_context()) as stub:
+    with Stub(lambda _: http_response(200, "safe"), authority.server_context()) as stub:
         known = blocking.get(stub.url, "/", READ_TIMEOUT_S, context=authority.context())
         assert body_of(known) == b"safe"
         message = error_message(lambda: get(stub.url), ConnectError)

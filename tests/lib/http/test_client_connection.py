@@ -11,7 +11,7 @@ from kvraft.lib.http.message import ConnectionLost
 from kvraft.lib.http.pool import Pool
 from kvraft.lib.net.tls import client_context
 from tests.server.transport.authority import Authority
-from tests.support.loops import PATIENCE_S, each_loop
+from tests.support.loops import TIMEOUT_S, each_loop
 from tests.support.scripted import Close, Scripted
 
 
@@ -26,17 +26,17 @@ async def test_a_body_without_a_length_needs_close_notify(tmp_path, close_notify
         raise Close
 
     async def by_pool():
-        stream = await pool.open(server.url, b"GET / HTTP/1.1\r\n\r\n", PATIENCE_S)
+        stream = await pool.open(server.url, b"GET / HTTP/1.1\r\n\r\n", TIMEOUT_S)
         assert await stream.read() == b"body"
         received.set()
         return await stream.read()
 
     async def by_blocking():
-        connection = await asyncio.to_thread(blocking.get, server.url, "/", PATIENCE_S, (), context)
+        connection = await asyncio.to_thread(blocking.get, server.url, "/", TIMEOUT_S, (), context)
         with closing(connection):
-            assert await asyncio.to_thread(connection.read, PATIENCE_S) == b"body"
+            assert await asyncio.to_thread(connection.read, TIMEOUT_S) == b"body"
             received.set()
-            return await asyncio.to_thread(connection.read, PATIENCE_S)
+            return await asyncio.to_thread(connection.read, TIMEOUT_S)
 
     authority = Authority(tmp_path)
     context = client_context(str(authority.file))

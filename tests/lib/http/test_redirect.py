@@ -8,7 +8,7 @@ from kvraft import DidNotHappen, SyncClient
 from kvraft.lib.http.redirect import redirect_url
 from kvraft.server.bootstrap.discovery_client import DiscoveryClient, ServiceUnreachable
 from tests.cli.test_session import session
-from tests.support.scripted import RESULT, Scripted, Stub, answer, says, sends
+from tests.support.scripted import RESULT, Scripted, Stub, http_response, responds, sends
 
 # In Latin-1, bytes of these characters are line ends or spaces.
 KEYS = ("/Åland", "/voilà", "/日本 語", "/a\u2028b", "/a;")
@@ -26,7 +26,7 @@ INVALID = (
 def like_nginx(seen):
     """Redirect to the decoded path."""
     if seen.target.startswith("/moved"):
-        return answer(200, RESULT, X_Etcd_Index=7)
+        return http_response(200, RESULT, X_Etcd_Index=7)
     path = unquote_to_bytes(seen.target.partition("?")[0])
     location = b"http://%b/moved%b" % (seen.headers["host"].encode(), path)
     return b"HTTP/1.1 307 Moved\r\nLocation: %b\r\nContent-Length: 0\r\n\r\n" % location
@@ -50,7 +50,7 @@ async def test_the_discovery_client_reads_the_same_token():
     ):
         assert await client.size() == 1
         assert unquote(server.seen[-1].target) == "/moved/Åland/_config/size"
-        server.act = says(307, Location=INVALID[0])
+        server.act = responds(307, Location=INVALID[0])
         with pytest.raises(ServiceUnreachable, match="cannot follow the redirect"):
             await client.size()
 
@@ -63,7 +63,7 @@ def test_invalid_locations(location):
 
 def test_an_invalid_location_is_a_client_error():
     with (
-        Stub(lambda _: answer(307, Location=INVALID[0])) as stub,
+        Stub(lambda _: http_response(307, Location=INVALID[0])) as stub,
         SyncClient(stub.url) as client,
         pytest.raises(DidNotHappen, match="cannot follow the redirect"),
     ):

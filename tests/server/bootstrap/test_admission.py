@@ -15,7 +15,7 @@ from kvraft.server.bootstrap.peer_documents import CALLERS_PATH
 from kvraft.server.bootstrap.running_cluster import JoinError
 from tests.cli.conftest import closed_url
 from tests.server.bootstrap.helpers import no_context, parsed
-from tests.support.scripted import Scripted, answer, sends
+from tests.support.scripted import Scripted, http_response, sends
 
 CLUSTER = 0xC1
 OWN_URL = closed_url()
@@ -50,19 +50,19 @@ class FakeCluster(Scripted):
 
     def answer(self, seen):
         if seen.target == "/members":
-            return answer(200, self.members, X_Etcd_Cluster_Id="c1")
+            return http_response(200, self.members, X_Etcd_Cluster_Id="c1")
         if seen.target == "/v2/members/leader":
             if not self.has_leader:
-                return answer(503, {"message": "During election"})
-            return answer(200, {**self.members[0], "id": "5"})
+                return http_response(503, {"message": "During election"})
+            return http_response(200, {**self.members[0], "id": "5"})
         if seen.target in self.documents:
-            return answer(200, self.documents[seen.target])
+            return http_response(200, self.documents[seen.target])
         if str(seen) == "GET /v2/members":
-            return answer(
+            return http_response(
                 200, {"members": [{**one, "id": f"{one['id']:x}"} for one in self.members]}
             )
         if seen.method == "GET":
-            return answer(404)
+            return http_response(404)
         if seen.target.startswith("/v2/keys/"):
             return self.reserve(seen)
         if (refusal := self.intercept(seen.method)) is not None:
@@ -77,21 +77,23 @@ class FakeCluster(Scripted):
         given = parse_qs(f"{seen.target.partition('?')[2]}&{seen.body.decode()}")
         if given.get("prevValue", [None]) != [self.reserved_by]:
             code = 101 if "prevValue" in given else 105
-            return answer(412, {"errorCode": code, "message": "no"})
+            return http_response(412, {"errorCode": code, "message": "no"})
         (self.reserved_by,) = given["value"]
-        return answer(200, {"action": "set", "node": {"key": "/k", "value": self.reserved_by}})
+        return http_response(
+            200, {"action": "set", "node": {"key": "/k", "value": self.reserved_by}}
+        )
 
     def change(self, seen):
         if seen.method == "DELETE":
             gone = int(seen.target.rpartition("/")[2], 16)
             self.members = [one for one in self.members if one["id"] != gone]
-            return answer(204)
+            return http_response(204)
         urls = json.loads(seen.body)["peerURLs"]
         if any(set(urls) & set(one["peerURLs"]) for one in self.members):
-            return answer(409, {"message": "etcdserver: peerURL exists"})
+            return http_response(409, {"message": "etcdserver: peerURL exists"})
         new = 100 + len(self.seen)
         self.members.append({"id": new, "peerURLs": urls})
-        return answer(201, {"id": f"{new:x}", "peerURLs": urls})
+        return http_response(201, {"id": f"{new:x}", "peerURLs": urls})
 
     def changes(self):
         return [seen.method for seen in self.seen if seen.method in ("POST", "DELETE")]
@@ -134,7 +136,7 @@ async def test_it_waits_while_others_join(caplog):
     caplog.set_level("INFO")
     async with FakeCluster() as cluster:
         count = 2 * ADMISSION_ATTEMPTS
-        refusals = [answer(500, {"message": "Internal Server Error"})] * count
+        refusals = [http_response(500, {"message": "Internal Server Error"})] * count
         cluster.intercept = lambda _: refusals.pop() if refusals else None
         await _admit(cluster.url)
         assert cluster.changes() == ["POST"] * (count + 1)
@@ -167,7 +169,7 @@ async def test_with_an_initial_cluster_the_wait_has_no_limit(monkeypatch):
 @pytest.mark.usefixtures("_one_round")
 async def test_joining_a_cluster_that_adds_no_member_fails():
     async with FakeCluster() as cluster:
-        cluster.intercept = lambda _: answer(500, {"message": "Internal Server Error"})
+        cluster.intercept = lambda _: http_response(500, {"message": "Internal Server Error"})
         with pytest.raises(
             JoinError, match=r"cannot join the cluster within 60 s: .*Internal Server Error"
         ):
@@ -205,7 +207,11 @@ async def test_the_password_comes_from_a_url_or_a_file(tmp_path):
 
         def authorize(_):
             given = cluster.seen[-1].headers.get("authorization")
-            return None if given == root else answer(401, {"message": "Insufficient credentials"})
+            return (
+                None
+                if given == root
+                else http_response(401, {"message": "Insufficient credentials"})
+            )
 
         cluster.intercept = authorize
         with pytest.raises(
@@ -269,7 +275,7 @@ async def test_a_balancer_may_send_every_other_request_to_the_joining_member():
 
         def balanced(seen):
             dead = seen.target.startswith("/v2/") and next(turns)
-            return answer(502) if dead else cluster.answer(seen)
+            return http_response(502) if dead else cluster.answer(seen)
 
         cluster.act = sends(balanced)
         joined = await _admit(cluster.url)

@@ -30,7 +30,7 @@ from kvraft.server.discovery import limits as discovery_limits
 from tests.server.bootstrap.helpers import shown
 from tests.server.discovery.world import World
 from tests.server.transport.authority import Authority
-from tests.support.scripted import Scripted, answer, sends
+from tests.support.scripted import Scripted, http_response, sends
 
 pytestmark = pytest.mark.asyncio
 FORWARD = object()
@@ -65,14 +65,14 @@ async def scripted(script):
         yield server.url
 
 
-def http_response(status, body=b"", index=7):
-    return answer(status, body, X_Etcd_Index=index)
+def etcd_response(status, body=b"", index=7):
+    return http_response(status, body, X_Etcd_Index=index)
 
 
 async def forwarded(world, request):
     """The response of the service to a request."""
     reply = await world.request(request.method, request.target, request.body.decode() or None)
-    return http_response(reply.status, reply.body, int(reply.header("X-Etcd-Index")))
+    return etcd_response(reply.status, reply.body, int(reply.header("X-Etcd-Index")))
 
 
 def intercepting(world, fault):
@@ -378,7 +378,7 @@ async def test_no_discovery_service(world, path):
     ],
 )
 async def test_unusable_responses(body):
-    async with Scripted(sends(http_response(200, body))) as server:
+    async with Scripted(sends(etcd_response(200, body))) as server:
         url = server.url
         lines = shown(await error_of(join(url, 0)))
     bad_size = "discovery: size key is bad"
@@ -387,7 +387,7 @@ async def test_unusable_responses(body):
 
 async def test_an_oversized_response():
     async with Scripted(
-        sends(http_response(200, b"x" * (start_limits.DISCOVERY_MAX_RESPONSE_BYTES + 1)))
+        sends(etcd_response(200, b"x" * (start_limits.DISCOVERY_MAX_RESPONSE_BYTES + 1)))
     ) as server:
         url = server.url
         error = await error_of(join(url, 0))
@@ -407,8 +407,8 @@ async def test_a_request_times_out():
 @pytest.mark.parametrize(
     "answer",
     [
-        http_response(500, {"errorCode": 300, "message": "Raft Internal Error"}),
-        http_response(503),
+        etcd_response(500, {"errorCode": 300, "message": "Raft Internal Error"}),
+        etcd_response(503),
         b"HTTP/1.1 307 X\r\nLocation: /elsewhere\r\nContent-Length: 0\r\n\r\n",
         b"HTTP/1.1 301 X\r\nLocation: /elsewhere\r\nContent-Length: 0\r\n\r\n",
         None,
@@ -460,7 +460,7 @@ async def test_urls_of_no_use(url, text):
 
 async def test_a_service_that_is_down_is_retried(world, logged):
     path = await world.new(1)
-    failures = iter([None, http_response(502), http_response(500), http_response(503)] * 2)
+    failures = iter([None, etcd_response(502), etcd_response(500), etcd_response(503)] * 2)
     sleeps = Sleeps()
     async with intercepting(world, lambda _: next(failures, FORWARD)) as base:
         assert await join(base + path, 0, timing=sleeps.timing) == f"m0={peer(0)}"
@@ -693,7 +693,7 @@ async def test_random_responses_cause_only_expected_errors(bodies, status):
     turns = itertools.cycle(bodies)
 
     async def script(request):
-        return http_response(status, next(turns))
+        return etcd_response(status, next(turns))
 
     async with scripted(script) as url, DiscoveryClient(url) as client:
         for operation in (

@@ -24,7 +24,7 @@ from kvraft.server.bootstrap.running_cluster import (
     members_to_dial,
 )
 from kvraft.server.transport.handshake import UPGRADE_RESPONSE
-from tests.support.scripted import Scripted, answer, breaks, head, says, sends
+from tests.support.scripted import Scripted, breaks, head, http_response, responds, sends
 
 pytestmark = pytest.mark.asyncio
 
@@ -56,7 +56,7 @@ class FakePeer(Scripted):
         if self.silent:
             return b""
         if seen.target == CALLERS_PATH and not self.is_kvraft:
-            return answer(404)
+            return http_response(404)
         if seen.target == "/raft/stream":
             return self.stream
         document = {"etcdserver": "2.3.8", "etcdcluster": self.version}
@@ -64,7 +64,9 @@ class FakePeer(Scripted):
             document = self.members
         elif seen.target == CALLERS_PATH:
             document = {"callers": self.callers}
-        return answer(200, document if self.raw is None else self.raw, X_Etcd_Cluster_Id="c1")
+        return http_response(
+            200, document if self.raw is None else self.raw, X_Etcd_Cluster_Id="c1"
+        )
 
 
 @pytest_asyncio.fixture
@@ -236,7 +238,7 @@ async def test_documents_in_every_form():
     chunks = b"5\r\nxxxxx\r\nf\r\n" + BODY[5:] + b"\r\n0\r\n\r\n"
     async with Scripted() as peer:
         for act in (
-            says(200, BODY, X_Etcd_Cluster_ID="c1"),
+            responds(200, BODY, X_Etcd_Cluster_ID="c1"),
             sends(head(200, X_Etcd_Cluster_ID="c1") + chunks),
             breaks(b"HTTP/1.1 200 OK\r\nX-Etcd-Cluster-ID: c1\r\n\r\n" + BODY),
         ):
@@ -251,16 +253,16 @@ async def test_malformed_documents_are_refused():
     async with Scripted() as peer:
         for act in (
             breaks(),
-            breaks(answer(200, BODY)[:-1]),
+            breaks(http_response(200, BODY)[:-1]),
             breaks(b"HTTP/1.1 200 OK\r\n"),
             sends(b"SSH-2.0-OpenSSH_9.2\r\n"),
             sends(b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: x\r\nConnection: upgrade\r\n\r\n"),
-            says(200, too_long),
+            responds(200, too_long),
             breaks(b"HTTP/1.1 200 OK\r\n\r\n" + too_long),
         ):
             peer.act = act
             with pytest.raises(ValueError, match="response"):
                 await fetch(peer.url, "/members", None, MAX_BYTES)
-        peer.act = says(404, BODY)
+        peer.act = responds(404, BODY)
         with pytest.raises(NotServed):
             await fetch(peer.url, "/members", None, MAX_BYTES)

@@ -16,7 +16,7 @@ from kvraft.server.discovery.service import DOCUMENTATION_URL, RateLimit
 from tests.server.discovery.world import TOKEN, World
 from tests.support.loops import until
 from tests.support.raw_http import request
-from tests.support.scripted import Scripted, answer, breaks, head, sends
+from tests.support.scripted import Scripted, breaks, head, http_response, sends
 
 pytestmark = pytest.mark.asyncio
 
@@ -417,7 +417,7 @@ async def test_without_a_store():
 
 
 async def test_a_store_that_forgets_how_to_delete():
-    script = sends(lambda seen: answer(201 if seen.method == "PUT" else 500, {}))
+    script = sends(lambda seen: http_response(201 if seen.method == "PUT" else 500, {}))
     async with (
         Scripted(script) as server,
         backend_at(server) as backend,
@@ -440,8 +440,8 @@ async def test_a_store_that_redirects_is_followed():
 
     def script(seen):
         if "moved" not in seen.target:
-            return answer(307, Location="/moved")
-        return answer(201, {"action": "create"})
+            return http_response(307, Location="/moved")
+        return http_response(201, {"action": "create"})
 
     async with Scripted(sends(script)) as server, backend_at(server) as backend:
         sent = BackendRequest("PUT", "/a b", "x=1", b"value=y", (("Content-Type", "a/b"),))
@@ -453,7 +453,7 @@ async def test_a_store_that_redirects_is_followed():
 
 
 async def test_only_end_to_end_headers_are_passed_on():
-    async with Scripted(sends(answer(200, "x", Connection="keep-alive", X_A=1))) as server:
+    async with Scripted(sends(http_response(200, "x", Connection="keep-alive", X_A=1))) as server:
         backend = HttpBackend(server.url + "/")
         await backend.start()
         headers = (

@@ -11,7 +11,7 @@ from kvraft.client.errors import Unauthorized
 from kvraft.server.observer import upstream
 from kvraft.server.observer.upstream import OWN_WRITE_TIMEOUT_S
 from kvraft.testing.control import AsyncCluster
-from tests.support.loops import PATIENCE_S, until
+from tests.support.loops import TIMEOUT_S, until
 
 pytestmark = pytest.mark.asyncio
 
@@ -42,12 +42,12 @@ async def assert_denied_after(observer, change, client):
 
 @pytest.mark.ci
 async def test_changes_of_auth_are_enforced_once_they_are_acknowledged(observed, monkeypatch):
-    monkeypatch.setattr(upstream, "OWN_WRITE_TIMEOUT_S", PATIENCE_S)
-    monkeypatch.setattr(upstream, "OWN_WRITE_MIN_TIMEOUT_S", PATIENCE_S)
+    monkeypatch.setattr(upstream, "OWN_WRITE_TIMEOUT_S", TIMEOUT_S)
+    monkeypatch.setattr(upstream, "OWN_WRITE_MIN_TIMEOUT_S", TIMEOUT_S)
     observer, url = observed
     async with (
-        Client(url, username="root", password="pw", timeout_s=PATIENCE_S) as root,
-        Client(url, timeout_s=PATIENCE_S) as guest,
+        Client(url, username="root", password="pw", timeout_s=TIMEOUT_S) as root,
+        Client(url, timeout_s=TIMEOUT_S) as guest,
     ):
         await root.set("/secret", "1")
         await root.auth.add_user("root", "pw")

@@ -13,7 +13,7 @@ from kvraft.lib.clock import Clock
 from kvraft.server.bootstrap.settings import ServerSettings, parse
 from kvraft.server.proxy.main import ProxyServer
 from tests.support.raw_http import Connect, connecting
-from tests.support.scripted import Act, Scripted, Seen, answer, sends
+from tests.support.scripted import Act, Scripted, Seen, http_response, sends
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: 2\r\n\r\n{}"
 TIMEOUT_S = 10.0
@@ -50,9 +50,11 @@ class FakeMember(Scripted):
 
     def _list(self, _seen: Seen) -> bytes:
         if self.members_text is not None:
-            return answer(200, self.members_text)
+            return http_response(200, self.members_text)
         urls = [self.url] if self.client_urls is None else self.client_urls
-        return answer(200, [{"id": 1, "peerURLs": [self.url], "name": "m", "clientURLs": urls}])
+        return http_response(
+            200, [{"id": 1, "peerURLs": [self.url], "name": "m", "clientURLs": urls}]
+        )
 
 
 def settings(data_dir: Path, *flags: str) -> ServerSettings:

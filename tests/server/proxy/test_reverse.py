@@ -13,7 +13,7 @@ from kvraft.server.http.connection import MAX_HEAD_BYTES
 from kvraft.server.proxy.health import MAX_FAILED_PROBES
 from tests.server.proxy.fakes import OK, FakeMember, never_respond, proxying, respond_ok
 from tests.support.loops import until
-from tests.support.scripted import Close, answer, breaks, sends
+from tests.support.scripted import Close, breaks, http_response, sends
 
 pytestmark = pytest.mark.asyncio
 CHUNKED = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nTransfer-Encoding: chunked\r\n\r\n"
@@ -269,7 +269,7 @@ async def test_a_response_flows_as_fast_as_the_client_takes_it(tmp_path, sized):
 
 
 async def test_requests_that_are_sent_at_once_are_served_in_order(member, client):
-    member.act = sends(lambda seen: answer(200, seen.target))
+    member.act = sends(lambda seen: http_response(200, seen.target))
     for number in range(20):
         client.send(("GET", "PUT")[number % 2], f"/v2/keys/{number}")
     for number in range(20):

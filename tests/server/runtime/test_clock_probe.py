@@ -19,7 +19,7 @@ from kvraft.server.monitoring.metrics import Metrics
 from kvraft.server.runtime import clock_probe
 from kvraft.server.runtime.clock_probe import ClockProbe, ahead_s
 from tests.support.loops import until
-from tests.support.scripted import Act, Scripted, says
+from tests.support.scripted import Act, Scripted, responds
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(30)]
 PEER = 0xAB
@@ -58,7 +58,7 @@ async def peer(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Scripted]:
 
 def reports(moment: datetime) -> Act:
     text = moment.isoformat().replace("+00:00", "123Z")
-    return says(200, {"OK": True, "Now": text})
+    return responds(200, {"OK": True, "Now": text})
 
 
 async def test_a_correct_clock_is_not_logged(
@@ -126,7 +126,7 @@ async def test_a_malformed_response_is_ignored(
     probe = make_probe(peer.url, metrics)
     await probe.probe_round()
     assert PEER in metrics.probes
-    peer.act = says(200, body)
+    peer.act = responds(200, body)
     await probe.probe_round()
     assert PEER not in metrics.probes
 

@@ -18,7 +18,7 @@ from kvraft.lib.output_file import OutputFile
 from kvraft.server.v3 import messages as m
 from kvraft.tools.admin.download import BackupSource, download
 from tests.server.v3.services import EMPTY, failure, serving
-from tests.support.loops import PATIENCE_S, until
+from tests.support.loops import TIMEOUT_S, until
 
 pytestmark = pytest.mark.asyncio
 
@@ -53,7 +53,7 @@ async def protect(client):
 async def http(client, method, path, document=None, authorization=None):
     def send():
         address = urlsplit(client.member.url).netloc
-        with contextlib.closing(HTTPConnection(address, timeout=PATIENCE_S)) as connection:
+        with contextlib.closing(HTTPConnection(address, timeout=TIMEOUT_S)) as connection:
             headers = {"Authorization": authorization} if authorization else {}
             headers["Content-Type"] = "application/json"
             connection.request(method, path, document and json.dumps(document), headers)

@@ -22,7 +22,7 @@ from kvraft.server.transport.tls import prepare
 from tests.server.transport.authority import Authority
 from tests.server.v3.services import serving
 from tests.server.v3.transports import Server
-from tests.support.loops import PATIENCE_S, each_loop
+from tests.support.loops import TIMEOUT_S, each_loop
 
 OPTIONS = [
     ("grpc.enable_http_proxy", 0),
@@ -51,15 +51,15 @@ class Stub:
 
     def put(self, *fields):
         method = self._method(self.channel.unary_unary, "KV/Put", mvcc.PutResponse)
-        return method(mvcc.PutRequest(*fields), PATIENCE_S)
+        return method(mvcc.PutRequest(*fields), TIMEOUT_S)
 
     def get(self, *fields):
         method = self._method(self.channel.unary_unary, "KV/Range", mvcc.RangeResponse)
-        return method(mvcc.RangeRequest(*fields), PATIENCE_S)
+        return method(mvcc.RangeRequest(*fields), TIMEOUT_S)
 
     def watch(self, key):
         method = self._method(self.channel.stream_stream, "Watch/Watch", mvcc.WatchResponse)
-        responses = method(iter([mvcc.WatchRequest(mvcc.WatchCreateRequest(key))]), PATIENCE_S)
+        responses = method(iter([mvcc.WatchRequest(mvcc.WatchCreateRequest(key))]), TIMEOUT_S)
         assert next(responses).created
         return responses
 
@@ -104,7 +104,7 @@ async def test_calls_a_pause_and_a_graceful_stop(tmp_path):
             while len(events) < 2:
                 events += (await to_thread(next, watch)).events
             # Without the member's short timeout, which a busy machine could exceed.
-            await server.port.drain(PATIENCE_S)
+            await server.port.drain(TIMEOUT_S)
             assert await to_thread(failure, next, watch) == errors.STOPPED
 
 
@@ -133,14 +133,14 @@ async def test_tls_with_client_certificates(tmp_path):
             await exercise(server, stub)
             watch = await to_thread(stub.watch, b"k")
             listener.close()
-            await server.port.drain(PATIENCE_S)
+            await server.port.drain(TIMEOUT_S)
             assert (await to_thread(failure, next, watch))[0] == errors.Code.UNAVAILABLE
 
 
 def gateway_failure(url):
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     with pytest.raises(urllib.error.HTTPError) as caught:
-        opener.open(url + "/v3/kv/range", b"{}", PATIENCE_S)
+        opener.open(url + "/v3/kv/range", b"{}", TIMEOUT_S)
     with caught.value as response:
         document = json.load(response)
     return document["code"], document["message"]

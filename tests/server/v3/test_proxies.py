@@ -18,7 +18,7 @@ from kvraft.server.v3 import messages as m
 from tests.server.proxy.fakes import settings
 from tests.server.v3.services import Client, failure, serving
 from tests.server.v3.test_auth import READ, http, protect, quick_hashes  # noqa: F401
-from tests.support.loops import PATIENCE_S, until
+from tests.support.loops import TIMEOUT_S, until
 
 pytestmark = [pytest.mark.ci, pytest.mark.asyncio]
 
@@ -29,10 +29,10 @@ PUT = mvcc.RequestOp(None, mvcc.PutRequest(b"k"))
 @pytest.fixture(autouse=True)
 def _patient(monkeypatch):
     """Nothing counts as silent because the machine is busy."""
-    monkeypatch.setattr("kvraft.server.proxy.main.PROBE_TIMEOUT_S", PATIENCE_S)
+    monkeypatch.setattr("kvraft.server.proxy.main.PROBE_TIMEOUT_S", TIMEOUT_S)
     for module in ("follower", "replica"):
-        monkeypatch.setattr(f"kvraft.server.observer.{module}.SOURCE_SILENCE_S", PATIENCE_S)
-    monkeypatch.setattr("kvraft.server.feed.feeds._STALE_NS", int(PATIENCE_S * 1e9))
+        monkeypatch.setattr(f"kvraft.server.observer.{module}.SOURCE_SILENCE_S", TIMEOUT_S)
+    monkeypatch.setattr("kvraft.server.feed.feeds._STALE_NS", int(TIMEOUT_S * 1e9))
 
 
 @contextlib.asynccontextmanager
@@ -201,7 +201,7 @@ async def test_a_stale_or_replaced_observer_ends_its_watches(tmp_path, monkeypat
             raise ClusterReplaced.at(1, 2)
 
         watch = await client.watch(b"k")
-        monkeypatch.setattr("kvraft.server.observer.server.DRAIN_SECONDS", PATIENCE_S)
+        monkeypatch.setattr("kvraft.server.observer.server.DRAIN_SECONDS", TIMEOUT_S)
         monkeypatch.setattr(SourceFrames, "feed", replaced)
         code, message = await failure(watch.receive())
         assert (code, "history was replaced" in message) == (Code.FAILED_PRECONDITION, True)

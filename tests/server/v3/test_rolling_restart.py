@@ -13,7 +13,7 @@ from jepsen_like.cluster.members import KVRAFT, Cluster, call, wait_until
 from kvraft.core.mvcc import messages as mvcc
 from kvraft.lib import protobuf
 from tests.server.v3.test_grpcio import OPTIONS, Stub
-from tests.support.loops import PATIENCE_S
+from tests.support.loops import TIMEOUT_S
 
 pytestmark = pytest.mark.slow
 
@@ -87,7 +87,7 @@ def test_grpcio(cluster):
             stopped.set()
             puts = sum(writer.result() for writer in writers)
         stub.put(b"k", b"last")
-        assert watcher.result(PATIENCE_S) == list(range(1, puts + 1))
+        assert watcher.result(TIMEOUT_S) == list(range(1, puts + 1))
 
 
 @pytest.mark.slow

@@ -24,7 +24,7 @@ from kvraft.server.bootstrap import server_flags
 from kvraft.server.bootstrap.settings import ServerSettings, parse
 from kvraft.server.discovery import settings as discovery_settings
 from tests.server.transport.authority import Authority
-from tests.support.scripted import Stub, answer
+from tests.support.scripted import Stub, http_response
 
 ROOT: Final = Path(__file__).parents[3]
 PACKAGING: Final = ROOT / "packaging"
@@ -279,11 +279,11 @@ def test_health_check_trusts_what_other_clients_trust(
 @pytest.mark.parametrize(
     ("response_bytes", "status"),
     [
-        (answer(200, '{"health": "true"}'), 0),
-        (answer(503, '{"health": "false"}\n'), 1),
-        (answer(200, '{"health": "false"}'), 1),
-        (answer(200, "<html>"), 1),
-        (answer(200, "[]"), 1),
+        (http_response(200, '{"health": "true"}'), 0),
+        (http_response(503, '{"health": "false"}\n'), 1),
+        (http_response(200, '{"health": "false"}'), 1),
+        (http_response(200, "<html>"), 1),
+        (http_response(200, "[]"), 1),
     ],
 )
 def test_what_the_health_check_says(
@@ -297,8 +297,8 @@ def test_what_the_health_check_says(
 def test_the_health_check_ignores_proxies(
     healthcheck: ModuleType, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    healthy = answer(200, '{"health": "true"}')
-    with Stub(lambda _: healthy) as server, Stub(lambda _: answer(502, "")) as proxy:
+    healthy = http_response(200, '{"health": "true"}')
+    with Stub(lambda _: healthy) as server, Stub(lambda _: http_response(502, "")) as proxy:
         monkeypatch.setattr("urllib.request._opener", None)  # it caches the proxies
         monkeypatch.setenv("http_proxy", proxy.url)
         monkeypatch.setenv("no_proxy", "")

@@ -36,7 +36,7 @@ from tests.cli.conftest import closed_url
 from tests.server import directories
 from tests.server.inprocess import running
 from tests.server.transport.authority import Authority
-from tests.support.scripted import Stub, answer, breaks, by_path, says, sends
+from tests.support.scripted import Stub, breaks, by_path, http_response, responds, sends
 
 THREE = "a=http://127.0.0.1:1,b=http://127.0.0.1:2,c=http://127.0.0.1:3"
 URLS = dict(part.split("=") for part in THREE.split(","))
@@ -477,7 +477,7 @@ def server():
 
 
 def sent(backup):
-    return answer(200, backup, Connection="close")
+    return http_response(200, backup, Connection="close")
 
 
 def test_a_broken_download_leaves_the_old_file(run, tmp_path, saved, server):
@@ -510,14 +510,14 @@ def test_refusals_of_members_are_explained(run, tmp_path, server):
         (404, b"404 page not found\n", "use the client URL of a kvraft member"),
         (503, b'{"message":"2 backups are already in progress"}', "2 backups are already"),
     ):
-        server.act = says(status, body)
+        server.act = responds(status, body)
         refused = run(*words, "--user", "root:secret")
         assert refused.code == 1
         assert text in refused.err
         assert "secret" not in refused.err
     assert str(server.seen[0]) == "GET /v2/admin/backup?quorum=true"
     assert server.seen[0].headers["authorization"] == "Basic cm9vdDpzZWNyZXQ="
-    server.act = says(401, b'{"message":"Insufficient credentials"}')
+    server.act = responds(401, b'{"message":"Insufficient credentials"}')
     assert "auth is enabled: use --user root" in run(*words).err
     assert "not a URL" in run("backup", "--endpoint", "10.0.0.1:2379", "--out", "x").err
     assert "refused" in run("backup", "--endpoint", closed_url(), "--out", "x").err
@@ -658,7 +658,7 @@ def test_the_path_and_the_user_of_a_url_are_used(run, tmp_path, saved, server):
 def test_without_a_quorum_the_hint_saves_what_the_member_has(run, tmp_path, saved, monkeypatch):
     def respond(seen):
         if "quorum" in seen.target:
-            return answer(503, {"message": TIMED_OUT})
+            return http_response(503, {"message": TIMED_OUT})
         return sent(saved.read_bytes())
 
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"secret\n")))
@@ -677,7 +677,7 @@ def test_progress_is_for_terminals(run, tmp_path, saved, server, monkeypatch):
 
 def test_a_script_sends_the_password(run, tmp_path, server, monkeypatch):
     """Like a nightly cron job, which mails all other output."""
-    server.act = says(401, b'{"message":"no"}')
+    server.act = responds(401, b'{"message":"no"}')
     for sent_in, user in ((b"secret\nmore\n", b"root:secret"), (b"p\xe4\r\n", b"root:p\xe4")):
         monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(sent_in), "utf-8"))
         refused = run("backup", "--endpoint", server.url, "--out", tmp_path / "x", "--user", "root")

@@ -22,7 +22,7 @@ from kvraft.lib.cli.url import parse_url
 from kvraft.lib.versions import FLEET_VERSION
 from tests.layers.fleet.ctl.fakes import run, serving_once
 from tests.layers.fleet.fleets import KEYS
-from tests.support.scripted import Stub, answer
+from tests.support.scripted import Stub, http_response
 
 UNIT = {
     "name": "web.service",
@@ -42,8 +42,8 @@ def test_all_pages_of_a_list():
     def page(request):
         assert request.target.startswith("/base/fleet/v1/units?alt=json")
         if "nextPageToken=more" in request.target:
-            return answer(200, {"units": [{**UNIT, "name": "a.service"}]})
-        return answer(200, {"units": [UNIT], "nextPageToken": "more"})
+            return http_response(200, {"units": [{**UNIT, "name": "a.service"}]})
+        return http_response(200, {"units": [UNIT], "nextPageToken": "more"})
 
     with Stub(page) as stub, at(f"{stub.url}/base/") as driver:
         units = driver.fleet("units").units
@@ -58,7 +58,7 @@ def test_one_unit_and_one_that_does_not_exist():
 
     def found(request):
         there = "/units/web.service?" in request.target
-        return answer(200, UNIT) if there else answer(404, rejection)
+        return http_response(200, UNIT) if there else http_response(404, rejection)
 
     with Stub(found) as stub, at(stub.url) as driver:
         assert list(driver.fleet("units", names=["no.service", "web.service"]).units) == [
@@ -69,7 +69,7 @@ def test_one_unit_and_one_that_does_not_exist():
 
 
 def test_requests_that_change_units():
-    with Stub(lambda _request: answer(204)) as stub, at(stub.url) as driver:
+    with Stub(lambda _request: http_response(204)) as stub, at(stub.url) as driver:
         driver.create(
             "web.service", parse("[Service]\nExecStart=/bin/true\n"), DesiredState.INACTIVE
         )
@@ -97,7 +97,7 @@ def test_requests_that_change_units():
 )
 def test_a_response_that_is_none(status, body, output):
     with (
-        Stub(lambda _request: answer(status, body)) as stub,
+        Stub(lambda _request: http_response(status, body)) as stub,
         at(stub.url) as driver,
         pytest.raises(DriverError) as failed,
     ):

@@ -13,7 +13,7 @@ from kvraft.layers.fleet.model import Machine
 from kvraft.layers.fleet.unit_file import parse
 from tests.layers.fleet.ctl.fakes import run, serving_once
 from tests.layers.fleet.fleets import a_fleet, a_unit, write_script
-from tests.support.scripted import answer
+from tests.support.scripted import http_response
 
 ACCESS = SshOptions(known_hosts="/home/me/.fleetctl/known_hosts")
 STRICT = [
@@ -158,7 +158,7 @@ def test_a_port_that_leads_there(fake_ssh, capfd):
 
 @pytest.mark.ci
 def test_a_fleet_behind_a_tunnel(fake_ssh, tmp_path):
-    reply = answer(200, {"machines": [{"id": "0682a8f2"}]})
+    reply = http_response(200, {"machines": [{"id": "0682a8f2"}]})
     path = f"{tmp_path}/fleet.sock"
     words = ("--tunnel=gate", f"--endpoint=unix://{path}", "list-machines", "--no-legend")
     with serving_once(path, reply):

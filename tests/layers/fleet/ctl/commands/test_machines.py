@@ -15,7 +15,7 @@ from kvraft.layers.fleet.ctl.driver import UnitStatus
 from kvraft.layers.fleet.model import DesiredState, Machine
 from tests.layers.fleet.ctl.fakes import FakeFleet, fleetctl, serving_once
 from tests.layers.fleet.fleets import write_script
-from tests.support.scripted import answer
+from tests.support.scripted import http_response
 
 pytestmark = pytest.mark.ci
 
@@ -81,7 +81,9 @@ def test_the_fleetd_of_the_machine_tells(fleet, tmp_path, capfd):
     there = fleet.machines[THERE]
     fleet.machines[THERE] = replace(there, api_url=f"unix://{tmp_path}/fleet.sock")
     lines = "far@1.service - fine\n"
-    with serving_once(f"{tmp_path}/fleet.sock", answer(200, lines, X_Exit_Status=3)) as request:
+    with serving_once(
+        f"{tmp_path}/fleet.sock", http_response(200, lines, X_Exit_Status=3)
+    ) as request:
         assert run(fleet, "status", "far@1") == (3, lines, "")
         assert request.result().startswith(b"GET /kvraft/v1/units/far@1.service/status")
 
