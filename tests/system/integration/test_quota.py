@@ -4,7 +4,7 @@ import json
 import shutil
 from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from itertools import count
 
 import pytest
@@ -94,20 +94,20 @@ def fill_v3(connection, size):
 
 @needs_prlimit
 @pytest.mark.parametrize(
-    ("limit", "size", "enable_v3"),
+    ("limit", "size", "v3_size"),
     [
-        (f"--data={320 * MB}", MB // 2, True),
-        pytest.param(f"--data={400 * MB}", MB, False, marks=pytest.mark.slow),
-        pytest.param(f"--data={320 * MB}", 1000, True, marks=pytest.mark.slow),
-        pytest.param(f"--as={750 * MB}", MB, True, marks=pytest.mark.slow),
+        (f"--data={320 * MB}", MB // 2, MB // 2),
+        pytest.param(f"--data={400 * MB}", MB, None, marks=pytest.mark.slow),
+        pytest.param(f"--data={320 * MB}", 10_000, 100, marks=pytest.mark.slow),
+        pytest.param(f"--as={750 * MB}", MB, MB, marks=pytest.mark.slow),
     ],
 )
-def test_default_quotas_reject_writes_before_memory_runs_out(one, limit, size, enable_v3):
-    one.prefix, flags = ("prlimit", limit), ["--enable-v3"] * enable_v3
+def test_default_quotas_reject_writes_before_memory_runs_out(one, limit, size, v3_size):
+    one.prefix, flags = ("prlimit", limit), ["--enable-v3"] if v3_size else []
     start(one, *flags)
     with closing(Connection(one.client_url)) as connection:
         assert fill_v2(connection, size) > 10 * MB
-        assert not enable_v3 or fill_v3(connection, size) > 10 * MB
+        assert not v3_size or fill_v3(connection, v3_size) > 10 * MB
     assert one.call("GET", "/v2/admin/backup").status == 200
     one.kill()
     start(one, *flags)
@@ -142,3 +142,54 @@ def test_without_a_quota_a_member_warns_and_exits_at_its_memory_limit(one, limit
     assert "out of memory" in log_of(one)
     one.prefix = ()
     assert value_of(start(one), str(written - 1))
+
+
+@pytest.mark.slow
+@needs_prlimit
+def test_members_with_different_memory_limits_keep_the_same_state(new_cluster):
+    members = new_cluster(3, "--enable-v3").members
+    for member, limit in zip(members, (300, 330, 2000), strict=True):
+        member.prefix = ("prlimit", f"--data={limit * MB}")
+        member.start()
+    for member in members:
+        member.wait_ready()
+    small, medium, _ = members
+    with closing(Connection(medium.client_url)) as connection:
+        fill_v2(connection, MB // 2)  # beyond the quota of the small member
+        fill_v3(connection, MB // 2)
+    assert small.call("GET", "/health").status == 503
+    states = set()
+    for member in members:
+        with closing(Connection(member.client_url)) as connection:
+            keys = connection.exchange("GET", "/v2/keys/?quorum=true&sorted=true")[2]
+            hashed = connection.exchange("POST", "/v3/maintenance/hashkv", "{}")[2]
+        states.add((keys, json.loads(hashed)["hash"]))
+    assert len(states) == 1
+
+
+@needs_prlimit
+def test_incomplete_requests_are_rejected_before_memory_runs_out(one):
+    one.prefix = ("prlimit", f"--data={300 * MB}")
+    start(one)
+    with ExitStack() as stack:
+        for _ in range(40):
+            connection = stack.enter_context(closing(Connection(one.client_url)))
+            connection.putrequest("PUT", "/v2/keys/a")
+            connection.putheader("Content-Length", 10 * MB)
+            with suppress(OSError):  # it has been rejected
+                connection.endheaders(bytes(9 * MB))
+        assert one.call("GET", "/v2/keys/a").status == 404
+
+
+@pytest.mark.slow
+def test_stalled_listings_of_different_copies_are_disconnected(one):
+    start(one, "--quota-backend-bytes", str(40 * MB))
+    with ExitStack() as stack:
+        for _ in range(4):
+            for number in range(30):
+                put(one, f"d/{number}", "x" * MB)
+            connection = stack.enter_context(closing(Connection(one.client_url)))
+            connection.request("GET", "/v2/keys/d")
+            listing = stack.enter_context(connection.getresponse())
+        wait_for_log(one, "disconnecting the one that keeps most")
+        assert len(json.load(listing)["node"]["nodes"]) == 30
