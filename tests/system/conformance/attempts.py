@@ -1,5 +1,4 @@
-"""Replays of recorded cases, also on a busy machine: cases for which a server was too late get
-another try."""
+"""Runs the replayers, and retries cases that failed because a busy machine delayed the server."""
 
 from __future__ import annotations
 
@@ -11,11 +10,11 @@ from pathlib import Path
 from typing import Final
 
 ATTEMPTS: Final = 10
-TIMED_ATTEMPTS: Final = 3  # a command that never ends takes 30 s of each
+TIMED_ATTEMPTS: Final = 3  # a command that hangs costs 30 s per attempt
 
 
 def run_replay(command: Sequence[str], lines: Sequence[str], directory: Path) -> str:
-    """The complaints of a replayer; empty if every case passed."""
+    """The replayer's failure report; empty if every case passed."""
     file = directory / "cases.jsonl"
     file.write_text("\n".join(lines), "utf-8")
     run = subprocess.run([*command, str(file)], capture_output=True, text=True, check=False)
@@ -23,17 +22,17 @@ def run_replay(command: Sequence[str], lines: Sequence[str], directory: Path) ->
 
 
 def failed(report: str) -> set[str]:
-    """The names of the cases that a replay complains about."""
+    """The names of the cases that failed in this report."""
     return set(re.findall(r"^FAIL ([^:]+):", report, re.MULTILINE))
 
 
 def waiting_s(line: str) -> float:
-    """About how long a case sleeps, also until what goes on beside it has begun."""
+    """About how long a case sleeps, including the waits for its background commands to start."""
     return sum(step.get("sleep", "background" in step) for step in json.loads(line)["steps"])
 
 
 def dealt(lines: Sequence[str], servers: int) -> list[list[str]]:
-    """Equal shares, each with its part of the cases that sleep: these wait at the same time."""
+    """Split the cases evenly, spreading those that sleep so that they wait in parallel."""
     ordered = sorted(lines, key=waiting_s, reverse=True)
     return [ordered[number::servers] for number in range(servers)]
 
@@ -46,10 +45,10 @@ def in_time(
     late: str,
     timed: Set[str],
 ) -> str:
-    """The complaints of a replay once no server was too late for a case.
+    """Retry the cases that failed because of a slow server, and return the final report.
 
-    That shows by the word `late` in the report, or else by nothing but a mismatch of one of the
-    cases called `timed`. What has failed gets servers and the machine to itself.
+    A slow server shows as the text `late` in the report, or as a mismatch in one of the `timed`
+    cases. The failed cases are retried alone, on new servers.
     """
     for attempt in range(ATTEMPTS):
         names = failed(report)

@@ -1,7 +1,7 @@
 """Runs ``replay_cli.py`` with kvraftctl in the same process, since 600 starts take half a minute.
 
-The replayer stays as it is; only how it runs a command is replaced. What goes on beside others, or
-might wait for ever if the server is late, remains a process: that can be ended.
+The replayer is unchanged; only its way of running a command is replaced. Background commands, and
+commands that could block indefinitely, remain processes so that they can be killed.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ WAITING: Final = frozenset(("watch", "exec-watch", "--forever"))
 
 
 class Command(NamedTuple):
-    """A command that runs when its result is asked for."""
+    """A command that runs when its result is requested."""
 
     words: list[str]
     stdin: str
@@ -44,7 +44,7 @@ class Command(NamedTuple):
 
 
 class Run(replay_cli.Run):
-    """One scenario, whose commands are calls where that shows the same."""
+    """One scenario, whose commands run in process where the result is the same."""
 
     def start(self, step: dict[str, Any]) -> Any:
         if "background" in step or WAITING.intersection(step["args"]):

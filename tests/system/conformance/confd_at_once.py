@@ -1,6 +1,6 @@
 """Runs ``replay_confd.py`` with kvraft-confd in the same process, since 243 starts take minutes.
 
-The replayer stays as it is; what it takes for ``subprocess`` calls the program's ``main``.
+The replayer is unchanged; its ``subprocess`` is replaced by a stub that calls ``main``.
 """
 
 from __future__ import annotations
@@ -22,19 +22,19 @@ COMMAND = "kvraft-confd"
 def run(
     command: Sequence[str], env: Mapping[str, str], **_: object
 ) -> subprocess.CompletedProcess[str]:
-    """As ``subprocess.run``: the program's exit status, and what it has said."""
+    """As ``subprocess.run``: return the exit status and the output."""
     assert command[0] == COMMAND
     os.environ.clear()
     os.environ.update(env)
-    said = io.StringIO()
+    output = io.StringIO()
     status: object = None
-    with redirect_stdout(said), redirect_stderr(said):
+    with redirect_stdout(output), redirect_stderr(output):
         try:
             main(command[1:])
         except SystemExit as end:
             status = end.code
     assert isinstance(status, int)
-    return subprocess.CompletedProcess(command, status, said.getvalue(), "")
+    return subprocess.CompletedProcess(command, status, output.getvalue(), "")
 
 
 if __name__ == "__main__":

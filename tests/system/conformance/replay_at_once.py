@@ -1,6 +1,6 @@
-"""Runs ``replay.py`` with servers that need not load kvraft, which is most of their work.
+"""Runs ``replay.py`` with forked servers, since importing kvraft dominates their startup.
 
-The replayer stays as it is; only what it takes for ``subprocess`` starts them otherwise.
+The replayer is unchanged; its ``subprocess`` is replaced by a stub that uses the fork server.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from tests.system.conformance import replay
 
 
 def start(command: Sequence[str], **_: object) -> subprocess.Popen[bytes]:
-    with open(os.devnull, "wb") as nowhere:
-        return forkserver.start(command, nowhere, os.environ)
+    with open(os.devnull, "wb") as devnull:
+        return forkserver.start(command, devnull, os.environ)
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
-"""Replays the recorded cases of the routes beside the keys against real members, byte for byte.
+"""Replays the recorded cases of the routes other than keys against real members, byte for byte.
 
-Each case wants a server that nobody has written to, so the replayer starts one for each. The cases
-are dealt out to several replayers, as most of their time is spent waiting for servers to start.
+Each case needs an empty server, so the replayer starts one per case. The cases are split among
+several replayers, as most of their time is spent waiting for servers to start.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ def test_new_members_respond_as_recorded(tmp_path: Path) -> None:
     assert all(json.loads(line)["fresh"] for line in CASES)
 
     def replay_share(number: int) -> str:
-        place = tmp_path / str(number)
-        place.mkdir()
-        return run_fresh_replay(CASES[number::REPLAYERS], place)
+        directory = tmp_path / str(number)
+        directory.mkdir()
+        return run_fresh_replay(CASES[number::REPLAYERS], directory)
 
     with ThreadPoolExecutor(REPLAYERS) as pool:
-        complaints = "".join(pool.map(replay_share, range(REPLAYERS)))
-    if complaints:
-        pytest.fail(complaints, pytrace=False)
+        failures = "".join(pool.map(replay_share, range(REPLAYERS)))
+    if failures:
+        pytest.fail(failures, pytrace=False)

@@ -1,10 +1,9 @@
 """Replays the recorded runs of etcdctl 2.3.8 with kvraftctl against real members, byte for byte.
 
 The cases and the replayer are kept as they were recorded; ``replay_cli.py --help`` explains both.
-On one member most commands are calls (``cli_at_once.py``), on three each is a process.
-
-The cases are dealt out to several servers, as most of their time is spent waiting. On one server
-they run one after the other: indices are compared.
+On one member, most commands run in process (``cli_at_once.py``); on three, each is a process.
+The cases are split among several servers, as most of their time is spent waiting. Each server
+runs its cases sequentially, because indices are compared.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ from tests.system.conformance.attempts import dealt, in_time, run_replay
 CASES: Final = Path(__file__).with_name("etcdctl.jsonl").read_text("utf-8").splitlines()
 CASE_COUNT: Final = 191
 SERVERS: Final = 6
-LATE: Final = "cluster is unavailable or misconfigured"  # no answer within a second
+LATE: Final = "cluster is unavailable or misconfigured"  # no response within a second
 TIMED: Final = {  # a command has to start while another waits, or before a key expires
     json.loads(line)["name"] for line in CASES if '"background"' in line or '"sleep"' in line
 }
@@ -41,34 +40,34 @@ def members_needed(line: str) -> int:
     return int(json.loads(line).get("needs", {}).get("members", 1))
 
 
-def test_there_are_all_cases() -> None:
+def test_recording_has_all_cases() -> None:
     assert len(CASES) == CASE_COUNT
 
 
-def test_on_one_member(tmp_path: Path) -> None:
+def test_kvraftctl_matches_the_recording_on_one_member(tmp_path: Path) -> None:
     lines = [line for line in CASES if members_needed(line) == 1]
 
     def replay(some: Sequence[str]) -> str:
-        place = Path(tempfile.mkdtemp(dir=tmp_path))
-        with Cluster(KVRAFT, 1, place) as cluster:
+        directory = Path(tempfile.mkdtemp(dir=tmp_path))
+        with Cluster(KVRAFT, 1, directory) as cluster:
             (member,) = cluster.start().members
             options = ("--url", member.client_url, "--data-dir", str(member.data_dir))
-            return run_replay((*AT_ONCE, *options), some, place)
+            return run_replay((*AT_ONCE, *options), some, directory)
 
     with ThreadPoolExecutor(SERVERS) as pool:
-        complaints = "".join(pool.map(replay, dealt(lines, SERVERS)))
-    # Each password costs a server 50 ms of a processor, and a request has one second; a watch has
-    # to be there before the change that it is to print.
-    complaints = in_time(lines, complaints, replay, late=LATE, timed=TIMED)
-    if complaints:
-        pytest.fail(complaints, pytrace=False)
+        failures = "".join(pool.map(replay, dealt(lines, SERVERS)))
+    # Each password check costs a server 50 ms of CPU time, and a request times out after one
+    # second. A watch must be registered before the change that it prints.
+    failures = in_time(lines, failures, replay, late=LATE, timed=TIMED)
+    if failures:
+        pytest.fail(failures, pytrace=False)
 
 
-def test_on_three_members(tmp_path: Path) -> None:
+def test_kvraftctl_matches_the_recording_on_three_members(tmp_path: Path) -> None:
     lines = [line for line in CASES if members_needed(line) > 1]
     assert lines
     with Cluster(KVRAFT, 3, tmp_path) as cluster:
         member = cluster.start().followers()[0]
-        complaints = run_replay((*EACH, "--url", member.client_url), lines, tmp_path)
-    if complaints:
-        pytest.fail(complaints, pytrace=False)
+        failures = run_replay((*EACH, "--url", member.client_url), lines, tmp_path)
+    if failures:
+        pytest.fail(failures, pytrace=False)

@@ -23,7 +23,7 @@ CASES: Final = HERE / "confd.jsonl"
 CASE_COUNT: Final = 243
 PROCESS_CASES: Final = 4  # those whose names begin with `res.check`
 
-# All cases in one process, or some in one each.
+# All cases in one process, or a few with one process each.
 AT_ONCE: Final = (
     sys.executable,
     "-m",
@@ -41,7 +41,7 @@ pytestmark = pytest.mark.timeout(300)
 
 
 def with_whole_messages(recorded: str) -> str:
-    """The replayer looks for a part of each message; those about templates have to come whole."""
+    """The replayer matches a part of each message. Require template errors to match in full."""
     cases = [json.loads(line) for line in recorded.splitlines()]
     for case in cases:
         _, start, rest = case["expect"].get("error_full", "").partition("template: ")
@@ -58,7 +58,7 @@ def with_whole_messages(recorded: str) -> str:
         pytest.param(KVRAFT, EACH, PROCESS_CASES, id="processes"),
     ],
 )
-def test_as_recorded(
+def test_confd_matches_the_recording(
     server: Sequence[str], replay: Sequence[str], count: int, tmp_path: Path
 ) -> None:
     cases = tmp_path / "cases.jsonl"

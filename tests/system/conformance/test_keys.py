@@ -1,8 +1,8 @@
 """Replays the recorded cases of the keys API against real members, byte for byte.
 
 The cases and the replayer are kept as they were recorded; ``replay.py --help`` explains both. The
-cases are dealt out to several servers, as most of their time is spent waiting for keys to expire
-and for watches to stay silent. On one server they run one after the other: indices are compared.
+cases are split among several servers, as most of their time is spent waiting on expirations and
+idle watches. Each server runs its cases sequentially, because indices are compared.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ from tests.system.conformance.attempts import dealt, in_time, run_replay
 REPLAY: Final = (sys.executable, "-m", "tests.system.conformance.replay_at_once")
 CASES: Final = Path(__file__).with_name("keys.jsonl").read_text("utf-8").splitlines()
 CASE_COUNT: Final = 352
-LATE: Final = "TimeoutError"  # no answer within 15 s, to a write of 10 MiB above all
-TIMED: Final = {  # these compare a TTL, or what there is when a key is to expire
+LATE: Final = "TimeoutError"  # no response within 15 s, usually to a 10 MiB write
+TIMED: Final = {  # these compare a TTL, or depend on when a key expires
     json.loads(line)["name"] for line in CASES if "ttl" in line or '"sleep"' in line
 }
 
@@ -39,10 +39,10 @@ def cases(*, fresh: bool) -> list[str]:
 
 
 def run_fresh_replay(lines: Sequence[str], directory: Path) -> str:
-    """The same for cases that need a server nobody has written to: each gets one of its own.
+    """Replay the cases that need an empty server, with a new server for each.
 
-    Its ports are drawn here. Those the replayer finds by itself are free for anybody until the
-    server has started, and with several replayers at work two servers now and then meet on one.
+    The ports are reserved here. Ports that the replayer picks stay unreserved until the server
+    starts, so servers of concurrent replayers would occasionally collide.
     """
     client_port, peer_port = free_ports(2)
     server = Member(KVRAFT, "default", directory, (client_port, peer_port))
@@ -62,27 +62,27 @@ def replay_on_clusters(
     directory: Path,
     but: Sequence[str] = (),
 ) -> None:
-    """Deal the cases out to clusters of that size; ``entry`` chooses the member to talk to, and
-    ``but`` names cases that make no sense there.
+    """Split the cases among clusters of this size.
 
-    The clusters start one after the other: beside dozens of interpreters that start at once, the
-    fresh servers of other replays would not be there as soon as the replayer asks for.
+    ``entry`` selects the server that receives the requests, and ``but`` names cases to skip.
+    The clusters start sequentially: dozens of interpreters starting at once would make the fresh
+    servers of other replays miss their startup deadline.
     """
     lines = [line for line in cases(fresh=False) if json.loads(line)["name"] not in but]
     starting = Lock()
 
     def replay(some: Sequence[str]) -> str:
-        place = Path(tempfile.mkdtemp(dir=directory))
-        with Cluster(KVRAFT, size, place) as cluster:
+        workdir = Path(tempfile.mkdtemp(dir=directory))
+        with Cluster(KVRAFT, size, workdir) as cluster:
             with starting:
                 cluster.start()
-            return run_replay((*REPLAY, "--url", entry(cluster).client_url), some, place)
+            return run_replay((*REPLAY, "--url", entry(cluster).client_url), some, workdir)
 
     with ThreadPoolExecutor(count) as pool:
-        complaints = "".join(pool.map(replay, dealt(lines, count)))
-    complaints = in_time(lines, complaints, replay, late=LATE, timed=TIMED)
-    if complaints:
-        pytest.fail(complaints, pytrace=False)
+        failures = "".join(pool.map(replay, dealt(lines, count)))
+    failures = in_time(lines, failures, replay, late=LATE, timed=TIMED)
+    if failures:
+        pytest.fail(failures, pytrace=False)
 
 
 @pytest.mark.quick
@@ -96,6 +96,6 @@ def test_follower_of_three_responds_as_recorded(tmp_path: Path) -> None:
 
 
 def test_new_member_responds_as_recorded(tmp_path: Path) -> None:
-    complaints = run_fresh_replay(cases(fresh=True), tmp_path)
-    if complaints:
-        pytest.fail(complaints, pytrace=False)
+    failures = run_fresh_replay(cases(fresh=True), tmp_path)
+    if failures:
+        pytest.fail(failures, pytrace=False)

@@ -1,4 +1,4 @@
-"""Replays the recorded cases of the keys API through proxies and observers: nobody notices them."""
+"""Replays the recorded cases of the keys API through proxies and observers."""
 
 from __future__ import annotations
 
@@ -9,14 +9,16 @@ import pytest
 from jepsen_like.cluster.members import Cluster, Proxy
 from tests.system.conformance.test_keys import replay_on_clusters
 
-# A member counts the reads that it has answered, and an observer answers them in its place.
+# A member counts the reads that it serves, but an observer serves reads itself.
 COUNT_READS = ("stats-read-1", "stats-disconnect-0")
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
 
 @pytest.mark.parametrize(("kind", "but"), [("on", ()), ("observe", COUNT_READS)])
-def test_it_responds_as_recorded(kind: str, but: tuple[str, ...], tmp_path: Path) -> None:
+def test_proxy_and_observer_respond_as_recorded(
+    kind: str, but: tuple[str, ...], tmp_path: Path
+) -> None:
     proxies: list[Proxy] = []
 
     def in_front(cluster: Cluster) -> Proxy:

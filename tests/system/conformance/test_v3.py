@@ -14,7 +14,7 @@ from tests.system.conformance.replay_v3 import KVRAFT_V3, load_steps, send
         pytest.param(ETCD, 1, id="etcd", marks=pytest.mark.realetcd),
     ],
 )
-def test_responds_as_recorded(command, size, tmp_path):
+def test_v3_gateway_responds_as_recorded(command, size, tmp_path):
     with Cluster(command, size, tmp_path) as cluster:
         cluster.start()
         url = (cluster.followers() or cluster.members)[0].client_url

@@ -1,4 +1,4 @@
-"""Clusters of real processes. When a test fails, the ends of their logs are part of its report."""
+"""Clusters of real processes. When a test fails, its report includes the tails of their logs."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ NewCluster = StartCluster = Callable[..., Cluster]
 
 @pytest.fixture
 def new_cluster(tmp_path: Path) -> Iterator[NewCluster]:
-    """Makes an unstarted cluster of so many members with these flags; it ends with the test."""
+    """Creates an unstarted cluster of this size with these flags, and stops it after the test."""
     with ExitStack() as stack:
 
         def make(size: int, *flags: str, command: tuple[str, ...] = KVRAFT) -> Cluster:
@@ -40,7 +40,7 @@ def start_cluster(new_cluster: NewCluster) -> StartCluster:
 
 @pytest.fixture
 def one(new_cluster: NewCluster) -> Member:
-    """The unstarted member of a cluster of one."""
+    """The unstarted member of a single-member cluster."""
     return new_cluster(1).members[0]
 
 

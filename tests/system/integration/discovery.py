@@ -1,4 +1,4 @@
-"""Processes for the discovery tests: services of both kinds, and members that find each other."""
+"""Processes for the discovery tests: kvraft's service, etcd's service, and members."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ REFERENCE_SERVICE: Final = ("discovery.etcd.io",)
 
 
 class DiscoveredMember(Member):
-    """A member that is told a discovery URL, or other flags, instead of its cluster."""
+    """A member that is given a discovery URL, or other flags, instead of --initial-cluster."""
 
     source: tuple[str, ...] = ()
 
@@ -42,7 +42,7 @@ class Service(Member):
         return [*self.prefix, *self.command, "-a", self.url.removeprefix("http://"), "-h", self.url]
 
     def ready(self) -> bool:
-        assert self.running, f"the service ended by itself:\n{self.log_tail()}"
+        assert self.running, f"the service exited:\n{self.log_tail()}"
         return self.call("GET", "/health", timeout_s=2).status == 200
 
     def new(self, size: int) -> str:
@@ -53,7 +53,7 @@ class Service(Member):
 
 
 class Lab:
-    """The processes of one test. Leaving this context ends them."""
+    """The processes of one test. Leaving this context kills them."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -69,7 +69,7 @@ class Lab:
                 process.kill()
 
     def service(self, *words: str, command: Sequence[str] = SERVICE) -> Service:
-        """A running service; with its own member, unless the words name a store."""
+        """Start a service. It embeds a member, unless the arguments name a store."""
         name = f"service{len(self.processes)}"
         options = list(words) or ["--embedded", str(self.directory / f"{name}.data")]
         made = Service([*command, *options], name, self.directory)
@@ -80,7 +80,7 @@ class Lab:
     def member(
         self, url: str, *flags: str, name: str = "", command: Sequence[str] = KVRAFT
     ) -> DiscoveredMember:
-        """A member that has been started, and may not serve yet; no URL: flags say it all."""
+        """Start a member without waiting for it. With an empty URL, only the flags apply."""
         ports = free_ports(2)
         made = DiscoveredMember(
             command, name or f"m{len(self.processes)}", self.directory, (ports[0], ports[1])
@@ -92,7 +92,7 @@ class Lab:
 
 
 def same_cluster(members: Sequence[DiscoveredMember]) -> str:
-    """Wait until all serve, check that they are one cluster, and that they share keys; its id."""
+    """Wait for the members, check that they form one cluster and share keys, and return its ID."""
     for member in members:
         member.wait_ready()
     listed = []

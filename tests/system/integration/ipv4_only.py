@@ -1,7 +1,7 @@
 """A machine that has an IPv4 loopback interface and nothing else, with the usual hosts file.
 
-That is a container on a usual network: its hosts file names `::1`, which it does not have. A test
-hands a program in, which runs there and finds all ports free.
+This imitates a typical container: its hosts file lists `::1`, but that address does not exist.
+A test passes a program, which runs in that namespace with all ports free.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _TIMEOUT_S: Final = 120
 
 @functools.cache
 def missing() -> str:
-    """Why there can be no such machine here; empty if there can."""
+    """The reason why the namespace cannot be created here; empty if it can."""
     if shutil.which("unshare") is None or shutil.which("ip") is None:
         return "there is no `unshare` or no `ip` (Debian: util-linux, iproute2)"
     probe = ["unshare", "-rnm", "sh", "-c", "mount --make-rprivate / && ip link set lo up"]
@@ -34,7 +34,7 @@ def missing() -> str:
 
 
 def run_there(directory: Path, program: str, *words: str) -> str:
-    """Run a Python program there; what it prints. It fails if the program does."""
+    """Run a Python program in the namespace and return its output. The program must succeed."""
     hosts = directory / "hosts"
     hosts.write_text(HOSTS)
     machine = ["unshare", "-rnm", "--kill-child", "sh", "-c", _PREPARE, "sh", str(hosts)]

@@ -1,6 +1,6 @@
 """Patroni with real databases, as docs/patroni.md sets it up; for the tests of v2 and of v3.
 
-PostgreSQL refuses to run as root: then all of this runs as the user that its package has made.
+PostgreSQL refuses to run as root: under root, everything runs as the `postgres` user.
 """
 
 from __future__ import annotations
@@ -34,16 +34,16 @@ from jepsen_like.cluster.members import (
     wait_until,
 )
 
-TTL_S: Final = 20  # the least that Patroni takes
+TTL_S: Final = 20  # the minimum that Patroni accepts
 TIMEOUT_S: Final = 120.0  # for databases that are copied on a busy machine
 STORES: Final = ("etcd", "etcd3", "raft")
 PAGE: Final = Path(__file__).parents[3] / "docs/patroni.md"
 Store = dict[str, dict[str, Any]]
-"""The section of the settings that leads to a store."""
+"""The section of the Patroni settings that configures a store."""
 
 
 class Database:
-    """A PostgreSQL with the Patroni that looks after it, set up as the manual says."""
+    """A PostgreSQL server and the Patroni that manages it, configured as in the manual."""
 
     def __init__(self, name: str, directory: Path, ports: list[int], store: Store) -> None:
         self.name = name
@@ -71,7 +71,7 @@ class Database:
         self.use(store)
 
     def use(self, store: Store) -> None:
-        """Have another store at the next start."""
+        """Use another store from the next start."""
         kept = {name: self.settings[name] for name in self.settings if name not in STORES}
         self.settings = kept | store
         self.file.write_text(json.dumps(self.settings))  # which is YAML
@@ -88,7 +88,7 @@ class Database:
             )
 
     def move(self, store: Store) -> None:
-        """Restart Patroni with another store; while it is paused, PostgreSQL goes on."""
+        """Restart Patroni with another store; while it is paused, PostgreSQL keeps running."""
         assert self.process is not None
         self.process.terminate()
         self.process.wait(TIMEOUT_S)
@@ -96,7 +96,7 @@ class Database:
         self.start()
 
     def kill(self) -> None:
-        """Both, from one moment to the next; PostgreSQL has a session of its own."""
+        """Kill Patroni, and also PostgreSQL, which runs in a separate session."""
         assert self.process is not None
         self.process.kill()
         self.process.wait()
@@ -106,7 +106,7 @@ class Database:
             os.kill(int(pid_file.read_text().split()[0]), signal.SIGKILL)
 
     def state(self) -> dict[str, Any]:
-        """Its state in the words of Patroni; empty while it does not answer."""
+        """The state that Patroni reports; empty while Patroni does not respond."""
         try:
             with urllib.request.urlopen(f"http://{self.api}/patroni", timeout=5) as response:
                 found: dict[str, Any] = json.load(response)
@@ -117,7 +117,7 @@ class Database:
         return found
 
     def leads(self) -> bool:
-        """It also holds the leader's key."""
+        """Whether this database is the primary and holds the leader key."""
         try:
             with urllib.request.urlopen(f"http://{self.api}/leader", timeout=5):
                 return True
@@ -151,8 +151,8 @@ MakeDatabase = Callable[[str, Store], Database]
 
 @pytest.fixture
 def database() -> Iterator[MakeDatabase]:
-    """Makes databases, given a name and a store."""
-    directory = Path(tempfile.mkdtemp(prefix="kvraft-patroni-"))  # not below those of root
+    """Creates databases, given a name and a store."""
+    directory = Path(tempfile.mkdtemp(prefix="kvraft-patroni-"))  # outside root's temp directory
     if not os.geteuid():
         shutil.chown(directory, "postgres")
     made: list[Database] = []
@@ -173,9 +173,9 @@ def database() -> Iterator[MakeDatabase]:
 
 
 def until(what: str, holds: Callable[[], object]) -> float:
-    """Wait for it; how long that took."""
+    """Wait for a condition, and return the seconds that it took."""
     began = time.monotonic()
-    wait_until(what, holds, TIMEOUT_S, poll_s=0.2)  # Patroni has few threads to answer with
+    wait_until(what, holds, TIMEOUT_S, poll_s=0.2)  # Patroni has few threads for requests
     return time.monotonic() - began
 
 
@@ -185,7 +185,7 @@ def store_of(cluster: Cluster, section: str = "etcd") -> Store:
 
 
 def patronictl(database: Database, *words: str) -> bool:
-    """Returns whether it was done."""
+    """Returns whether the command succeeded."""
     command = ["patronictl", "-c", str(database.file), *words]
     return subprocess.run(command, check=False, timeout=TIMEOUT_S).returncode == 0
 
@@ -197,34 +197,34 @@ def check_failover(
     database: MakeDatabase,
     record_property: Callable[[str, object], None],
 ) -> None:
-    """The databases change their leader only when they lose it.
+    """Check that the primary changes on a switchover or crash, but not on a kvraft election.
 
     `renewal` returns a condition: Patroni has renewed its leader lock since that call.
     """
     one, two = (database(name, store_of(cluster, section)) for name in ("pg1", "pg2"))
     one.start()
-    record_property("bootstrap, s", round(until("the first one leads", one.leads), 1))
+    record_property("bootstrap, s", round(until("pg1 is the primary", one.leads), 1))
     one.sql("CREATE TABLE t (n int); INSERT INTO t VALUES (1)")
     two.start()
-    record_property("replica, s", round(until("the second one follows", two.follows), 1))
-    until("it has the row", lambda: two.sql("SELECT n FROM t") == "1")
+    record_property("replica, s", round(until("pg2 replicates", two.follows), 1))
+    until("pg2 has the row", lambda: two.sql("SELECT n FROM t") == "1")
 
     patronictl(one, "switchover", "demo", "--candidate", "pg2", "--force")
-    until("they have changed places", lambda: two.leads() and one.follows())
+    until("the switchover is complete", lambda: two.leads() and one.follows())
     two.sql("INSERT INTO t VALUES (2)")
-    until("it has both rows", lambda: one.sql("SELECT sum(n) FROM t") == "3")
+    until("pg1 has both rows", lambda: one.sql("SELECT sum(n) FROM t") == "3")
 
     two.kill()
-    record_property("failover, s", round(until("the other one leads", one.leads), 1))
+    record_property("failover, s", round(until("pg1 is promoted", one.leads), 1))
     assert one.sql("SELECT sum(n) FROM t") == "3"
     two.start()
-    until("the one that was killed follows", two.follows)
+    until("pg2 replicates again", two.follows)
 
     before = one.state()
     lost = cluster.leader()
     lost.kill()
     via = cluster.leader()
-    record_property("lock renewed after, s", round(until("it renews its lock", renewal(via)), 1))
+    record_property("lock renewed after, s", round(until("pg1 renews its lock", renewal(via)), 1))
     after = one.state()
     assert after["role"] == "primary"
     for same in ("timeline", "postmaster_start_time"):
@@ -233,6 +233,6 @@ def check_failover(
 
     via.kill()
     insert = partial(one.sql, "INSERT INTO t VALUES (3)")
-    until("without a majority it refuses writes", lambda: "read-only" in insert())
+    until("pg1 rejects writes without a quorum", lambda: "read-only" in insert())
     lost.start()
-    until("with one again there is a leader", lambda: one.leads() or two.leads())
+    until("a primary exists once the quorum is back", lambda: one.leads() or two.leads())

@@ -28,7 +28,7 @@ SERVERS: Final = [
 
 
 def run(*words: str, environ: dict[str, str] | None = None) -> subprocess.CompletedProcess[str]:
-    """Run a command to its end, without the caller's ETCD variables."""
+    """Run a command to completion, without the caller's ETCD variables."""
     clean = {name: value for name, value in os.environ.items() if not name.startswith("ETCD")}
     return subprocess.run(
         words,
@@ -55,7 +55,7 @@ def etcdctl(*arguments: str, status: int = 0) -> str:
 
 
 def new_member(directory: Path, name: str) -> Member:
-    """An unstarted member of a cluster of its own."""
+    """An unstarted member of a new single-member cluster."""
     client, peer = free_ports(2)
     return Member(KVRAFT, name, directory, (client, peer))
 
@@ -75,7 +75,7 @@ def run_member(member: Member, *flags: str) -> subprocess.CompletedProcess[str]:
 
 
 def wait_exit(member: Member) -> int:
-    """The status of a running member that exits by itself."""
+    """Wait for a member to exit by itself, and return its exit status."""
     assert member.process is not None
     status = member.process.wait(30)
     member.process = None

@@ -35,7 +35,7 @@ def send(
 
 
 def protect(member: Member) -> None:
-    """Make root, switch auth on, and take the guests' permissions away."""
+    """Create root, enable auth, and delete the guest role."""
     root = {"user": "root", "password": "rpw"}
     assert send(member, "PUT", "/v2/auth/users/root", root)[0] == 201
     assert send(member, "PUT", "/v2/auth/enable")[0] == 200
@@ -44,7 +44,7 @@ def protect(member: Member) -> None:
 
 def applied_everywhere(cluster: Cluster, method: str, path: str, status: int) -> None:
     wait_until(
-        f"all answer {status}",
+        f"all members return {status}",
         lambda: all(send(member, method, path)[0] == status for member in cluster.members),
     )
 
@@ -52,7 +52,7 @@ def applied_everywhere(cluster: Cluster, method: str, path: str, status: int) ->
 # --- several members ---------------------------------------------------------------------------
 
 
-def test_changes_reach_every_member_and_none_is_lost(start_cluster: StartCluster) -> None:
+def test_concurrent_auth_changes_reach_every_member(start_cluster: StartCluster) -> None:
     cluster = start_cluster(3)
     leader, (first, second) = cluster.leader(), cluster.followers()
     user = {"user": "u", "password": "p", "roles": ["r"]}
@@ -89,7 +89,7 @@ def test_changes_reach_every_member_and_none_is_lost(start_cluster: StartCluster
     for member in (first, second):
         assert send(member, "GET", "/v2/keys/r00", None, "u:p")[0] == 404
     wait_until(
-        "auth can be changed by those who are left",
+        "the remaining members disable auth",
         lambda: send(first, "DELETE", "/v2/auth/enable", None, ROOT)[0] in (200, 409),
     )
     wait_until("keys are open", lambda: send(second, "GET", "/v2/keys/")[0] == 200)
@@ -98,21 +98,21 @@ def test_changes_reach_every_member_and_none_is_lost(start_cluster: StartCluster
 # --- restarts ----------------------------------------------------------------------------------
 
 
-def never_served_while_starting(member: Member) -> int:
-    """Ask without credentials from the first moment on; how often it was refused properly."""
-    refused = 0
+def count_rejections_during_startup(member: Member) -> int:
+    """Send requests without credentials during startup, and return the number of 401s."""
+    rejected = 0
     stop = threading.Event()
     served: list[tuple[int, bytes]] = []
 
     def hammer(path: str) -> None:
-        nonlocal refused
+        nonlocal rejected
         while not stop.wait(0.002):
             try:
                 status, body = send(member, "GET", path)
             except OSError:
                 continue
             if status == 401:
-                refused += 1
+                rejected += 1
             elif status != 500:
                 served.append((status, body))
 
@@ -129,7 +129,7 @@ def never_served_while_starting(member: Member) -> int:
         for thread in threads:
             thread.join()
     assert not served
-    return refused
+    return rejected
 
 
 def test_a_restarted_member_serves_no_unauthenticated_request(start_cluster: StartCluster) -> None:
@@ -140,5 +140,5 @@ def test_a_restarted_member_serves_no_unauthenticated_request(start_cluster: Sta
     protect(member)
     for number in (signal.SIGKILL, signal.SIGTERM):
         member.signal(number)
-        assert never_served_while_starting(member) > 0
+        assert count_rejections_during_startup(member) > 0
         assert send(member, "GET", "/v2/keys/secret", None, ROOT)[0] == 200

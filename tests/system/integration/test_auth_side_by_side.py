@@ -1,7 +1,7 @@
-"""A real etcd and kvraft, given the same random requests about users, roles and keys, agree.
+"""A real etcd and kvraft respond alike to the same random requests about users, roles and keys.
 
-Debian's etcd is a later version than the reference; in what is asked for here they are alike. An
-empty pattern and an empty user name, which crash etcd, are left out. The seed is part of a failure.
+Debian's etcd is newer than the reference, but behaves the same for these requests. An empty
+pattern and an empty user name crash etcd, so they are omitted. A failure reports the seed.
 """
 
 from __future__ import annotations
@@ -122,7 +122,7 @@ def random_admin(rng: random.Random) -> Request:
 
 
 def random_oddity(rng: random.Random) -> Request:
-    """A request that no program sends, but a person may type."""
+    """A request that no client library sends, but a person may type."""
     kind = rng.random()
     if kind < 0.4:
         return Request("PUT", "/v2/auth/users/bob", rng.choice(ODD_USERS))
@@ -143,7 +143,7 @@ def random_key(rng: random.Random) -> Request:
 
 
 def differs_on_purpose(request: Request) -> bool:
-    """kvraft ignores a slash behind the path, and asks for more rights to delete a tree."""
+    """kvraft ignores a trailing slash, and requires more permissions to delete a tree."""
     path, _, query = request.path.partition("?")
     if not path.startswith("/v2/keys/") or request.credentials == "root:p":
         return False
@@ -167,7 +167,7 @@ def comparable(connection: Connection, request: Request) -> tuple[int, str | Non
     return status, headers["Allow"], body
 
 
-def test_same_requests_same_responses(tmp_path: Path, seed: int) -> None:
+def test_random_auth_requests_get_the_same_responses(tmp_path: Path, seed: int) -> None:
     rng = random.Random(seed)
     with (
         side_by_side(tmp_path, 1) as (kvraft, etcd),

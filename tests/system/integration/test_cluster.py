@@ -1,4 +1,4 @@
-"""Members as processes: what they have on their disks outlives them, and no other cluster."""
+"""Members as processes: their data survives restarts, and is valid only in their own cluster."""
 
 from __future__ import annotations
 
@@ -23,7 +23,9 @@ def get(member: Member, key: str) -> Response:
     return member.call("GET", f"/v2/keys/{key}?quorum=true&sorted=true")
 
 
-def test_lone_member_keeps_everything_however_it_ends(start_cluster: StartCluster) -> None:
+def test_single_member_keeps_its_keys_after_sigkill_and_sigterm(
+    start_cluster: StartCluster,
+) -> None:
     (member,) = start_cluster(1).members
     for number in range(50):
         put(member, f"kept/{number}", str(number))
@@ -50,7 +52,7 @@ def test_the_cluster_stays_available_when_the_leader_exits(
     assert [get(old, key).body["node"]["value"] for key in ("kept", "after")] == ["1", "2"]
 
 
-def test_all_members_killed_at_once_come_back_with_everything(start_cluster: StartCluster) -> None:
+def test_cluster_keeps_its_keys_after_all_members_are_killed(start_cluster: StartCluster) -> None:
     cluster = start_cluster(3)
     for number in range(20):
         put(cluster.members[number % 3], f"kept/{number}", str(number))
@@ -61,14 +63,16 @@ def test_all_members_killed_at_once_come_back_with_everything(start_cluster: Sta
         assert {node["value"] for node in nodes} == {str(number) for number in range(20)}
 
 
-def test_data_directory_of_another_cluster_is_refused(start_cluster: StartCluster) -> None:
-    """The same name and addresses, but data of the other cluster: its peers do not talk to it."""
-    (stranger,) = start_cluster(1).members
-    stranger.terminate()
+def test_member_with_data_of_another_cluster_is_rejected_by_peers(
+    start_cluster: StartCluster,
+) -> None:
+    """The member keeps its name and addresses, but starts with another cluster's data."""
+    (outsider,) = start_cluster(1).members
+    outsider.terminate()
     cluster = start_cluster(3)
     leader, host = cluster.leader(), cluster.followers()[0]
     host.terminate()
-    own_data, host.data_dir = host.data_dir, stranger.data_dir
+    own_data, host.data_dir = host.data_dir, outsider.data_dir
     start(host)
     wait_for_log(host, "request cluster ID mismatch")
     put(leader, "mine", "1")
@@ -80,7 +84,7 @@ def test_data_directory_of_another_cluster_is_refused(start_cluster: StartCluste
 
 
 @pytest.mark.etcdctl
-def test_etcdctl_works_on_while_one_member_is_down(start_cluster: StartCluster) -> None:
+def test_etcdctl_works_while_one_member_is_down(start_cluster: StartCluster) -> None:
     """`tests/system/sidebyside` compares all its commands with their effect on a real etcd."""
     cluster = start_cluster(3)
     cluster.leader().kill()

@@ -1,4 +1,4 @@
-"""kvraft-confd as a process: files that follow a store, through the failure of its members."""
+"""kvraft-confd as a process: files track the store, even when a member fails."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ Start = Callable[..., subprocess.Popen[str]]
 
 @pytest.fixture
 def start(tmp_path: Path) -> Iterator[Start]:
-    """Starts the program with its folder, and a resource that has these settings."""
+    """Starts kvraft-confd with one resource that has these settings."""
     started: list[subprocess.Popen[str]] = []
     for name in ("conf.d", "templates"):
         (tmp_path / name).mkdir()
@@ -62,7 +62,7 @@ def upstream(*hosts: str) -> str:
 
 
 def write(client: SyncClient, server: int, host: str) -> None:
-    """Set a host, again if a member died meanwhile."""
+    """Set a host, and retry if a member dies meanwhile."""
     while True:
         try:
             client.set(f"/sinatra/{server}/host", host)
@@ -72,10 +72,10 @@ def write(client: SyncClient, server: int, host: str) -> None:
 
 
 @pytest.mark.parametrize("writes", [100, pytest.param(1000, marks=pytest.mark.slow)])
-def test_a_proxy_follows_its_servers(
+def test_watch_updates_the_file_and_survives_a_member_failure(
     start: Start, start_cluster: StartCluster, writes: int, tmp_path: Path
 ) -> None:
-    """Three come and go: one reload each. Then many changes while a member dies."""
+    """Each added or removed server causes one reload. Then a member dies during many changes."""
     cluster = start_cluster(3)
     out, reloads = tmp_path / "out", tmp_path / "reloads"
     reload = f"cat {out} >> {reloads}"
@@ -105,7 +105,7 @@ def test_a_proxy_follows_its_servers(
                 cluster.followers()[0].kill()
             write(client, 3, f"10.0.1.{number}")
         last = upstream("10.0.0.1", f"10.0.1.{writes - 1}")
-        wait_until("the last change is there", lambda: out.read_text() == last)
+        wait_until("the last change is rendered", lambda: out.read_text() == last)
     process.terminate()
     assert process.wait() == 0
     assert "Captured terminated. Exiting..." in (tmp_path / "log").read_text()
@@ -115,7 +115,7 @@ def test_a_proxy_follows_its_servers(
     ("number", "left"),
     [(signal.SIGTERM, 0), (signal.SIGINT, 0), (signal.SIGKILL, 1)],
 )
-def test_the_end_between_check_and_change_leaves_the_old_file(
+def test_signal_during_check_cmd_keeps_the_old_file(
     start: Start, number: signal.Signals, left: int, tmp_path: Path
 ) -> None:
     out, begun, pipe = tmp_path / "out", tmp_path / "begun", tmp_path / "pipe"
@@ -128,25 +128,27 @@ def test_the_end_between_check_and_change_leaves_the_old_file(
     assert out.read_text() == "old"
     assert len(list(tmp_path.glob(".out*"))) == left
     if number == signal.SIGKILL:
-        pipe.write_text("")  # the check goes on after SIGKILL
+        pipe.write_text("")  # the check keeps running after SIGKILL
     assert start("-onetime", "-backend", "env").wait() == 0
     assert out.read_text() == upstream("10.0.0.1")
 
 
-def test_at_intervals_new_resources_and_damage_are_seen(start: Start, tmp_path: Path) -> None:
+def test_interval_mode_loads_new_resources_and_repairs_modified_files(
+    start: Start, tmp_path: Path
+) -> None:
     process = start("-interval", "1", "-backend", "env")
     out, more = tmp_path / "out", tmp_path / "more"
-    wait_until("the file is there", out.exists)
+    wait_until("the file exists", out.exists)
     out.write_text("damaged")
     (tmp_path / "conf.d" / "b.toml").write_text(f"[template]\nsrc = 'a.tmpl'\ndest = '{more}'")
     (tmp_path / "conf.d" / "0.toml").write_text("[template")
-    wait_until("the new one is there", more.exists)
-    wait_until("the damage is mended", lambda: out.read_text() == upstream("10.0.0.1"))
+    wait_until("the new resource is rendered", more.exists)
+    wait_until("the modified file is repaired", lambda: out.read_text() == upstream("10.0.0.1"))
     process.terminate()
     assert process.wait() == 0
 
 
-def test_one_bad_resource_stops_only_itself(start: Start, tmp_path: Path) -> None:
+def test_invalid_resource_does_not_block_the_others(start: Start, tmp_path: Path) -> None:
     (tmp_path / "conf.d" / "0.toml").write_text("[template")
     assert start("-onetime", "-backend", "env").wait() == 1
     assert (tmp_path / "out").read_text() == upstream("10.0.0.1")

@@ -1,4 +1,4 @@
-"""`kvraft dev` as a process: what it prints, serves, refuses, and how it ends."""
+"""`kvraft dev` as a process: its output, endpoints, errors and exit status."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.system.integration.support import (
 pytestmark = pytest.mark.timeout(120)
 
 DEV: Final = (sys.executable, "-m", "kvraft", "dev")
-# Runs a command on a terminal of its own, and copies between that and its own streams.
+# Runs a command on a new pseudo-terminal, which is connected to the standard streams.
 ON_A_TERMINAL: Final = (
     "import os, pty, sys; sys.exit(os.waitstatus_to_exitcode(pty.spawn(sys.argv[1:])))"
 )
@@ -43,11 +43,11 @@ class Dev:
         self.text = ""
 
     def until(self, text: str) -> str:
-        """Read until a line has this; returns what has been read since the start."""
+        """Read until the output contains this text, and return all output so far."""
         assert self.process.stdout is not None
         while text not in self.text:
             line = self.process.stdout.readline()
-            assert line, f"it ended without {text!r}:\n{self.text}"
+            assert line, f"the process exited without printing {text!r}:\n{self.text}"
             self.text += line
         return self.text
 
@@ -56,13 +56,13 @@ class Dev:
         lines = self.until(READY).splitlines()
         return [found[1] for line in lines if (found := URL.match(line))]
 
-    def say(self, line: str) -> None:
+    def send_line(self, line: str) -> None:
         assert self.process.stdin is not None
         self.process.stdin.write(line + "\n")
         self.process.stdin.flush()
 
     def end(self, number: int | None = None) -> int:
-        """The status, after a signal if one is named; what it printed is in `text`."""
+        """Send the signal, if any, and return the exit status. The output is in `text`."""
         if number is not None:
             self.process.send_signal(number)
         assert self.process.stdout is not None
@@ -79,7 +79,7 @@ def dev(
     *words: str, command: tuple[str, ...] = DEV, stdin: int = subprocess.DEVNULL
 ) -> Iterator[Dev]:
     running = Dev((*command, *words), stdin=stdin)
-    # A test that waits for a line that never comes had better fail than hang.
+    # A test that waits for a line that never comes should fail instead of hanging.
     watchdog = threading.Timer(60, running.process.kill)
     watchdog.start()
     try:
@@ -93,19 +93,21 @@ def dev(
                 stream.close()
 
 
-def refuses_calls(url: str) -> bool:
+def is_closed(url: str) -> bool:
     with closing(socket.socket()) as probe:
         return probe.connect_ex(("127.0.0.1", int(url.rpartition(":")[2]))) != 0
 
 
 def first_port() -> int:
-    """One with which the ports of the two other members are free, too. They are below those that
-    the system gives to outgoing connections, of which other tests make thousands."""
+    """A client port for which all ports of a three-member cluster are free.
+
+    The ports are below the ephemeral range, where other tests open thousands of connections.
+    """
     candidates = random.SystemRandom().sample(range(1100, 2700), 100)
     return next(port for port in candidates if all(map(take_port, default_ports(port, 3))))
 
 
-def test_start_use_and_stop() -> None:
+def test_cluster_serves_the_printed_example_and_stops_on_sigterm() -> None:
     port = first_port()
     with dev("--client-port", str(port)) as running:
         first, second, third = running.urls
@@ -122,11 +124,11 @@ def test_start_use_and_stop() -> None:
         assert call(third, "GET", "/v2/keys/greeting?quorum=true").body["node"]["value"] == "hello"
         assert len(call(third, "GET", "/v2/members").body["members"]) == 3
         assert running.end(signal.SIGTERM) == -signal.SIGTERM
-        assert all(refuses_calls(url) for url in (first, second, third))
+        assert all(is_closed(url) for url in (first, second, third))
         assert running.errors() == ""
 
 
-def test_observers_are_behind_the_members() -> None:
+def test_observer_is_listed_and_serves_requests() -> None:
     with dev("--nodes", "1", "--observers", "1", "--client-port", "0") as running:
         (member,) = running.urls
         assert running.text.startswith("kvraft dev: 1 member and 1 observer in memory (")
@@ -137,12 +139,12 @@ def test_observers_are_behind_the_members() -> None:
         call(observer, "PUT", "/v2/keys/a", {"value": "1"})
         assert call(observer, "GET", "/v2/keys/a").body["node"]["value"] == "1"
         assert running.end(signal.SIGTERM) == -signal.SIGTERM
-        assert refuses_calls(member)
-        assert refuses_calls(observer)
+        assert is_closed(member)
+        assert is_closed(observer)
         assert running.errors() == ""
 
 
-def test_two_at_once_and_a_port_that_is_taken() -> None:
+def test_two_clusters_run_at_once_and_a_port_conflict_is_reported() -> None:
     free = ("--nodes", "2", "--client-port", "0")
     with dev(*free) as one, dev(*free) as other:
         urls = [*one.urls, *other.urls]
@@ -152,42 +154,42 @@ def test_two_at_once_and_a_port_that_is_taken() -> None:
         values = [call(url, "GET", "/v2/keys/a?quorum=true").body["node"]["value"] for url in urls]
         assert values == ["1", "1", "3", "3"]
         port = urls[0].rpartition(":")[2]
-        with dev("--client-port", port) as refused:
-            assert refused.end() == 1
-            output = refused.errors()
+        with dev("--client-port", port) as failed:
+            assert failed.end() == 1
+            output = failed.errors()
             assert output.startswith(f"kvraft dev: port {port} is in use by ")
             assert f"(process {one.process.pid}); stop it, or use --client-port 0" in output
-            assert refused.text == ""
+            assert failed.text == ""
 
 
 @pytest.mark.parametrize("words", [["--nodes", "0"], ["--client-port", "many"], ["here"]])
-def test_words_that_are_wrong(words: list[str]) -> None:
-    with dev(*words) as refused:
-        assert refused.end() == 2
-        assert refused.text == ""
-        assert words[0] in refused.errors()
+def test_invalid_arguments_exit_with_status_2(words: list[str]) -> None:
+    with dev(*words) as failed:
+        assert failed.end() == 2
+        assert failed.text == ""
+        assert words[0] in failed.errors()
 
 
-def test_data_are_kept_where_that_is_wanted(tmp_path: Path) -> None:
-    place = ("--data-dir", str(tmp_path / "cluster"), "--client-port", "0")
-    with dev("--nodes", "2", *place) as running:
+def test_data_dir_keeps_the_cluster_across_restarts(tmp_path: Path) -> None:
+    flags = ("--data-dir", str(tmp_path / "cluster"), "--client-port", "0")
+    with dev("--nodes", "2", *flags) as running:
         assert f"2 members with their data in {tmp_path}/cluster" in running.until(READY)
         call(running.urls[0], "PUT", "/v2/keys/a", {"value": "1"})
         assert running.end(signal.SIGTERM) == -signal.SIGTERM
-    with dev(*place) as running:
+    with dev(*flags) as running:
         assert len(running.urls) == 2
         got = call(running.urls[1], "GET", "/v2/keys/a?quorum=true")
         assert got.body["node"]["value"] == "1"
-        with dev(*place) as second:
+        with dev(*flags) as second:
             assert second.end() == 1
             assert "another process uses" in second.errors()
-    with dev("--nodes", "3", *place) as refused:
-        assert refused.end() == 1
-        assert "contains a 2-member cluster; omit --nodes" in refused.errors()
+    with dev("--nodes", "3", *flags) as failed:
+        assert failed.end() == 1
+        assert "contains a 2-member cluster; omit --nodes" in failed.errors()
 
 
 @pytest.mark.parametrize("closed", ["<&-", "<&- 2>&-"])
-def test_with_closed_streams_and_without_readers(closed: str) -> None:
+def test_cluster_runs_with_closed_standard_streams(closed: str) -> None:
     words = ("sh", "-c", f'exec "$0" "$@" {closed}', *DEV, "--nodes", "1", "--client-port", "0")
     with dev(command=words) as running:
         (url,) = running.urls
@@ -199,7 +201,7 @@ def test_with_closed_streams_and_without_readers(closed: str) -> None:
 
 
 def test_a_job_in_the_background_is_not_stopped_by_its_terminal() -> None:
-    # The shell has job control, so that its job is a group of its own and not in the foreground.
+    # The shell has job control, so that the job runs in a background process group.
     script = (
         f"set -m; {' '.join(DEV)} --nodes 1 --client-port 0 & "
         "read go; jobs; kill %1; wait %1; echo status $?"
@@ -207,13 +209,13 @@ def test_a_job_in_the_background_is_not_stopped_by_its_terminal() -> None:
     words = (sys.executable, "-c", ON_A_TERMINAL, "bash", "-c", script)
     with dev(command=words, stdin=subprocess.PIPE) as running:
         running.until(READY)
-        running.say("go")
+        running.send_line("go")
         text = running.until("status 143")
         assert re.search(r"\[1\]\+? +Running", text)
         assert "Type" not in text
 
 
-def test_a_directory_that_cannot_be_used_is_named(tmp_path: Path) -> None:
+def test_unusable_data_dir_is_named_in_the_error(tmp_path: Path) -> None:
     file = tmp_path / "file"
     file.touch()
     done = run(*DEV, "--client-port", "0", "--data-dir", str(file))

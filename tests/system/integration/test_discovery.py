@@ -1,4 +1,4 @@
-"""Real members find each other by a token of a real service, or do not, and say why."""
+"""Member processes bootstrap through a real discovery service, or log why they cannot."""
 
 from __future__ import annotations
 
@@ -25,15 +25,15 @@ pytestmark = pytest.mark.timeout(90)
 
 @pytest.fixture(scope="module")
 def service(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Service]:
-    """One complete service of ours for the tests that do not hurt it: each has its own token."""
+    """A service shared by the tests that do not stop it. Each test has its own token."""
     with Lab(tmp_path_factory.mktemp("service")) as made:
         yield made.service()
 
 
-# --- members of ours --------------------------------------------------------------------
+# --- kvraft members ---------------------------------------------------------------------
 
 
-def test_three_members_by_a_token(lab: Lab, service: Service) -> None:
+def test_three_members_bootstrap_with_a_token(lab: Lab, service: Service) -> None:
     url = service.new(3)
     members = [lab.member(url) for _ in range(3)]
     found = same_cluster(members)
@@ -44,10 +44,10 @@ def test_three_members_by_a_token(lab: Lab, service: Service) -> None:
         assert f"I | etcdserver: discovery URL= {url}\n" in text
         assert f"I | etcdserver: initial cluster = {member.initial_cluster}\n" in text
         assert "N | discovery: found 3 needed peer(s)\n" in text
-        bound = text.index("listening for peers on")
-        assert bound < text.index("N | discovery: found self")
+        listening = text.index("listening for peers on")
+        assert listening < text.index("N | discovery: found self")
 
-    # a restart needs no service, and says so
+    # a restart needs no service, and logs that the token is ignored
     follower = members[2]
     follower.terminate()
     follower.source = ("--discovery", url.replace("127.0.0.1", "127.0.0.9"))
@@ -58,8 +58,8 @@ def test_three_members_by_a_token(lab: Lab, service: Service) -> None:
     assert "the server is already initialized as member before, starting as etcd member" in text
 
 
-def test_more_members_than_places(lab: Lab, service: Service) -> None:
-    """Of four that start at once two form the cluster, one gives up, one serves as a proxy."""
+def test_surplus_members_exit_or_fall_back_to_proxy(lab: Lab, service: Service) -> None:
+    """Two members fill the cluster. A third exits, and a fourth becomes a proxy."""
     url = service.new(2)
     members = [lab.member(url) for _ in range(2)]
     same_cluster(members)
@@ -83,7 +83,7 @@ def test_more_members_than_places(lab: Lab, service: Service) -> None:
     assert f"proxy: using peer urls [{peers}]" in text
     assert not (proxy.data_dir / "member").exists()
 
-    # it stays a proxy, without asking the service
+    # it stays a proxy, without contacting the service
     proxy.terminate()
     proxy.source = ("--discovery", "http://127.0.0.1:1/nowhere")
     proxy.start()
@@ -93,9 +93,7 @@ def test_more_members_than_places(lab: Lab, service: Service) -> None:
     )
 
 
-def test_a_taken_address_is_noticed_before_anything_is_registered(
-    lab: Lab, service: Service
-) -> None:
+def test_address_in_use_fails_before_the_member_registers(lab: Lab, service: Service) -> None:
     url = service.new(2)
     member = lab.member(url, "--listen-client-urls", service.url)
     assert wait_exit(member) == 1
@@ -109,7 +107,7 @@ def test_a_member_can_be_stopped_while_it_waits(lab: Lab, service: Service) -> N
     assert member.terminate() == -signal.SIGTERM
 
 
-def test_without_any_service(lab: Lab, start_cluster: StartCluster) -> None:
+def test_any_v2_server_works_as_a_discovery_service(lab: Lab, start_cluster: StartCluster) -> None:
     """Any key of a v2 server can be a token: `/v2/keys/discovery/<token>`."""
     store = start_cluster(1).members[0].client_url
     path = "/v2/keys/discovery/6c007a14875d53d9bf0ef5a6fc0257c817f0fb83"
@@ -120,7 +118,7 @@ def test_without_any_service(lab: Lab, start_cluster: StartCluster) -> None:
 # --- the service --------------------------------------------------------------------------
 
 
-def test_the_tokens_survive_and_can_be_read_as_keys(lab: Lab) -> None:
+def test_tokens_survive_a_restart_and_are_readable_as_keys(lab: Lab) -> None:
     port = free_ports(1)[0]
     data, client_url = str(lab.directory / "data"), f"http://127.0.0.1:{port}"
     made = lab.service("--embedded", data, "--client-url", client_url)
@@ -134,7 +132,7 @@ def test_the_tokens_survive_and_can_be_read_as_keys(lab: Lab) -> None:
     assert f"curl -w '\\n' '{made.url}/new?size=3'" in log_of(made)
 
 
-def test_a_service_that_cannot_listen(service: Service, tmp_path: Path) -> None:
+def test_service_exits_if_its_address_is_in_use(service: Service, tmp_path: Path) -> None:
     command = [*SERVICE, "--embedded", str(tmp_path / "d")]
     done = run_member(Service(command, "second", tmp_path, service.ports[0]))
     assert done.returncode == 1

@@ -1,4 +1,4 @@
-"""Discovery with the programs of others: their members or service with ours, in every pairing."""
+"""Discovery interoperates with etcd: its members, store and service, combined with kvraft's."""
 
 from __future__ import annotations
 
@@ -36,20 +36,22 @@ def store(start_cluster: StartCluster, request: pytest.FixtureRequest) -> str:
 @pytest.mark.parametrize(
     ("service", "store", "members"),
     [
-        pytest.param(SERVICE, KVRAFT, ETCD, id="their members"),
-        pytest.param(SERVICE, ETCD, KVRAFT, id="their store"),
-        pytest.param(REFERENCE_SERVICE, ETCD, KVRAFT, id="our members", marks=REFERENCE),
-        pytest.param(REFERENCE_SERVICE, KVRAFT, ETCD, id="our store", marks=REFERENCE),
+        pytest.param(SERVICE, KVRAFT, ETCD, id="etcd members"),
+        pytest.param(SERVICE, ETCD, KVRAFT, id="etcd store"),
+        pytest.param(REFERENCE_SERVICE, ETCD, KVRAFT, id="kvraft members", marks=REFERENCE),
+        pytest.param(REFERENCE_SERVICE, KVRAFT, ETCD, id="kvraft store", marks=REFERENCE),
     ],
     indirect=["store"],
 )
-def test_members_find_each_other(lab: Lab, service: Command, store: str, members: Command) -> None:
-    """Each of the three parts works with both kinds of the two others."""
+def test_members_bootstrap_with_mixed_implementations(
+    lab: Lab, service: Command, store: str, members: Command
+) -> None:
+    """The service, its store and the members can each come from either project."""
     url = lab.service("-e", store, command=service).new(2)
     same_cluster([lab.member(url, command=members) for _ in range(2)])
 
 
-# In paths and answers, T stands for a token.
+# In paths and responses, T stands for a token.
 PATHS = """
     /new /new?size=5 /new?size=x /new?size=1.5 /new?size=%205 /new?size=+5 /new?size=&size=3
     /new?size=99999999999999999999 /new?size="a" /new?size=%00%ff /new?size=a%0ab /new?size=%c3%a9
@@ -69,8 +71,10 @@ CASES = (
 )
 
 
-def seen(service: Service, token: str, method: str, path: str, form: str | None) -> tuple[str, ...]:
-    """An answer as clients see it, without what differs from store to store."""
+def normalized_response(
+    service: Service, token: str, method: str, path: str, form: str | None
+) -> tuple[str, ...]:
+    """A response, without the parts that differ between stores."""
     with closing(Connection(service.url)) as connection:
         target = path.replace("/T", f"/{token}")
         status, headers, content = connection.exchange(method, target, form, FORM)
@@ -85,14 +89,14 @@ def seen(service: Service, token: str, method: str, path: str, form: str | None)
 @REFERENCE
 @pytest.mark.realetcd
 @pytest.mark.parametrize("store", [ETCD], indirect=True, ids=["etcd"])
-def test_the_pages_are_those_of_the_reference(lab: Lab, store: str) -> None:
+def test_responses_match_the_reference_service(lab: Lab, store: str) -> None:
     theirs = lab.service("-e", store, command=REFERENCE_SERVICE)
     ours = lab.service("--new-per-minute", "0", "--embedded", str(lab.directory / "ours"))
     tokens = {service: service.new(3)[-32:] for service in (theirs, ours)}
     different = {
         case: (reference, own)
         for case in CASES
-        if (reference := seen(theirs, tokens[theirs], *case))
-        != (own := seen(ours, tokens[ours], *case))
+        if (reference := normalized_response(theirs, tokens[theirs], *case))
+        != (own := normalized_response(ours, tokens[ours], *case))
     }
     assert different == {}

@@ -1,4 +1,4 @@
-"""Programs of ours on a terminal that is closed, or whose shell is killed."""
+"""kvraft's commands on a terminal that is closed, or whose shell is killed."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ SHELL: Final = 'echo $$ > "$0"; "$@" & wait'
 
 
 class Terminal:
-    """A terminal of its own with a program; what that says goes into a file."""
+    """A new pseudo-terminal that runs a command, whose output goes to a file."""
 
     def __init__(self, words: list[str], log: Path, environ: dict[str, str]) -> None:
         self.pid, self._screen = pty.fork()
@@ -41,13 +41,13 @@ class Terminal:
             self._screen = -1
 
     def end(self) -> int:
-        """The signal that ended the program."""
+        """Wait for the process, and return the signal that terminated it."""
         _, status = os.waitpid(self.pid, 0)
         self.pid = 0
         return os.WTERMSIG(status)
 
 
-class Place:
+class Sandbox:
     """Ports and a directory, and the terminals that were opened."""
 
     def __init__(self, directory: Path) -> None:
@@ -69,8 +69,8 @@ class Place:
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> Iterator[Place]:
-    made = Place(tmp_path)
+def sandbox(tmp_path: Path) -> Iterator[Sandbox]:
+    made = Sandbox(tmp_path)
     yield made
     print((tmp_path / "log").read_text())
     for terminal in made.terminals:
@@ -80,55 +80,55 @@ def place(tmp_path: Path) -> Iterator[Place]:
             terminal.end()
 
 
-def test_a_closed_terminal_ends_a_member_and_frees_its_ports(place: Place) -> None:
+def test_closing_the_terminal_stops_a_member_and_frees_its_ports(sandbox: Sandbox) -> None:
     for _ in range(2):  # the second start finds the ports free
-        terminal = place.open(place.member.arguments())
-        wait_until("it serves", place.serves)
+        terminal = sandbox.open(sandbox.member.arguments())
+        wait_until("the member is ready", sandbox.serves)
         terminal.close()
         assert terminal.end() == signal.SIGHUP
 
 
-def test_a_killed_shell_takes_its_member_along(place: Place) -> None:
-    number = place.directory / "shell"
-    words = ["/bin/sh", "-c", SHELL, str(number), *place.member.arguments()]
-    terminal = place.open(words)
-    wait_until("it serves", place.serves)
+def test_killing_the_shell_stops_its_member(sandbox: Sandbox) -> None:
+    number = sandbox.directory / "shell"
+    words = ["/bin/sh", "-c", SHELL, str(number), *sandbox.member.arguments()]
+    terminal = sandbox.open(words)
+    wait_until("the member is ready", sandbox.serves)
     os.kill(int(number.read_text()), signal.SIGKILL)
     assert terminal.end() == signal.SIGKILL
-    wait_until("the member is gone", lambda: not place.serves())
+    wait_until("the member is gone", lambda: not sandbox.serves())
 
 
 @pytest.mark.parametrize("ignored", [False, True])
-def test_a_member_that_keeps_its_terminal_or_was_started_by_nohup(
-    place: Place, ignored: bool
+def test_sighup_reloads_a_member_with_an_open_terminal_or_under_nohup(
+    sandbox: Sandbox, ignored: bool
 ) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
-        manager.bind(str(place.directory / "notify"))
+        manager.bind(str(sandbox.directory / "notify"))
         manager.settimeout(60)
         words = (
-            ["/usr/bin/env", "nohup", *place.member.arguments()]
+            ["/usr/bin/env", "nohup", *sandbox.member.arguments()]
             if ignored
-            else place.member.arguments()
+            else sandbox.member.arguments()
         )
-        terminal = place.open(words, NOTIFY_SOCKET=str(place.directory / "notify"))
-        wait_until("it serves", place.serves)
+        terminal = sandbox.open(words, NOTIFY_SOCKET=str(sandbox.directory / "notify"))
+        wait_until("the member is ready", sandbox.serves)
         if ignored:
             terminal.close()
         else:
             os.kill(terminal.pid, signal.SIGHUP)
         while not manager.recv(4096).startswith(b"RELOADING=1"):
             pass
-        assert place.serves()
+        assert sandbox.serves()
 
 
-def test_kvraft_dev_and_the_discovery_service(place: Place) -> None:
+def test_closing_the_terminal_stops_kvraft_dev_and_the_discovery_service(sandbox: Sandbox) -> None:
     (port,) = free_ports(1)
     discovery = [sys.executable, "-m", "kvraft.server.discovery", "--addr", f"127.0.0.1:{port}"]
     dev = [sys.executable, *SERVER, "dev", "--nodes", "1", "--client-port", str(port)]
-    place.url = f"http://127.0.0.1:{port}"
-    for words in (dev, [*discovery, "--embedded", str(place.directory / "d")], dev):
-        terminal = place.open(words)
-        wait_until("somebody listens", lambda: listens(port))
+    sandbox.url = f"http://127.0.0.1:{port}"
+    for words in (dev, [*discovery, "--embedded", str(sandbox.directory / "d")], dev):
+        terminal = sandbox.open(words)
+        wait_until("the port is open", lambda: listens(port))
         terminal.close()
         assert terminal.end() == signal.SIGHUP
 

@@ -20,7 +20,7 @@ import pytest
 
 from jepsen_like.cluster.members import KVRAFT, LOCALHOST, Cluster, Member, wait_until
 from kvraft.server.http.listener import HANDSHAKE_LOG_S
-from tests.server.transport.authority import Authority
+from tests.server.transport.ca import Authority
 from tests.system.integration.conftest import StartCluster
 from tests.system.integration.support import (
     log_of,
@@ -45,7 +45,7 @@ class Attackers:
         self.sockets: list[socket.socket] = []
 
     def connect(self, count: int, payload: bytes) -> None:
-        """Open connections and push this into each, as far as it goes."""
+        """Open connections and send as much of the payload as each accepts."""
         with selectors.DefaultSelector() as selector:
             for _ in range(count):
                 sock = socket.socket()
@@ -82,7 +82,7 @@ class Attackers:
 
 
 class Client:
-    """An honest client that asks all the time; notes how long answers take."""
+    """A well-behaved client that sends requests continuously and records their latency."""
 
     def __init__(self, member: Member) -> None:
         self._member = member
@@ -130,7 +130,9 @@ class Client:
 Record = Callable[[str, object], None]
 
 
-def test_floods_of_all_kinds(start_cluster: StartCluster, record_property: Record) -> None:
+def test_request_floods_cause_no_errors_and_no_election(
+    start_cluster: StartCluster, record_property: Record
+) -> None:
     cluster = start_cluster(3)
     leader = cluster.leader()
     before_term, before_bytes = term(leader), leader.resident_bytes()
@@ -142,11 +144,11 @@ def test_floods_of_all_kinds(start_cluster: StartCluster, record_property: Recor
     form = b"Content-Type: application/x-www-form-urlencoded\r\n"
     body = b"PUT /v2/keys/b HTTP/1.1\r\nHost: x\r\n%bContent-Length: 9000000\r\n\r\n" % form
     steps: list[tuple[str, int, bytes]] = [
-        ("slow heads", 2000, b"GET / HTTP/1.1\r\nX: "),
+        ("slow headers", 2000, b"GET / HTTP/1.1\r\nX: "),
         ("slow bodies", 200, body + b"value=" + b"x" * 50_000),
-        ("huge heads", 50, b"GET / HTTP/1.1\r\nX: " + b"x" * 900_000),
+        ("huge headers", 50, b"GET / HTTP/1.1\r\nX: " + b"x" * 900_000),
         ("pipelines that are not read", 50, pipelined),
-        ("large answers that are not read", 200, b"GET /v2/keys/large HTTP/1.1\r\nHost: x\r\n\r\n"),
+        ("unread large responses", 200, b"GET /v2/keys/large HTTP/1.1\r\nHost: x\r\n\r\n"),
         ("watches", 1000, watch),
     ]
     for name, count, payload in steps:
@@ -171,7 +173,7 @@ def test_floods_of_all_kinds(start_cluster: StartCluster, record_property: Recor
     assert term(leader) == before_term, "no election"
 
 
-def test_more_connections_than_there_is_room_for(
+def test_member_stays_available_at_its_file_descriptor_limit(
     start_cluster: StartCluster, record_property: Record
 ) -> None:
     if shutil.which("prlimit") is None:
@@ -186,13 +188,13 @@ def test_more_connections_than_there_is_room_for(
     used = member.cpu_seconds() - began
     assert member.running
     with Client(member) as client:
-        wait_until("the silent make room", lambda: len(client.took_s) > 60)
+        wait_until("idle connections are evicted", lambda: len(client.took_s) > 60)
     record_property(
-        "with all descriptors taken", f"{client.summary()}, {len(client.errors)} refused"
+        "with all descriptors taken", f"{client.summary()}, {len(client.errors)} rejected"
     )
     wait_for_log(member, "saved snapshot")  # files can be opened all the time
     attackers.close()
-    wait_until("it serves", member.ready)
+    wait_until("the member is ready", member.ready)
     log = log_of(member)
     assert "shortening the timeouts of slow and idle clients" in log
     assert " C | " not in log
@@ -207,33 +209,35 @@ def hello(context: ssl.SSLContext) -> bytes:
     return outgoing.read()
 
 
-def test_floods_of_handshakes(tmp_path: Path, record_property: Record) -> None:
-    authority = Authority(tmp_path)
-    files = authority.issue("server", "127.0.0.1", auth=False)
+def test_tls_handshake_floods_cause_no_election_and_few_log_lines(
+    tmp_path: Path, record_property: Record
+) -> None:
+    ca = Authority(tmp_path)
+    files = ca.issue("server", "127.0.0.1", auth=False)
     with Cluster(KVRAFT, 3, tmp_path) as cluster:
         for member in cluster.members:
             member.client_url = member.client_url.replace("http:", "https:")
             member.extra_flags = tls_flags(files)
-            member.context = authority.context()
+            member.context = ca.context()
         cluster.start()
         leader = cluster.leader()
         before_term, before_bytes = term(leader), leader.resident_bytes()
         attackers = Attackers(leader)
         assert leader.context is not None
         for name, count, payload in (
-            ("silent connections", 2000, b""),
-            ("hellos in pieces", 1000, b"\x16\x03\x01\x02\x00\x01"),
-            ("handshakes that stop", 1000, hello(leader.context)),
+            ("idle connections", 2000, b""),
+            ("partial ClientHellos", 1000, b"\x16\x03\x01\x02\x00\x01"),
+            ("stalled handshakes", 1000, hello(leader.context)),
             ("requests without TLS", 1000, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"),
         ):
             with Client(leader) as client:
                 attackers.connect(count, payload)
                 time.sleep(1)
-                # A handshake may wait for a second in such a crowd, so few have ended by now.
-                wait_until("honest clients are served, more often than not", client.mostly_served)
+                # A handshake may wait for a second under this load, so few have finished by now.
+                wait_until("most well-behaved requests succeed", client.mostly_served)
             record_property(f"during {count} {name}", client.summary())
         with Client(leader) as client:
-            wait_until("it is as before", lambda: len(client.took_s) > 20)
+            wait_until("the member has recovered", lambda: len(client.took_s) > 20)
         grown = leader.resident_bytes() - before_bytes
         record_property("memory gained", f"{grown / MIB:.0f} MiB")
         attackers.close()

@@ -12,7 +12,7 @@ import pytest
 from jepsen_like.cluster.members import Proxy, free_ports, wait_until
 from kvraft.server.http import http2 as h2
 from tests.server.http.frames import Frame, headers
-from tests.server.transport.authority import Authority
+from tests.server.transport.ca import Authority
 from tests.server.v3.test_grpcio import Stub
 from tests.system.integration.support import tls_flags
 
@@ -31,28 +31,28 @@ def status_over_http2(url, context, path):
         assert connection.selected_alpn_protocol() == "h2"
         connection.sendall(h2.PREFACE + bytes(Frame(h2.SETTINGS)) + bytes(request))
         while True:
-            head = received.read(9)
-            payload = received.read(int.from_bytes(head[:3]))
-            if head[3] == h2.HEADERS:
+            frame_header = received.read(9)
+            payload = received.read(int.from_bytes(frame_header[:3]))
+            if frame_header[3] == h2.HEADERS:
                 return dict(hpack.Decoder().decode(payload))[":status"]
 
 
-def client_context(authority):
-    context = authority.context(authority.issue("client"))
+def client_context(ca):
+    context = ca.context(ca.issue("client"))
     context.set_alpn_protocols(["h2", "http/1.1"])
     return context
 
 
 def test_with_v3_all_ports_select_http2_and_serve_their_routes(new_cluster, tmp_path):
-    authority = Authority(tmp_path)
-    files, context = authority.issue("server"), client_context(authority)
+    ca = Authority(tmp_path)
+    files, context = ca.issue("server"), client_context(ca)
     secure, metrics = (f"https://127.0.0.1:{port}" for port in free_ports(2))
     cluster = new_cluster(1, "--enable-v3", *tls_flags(files), f"--listen-metrics-urls={metrics}")
     (member,) = cluster.members
     member.extra_flags += (f"--listen-client-urls={member.client_url},{secure}",)
     cluster.start()
     assert status_over_http2(metrics, context, "/metrics") == "200"
-    pems = [Path(path).read_bytes() for path in (authority.file, files.key_file, files.cert_file)]
+    pems = [Path(path).read_bytes() for path in (ca.file, files.key_file, files.cert_file)]
     with ExitStack() as exits:
         urls = [secure]
         for mode in ("on", "observe"):
@@ -73,12 +73,12 @@ def test_with_v3_all_ports_select_http2_and_serve_their_routes(new_cluster, tmp_
 
 
 def test_without_v3_http_1_is_selected(new_cluster, tmp_path):
-    authority = Authority(tmp_path)
-    files = authority.issue("server")
+    ca = Authority(tmp_path)
+    files = ca.issue("server")
     cluster = new_cluster(1, *tls_flags(files))
     (member,) = cluster.members
     member.client_url = member.client_url.replace("http:", "https:")
-    member.context = authority.context(files)
+    member.context = ca.context(files)
     cluster.start()
-    with connect(member.client_url, client_context(authority)) as connection:
+    with connect(member.client_url, client_context(ca)) as connection:
         assert connection.selected_alpn_protocol() == "http/1.1"

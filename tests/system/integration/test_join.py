@@ -1,4 +1,4 @@
-"""`--join` with real processes: members come, and come back, with one command line."""
+"""`--join` with real processes: members join and rejoin with one command line."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ pytestmark = pytest.mark.timeout(180)
 
 @pytest.fixture
 def cluster(new_cluster: NewCluster) -> Cluster:
-    """One running member, and two that are to join; all of them know all client URLs."""
+    """One running member, and two that are to join; each is given all client URLs."""
     cluster = new_cluster(3)
     first, *_ = cluster.members
     first.initial_cluster = f"{first.name}={first.peer_url}"
@@ -40,25 +40,25 @@ def cluster(new_cluster: NewCluster) -> Cluster:
     return cluster
 
 
-def has_all(member: Member) -> bool:
-    """It has the keys, and each member has one entry, with its name."""
+def is_caught_up(member: Member) -> bool:
+    """Whether the member has the key, and lists each member once by name."""
     names = sorted(one["name"] for one in members_of(member))
     return names == ["m1", "m2", "m3"] and member.call("GET", "/v2/keys/k").status == 200
 
 
-def test_two_join_at_once_and_each_may_lose_its_disk(cluster: Cluster) -> None:
+def test_two_members_join_at_once_and_any_member_rejoins_after_disk_loss(cluster: Cluster) -> None:
     _, *joining = cluster.members
     for member in joining:
         member.start()
     for member in joining:
         member.wait_ready()
-        wait_until("it has all", partial(has_all, member))
+        wait_until("the member has caught up", partial(is_caught_up, member))
     for member in cluster.members:
-        wait_until("all vote", partial(all_vote, cluster))
+        wait_until("all members are voters", partial(all_vote, cluster))
         member.kill()
         shutil.rmtree(member.data_dir)
         start(member)
-        wait_until("it is back with all keys", partial(has_all, member))
+        wait_until("the member has rejoined", partial(is_caught_up, member))
 
 
 def all_vote(cluster: Cluster) -> bool:
@@ -66,18 +66,18 @@ def all_vote(cluster: Cluster) -> bool:
     return b"\nkvraft_voters 3\n" in metrics
 
 
-def test_a_start_that_ended_too_soon_is_repeated(cluster: Cluster) -> None:
+def test_interrupted_join_completes_after_a_restart(cluster: Cluster) -> None:
     """The member is killed as soon as the cluster lists it."""
     first, second, _ = cluster.members
     second.start()
-    wait_until("it is listed", lambda: len(members_of(first)) == 2)
+    wait_until("the member is listed", lambda: len(members_of(first)) == 2)
     second.kill()
     start(second)
-    wait_until("it has a name", lambda: all(one["name"] for one in members_of(first)))
+    wait_until("the member has a name", lambda: all(one["name"] for one in members_of(first)))
     assert sorted(one["name"] for one in members_of(first)) == ["m1", "m2"]
 
 
-def test_with_data_the_flag_has_no_effect(cluster: Cluster) -> None:
+def test_join_is_ignored_if_the_member_has_data(cluster: Cluster) -> None:
     first, *_ = cluster.members
     before = members_of(first)
     first.kill()
@@ -86,7 +86,7 @@ def test_with_data_the_flag_has_no_effect(cluster: Cluster) -> None:
     assert members_of(first) == before
 
 
-def test_a_refused_member_leaves_no_data(cluster: Cluster) -> None:
+def test_rejected_member_leaves_no_data(cluster: Cluster) -> None:
     first, second, _ = cluster.members
     second.name = first.name
     done = run_member(second)
@@ -101,7 +101,7 @@ def hinted(text: str) -> list[str]:
     return shlex.split(text.split("`")[-2])
 
 
-def test_a_peer_url_is_named_as_the_cause(cluster: Cluster) -> None:
+def test_joining_through_a_peer_url_fails_with_a_hint(cluster: Cluster) -> None:
     first, second, _ = cluster.members
     second.extra_flags = (f"--join={first.peer_url}",)
     done = run_member(second)
@@ -113,19 +113,19 @@ def test_one_of_two_processes_with_the_same_name_joins(tmp_path: Path) -> None:
     with Cluster(KVRAFT, 3, tmp_path) as cluster:
         first, *twins = cluster.members
         first.initial_cluster = f"{first.name}={first.peer_url}"
-        first.extra_flags = ("--strict-reconfig-check=false",)  # it would take them in turn
+        first.extra_flags = ("--strict-reconfig-check=false",)  # the check would serialize them
         for twin in twins:
             twin.name, twin.initial_cluster = "twin", ""
             twin.extra_flags = (f"--join={first.client_url}",)
             twin.start()
         wait_until("both wait", lambda: all("waiting to be" in one.log_tail() for one in twins))
         first.start()
-        wait_until("one gives up", lambda: any("another --name" in one.log_tail() for one in twins))
+        wait_until("one exits", lambda: any("another --name" in one.log_tail() for one in twins))
         wait_until("one has joined", lambda: all(one["name"] for one in members_of(first)))
         assert sorted(one["name"] for one in members_of(first)) == ["m1", "twin"]
 
 
-def test_the_hint_after_a_lost_disk_brings_the_member_back(start_cluster: StartCluster) -> None:
+def test_suggested_flags_rejoin_a_member_after_disk_loss(start_cluster: StartCluster) -> None:
     cluster = start_cluster(3)
     lost = cluster.followers()[0]
     wait_until("all have published", lambda: all(one.knows_addresses() for one in cluster.members))
@@ -139,8 +139,8 @@ def test_the_hint_after_a_lost_disk_brings_the_member_back(start_cluster: StartC
     wait_until("the name is released", lambda: lost.call("GET", reservation).status == 404, 20)
 
 
-def test_a_member_at_a_new_peer_url_takes_part(cluster: Cluster) -> None:
-    """Without it, a cluster of two has no quorum for the change of its record."""
+def test_member_with_a_new_peer_url_updates_its_record(cluster: Cluster) -> None:
+    """The moved member must vote: a two-member cluster has no quorum for the update without it."""
     first, second, spare = cluster.members
     start(second)
     metrics = partial(first.call, "GET", "/metrics")
@@ -155,8 +155,8 @@ def test_a_member_at_a_new_peer_url_takes_part(cluster: Cluster) -> None:
     second.kill()
     second.peer_url, spare.peer_url = spare.peer_url, second.peer_url
     second.start()
-    wait_until("it has updated its record", is_recorded)
-    wait_until("it has applied that", lambda: members_of(second) == members_of(first))
+    wait_until("the member has updated its record", is_recorded)
+    wait_until("the member has applied the update", lambda: members_of(second) == members_of(first))
 
     second.kill()
     second.peer_url, second.extra_flags = spare.peer_url, ()
@@ -167,7 +167,7 @@ def test_a_member_at_a_new_peer_url_takes_part(cluster: Cluster) -> None:
     wait_until("the record is updated", is_recorded)
 
 
-def test_separate_cas_for_clients_and_members(tmp_path: Path) -> None:
+def test_join_works_with_separate_client_and_peer_cas(tmp_path: Path) -> None:
     clients, members = Authority(tmp_path, "clients"), Authority(tmp_path, "members")
     peer, served = members.issue("peer", "127.0.0.1"), clients.issue("served", "127.0.0.1")
     with Cluster(KVRAFT, 2, tmp_path) as cluster:

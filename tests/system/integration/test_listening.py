@@ -1,4 +1,4 @@
-"""Our programs listen at names, wildcards and zones, on a machine without `::1`."""
+"""kvraft listens on host names, wildcards and IPv6 zones, on a machine without `::1`."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ pytestmark = [
     pytest.mark.skipif(bool(ipv4_only.missing()), reason=ipv4_only.missing() or "it can be tried"),
 ]
 
-# Starts `python -m WORDS` and waits until all of the URLs before "--" answer.
+# Starts `python -m WORDS` and waits until all of the URLs before "--" respond.
 SERVE: Final = """
 import subprocess, sys, time, urllib.request
 at = sys.argv.index("--")
 program = subprocess.Popen([sys.executable, "-m", *sys.argv[at + 1:]])
 for url in sys.argv[1:at]:
     while True:
-        assert program.poll() is None, "it has ended"
+        assert program.poll() is None, "the process exited"
         try:
             urllib.request.urlopen(url, timeout=10).read()
             break
@@ -41,7 +41,7 @@ async def main():
         await cluster.leader().set("/a", "1")
 asyncio.run(main())
 """
-# A link-local address stays tentative until the kernel knows that no other host has it.
+# A link-local address stays tentative until the kernel has checked that no other host has it.
 IN_A_ZONE: Final = """
 import asyncio, kvraft, subprocess
 def ip(words):
@@ -65,32 +65,32 @@ asyncio.run(main())
 
 
 @pytest.mark.parametrize("host", ["", "0.0.0.0", "[::]"])
-def test_a_member_at_a_wildcard(host: str, tmp_path: Path) -> None:
+def test_member_listens_on_a_wildcard_address(host: str, tmp_path: Path) -> None:
     listen = ("--listen-client-urls", f"http://{host}:2379")
     advertise = ("--advertise-client-urls", "http://127.0.0.1:2379")
     words = ("kvraft", "--data-dir", str(tmp_path / "d"), *listen, *advertise)
     ipv4_only.run_there(tmp_path, SERVE, "http://127.0.0.1:2379/version", "--", *words)
 
 
-def test_a_member_with_its_default_urls(tmp_path: Path) -> None:
+def test_member_listens_on_its_default_urls(tmp_path: Path) -> None:
     urls = [f"http://127.0.0.1:{port}/version" for port in (2379, 4001, 2380, 7001)]
     ipv4_only.run_there(tmp_path, SERVE, *urls, "--", "kvraft", "--data-dir", str(tmp_path / "d"))
 
 
-def test_the_discovery_service(tmp_path: Path) -> None:
+def test_discovery_service_listens_on_localhost(tmp_path: Path) -> None:
     words = ("kvraft.server.discovery", "--addr", "localhost:8087", "--embedded", f"{tmp_path}/d")
     ipv4_only.run_there(tmp_path, SERVE, "http://127.0.0.1:8087/health", "--", *words)
 
 
-def test_members_inside_a_program(tmp_path: Path) -> None:
+def test_embedded_members_listen_on_localhost_and_wildcards(tmp_path: Path) -> None:
     ipv4_only.run_there(tmp_path, EMBED)
 
 
-def test_an_address_of_a_zone(tmp_path: Path) -> None:
+def test_member_listens_on_a_link_local_address_with_a_zone(tmp_path: Path) -> None:
     ipv4_only.run_there(tmp_path, IN_A_ZONE)
 
 
-def test_the_flags_of_etcd_0_4(tmp_path: Path) -> None:
+def test_member_listens_on_the_addresses_of_etcd_0_4_flags(tmp_path: Path) -> None:
     old = ("--addr", "127.0.0.1:4001", "--peer-addr", "127.0.0.1:7001")
     first = ("--initial-cluster", "default=http://127.0.0.1:7001")
     words = ("kvraft", "--data-dir", str(tmp_path / "d"), *old, *first)
@@ -98,7 +98,7 @@ def test_the_flags_of_etcd_0_4(tmp_path: Path) -> None:
     ipv4_only.run_there(tmp_path, SERVE, *urls, "--", *words)
 
 
-def test_the_check_finds_nothing_wrong(tmp_path: Path) -> None:
+def test_check_accepts_the_default_urls(tmp_path: Path) -> None:
     check = "import sys; from kvraft.main import main; main(sys.argv[1:])"
     found = ipv4_only.run_there(tmp_path, check, "--check", "--data-dir", str(tmp_path / "d"))
     assert "Can listen on http://localhost:2379" in found

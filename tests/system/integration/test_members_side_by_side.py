@@ -24,10 +24,10 @@ from tests.system.integration.support import (
 
 pytestmark = [pytest.mark.realetcd, pytest.mark.timeout(180)]
 
-# On a busy machine a leader that is late would lose its place, and answer 500 to what it was asked.
+# On a busy machine a slow leader would lose its leadership and respond with 500.
 TIMEOUT_FLAGS: Final = ("--heartbeat-interval=500", "--election-timeout=5000")
 STEPS: Final = 1000
-MAX_STRANGERS: Final = 2  # with three that run: still a majority
+MAX_UNSTARTED: Final = 2  # the three running members remain a majority
 TYPE: Final = "application/json"
 BAD_URLS: Final = (
     "ftp://127.0.0.1:1",
@@ -47,7 +47,7 @@ JSON_ERRORS: Final = re.compile(r"json: |invalid character|unexpected end")
 
 
 class Request(NamedTuple):
-    """A request to both; `{new0}` stands for the id of the first member that was added."""
+    """A request to both clusters; `{new0}` stands for the id of the first member that was added."""
 
     method: str
     path: str
@@ -56,13 +56,13 @@ class Request(NamedTuple):
 
 
 class Draw:
-    """Draws requests, knowing which of the members that were added are still there."""
+    """Generates random requests, and tracks which of the added members still exist."""
 
     def __init__(self, rng: random.Random) -> None:
         self._rng = rng
         self._urls = 0
         self.added = 0
-        self.strangers: dict[str, list[str]] = {}  # by their names in requests
+        self.unstarted: dict[str, list[str]] = {}  # by their names in requests
         self.removed: list[str] = []
 
     def request(self) -> Request:
@@ -72,7 +72,7 @@ class Draw:
         if kind < 0.6:
             return Request("POST", "/v2/members" + self._suffix(), *self._document())
         if kind < 0.85:
-            path = f"/v2/members/{self._id([])}"  # etcd answers 500 where it means "removed"
+            path = f"/v2/members/{self._id([])}"  # etcd returns 500 for a removed member
             return Request("PUT", path, *self._document())
         return Request("DELETE", f"/v2/members/{self._id(self.removed)}")
 
@@ -88,7 +88,7 @@ class Draw:
         return self._rng.choice(("", "", "/", "/x/y", "/leader"))
 
     def _id(self, removed: list[str]) -> str:
-        known = [*self.strangers, *removed]
+        known = [*self.unstarted, *removed]
         if not known or self._rng.random() < 0.3:
             return self._rng.choice(ODD_IDS)
         return self._rng.choice(("", "00")) + self._rng.choice(known)
@@ -106,9 +106,9 @@ class Draw:
         urls = self._new_urls()
         if kind < 0.5:
             urls.append(rng.choice(BAD_URLS))
-        elif self.strangers and kind < 0.65:
-            urls.append(rng.choice(rng.choice(list(self.strangers.values()))))
-        elif len(self.strangers) == MAX_STRANGERS:
+        elif self.unstarted and kind < 0.65:
+            urls.append(rng.choice(rng.choice(list(self.unstarted.values()))))
+        elif len(self.unstarted) == MAX_UNSTARTED:
             urls.append("{peer0}")
         rng.shuffle(urls)
         field = rng.choice(("peerURLs", "peerURLs", "PEERURLS"))
@@ -121,12 +121,12 @@ class Draw:
         return urls[: self._rng.choice((1, 1, 2))]
 
     def note(self, request: Request, status: int) -> None:
-        """Learn what has come of a request."""
+        """Record the outcome of a request."""
         if status not in (201, 204):
             return
         name = request.path.removeprefix("/v2/members/").removeprefix("00")
         if request.method == "DELETE":
-            del self.strangers[name]
+            del self.unstarted[name]
             self.removed.append(name)
             return
         if status == 201:
@@ -134,11 +134,11 @@ class Draw:
             self.added += 1
         assert request.body is not None
         (urls,) = json.loads(request.body).values()
-        self.strangers[name] = [url.strip() for url in urls]
+        self.unstarted[name] = [url.strip() for url in urls]
 
 
 class Server:
-    """One of the two clusters, with names for what is different in each."""
+    """One of the two clusters, with placeholders for the IDs and URLs that differ."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.connection = Connection(cluster.leader().client_url)
@@ -171,7 +171,7 @@ class Server:
     def send(self, request: Request) -> tuple[int, dict[str, str | None], object]:
         status, fields, body = self._raw(request)
         if request.method != "GET":
-            # Until it goes on to another entry, a real etcd drops the next change of the members.
+            # A real etcd drops the next membership change until it has applied another entry.
             self._raw(Request("PUT", "/v2/keys/between?value=x"))
         if status == 201:
             self._learn(f"{{new{self._added}}}", json.loads(body)["id"])

@@ -1,4 +1,4 @@
-"""Members come and go while clients write: real processes, and the command line tool of etcd."""
+"""Adding, removing and replacing members, with real processes."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ REMOVED = (
 
 
 def change(via: Member, method: str, rest: str, body: dict[str, Any] | None = None) -> None:
-    """One change of the members; repeated while the cluster holds it for too early."""
+    """Make one membership change, and retry while the cluster responds with 500."""
 
     def made() -> bool:
         status, response = members_request(via, method, rest, body)
@@ -44,7 +44,7 @@ def change(via: Member, method: str, rest: str, body: dict[str, Any] | None = No
     wait_until(f"{method} {rest}", made)
 
 
-def test_a_removed_member_ends_and_stays_out(tmp_path: Path) -> None:
+def test_removed_member_exits_and_cannot_restart(tmp_path: Path) -> None:
     async def two_of_three_are_removed(cluster: ProcessCluster) -> list[int]:
         changes = MembershipChanges(cluster, random.Random())
         _, present, absent = cluster.numbers()
@@ -62,11 +62,11 @@ def test_a_removed_member_ends_and_stays_out(tmp_path: Path) -> None:
         assert all(log.count(line) == 1 for line in REMOVED)
         for number in numbers:
             done = run_member(cluster.member(number))
-            assert done.returncode == 0, "it is told, or reads it in its own log"
+            assert done.returncode == 0, "a peer or its own log reports the removal"
             assert all(done.stderr.count(line) == 1 for line in REMOVED)
 
 
-def test_the_last_member_ends_when_it_is_removed_without_the_check(
+def test_last_member_exits_when_removed_without_strict_reconfig_check(
     start_cluster: StartCluster,
 ) -> None:
     (last,) = start_cluster(1, "--strict-reconfig-check=false").members
@@ -78,7 +78,7 @@ def test_the_last_member_ends_when_it_is_removed_without_the_check(
 
 
 def test_a_wiped_member_has_to_be_replaced(start_cluster: StartCluster) -> None:
-    """Its id stands for promises that went with its disk."""
+    """The votes and acknowledgements made under its ID were lost with its disk."""
     cluster = start_cluster(3)
     wiped, via = cluster.followers()[0], cluster.leader()
     put(via, "k", "kept")
@@ -96,36 +96,36 @@ def test_a_wiped_member_has_to_be_replaced(start_cluster: StartCluster) -> None:
     wait_until("it has caught up", lambda: value_of(wiped, "k") == "kept")
 
 
-def test_joining_needs_the_right_cluster(start_cluster: StartCluster, tmp_path: Path) -> None:
+def test_joining_fails_if_the_member_list_does_not_match(
+    start_cluster: StartCluster, tmp_path: Path
+) -> None:
     (host,) = start_cluster(1).members
-    stranger = new_member(tmp_path, "x")
-    stranger.initial_cluster_state = "existing"
-    stranger.initial_cluster = f"x={stranger.peer_url},m1={host.peer_url}"
-    done = run_member(stranger)
+    newcomer = new_member(tmp_path, "x")
+    newcomer.initial_cluster_state = "existing"
+    newcomer.initial_cluster = f"x={newcomer.peer_url},m1={host.peer_url}"
+    done = run_member(newcomer)
     assert done.returncode == 1
     assert re.search(
         r"C \| etcdmain: error validating peerURLs \{ClusterID:[0-9a-f]+ Members:\[&\{ID:.* "
         r"RemovedMemberIDs:\[\]\}: member count is unequal",
         done.stderr,
     )
-    assert not stranger.data_dir.exists() or not list(stranger.data_dir.glob("member/wal/*.wal"))
+    assert not newcomer.data_dir.exists() or not list(newcomer.data_dir.glob("member/wal/*.wal"))
 
 
 @pytest.mark.realetcd
-def test_a_cluster_of_etcd_members_is_no_place_to_join(
-    start_cluster: StartCluster, tmp_path: Path
-) -> None:
+def test_joining_an_etcd_cluster_fails(start_cluster: StartCluster, tmp_path: Path) -> None:
     (host,) = start_cluster(1, command=ETCD).members
-    stranger = new_member(tmp_path, "x")
-    stranger.initial_cluster, stranger.extra_flags = "", (f"--join={host.client_url}",)
+    newcomer = new_member(tmp_path, "x")
+    newcomer.initial_cluster, newcomer.extra_flags = "", (f"--join={host.client_url}",)
     before = host.call("GET", "/v2/members").body
-    assert run_member(stranger).returncode == 1
+    assert run_member(newcomer).returncode == 1
     assert host.call("GET", "/v2/members").body == before
-    stranger.extra_flags = ()
-    stranger.initial_cluster_state = "existing"
-    stranger.initial_cluster = f"x={stranger.peer_url},m1={host.peer_url}"
-    change(host, "POST", "", {"peerURLs": [stranger.peer_url]})
-    done = run_member(stranger)
+    newcomer.extra_flags = ()
+    newcomer.initial_cluster_state = "existing"
+    newcomer.initial_cluster = f"x={newcomer.peer_url},m1={host.peer_url}"
+    change(host, "POST", "", {"peerURLs": [newcomer.peer_url]})
+    done = run_member(newcomer)
     assert done.returncode == 1
     assert re.search(
         "incomptible with current running cluster|cluster of etcd members", done.stderr

@@ -1,4 +1,4 @@
-"""Moving from a real etcd to kvraft while programs write: a short `migrate` run."""
+"""Moving from a real etcd to kvraft while clients write: a short `migrate` run."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ def test_a_live_migration_ends_with_identical_trees(tmp_path: Path, seed: int) -
     assert outcome.verdict is Verdict.PASSED, outcome
     assert outcome.figures["sync events"] > 100
     assert outcome.figures["sync repaired"] == 0
-    assert outcome.figures["median difference"] < 100, "it keeps up with the writers"
+    assert outcome.figures["median difference"] < 100, "the sync keeps up with the writers"
 
 
-def test_it_survives_that_the_target_is_killed(tmp_path: Path, seed: int) -> None:
+def test_migration_survives_kills_of_the_target(tmp_path: Path, seed: int) -> None:
     outcome = migrate(tmp_path, 15, members=1, seed=seed, rate=40, kills=2)
     assert outcome.verdict is Verdict.PASSED, outcome
     assert outcome.figures["sync retries"] > 0

@@ -26,7 +26,7 @@ def metric(member: Member, name: str) -> float:
     return float(value)
 
 
-def test_figures_and_explanations(start_cluster: StartCluster) -> None:
+def test_cluster_reports_metrics_debug_state_and_slow_writes(start_cluster: StartCluster) -> None:
     cluster = start_cluster(3, "--slow-request-ms", "300", "--enable-pprof")
     leader, followers = cluster.leader(), cluster.followers()
 
@@ -84,7 +84,7 @@ def check_slow_write(leader: Member, followers: list[Member]) -> None:
     assert metric(leader, "kvraft_slow_requests_total") > before
 
 
-def test_log_level_at_run_time(start_cluster: StartCluster) -> None:
+def test_log_level_can_be_changed_at_run_time(start_cluster: StartCluster) -> None:
     (member,) = start_cluster(1).members
 
     def set_level(level: str) -> int:

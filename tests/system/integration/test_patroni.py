@@ -1,4 +1,4 @@
-"""Patroni keeps its leader in kvraft: docs/patroni.md, with real databases."""
+"""Patroni keeps its leader lock in kvraft: docs/patroni.md, with real databases."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def key_renewal(via: Member) -> Callable[[], bool]:
     return lambda: index() > before
 
 
-def test_databases_change_their_leader_only_when_they_lose_it(
+def test_patroni_fails_over_only_when_the_primary_is_lost(
     start_cluster: StartCluster,
     database: MakeDatabase,
     record_property: Callable[[str, object], None],
@@ -45,7 +45,7 @@ def test_databases_change_their_leader_only_when_they_lose_it(
 
 
 @pytest.mark.parametrize("old", ["raft", pytest.param("etcd", marks=pytest.mark.realetcd)])
-def test_patroni_moves_here_while_the_databases_run(
+def test_patroni_migrates_to_kvraft_without_restarting_the_primary(
     old: str, start_cluster: StartCluster, database: MakeDatabase, tmp_path: Path
 ) -> None:
     new = store_of(start_cluster(1))
@@ -53,36 +53,36 @@ def test_patroni_moves_here_while_the_databases_run(
         if old == "etcd":
             stores = [store_of(etcd.start())] * 2
         else:
-            places = [f"{LOCALHOST}:{port}" for port in free_ports(2)]
+            addresses = [f"{LOCALHOST}:{port}" for port in free_ports(2)]
             stores = [
                 {"raft": {"data_dir": ".", "self_addr": own, "partner_addrs": [other]}}
-                for own, other in (places, places[::-1])
+                for own, other in (addresses, addresses[::-1])
             ]
         one, two = (database(f"pg{n}", store) for n, store in enumerate(stores, 1))
         one.start()
         two.start()
-        until("one of them leads", lambda: one.leads() or two.leads())
+        until("one database is the primary", lambda: one.leads() or two.leads())
         leader, follower = (one, two) if one.leads() else (two, one)
-        until("the other one follows", follower.follows)
+        until("the replica is streaming", follower.follows)
         leader.sql("CREATE TABLE t (n int); INSERT INTO t VALUES (1)")
         before = leader.state()
         assert patronictl(leader, "pause", "demo", "--wait")
         leader.move(new)
-        until("it leads there", leader.leads)
+        until("the primary holds the lock in kvraft", leader.leads)
         follower.move(new)
-        until("the other one follows", follower.follows)
-        # The leader writes the settings, the pause among them, some time after it leads.
+        until("the replica is streaming", follower.follows)
+        # The leader writes the settings, including the pause, some time after it takes the lock.
         until("the pause ends", lambda: patronictl(leader, "resume", "demo", "--wait"))
-    until("it has the row", lambda: follower.sql("SELECT n FROM t") == "1")
+    until("the replica has the row", lambda: follower.sql("SELECT n FROM t") == "1")
     after = leader.state()
     for same in ("role", "timeline", "postmaster_start_time"):
         assert after[same] == before[same]
 
 
-def test_the_section_for_etcd_3_needs_the_v3_api(
+def test_etcd3_section_requires_the_v3_api(
     start_cluster: StartCluster, database: MakeDatabase
 ) -> None:
     wrong = database("pg1", store_of(start_cluster(1), "etcd3"))
     wrong.start()
     message = "Detected Etcd version 2.3.8 is lower than 3.0.4"
-    until("it says why", lambda: message in wrong.log.read_text())
+    until("Patroni logs the reason", lambda: message in wrong.log.read_text())

@@ -1,4 +1,4 @@
-"""The server as a process: command lines, start-up, signals, service manager, and its end."""
+"""The server as a process: command lines, start-up, signals, service manager, and exit."""
 
 from __future__ import annotations
 
@@ -42,39 +42,39 @@ def log(member: Member) -> list[str]:
     return lines(log_of(member))
 
 
-# --- ends by itself ---------------------------------------------------------------------
+# --- exits without serving --------------------------------------------------------------
 
 
-def test_what_needs_no_member() -> None:
-    """One of each kind: nothing but output, a wrong flag, a wrong setting."""
+def test_version_and_invalid_settings_exit_without_starting_a_member() -> None:
+    """One case of each kind: --version, an unknown flag, an invalid environment variable."""
     shown = run(*KVRAFT, "--version")
     assert (shown.returncode, shown.stderr) == (0, "")
     assert shown.stdout.startswith("etcd Version: 2.3.8\n")
-    refused = run(*KVRAFT, "--nope")
-    assert (refused.returncode, refused.stdout) == (2, "")
-    first, usage, *_ = refused.stderr.splitlines()
+    rejected = run(*KVRAFT, "--nope")
+    assert (rejected.returncode, rejected.stdout) == (2, "")
+    first, usage, *_ = rejected.stderr.splitlines()
     assert first == "flag provided but not defined: -nope"
     assert usage.startswith("usage: kvraft [flags]")
-    refused = run(*KVRAFT, environ={"ETCD_SNAPSHOT_COUNT": "x"})
-    assert (refused.returncode, refused.stdout) == (1, "")
-    assert lines(refused.stderr) == [
+    rejected = run(*KVRAFT, environ={"ETCD_SNAPSHOT_COUNT": "x"})
+    assert (rejected.returncode, rejected.stdout) == (1, "")
+    assert lines(rejected.stderr) == [
         "I | flags: recognized and used environment variable ETCD_SNAPSHOT_COUNT=x",
         'C | etcdmain: invalid value "x" for ETCD_SNAPSHOT_COUNT: parse error',
     ]
 
 
-def test_an_address_in_use_leaves_nothing_behind(one: Member) -> None:
+def test_address_in_use_fails_without_creating_the_data_dir(one: Member) -> None:
     with socket.create_server(("127.0.0.1", int(one.client_url.rpartition(":")[2]))):
-        ended = run_member(one)
-    assert ended.returncode == 1
-    assert "bind: address already in use" in lines(ended.stderr)[-1]
+        result = run_member(one)
+    assert result.returncode == 1
+    assert "bind: address already in use" in lines(result.stderr)[-1]
     assert not one.data_dir.exists()
 
 
-def test_what_a_fresh_member_says_of_itself(one: Member) -> None:
+def test_new_member_reports_its_name_and_store_stats_like_etcd(one: Member) -> None:
     one.name = "\u00e9<&>"
     one.initial_cluster = f"{one.name}={one.peer_url}"
-    by_name = one.client_url.replace("127.0.0.1", "localhost")  # one address all the same
+    by_name = one.client_url.replace("127.0.0.1", "localhost")  # the same address
     one.extra_flags = ("--listen-client-urls", f"{one.client_url},{by_name},{one.client_url}")
     start(one)
     for url in (f"{one.client_url}/v2/members", f"{one.peer_url}/members"):
@@ -86,52 +86,54 @@ def test_what_a_fresh_member_says_of_itself(one: Member) -> None:
 
 
 @pytest.mark.parametrize("same_ports", [True, False])
-def test_a_second_process_on_the_same_data(one: Member, tmp_path: Path, same_ports: bool) -> None:
+def test_second_process_on_the_same_data_dir_fails_on_the_lock(
+    one: Member, tmp_path: Path, same_ports: bool
+) -> None:
     start(one)
     other = one if same_ports else new_member(tmp_path, "other")
     other.name, other.data_dir = one.name, one.data_dir
-    ended = run_member(other)
-    assert ended.returncode == 1
-    assert "C | etcdserver: open wal error: file already locked" in lines(ended.stderr)
+    result = run_member(other)
+    assert result.returncode == 1
+    assert "C | etcdserver: open wal error: file already locked" in lines(result.stderr)
     assert one.ready()
 
 
 @pytest.mark.realetcd
-def test_data_of_an_etcd_are_left_alone(one: Member) -> None:
+def test_etcd_data_dir_is_rejected_and_left_unchanged(one: Member) -> None:
     one.command = ETCD
     start(one)
     one.terminate()
     before = {path: path.stat().st_mtime_ns for path in one.data_dir.rglob("*.wal")}
     one.command = KVRAFT
-    ended = run_member(one)
-    assert ended.returncode == 1
-    assert "was written by etcd 3" in lines(ended.stderr)[-1]
+    result = run_member(one)
+    assert result.returncode == 1
+    assert "was written by etcd 3" in lines(result.stderr)[-1]
     assert {path: path.stat().st_mtime_ns for path in one.data_dir.rglob("*.wal")} == before
 
 
-def test_check(one: Member) -> None:
-    ended = run_member(one, "--check")
-    assert (ended.returncode, ended.stderr) == (0, "")
-    assert "Ready to start" in ended.stdout.splitlines()[-1]
+def test_check_passes_for_a_new_member_and_fails_for_a_running_one(one: Member) -> None:
+    result = run_member(one, "--check")
+    assert (result.returncode, result.stderr) == (0, "")
+    assert "Ready to start" in result.stdout.splitlines()[-1]
     assert not one.data_dir.exists()
     start(one)
-    ended = run_member(one, "--check")
-    assert ended.returncode == 1
-    assert "Another process is using" in ended.stdout
-    assert "\x1b" not in ended.stdout
+    result = run_member(one, "--check")
+    assert result.returncode == 1
+    assert "Another process is using" in result.stdout
+    assert "\x1b" not in result.stdout
 
 
 # --- start-up ---------------------------------------------------------------------------
 
 
 def in_order(found: Sequence[str], wanted: Sequence[str]) -> None:
-    """Each of these beginnings of a line occurs, behind the one before."""
+    """Assert that lines with these prefixes occur in this order."""
     rest = iter(found)
-    for beginning in wanted:
-        assert any(line.startswith(beginning) for line in rest), f"{beginning} not in {found}"
+    for prefix in wanted:
+        assert any(line.startswith(prefix) for line in rest), f"{prefix} not in {found}"
 
 
-def test_the_lines_of_a_start(one: Member) -> None:
+def test_start_and_restart_log_etcds_lines_in_order(one: Member) -> None:
     start(one)
     expected = [
         "I | etcdmain: etcd Version: 2.3.8",
@@ -153,7 +155,7 @@ def test_the_lines_of_a_start(one: Member) -> None:
     in_order(log(one), expected)
     in_order(log(one), [*expected, "I | raft: "])
     later = {"set the initial cluster version to 2.3", "published {Name:"}
-    wait_until("it is said", lambda: all(part in log_of(one) for part in later))
+    wait_until("the lines are logged", lambda: all(part in log_of(one) for part in later))
     one.terminate()
     one.log_file.unlink()
     start(one)
@@ -177,21 +179,20 @@ def test_the_lines_of_a_start(one: Member) -> None:
 @pytest.mark.parametrize(
     ("number", "name"), [(signal.SIGTERM, "terminated"), (signal.SIGINT, "interrupt")]
 )
-def test_a_process_ends_by_its_signal(one: Member, number: int, name: str) -> None:
+def test_member_logs_the_signal_and_exits_by_it(one: Member, number: int, name: str) -> None:
     start(one)
     assert one.signal(number) == -number
     assert log(one)[-1] == f"N | osutil: received {name} signal, shutting down..."
 
 
-def test_an_interrupt_that_was_ignored_at_the_start_ends_it_all_the_same(one: Member) -> None:
-    """As with a command that a script has put into the background."""
+def test_sigint_stops_a_member_that_inherited_it_as_ignored(one: Member) -> None:
+    """A shell script's background commands inherit SIGINT as ignored."""
     one.command = ("sh", "-c", 'trap "" INT; exec "$@"', "sh", *KVRAFT)
     start(one)
     assert one.signal(signal.SIGINT) == -signal.SIGINT
 
 
-def test_other_signals(one: Member) -> None:
-    """Two end nothing, and the last one shows what every thread does."""
+def test_member_survives_sighup_and_sigusr1_and_dumps_stacks_on_sigquit(one: Member) -> None:
     start(one)
     for number in (signal.SIGHUP, signal.SIGUSR1):
         os.kill(one.pid, number)
@@ -201,7 +202,7 @@ def test_other_signals(one: Member) -> None:
     assert "most recent call first" in log_of(one)
 
 
-def test_no_password_is_shown(one: Member) -> None:
+def test_passwords_are_hidden_in_logs_debug_pages_and_check(one: Member) -> None:
     start(one)
     one.terminate()
     host = one.client_url.removeprefix("http://")
@@ -238,7 +239,7 @@ class Manager:
         self.received: list[str] = []
 
     def wait(self, wanted: Callable[[str], bool]) -> str:
-        """The next message of this kind; what comes before is kept in `received`."""
+        """Return the next matching message. All messages are kept in `received`."""
         while True:
             text = self._socket.recv(4096).decode()
             self.received.append(text)
@@ -293,7 +294,7 @@ def test_an_observer_is_ready_once_it_has_a_copy(
         cluster.kill()
 
 
-def test_a_member_without_a_majority_is_not_ready_and_asks_for_time(
+def test_member_without_a_quorum_is_not_ready_and_extends_the_start_timeout(
     new_cluster: NewCluster, manager: Manager
 ) -> None:
     new_cluster(3).members[0].start()

@@ -1,4 +1,4 @@
-"""A proxy as users meet it: a process in front of real members, ours and those of etcd."""
+"""A proxy process in front of real members, of kvraft and of etcd."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def start_proxy(tmp_path: Path) -> Iterator[StartProxy]:
 def cluster(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Cluster]:
-    """Three members, ours and then etcd's, that these tests share; none of them is stopped."""
+    """Three members, of kvraft and then of etcd, that these tests share and never stop."""
     command: Sequence[str] = request.param
     with Cluster(command, 3, tmp_path_factory.mktemp("members")) as running:
         yield running.start()
@@ -60,7 +60,7 @@ def initial(cluster: Cluster) -> str:
     return cluster.members[0].initial_cluster
 
 
-def test_members_serve_through_it(cluster: Cluster, start_proxy: StartProxy) -> None:
+def test_proxy_forwards_requests_to_the_members(cluster: Cluster, start_proxy: StartProxy) -> None:
     proxy = start_proxy(initial(cluster))
     urls = sorted(member.client_url for member in cluster.members)
     assert sorted(proxy.endpoints()) == urls
@@ -68,7 +68,10 @@ def test_members_serve_through_it(cluster: Cluster, start_proxy: StartProxy) -> 
     created = proxy.call("PUT", "/v2/keys/served", {"value": "1"})
     assert (created.status, created.body["action"]) == (201, "set")
     assert "x-etcd-index" in created.headers
-    wait_until("all have it", lambda: {value_of(one, "served") for one in cluster.members} == {"1"})
+    wait_until(
+        "all members have the key",
+        lambda: {value_of(one, "served") for one in cluster.members} == {"1"},
+    )
     assert value_of(proxy, "served") == "1"
     missing = proxy.call("GET", "/v2/keys/missing")
     assert (missing.status, missing.body["errorCode"]) == (404, 100)
@@ -81,7 +84,9 @@ def test_members_serve_through_it(cluster: Cluster, start_proxy: StartProxy) -> 
     assert 'etcd_proxy_handled_total{code="201",method="PUT"} 1.0' in metrics
 
 
-def test_a_killed_member_is_left_out(start_cluster: StartCluster, start_proxy: StartProxy) -> None:
+def test_proxy_skips_a_killed_member_until_it_restarts(
+    start_cluster: StartCluster, start_proxy: StartProxy
+) -> None:
     cluster = start_cluster(3)
     proxy = start_proxy(initial(cluster))
     put(proxy, "a", "1")
@@ -99,10 +104,10 @@ def test_a_killed_member_is_left_out(start_cluster: StartCluster, start_proxy: S
     assert f"marked endpoint {first} unavailable" in log_of(proxy)
 
     start(victim)
-    wait_until("it is tried again", lambda: first in proxy.endpoints())
+    wait_until("the endpoint is used again", lambda: first in proxy.endpoints())
 
 
-def test_it_finds_the_members_after_a_restart(
+def test_restarted_proxy_finds_the_members_in_its_cluster_file(
     start_cluster: StartCluster, start_proxy: StartProxy
 ) -> None:
     cluster = start_cluster(3)

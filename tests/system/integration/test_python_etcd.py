@@ -1,8 +1,8 @@
-"""python-etcd, the client that most Python programs of etcd v2 use, unmodified, on real members.
+"""python-etcd, the most common Python client for etcd v2, runs unmodified against real members.
 
-Every test runs on kvraft and on a real etcd: what the library makes of the one it must make of the
-other. Where the library itself is behind etcd 2.3 (the roles of a user are documents there, and
-names in 2.1, for which it was written) the test says so.
+Every test runs against kvraft and a real etcd, and the library must behave the same with both.
+The library was written for etcd 2.1, where a user's roles are names; in 2.3 they are documents.
+A comment marks each place where that matters.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ Background = Callable[[Callable[[], Any]], Any]
 
 
 def client_of(member: Member, **options: Any) -> Any:
-    """A client of this member only, unless told otherwise."""
+    """A client of this member only, unless the options override that."""
     return etcd.Client(LOCALHOST, member.ports[0], **({"read_timeout": TIMEOUT_S} | options))
 
 
@@ -46,7 +46,7 @@ def top() -> str:
 
 @pytest.fixture
 def background() -> Iterator[Background]:
-    """Runs something that blocks; its result must come within TIMEOUT_S."""
+    """Runs a blocking call in a thread. The call must finish within TIMEOUT_S."""
     pool = ThreadPoolExecutor(8)
     yield pool.submit
     pool.shutdown(wait=False, cancel_futures=True)
@@ -74,7 +74,7 @@ def test_write_read_and_delete(client: Any, top: str) -> None:
 @pytest.mark.parametrize(
     "value", ["", "ü€ 漢字 🐟", "a&b=c+d%20;e", "line\nline\ttab", "x" * 100_000]
 )
-def test_any_text_comes_back(client: Any, top: str, value: str) -> None:
+def test_any_text_value_round_trips(client: Any, top: str, value: str) -> None:
     client.write(f"{top}/käy with space", value)
     assert client.read(f"{top}/käy with space").value == value
 
@@ -107,7 +107,7 @@ def test_conditional_deletes(client: Any, top: str) -> None:
     assert client.pop(key, prevIndex=made.modifiedIndex).value == "v"
 
 
-def test_update_by_result(client: Any, top: str) -> None:
+def test_update_compares_the_index_of_its_result(client: Any, top: str) -> None:
     node = client.write(f"{top}/u", "old")
     node.value = "new"
     assert client.update(node).value == "new"
@@ -146,7 +146,7 @@ def test_in_order_keys(client: Any, top: str) -> None:
     assert [node.value for node in queue.children] == list("01234")
 
 
-def test_time_to_live(client: Any, top: str) -> None:
+def test_key_expires_after_its_ttl(client: Any, top: str) -> None:
     made = client.write(f"{top}/t", "short", ttl=1)
     assert made.ttl == 1
     assert made.expiration is not None
@@ -177,7 +177,7 @@ def test_watch_waits_for_the_next_change(
         client.write(f"{top}/w", "news")
         return bool(watching.done())
 
-    wait_until("the watch is answered", delivered)
+    wait_until("the watch returns", delivered)
     assert watching.result().value == "news"
 
 
@@ -209,7 +209,7 @@ def test_eternal_watch_sees_every_change(
 # --- locks --------------------------------------------------------------------------------------
 
 
-def test_lock_is_held_by_one_at_a_time(member: Member, background: Background) -> None:
+def test_lock_has_one_holder_at_a_time(member: Member, background: Background) -> None:
     name = f"lock-{uuid.uuid4().hex}"
     inside: list[int] = []
     order: list[int] = []
@@ -233,7 +233,9 @@ def test_lock_is_held_by_one_at_a_time(member: Member, background: Background) -
     assert sorted(order) == list(range(5))
 
 
-def test_lock_that_is_held_is_refused_or_waited_for(member: Member, background: Background) -> None:
+def test_held_lock_fails_nonblocking_acquire_and_blocks_until_release(
+    member: Member, background: Background
+) -> None:
     name = f"lock-{uuid.uuid4().hex}"
     first, second = (etcd.Lock(client_of(member), name) for _ in range(2))
     assert first.acquire(lock_ttl=60)
@@ -259,7 +261,9 @@ def test_lock_of_a_holder_that_vanished_expires(member: Member) -> None:
 # --- the cluster --------------------------------------------------------------------------------
 
 
-def test_members_leader_and_figures(member: Member, client: Any, top: str) -> None:
+def test_client_reports_members_leader_stats_and_version(
+    member: Member, client: Any, top: str
+) -> None:
     client.write(f"{top}/x", "")
     (record,) = client.members.values()
     assert record["name"] == member.name
@@ -312,7 +316,7 @@ def _check_permissions(member: Member, root: Any) -> None:
     root.write("/private", "for root")
     assert ann.write("/web/page", "hers").value == "hers"
     assert ann.read("/public").value == "for all"
-    strangers = [
+    unauthenticated = [
         client_of(member),
         client_of(member, username="ann", password="wrong"),
         client_of(member, username="nobody", password="ann's"),
@@ -321,12 +325,12 @@ def _check_permissions(member: Member, root: Any) -> None:
         partial(ann.write, "/public", "no"),
         partial(ann.read, "/private"),
         auth.EtcdRole(ann, "web").read,
-        *(partial(who.read, "/web/page") for who in strangers),
-        *(partial(who.write, "/web/page", "no") for who in strangers),
+        *(partial(who.read, "/web/page") for who in unauthenticated),
+        *(partial(who.write, "/web/page", "no") for who in unauthenticated),
     ]
-    for refused in rejected_calls:
+    for rejected_call in rejected_calls:
         with pytest.raises(etcd.EtcdInsufficientPermissions):
-            refused()
+            rejected_call()
     # A user with roles cannot be read with this library: it puts them in a set, and they are
     # documents since etcd 2.2.
     with pytest.raises(TypeError):
@@ -354,7 +358,7 @@ def _check_roles(client: Any, role: Any) -> None:
 # --- members that fail --------------------------------------------------------------------------
 
 
-def test_goes_to_another_member(start_cluster: StartCluster) -> None:
+def test_client_fails_over_to_another_member(start_cluster: StartCluster) -> None:
     cluster = start_cluster(3)
     leader = cluster.leader()
     client = client_of(leader, allow_reconnect=True, read_timeout=5)
@@ -369,7 +373,7 @@ def test_goes_to_another_member(start_cluster: StartCluster) -> None:
         try:
             return bool(client.write("/k", "after").value == "after")
         except etcd.EtcdException:
-            # its list of machines runs out while the dead one is still on it: start afresh
+            # the library can exhaust its machine list while the dead member is on it; reset it
             fresh = next(member for member in cluster.members if member.running)
             client._base_uri = fresh.client_url
             client._machines_cache = []
@@ -382,7 +386,7 @@ def test_goes_to_another_member(start_cluster: StartCluster) -> None:
     assert client.leader["name"] != leader.name
 
 
-def test_watch_goes_on_at_another_member(
+def test_watch_resumes_on_another_member(
     start_cluster: StartCluster, background: Background
 ) -> None:
     cluster = start_cluster(3)

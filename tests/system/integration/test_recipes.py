@@ -1,4 +1,4 @@
-"""Locks, elections and leases on real members: kvraft, a real etcd, and beside python-etcd."""
+"""Locks, elections and leases on real members: kvraft, a real etcd, and shared with python-etcd."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def name() -> str:
 
 
 async def work(locks: list[Lock], number: int, fences: list[int], rng: random.Random) -> None:
-    """Take the lock a few times; some of these are given up while they wait."""
+    """Take the lock a few times; some attempts time out while waiting."""
     for _ in range(4):
         lock = locks[number]
         try:
@@ -59,7 +59,7 @@ async def work(locks: list[Lock], number: int, fences: list[int], rng: random.Ra
 
 
 @pytest.mark.asyncio
-async def test_one_holder_at_a_time(client: Client, name: str, seed: int) -> None:
+async def test_lock_has_one_holder_at_a_time(client: Client, name: str, seed: int) -> None:
     rng = random.Random(seed)
     locks = [client.lock(name, ttl=20) for _ in range(8)]
     fences: list[int] = []
@@ -70,8 +70,10 @@ async def test_one_holder_at_a_time(client: Client, name: str, seed: int) -> Non
 
 
 @pytest.mark.asyncio
-async def test_shares_its_queue_with_python_etcd(member: Member, client: Client, name: str) -> None:
-    """Each of the two waits for the other."""
+async def test_lock_shares_its_queue_with_python_etcd(
+    member: Member, client: Client, name: str
+) -> None:
+    """Each library's lock waits for the other's."""
     theirs: Any = etcd.Lock(etcd.Client(LOCALHOST, member.ports[0]), name)
     ours = await client.lock(name).acquire()
     assert not await asyncio.to_thread(theirs.acquire, blocking=False, lock_ttl=60)
@@ -122,7 +124,7 @@ def lose(client: SyncClient, lock: SyncLock) -> None:
         assert lock.wait_lost(TIMEOUT_S)
 
 
-def test_without_an_event_loop(member: Member, name: str) -> None:
+def test_sync_lock_and_lease_work_without_an_event_loop(member: Member, name: str) -> None:
     with SyncClient(member.client_url) as client:
         with client.lock(name, ttl=2) as lock:
             lock.check()
@@ -138,7 +140,7 @@ def test_without_an_event_loop(member: Member, name: str) -> None:
         assert other.acquire().fencing_index > fence
         other.release()
         with pytest.raises(LockLost):
-            lose(client, client.lock(name, ttl=2))  # the thread behind it goes on refreshing
+            lose(client, client.lock(name, ttl=2))  # its background thread keeps refreshing
         with client.lease(2) as lease:
             lease.set(f"/{name}/a", "1")
             lease.create(f"/{name}/b", "2")
@@ -150,7 +152,7 @@ def test_without_an_event_loop(member: Member, name: str) -> None:
             assert list(lease.lost_keys) == [f"/{name}/a"]
 
 
-def test_election_without_an_event_loop(member: Member, name: str) -> None:
+def test_sync_election_works_without_an_event_loop(member: Member, name: str) -> None:
     with SyncClient(member.client_url) as client:
         seen = []
 
@@ -178,7 +180,7 @@ def test_election_without_an_event_loop(member: Member, name: str) -> None:
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("server", SERVERS)
-async def test_one_holder_at_a_time_while_leaders_die(
+async def test_lock_has_one_holder_at_a_time_while_leaders_fail(
     server: tuple[str, ...], tmp_path: Path, name: str
 ) -> None:
     with Cluster(server, 3, tmp_path) as cluster:

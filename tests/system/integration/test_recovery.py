@@ -1,4 +1,4 @@
-"""Losing members, data and whole clusters, and getting them back: with real processes."""
+"""Recovery from the loss of members, data and whole clusters, with real processes."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ class Writer:
             self.acknowledged[f"/{key}"] = put(self._member, key, str(number))
 
 
-def test_the_last_member_of_a_lost_cluster_goes_on_and_grows_again(
+def test_surviving_member_forces_a_new_cluster_and_grows_again(
     start_cluster: StartCluster,
 ) -> None:
     cluster = start_cluster(3)
@@ -110,7 +110,7 @@ def test_the_last_member_of_a_lost_cluster_goes_on_and_grows_again(
     start(last)
     assert "/new" in tree(last)
 
-    # One that was lost comes back: it is told, and ends.
+    # A lost member restarts, is notified of its removal, and exits.
     also_lost.start()
     assert wait_exit(also_lost) == 0
     assert "permanently removed from the cluster" in log_of(also_lost)
@@ -127,7 +127,7 @@ def test_the_last_member_of_a_lost_cluster_goes_on_and_grows_again(
         assert tree(member).keys() == after.keys() | {"/new"}
 
 
-def test_a_living_cluster_is_not_forced(start_cluster: StartCluster) -> None:
+def test_force_new_cluster_is_rejected_while_the_cluster_runs(start_cluster: StartCluster) -> None:
     cluster = start_cluster(3)
     stopped = cluster.followers()[0]
     put(stopped, "a", "1")
@@ -149,11 +149,14 @@ def test_a_backup_under_load_restores_to_a_cluster_of_three(
     file = tmp_path / "x.backup"
     with Writer(cluster.leader()) as writer:
         wait_until("there is load", lambda: len(writer.acknowledged) > 100)
-        sure = dict(writer.acknowledged)
+        acknowledged_before = dict(writer.acknowledged)
         saved = tool("backup", "--endpoint", source.client_url, "--out", str(file))
         assert saved.returncode == 0, saved.stderr
     index = int(saved.stdout.split("etcd index ")[1].split(",")[0])
-    assert sure.items() <= {k: i for k, i in writer.acknowledged.items() if i <= index}.items()
+    assert (
+        acknowledged_before.items()
+        <= {k: i for k, i in writer.acknowledged.items() if i <= index}.items()
+    )
     full = tree(source)
     expected = {k for k, row in full.items() if row[1] or row[3] <= index}
     expected = {k for k in expected if not full[k][1] or full[k][2] <= index}
@@ -181,50 +184,52 @@ def test_a_backup_under_load_restores_to_a_cluster_of_three(
     start(restored.members[1])
 
 
-def test_the_files_of_a_busy_member_are_verified_and_copied(one: Member, tmp_path: Path) -> None:
+def test_verify_and_backup_work_on_the_data_dir_of_a_busy_member(
+    one: Member, tmp_path: Path
+) -> None:
     start(one, "--snapshot-count", "100", "--max-snapshots", "2", "--max-wals", "1")
     with Writer(one) as writer:
         for number in range(2):
             wait_until("there is load", partial(writer.has_written, 200 * (number + 1)))
             verified = tool("verify", str(one.data_dir))
             assert (verified.returncode, verified.stderr) == (0, "")
-            sure = set(writer.acknowledged)
+            acknowledged_before = set(writer.acknowledged)
             file = tmp_path / f"{number}.backup"
             saved = tool("backup", "--data-dir", str(one.data_dir), "--out", str(file))
             assert saved.returncode == 0, saved.stderr
             proved = tool("verify", str(file))
             assert proved.returncode == 0
             keys = int(proved.stdout.split("keys")[1].split()[0])
-            assert keys >= len(sure)
+            assert keys >= len(acknowledged_before)
     snap = one.data_dir / "member" / "snap"
     wait_until("old files are purged", lambda: len(list(snap.glob("*.snap"))) == 2)
 
 
-def test_force_without_data_is_refused(one: Member) -> None:
+def test_force_new_cluster_is_rejected_without_data(one: Member) -> None:
     done = run_member(one, "--force-new-cluster")
     assert done.returncode == 1
     assert f"--force-new-cluster: {one.data_dir} contains no member data" in done.stderr
 
 
-def test_kvraftctl_backup_of_one_of_three_becomes_a_cluster(
+def test_kvraftctl_backup_of_one_member_starts_a_new_cluster(
     new_cluster: NewCluster, one: Member, tmp_path: Path
 ) -> None:
-    """The documented recovery, with logs in directories of their own."""
+    """The documented recovery, with separate WAL directories."""
     cluster = new_cluster(3)
     for member in cluster.members:
         member.extra_flags = ("--wal-dir", str(tmp_path / f"{member.name}.wal"))
     first = cluster.start().members[0]
     for number in range(50):
         put(cluster.members[number % 3], f"k{number}", str(number))
-    wait_until("the first member has it all", lambda: value_of(first, "k49"))
+    wait_until("the first member has all keys", lambda: value_of(first, "k49"))
     old_ids = {each["id"] for each in members_of(first)}
-    places = (
+    directories = (
         *("--data-dir", str(first.data_dir), *first.extra_flags),
         *("--backup-dir", str(one.data_dir), "--backup-wal-dir", str(tmp_path / "copy.wal")),
     )
-    done = kvraftctl("backup", *places)  # while the member runs
+    done = kvraftctl("backup", *directories)  # while the member runs
     assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
-    again = kvraftctl("backup", *places)
+    again = kvraftctl("backup", *directories)
     assert again.returncode == 1
     assert again.stderr.endswith(" I | file already exists\n")
     cluster.kill()

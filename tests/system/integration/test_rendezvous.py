@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from jepsen_like.cluster.members import Cluster, Member, free_ports, wait_until
-from tests.server.transport.authority import Authority
+from tests.server.transport.ca import Authority
 from tests.system.integration.conftest import NewCluster
 from tests.system.integration.support import (
     kvraftctl,
@@ -38,14 +38,14 @@ def lose_disk(member: Member) -> None:
 
 
 def wait_until_all_vote(cluster: Cluster) -> None:
-    def is_whole(member: Member) -> bool:
+    def has_three_voters(member: Member) -> bool:
         return member.ready() and b"\nkvraft_voters 3\n" in member.call("GET", "/metrics").body
 
     for member in cluster.members:
-        wait_until(f"{member.name} counts three voters", partial(is_whole, member))
+        wait_until(f"{member.name} counts three voters", partial(has_three_voters, member))
 
 
-def test_the_first_start_survives_a_crash_after_the_founder_has_decided(
+def test_bootstrap_survives_a_crash_after_the_founder_has_decided(
     new_cluster: NewCluster,
 ) -> None:
     founder, second, third = joining(cluster := new_cluster(3))
@@ -58,7 +58,7 @@ def test_the_first_start_survives_a_crash_after_the_founder_has_decided(
     for member in (second, third):
         member.start()
         wait_for_log(member, "not bootstrapping: m1 may have data")
-    # The others cannot connect to this founder, so they crash before they learn of its decision.
+    # The others cannot connect to this founder, so they crash before they receive its decision.
     start_flags = founder.extra_flags
     founder.extra_flags += (f"--listen-peer-urls=http://127.0.0.1:{free_ports(1)[0]}",)
     founder.start()
@@ -91,7 +91,7 @@ def test_flags_that_disagree_prevent_the_bootstrap(
 
 
 @pytest.mark.slow
-def test_after_a_majority_is_lost_the_advice_works(new_cluster: NewCluster) -> None:
+def test_suggested_force_new_cluster_recovers_from_a_lost_majority(new_cluster: NewCluster) -> None:
     *lost, survivor = joining(cluster := new_cluster(3))
     cluster.start()
     put(survivor, "k", "kept")
@@ -107,7 +107,7 @@ def test_after_a_majority_is_lost_the_advice_works(new_cluster: NewCluster) -> N
 
 
 @pytest.mark.slow
-def test_outdated_lists_create_no_second_cluster(new_cluster: NewCluster) -> None:
+def test_outdated_member_lists_do_not_bootstrap_a_second_cluster(new_cluster: NewCluster) -> None:
     first, *_ = joining(cluster := new_cluster(3))
     cluster.start()
     first.kill()
@@ -131,9 +131,11 @@ def test_a_replaced_member_is_ready_only_as_a_voter(new_cluster: NewCluster) -> 
 
 
 @pytest.mark.slow
-def test_with_mutual_tls_auth_and_v3(new_cluster: NewCluster, tmp_path: Path) -> None:
-    authority = Authority(tmp_path)
-    files = authority.issue("peer", "127.0.0.1")
+def test_bootstrap_and_rejoin_work_with_mutual_tls_auth_and_v3(
+    new_cluster: NewCluster, tmp_path: Path
+) -> None:
+    ca = Authority(tmp_path)
+    files = ca.issue("peer", "127.0.0.1")
     (password := tmp_path / "password").write_text("secret\r\n")
     flags = ("--enable-v3", f"--join-password-file={password}", *tls_flags(files, "peer-"))
     cluster = new_cluster(3, *flags)

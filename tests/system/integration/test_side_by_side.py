@@ -81,7 +81,7 @@ def random_request(rng: random.Random, index: int) -> Request:
 
 
 class Server:
-    """One of the two, over one kept connection, with indices counted from its own start."""
+    """kvraft or etcd, over a persistent connection, with indices relative to its first index."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.connection = Connection(cluster.members[0].client_url)
@@ -119,7 +119,7 @@ class Server:
             elif name == "expiration":
                 result[name] = "some time"
             elif name == "ttl":
-                result[name] = round(value / 100)  # the two were not asked at the same moment
+                result[name] = round(value / 100)  # the two requests were not simultaneous
             elif name == "nodes":
                 # unsorted listings come in no particular order
                 result[name] = sorted(self.comparable(value), key=lambda node: str(node["key"]))
@@ -128,11 +128,11 @@ class Server:
         return result
 
     def comparable_key(self, name: re.Match[str]) -> str:
-        """The name of a key made in order is an index."""
+        """The name of an in-order key is an index."""
         return f"{int(name[0]) - self.base:020}"
 
     def comparable_cause(self, cause: str) -> str:
-        """An index that was asked for and the one found: `[7 != 9]`."""
+        """Normalize the requested and the actual index: `[7 != 9]`."""
         requested, _, found = cause.strip("[]").partition(" != ")
         if requested.isdigit() and found.isdigit() and int(found) >= self.base:
             return f"[{int(requested) - self.base} != {int(found) - self.base}]"
@@ -149,7 +149,7 @@ def test_random_requests_get_the_same_responses(tmp_path: Path, seed: int) -> No
                 state = rng.getstate()
                 responses = []
                 for server in servers:
-                    # indices in requests are those of the server that is asked
+                    # indices in requests are those of the server that receives them
                     rng.setstate(state)
                     responses.append(server.send(random_request(rng, index + server.base)))
                 rng.setstate(state)

@@ -16,7 +16,7 @@ from jepsen_like.cluster.members import KVRAFT, LOCALHOST, Cluster, Member, wait
 from kvraft.client.errors import DidNotHappen, ReadFailed
 from kvraft.client.sync import SyncClient
 from kvraft.server.transport.tls import TlsFiles
-from tests.server.transport.authority import EXPIRED, LONG_AGO, Authority
+from tests.server.transport.ca import EXPIRED, LONG_AGO, Authority
 from tests.system.integration.conftest import NewCluster
 from tests.system.integration.support import (
     etcdctl,
@@ -33,11 +33,11 @@ pytestmark = pytest.mark.timeout(120)
 
 
 def secure(cluster: Cluster, clients: Authority, peers: list[Authority]) -> None:
-    """Give every member a certificate for each of its ports, signed by these."""
-    for member, authority in zip(cluster.members, peers, strict=True):
+    """Give every member a certificate for each of its ports, signed by these CAs."""
+    for member, ca in zip(cluster.members, peers, strict=True):
         member.client_url = member.client_url.replace("http:", "https:")
         member.peer_url = member.peer_url.replace("http:", "https:")
-        peer_files = authority.issue(f"{member.name}-peer")
+        peer_files = ca.issue(f"{member.name}-peer")
         client_files = clients.issue(f"{member.name}-client", "127.0.0.1")
         member.extra_flags = (*tls_flags(client_files), *tls_flags(peer_files, "peer-"))
         member.context = clients.context(clients.issue("somebody"))
@@ -47,15 +47,15 @@ def secure(cluster: Cluster, clients: Authority, peers: list[Authority]) -> None
 
 
 @pytest.fixture(scope="module")
-def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
+def ca(tmp_path_factory: pytest.TempPathFactory) -> Authority:
     return Authority(tmp_path_factory.mktemp("certificates"))
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory, authority: Authority) -> Iterator[Cluster]:
+def cluster(tmp_path_factory: pytest.TempPathFactory, ca: Authority) -> Iterator[Cluster]:
     """Three members with TLS and client certificates on both ports."""
     with Cluster(KVRAFT, 3, tmp_path_factory.mktemp("tls")) as running:
-        secure(running, authority, [authority] * 3)
+        secure(running, ca, [ca] * 3)
         yield running.start()
         print(running.logs())
 
@@ -64,11 +64,11 @@ def test_a_write_reaches_all_members(cluster: Cluster) -> None:
     follower = cluster.followers()[0]
     assert follower.call("PUT", "/v2/keys/reached", {"value": "1"}).status == 201
     for member in cluster.members:
-        wait_until("it is there", partial(value_of, member, "reached"))
+        wait_until("the key is replicated", partial(value_of, member, "reached"))
         assert value_of(member, "reached") == "1"
 
     def urls() -> list[str]:
-        """Of all members; the client URLs of one are there when it has published them."""
+        """The URLs of all members. Client URLs appear once a member has published them."""
         members = follower.call("GET", "/v2/members").body["members"]
         return [url for m in members for url in m["peerURLs"] + m["clientURLs"]]
 
@@ -76,7 +76,7 @@ def test_a_write_reaches_all_members(cluster: Cluster) -> None:
     assert all(url.startswith("https:") for url in urls())
 
 
-def test_a_large_value_and_a_watch(cluster: Cluster) -> None:
+def test_watch_delivers_a_large_value_over_tls(cluster: Cluster) -> None:
     leader, follower = cluster.leader(), cluster.followers()[0]
     text = "x" * 3_000_000
     index = leader.call("PUT", "/v2/keys/large", {"value": text}).body["node"]["modifiedIndex"]
@@ -84,14 +84,16 @@ def test_a_large_value_and_a_watch(cluster: Cluster) -> None:
     assert event["node"]["value"] == text
 
 
-def test_strangers_are_turned_away(cluster: Cluster, authority: Authority, tmp_path: Path) -> None:
+def test_handshake_fails_with_a_missing_untrusted_or_expired_certificate(
+    cluster: Cluster, ca: Authority, tmp_path: Path
+) -> None:
     member = cluster.members[0]
-    stranger = Authority(tmp_path, "stranger")
+    untrusted = Authority(tmp_path, "stranger")
     for context in (
-        authority.context(),
-        authority.context(stranger.issue("stranger")),
-        authority.context(authority.issue("old", not_before=LONG_AGO, not_after=EXPIRED)),
-        stranger.context(),
+        ca.context(),
+        ca.context(untrusted.issue("stranger")),
+        ca.context(ca.issue("old", not_before=LONG_AGO, not_after=EXPIRED)),
+        untrusted.context(),
     ):
         member.context, kept = context, member.context
         try:
@@ -107,10 +109,12 @@ def curl(*arguments: str) -> tuple[int, str]:
     return done.returncode, done.stdout + done.stderr
 
 
-def test_curl(cluster: Cluster, authority: Authority) -> None:
+def test_curl_needs_https_a_client_certificate_and_a_matching_host(
+    cluster: Cluster, ca: Authority
+) -> None:
     url = cluster.members[0].client_url + "/v2/keys/curl"
-    trust = ("--cacert", str(authority.file))
-    files = authority.issue("curl")
+    trust = ("--cacert", str(ca.file))
+    files = ca.issue("curl")
     own = ("--cert", files.cert_file, "--key", files.key_file)
     status, text = curl(*trust, *own, "-X", "PUT", "-d", "value=hi", url)
     assert (status, '"value":"hi"' in text) == (0, True)
@@ -126,24 +130,24 @@ def test_curl(cluster: Cluster, authority: Authority) -> None:
 
 
 def test_all_clients_report_a_late_certificate_rejection(
-    cluster: Cluster, authority: Authority, tmp_path: Path
+    cluster: Cluster, ca: Authority, tmp_path: Path
 ) -> None:
-    """With TLS 1.3 a member sees the client's certificate when the client has sent already."""
+    """With TLS 1.3 a member checks the certificate after the client has sent its request."""
     url = cluster.members[0].client_url
-    stranger = Authority(tmp_path, "stranger").issue("stranger")
-    old = authority.issue("old", not_before=LONG_AGO, not_after=EXPIRED)
+    untrusted = Authority(tmp_path, "stranger").issue("stranger")
+    old = ca.issue("old", not_before=LONG_AGO, not_after=EXPIRED)
     for files, reason in (
         (TlsFiles(), "certificate required"),
-        (stranger, "unknown certificate authority"),
+        (untrusted, "unknown certificate authority"),
         (old, "expired certificate"),
     ):
         text = f"remote error: tls: {reason}"
         own = ("--cert-file", files.cert_file, "--key-file", files.key_file) * bool(files.cert_file)
-        words = ("--endpoints", url, "--ca-file", str(authority.file), *own, "get", "/a")
+        words = ("--endpoints", url, "--ca-file", str(ca.file), *own, "get", "/a")
         assert text in kvraftctl(*words).stderr
         client = SyncClient(
             url,
-            ca_file=str(authority.file),
+            ca_file=str(ca.file),
             cert_file=files.cert_file or None,
             key_file=files.key_file or None,
         )
@@ -153,16 +157,16 @@ def test_all_clients_report_a_late_certificate_rejection(
             with pytest.raises(DidNotHappen, match=text):
                 client.set("/a", "1")
         own = ("--cert", files.cert_file, "--key", files.key_file) * bool(files.cert_file)
-        words = ("--endpoint", url, "--cacert", str(authority.file), *own)
+        words = ("--endpoint", url, "--cacert", str(ca.file), *own)
         assert text in run(*KVRAFT, "backup", *words, "--out", str(tmp_path / "backup")).stderr
 
 
 @pytest.mark.etcdctl
-def test_etcdctl(cluster: Cluster, authority: Authority) -> None:
-    files = authority.issue("ctl")
+def test_etcdctl_works_with_a_client_certificate(cluster: Cluster, ca: Authority) -> None:
+    files = ca.issue("ctl")
     words = [
         *("--endpoints", ",".join(member.client_url for member in cluster.members)),
-        *("--ca-file", str(authority.file)),
+        *("--ca-file", str(ca.file)),
         *("--cert-file", files.cert_file, "--key-file", files.key_file),
     ]
 
@@ -183,42 +187,42 @@ def shown_certificate(member: Member) -> bytes | None:
         return connection.getpeercert(binary_form=True)
 
 
-def test_renewed_certificates_need_no_restart(cluster: Cluster, authority: Authority) -> None:
+def test_renewed_certificates_need_no_restart(cluster: Cluster, ca: Authority) -> None:
     member = cluster.leader()
     before = shown_certificate(member)
     with connected(member) as open_before:
         open_before.send(b"GET /v2/keys/a?wait=true HTTP/1.1\r\nHost: x\r\n\r\n")
         assert open_before.recv(1000).startswith(b"HTTP/1.1 200 OK")
-        authority.issue(f"{member.name}-client", "127.0.0.1")
-        authority.issue(f"{member.name}-peer")
+        ca.issue(f"{member.name}-client", "127.0.0.1")
+        ca.issue(f"{member.name}-peer")
         assert member.process is not None
         member.process.send_signal(signal.SIGHUP)
-        wait_until("the new one is shown", lambda: shown_certificate(member) != before)
+        wait_until("the new certificate is served", lambda: shown_certificate(member) != before)
         assert cluster.members[0].call("PUT", "/v2/keys/a", {"value": "2"}).status in (200, 201)
-        assert b'"value":"2"' in open_before.recv(1000), "old connections live on"
+        assert b'"value":"2"' in open_before.recv(1000), "existing connections stay open"
     for side in ("client", "peer"):
         wait_for_log(member, f"reloaded the {side} TLS files for new connections")
     follower = cluster.followers()[0]
     follower.kill()
-    follower.start()  # both dial each other anew, one of them with the new certificate
+    follower.start()  # it reconnects to the leader, which presents the new certificate
     follower.wait_ready()
 
 
-def with_one_alone(cluster: Cluster, authority: Authority) -> tuple[Member, Member]:
-    """The first of two members, which has founded a cluster, and one that is to join it."""
-    secure(cluster, authority, [authority] * 2)
+def bootstrap_first(cluster: Cluster, ca: Authority) -> tuple[Member, Member]:
+    """Bootstrap a cluster with the first member. Returns it and the unstarted second member."""
+    secure(cluster, ca, [ca] * 2)
     first, second = cluster.members
     first.initial_cluster = f"{first.name}={first.peer_url}"
     start(first)
     return first, second
 
 
-def test_a_member_joins(new_cluster: NewCluster, authority: Authority) -> None:
-    first, second = with_one_alone(new_cluster(2), authority)
+def test_added_member_joins_over_tls(new_cluster: NewCluster, ca: Authority) -> None:
+    first, second = bootstrap_first(new_cluster(2), ca)
     assert first.call("PUT", "/v2/keys/a", {"value": "1"}).status == 201
     body = json.dumps({"peerURLs": [second.peer_url]})
-    files = authority.issue("admin")
-    own = ("--cacert", str(authority.file), "--cert", files.cert_file, "--key", files.key_file)
+    files = ca.issue("admin")
+    own = ("--cacert", str(ca.file), "--cert", files.cert_file, "--key", files.key_file)
     json_type = "Content-Type: application/json"
     url = first.client_url + "/v2/members"
     assert curl(*own, "-f", "-d", body, "-H", json_type, url)[0] == 0
@@ -227,11 +231,9 @@ def test_a_member_joins(new_cluster: NewCluster, authority: Authority) -> None:
     assert value_of(second, "a") == "1"
 
 
-def test_a_member_joins_by_itself_with_a_user(
-    new_cluster: NewCluster, authority: Authority
-) -> None:
-    """It calls the client port of others with its peer certificate, as a proxy does."""
-    first, second = with_one_alone(new_cluster(2), authority)
+def test_join_flag_works_with_tls_and_credentials(new_cluster: NewCluster, ca: Authority) -> None:
+    """The member connects to the client port with its peer certificate, as a proxy does."""
+    first, second = bootstrap_first(new_cluster(2), ca)
     with SyncClient(first.client_url, tls=first.context) as client:
         client.auth.add_user("root", "secret")
         client.auth.enable()
@@ -242,14 +244,14 @@ def test_a_member_joins_by_itself_with_a_user(
     assert "secret" not in log_of(second)
 
 
-def test_members_of_different_authorities_do_not_talk_and_say_why(tmp_path: Path) -> None:
-    authorities = [Authority(tmp_path, f"ca{number}") for number in range(3)]
+def test_members_with_different_cas_reject_each_other_and_log_why(tmp_path: Path) -> None:
+    cas = [Authority(tmp_path, f"ca{number}") for number in range(3)]
     with Cluster(KVRAFT, 3, tmp_path) as apart:
-        secure(apart, authorities[0], authorities)
+        secure(apart, cas[0], cas)
         for member in apart.members:
             member.start()
         first = apart.members[0]
-        wait_until("it serves", lambda: first.call("GET", "/version").status == 200)
+        wait_until("the member responds", lambda: first.call("GET", "/version").status == 200)
         text = "cannot verify the member's certificate: "
         wait_until("the reason is logged", lambda: log_of(first).count(text) >= 2)
         wait_for_log(first, "rejected connection from")
@@ -262,9 +264,9 @@ def test_members_of_different_authorities_do_not_talk_and_say_why(tmp_path: Path
         assert "became leader" not in log
 
 
-def test_an_expired_certificate_is_warned_of(tmp_path: Path) -> None:
-    authority = Authority(tmp_path)
-    files = authority.issue("old", not_before=LONG_AGO, not_after=EXPIRED)
+def test_expired_certificate_logs_a_warning(tmp_path: Path) -> None:
+    ca = Authority(tmp_path)
+    files = ca.issue("old", not_before=LONG_AGO, not_after=EXPIRED)
     with Cluster(KVRAFT, 1, tmp_path) as cluster:
         (member,) = cluster.members
         member.client_url = member.client_url.replace("http:", "https:")

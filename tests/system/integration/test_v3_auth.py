@@ -9,7 +9,7 @@ import pytest
 
 from jepsen_like.cluster.members import call, wait_until
 from kvraft.core.mvcc import errors
-from tests.server.transport.authority import Authority
+from tests.server.transport.ca import Authority
 from tests.server.v3.test_grpcio import Stub, failure
 from tests.system.integration.support import log_of, run_member, tls_flags, wait_for_log
 
@@ -19,27 +19,25 @@ WARNING = "uth is enabled for the v3 API only"
 
 
 def test_the_common_name_is_the_user_and_an_open_v2_api_is_reported(new_cluster, tmp_path):
-    authority, cluster = Authority(tmp_path), new_cluster(1, "--enable-v3")
+    ca, cluster = Authority(tmp_path), new_cluster(1, "--enable-v3")
     (member,) = cluster.members
     member.client_url = member.client_url.replace("http:", "https:")
-    member.extra_flags = (*member.extra_flags, *tls_flags(authority.issue("member", "127.0.0.1")))
-    member.context = authority.context(authority.issue("root", common_name="root"))
+    member.extra_flags = (*member.extra_flags, *tls_flags(ca.issue("member", "127.0.0.1")))
+    member.context = ca.context(ca.issue("root", common_name="root"))
     cluster.start()
 
     def post(path, **request):
         return call(member.client_url, "POST", f"/v3/{path}", None, 60, member.context, request)
 
     def grpc_failure(name, method):
-        files = authority.issue("client", common_name=name)
-        pems = [
-            Path(each).read_bytes() for each in (authority.file, files.key_file, files.cert_file)
-        ]
+        files = ca.issue("client", common_name=name)
+        pems = [Path(each).read_bytes() for each in (ca.file, files.key_file, files.cert_file)]
         with Stub(member.client_url, grpc.ssl_channel_credentials(*pems)) as stub:
             path = f"/etcdserverpb.{method}"
             return failure(stub.channel.unary_unary(path), b"\n\1k" * (method == "KV/Put"), 60)
 
     def backup_status(name, **headers):
-        context = authority.context(authority.issue("client", common_name=name))
+        context = ca.context(ca.issue("client", common_name=name))
         address = member.client_url.removeprefix("https://")
         with closing(HTTPSConnection(address, timeout=60, context=context)) as connection:
             connection.request("GET", "/v2/admin/backup", headers=headers)

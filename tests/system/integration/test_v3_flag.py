@@ -1,4 +1,4 @@
-"""A member process with --enable-v3: its settings apply, and the programs for v2 still work."""
+"""A member process with --enable-v3: its settings apply, and v2 clients still work."""
 
 import pytest
 
@@ -11,7 +11,7 @@ def v3(member, path, **request):
     return call(member.client_url, "POST", f"/v3/{path}", document=request)
 
 
-def test_settings_apply_and_the_keys_outlast_a_start_without_the_flag(one):
+def test_v3_settings_apply_and_keys_survive_a_start_without_the_flag(one):
     one.environment = {"ETCD_MAX_TXN_OPS": "1", "ETCD_AUTO_COMPACTION_RETENTION": "1ms"}
     start(one, "--enable-v3")
     for _ in range(2):
@@ -28,7 +28,7 @@ def test_settings_apply_and_the_keys_outlast_a_start_without_the_flag(one):
 
 
 @pytest.mark.slow
-def test_v2_programs_work_with_a_member_that_reports_version_3_5(one, tmp_path):
+def test_v2_clients_work_with_a_member_that_reports_version_3_5(one, tmp_path):
     url, export = start(one, "--enable-v3").client_url, str(tmp_path / "export")
     with SyncClient(url) as client:
         client.set("/k", "v")

@@ -7,22 +7,22 @@ from contextlib import ExitStack
 import pytest
 
 from jepsen_like.cluster.members import KVRAFT, Cluster, Proxy, wait_until
-from tests.server.transport.authority import Authority
+from tests.server.transport.ca import Authority
 
 pytestmark = [pytest.mark.slow, pytest.mark.etcdctl]
 
 
-def secure(server, authority):
-    """Require client certificates. The server's own names the user `root`."""
-    files = authority.issue(server.name, common_name="root")
+def secure(server, ca):
+    """Require client certificates. The server's own certificate names the user `root`."""
+    files = ca.issue(server.name, common_name="root")
     server.client_url = server.client_url.replace("http:", "https:")
-    server.context = authority.context(files)
+    server.context = ca.context(files)
     server.extra_flags += ("--enable-v3", "--client-cert-auth")
     for side in ("", "peer-") if isinstance(server, Proxy) else ("",):
         server.extra_flags += (
             f"--{side}cert-file={files.cert_file}",
             f"--{side}key-file={files.key_file}",
-            f"--{side}trusted-ca-file={authority.file}",
+            f"--{side}trusted-ca-file={ca.file}",
         )
 
 
@@ -53,24 +53,26 @@ class Etcdctl:
 
 
 def read_until(process, wanted):
-    assert any(wanted in line for line in process.stdout), f"it ended without {wanted}"
+    assert any(wanted in line for line in process.stdout), (
+        f"etcdctl exited without printing {wanted}"
+    )
 
 
 @pytest.mark.parametrize("mode", ["on", "observe"])
 def test_etcdctl_keeps_its_own_identity_and_survives_a_failover(mode, tmp_path):
-    authority = Authority(tmp_path)
+    ca = Authority(tmp_path)
     with Cluster(KVRAFT, 3, tmp_path) as cluster, ExitStack() as exits:
         proxy = Proxy(tmp_path, cluster.members[0].initial_cluster, f"--proxy={mode}")
         for server in (*cluster.members, proxy):
-            secure(server, authority)
+            secure(server, ca)
         cluster.start()
         proxy.start()
         exits.callback(proxy.kill)
-        ctl = Etcdctl(proxy, authority.issue("client", common_name="nobody"), exits)
-        wait_until("it serves", lambda: proxy.call("GET", "/health").status == 200)
+        ctl = Etcdctl(proxy, ca.issue("client", common_name="nobody"), exits)
+        wait_until("the proxy is healthy", lambda: proxy.call("GET", "/health").status == 200)
         for line in ("user add root:secret", "user grant-role root root", "auth enable"):
             assert "Error" not in ctl(line)
-        root = Etcdctl(cluster.members[0], authority.issue("root", common_name="root"), exits)
+        root = Etcdctl(cluster.members[0], ca.issue("root", common_name="root"), exits)
         assert root("put k first") == "OK\n"
         for line in ("put k stolen", "get k", "user list"):
             assert "user name is empty" in ctl(line)

@@ -117,7 +117,7 @@ BUGS: Final = (
         ),
         ("refusal shows no term", "refusal tells no commit"),
         "there is no joint configuration; the member with the longer log that blocks a change is "
-        "the one it removed, and its refusal tells that the change is committed",
+        "the one it removed, and its rejection reports that the change is committed",
     ),
     Bug(
         "commit beyond the log after data loss",
@@ -139,7 +139,7 @@ BUGS: Final = (
         "WAL snapshot record without file",
         (CUTS, f"{RECOVER}::test_a_missing_newest_snapshot_falls_back_too"),
         ("record without file",),
-        "a file is durable before it is recorded; of an own snapshot the log reaches back further",
+        "a file is durable before it is recorded; the log reaches back beyond a local snapshot",
     ),
     Bug(
         "checksum across purged segments",
@@ -149,7 +149,7 @@ BUGS: Final = (
             f"{RECOVER}::test_reading_begins_at_the_last_segment_that_can_hold_the_next_entry",
         ),
         ("chain from the first segment",),
-        "the chain begins anew with each segment, whose head holds the end of the one before",
+        "the chain restarts in each segment, whose header holds the previous segment's checksum",
     ),
     Bug(
         "torn multi-write append",
@@ -183,7 +183,7 @@ BUGS: Final = (
             f"{SITUATION}::test_a_long_absent_member_gets_a_snapshot_and_its_watchers_go_on",
         ),
         ("quiet watch cleared",),
-        "a registered watch needs no history; our client asks anew from the store's index",
+        "a registered watch needs no history; our client resumes from the store's index",
     ),
     Bug(
         "state served while replaying",
@@ -208,7 +208,7 @@ BUGS: Final = (
         "a slow store moves healthy units",  # fleet 1289, 1690
         (f"{FLEET}::test_machines_that_could_not_be_heard_are_not_silent",),
         ("an outage counts as silence",),
-        "an engine that could not renew its own key knows that nobody was heard",
+        "an engine that could not renew its own key counts no machine as unresponsive",
     ),
     Bug(
         "progress requests in etcd 3.4.23",
@@ -260,11 +260,11 @@ def test_every_mutant_of_a_bug_is_in_the_table() -> None:
             assert mutant.origin in [known.name for known in BUGS]
 
 
-# --- what has no place elsewhere -------------------------------------------------------
+# --- tests that fit nowhere else -------------------------------------------------------
 
 
 def test_torn_multi_write_append() -> None:
-    """A power cut in the middle of a large batch leaves a log that starts."""
+    """A power cut in the middle of a large batch leaves a log that can be opened."""
     rng = random.Random(1)
     for _, disk, author in ended_at_each_call([Save((300, 400, 500, 600))], SEGMENT_BYTES):
         if author.states:
@@ -273,7 +273,7 @@ def test_torn_multi_write_append() -> None:
 
 
 def test_watch_on_a_future_index() -> None:
-    """It stays silent until that index, and gets just what has it."""
+    """The watcher receives nothing before that index, and then exactly that event."""
     store = Store()
     watcher = store.watch(b"/a", recursive=False, stream=False, since_index=5)
     for index in range(1, 6):

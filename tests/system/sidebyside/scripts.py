@@ -1,8 +1,8 @@
-"""The command lines for both servers: every command of etcdctl, its flags, formats and refusals.
+"""The command lines for both servers: every command of etcdctl, its flags, formats and errors.
 
-Lines that etcdctl refuses by itself are left out: no server has a part in them.
+Lines that etcdctl itself rejects are omitted, since they reach no server.
 
-Braces stand for what is each server's own: `{idx+2}` an index counted from the start, `{id:m1}` the
+Braces mark values that differ per server: `{idx+2}` an index counted from the start, `{id:m1}` the
 id of a member, `{tmp}` a scratch directory, `{closed}` a port without a listener, `{url}` the
 first member's client URL.
 """
@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 
 class Run(NamedTuple):
-    """One command line, run to its end."""
+    """One command line, run to completion."""
 
     line: str
     typed: str = ""
@@ -30,7 +30,7 @@ class Watch(NamedTuple):
 
 
 class Join(NamedTuple):
-    """Wait for one of them to end; `interrupted`: by SIGINT, once it has `lines` lines."""
+    """Wait for a `Watch` to exit. If `interrupted`, send SIGINT once it has printed `lines`."""
 
     name: str
     interrupted: bool = False
@@ -39,11 +39,11 @@ class Join(NamedTuple):
 
 
 class Stop(NamedTuple):
-    """Kill a member, the last one of those that run."""
+    """Kill the last running member."""
 
 
 class Learn(NamedTuple):
-    """Note the ids of the members as they are now."""
+    """Record the current member IDs."""
 
 
 class Fill(NamedTuple):
@@ -59,7 +59,7 @@ class Wait(NamedTuple):
     seconds: float
 
 
-# A real etcd takes no new members before its peers have been connected for five seconds.
+# A real etcd accepts no new members before its peers have been connected for five seconds.
 CONNECTED_S: Final = 5.5
 
 Step = Run | Watch | Join | Stop | Fill | Wait | Learn
@@ -74,7 +74,7 @@ class Script(NamedTuple):
 
 
 def runs(text: str) -> list[Step]:
-    """A line each."""
+    """One step per line."""
     return [Run(line) for line in text.strip().splitlines()]
 
 
@@ -412,18 +412,18 @@ WATCHING: Final[tuple[Step, ...]] = (
     Watch("bad", "exec-watch --recursive /x -- /no/such/program"),
     Run("set /x/a again"),
     Join("bad"),
-    # A key with a single event: the program goes on reading while it fails to start the command.
+    # A key with a single event: etcdctl keeps reading while it fails to start the command.
     Run("exec-watch --after-index {idx+0} --recursive /w/last -- /no/such/program"),
 )
 
 OUTDATED: Final[tuple[Step, ...]] = (
-    Fill("/many", 1001),  # one more than a server remembers
+    Fill("/many", 1001),  # one more than the event history holds
     Run("watch --after-index {idx+1} --recursive /"),
     Run("-o json watch --after-index {idx+1} /w/k"),
     Run("exec-watch --after-index {idx+1} --recursive / -- /bin/true"),
 )
 
-ASKING: Final[tuple[Step, ...]] = (
+INPUT: Final[tuple[Step, ...]] = (
     Run("set /piped", typed="from stdin\n"),
     Run("get /piped"),
     Run("set /piped", typed=""),
@@ -488,6 +488,6 @@ SCRIPTS: Final = (
     Script("global", 1, tuple(runs(GLOBAL))),
     Script("watching", 1, (*WATCHING, *OUTDATED)),
     Script("access", 1, (Learn(), *runs(ACCESS.replace("{root}", ROOT)))),
-    Script("asking", 1, ASKING),
+    Script("input", 1, INPUT),
     Script("three", 3, THREE),
 )

@@ -23,7 +23,7 @@ from typing import IO, Final, NamedTuple
 from jepsen_like.cluster.members import FORM, Cluster, Member, call, wait_until
 
 TIMEOUT_S: Final = 40.0
-# A busy server may take longer than etcdctl waits by itself. Options of the line itself win.
+# A busy server may take longer than etcdctl's default timeouts. A line's own flags override these.
 TIMEOUT_FLAGS: Final = ("--timeout", "30s", "--total-timeout", "35s")
 FILLERS: Final = 32
 _ARGUMENT: Final = re.compile(r"\{(\w+)([+-]\d+)?(?::(\w+))?\}")
@@ -32,7 +32,7 @@ _INDEX: Final = re.compile(
 )
 _PAIR: Final = re.compile(r"\[(\d+)( != |/)(\d+)\]")
 _ATTEMPT: Final = re.compile(r"(?:; )?error #\d+: ")
-_EXISTS: Final = re.compile(r"(?<=etcdserver: )(?:ID|peerURL)(?= exists)")  # as the seconds fall
+_EXISTS: Final = re.compile(r"(?<=etcdserver: )(?:ID|peerURL)(?= exists)")  # depends on timing
 _CLUSTER: Final = re.compile(r'(ETCD_INITIAL_CLUSTER=")([^"]*)')  # in the order of the ids
 _IN_ORDER: Final = re.compile(r"(?<![0-9])\d{20}(?![0-9])")
 _TTL: Final = re.compile(r'((?:TTL: |"ttl":))(\d+)')
@@ -48,19 +48,19 @@ class Outcome(NamedTuple):
     stderr: str
 
     def sorted(self) -> Outcome:
-        """The same with the lines of each stream in one order; attempts lose their numbers."""
+        """A copy with the lines of each stream sorted, and the attempt numbers removed."""
         out = "".join(sorted(self.stdout.splitlines(keepends=True)))
         err = "\n".join(sorted(_ATTEMPT.sub("\n", self.stderr).splitlines()))
         return self._replace(stdout=out, stderr=err)
 
     def rewritten(self, pattern: str, replacement: str) -> Outcome:
-        """The same with a pattern replaced in both streams."""
+        """A copy with a pattern replaced in both streams."""
         out, err = (re.sub(pattern, replacement, text) for text in self[1:])
         return self._replace(stdout=str(out), stderr=str(err))
 
 
 class Job(NamedTuple):
-    """A command line that runs, and where it prints to."""
+    """A running command and its output files."""
 
     process: subprocess.Popen[bytes]
     out: IO[bytes]
@@ -71,13 +71,13 @@ class Job(NamedTuple):
         return read(self.out) + read(self.err)
 
     def kill(self) -> None:
-        """End it."""
+        """Kill the process."""
         self.process.kill()
         self.process.communicate()
 
 
 def read(stream: IO[bytes]) -> bytes:
-    """All of a file; the program that still writes it shares the position, so that stays."""
+    """Read a whole file without moving the offset, which the writing process shares."""
     return os.pread(stream.fileno(), 1 << 24, 0)
 
 
@@ -109,30 +109,30 @@ class Side:
         return int(response.headers["x-etcd-index"])
 
     def learn_ids(self) -> None:
-        """Note the id of each member under its name; one that was not started is `new`."""
+        """Record each member's ID under its name. An unstarted member is `new`."""
         for member in self._first().call("GET", "/v2/members").body["members"]:
             self.ids[member["name"] or "new"] = member["id"]
 
     def run(
         self, line: str, typed: str = "", environment: Mapping[str, str] | None = None
     ) -> Outcome:
-        """Run a command line to its end."""
+        """Run a command line to completion."""
         return self._finish(self._start(line, environment), typed.encode())
 
     def start(self, name: str, line: str) -> None:
-        """Start a watch; returns once the server has it.
+        """Start a watch; returns once the server has registered it.
 
-        A server counts a watch for a moment longer than its program runs.
+        A server counts a watch for a moment longer than its client runs.
         """
         others = len(self._running)
-        wait_until("those before are over", lambda: self._watchers() <= others)
+        wait_until("earlier watches have closed", lambda: self._watchers() <= others)
         self._running[name] = self._start(line, None)
         wait_until(f"{line} watches", lambda: self._watchers() > others)
 
     def join(self, name: str, *, interrupted: bool, lines: int) -> Outcome:
         """Wait for a watch to end, after SIGINT if it does not end by itself.
 
-        It is interrupted once it has printed so many lines.
+        SIGINT is sent once the command has printed `lines` lines.
         """
         job = self._running.pop(name)
         if interrupted:
@@ -146,7 +146,9 @@ class Side:
         last.kill()
         for member in self.cluster.members:
             if member.running:
-                wait_until("it is noticed", partial(_reports_health, member, self._quorum()))
+                wait_until(
+                    "the health status is updated", partial(_reports_health, member, self._quorum())
+                )
 
     def fill(self, key: str, times: int) -> None:
         """Set a key so many times, over a few connections, so that the server's disk need not
@@ -222,7 +224,7 @@ class Side:
         return _ARGUMENT.sub(filled, word)
 
     def comparable(self, text: str) -> str:
-        """A text without what belongs to this server alone."""
+        """A text with placeholders for the values that are specific to this server."""
         text = text.replace(str(self.directory), "<TMP>").replace(str(self.closed), "<CLOSED>")
         for member in self.cluster.members:
             text = text.replace(member.client_url, "<CLIENT>").replace(member.peer_url, "<PEER>")
@@ -240,7 +242,7 @@ class Side:
             lambda found: f"[{self._relative(found[1])}{found[2]}{self._relative(found[3])}]", text
         )
         text = _IN_ORDER.sub(lambda found: f"<{self._relative(found[0])}>", text)
-        # the two were not asked at the same moment
+        # the two requests were not simultaneous
         return _TTL.sub(lambda found: f"{found[1]}<{round(int(found[2]) / 100) * 100}>", text)
 
     def _relative(self, digits: str) -> str:
@@ -249,7 +251,7 @@ class Side:
 
 
 def _reports_health(member: Member, healthy: bool) -> bool:
-    """The member has noticed that it is healthy, or is not any more."""
+    """Whether the member reports this health status."""
     return bool(member.call("GET", "/health").body["health"] == ("true" if healthy else "false"))
 
 

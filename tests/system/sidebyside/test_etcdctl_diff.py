@@ -2,7 +2,7 @@
 
 Runs the command lines of `scripts.py` on fresh clusters of both kinds and compares exit code,
 stdout and stderr, with ids, ports and times replaced and indices counted from the start.
-`EXPLAINED` has each difference that is meant, with its reason. The explained part is rewritten
+`EXPLAINED` lists each deliberate difference, with its reason. The explained part is rewritten
 before the comparison: anything beyond it still counts.
 
 Left out: `backup` by Debian's program, which reads the files of its own server and no others
@@ -27,12 +27,12 @@ pytestmark = [pytest.mark.etcdctl, pytest.mark.realetcd, pytest.mark.timeout(180
 
 
 class Explained(NamedTuple):
-    """A difference that is meant to be: kvraft follows etcd 2.3.8, and the other is a 3.4."""
+    """A deliberate difference: kvraft follows etcd 2.3.8, while the real etcd is 3.4."""
 
     script: str
     line: str  # a pattern for the whole command line
     theirs: str  # a pattern for the part of the real etcd's stream
-    ours: str  # stands there with kvraft
+    ours: str  # what kvraft prints instead
     reason: str
 
 
@@ -43,13 +43,13 @@ EXPLAINED = (
         r"client: etcd cluster is unavailable(?:.*\n)*",
         "etcdserver: ID or peerURL exists\n",
         "etcd 3.4 changes no membership while some member is not connected; kvraft first sees that"
-        " the peer URL is in use, and says so as 2.3.8 does",
+        " the peer URL is in use, and reports that as 2.3.8 does",
     ),
 )
 
 
 @pytest.mark.parametrize("script", SCRIPTS, ids=lambda script: script.name)
-def test_the_same_output(script, tmp_path):
+def test_etcdctl_output_matches_etcd(script, tmp_path):
     problems = []
     needed = set()
     with clusters(script, tmp_path) as sides, ThreadPoolExecutor(2) as pool:

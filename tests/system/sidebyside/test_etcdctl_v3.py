@@ -235,12 +235,12 @@ def transcript(cluster, script, etcdctl):
         pytest.param(AUTH_SCRIPT, ETCD, "etcdctl", id="auth-3.4", marks=WITH_34),
     ],
 )
-def test_the_same_output(script, etcd, etcdctl, tmp_path_factory):
+def test_etcdctl_v3_output_matches_etcd(script, etcd, etcdctl, tmp_path_factory):
     transcripts = []
     for command in (KVRAFT_V3, etcd):
         # A long election timeout, since the script depends on who leads.
-        patient = (*command, "--election-timeout=5000")
-        with Cluster(patient, 3, tmp_path_factory.mktemp("cluster")) as cluster:
+        with_timeout = (*command, "--election-timeout=5000")
+        with Cluster(with_timeout, 3, tmp_path_factory.mktemp("cluster")) as cluster:
             transcripts.append(list(transcript(cluster.start(), script, etcdctl)))
     for ours, theirs in zip(*transcripts, strict=True):
         if ours[0] in DIFFERENCES:

@@ -1,4 +1,4 @@
-"""kvraftctl on a real etcd passes what was recorded from etcdctl 2.3.8, but for what is listed.
+"""kvraftctl passes the recorded etcdctl 2.3.8 cases on a real etcd, except for those listed.
 
 Debian's etcd is a 3.4, which still serves the v2 API with --enable-v2. The list is exact: a case
 that begins to fail, or to pass, is noticed.
@@ -20,23 +20,23 @@ SETTLE_S = "2"
 
 # Name of the case -> why it cannot pass there.
 EXPLAINED = {
-    "backup-live": "kvraftctl copies data directories of kvraft, and refuses those of an etcd by"
-    " name; each server keeps a format of its own"
+    "backup-live": "kvraftctl copies only kvraft data directories and rejects etcd's, because"
+    " the formats differ"
 }
 
 pytestmark = [pytest.mark.realetcd, pytest.mark.timeout(300)]
 
 
 def replay(lines, members, directory):
-    place = Path(tempfile.mkdtemp(dir=directory))
-    with Cluster(ETCD, members, place) as cluster:
+    workdir = Path(tempfile.mkdtemp(dir=directory))
+    with Cluster(ETCD, members, workdir) as cluster:
         member = cluster.start().members[0]
         options = ("--url", member.client_url, "--settle", SETTLE_S)
         command = (*AT_ONCE, *options, "--data-dir", str(member.data_dir))
-        return run_replay(command, lines, place)
+        return run_replay(command, lines, workdir)
 
 
-def test_on_one_member(tmp_path):
+def test_kvraftctl_matches_the_recording_on_one_etcd_member(tmp_path):
     lines = [line for line in CASES if members_needed(line) == 1]
 
     def on_one(some):
@@ -48,6 +48,6 @@ def test_on_one_member(tmp_path):
     assert failed(report) == set(EXPLAINED), report
 
 
-def test_on_three_members(tmp_path):
+def test_kvraftctl_matches_the_recording_on_three_etcd_members(tmp_path):
     lines = [line for line in CASES if members_needed(line) > 1]
     assert replay(lines, 3, tmp_path) == ""

@@ -1,4 +1,4 @@
-"""Spellings of JSON at the gateways of kvraft and etcd 3.5: the same are accepted, to one effect.
+"""The gateways of kvraft and etcd 3.5 accept the same JSON spellings, with the same results.
 
 Spellings that only etcd 3.4 or an earlier release of kvraft accepts are in `tests/lib`.
 """
@@ -39,7 +39,7 @@ def outcome(url, path, body):
 
 
 @pytest.mark.timeout(200)
-def test_the_same_spellings_are_accepted(tmp_path_factory):
+def test_gateway_accepts_the_same_json_spellings_as_etcd(tmp_path_factory):
     with (
         Cluster(KVRAFT_V3, 1, tmp_path_factory.mktemp("kvraft")) as ours,
         Cluster(etcd35.COMMAND, 1, tmp_path_factory.mktemp("etcd")) as theirs,

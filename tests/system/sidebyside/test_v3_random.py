@@ -98,7 +98,7 @@ def comparable(response):
 
 @pytest.mark.etcd35
 @pytest.mark.timeout(400)
-def test_the_same_responses(seed, tmp_path_factory):
+def test_random_v3_requests_get_the_same_responses_as_etcd(seed, tmp_path_factory):
     requests, compacted = Requests(seed), 1
     with (
         Cluster(KVRAFT_V3, 1, tmp_path_factory.mktemp("kvraft")) as ours,

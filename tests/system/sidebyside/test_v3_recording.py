@@ -14,7 +14,7 @@ def test_etcd_35_responds_like_etcd_34_or_like_kvraft(tmp_path):
         url = cluster.start().members[0].client_url
         for number, step in enumerate(load_steps(), 1):
             if len(step["response"]) == 1:
-                continue  # a wrong path or method, which each version of grpc-gateway words anew
+                continue  # a wrong path or method, whose error text varies with grpc-gateway
             mask = step.get("mask", [])
             response = send(url, step | {"mask": [*mask, "message"] if "both" in mask else mask})
             expected = [step["response"], step.get("ours", step["response"])]

@@ -1,4 +1,4 @@
-"""Members with the v3 API, and the programs that use them; both end with the test."""
+"""Members with the v3 API, and the programs that use them; both are stopped after the test."""
 
 from __future__ import annotations
 

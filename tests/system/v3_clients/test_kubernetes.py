@@ -260,7 +260,7 @@ def check_paging(server: ApiServer, path: str) -> None:
     assert items == expected
 
 
-def test_kube_apiserver(
+def test_kube_apiserver_keeps_its_objects_through_failovers_and_restarts(
     start_cluster: StartCluster, start_program: StartProgram, tmp_path: Path
 ) -> None:
     cluster = start_cluster(3, "--snapshot-count=150")  # restart from a snapshot and a log

@@ -39,9 +39,9 @@ def run_suite(arguments: list[str], directory: Path, **variables: str) -> str:
     return output.splitlines()[-1]
 
 
-def test_etcd3gw(member: Member, tmp_path: Path) -> None:
+def test_etcd3gw_suite_passes(member: Member, tmp_path: Path) -> None:
     summary = run_suite(
-        ["--pyargs", "etcd3gw.tests.test_etcd3gw"],
+        ["--pyargs", "etcd3gw.tests.test_etcd3gw_suite_passes"],
         tmp_path,
         TOOZ_TEST_HTTP_URL=member.client_url,
         TOOZ_TEST_ETCD_PORT=str(member.ports[0]),
@@ -49,7 +49,7 @@ def test_etcd3gw(member: Member, tmp_path: Path) -> None:
     assert summary.startswith("23 passed")
 
 
-def test_tooz(member: Member, tmp_path: Path) -> None:
+def test_tooz_suite_passes(member: Member, tmp_path: Path) -> None:
     # That test connects to port 1 instead of the server.
     arguments = ["--pyargs", "tooz.tests.test_coordination", "-k", "not connection_error_bad_host"]
     summary = run_suite(arguments, tmp_path, TOOZ_TEST_URL=f"etcd3+{member.client_url}")
@@ -57,7 +57,7 @@ def test_tooz(member: Member, tmp_path: Path) -> None:
 
 
 @pytest.mark.etcdctl
-def test_aetcd(member: Member) -> None:
+def test_aetcd_suite_passes(member: Member) -> None:
     arguments = [
         "tests/integration",
         "--ignore=tests/integration/test_auth.py",  # connects to port 2379
@@ -69,7 +69,7 @@ def test_aetcd(member: Member) -> None:
     assert summary.startswith("58 passed")
 
 
-def test_node_etcd3(member: Member, tmp_path: Path) -> None:
+def test_node_etcd3_checks_pass(member: Member, tmp_path: Path) -> None:
     modules = installed("node/node_modules/etcd3", "npm").parent
     script = Path(__file__).with_name("etcd3.js")
     output = run(["node", script, member.client_url], tmp_path, NODE_PATH=str(modules))

@@ -1,4 +1,4 @@
-"""Patroni, Traefik and CoreDNS work, and keep working when the leader of the members is killed."""
+"""Patroni, Traefik and CoreDNS work, and keep working when the Raft leader is killed."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def lease_renewal(via: Member) -> Callable[[], bool]:
 
 
 @pytest.mark.postgresql
-def test_patroni(
+def test_patroni_fails_over_only_when_the_primary_is_lost(
     start_cluster: StartCluster,
     database: MakeDatabase,
     record_property: Callable[[str, object], None],
@@ -50,7 +50,9 @@ def test_patroni(
     check_failover(start_cluster(3), "etcd3", lease_renewal, database, record_property)
 
 
-def test_traefik(start_cluster: StartCluster, start_program: StartProgram) -> None:
+def test_traefik_follows_route_changes_while_members_are_killed(
+    start_cluster: StartCluster, start_program: StartProgram
+) -> None:
     program = installed("conda/bin/traefik", "micromamba")
     cluster, backend = start_cluster(3), start_cluster(1).members[0]
     (port,) = free_ports(1)
@@ -82,7 +84,9 @@ def test_traefik(start_cluster: StartCluster, start_program: StartProgram) -> No
         victim.wait_ready()
 
 
-def test_coredns(start_cluster: StartCluster, start_program: StartProgram, tmp_path: Path) -> None:
+def test_coredns_serves_new_records_after_the_leader_is_killed(
+    start_cluster: StartCluster, start_program: StartProgram, tmp_path: Path
+) -> None:
     program = installed("conda/bin/coredns", "micromamba")
     cluster = start_cluster(3)
     (port,) = free_ports(1)

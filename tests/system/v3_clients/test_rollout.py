@@ -1,6 +1,6 @@
 """Updates of our StatefulSet under Kubernetes' own controllers.
 
-No container runs. The test takes the kubelet's place, and reports which pods are ready.
+No container runs. The test acts as the kubelet, and reports which pods are ready.
 """
 
 from __future__ import annotations
