@@ -197,7 +197,7 @@ def _refusal_overrides_log_check(original: Function, core: RaftCore, message: An
     original(core, message)
 
 
-DEADLOCK: Final = f"{REGRESSIONS}::test_long_log_of_a_low_term_against_short_log_of_a_high_term"
+DEADLOCK: Final = f"{REGRESSIONS}::test_longer_log_wins_against_a_higher_term"
 
 MUTANTS: Final = (
     define(
@@ -215,7 +215,7 @@ MUTANTS: Final = (
         "own log counted early",
         "The leader counts its own entries towards the quorum before it has synced them.",
         _own_log_counted_early,
-        OneTest(f"{REGRESSIONS}::test_single_member_early_acknowledgement", r"commit == 2"),
+        OneTest(f"{REGRESSIONS}::test_single_member_commits_only_durable_entries", r"commit == 2"),
         origin="single-member early ack",
     ),
     define(
@@ -230,7 +230,10 @@ MUTANTS: Final = (
             ),
             "by counting",
         ),
-        OneTest(f"{REGRESSIONS}::test_old_term_entries_counted_as_committed", "commit == 1"),
+        OneTest(
+            f"{REGRESSIONS}::test_old_term_entries_are_not_counted_as_committed",
+            "commit == 1",
+        ),
         origin="counting old-term entries as committed",
     ),
     define(
@@ -309,7 +312,10 @@ MUTANTS: Final = (
     define(
         "commit clipped", "A member that has lost acknowledged entries keeps running without them.",
         _commit_clipped,
-        OneTest(f"{REGRESSIONS}::test_commit_beyond_the_log_after_data_loss", "DID NOT RAISE"),
+        OneTest(
+            f"{REGRESSIONS}::test_commit_beyond_the_log_is_reported_as_data_loss",
+            "DID NOT RAISE",
+        ),
         origin="commit beyond the log after data loss",
     ),
     define(
@@ -323,21 +329,24 @@ MUTANTS: Final = (
             ),
             "comes before it",
         ),
-        OneTest(f"{REGRESSIONS}::test_stale_leader_read", "not in cluster.hosts"),
+        OneTest(f"{REGRESSIONS}::test_deposed_leader_serves_no_read", "not in cluster.hosts"),
         origin="stale leader read",
     ),
     define(
         "second snapshot forgotten",
         "A snapshot that arrives while another is being installed counts as installed.",
         _second_snapshot_forgotten,
-        OneTest(f"{REGRESSIONS}::test_two_quick_snapshots", "compacted an unapplied entry"),
+        OneTest(
+            f"{REGRESSIONS}::test_second_snapshot_is_installed_after_the_first",
+            "compacted an unapplied entry",
+        ),
         origin="two quick snapshots",
     ),
     define(
         "lower-term pre-vote ignored", "A pre-vote of a lower term gets no response.",
         _lower_term_pre_vote_ignored,
-        OneTest(DEADLOCK, "nobody leads", (True, True)),
-        OneTest(f"{REGRESSIONS}::test_pre_vote_from_a_lower_term_ignored", "sent"),
+        OneTest(DEADLOCK, "there is no leader", (True, True)),
+        OneTest(f"{REGRESSIONS}::test_pre_vote_from_a_lower_term_gets_a_rejection", "sent"),
         origin="pre-vote from a lower term ignored",
     ),
     define(
@@ -356,7 +365,7 @@ MUTANTS: Final = (
         "refusal shows no term",
         "A rejected pre-vote does not report the voter's term to the candidate.",
         _rejection_shows_no_term,
-        OneTest(DEADLOCK, "nobody leads", (True, True)),
+        OneTest(DEADLOCK, "there is no leader", (True, True)),
         scenario("prevote_from_a_lower_term", "expect 1 term 3"),
         origin="long-log/low-term against short-log/high-term deadlock",
     ),
@@ -366,7 +375,7 @@ MUTANTS: Final = (
         "is committed.",
         _rejection_carries_no_commit,
         OneTest(
-            f"{REGRESSIONS}::test_removed_member_with_the_longer_log_blocks_the_last_voter",
+            f"{REGRESSIONS}::test_removed_member_with_longer_log_does_not_block_election",
             "role is Role.LEADER",
         ),
         origin="long-log/low-term against short-log/high-term deadlock",

@@ -191,7 +191,10 @@ MUTANTS: Final = (
             "::test_a_member_is_ready_when_what_it_knew_is_applied",
             "applied_index == 3",
         ),
-        OneTest(f"{REGRESSIONS}::test_state_served_while_replaying", "committed"),
+        OneTest(
+            f"{REGRESSIONS}::test_committed_entries_are_replayed_without_a_leader",
+            "committed",
+        ),
         origin="state served while replaying",
     ),
     define(

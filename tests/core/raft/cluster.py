@@ -1,8 +1,8 @@
 """A cluster of consensus cores in one thread, for the tests of this package.
 
-No time, no disk, no network: messages are delivered in order until all is quiet, except over
-links that are cut; a member's disk can be held back, and a crash keeps only what it was told
-was durable. Every step checks the invariants.
+There is no real clock, disk or network. Messages are delivered in order until none is left, except
+over cut links. A member's writes can be delayed, and a crash keeps only the completed writes.
+Every step checks the invariants.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 
 
 class FixedTimeouts:
-    """In place of a random generator: member 1 times out first, then 2, and so on."""
+    """Replaces the random generator: member 1 times out first, then 2, and so on."""
 
     def __init__(self, member: int, incarnation: int) -> None:
         self._offset = member - 1
@@ -132,9 +132,9 @@ class Cluster:
         logs: dict[int, list[int]] | None = None,
         seed: int | None = None,
     ) -> None:
-        """Members whose snapshot at index 1 names them all; `logs` are terms of entries after.
+        """Each member has a snapshot at index 1; `logs` gives the terms of its later entries.
 
-        With a seed the election timeouts are drawn, without one they are fixed.
+        With a seed the election timeouts are random; without one they are fixed.
         """
         self.seed = seed
         membership = Membership(tuple(sorted(voters)), tuple(sorted(learners)))
@@ -168,7 +168,7 @@ class Cluster:
     def leader(self) -> RaftCore:
         """The leader of the latest term."""
         leaders = [host.core for host in self.up() if host.core.role is Role.LEADER]
-        assert leaders, "nobody leads"
+        assert leaders, "there is no leader"
         return max(leaders, key=lambda core: core.term)
 
     def up(self) -> list[Host]:
@@ -177,7 +177,7 @@ class Cluster:
     # --- the network ---------------------------------------------------------------------
 
     def isolate(self, *members: int) -> None:
-        """Cut these off from the others, but not from each other."""
+        """Cut these members off from the others, but not from each other."""
         for inside in members:
             for outside in self.hosts.keys() - set(members):
                 self.cut |= {(inside, outside), (outside, inside)}
@@ -198,7 +198,7 @@ class Cluster:
                 self.core(message.sender).report_snapshot(message.to, False)
 
     def check_promise(self, message: Message) -> None:
-        """The sender's disk must hold all that a message promises, and the term that it shows."""
+        """The sender's disk must hold all that a message promises, and the term that it carries."""
         if isinstance(message, PreVote) or (isinstance(message, PreVoteReply) and message.granted):
             return
         disk = self.hosts[message.sender].disk
@@ -232,7 +232,7 @@ class Cluster:
     # --- the driver ----------------------------------------------------------------------
 
     def work(self, host: Host) -> bool:
-        """One round of what a driver does; False if there was nothing to do."""
+        """One iteration of the Ready loop; False if there was nothing to do."""
         core = host.core
         if not core.has_ready():
             return False
@@ -251,7 +251,7 @@ class Cluster:
         return True
 
     def sync(self, host: Host) -> None:
-        """The disk has finished what it was given."""
+        """Complete the pending write."""
         persist, host.writing = host.writing, None
         if persist is None:
             return
@@ -273,7 +273,7 @@ class Cluster:
             host.core.applied_to(committed[-1].index)
 
     def settle(self) -> None:
-        """Go on until nothing is left to do without time passing."""
+        """Run until no work is left that can be done without a tick."""
         for _ in range(100_000):
             busy = False
             for host in self.up():
@@ -284,7 +284,7 @@ class Cluster:
             invariants.check_cluster([host.core for host in self.up()])
             if not busy:
                 return
-        raise AssertionError("the cluster never comes to rest")
+        raise AssertionError("the cluster never becomes idle")
 
     # --- events --------------------------------------------------------------------------
 

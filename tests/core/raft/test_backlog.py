@@ -1,4 +1,4 @@
-"""Evicted entries: what the log knows of them, and reading them back from the write-ahead log."""
+"""Evicted entries: the metadata that the log keeps, and reading them back from the WAL."""
 
 import random
 
@@ -108,7 +108,7 @@ def test_backlog_rejects_a_gap():
 
 
 @pytest.mark.parametrize("fault", ["flipped bit", "missing file"])
-def test_reader_reports_a_damaged_last_segment(fault):
+def test_reader_reports_a_corrupt_last_segment(fault):
     disk = FakeDisk()
     storage = Storage.create(disk, "/data", Identity(1, 1), [], NO_STATE)
     storage.save(HardState(1, 0, 0), [Entry(1, 1, 0, b"value")], True)

@@ -1,4 +1,4 @@
-"""Membership changes: any change leaves a sound membership, one step away."""
+"""Membership changes: any change leaves a valid membership that differs by at most one voter."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ CHANGES = st.builds(
 
 @pytest.mark.ci
 @given(st.lists(CHANGES, max_size=30))
-def test_every_step_is_sound(changes: list[ConfChange]) -> None:
+def test_changes_keep_the_membership_valid(changes: list[ConfChange]) -> None:
     membership = Membership((1,), ())
     for change in changes:
         after = confchange.apply(membership, change)
@@ -26,8 +26,8 @@ def test_every_step_is_sound(changes: list[ConfChange]) -> None:
         assert list(after.learners) == sorted(set(after.learners))
         assert not set(after.voters) & set(after.learners)
         assert len(set(after.voters) ^ set(membership.voters)) <= 1
-        refused = confchange.validation_error(membership, change) is not None
-        assert not refused or after == membership
+        rejected = confchange.validation_error(membership, change) is not None
+        assert not rejected or after == membership
         membership = after
 
 
@@ -42,7 +42,7 @@ def test_every_step_is_sound(changes: list[ConfChange]) -> None:
         (ConfChangeKind.UPDATE, 1, (1, 2), (3,)),
     ],
 )
-def test_each_kind_of_change(
+def test_each_kind_of_change_gives_the_expected_membership(
     kind: ConfChangeKind, member: int, voters: tuple[int, ...], learners: tuple[int, ...]
 ) -> None:
     before = Membership((1, 2), (3,))

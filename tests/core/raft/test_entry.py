@@ -17,7 +17,7 @@ from kvraft.core.raft.entry import (
 
 
 @given(st.sampled_from(list(ConfChangeKind)), st.integers(1, 2**64 - 1), st.binary(max_size=50))
-def test_round_trip(kind: ConfChangeKind, member: int, context: bytes) -> None:
+def test_conf_change_round_trips(kind: ConfChangeKind, member: int, context: bytes) -> None:
     change = ConfChange(kind, member, context)
     assert decode_conf_change(encode_conf_change(change)) == change
 
@@ -27,7 +27,7 @@ def test_round_trip(kind: ConfChangeKind, member: int, context: bytes) -> None:
     [(0, 1), (0, 1, b"", 0), (9, 1, b""), (-1, 1, b""), (True, 1, b""), (0, 0, b""), (0, 1, ""), 5],
     ids=repr,
 )
-def test_impossible_fields(fields: object) -> None:
+def test_invalid_fields_raise_corrupt_entry(fields: object) -> None:
     with pytest.raises(CorruptEntry):
         decode_conf_change(msgpack.packb(fields))
 

@@ -14,7 +14,7 @@ from tests.core.raft.cluster import Cluster
 
 
 def fail_over(size: int, seed: int) -> int:
-    """Kill the leader, and interleave all that follows at random; the number of terms it took."""
+    """Kill the leader, interleave all later steps at random, and return the terms used."""
     rng = random.Random(seed)
     cluster = Cluster(range(1, size + 1))
     term = cluster.elect(1).term
@@ -26,8 +26,8 @@ def fail_over(size: int, seed: int) -> int:
         host.slow = True
     uninformed = cluster.up()
 
-    def inform(place: int) -> None:
-        uninformed.pop(place).core.report_down(1)
+    def inform(position: int) -> None:
+        uninformed.pop(position).core.report_down(1)
 
     def deliver(message: Message) -> None:
         del cluster.queue[next(i for i, queued in enumerate(cluster.queue) if queued is message)]
@@ -39,7 +39,7 @@ def fail_over(size: int, seed: int) -> int:
                 pass
         oldest = {(message.sender, message.to): message for message in reversed(cluster.queue)}
         steps: list[Callable[[], None]] = [partial(deliver, each) for each in oldest.values()]
-        steps += [partial(inform, place) for place in range(len(uninformed))]
+        steps += [partial(inform, position) for position in range(len(uninformed))]
         steps += [partial(cluster.sync, host) for host in cluster.up() if host.writing]
         if not steps:
             break

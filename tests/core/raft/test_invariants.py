@@ -1,4 +1,4 @@
-"""The checks themselves: each must notice what it is there for."""
+"""Each invariant check detects the violation that it exists for."""
 
 from __future__ import annotations
 
@@ -21,49 +21,60 @@ def working() -> Cluster:
     return cluster
 
 
-def beyond(core: RaftCore) -> None:
+def commit_beyond_log(core: RaftCore) -> None:
     core.commit = core.log.last + 1
 
 
-def ahead(core: RaftCore) -> None:
+def applied_beyond_commit(core: RaftCore) -> None:
     core.applied = core.commit + 1
 
 
-def marks(core: RaftCore) -> None:
+def durable_beyond_log(core: RaftCore) -> None:
     core.log.durable = core.log.last + 1
 
 
-def hole(core: RaftCore) -> None:
+def gap_in_log(core: RaftCore) -> None:
     core.log.entries[-1] = core.log.entries[-2]
 
 
-def falling(core: RaftCore) -> None:
+def decreasing_term(core: RaftCore) -> None:
     core.log.entries[-2] = core.log.entries[-2]._replace(term=9)
 
 
-def foreign_vote(core: RaftCore) -> None:
+def leader_voted_for_other(core: RaftCore) -> None:
     core.vote = 3
 
 
-def no_voter(core: RaftCore) -> None:
+def leader_not_a_voter(core: RaftCore) -> None:
     core.membership = Membership((2, 3), ())
 
 
-def overtaken(core: RaftCore) -> None:
+def match_reaches_next(core: RaftCore) -> None:
     core.progress[2].match = core.progress[2].next
 
 
-def window(core: RaftCore) -> None:
+def wrong_inflight_bytes(core: RaftCore) -> None:
     core.progress[2].inflight_bytes += 1
 
 
 @pytest.mark.parametrize(
-    "damage", [beyond, ahead, marks, hole, falling, foreign_vote, no_voter, overtaken, window]
+    "corrupt",
+    [
+        commit_beyond_log,
+        applied_beyond_commit,
+        durable_beyond_log,
+        gap_in_log,
+        decreasing_term,
+        leader_voted_for_other,
+        leader_not_a_voter,
+        match_reaches_next,
+        wrong_inflight_bytes,
+    ],
 )
-def test_a_damaged_core_is_noticed(damage: Callable[[RaftCore], None]) -> None:
+def test_check_detects_a_corrupt_core(corrupt: Callable[[RaftCore], None]) -> None:
     core = working().core(1)
     invariants.check(core)
-    damage(core)
+    corrupt(core)
     with pytest.raises(InvariantViolation):
         invariants.check(core)
 
@@ -81,7 +92,7 @@ def test_a_damaged_core_is_noticed(damage: Callable[[RaftCore], None]) -> None:
     ],
     ids=str,
 )
-def test_an_impossible_step_is_noticed(change: dict[str, int]) -> None:
+def test_check_delta_detects_an_invalid_transition(change: dict[str, int]) -> None:
     before = invariants.observe(working().core(1))
     invariants.check_delta(before, before)
     with pytest.raises(InvariantViolation):
@@ -106,11 +117,11 @@ def other_membership(cluster: Cluster) -> None:
     cluster.core(3).membership = Membership((1, 2), ())
 
 
-@pytest.mark.parametrize("damage", [second_leader, other_entry, missing_entry, other_membership])
-def test_members_that_disagree_are_noticed(damage: Callable[[Cluster], None]) -> None:
+@pytest.mark.parametrize("corrupt", [second_leader, other_entry, missing_entry, other_membership])
+def test_check_cluster_detects_members_that_disagree(corrupt: Callable[[Cluster], None]) -> None:
     cluster = working()
     cores = [host.core for host in cluster.up()]
     invariants.check_cluster(cores)
-    damage(cluster)
+    corrupt(cluster)
     with pytest.raises(InvariantViolation):
         invariants.check_cluster(cores)

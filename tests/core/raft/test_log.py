@@ -18,7 +18,7 @@ def log_of(terms: list[int], base: int = 0, base_term: int = 0) -> RaftLog:
     return RaftLog(base, base_term, entries)
 
 
-def is_sound(log: RaftLog) -> bool:
+def is_consistent(log: RaftLog) -> bool:
     sizes = [b - a for a, b in zip(log.sizes, log.sizes[1:], strict=False)]
     return (
         [entry.index for entry in log.entries] == list(range(log.first, log.last + 1))
@@ -28,7 +28,7 @@ def is_sound(log: RaftLog) -> bool:
     )
 
 
-def test_terms_within_and_around() -> None:
+def test_term_at_is_unknown_outside_the_log() -> None:
     log = log_of([2, 2, 3], base=10, base_term=1)
     assert [log.term_at(i) for i in range(8, 15)] == [
         UNKNOWN_TERM,
@@ -44,7 +44,9 @@ def test_terms_within_and_around() -> None:
 
 
 @given(TERMS, st.integers(0, 5), st.integers(0, 15), st.integers(0, 7))
-def test_last_not_after_term(terms: list[int], base: int, index: int, term: int) -> None:
+def test_last_not_after_term_matches_a_linear_search(
+    terms: list[int], base: int, index: int, term: int
+) -> None:
     log = log_of(terms, base, 1)
     expected = min(index, log.last)
     while expected >= log.first and log.term_at(expected) > term:
@@ -63,7 +65,7 @@ def test_merge_gives_the_leaders_log(own: list[int], new: list[int], data: st.Da
     log = log_of(own)
     before = list(log.entries)
     log.merge(prev, entries, 0)
-    assert is_sound(log)
+    assert is_consistent(log)
     assert [e.term for e in log.entries[:prev]] == own[:prev]
     assert [e.term for e in log.entries[prev : prev + len(new)]] == [e.term for e in entries]
     kept = all(old.term == entry.term for old, entry in zip(before[prev:], entries, strict=False))
@@ -78,11 +80,11 @@ def test_merge_never_overwrites_what_is_committed() -> None:
 
 
 @given(TERMS, st.lists(st.integers(0, 300), max_size=5))
-def test_payloads_become_entries(terms: list[int], sizes: list[int]) -> None:
+def test_append_payloads_creates_normal_entries(terms: list[int], sizes: list[int]) -> None:
     log = log_of(terms)
     if sizes:
         log.append_payloads(9, [b"p" * size for size in sizes])
-    assert is_sound(log)
+    assert is_consistent(log)
     new = log.entries[len(terms) :]
     assert [(type(e), e.term, e.kind, len(e.data)) for e in new] == [
         (Entry, 9, EntryKind.NORMAL, size) for size in sizes
@@ -93,28 +95,28 @@ def test_payloads_become_entries(terms: list[int], sizes: list[int]) -> None:
 def test_fit_takes_as_much_as_fits(sizes: list[int], limit: int, data: st.DataObject) -> None:
     log = RaftLog(5, 1, [Entry(1, 5 + i, 0, b"x" * size) for i, size in enumerate(sizes, 1)])
     first = data.draw(st.integers(log.first, log.last))
-    bound = data.draw(st.integers(first, log.last))
-    last = log.fit(first, bound, limit)
-    assert first <= last <= bound
+    upper = data.draw(st.integers(first, log.last))
+    last = log.fit(first, upper, limit)
+    assert first <= last <= upper
     assert last == first or log.size_between(first - 1, last) <= limit
-    assert last == bound or log.size_between(first - 1, last + 1) > limit
+    assert last == upper or log.size_between(first - 1, last + 1) > limit
 
 
 @given(TERMS, st.integers(0, 12))
-def test_compaction_keeps_the_rest(terms: list[int], index: int) -> None:
+def test_compaction_keeps_later_entries(terms: list[int], index: int) -> None:
     log = log_of(terms)
     index = min(index, log.last)
     term = log.term_at(index)
     rest = log.entries[index:]
     log.compact(index)
-    assert is_sound(log)
+    assert is_consistent(log)
     assert log.entries == rest
     assert log.term_at(index) == term
     log.compact(index)
     assert log.entries == rest
 
 
-def test_changes_are_noted_until_applied_or_truncated() -> None:
+def test_conf_changes_are_tracked_until_applied_or_truncated() -> None:
     log = RaftLog(0, 0, [Entry(1, i, int(i in (2, 4)), b"") for i in range(1, 6)])
     assert list(log.configs) == [2, 4]
     log.applied(2)

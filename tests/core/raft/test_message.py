@@ -60,7 +60,7 @@ def test_there_is_an_example_of_every_kind() -> None:
 
 
 @pytest.mark.parametrize("message", EXAMPLES, ids=lambda message: type(message).__name__)
-def test_round_trip(message: Message) -> None:
+def test_message_round_trips(message: Message) -> None:
     got = from_wire(*wire(message))
     assert got == message
     assert type(got) is type(message)
@@ -80,7 +80,7 @@ def test_every_field_is_checked(message: Message) -> None:
 
 
 @pytest.mark.parametrize("number", [-1, len(MESSAGE_KINDS), "0", None, True])
-def test_unknown_kinds(number: Any) -> None:
+def test_unknown_kind_is_rejected(number: Any) -> None:
     with pytest.raises(MalformedMessage):
         from_wire(number, [1, 2, 3])
 
@@ -101,7 +101,7 @@ def test_unknown_kinds(number: Any) -> None:
     ],
     ids=repr,
 )
-def test_impossible_entries(entries: list[Any]) -> None:
+def test_append_with_invalid_entries_is_rejected(entries: list[Any]) -> None:
     with pytest.raises(MalformedMessage):
         from_wire(MESSAGE_KINDS.index(Append), [1, 2, 3, 4, 2, 9, entries, 0])
 
@@ -123,7 +123,7 @@ def test_impossible_entries(entries: list[Any]) -> None:
     ],
     ids=repr,
 )
-def test_impossible_snapshots(meta: list[Any]) -> None:
+def test_snapshot_with_invalid_metadata_is_rejected(meta: list[Any]) -> None:
     with pytest.raises(MalformedMessage):
         from_wire(MESSAGE_KINDS.index(InstallSnapshot), [1, 2, 3, meta])
 
@@ -137,7 +137,7 @@ VALUES = st.recursive(
 
 @pytest.mark.ci
 @given(st.integers(-1, len(MESSAGE_KINDS)), st.lists(VALUES, max_size=8))
-def test_anything_is_a_message_or_malformed(number: int, fields: list[Any]) -> None:
+def test_arbitrary_fields_decode_or_raise_malformed_message(number: int, fields: list[Any]) -> None:
     try:
         message = from_wire(number, fields)
     except MalformedMessage:

@@ -47,7 +47,7 @@ def member(
 
 
 def flush(core: RaftCore) -> list[Ready]:
-    """Carry out everything the core asks for, with a disk that always works."""
+    """Process every Ready of the core, with a disk that never fails."""
     done = []
     while core.has_ready():
         ready = core.ready()
@@ -60,7 +60,7 @@ def flush(core: RaftCore) -> list[Ready]:
 
 
 def sent(core: RaftCore) -> list[object]:
-    """Every message that leaves once the disk has done its part."""
+    """All messages that the core sends, including those that wait for a write."""
     messages: list[object] = []
     for ready in flush(core):
         messages += ready.messages
@@ -81,7 +81,7 @@ def elected(**options: object) -> RaftCore:
 
 
 def leading(**options: object) -> RaftCore:
-    """The same once its first entry is committed."""
+    """Like `elected`, but after the leader's first entry is committed."""
     core = elected(**options)
     core.step(AppendReply(1, 2, core.term, core.log.last, True, 0, 0))
     flush(core)
@@ -143,7 +143,7 @@ def test_a_vote_survives_a_restart() -> None:
     assert not any(isinstance(m, VoteReply) and m.granted for m in sent(core))
 
 
-def test_a_vote_leaves_only_when_it_is_durable(core: RaftCore) -> None:
+def test_a_vote_is_sent_only_when_it_is_durable(core: RaftCore) -> None:
     core.step(Vote(1, 2, 2, 1, 1, False, 1, 1))
     ready = core.ready()
     assert ready.messages == []
@@ -187,14 +187,16 @@ def test_a_majority_of_rejections_ends_a_candidacy() -> None:
     ("last_index", "last_term", "granted"),
     [(4, 2, True), (5, 2, True), (3, 2, False), (2, 3, True), (9, 1, False)],
 )
-def test_votes_go_to_logs_at_least_as_good(last_index: int, last_term: int, granted: bool) -> None:
+def test_votes_go_to_logs_at_least_as_up_to_date(
+    last_index: int, last_term: int, granted: bool
+) -> None:
     """Paper 5.4.1."""
     core = member(terms=(1, 1, 2))
     core.step(Vote(1, 2, 5, last_index, last_term, False, 1, 1))
     assert [m.granted for m in sent(core) if isinstance(m, VoteReply)] == [granted]
 
 
-def test_a_member_that_is_no_voter_never_campaigns() -> None:
+def test_a_non_voter_never_campaigns() -> None:
     core = member(4)
     for _ in range(100):
         core.tick()
@@ -205,7 +207,7 @@ def test_a_member_that_is_no_voter_never_campaigns() -> None:
     assert core.term == 1
 
 
-def test_a_leader_of_an_older_term_steps_down_at_a_newer_one(leader: RaftCore) -> None:
+def test_a_leader_steps_down_on_seeing_a_newer_term(leader: RaftCore) -> None:
     leader.step(Append(1, 3, 9, 1, 1, 1, [], 0))
     assert leader.role is Role.FOLLOWER
     assert (leader.term, leader.leader) == (9, 3)
@@ -236,7 +238,7 @@ def test_entries_of_older_terms_are_not_committed_by_counting() -> None:
     assert core.commit == 4
 
 
-def test_a_follower_rejects_what_does_not_fit_its_log() -> None:
+def test_a_follower_rejects_an_append_that_does_not_match_its_log() -> None:
     core = member(terms=(1, 1))
     core.step(Append(1, 2, 2, 5, 2, 1, [], 0))
     replies = [m for m in sent(core) if isinstance(m, AppendReply)]
@@ -248,13 +250,15 @@ def test_a_follower_rejects_what_does_not_fit_its_log() -> None:
     [
         (3, [2], [1, 1, 2]),
         (2, [2], [1, 2]),
-        (1, [1], [1, 1]),  # what is there and equal stays, also behind
+        (1, [1], [1, 1]),  # matching entries stay, and so do later ones
         (1, [1, 1, 1], [1, 1, 1]),
         (1, [2, 2], [2, 2]),
         (1, [], [1, 1]),
     ],
 )
-def test_a_follower_makes_its_log_equal(prev: int, entries: list[int], result: list[int]) -> None:
+def test_a_follower_replaces_only_conflicting_entries(
+    prev: int, entries: list[int], result: list[int]
+) -> None:
     core = member(terms=(1, 1))
     new = [Entry(term, index, 0, b"x") for index, term in enumerate(entries, prev + 1)]
     core.step(Append(1, 2, 2, prev, 1, 1, new, 0))
@@ -277,7 +281,7 @@ def test_a_follower_accepts_no_more_than_the_append_reaches() -> None:
     assert [m.index for m in ready.persist.after if isinstance(m, AppendReply)] == [2]
 
 
-def test_an_acceptance_leaves_only_when_the_entries_are_durable(core: RaftCore) -> None:
+def test_an_append_is_acknowledged_only_when_the_entries_are_durable(core: RaftCore) -> None:
     core.step(Append(1, 2, 1, 1, 1, 1, [Entry(1, 2, 0, b"a")], 0))
     ready = core.ready()
     assert ready.messages == []
@@ -334,7 +338,7 @@ def test_a_granted_pre_vote_of_another_term_does_not_count(core: RaftCore) -> No
     assert core.role is Role.PRE_CANDIDATE
 
 
-def test_candidates_are_ignored_while_a_leader_is_heard(core: RaftCore) -> None:
+def test_candidates_are_ignored_while_the_leader_is_active(core: RaftCore) -> None:
     """Thesis 4.2.3."""
     core.step(Heartbeat(1, 2, 1, 1, 0, 9))
     core.step(Vote(1, 3, 9, 9, 9, False, 1, 1))
@@ -354,7 +358,7 @@ def test_an_election_that_the_leader_requested_is_not_ignored(core: RaftCore) ->
     assert core.vote == 3
 
 
-def test_a_read_needs_a_majority_that_replies_after_it_came(leader: RaftCore) -> None:
+def test_a_read_needs_a_heartbeat_round_that_starts_after_it(leader: RaftCore) -> None:
     """Thesis 6.4."""
     leader.step(HeartbeatReply(1, 2, leader.term, 0))
     leader.read_index(5)
@@ -376,7 +380,7 @@ def test_proposals_are_rejected_by_followers_and_when_too_many_wait() -> None:
     assert core.log.last == last
 
 
-def test_the_window_bounds_what_is_sent_ahead() -> None:
+def test_the_inflight_window_limits_pipelined_appends() -> None:
     """Thesis 10.2.1."""
     settings = RaftSettings(1, max_append_bytes=100, max_inflight_appends=3)
     core = leading(settings=settings)

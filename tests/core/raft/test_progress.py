@@ -1,4 +1,4 @@
-"""The marks a leader keeps of a member."""
+"""The replication progress that a leader tracks for each member."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def progress() -> Progress:
     return one
 
 
-def test_one_probe_at_a_time() -> None:
+def test_only_one_probe_is_sent_at_a_time() -> None:
     one = progress()
     assert one.state is PROBE
     assert one.may_send()
@@ -38,7 +38,7 @@ def test_the_window_is_full_by_count_and_by_bytes() -> None:
     assert (one.inflight_bytes, one.next, one.match) == (0, 8, 7)
 
 
-def test_a_heartbeat_reply_frees_one_of_a_full_window() -> None:
+def test_a_heartbeat_reply_frees_one_slot_of_a_full_window() -> None:
     one = progress()
     one.replicate()
     one.sent(5, 10)
@@ -50,7 +50,7 @@ def test_a_heartbeat_reply_frees_one_of_a_full_window() -> None:
     assert one.inflight_bytes == 10
 
 
-def test_probing_never_goes_behind_what_is_acknowledged() -> None:
+def test_probing_never_goes_below_the_acknowledged_index() -> None:
     one = progress()
     one.replicate()
     one.sent(9, 10)
@@ -64,7 +64,7 @@ def test_probing_never_goes_behind_what_is_acknowledged() -> None:
     assert (one.state, one.next) == (REPLICATE, 21)
 
 
-def test_a_probe_gets_a_reply_though_the_news_before_it_was_lost(leader: RaftCore) -> None:
+def test_a_probe_gets_a_reply_even_if_the_commit_update_was_lost(leader: RaftCore) -> None:
     leader.report_unreachable(2)
     leader.step(HeartbeatReply(1, 2, leader.term, 0, 0))
     (probe,) = [each for each in sent(leader) if isinstance(each, Append) and each.to == 2]

@@ -1,8 +1,8 @@
 """Seeded runs of whole clusters under every fault at once; the seed is part of a failure's name.
 
-Messages are reordered, repeated and lost, links cut, disks slow, members crash (with the write
-on its way done or not), membership changes, logs are compacted, leadership moves. Safety is
-checked at every step; at the end everything is healed and the cluster must work again.
+Messages are reordered, repeated and lost, links cut, disks slow, members crash (with or without
+completing a pending write), membership changes, logs are compacted, leadership moves.
+Safety is checked at every step. At the end, all faults are healed and the cluster must work again.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class Chaos:
         self.chosen: dict[int, Entry] = {}
         self.leaders: dict[int, int] = {}
         self.max_commit = 1
-        self.asked: dict[int, int] = {}
+        self.commit_at_request: dict[int, int] = {}
         self.next_ctx = 0
         self.removed: set[int] = set()
         faults = rng.choice((0, 1, 1, 4))
@@ -103,7 +103,7 @@ class Chaos:
             for entry in host.state[-40:]:
                 assert self.chosen.setdefault(entry.index, entry) == entry
             for ctx, index in list(host.reads.items()):
-                known = self.asked.pop(ctx, None)
+                known = self.commit_at_request.pop(ctx, None)
                 assert known is None or index is None or index >= known, "a stale read"
                 del host.reads[ctx]
 
@@ -132,7 +132,7 @@ class Chaos:
         raise AssertionError("no progress after healing")
 
     def is_settled(self, leader: int) -> bool:
-        """Something new commits, and everyone who is a member has it."""
+        """Whether a new entry commits, and every member applies it."""
         core = self.cluster.core(leader)
         try:
             index = core.propose([b"end"])
@@ -204,7 +204,7 @@ class Chaos:
     def read(self) -> None:
         if host := self.host():
             self.next_ctx += 1
-            self.asked[self.next_ctx] = self.max_commit
+            self.commit_at_request[self.next_ctx] = self.max_commit
             host.core.read_index(self.next_ctx)
 
     def slow(self) -> None:
@@ -289,11 +289,11 @@ def run_seeds(seeds: range) -> None:
 
 @pytest.mark.ci
 @pytest.mark.parametrize("first", range(0, 60, 10))
-def test_random_runs(first: int) -> None:
+def test_cluster_is_safe_and_recovers_under_random_faults(first: int) -> None:
     run_seeds(range(first, first + 10))
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("first", range(1000, 4000, 500))
-def test_many_random_runs(first: int) -> None:
+def test_cluster_is_safe_and_recovers_with_many_more_seeds(first: int) -> None:
     run_seeds(range(first, first + 500))

@@ -32,7 +32,7 @@ def test_a_round_does_not_confirm_later_ones() -> None:
     assert reads.local_requests() == [2]
 
 
-def test_a_repeated_request_waits_once() -> None:
+def test_a_repeated_request_is_queued_once() -> None:
     reads = LeaderReads()
     reads.add(2, 7)
     reads.add(2, 7)
@@ -40,11 +40,11 @@ def test_a_repeated_request_waits_once() -> None:
     reads.add(2, 7)
     assert reads.waiting == []
     reads.confirmed(1)
-    reads.add(2, 7)  # the answer was lost: it is asked and answered again
+    reads.add(2, 7)  # the reply was lost, so the retry is served again
     assert len(reads.waiting) == 1
 
 
-def test_forwarded_requests_are_bounded() -> None:
+def test_forwarded_requests_are_limited() -> None:
     reads = LeaderReads()
     for ctx in range(MAX_WAITING_READS + 5):
         reads.add(2, ctx)

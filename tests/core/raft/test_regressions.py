@@ -1,4 +1,4 @@
-"""Bugs that other implementations of Raft had; the name of each test is the bug."""
+"""Regression tests for bugs that other implementations of Raft had."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def change_entry(term: int, index: int, kind: ConfChangeKind, subject: int) -> E
     return Entry(term, index, EntryKind.CONFIG, encode_conf_change(ConfChange(kind, subject, b"")))
 
 
-def test_membership_change_by_a_fresh_leader(leader: RaftCore) -> None:
+def test_new_leader_rejects_conf_change_before_its_first_commit(leader: RaftCore) -> None:
     leader.step(Heartbeat(1, 2, 8, 1, 0, 9))  # lead again later, with nothing committed yet
     flush(leader)
     for _ in range(20):
@@ -53,7 +53,7 @@ def test_membership_change_by_a_fresh_leader(leader: RaftCore) -> None:
         leader.propose_conf_change(ConfChange(ConfChangeKind.ADD_VOTER, 4, b""))
 
 
-def test_membership_change_before_the_previous_one_is_applied(leader: RaftCore) -> None:
+def test_conf_change_waits_until_the_previous_one_is_applied(leader: RaftCore) -> None:
     change = ConfChange(ConfChangeKind.ADD_VOTER, 4, b"")
     index = leader.propose_conf_change(change)
     persist = leader.ready().persist
@@ -69,8 +69,8 @@ def test_membership_change_before_the_previous_one_is_applied(leader: RaftCore) 
     leader.propose_conf_change(ConfChange(ConfChangeKind.ADD_VOTER, 5, b""))
 
 
-def test_candidate_two_membership_changes_behind() -> None:
-    """With the voters it has applied it would win with votes that others do not depend on."""
+def test_member_two_conf_changes_behind_does_not_campaign() -> None:
+    """With its outdated voter set, it could win with a quorum that overlaps no current one."""
     core = member(3, state=HardState(1, 0, 1))
     first = change_entry(1, 2, ConfChangeKind.ADD_VOTER, 4)
     second = change_entry(1, 3, ConfChangeKind.ADD_VOTER, 5)
@@ -89,7 +89,7 @@ def test_candidate_two_membership_changes_behind() -> None:
     assert core.role is Role.PRE_CANDIDATE  # two of four are not enough
 
 
-def test_candidate_two_membership_changes_behind_after_a_restart() -> None:
+def test_restart_infers_commit_from_a_second_conf_change() -> None:
     cluster = Cluster((1, 2, 3))
     disk = cluster.hosts[3].disk
     disk.entries = [
@@ -100,8 +100,8 @@ def test_candidate_two_membership_changes_behind_after_a_restart() -> None:
     assert cluster.core(3).commit == 2
 
 
-def test_removed_member_with_the_longer_log_blocks_the_last_voter() -> None:
-    """It refuses its vote for ever, but tells that its own removal is committed."""
+def test_removed_member_with_longer_log_does_not_block_election() -> None:
+    """The removed member never grants its vote, but reports that its removal is committed."""
     cluster = Cluster((1, 2))
     cluster.elect(1)
     core = cluster.core(1)
@@ -112,7 +112,7 @@ def test_removed_member_with_the_longer_log_blocks_the_last_voter() -> None:
         cluster.work(cluster.hosts[1])
         while cluster.queue:
             message = cluster.queue.popleft()
-            # 2 takes the removal only, and never hears that it is committed
+            # 2 takes the removal only, and is never notified that it is committed
             if isinstance(message, Append) and message.entries:
                 message = message._replace(entries=message.entries[:1], commit=0)
                 cluster.deliver(message)
@@ -121,7 +121,7 @@ def test_removed_member_with_the_longer_log_blocks_the_last_voter() -> None:
         cluster.work(cluster.hosts[2])
     assert core.log.last > cluster.core(2).log.last
     while cluster.work(cluster.hosts[1]):
-        cluster.queue.clear()  # so is its farewell
+        cluster.queue.clear()  # the leader's final messages are lost too
     assert cluster.core(2).membership == Membership((1, 2), ())
     cluster.heal()
     cluster.tick(45)
@@ -129,7 +129,7 @@ def test_removed_member_with_the_longer_log_blocks_the_last_voter() -> None:
     assert cluster.core(2).membership == Membership((2,), ())
 
 
-def test_old_term_entries_counted_as_committed() -> None:
+def test_old_term_entries_are_not_counted_as_committed() -> None:
     core = member(terms=(1,), settings=RaftSettings(1, pre_vote=False))
     core.campaign()
     flush(core)
@@ -140,7 +140,7 @@ def test_old_term_entries_counted_as_committed() -> None:
     assert core.commit == 1
 
 
-def test_stale_leader_read() -> None:
+def test_deposed_leader_serves_no_read() -> None:
     cluster = Cluster((1, 2, 3), settings=RaftSettings(1, check_quorum=False))
     cluster.elect(1)
     cluster.isolate(1)
@@ -154,7 +154,7 @@ def test_stale_leader_read() -> None:
     assert cluster.hosts[1].reads == {1: None}
 
 
-def test_stale_reply_to_a_read_from_before_the_restart(cluster: Cluster) -> None:
+def test_read_reply_from_before_a_restart_is_ignored(cluster: Cluster) -> None:
     cluster.dropped_kinds.add("ReadReply")
     cluster.core(3).read_index(1)
     [request] = [m for m in sent(cluster.core(3)) if isinstance(m, ReadRequest)]
@@ -168,10 +168,10 @@ def test_stale_reply_to_a_read_from_before_the_restart(cluster: Cluster) -> None
     assert 1 not in cluster.hosts[3].reads
 
 
-def test_single_member_reads_before_it_knows_its_commit() -> None:
+def test_single_member_serves_no_read_before_its_first_commit() -> None:
     cluster = Cluster((1,))
     cluster.elect(1)
-    cluster.propose(1, b"new")  # committed, but the disk was told of it by no later write
+    cluster.propose(1, b"new")  # committed, but no later write has persisted the commit index
     cluster.restart(1)
     host = cluster.hosts[1]
     host.slow = True
@@ -189,7 +189,7 @@ def test_single_member_reads_before_it_knows_its_commit() -> None:
     assert host.reads == {1: host.core.log.last}
 
 
-def test_single_member_early_acknowledgement() -> None:
+def test_single_member_commits_only_durable_entries() -> None:
     cluster = Cluster((1,))
     cluster.elect(1)
     cluster.hosts[1].slow = True
@@ -200,7 +200,7 @@ def test_single_member_early_acknowledgement() -> None:
     assert cluster.hosts[1].payloads() == []
 
 
-def test_pre_vote_from_a_lower_term_ignored() -> None:
+def test_pre_vote_from_a_lower_term_gets_a_rejection() -> None:
     core = member(state=HardState(5, 0, 1))
     core.step(PreVote(1, 2, 3, 9, 2, 1, 1))
     assert sent(core) == [PreVoteReply(2, 1, 5, False, 1, 1)]
@@ -209,9 +209,11 @@ def test_pre_vote_from_a_lower_term_ignored() -> None:
 @pytest.mark.parametrize(
     "message",
     [Append(1, 2, 3, 1, 1, 1, [], 0), Heartbeat(1, 2, 3, 1, 0, 9)],
-    ids=["append", "beat"],
+    ids=["append", "heartbeat"],
 )
-def test_lower_term_append_ignored_under_check_quorum(message: Append | Heartbeat) -> None:
+def test_lower_term_append_gets_a_reply_that_deposes_its_sender(
+    message: Append | Heartbeat,
+) -> None:
     core = member(state=HardState(5, 0, 1))
     core.step(message)
     assert sent(core) == [AppendReply(2, 1, 5, 0, False, 0, 0)]
@@ -222,9 +224,7 @@ def test_lower_term_append_ignored_under_check_quorum(message: Append | Heartbea
 
 @pytest.mark.parametrize("pre_vote", [False, True])
 @pytest.mark.parametrize("check_quorum", [False, True])
-def test_long_log_of_a_low_term_against_short_log_of_a_high_term(
-    pre_vote: bool, check_quorum: bool
-) -> None:
+def test_longer_log_wins_against_a_higher_term(pre_vote: bool, check_quorum: bool) -> None:
     settings = RaftSettings(1, pre_vote=pre_vote, check_quorum=check_quorum)
     cluster = Cluster((1, 2), settings=settings, logs={1: [2, 2, 2], 2: []})
     cluster.hosts[2].disk.hard_state = HardState(9, 2, 1)
@@ -233,7 +233,7 @@ def test_long_log_of_a_low_term_against_short_log_of_a_high_term(
     assert cluster.leader().member_id == 1
 
 
-def test_commit_beyond_the_log_after_data_loss() -> None:
+def test_commit_beyond_the_log_is_reported_as_data_loss() -> None:
     core = member(terms=(1, 1))
     with pytest.raises(DataLost, match="up to 9, but its log ends at"):
         core.step(Heartbeat(1, 2, 1, 9, 0, 9))
@@ -241,7 +241,7 @@ def test_commit_beyond_the_log_after_data_loss() -> None:
         member(state=HardState(1, 0, 9))
 
 
-def test_hard_state_saved_but_snapshot_not(cluster: Cluster) -> None:
+def test_snapshot_and_hard_state_are_saved_together(cluster: Cluster) -> None:
     """The snapshot and the commit it implies are one write."""
     cluster.isolate(3)
     cluster.propose(1, b"a")
@@ -263,7 +263,7 @@ def test_hard_state_saved_but_snapshot_not(cluster: Cluster) -> None:
     assert cluster.hosts[3].payloads() == [b"a"]
 
 
-def test_two_quick_snapshots() -> None:
+def test_second_snapshot_is_installed_after_the_first() -> None:
     cluster = Cluster((1, 2, 3))
     cluster.elect(1)
     cluster.isolate(3)
@@ -288,7 +288,7 @@ def test_two_quick_snapshots() -> None:
     assert core.applied == second.index
 
 
-def test_campaign_while_a_snapshot_is_being_installed() -> None:
+def test_member_does_not_campaign_while_installing_a_snapshot() -> None:
     core = member(1)
     meta = SnapshotMeta(9, 1, Membership((1, 2, 3), ()))
     core.step(InstallSnapshot(1, 2, 1, meta))
@@ -303,13 +303,13 @@ def test_campaign_while_a_snapshot_is_being_installed() -> None:
     assert core.role is Role.PRE_CANDIDATE
 
 
-def test_state_served_while_replaying() -> None:
+def test_committed_entries_are_replayed_without_a_leader() -> None:
     """Entries known to be committed are handed out before there is a leader."""
     core = member(terms=(1, 1, 1), state=HardState(1, 0, 3))
     assert [entry.index for entry in core.ready().committed] == [2, 3]
 
 
-def test_heartbeat_reply_shows_a_term_that_is_not_durable(core: RaftCore) -> None:
+def test_heartbeat_reply_waits_until_its_term_is_durable(core: RaftCore) -> None:
     core.step(Heartbeat(1, 2, 7, 1, 4, 9))
     ready = core.ready()
     assert ready.messages == []
@@ -317,7 +317,7 @@ def test_heartbeat_reply_shows_a_term_that_is_not_durable(core: RaftCore) -> Non
     assert ready.persist.after == [HeartbeatReply(2, 1, 7, 4)]
 
 
-def test_promise_added_to_a_write_that_is_already_on_its_way(core: RaftCore) -> None:
+def test_reply_is_not_attached_to_a_write_in_progress(core: RaftCore) -> None:
     core.step(Append(1, 2, 1, 1, 1, 1, [Entry(1, 2, 0, b"a")], 0))
     flush(core)
     core.step(Append(1, 2, 1, 2, 1, 2, [], 0))

@@ -9,10 +9,10 @@ Commands (members are numbers, `#` starts a comment):
   drop KIND                           messages of this kind are lost until healed
   propose M words...                  change M KIND MEMBER / read M CTX / transfer M [TO]
   snapshot M [KEEP]                   join M: an empty member comes up
-  down A M...                         these members get evidence that A's process has ended
-  count                               start counting messages anew
+  down A M...                         these members get evidence that A's process has exited
+  count                               reset the message counts
   expect M QUANTITY [value...]        see `_quantity`; `any` in place of M: the leader
-  expect refused REASON               the last propose, change or transfer was refused so
+  expect refused REASON               the last propose, change or transfer raised this error
   expect sent KIND N                  since `count`; `at-most` before N allows fewer
 """
 
@@ -33,7 +33,7 @@ SCENARIOS: Final = sorted((Path(__file__).parents[2] / "scenarios").glob("*.txt"
 
 
 class Runner:
-    """Carries out the lines of one file."""
+    """Executes the lines of one file."""
 
     def __init__(self) -> None:
         self.voters: list[int] = []
@@ -126,7 +126,7 @@ class Runner:
         self.attempt(self.cluster.core(self.member(member)).transfer_leadership, int(to))
 
     def attempt(self, call: Callable[[Any], object], argument: object) -> None:
-        """Note whether the core rejects this call, for `expect refused`."""
+        """Record whether the core rejects this call, for `expect refused`."""
         self.refused = "nothing"
         try:
             call(argument)

@@ -1,4 +1,4 @@
-"""Settings that cannot work are refused."""
+"""Invalid settings are rejected."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import pytest
 from kvraft.core.raft.settings import RaftSettings
 
 
-def test_the_defaults_work() -> None:
+def test_default_settings_are_valid() -> None:
     RaftSettings(1).validate()
 
 
@@ -24,6 +24,6 @@ def test_the_defaults_work() -> None:
         RaftSettings(1, max_uncommitted_bytes=0),
     ],
 )
-def test_impossible_settings(settings: RaftSettings) -> None:
+def test_invalid_settings_raise_value_error(settings: RaftSettings) -> None:
     with pytest.raises(ValueError, match="must be"):
         settings.validate()

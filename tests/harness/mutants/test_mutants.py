@@ -128,7 +128,10 @@ def test_the_list_names_origin_and_runs(capsys: pytest.CaptureFixture[str]) -> N
     assert main(["mutants", "--list"]) == 0
     output = capsys.readouterr().out
     assert "as in other implementations: two quick snapshots" in output
-    assert "caught by tests/core/raft/test_regressions.py::test_two_quick_snapshots" in output
+    assert (
+        "caught by tests/core/raft/test_regressions.py::"
+        "test_second_snapshot_is_installed_after_the_first" in output
+    )
 
 
 def test_an_unknown_name_is_refused(capsys: pytest.CaptureFixture[str]) -> None:

@@ -58,10 +58,10 @@ BUGS: Final = (
             f"{SCENARIO}/membership_fresh_leader_adds_and_removes.txt",
             f"{SCENARIO}/membership_fresh_leader_removes_two.txt",
             f"{SCENARIO}/membership_fresh_leader.txt",
-            f"{RAFT}::test_membership_change_by_a_fresh_leader",
-            f"{RAFT}::test_membership_change_before_the_previous_one_is_applied",
-            f"{RAFT}::test_candidate_two_membership_changes_behind",
-            f"{RAFT}::test_candidate_two_membership_changes_behind_after_a_restart",
+            f"{RAFT}::test_new_leader_rejects_conf_change_before_its_first_commit",
+            f"{RAFT}::test_conf_change_waits_until_the_previous_one_is_applied",
+            f"{RAFT}::test_member_two_conf_changes_behind_does_not_campaign",
+            f"{RAFT}::test_restart_infers_commit_from_a_second_conf_change",
         ),
         ("membership change before own-term commit",),
         "a leader proposes no change before an own-term commit, nor while another is unapplied; a "
@@ -70,7 +70,7 @@ BUGS: Final = (
     Bug(
         "counting old-term entries as committed",
         (
-            f"{RAFT}::test_old_term_entries_counted_as_committed",
+            f"{RAFT}::test_old_term_entries_are_not_counted_as_committed",
             f"{PAPER}::test_entries_of_older_terms_are_not_committed_by_counting",
         ),
         ("skip the own-term commit rule",),
@@ -78,7 +78,7 @@ BUGS: Final = (
     Bug(
         "stale leader read",
         (
-            f"{RAFT}::test_stale_leader_read",
+            f"{RAFT}::test_deposed_leader_serves_no_read",
             f"{REPLICA}::test_an_isolated_leader_confirms_no_read",
             f"{FAULTS}::test_a_leader_paused_for_long_comes_back_as_a_follower",
         ),
@@ -87,7 +87,7 @@ BUGS: Final = (
     Bug(
         "single-member early ack",
         (
-            f"{RAFT}::test_single_member_early_acknowledgement",
+            f"{RAFT}::test_single_member_commits_only_durable_entries",
             f"{REPLICA}::test_alone_a_write_is_acknowledged_only_when_it_is_on_disk",
         ),
         ("own log counted early", "answer before sync"),
@@ -95,7 +95,7 @@ BUGS: Final = (
     Bug(
         "pre-vote from a lower term ignored",
         (
-            f"{RAFT}::test_pre_vote_from_a_lower_term_ignored",
+            f"{RAFT}::test_pre_vote_from_a_lower_term_gets_a_rejection",
             f"{SCENARIO}/prevote_from_a_lower_term.txt",
         ),
         ("lower-term pre-vote ignored",),
@@ -103,7 +103,7 @@ BUGS: Final = (
     Bug(
         "lower-term append ignored under CheckQuorum",
         (
-            f"{RAFT}::test_lower_term_append_ignored_under_check_quorum",
+            f"{RAFT}::test_lower_term_append_gets_a_reply_that_deposes_its_sender",
             f"{SCENARIO}/higher_term_member_is_freed.txt",
         ),
         ("lower-term append ignored",),
@@ -111,8 +111,8 @@ BUGS: Final = (
     Bug(
         "long-log/low-term against short-log/high-term deadlock",
         (
-            f"{RAFT}::test_long_log_of_a_low_term_against_short_log_of_a_high_term",
-            f"{RAFT}::test_removed_member_with_the_longer_log_blocks_the_last_voter",
+            f"{RAFT}::test_longer_log_wins_against_a_higher_term",
+            f"{RAFT}::test_removed_member_with_longer_log_does_not_block_election",
             f"{SCENARIO}/long_log_low_term_against_short_log_high_term.txt",
         ),
         ("refusal shows no term", "refusal tells no commit"),
@@ -121,14 +121,14 @@ BUGS: Final = (
     ),
     Bug(
         "commit beyond the log after data loss",
-        (f"{RAFT}::test_commit_beyond_the_log_after_data_loss",),
+        (f"{RAFT}::test_commit_beyond_the_log_is_reported_as_data_loss",),
         ("commit clipped",),
         "a member that finds acknowledged entries lost stops",
     ),
     Bug(
         "hard state saved, snapshot not",
         (
-            f"{RAFT}::test_hard_state_saved_but_snapshot_not",
+            f"{RAFT}::test_snapshot_and_hard_state_are_saved_together",
             CUTS,
             f"{DATADIR}::test_a_term_may_not_be_known_only_to_a_received_snapshot",
         ),
@@ -160,7 +160,7 @@ BUGS: Final = (
     Bug(
         "two quick snapshots",
         (
-            f"{RAFT}::test_two_quick_snapshots",
+            f"{RAFT}::test_second_snapshot_is_installed_after_the_first",
             f"{SCENARIO}/two_quick_snapshots.txt",
             f"{DATADIR}::test_two_writers_of_one_snapshot_do_not_share_a_file",
             CUTS,
@@ -188,7 +188,7 @@ BUGS: Final = (
     Bug(
         "state served while replaying",
         (
-            f"{RAFT}::test_state_served_while_replaying",
+            f"{RAFT}::test_committed_entries_are_replayed_without_a_leader",
             f"{REPLICA}::test_a_member_is_ready_when_what_it_knew_is_applied",
         ),
         ("serve while replaying",),
