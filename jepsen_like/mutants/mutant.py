@@ -128,5 +128,5 @@ def scenario(file: str, expects: str, *, blind: bool = False) -> OneTest:
 
 def power_cuts(history: str, expects: str) -> OneTest:
     """Power cuts at every disk call of a history of the storage."""
-    test = "test_a_power_cut_at_any_call_loses_nothing_promised"
+    test = "test_power_cut_at_any_call_loses_no_acknowledged_data"
     return OneTest(f"tests/core/storage/test_crash.py::{test}", expects, (history,))

@@ -193,7 +193,7 @@ MUTANTS: Final = (
     define(
         "goes on without its files", "A member keeps writing to a log whose files were removed.",
         _continues_without_its_files,
-        OneTest("tests/core/storage/test_missing_files.py::test_a_log_without_a_name_is_noticed",
+        OneTest("tests/core/storage/test_missing_files.py::test_unlinked_segment_is_detected",
                 "DID NOT"),
     ),
     define(
@@ -232,14 +232,14 @@ MUTANTS: Final = (
         "chain of a refused write",
         "A write that failed on a full disk still advances the checksum chain.",
         _chain_of_a_refused_write,
-        OneTest(f"{FUZZ}::test_a_power_cut_soon_after_a_full_disk_takes_nothing", "refused"),
+        OneTest(f"{FUZZ}::test_power_cut_after_a_full_disk_loses_nothing", "refused"),
     ),
     define(
         "purged up to the newest snapshot",
         "The log entries that an older snapshot needs are removed.",
         _purged_up_to_the_newest_snapshot,
         OneTest(
-            f"{FUZZ}::test_a_damaged_snapshot_is_done_without_where_there_is_another",
+            f"{FUZZ}::test_corrupt_snapshot_is_skipped_if_there_is_another",
             "the log begins at entry",
         ),
     ),
@@ -248,7 +248,7 @@ MUTANTS: Final = (
         "Directories created by an interrupted start are never synced.",
         _directories_of_a_killed_start,
         OneTest(
-            f"{DATADIR}::test_directories_that_a_killed_start_has_made_outlast_a_power_cut",
+            f"{DATADIR}::test_directories_of_a_killed_start_survive_a_power_cut",
             "killed at call",
         ),
     ),

@@ -1,4 +1,4 @@
-"""A disk in memory that tests look at, change behind the program's back, and fill up."""
+"""An in-memory disk that tests can inspect, modify directly and fill up."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def entry(index: int, size: int = 5) -> list[Entry]:
 
 
 class FakeDisk(DiskFiles):
-    """A machine's disk and the process on it in one."""
+    """A simulated disk, together with the file API of the process that uses it."""
 
     def __init__(self, device: Disk | None = None) -> None:
         self.device = device or Disk(random.Random(0))
@@ -45,7 +45,7 @@ class FakeDisk(DiskFiles):
         return path
 
     def state(self) -> object:
-        """All there is, to see whether it stays so."""
+        """All directories and file contents, for checking that nothing has changed."""
         files = {path: self.contents(path) for path in self.device.names}
         return set(self.device.directories), files
 

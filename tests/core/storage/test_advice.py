@@ -68,7 +68,7 @@ def lose_the_log(disk: FakeDisk) -> str:
 
 
 def lose_entries(disk: FakeDisk) -> str:
-    """A log that was set back, as by an old copy of the disk."""
+    """A log that was rolled back, as by an old copy of the disk."""
     for name in disk.names(WAL)[2:]:
         disk.remove(f"{WAL}/{name}")
     return SNAP
@@ -107,7 +107,7 @@ def another_member(disk: FakeDisk) -> str:
     return path
 
 
-DAMAGE = [
+CORRUPTIONS = [
     (flip_last, "checksum"),
     (flip_earlier, "checksum"),
     (lose_a_segment, "the log begins at entry"),
@@ -118,39 +118,39 @@ DAMAGE = [
 ]
 
 
-@pytest.mark.parametrize(("damage", "reason"), DAMAGE)
-def test_damage_names_the_file_and_the_ways_out(
-    disk: FakeDisk, damage: Callable[[FakeDisk], str], reason: str
+@pytest.mark.parametrize(("corrupt", "reason"), CORRUPTIONS)
+def test_corruption_error_names_the_file_and_the_recovery_steps(
+    disk: FakeDisk, corrupt: Callable[[FakeDisk], str], reason: str
 ) -> None:
     run(disk, [*ROUNDS, Save((900, 900)), Save((9,))])[0].close()
-    if damage in (flip_earlier, lose_a_segment):
+    if corrupt in (flip_earlier, lose_a_segment):
         for name in disk.names(SNAP):
             disk.remove(f"{SNAP}/{name}")
-    path = damage(disk)
-    with pytest.raises(StorageError) as refusal:
+    path = corrupt(disk)
+    with pytest.raises(StorageError) as raised:
         reopen(disk)
-    text = str(refusal.value)
+    text = str(raised.value)
     assert text.startswith(path), text
     assert all(part in text for part in (*REPLACE, VERIFY, "nothing was changed", reason)), text
     assert "DATA-DIR" not in text.replace("NEW-DIR", "")
 
 
 @pytest.mark.parametrize(
-    ("damage", "parts"),
+    ("corrupt", "parts"),
     [
         (another_program, ("not a kvraft log", "another --data-dir", f"move {DATA} away")),
         (another_version, ("another version of kvraft", "start the version that wrote it")),
         (another_member, ("belong to different members", "mixed", *REPLACE)),
     ],
 )
-def test_foreign_data_is_not_called_damaged(
-    disk: FakeDisk, damage: Callable[[FakeDisk], str], parts: tuple[str, ...]
+def test_foreign_data_is_not_reported_as_corruption(
+    disk: FakeDisk, corrupt: Callable[[FakeDisk], str], parts: tuple[str, ...]
 ) -> None:
     run(disk, ROUNDS)[0].close()
-    path = damage(disk)
-    with pytest.raises(StorageError) as refusal:
+    path = corrupt(disk)
+    with pytest.raises(StorageError) as raised:
         reopen(disk)
-    text = str(refusal.value)
+    text = str(raised.value)
     assert text.startswith(path), text
     assert all(part in text for part in parts), text
 
@@ -162,7 +162,7 @@ def test_an_error_says_how_to_find_the_process_that_uses_the_directory(disk: Fak
     storage.close()
 
 
-def test_a_snapshot_that_breaks_while_the_member_runs_names_the_directory(disk: FakeDisk) -> None:
+def test_snapshot_corrupted_at_run_time_raises_an_error_with_advice(disk: FakeDisk) -> None:
     storage, model = run(disk, ROUNDS)
     assert model.snapshot is not None
     disk.flip(f"{SNAP}/{disk.names(SNAP)[-1]}", 100)
@@ -173,7 +173,7 @@ def test_a_snapshot_that_breaks_while_the_member_runs_names_the_directory(disk: 
     storage.close()
 
 
-def test_a_directory_without_a_member_is_said_to_be_empty() -> None:
+def test_opening_an_empty_directory_suggests_bootstrapping() -> None:
     with pytest.raises(StorageError, match="there is no log; bootstrap this member first"):
         Storage.open(FakeDisk(), DATA)
 
@@ -185,7 +185,7 @@ ETCD3 = bytes.fromhex("0400000000000084 0804100000000000 1e00000000000082 080110
 
 
 @pytest.mark.parametrize(("content", "version"), [(ETCD2, "etcd 2"), (ETCD3, "etcd 3")])
-def test_a_directory_of_etcd_is_rejected_with_the_migration(
+def test_etcd_directory_is_rejected_with_migration_advice(
     tmp_path: Path, content: bytes, version: str
 ) -> None:
     wal = tmp_path / "member" / "wal"
@@ -207,7 +207,7 @@ def test_a_directory_of_etcd_is_rejected_with_the_migration(
     assert sorted(tmp_path.rglob("*")) == before
 
 
-def test_a_database_of_etcd3_is_enough(tmp_path: Path) -> None:
+def test_etcd3_directory_is_recognized_by_its_database_alone(tmp_path: Path) -> None:
     snap = tmp_path / "member" / "snap"
     snap.mkdir(parents=True)
     (snap / "db").write_bytes(b"bolt")

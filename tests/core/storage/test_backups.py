@@ -1,4 +1,4 @@
-"""Backup files: the same bytes everywhere, and no cut, changed or foreign one is accepted."""
+"""Backup files: the format is portable, and truncated, corrupt or foreign files are rejected."""
 
 from __future__ import annotations
 
@@ -36,34 +36,34 @@ def read(data: bytes) -> tuple[BackupInfo, list[bytes]]:
         assert not disk._open
 
 
-def test_a_backup_comes_back() -> None:
+def test_backup_round_trips() -> None:
     assert read(encoded()) == (INFO, CHUNKS)
     assert read(encoded(chunks=[])) == (INFO, [])
 
 
 def test_the_bytes_of_a_backup_are_fixed() -> None:
-    """Neither the machine's byte order nor its paths show in a file that moves to another one."""
+    """A backup must be portable, so it contains no local paths or native byte order."""
     assert hashlib.sha256(encoded()).hexdigest() == (
         "ce48e8e6c7d2a422b14343dbc5c993656bc6d7fe068c185441ae86cbb57136ff"
     )
 
 
-def test_every_truncation_is_noticed() -> None:
+def test_every_truncation_is_detected() -> None:
     whole = encoded()
     for size in range(len(whole)):
         with pytest.raises((Corrupt, ForeignData)):
             read(whole[:size])
 
 
-def test_every_changed_byte_is_noticed() -> None:
+def test_every_changed_byte_is_detected() -> None:
     whole = encoded()
-    for place in range(len(whole)):
-        changed = whole[:place] + bytes([whole[place] ^ 0x20]) + whole[place + 1 :]
+    for offset in range(len(whole)):
+        changed = whole[:offset] + bytes([whole[offset] ^ 0x20]) + whole[offset + 1 :]
         with pytest.raises((Corrupt, ForeignData)):
             read(changed)
 
 
-def test_bytes_after_the_end_and_a_missing_chunk_are_noticed() -> None:
+def test_trailing_bytes_and_a_missing_chunk_are_detected() -> None:
     with pytest.raises(Corrupt, match="after the trailer"):
         read(encoded() + b"x")
     encoder = BackupEncoder(INFO)
@@ -72,7 +72,7 @@ def test_bytes_after_the_end_and_a_missing_chunk_are_noticed() -> None:
         read(b"".join(parts[:2] + parts[3:]))
 
 
-def test_a_cut_off_download_is_named_so() -> None:
+def test_truncation_error_suggests_downloading_again() -> None:
     with pytest.raises(Corrupt, match="truncated.*download the backup again"):
         read(encoded()[:-1])
 
@@ -83,12 +83,12 @@ def test_other_files_are_rejected(content: bytes) -> None:
         read(content)
 
 
-def test_a_missing_file_is_named(tmp_path: Path) -> None:
+def test_missing_file_is_named_in_the_error(tmp_path: Path) -> None:
     with pytest.raises(Corrupt, match=r"none\.backup: No such file"):
         open_state(PosixFiles(), str(tmp_path / "none.backup"))
 
 
-def test_a_snapshot_file_of_a_member_serves_too(disk: FakeDisk) -> None:
+def test_snapshot_file_can_be_opened_as_a_backup(disk: FakeDisk) -> None:
     disk.make_dir("/snap")
     file = SnapshotFile(disk, "/snap", 0xC1, META, 50, 1)
     for chunk in CHUNKS:

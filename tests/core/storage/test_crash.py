@@ -81,7 +81,7 @@ HISTORIES: dict[str, list[Step]] = {
 
 
 def check(left: Disk, author: StepRunner) -> Recovered | None:
-    """A restart finds what was promised; a second one finds the same."""
+    """A restart recovers all acknowledged data, and a second restart recovers the same."""
     disk = DiskFiles(left)
     if not Storage.exists(disk, DATA):
         assert not author.states
@@ -96,7 +96,7 @@ def check(left: Disk, author: StepRunner) -> Recovered | None:
     storage, again = reopen(disk)
     assert again._replace(repaired=[]) == found._replace(repaired=[])
     assert again.repaired == []
-    # And it goes on from there.
+    # The recovered storage accepts new writes.
     model = next(model for model in allowed if model.admits(found))
     model = model._replace(state=found.hard_state, durable_commit=found.hard_state.commit)
     for step in (Save((3, 3)), Save((4,), new_term=True)):
@@ -109,7 +109,7 @@ def check(left: Disk, author: StepRunner) -> Recovered | None:
 
 
 @pytest.mark.parametrize("name", HISTORIES)
-def test_a_power_cut_at_any_call_loses_nothing_promised(name: str) -> None:
+def test_power_cut_at_any_call_loses_no_acknowledged_data(name: str) -> None:
     rng = random.Random(f"{name}")
     for _, disk, author in ended_at_each_call(HISTORIES[name], SEGMENT_BYTES):
         for left in disk.crash_states(200, rng):
@@ -125,7 +125,7 @@ def test_power_cuts_during_recovery_change_nothing(name: str) -> None:
             assert expected is not None
             seen: set[object] = set()
             for call in itertools.count(1):
-                (again,) = left.crash_states(1, rng)  # all of it is certain: the same once more
+                (again,) = left.crash_states(1, rng)  # everything is synced, so this is a copy
                 again.cut_after_calls = call
                 try:
                     reopen(DiskFiles(again))
@@ -161,7 +161,7 @@ def test_random_histories_survive_a_random_power_cut(
         check(left, author)
 
 
-def test_the_harness_notices_a_missing_sync() -> None:
+def test_harness_detects_a_missing_sync() -> None:
     class Careless(DiskFiles):
         def sync(self, handle: int) -> None:
             self._disk.call()

@@ -1,4 +1,4 @@
-"""The data directory: who may use it, what is removed when, what a full or failing disk does."""
+"""The data directory: permissions, locking, purging, and full or failing disks."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ from tests.core.storage.fakedisk import FIRST, STATE, FakeDisk, entry
 ROUND: list[Step] = [Save((900, 900), advance=2), Snapshot()]
 
 
-def test_directories_that_a_killed_start_has_made_outlast_a_power_cut() -> None:
+def test_directories_of_a_killed_start_survive_a_power_cut() -> None:
     for call in range(1, 12):
         disk = Disk(random.Random(call))
         disk.make_data_dir(DATA)
@@ -54,7 +54,7 @@ def test_directories_that_a_killed_start_has_made_outlast_a_power_cut() -> None:
             assert disk.unsynced_directories == [], f"killed at call {call}"
 
 
-def test_the_data_directory_of_a_killed_start_outlasts_a_power_cut() -> None:
+def test_data_directory_of_a_killed_start_survives_a_power_cut() -> None:
     disk = Disk(random.Random(1))
     files = DiskFiles(disk)
     files.make_dir(DATA)  # and the process was killed before the next call
@@ -62,7 +62,7 @@ def test_the_data_directory_of_a_killed_start_outlasts_a_power_cut() -> None:
     assert disk.unsynced_directories == []
 
 
-def test_a_member_on_a_real_disk(tmp_path: Path) -> None:
+def test_storage_on_a_real_disk_is_locked_private_and_reopens(tmp_path: Path) -> None:
     files = PosixFiles()
     data = str(tmp_path / "new" / "a.etcd")
     assert not Storage.exists(files, data)
@@ -88,7 +88,7 @@ def test_a_member_on_a_real_disk(tmp_path: Path) -> None:
         assert not any(name.endswith(".tmp") for name in names + file_names)
 
 
-def test_the_log_may_have_a_directory_of_its_own(tmp_path: Path) -> None:
+def test_wal_can_be_in_a_separate_directory(tmp_path: Path) -> None:
     files = PosixFiles()
     data, wal = str(tmp_path / "a"), str(tmp_path / "fast" / "wal")
     storage = Storage.create(files, data, IDENTITY, FIRST, STATE, wal)
@@ -103,7 +103,7 @@ def test_the_log_may_have_a_directory_of_its_own(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("data_dir", ["here", "a/b", "./here/"])
-def test_a_directory_may_be_named_from_the_working_directory(
+def test_data_directory_can_be_a_relative_path(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, data_dir: str
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -114,8 +114,8 @@ def test_a_directory_may_be_named_from_the_working_directory(
 
 
 @pytest.mark.parametrize("mode", [0o750, 0o755, 0o777, 0o1777, 0o2775])
-def test_a_directory_that_was_made_before_may_have_any_mode(tmp_path: Path, mode: int) -> None:
-    """As `mkdir` and volumes of containers make them. What is put into it is closed to others."""
+def test_existing_directory_keeps_its_mode_and_gets_a_warning(tmp_path: Path, mode: int) -> None:
+    """`mkdir` and container volumes use such modes. The contents are still private."""
     data, wal = tmp_path / "data", tmp_path / "wal"
     for path in (data, wal):
         path.mkdir()
@@ -135,8 +135,8 @@ def test_a_directory_that_was_made_before_may_have_any_mode(tmp_path: Path, mode
     storage.close()
 
 
-def test_files_that_were_opened_to_others_are_closed_again(tmp_path: Path) -> None:
-    """A volume is given to a group with all that is in it, each time it is mounted."""
+def test_open_removes_group_permissions_from_existing_files(tmp_path: Path) -> None:
+    """Kubernetes gives a group access to all files of a volume at each mount."""
     data = tmp_path / "a"
     storage = Storage.create(PosixFiles(), str(data), IDENTITY, FIRST, STATE)
     assert storage.remarks == []
@@ -188,7 +188,7 @@ def test_a_file_system_that_cannot_sync_directories_is_tolerated(
     storage.close()
 
 
-def test_a_directory_whose_sync_fails_is_no_such_file_system(
+def test_io_error_in_a_directory_sync_raises_disk_failed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fsync(handle: int) -> None:
@@ -199,8 +199,8 @@ def test_a_directory_whose_sync_fails_is_no_such_file_system(
         Storage.create(PosixFiles(), str(tmp_path / "a"), IDENTITY, FIRST, STATE)
 
 
-def test_members_that_begin_together_may_share_what_is_above_them(tmp_path: Path) -> None:
-    """Each finds it missing, and only one can make it."""
+def test_make_dirs_tolerates_concurrent_creation_of_parents(tmp_path: Path) -> None:
+    """Two members find a parent directory missing, but only one can create it."""
 
     class Late(PosixFiles):
         def make_dir(self, path: str) -> None:
@@ -257,7 +257,7 @@ def test_unfinished_files_are_removed_and_foreign_ones_left(disk: FakeDisk) -> N
     storage.close()
 
 
-def test_a_failed_sync_is_final_and_the_restart_is_clean(disk: FakeDisk) -> None:
+def test_failed_sync_is_permanent_until_a_restart(disk: FakeDisk) -> None:
     storage = create(disk)
     storage.save(None, entry(2), True)
     disk.device.fail_next_sync = True
@@ -273,12 +273,12 @@ def test_a_failed_sync_is_final_and_the_restart_is_clean(disk: FakeDisk) -> None
     storage.close()
     storage, found = reopen(disk)
     assert [e.index for e in found.entries] in ([1, 2], [1, 2, 3])
-    # The entries count only because the start has written them anew and synced them.
+    # The entries count only because the start has rewritten and synced them.
     assert disk.device.syncs > syncs
     storage.close()
 
 
-def test_a_failed_write_is_final(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_write_is_permanent(monkeypatch: pytest.MonkeyPatch) -> None:
     def write(handle: int, data: bytes) -> int:
         monkeypatch.undo()
         raise OSError(errno.EIO, os.strerror(errno.EIO))
@@ -304,7 +304,7 @@ def test_short_writes_are_completed() -> None:
 
 
 @pytest.mark.parametrize("spare", [0, 1, 27, 28, 60, 500])
-def test_a_full_disk_rejects_loses_nothing_and_recovers(disk: FakeDisk, spare: int) -> None:
+def test_full_disk_rejects_writes_and_recovers_without_loss(disk: FakeDisk, spare: int) -> None:
     storage = create(disk)
     storage.save(None, entry(2), True)
     (path,) = (f"{WAL}/{name}" for name in disk.names(WAL))
@@ -323,7 +323,7 @@ def test_a_full_disk_rejects_loses_nothing_and_recovers(disk: FakeDisk, spare: i
     assert reopen(disk)[1].entries == [*FIRST, *entry(2), *entry(3, 600)]
 
 
-def test_a_full_disk_at_a_segment_cut_is_no_error_of_the_batch(disk: FakeDisk) -> None:
+def test_full_disk_at_segment_rotation_does_not_fail_the_batch(disk: FakeDisk) -> None:
     storage = create(disk)
     record = 29 + 20
     disk.capacity = disk.used_bytes() + 1600 + record
@@ -337,7 +337,7 @@ def test_a_full_disk_at_a_segment_cut_is_no_error_of_the_batch(disk: FakeDisk) -
     assert [e.index for e in reopen(disk)[1].entries] == [1, 2, 3, 4]
 
 
-def test_a_failed_sync_at_a_segment_cut_is_final() -> None:
+def test_failed_sync_at_segment_rotation_is_permanent() -> None:
     class LaterFailure(FakeDisk):
         def create(self, path: str) -> int:
             if path.endswith(".wal.tmp") and len(self.names(WAL)) == 1:
@@ -412,7 +412,7 @@ def test_purge_keeps_two_snapshots_and_the_log_of_the_older(disk: FakeDisk) -> N
     assert found.entries[0].index == found.snapshot.index + 1
 
 
-def test_an_unsynced_state_goes_along_with_the_next_batch(disk: FakeDisk) -> None:
+def test_unsynced_hard_state_is_written_with_the_next_batch(disk: FakeDisk) -> None:
     storage = create(disk)
     storage.save(None, entry(2), True)
     calls = disk.device.calls
@@ -424,7 +424,7 @@ def test_an_unsynced_state_goes_along_with_the_next_batch(disk: FakeDisk) -> Non
     assert reopen(durable)[1].hard_state == HardState(1, 0, 2)
 
 
-def test_entries_that_do_not_follow_are_rejected_before_they_are_written(disk: FakeDisk) -> None:
+def test_noncontiguous_entries_are_rejected_before_writing(disk: FakeDisk) -> None:
     storage = create(disk)
     calls = disk.device.calls
     for wrong in (entry(3), entry(1), [*entry(2), *entry(4)]):
@@ -433,7 +433,7 @@ def test_entries_that_do_not_follow_are_rejected_before_they_are_written(disk: F
     assert disk.device.calls == calls
 
 
-def test_a_term_may_not_be_known_only_to_a_received_snapshot(disk: FakeDisk) -> None:
+def test_adopting_a_snapshot_persists_its_term(disk: FakeDisk) -> None:
     storage = create(disk)
     storage.save(HardState(3, 7, 1), [], True)
     meta = SnapshotMeta(9, 5, MEMBERS)
@@ -443,7 +443,7 @@ def test_a_term_may_not_be_known_only_to_a_received_snapshot(disk: FakeDisk) -> 
     assert reopen(disk)[1].hard_state == HardState(5, 0, 9)
 
 
-def test_a_snapshot_damaged_while_running_is_rejected_when_read(disk: FakeDisk) -> None:
+def test_snapshot_corrupted_at_run_time_is_rejected_when_read(disk: FakeDisk) -> None:
     storage, model = run(disk, [*ROUND])
     assert model.snapshot is not None
     (name,) = disk.names(SNAP)
@@ -473,7 +473,7 @@ def test_a_snapshot_of_another_cluster_is_rejected(disk: FakeDisk) -> None:
     assert reopen(disk)[1].snapshot is None
 
 
-def test_every_truncation_and_changed_byte_of_a_snapshot_is_noticed(disk: FakeDisk) -> None:
+def test_every_truncation_and_changed_byte_of_a_snapshot_is_detected(disk: FakeDisk) -> None:
     storage = create(disk)
     meta = SnapshotMeta(1, 1, MEMBERS)
     write_snapshot(storage, meta, (40, 3))
@@ -482,14 +482,14 @@ def test_every_truncation_and_changed_byte_of_a_snapshot_is_noticed(disk: FakeDi
     whole = disk.contents(path)
     for size in range(len(whole)):
         flipped = whole[:size] + bytes([whole[size] ^ 0x11]) + whole[size + 1 :]
-        for damaged in (whole[:size], flipped):
-            disk.put(path, damaged)
+        for corrupted in (whole[:size], flipped):
+            disk.put(path, corrupted)
             with pytest.raises(Corrupt):
                 list(storage.read_snapshot(meta))
     storage.close()
 
 
-def test_a_batch_above_the_record_bound_is_split(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_batch_above_the_record_limit_is_split(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kvraft.core.storage.wal.WAL_RECORD_BYTES", 1000)
     disk = FakeDisk()
     storage = create(disk)
@@ -547,7 +547,7 @@ def entries_after(count: int, size: int = 10) -> list[Entry]:
 
 
 @pytest.mark.parametrize("count", [0, 1, 20])
-def test_a_member_may_begin_after_a_snapshot(disk: FakeDisk, count: int) -> None:
+def test_storage_can_be_created_from_a_snapshot(disk: FakeDisk, count: int) -> None:
     entries = entries_after(count)
     begin(disk, entries).close()
     storage, found = Storage.open(disk.copy(), DATA)
@@ -570,7 +570,7 @@ def test_many_entries_after_a_snapshot_take_several_records(
     assert (found.entries, found.hard_state.commit) == (entries, META.index + 15)
 
 
-def test_a_power_cut_leaves_the_whole_member_or_none() -> None:
+def test_power_cut_during_creation_never_exposes_a_partial_member() -> None:
     rng = random.Random(1)
     outcomes = set()
     for call in itertools.count(1):
@@ -594,7 +594,7 @@ def test_a_power_cut_leaves_the_whole_member_or_none() -> None:
     assert outcomes == {"refused", "whole", "none"}
 
 
-def test_a_failed_beginning_leaves_nothing() -> None:
+def test_failed_creation_leaves_no_files_or_locks() -> None:
     def broken() -> Iterator[bytes]:
         yield b"one"
         raise Corrupt("/x.backup", 3, "cut off", "")
@@ -618,13 +618,13 @@ def empty_member() -> MemoryFiles:
     return files
 
 
-def test_the_number_rises_even_if_the_clock_goes_back() -> None:
+def test_start_number_rises_even_if_the_clock_goes_back() -> None:
     files = empty_member()
     numbers = [next_start(files, "/data", seconds) for seconds in (1000, 1000, 1000, 7, 5000, 4999)]
     assert numbers == [1000, 1001, 1002, 1003, 5000, 5001]
 
 
-def test_a_number_that_cannot_be_read_is_no_first_start() -> None:
+def test_unreadable_start_number_raises_corrupt() -> None:
     files = empty_member()
     handle = files.create("/data/member/starts")
     files.write(handle, b"damaged")

@@ -32,19 +32,19 @@ def test_a_running_member_is_read_without_its_lock_and_unchanged(disk: FakeDisk)
     storage.close()
 
 
-def test_damage_that_a_start_does_not_see_is_found(disk: FakeDisk) -> None:
+def test_status_reports_corruption_in_files_that_a_start_skips(disk: FakeDisk) -> None:
     run(disk, ROUNDS)[0].close()
     for path in (disk.paths(WAL, ".wal")[0], disk.paths(SNAP, ".snap")[0]):
-        for place in (5, 60, -3):
-            damaged = disk.copy()
-            damaged.flip(path, place)
-            before = damaged.state()
-            found = datadir_status.read_status(damaged, DATA)
+        for offset in (5, 60, -3):
+            corrupted = disk.copy()
+            corrupted.flip(path, offset)
+            before = corrupted.state()
+            found = datadir_status.read_status(corrupted, DATA)
             assert [path in problem for problem in found.problems] == [True]
-            assert damaged.state() == before
+            assert corrupted.state() == before
 
 
-def test_damage_that_a_start_gets_around_is_a_problem_too(disk: FakeDisk) -> None:
+def test_status_reports_corruption_that_a_start_recovers_from(disk: FakeDisk) -> None:
     run(disk, ROUNDS)[0].close()
     newest = disk.paths(SNAP, ".snap")[-1]
     disk.flip(newest, 100)
@@ -53,19 +53,19 @@ def test_damage_that_a_start_gets_around_is_a_problem_too(disk: FakeDisk) -> Non
     assert found.recovered.snapshot is not None
 
 
-def test_every_changed_byte_anywhere_is_found(disk: FakeDisk) -> None:
+def test_status_detects_changed_bytes_in_any_file(disk: FakeDisk) -> None:
     run(disk, [Save((9, 700), advance=2), Snapshot(), Save((700, 5), advance=1)])[0].close()
     for path in [*disk.paths(WAL, ".wal"), *disk.paths(SNAP, ".snap")]:
-        for place in range(0, len(disk.contents(path)), 5):
-            damaged = disk.copy()
-            damaged.flip(path, place)
+        for offset in range(0, len(disk.contents(path)), 5):
+            corrupted = disk.copy()
+            corrupted.flip(path, offset)
             try:
-                assert datadir_status.read_status(damaged, DATA).problems, (path, place)
+                assert datadir_status.read_status(corrupted, DATA).problems, (path, offset)
             except StorageError:
                 continue
 
 
-def test_a_torn_end_is_remarked_but_no_problem(disk: FakeDisk) -> None:
+def test_torn_tail_is_a_remark_and_not_a_problem(disk: FakeDisk) -> None:
     run(disk, [Save((9, 700), advance=2)])[0].close()
     (path,) = disk.paths(WAL, ".wal")
     disk.put(path, disk.contents(path)[:-20])

@@ -1,4 +1,4 @@
-"""Every damage and every power cut on a small log, in the size for every day."""
+"""A short run of the storage fuzzer: corruptions and power cuts on a small log."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from jepsen_like.sim.storage import command, corruption, cuts
 from jepsen_like.sim.storage.history import HISTORIES, RecoveryOutcome
 from kvraft.core.storage import record
 
-DAMAGES = {"untouched", "bit flipped", "file cut off", "file gone"}
+CORRUPTIONS = {"untouched", "bit flipped", "file cut off", "file gone"}
 POWER_CUTS = {
     "power cut, blocks of 512",
     "power cut, of 4096",
@@ -29,16 +29,16 @@ def _tally(cases: Iterable[command.FuzzCase]) -> command.Tally:
 
 
 @pytest.mark.ci
-def test_damage_cuts_nothing_acknowledged_and_nothing_wrong_is_served() -> None:
+def test_corruption_never_causes_wrong_recovery() -> None:
     tally = _tally(command.corruptions(bits=1, seed=1))
     assert tally.wrong == []
-    assert {kind for kind, _ in tally.counts} == DAMAGES
+    assert {kind for kind, _ in tally.counts} == CORRUPTIONS
     found = {outcome for _, outcome in tally.counts}
     assert found == {RecoveryOutcome.WHOLE, RecoveryOutcome.SHORTER, RecoveryOutcome.REFUSED}
 
 
 @pytest.mark.ci
-def test_power_cuts_take_nothing_acknowledged_and_nothing_wrong_is_served() -> None:
+def test_power_cuts_never_cause_wrong_recovery() -> None:
     tally = _tally(command.power_cuts(most=4, seed=1))
     assert tally.wrong == []
     assert {kind for kind, _ in tally.counts} == POWER_CUTS
@@ -47,7 +47,7 @@ def test_power_cuts_take_nothing_acknowledged_and_nothing_wrong_is_served() -> N
 
 
 @pytest.mark.ci
-def test_a_power_cut_soon_after_a_full_disk_takes_nothing() -> None:
+def test_power_cut_after_a_full_disk_loses_nothing() -> None:
     history = cuts.History("whole", HISTORIES["whole"], cuts.SEGMENT_BYTES)
     for cut in cuts.after_a_full_disk(history, most=4, rng=random.Random(1)):
         outcome, reason = cuts.check(cut)
@@ -55,7 +55,7 @@ def test_a_power_cut_soon_after_a_full_disk_takes_nothing() -> None:
 
 
 @pytest.mark.ci
-def test_a_damaged_snapshot_is_done_without_where_there_is_another() -> None:
+def test_corrupt_snapshot_is_skipped_if_there_is_another() -> None:
     for stored in corruption.histories():
         for case in corruption.cases(stored, 0, random.Random(1)):
             if case.spared:
@@ -67,14 +67,14 @@ def _no_sync(files: DiskFiles, what: int | str) -> None:
     files._disk.call()
 
 
-def test_cutting_at_the_first_bad_record_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fuzzer_detects_truncation_at_the_first_bad_record(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(record, "_classify_tail", lambda *_: (record.Tail.TORN, "bad", None))
     found = (case.result.outcome for case in command.corruptions(bits=1, seed=1))
-    assert RecoveryOutcome.WRONG in found  # and looks no further
+    assert RecoveryOutcome.WRONG in found  # stops at the first match
 
 
 @pytest.mark.parametrize("name", ["sync", "sync_dir"])
-def test_a_missing_sync_is_found(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+def test_fuzzer_detects_a_missing_sync(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
     monkeypatch.setattr(DiskFiles, name, _no_sync)
     found = (case.result.outcome for case in command.power_cuts(most=12, seed=1))
     assert RecoveryOutcome.WRONG in found

@@ -1,4 +1,4 @@
-"""Files in memory: what a real disk does, without what may go wrong on one."""
+"""In-memory files behave like those on a real disk that never fails."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def home(files: Files, tmp_path: Path) -> str:
     return str(tmp_path)
 
 
-def test_files_are_written_read_and_cut(files: Files, home: str) -> None:
+def test_files_can_be_written_read_and_truncated(files: Files, home: str) -> None:
     handle = files.create(f"{home}/a")
     assert files.write(handle, b"hello ") == 6
     files.write(handle, b"world")
@@ -45,7 +45,7 @@ def test_files_are_written_read_and_cut(files: Files, home: str) -> None:
     assert files.free_bytes(home) > 0
 
 
-def test_a_lengthened_file_has_no_gaps_between_writes(files: Files, home: str) -> None:
+def test_preallocated_file_has_no_gaps_between_writes(files: Files, home: str) -> None:
     handle = files.create(f"{home}/a")
     files.write(handle, b"one")
     files.extend_to(handle, 100)
@@ -57,7 +57,7 @@ def test_a_lengthened_file_has_no_gaps_between_writes(files: Files, home: str) -
     files.close(handle)
 
 
-def test_a_handle_outlives_its_name(files: Files, home: str) -> None:
+def test_handle_stays_valid_after_rename_and_remove(files: Files, home: str) -> None:
     handle = files.create(f"{home}/old")
     files.rename(f"{home}/old", f"{home}/new")
     files.write(handle, b"x")
@@ -71,7 +71,7 @@ def test_a_handle_outlives_its_name(files: Files, home: str) -> None:
     files.close(handle)
 
 
-def test_directories_list_what_is_in_them(files: Files, home: str) -> None:
+def test_list_dir_returns_direct_children(files: Files, home: str) -> None:
     files.make_dir(f"{home}/d")
     files.make_dir(f"{home}/d/e")
     files.close(files.create(f"{home}/d/f"))
@@ -103,7 +103,7 @@ def test_missing_files_are_reported_as_posix_does(
     assert raised.value.errno == number
 
 
-def test_a_lock_is_held_once(files: Files, home: str) -> None:
+def test_lock_is_exclusive(files: Files, home: str) -> None:
     lock = files.lock(f"{home}/lock")
     with pytest.raises(BlockingIOError):
         files.lock(f"{home}/lock")
@@ -111,7 +111,7 @@ def test_a_lock_is_held_once(files: Files, home: str) -> None:
     files.close(files.lock(f"{home}/lock"))
 
 
-def test_a_member_finds_again_what_it_stored() -> None:
+def test_storage_reopens_from_memory_files() -> None:
     files = MemoryFiles()
     files.make_dir("/data")
     identity = Identity(1, 2)

@@ -1,4 +1,4 @@
-"""A running member notices if its files are no longer those that the next start finds."""
+"""A running member detects that its files were removed, renamed or replaced."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from kvraft.core.storage.memory import MemoryFiles
 from kvraft.errors import DiskFailed
 from tests.core.storage.fakedisk import FIRST, STATE, entry
 
-PLACES = ("", "member", "member/wal", "member/snap", "member/lock", "member/wal/*.wal")
+PATHS = ("", "member", "member/wal", "member/snap", "member/lock", "member/wal/*.wal")
 
 
 @pytest.fixture
@@ -46,18 +46,18 @@ def rename(path: Path) -> None:
 
 
 def replace(path: Path) -> None:
-    """By a copy that is right to the last byte, but gets nothing of what is written from now on."""
+    """Replace the path with an identical copy, which receives none of the later writes."""
     rename(path)
     copy = shutil.copytree if path.with_name("elsewhere").is_dir() else shutil.copy
     copy(path.with_name("elsewhere"), path)
 
 
 @pytest.mark.parametrize("change", [remove, rename, replace])
-@pytest.mark.parametrize("place", PLACES)
-def test_nothing_is_saved_where_no_start_would_find_it(
-    storage: Storage, data: Path, place: str, change: Callable[[Path], None]
+@pytest.mark.parametrize("pattern", PATHS)
+def test_save_fails_after_a_path_is_removed_renamed_or_replaced(
+    storage: Storage, data: Path, pattern: str, change: Callable[[Path], None]
 ) -> None:
-    (path,) = data.glob(place) if place else (data,)
+    (path,) = data.glob(pattern) if pattern else (data,)
     change(path)
     with pytest.raises(DiskFailed, match=f"{path}.* was removed, renamed or replaced while"):
         storage.check_paths()
@@ -65,7 +65,7 @@ def test_nothing_is_saved_where_no_start_would_find_it(
         storage.save(None, entry(3), True)
 
 
-def test_a_log_without_a_name_is_noticed() -> None:
+def test_unlinked_segment_is_detected() -> None:
     files = MemoryFiles()
     storage = Storage.create(files, "/a", IDENTITY, FIRST, STATE)
     storage.check_paths()
@@ -75,20 +75,20 @@ def test_a_log_without_a_name_is_noticed() -> None:
         storage.check_paths()
 
 
-@pytest.mark.parametrize("place", ["", "lock", "*.wal"])
-def test_a_log_in_a_directory_of_its_own_is_looked_after_too(tmp_path: Path, place: str) -> None:
+@pytest.mark.parametrize("pattern", ["", "lock", "*.wal"])
+def test_separate_wal_directory_is_checked_too(tmp_path: Path, pattern: str) -> None:
     wal = tmp_path / "wal"
     storage = Storage.create(PosixFiles(), str(tmp_path / "a"), IDENTITY, FIRST, STATE, str(wal))
     storage.check_paths()
-    (path,) = wal.glob(place) if place else (wal,)
+    (path,) = wal.glob(pattern) if pattern else (wal,)
     remove(path)
     with pytest.raises(DiskFailed, match=str(wal)):
         storage.check_paths()
     storage.close()
 
 
-def test_a_log_that_was_replaced_is_noticed_when_its_segment_ends(data: Path) -> None:
-    """Afterwards only the new segment would be looked for."""
+def test_unlinked_segment_is_detected_at_rotation(data: Path) -> None:
+    """Afterwards only the new segment would be checked."""
     storage = Storage.create(PosixFiles(), str(data), IDENTITY, FIRST, STATE, segment_bytes=1000)
     (segment,) = data.glob("member/wal/*.wal")
     segment.unlink()
@@ -97,7 +97,7 @@ def test_a_log_that_was_replaced_is_noticed_when_its_segment_ends(data: Path) ->
     storage.close()
 
 
-def test_segments_and_snapshots_that_come_and_go_are_no_loss(data: Path) -> None:
+def test_rotation_and_purging_do_not_count_as_missing_files(data: Path) -> None:
     storage = Storage.create(PosixFiles(), str(data), IDENTITY, FIRST, STATE, segment_bytes=1000)
     for index in range(2, 9):
         storage.save(None, entry(index, 1600), True)
@@ -107,10 +107,10 @@ def test_segments_and_snapshots_that_come_and_go_are_no_loss(data: Path) -> None
     storage.close()
 
 
-def test_the_directory_is_found_again_from_anywhere(
+def test_relative_data_directory_survives_a_chdir(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A program may change its working directory while a member runs in it."""
+    """An application may change its working directory while a member runs in it."""
     monkeypatch.chdir(tmp_path)
     storage = Storage.create(PosixFiles(), "a", IDENTITY, FIRST, STATE, segment_bytes=1000)
     (tmp_path / "below").mkdir()
@@ -126,10 +126,10 @@ def test_the_directory_is_found_again_from_anywhere(
 def test_files_that_cannot_be_checked_do_not_count_as_gone(
     storage: Storage, monkeypatch: pytest.MonkeyPatch, code: int
 ) -> None:
-    def refuse(*_: object, **__: object) -> os.stat_result:
+    def fail(*_: object, **__: object) -> os.stat_result:
         raise OSError(code, os.strerror(code))
 
     with monkeypatch.context() as patched:
-        patched.setattr(os, "stat", refuse)
+        patched.setattr(os, "stat", fail)
         storage.check_paths()
     storage.save(None, entry(3), True)

@@ -1,4 +1,4 @@
-"""Framing: what is written is read, and every kind of end is told apart."""
+"""Framing: records round-trip, and clean, torn and corrupt tails are distinguished."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def payloads_of(data: bytes) -> list[bytes]:
 
 
 @given(st.lists(st.binary(max_size=700)))
-def test_round_trip(payloads: list[bytes]) -> None:
+def test_records_round_trip(payloads: list[bytes]) -> None:
     result = scan(b"".join(frames(payloads)), CAP)
     assert result.tail is Tail.CLEAN
     assert [r.payload for r in result.records] == payloads
@@ -45,7 +45,7 @@ def test_a_framer_continues_where_another_ended() -> None:
     assert payloads_of(first + more) == [b"a", b"b", b"c"]
 
 
-def test_a_framer_put_back_makes_the_same_frame_again() -> None:
+def test_rewound_framer_produces_the_same_frame() -> None:
     framer = Framer()
     framer.frame(1, 0, b"head")
     chain, offset = framer.chain, framer.offset
@@ -54,7 +54,7 @@ def test_a_framer_put_back_makes_the_same_frame_again() -> None:
     assert framer.frame(2, 1, b"x") == once
 
 
-def test_zeros_are_the_end() -> None:
+def test_trailing_zeros_end_the_log() -> None:
     whole = b"".join(frames([b"a", b"b"]))
     for count in (1, HEADER_BYTES, 511, 5000):
         result = scan(whole + bytes(count), CAP)
@@ -72,14 +72,14 @@ def test_every_truncation_is_torn_or_clean() -> None:
         assert result.end == max(end for end in ends if end <= size)
 
 
-def test_a_short_record_with_a_whole_header_tells_its_position() -> None:
+def test_torn_record_with_a_complete_header_reports_its_position() -> None:
     parts = frames([b"head", b"x" * 100])
     result = scan(b"".join(parts)[:-1], CAP)
     assert result.torn_position == 1
     assert scan(parts[0] + parts[1][:20], CAP).torn_position is None
 
 
-def test_any_lost_block_of_the_last_record_is_a_tear() -> None:
+def test_lost_block_in_the_last_record_counts_as_torn() -> None:
     for before in (10, 400, 470, 480, 490, 500):
         parts = frames([b"h" * before, b"\x01" * 1300])
         whole = b"".join(parts)
@@ -94,29 +94,29 @@ def test_any_lost_block_of_the_last_record_is_a_tear() -> None:
 
 
 @pytest.mark.parametrize("room", [0, 1, 40, 2000])
-def test_every_changed_byte_is_damage(room: int) -> None:
+def test_every_changed_byte_counts_as_corruption(room: int) -> None:
     parts = frames([b"head" * 5, b"x" * 50, b"yz" * 20])
     written = len(b"".join(parts))
     whole = b"".join(parts) + bytes(room)
-    for place in range(written):
-        for flip in (0x01, 0x80, 0xFF, whole[place]):
+    for offset in range(written):
+        for flip in (0x01, 0x80, 0xFF, whole[offset]):
             if flip:
                 changed = bytearray(whole)
-                changed[place] ^= flip
+                changed[offset] ^= flip
                 result = scan(bytes(changed), CAP)
-                assert result.tail is Tail.DAMAGED, (place, flip)
+                assert result.tail is Tail.DAMAGED, (offset, flip)
                 assert result.end in (0, len(parts[0]), len(parts[0] + parts[1]))
 
 
 @given(st.binary(min_size=1, max_size=200))
-def test_garbage_after_the_end_is_no_record(garbage: bytes) -> None:
+def test_trailing_garbage_is_not_read_as_a_record(garbage: bytes) -> None:
     whole = b"".join(frames([b"head", b"x"]))
     result = scan(whole + garbage, CAP)
     assert result.tail in (Tail.TORN, Tail.ZEROS)
     assert result.end == len(whole)
 
 
-def test_a_repeated_tail_is_no_record() -> None:
+def test_repeated_tail_is_not_read_as_a_record() -> None:
     parts = frames([b"head", b"x" * 100, b"y" * 100])
     whole = b"".join(parts)
     for tail in (parts[2], parts[1] + parts[2], whole):
@@ -124,14 +124,14 @@ def test_a_repeated_tail_is_no_record() -> None:
         assert (result.tail, result.end) == (Tail.TORN, len(whole))
 
 
-def test_a_lost_record_before_a_whole_one_is_damage() -> None:
+def test_lost_record_before_a_valid_one_counts_as_corruption() -> None:
     parts = frames([b"head", b"x" * 100, b"y" * 100])
     hole = parts[0] + bytes(len(parts[1])) + parts[2]
     result = scan(hole, CAP)
     assert (result.tail, result.end) == (Tail.DAMAGED, len(parts[0]))
 
 
-def test_a_header_alone_after_a_bad_record_is_damage() -> None:
+def test_valid_header_after_a_bad_record_counts_as_corruption() -> None:
     parts = frames([b"head", b"x" * 100, b"y" * 100])
     bad = bytearray(b"".join(parts)[:-90])
     bad[len(parts[0]) + HEADER_BYTES] ^= 1
@@ -145,7 +145,7 @@ def test_log_bytes_inside_a_value_are_not_taken_for_records() -> None:
     assert (result.tail, result.end) == (Tail.TORN, len(parts[0]))
 
 
-def test_exchanged_records_are_damage() -> None:
+def test_replaced_record_counts_as_corruption() -> None:
     parts = frames([b"head", b"x" * 9, b"y" * 9])
     framer = Framer()
     framer.frame(1, 0, b"head")
@@ -153,7 +153,7 @@ def test_exchanged_records_are_damage() -> None:
     assert scan(parts[0] + other + parts[2], CAP).tail is Tail.DAMAGED
 
 
-def test_length_is_bounded_before_the_payload_is_touched() -> None:
+def test_record_above_the_length_limit_counts_as_corruption() -> None:
     parts = frames([b"head", b"x" * 100])
     result = scan(b"".join(parts), 99)
     assert (result.tail, result.end) == (Tail.DAMAGED, len(parts[0]))

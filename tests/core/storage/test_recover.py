@@ -1,4 +1,4 @@
-"""Recovery: damage is refused, tears are cut, a bad snapshot is replaced only if the log allows."""
+"""Recovery rejects corruption, truncates torn tails, and skips a bad snapshot if the log allows."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def segments(disk: FakeDisk) -> list[str]:
 
 
 def served(disk: FakeDisk) -> Recovered | None:
-    """The state that a start finds; None if it refuses, which must not have changed anything."""
+    """The state that a start finds; None if it fails, which must leave the disk unchanged."""
     before = disk.state()
     try:
         storage, found = reopen(disk)
@@ -66,12 +66,12 @@ def served(disk: FakeDisk) -> Recovered | None:
 
 def started(disk: FakeDisk) -> Recovered:
     found = served(disk)
-    assert found is not None, "the start was refused"
+    assert found is not None, "the start failed"
     return found
 
 
 @pytest.mark.ci
-def test_every_truncation_of_the_last_segment_gives_a_beginning_of_the_log() -> None:
+def test_every_truncation_of_the_last_segment_recovers_a_prefix() -> None:
     steps: list[Step] = [Save((20, 20)), Save((30,), back=1), Save((5,), advance=2), Save((600,))]
     clean, _ = stopped(steps)
     (path,) = segments(clean)
@@ -95,7 +95,7 @@ def test_every_truncation_of_the_last_segment_gives_a_beginning_of_the_log() -> 
 
 
 @pytest.mark.parametrize("count", [1, 28, 511, 512, 513, 70_000])
-def test_a_tail_of_zeros_starts(count: int) -> None:
+def test_trailing_zeros_are_truncated(count: int) -> None:
     disk, model = stopped([Save((20, 20), advance=1)])
     (path,) = segments(disk)
     whole = disk.contents(path)
@@ -105,7 +105,7 @@ def test_a_tail_of_zeros_starts(count: int) -> None:
     assert disk.contents(path) == whole
 
 
-def test_a_repeated_tail_starts_and_a_copy_is_kept() -> None:
+def test_repeated_tail_is_truncated_and_a_copy_is_kept() -> None:
     disk, model = stopped([Save((20, 20), advance=1)])
     (path,) = segments(disk)
     whole = disk.contents(path)
@@ -138,7 +138,7 @@ def _with_torn_record(position: int, commit: int) -> FakeDisk:
     return disk
 
 
-def test_a_torn_record_is_cut_only_above_the_commit() -> None:
+def test_torn_record_is_truncated_only_above_the_commit_index() -> None:
     found = started(_with_torn_record(4, 3))
     assert [entry.index for entry in found.entries] == [1, 2, 3, 4]
     with pytest.raises(Corrupt, match="within the commit index 3"):
@@ -171,7 +171,7 @@ def test_a_missing_segment_is_rejected() -> None:
 
 
 @pytest.mark.parametrize("kept", [1, 2, 3])
-def test_a_log_set_back_behind_its_snapshots_is_rejected(kept: int) -> None:
+def test_log_rolled_back_before_its_snapshots_is_rejected(kept: int) -> None:
     disk, _ = stopped(MANY_SEGMENTS)
     for path in segments(disk)[kept:]:
         disk.remove(path)
@@ -179,18 +179,18 @@ def test_a_log_set_back_behind_its_snapshots_is_rejected(kept: int) -> None:
         reopen(disk)
 
 
-def test_a_log_set_back_behind_its_only_snapshot_is_rejected() -> None:
+def test_log_rolled_back_before_its_only_snapshot_is_rejected() -> None:
     disk, _ = stopped([Save((900, 900)), Save((9,), advance=3), Snapshot()])
     disk.remove(segments(disk)[-1])
     with pytest.raises(Corrupt, match="snapshot of entry 4, but the log ends at 3"):
         reopen(disk)
 
 
-@pytest.mark.parametrize("place", [0, 5, 30, 60, 200, -30, -1])
-def test_a_bad_newest_snapshot_falls_back_to_the_one_before(place: int) -> None:
+@pytest.mark.parametrize("offset", [0, 5, 30, 60, 200, -30, -1])
+def test_a_bad_newest_snapshot_falls_back_to_the_one_before(offset: int) -> None:
     disk, model = stopped([*TWO_SNAPSHOTS, Purge()])
     older, newest = sorted(disk.names(SNAP))
-    disk.flip(f"{SNAP}/{newest}", place, 0x20)
+    disk.flip(f"{SNAP}/{newest}", offset, 0x20)
     found = started(disk)
     assert found.snapshot is not None
     assert snapshot_name(found.snapshot) == older
@@ -202,7 +202,7 @@ def test_a_bad_newest_snapshot_falls_back_to_the_one_before(place: int) -> None:
     assert again[:4] == found[:4]
 
 
-def test_a_snapshot_set_aside_does_not_count_among_those_that_free_the_log() -> None:
+def test_purge_does_not_count_a_broken_snapshot() -> None:
     disk, model = stopped(MANY_SEGMENTS)
     *_, older, newest = sorted(disk.names(SNAP))
     disk.put(f"{SNAP}/{newest}", b"garbage")
@@ -216,7 +216,7 @@ def test_a_snapshot_set_aside_does_not_count_among_those_that_free_the_log() -> 
     assert base + len(found.entries) == model.last
 
 
-def test_a_missing_newest_snapshot_falls_back_too() -> None:
+def test_missing_newest_snapshot_falls_back_to_the_previous() -> None:
     disk, model = stopped(TWO_SNAPSHOTS)
     newest = sorted(disk.names(SNAP))[-1]
     disk.remove(f"{SNAP}/{newest}")
@@ -226,7 +226,7 @@ def test_a_missing_newest_snapshot_falls_back_too() -> None:
     assert f"snapshot {newest} is missing" in found.repaired
 
 
-def test_without_any_good_snapshot_the_whole_log_serves() -> None:
+def test_whole_log_is_replayed_if_no_snapshot_is_valid() -> None:
     disk, model = stopped(TWO_SNAPSHOTS)
     for name in disk.names(SNAP):
         disk.put(f"{SNAP}/{name}", b"garbage")
@@ -246,7 +246,7 @@ def test_a_bad_snapshot_is_rejected_if_the_log_does_not_reach_back() -> None:
     assert disk.names(SNAP) == [first, second]
 
 
-def test_a_bad_received_snapshot_is_rejected_as_the_log_before_it_is_another_one() -> None:
+def test_corrupt_received_snapshot_has_no_fallback() -> None:
     disk = FakeDisk()
     storage, model = run(disk, TWO_SNAPSHOTS)
     meta = SnapshotMeta(500, 2, MEMBERS)
@@ -260,7 +260,7 @@ def test_a_bad_received_snapshot_is_rejected_as_the_log_before_it_is_another_one
     assert model.last < 500
 
 
-def test_a_snapshot_the_log_never_recorded_does_not_count() -> None:
+def test_snapshot_not_recorded_in_the_log_is_removed() -> None:
     disk, model = stopped([Save((9,), advance=1)])
     other, _ = stopped([Save((9,), advance=1), Snapshot()])
     (name,) = other.names(SNAP)
@@ -317,7 +317,7 @@ def test_adoption_drops_a_tail_that_would_fit_the_snapshot(disk: FakeDisk) -> No
     assert model.last == 4
 
 
-def test_an_exchanged_earlier_segment_is_rejected() -> None:
+def test_replaced_earlier_segment_is_rejected() -> None:
     disk, _ = stopped([Save((700, 900)), Save((5,))])
     other, _ = stopped([Save((800, 800)), Save((5,))])
     first, _ = segments(disk)

@@ -30,24 +30,26 @@ from tests.core.storage.fakedisk import FIRST, STATE, FakeDisk, entry
 
 
 class FullFiles(DiskFiles):
-    """Answers ENOSPC or EDQUOT to one call, and to as many of the same kind after it as it is
-    told; a refused sync forgets what it should have written, as those of the system do."""
+    """Fails one call with ENOSPC or EDQUOT, and the next `times` calls of the same kind.
+
+    A failed sync drops its dirty pages, as the kernel does.
+    """
 
     def __init__(self, disk: Disk) -> None:
         super().__init__(disk)
         self.made: list[str] = []
-        self.refuse_at = -1
+        self.fail_at = -1
         self.times = 0
         self.code = errno.ENOSPC
 
     def _may(self, call: str) -> None:
         self.made.append(call)
         number = len(self.made) - 1
-        refused = self.refuse_at == number
-        if 0 <= self.refuse_at < number and self.times and call == self.made[self.refuse_at]:
+        failed = self.fail_at == number
+        if 0 <= self.fail_at < number and self.times and call == self.made[self.fail_at]:
             self.times -= 1
-            refused = True
-        if refused:
+            failed = True
+        if failed:
             raise OSError(self.code, os.strerror(self.code))
 
     def create(self, path: str) -> int:
@@ -84,13 +86,13 @@ class FullFiles(DiskFiles):
 
 
 def retry_while_full(step: Callable[[], object]) -> int:
-    """Repeat a step until there is room; returns how often it was refused."""
-    for refusals in range(9):
+    """Repeat a step until there is room; returns the number of failures."""
+    for failures in range(9):
         try:
             step()
         except DiskFull:
             continue
-        return refusals
+        return failures
     pytest.fail("never succeeded")
 
 
@@ -117,37 +119,37 @@ def begin(disk: Disk) -> tuple[FullFiles, Storage]:
 @pytest.mark.ci
 @pytest.mark.parametrize("times", [0, 1, 3])
 @pytest.mark.parametrize("code", [errno.ENOSPC, errno.EDQUOT])
-def test_any_call_may_find_no_space(code: int, times: int) -> None:
+def test_full_disk_at_any_call_loses_no_data(code: int, times: int) -> None:
     files, storage = begin(Disk(random.Random(0)))
     first = len(files.made)
     run_history(storage)
-    refused = set()
+    failed = set()
     for number in range(first, len(files.made)):
         for mode in ("nothing", "everything", "some"):
             disk = Disk(random.Random(number))
             full, storage = begin(disk)
-            full.refuse_at, full.times, full.code = number, times, code
+            full.fail_at, full.times, full.code = number, times, code
             log = run_history(storage)
-            refused.add(full.made[number])
+            failed.add(full.made[number])
             disk.power_cut(mode)
             _, found = Storage.open(DiskFiles(disk), DATA)
             assert found.snapshot is not None
             assert found.entries == log[found.snapshot.index :], (full.made[number], number)
-    assert refused >= {"create", "write", "sync", "rename", "remove", "sync_dir"}
+    assert failed >= {"create", "write", "sync", "rename", "remove", "sync_dir"}
 
 
 def test_a_record_whose_sync_was_rejected_goes_into_a_new_file() -> None:
-    """A second sync of the old file says nothing about the pages that the first one refused."""
+    """A second sync of the old file says nothing about the pages that the first sync dropped."""
     disk = Disk(random.Random(0))
     disk.make_data_dir(DATA)
     files = FullFiles(disk)
     storage = Storage.create(files, DATA, IDENTITY, FIRST, STATE)
     for index in (2, 3):  # the segment is small at first, then large
         (before,) = (disk.names[path] for path in disk.names if path.endswith(".wal"))
-        files.refuse_at = len(files.made) + 1
+        files.fail_at = len(files.made) + 1
         with pytest.raises(DiskFull):
             storage.save(None, entry(index), True)
-        assert files.made[files.refuse_at] == "sync"
+        assert files.made[files.fail_at] == "sync"
         storage.save(None, entry(index, SMALL_SEGMENT_BYTES), True)
         newest = max(path for path in disk.names if path.endswith(".wal"))
         assert disk.names[newest] is not before
@@ -157,13 +159,13 @@ def test_a_record_whose_sync_was_rejected_goes_into_a_new_file() -> None:
     storage.close()
 
 
-def test_a_full_disk_gets_no_segment_for_each_attempt() -> None:
+def test_retries_on_a_full_disk_create_no_extra_segments() -> None:
     disk = Disk(random.Random(0))
     files, storage = begin(disk)
     storage.save(None, entry(2, 900), True)
     segments = [path for path in disk.names if path.endswith(".wal")]
     for _ in range(20):
-        files.refuse_at = len(files.made) + 1
+        files.fail_at = len(files.made) + 1
         with pytest.raises(DiskFull):
             storage.save(None, entry(3), True)
     assert [path for path in disk.names if path.endswith(".wal")] == segments
@@ -173,7 +175,7 @@ def test_a_full_disk_gets_no_segment_for_each_attempt() -> None:
 
 
 class CountingDisk(FakeDisk):
-    """Notes each sync of a file that has another length than at the sync before."""
+    """Records the length of the file at each sync."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -190,7 +192,7 @@ def reopened(disk: FakeDisk) -> Recovered:
     return found
 
 
-def test_most_syncs_leave_the_length_as_it_is() -> None:
+def test_preallocation_keeps_the_file_length_stable_across_syncs() -> None:
     disk = CountingDisk()
     storage = Storage.create(disk, DATA, IDENTITY, FIRST, STATE)
     disk.lengths.clear()
@@ -200,7 +202,7 @@ def test_most_syncs_leave_the_length_as_it_is() -> None:
     assert len(set(disk.lengths)) < 12
 
 
-def test_a_stopped_member_leaves_nothing_behind_its_last_record(disk: FakeDisk) -> None:
+def test_close_truncates_the_preallocated_space(disk: FakeDisk) -> None:
     storage = Storage.create(disk, DATA, IDENTITY, FIRST, STATE)
     storage.save(None, entry(2, 200), True)
     (path,) = disk.paths(WAL, ".wal")
@@ -220,7 +222,7 @@ def test_a_closed_segment_has_no_zeros_at_its_end(disk: FakeDisk) -> None:
     assert disk.contents(last).endswith(b"\0")
 
 
-def test_a_killed_member_finds_all_and_has_nothing_to_repair(disk: FakeDisk) -> None:
+def test_preallocated_space_needs_no_repair_after_a_kill(disk: FakeDisk) -> None:
     storage = Storage.create(disk, DATA, IDENTITY, FIRST, STATE)
     storage.save(None, entry(2, 200), True)
     found = reopened(disk.copy())
@@ -229,7 +231,7 @@ def test_a_killed_member_finds_all_and_has_nothing_to_repair(disk: FakeDisk) -> 
 
 
 @pytest.mark.parametrize("arrived", [1, 40, 600, 1300])
-def test_a_record_that_has_not_arrived_whole_is_cut_off(disk: FakeDisk, arrived: int) -> None:
+def test_torn_record_in_preallocated_space_is_dropped(disk: FakeDisk, arrived: int) -> None:
     storage = Storage.create(disk, DATA, IDENTITY, FIRST, STATE)
     storage.save(None, entry(2, 200), True)
     (path,) = disk.paths(WAL, ".wal")
@@ -243,7 +245,7 @@ def test_a_record_that_has_not_arrived_whole_is_cut_off(disk: FakeDisk, arrived:
     assert found.entries == [*FIRST, *entry(2, 200)]
 
 
-def test_where_no_file_can_be_made_longer_it_grows_with_each_record() -> None:
+def test_segment_grows_with_each_record_if_preallocation_fails() -> None:
     class Short(FakeDisk):
         def extend_to(self, handle: int, size: int) -> None:
             raise OSError(errno.ENOSPC, "No space left on device")
@@ -260,15 +262,15 @@ def test_where_no_file_can_be_made_longer_it_grows_with_each_record() -> None:
 LARGE = 8 << 20
 
 
-class Nowhere(MemoryFiles):
-    """A disk that forgets at once."""
+class DiscardingFiles(MemoryFiles):
+    """A disk that discards all writes."""
 
     def write(self, handle: int, data: bytes) -> int:
         return len(data)
 
 
-def into_the_log() -> Callable[[int], object]:
-    files = Nowhere()
+def wal_writer() -> Callable[[int], object]:
+    files = DiscardingFiles()
     files.make_dir("/wal")
     log = Wal.begin(files, "/wal", Identity(1, 2), HardState(1, 0, 0), [Entry(1, 1, 0, b"")])
 
@@ -278,7 +280,7 @@ def into_the_log() -> Callable[[int], object]:
     return save
 
 
-def onto_the_wire() -> Callable[[int], object]:
+def frame_sender() -> Callable[[int], object]:
     encoder = FrameEncoder(FRAME_NUMBERS)
 
     def send(size: int) -> None:
@@ -287,8 +289,8 @@ def onto_the_wire() -> Callable[[int], object]:
     return send
 
 
-@pytest.mark.parametrize("make", [into_the_log, onto_the_wire])
-def test_the_memory_of_a_large_batch_is_given_back(
+@pytest.mark.parametrize("make", [wal_writer, frame_sender])
+def test_memory_of_a_large_batch_is_released(
     make: Callable[[], Callable[[int], object]],
 ) -> None:
     pack = make()
@@ -301,7 +303,7 @@ def test_the_memory_of_a_large_batch_is_given_back(
         pack(1)
     finally:
         tracemalloc.stop()
-    assert peak - before > LARGE, "what a packer holds is not counted here"
+    assert peak - before > LARGE, "tracemalloc does not see the packer's buffer"
     assert after - before < LARGE // 4
 
 

@@ -38,7 +38,7 @@ CRASH: Final = "tests/core/storage/test_crash.py"
 RECOVER: Final = "tests/core/storage/test_recover.py"
 SITUATION: Final = "tests/harness/sim/test_scenarios.py"
 DATADIR: Final = "tests/core/storage/test_datadir.py"
-CUTS: Final = f"{CRASH}::test_a_power_cut_at_any_call_loses_nothing_promised"
+CUTS: Final = f"{CRASH}::test_power_cut_at_any_call_loses_no_acknowledged_data"
 
 
 class Bug(NamedTuple):
@@ -130,14 +130,14 @@ BUGS: Final = (
         (
             f"{RAFT}::test_snapshot_and_hard_state_are_saved_together",
             CUTS,
-            f"{DATADIR}::test_a_term_may_not_be_known_only_to_a_received_snapshot",
+            f"{DATADIR}::test_adopting_a_snapshot_persists_its_term",
         ),
         ("state before snapshot",),
         "the record that adopts a snapshot carries the hard state",
     ),
     Bug(
         "WAL snapshot record without file",
-        (CUTS, f"{RECOVER}::test_a_missing_newest_snapshot_falls_back_too"),
+        (CUTS, f"{RECOVER}::test_missing_newest_snapshot_falls_back_to_the_previous"),
         ("record without file",),
         "a file is durable before it is recorded; the log reaches back beyond a local snapshot",
     ),
