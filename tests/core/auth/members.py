@@ -14,7 +14,7 @@ from kvraft.server.api.password import Passwords
 
 
 class FakePasswords:
-    """Hashes at once, without any secrecy."""
+    """Returns an insecure hash immediately."""
 
     def __init__(self) -> None:
         self.busy = False
@@ -26,7 +26,7 @@ class FakePasswords:
 
 
 class Member:
-    """One member, as far as its users and roles go."""
+    """The parts of a member that hold its users and roles."""
 
     def __init__(self, log: Log) -> None:
         self.store = Store()
@@ -65,7 +65,7 @@ class Member:
 
 
 class Log:
-    """The log that all members apply; by default at once."""
+    """The log that all members apply; by default immediately."""
 
     def __init__(self, size: int) -> None:
         self.requests: list[Request] = []
@@ -74,7 +74,7 @@ class Log:
         self.members = [Member(self) for _ in range(size)]
 
     def apply_all(self) -> None:
-        """Let all members apply everything, including what they propose upon it."""
+        """Let all members apply everything, including what they propose as a result."""
         if self._applying:
             return
         self._applying = True

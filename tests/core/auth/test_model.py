@@ -1,4 +1,4 @@
-"""Users and roles: what requests mean, row by row (etcd-2.3.8.md, sections 22.2 to 22.5)."""
+"""Users and roles: the result of each kind of request (etcd-2.3.8.md, sections 22.2 to 22.5)."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ from kvraft.core.auth.model import Access, AuthError, Role, User
 HASH = "$2a$10$new"
 
 
-def rejection(ask: Callable[..., object], *what: object) -> tuple[int, str]:
+def rejection(function: Callable[..., object], *arguments: object) -> tuple[int, str]:
     with pytest.raises(AuthError) as error:
-        ask(*what)
+        function(*arguments)
     return error.value.status, error.value.text
 
 
@@ -53,7 +53,7 @@ def put_role(old: Role | None, document: str, name: str = "r") -> Role:
         b"[" * 100_000,
     ],
 )
-def test_malformed_users(body: bytes) -> None:
+def test_malformed_user_json_is_rejected(body: bytes) -> None:
     assert rejection(model.requested_user, body, "u") == (400, "Invalid JSON in request body.")
 
 
@@ -67,7 +67,7 @@ def test_malformed_users(body: bytes) -> None:
         b'{"role":"r","revoke":"x"}',
     ],
 )
-def test_malformed_roles(body: bytes) -> None:
+def test_malformed_role_json_is_rejected(body: bytes) -> None:
     assert rejection(model.requested_role, body, "r") == (400, "Invalid JSON in request body.")
 
 
@@ -97,8 +97,8 @@ def test_repeated_fields_are_read_as_go_reads_them() -> None:
     assert role == Role("r", Access(("/d",), ("/c",)), Access(("/x",), ("/y",)), None)
 
 
-def test_repeated_fields_cost_what_they_are_long() -> None:
-    """Steps, not seconds: twice as many fields take twice as many."""
+def test_repeated_fields_are_parsed_in_linear_time() -> None:
+    """Counts traced steps instead of seconds: twice the fields take twice the steps."""
 
     def steps(count: int) -> int:
         fields = b"".join(
@@ -175,7 +175,9 @@ def test_user_root_is_created_with_its_role() -> None:
         ('{"user":"u","grant":["a"],"revoke":["a"],"password":"p"}', ("r1", "r2")),
     ],
 )
-def test_user_is_changed(document: str, roles: tuple[str, ...]) -> None:
+def test_user_update_applies_password_grants_and_revocations(
+    document: str, roles: tuple[str, ...]
+) -> None:
     changed = put_user(User("u", "old", ("r1", "r2")), document)
     password = HASH if "password" in document else "old"
     assert changed == User("u", password, roles)
@@ -221,7 +223,9 @@ EMPTY = "auth: Cannot create user u with an empty password"
         ),
     ],
 )
-def test_user_is_rejected(exists: bool, document: str, status: int, text: str) -> None:
+def test_invalid_user_request_gets_etcds_status_and_message(
+    exists: bool, document: str, status: int, text: str
+) -> None:
     old = User("u", "old", ("r1", "r2")) if exists else None
     assert rejection(put_user, old, document) == (status, text)
 
@@ -272,7 +276,9 @@ OLD_ROLE = Role("r", Access(("/a/*", "/b"), None))
         ('{"role":"r","revoke":{"kv":{"write":["/none"]}}}', ("/a/*", "/b"), ()),
     ],
 )
-def test_role_is_changed(document: str, read: tuple[str, ...], write: tuple[str, ...]) -> None:
+def test_role_update_applies_grants_and_revocations(
+    document: str, read: tuple[str, ...], write: tuple[str, ...]
+) -> None:
     assert put_role(OLD_ROLE, document) == Role("r", Access(read, write))
 
 
@@ -336,14 +342,16 @@ BOTH = "Role JSON contains both permissions and grant/revoke"
         ),
     ],
 )
-def test_role_is_rejected(old: Role | None, document: str, status: int, text: str) -> None:
+def test_invalid_role_request_gets_etcds_status_and_message(
+    old: Role | None, document: str, status: int, text: str
+) -> None:
     assert rejection(put_role, old, document) == (status, text)
 
 
 @pytest.mark.parametrize(
     "document", ['{"role":"root"}', '{"role":"root","grant":{"kv":{"read":["/a"]}}}']
 )
-def test_role_root_cannot_be_touched(document: str) -> None:
+def test_root_role_cannot_be_modified(document: str) -> None:
     assert rejection(put_role, None, document, "root") == (403, ROOT_ROLE)
 
 
@@ -355,7 +363,7 @@ ACCESS = st.builds(Access, NAMES, NAMES)
 
 @pytest.mark.ci
 @given(st.builds(Role, st.text(min_size=1), ACCESS, st.none() | ACCESS, st.none() | ACCESS))
-def test_roles_come_back_from_their_records(role: Role) -> None:
+def test_role_round_trips_through_its_record(role: Role) -> None:
     document = model.role_json(role)
     if role.name != model.ROOT:
         assert model.stored_role(role.name, document) == role
@@ -364,12 +372,12 @@ def test_roles_come_back_from_their_records(role: Role) -> None:
 
 @pytest.mark.ci
 @given(st.builds(User, st.text(min_size=1), st.text(), NAMES))
-def test_users_come_back_from_their_records(user: User) -> None:
+def test_user_round_trips_through_its_record(user: User) -> None:
     stored = model.stored_user(user.name, model.user_record_json(user))
     assert stored == model.with_root_role(user._replace(grant=None, revoke=None))
 
 
-def test_unreadable_records_are_no_users() -> None:
+def test_unreadable_records_are_treated_as_missing() -> None:
     assert model.stored_user("u", b"[1]") is None
     assert model.stored_role("r", b"") is None
     assert model.stored_role("root", b"whatever") == model.ROOT_ROLE

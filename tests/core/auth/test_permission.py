@@ -1,4 +1,4 @@
-"""Decisions about keys: examples, and a search for any that differ from the plain rules."""
+"""Key permissions: examples, and a property test against a naive implementation."""
 
 from __future__ import annotations
 
@@ -45,7 +45,9 @@ from kvraft.core.auth.permission import (
         ("", b"/", False),
     ],
 )
-def test_patterns(pattern: str, path: bytes, matches: bool) -> None:
+def test_pattern_matches_exactly_or_by_prefix_with_a_trailing_star(
+    pattern: str, path: bytes, matches: bool
+) -> None:
     assert compile_patterns((pattern,)).match(path, recursive=False) == matches
 
 
@@ -60,11 +62,13 @@ def test_patterns(pattern: str, path: bytes, matches: bool) -> None:
         ("*", b"", True),
     ],
 )
-def test_all_below_a_path_takes_a_star(pattern: str, path: bytes, matches: bool) -> None:
+def test_recursive_access_requires_a_trailing_star(
+    pattern: str, path: bytes, matches: bool
+) -> None:
     assert compile_patterns((pattern,)).match(path, recursive=True) == matches
 
 
-def test_the_default_guest_may_do_everything_but_name_the_root_by_nothing() -> None:
+def test_default_guest_can_access_every_path_except_the_empty_one() -> None:
     guest = compile_role(GUEST_ROLE)
     for write in (False, True):
         assert decide_guest(guest, b"/any/key", write).allowed
@@ -86,7 +90,7 @@ def test_roles_are_tried_in_order_until_one_allows() -> None:
     assert decide_user((), roles.get, b"/r", False, False) == (False, 0, 0)
 
 
-# --- against the rules as they are written -----------------------------------------------------
+# --- against a naive implementation ------------------------------------------------------------
 
 PIECE = st.sampled_from(["", "/", "a", "b", "*", "a*", "/*"])
 PATH = st.lists(PIECE, max_size=4).map("".join)
@@ -94,7 +98,7 @@ LIST = st.none() | st.lists(PATH, max_size=4).map(tuple)
 ROLES = st.dictionaries(st.sampled_from(["r1", "r2", "guest"]), st.builds(Access, LIST, LIST))
 
 
-def plainly_matches(patterns: Names | None, path: str, recursive: bool) -> bool:
+def naive_match(patterns: Names | None, path: str, recursive: bool) -> bool:
     for pattern in patterns or ():
         if pattern.endswith("*"):
             if path[: len(pattern) - 1] == pattern[:-1]:
@@ -112,7 +116,7 @@ def plainly_matches(patterns: Names | None, path: str, recursive: bool) -> bool:
     st.booleans(),
     st.booleans(),
 )
-def test_decisions_follow_the_plain_rules(
+def test_decisions_match_the_naive_implementation(
     roles: dict[str, Access], names: list[str], path: str, write: bool, recursive: bool
 ) -> None:
     def rules(name: str) -> Rules | None:
@@ -123,8 +127,8 @@ def test_decisions_follow_the_plain_rules(
         return access.write if write else access.read
 
     expected = "root" in names or any(
-        plainly_matches(patterns(name), path, recursive) for name in names
+        naive_match(patterns(name), path, recursive) for name in names
     )
     assert decide_user(names, rules, path.encode(), write, recursive).allowed == expected
-    guest = plainly_matches(patterns("guest"), path, recursive=False)
+    guest = naive_match(patterns("guest"), path, recursive=False)
     assert decide_guest(rules("guest"), path.encode(), write).allowed == guest
