@@ -30,7 +30,7 @@ from tests.server.transport.authority import OUTDATED, Authority
 OK, WARNING, ERROR = Severity.OK, Severity.WARNING, Severity.ERROR
 
 
-class Place:
+class Setup:
     """A directory and addresses to examine."""
 
     def __init__(self, directory):
@@ -49,18 +49,18 @@ class Place:
             words += ("--initial-cluster", f"default={self.peer}")
         return parsed(*words, *more)
 
-    def found(self):
-        """Leave a member in the directory."""
-        founding = new_cluster({"default": [self.peer]}, "etcd-cluster", "default")
-        entries, state = initial_entries(founding.members)
+    def create_member(self):
+        """Create a member's data in the directory."""
+        bootstrap = new_cluster({"default": [self.peer]}, "etcd-cluster", "default")
+        entries, state = initial_entries(bootstrap.members)
         storage = Storage.create(
-            PosixFiles(), str(self.data), founding.identity, entries, HardState(*state)
+            PosixFiles(), str(self.data), bootstrap.identity, entries, HardState(*state)
         )
         storage.close()
 
 
 @pytest.fixture(autouse=True)
-def _quick_and_harmless(monkeypatch):
+def _few_syncs_and_restored_limit(monkeypatch):
     monkeypatch.setattr(check, "_PROBE_SYNCS", 3)
     before = resource.getrlimit(resource.RLIMIT_NOFILE)
     yield
@@ -69,41 +69,41 @@ def _quick_and_harmless(monkeypatch):
 
 @pytest.fixture
 def place(tmp_path):
-    return Place(tmp_path)
+    return Setup(tmp_path)
 
 
 def _examine(place, *more):
     return list(check.examine(place.settings(*more)))
 
 
-def _of(mark, found):
-    return [text for one, text in found if one is mark]
+def _texts(severity, found):
+    return [text for one, text in found if one is severity]
 
 
-def _the(mark, found, part):
-    """The only finding of this mark that says this."""
-    (text,) = [text for text in _of(mark, found) if part in text]
+def _only_finding(severity, found, part):
+    """Return the only finding of this severity that contains `part`."""
+    (text,) = [text for text in _texts(severity, found) if part in text]
     return text
 
 
-def test_all_is_well_and_nothing_is_changed(place):
+def test_valid_settings_pass_without_creating_files(place):
     found = _examine(place)
-    assert _of(ERROR, found) == []
-    _the(OK, found, "The process will run as a member.")
-    _the(OK, found, f"Can listen on {place.client}.")
-    _the(OK, found, "Will bootstrap cluster")
-    _the(OK, found, "a new member will be created")
+    assert _texts(ERROR, found) == []
+    _only_finding(OK, found, "The process will run as a member.")
+    _only_finding(OK, found, f"Can listen on {place.client}.")
+    _only_finding(OK, found, "Will bootstrap cluster")
+    _only_finding(OK, found, "a new member will be created")
     assert os.listdir(place.directory) == []
 
 
 def test_log_files_are_checked_but_not_created(place):
     bad = f"{place.directory}/missing/log", str(place.directory)
     found = _examine(place, f"--log-outputs=stdout,{place.directory}/log,{','.join(bad)}")
-    assert [text.partition(";")[0].split()[-1] for text in _of(ERROR, found)] == list(bad)
+    assert [text.partition(";")[0].split()[-1] for text in _texts(ERROR, found)] == list(bad)
     assert os.listdir(place.directory) == []
 
 
-def test_the_report(place):
+def test_report_ends_with_a_summary_and_sets_the_exit_code(place):
     out = io.StringIO()
     assert check.run(place.settings(), out) == 0
     *lines, last = out.getvalue().splitlines()
@@ -127,7 +127,7 @@ def test_a_closed_pipe_causes_no_traceback(place):
     assert (ran.returncode, ran.stderr) == (1, b"")
 
 
-def test_colours_and_counts():
+def test_findings_are_colored_and_counted():
     out = io.StringIO()
     some = [check.ok("a  b\nc"), check.error("d"), check.warning("e"), check.error("f")]
     counts = check.write_findings(some, out, colour=True)
@@ -145,7 +145,7 @@ UNKNOWN = "http://no.such.host.invalid:1"
 
 
 @pytest.mark.parametrize(
-    ("flags", "mark", "pattern"),
+    ("flags", "severity", "pattern"),
     [
         ("--listen-peer-urls http://192.0.2.7:1", ERROR, "192.0.2.7.*machine does not have"),
         (f"--listen-client-urls {UNKNOWN}", ERROR, f"{UNKNOWN}.*correct --listen-client-urls"),
@@ -166,21 +166,21 @@ UNKNOWN = "http://no.such.host.invalid:1"
         (f"--discovery {UNKNOWN}", ERROR, f"Cannot resolve the host in --discovery {UNKNOWN}"),
     ],
 )
-def test_findings_about_flags(place, flags, mark, pattern):
-    found = _of(mark, _examine(place, *flags.replace("PEER", place.peer).split()))
+def test_problematic_url_and_cluster_flags_are_reported(place, flags, severity, pattern):
+    found = _texts(severity, _examine(place, *flags.replace("PEER", place.peer).split()))
     assert len(re.findall(pattern.replace("PEER", place.peer), "\n".join(found))) == 1, found
 
 
-def test_an_address_that_is_taken(place):
+def test_address_in_use_is_an_error(place):
     with socket.create_server(("127.0.0.1", int(place.peer.rpartition(":")[2]))):
-        text = _the(ERROR, _examine(place), "Cannot listen on")
+        text = _only_finding(ERROR, _examine(place), "Cannot listen on")
     assert place.peer in text
     assert "choose another port in --listen-peer-urls" in text
 
 
-def test_one_address_for_two_purposes(place):
+def test_same_client_and_peer_address_is_an_error(place):
     found = _examine(place, "--listen-peer-urls", place.client)
-    assert "another listen URL" in _the(ERROR, found, "Cannot listen on")
+    assert "another listen URL" in _only_finding(ERROR, found, "Cannot listen on")
 
 
 # --- certificates -----------------------------------------------------------------------
@@ -192,7 +192,7 @@ def _https(place):
 
 
 @pytest.mark.parametrize(
-    ("host", "dates", "mark", "pattern"),
+    ("host", "dates", "severity", "pattern"),
     [
         ("127.0.0.1", {}, OK, "cert.pem.* days"),
         (
@@ -204,24 +204,24 @@ def _https(place):
         ("127.0.0.1", OUTDATED, WARNING, "expired on 2020-01-02.*; renew it"),
     ],
 )
-def test_the_name_and_the_dates_of_a_certificate(place, host, dates, mark, pattern):
+def test_certificate_host_and_expiry_are_checked(place, host, dates, severity, pattern):
     files = Authority(place.directory).issue("server", host, **dates)
     words = ["--cert-file", files.cert_file, "--key-file", files.key_file]
     found = _examine(place, *_https(place), *words)
-    assert _of(ERROR, found) == []
-    assert len(re.findall(pattern, "\n".join(_of(mark, found)))) == 1
+    assert _texts(ERROR, found) == []
+    assert len(re.findall(pattern, "\n".join(_texts(severity, found)))) == 1
 
 
-def test_certificates_that_cannot_be_used(place):
-    text = _the(ERROR, _examine(place, *_https(place)), "Client TLS")
+def test_missing_certificate_files_are_an_error(place):
+    text = _only_finding(ERROR, _examine(place, *_https(place)), "Client TLS")
     assert "KeyFile and CertFile are not presented" in text
     words = ["--peer-cert-file", "/no/such", "--peer-key-file", "/no/such"]
-    text = _the(ERROR, _examine(place, *words), "Peer TLS")
+    text = _only_finding(ERROR, _examine(place, *words), "Peer TLS")
     assert "open /no/such: no such file or directory" in text
 
 
 def _secure(place, clients, members):
-    """The flags of a member that asks both its clients and the others for certificates."""
+    """The flags of a member that uses TLS for both clients and peers."""
     urls = {"client": place.client, "peer": place.peer}
     https = {side: url.replace("http:", "https:") for side, url in urls.items()}
     ours = members.issue("member")
@@ -236,115 +236,119 @@ def _secure(place, clients, members):
 
 
 @pytest.mark.ci
-def test_one_authority_for_clients_and_members(place):
-    """The certificates are compared: the same one may stand in several files, among others."""
+def test_shared_ca_for_clients_and_peers_is_a_warning(place):
+    """The certificates are compared: one CA may appear in several files or in a bundle."""
     clients = Authority(place.directory, "clients")
     members = Authority(place.directory, "members")
     words = [*_secure(place, clients, members), "--peer-client-cert-auth"]
     text = "can impersonate a member"
-    assert not [found for found in _of(WARNING, _examine(place, *words)) if text in found]
-    _the(WARNING, _examine(place, *words, "--trusted-ca-file", str(members.file)), text)
+    assert not [found for found in _texts(WARNING, _examine(place, *words)) if text in found]
+    _only_finding(WARNING, _examine(place, *words, "--trusted-ca-file", str(members.file)), text)
     bundle = place.directory / "bundle.pem"
     bundle.write_bytes(clients.file.read_bytes() + members.file.read_bytes())
-    _the(WARNING, _examine(place, *words, "--trusted-ca-file", str(bundle)), text)
+    _only_finding(WARNING, _examine(place, *words, "--trusted-ca-file", str(bundle)), text)
 
 
 @pytest.mark.ci
-def test_members_that_require_no_certificates(place):
+def test_weak_peer_certificate_checks_are_a_warning(place):
     clients = Authority(place.directory, "clients")
     members = Authority(place.directory, "members")
     words = _secure(place, clients, members)
     found = _examine(place, *words)
-    assert "set --peer-client-cert-auth" in _the(WARNING, found, "does not require a certificate")
+    assert "set --peer-client-cert-auth" in _only_finding(
+        WARNING, found, "does not require a certificate"
+    )
     found = _examine(place, *words, "--peer-client-cert-auth", "--peer-trusted-ca-file", "")
-    _the(WARNING, found, "any CA that this system trusts")
+    _only_finding(WARNING, found, "any CA that this system trusts")
 
 
 @pytest.mark.ci
 def test_the_peer_port_of_an_observer_is_checked_like_a_members(place, caplog):
     members = Authority(place.directory, "members")
     words = [*_secure(place, Authority(place.directory, "clients"), members), "--proxy", "observe"]
-    _the(WARNING, _examine(place, *words), "copy all keys")
+    _only_finding(WARNING, _examine(place, *words), "copy all keys")
     Certificates(parsed(*words))
     assert "copy all keys" in caplog.text, "also at the start"
     found = _examine(place, *words, "--peer-client-cert-auth")
-    assert not [text for text in _of(WARNING, found) if "copy all keys" in text]
+    assert not [text for text in _texts(WARNING, found) if "copy all keys" in text]
     found = _examine(place, *words, "--listen-peer-urls", place.peer)
-    _the(WARNING, found, f"The scheme of peer url {place.peer} is http")
-    _the(OK, found, f"Can listen on {place.peer}")
-    assert place.peer in _the(WARNING, found, "copy all keys")
+    _only_finding(WARNING, found, f"The scheme of peer url {place.peer} is http")
+    _only_finding(OK, found, f"Can listen on {place.peer}")
+    assert place.peer in _only_finding(WARNING, found, "copy all keys")
 
 
-def test_a_proxy_that_lends_its_certificate(place):
+def test_proxy_that_forwards_anonymous_clients_with_its_certificate_is_a_warning(place):
     ours = Authority(place.directory).issue("proxy")
     words = ["--proxy", "on", "--peer-cert-file", ours.cert_file, "--peer-key-file", ours.key_file]
-    text = _the(WARNING, _examine(place, *words), "need no certificate")
+    text = _only_finding(WARNING, _examine(place, *words), "need no certificate")
     assert f"{place.client} need no certificate" in text
 
 
-# --- the first members ------------------------------------------------------------------
+# --- bootstrap --------------------------------------------------------------------------
 
 
-def test_an_even_cluster(place):
+def test_even_cluster_size_is_a_warning(place):
     (port,) = free_ports(1)
     cluster = f"default={place.peer},b=http://127.0.0.1:{port}"
     found = _examine(place, "--initial-cluster", cluster)
-    _the(WARNING, found, "A cluster of 2 tolerates no more failures than a cluster of 1")
+    _only_finding(WARNING, found, "A cluster of 2 tolerates no more failures than a cluster of 1")
 
 
-def test_a_cluster_to_join_that_does_not_respond(place):
+def test_unreachable_existing_cluster_is_an_error(place):
     (port,) = free_ports(1)
     cluster = f"default={place.peer},b=http://127.0.0.1:{port}"
     words = ["--initial-cluster", cluster, "--initial-cluster-state", "existing"]
-    text = _the(ERROR, _examine(place, *words), "Cannot join the running cluster")
+    text = _only_finding(ERROR, _examine(place, *words), "Cannot join the running cluster")
     assert "cannot fetch cluster info from peer urls" in text
 
 
-def test_a_member_that_is_to_join_by_itself(place):
+def test_unreachable_join_url_is_only_a_warning(place):
     found = _examine(place, "--join", closed_url())
-    assert "connection refused" in _the(WARNING, found, "cannot add this member now")
-    assert _of(ERROR, found) == []
+    assert "connection refused" in _only_finding(WARNING, found, "cannot add this member now")
+    assert _texts(ERROR, found) == []
 
 
-def test_a_proxy(place):
+def test_proxy_is_checked_without_its_peer_port(place):
     found = _examine(place, "--proxy", "on", "--initial-cluster", "b=http://127.0.0.1:2")
-    assert _of(ERROR, found) == []
-    _the(OK, found, "The process will run as a proxy.")
-    _the(OK, found, "the proxy will query http://127.0.0.1:2")
-    assert not any(place.peer in text for text in _of(OK, found))
+    assert _texts(ERROR, found) == []
+    _only_finding(OK, found, "The process will run as a proxy.")
+    _only_finding(OK, found, "the proxy will query http://127.0.0.1:2")
+    assert not any(place.peer in text for text in _texts(OK, found))
 
 
 # --- the data directory -----------------------------------------------------------------
 
 
-def test_a_member_that_was_here_before(place):
-    place.found()
+def test_existing_member_data_overrides_bootstrap_and_proxy_flags(place):
+    place.create_member()
     before = sorted(path for path in place.data.rglob("*"))
     found = _examine(place, "--initial-cluster", "other=http://127.0.0.1:9", "--proxy", "on")
-    assert _of(ERROR, found) == []
-    _the(OK, found, "belongs to member")
-    _the(WARNING, found, "so --proxy has no effect")
+    assert _texts(ERROR, found) == []
+    _only_finding(OK, found, "belongs to member")
+    _only_finding(WARNING, found, "so --proxy has no effect")
     assert sorted(path for path in place.data.rglob("*")) == before
 
 
-def test_a_directory_in_use(place):
-    place.found()
+def test_locked_data_directory_is_an_error(place):
+    place.create_member()
     lock = PosixFiles().lock(f"{place.data}/member/lock")
     try:
-        _the(ERROR, _examine(place), "Another process is using")
+        _only_finding(ERROR, _examine(place), "Another process is using")
     finally:
         os.close(lock)
 
 
-def test_a_directory_that_others_may_read(place):
+def test_world_readable_data_directory_is_a_warning(place):
     place.data.mkdir(mode=0o755)
     place.data.chmod(0o755)
-    _the(WARNING, _examine(place), f"run: chmod 700 {place.data}")
+    _only_finding(WARNING, _examine(place), f"run: chmod 700 {place.data}")
 
 
-def test_a_directory_is_shown_with_its_whole_path(place, monkeypatch):
+def test_data_directory_is_shown_as_an_absolute_path(place, monkeypatch):
     monkeypatch.chdir(place.directory)
-    _the(OK, _examine(place, "--data-dir", "here"), f"{place.directory}/here does not exist")
+    _only_finding(
+        OK, _examine(place, "--data-dir", "here"), f"{place.directory}/here does not exist"
+    )
 
 
 @pytest.mark.parametrize(
@@ -357,63 +361,63 @@ def test_a_directory_is_shown_with_its_whole_path(place, monkeypatch):
         (" data", "contains surrounding whitespace"),
     ],
 )
-def test_suspicious_names_of_directories(place, monkeypatch, name, part):
+def test_suspicious_data_directory_name_is_a_warning(place, monkeypatch, name, part):
     monkeypatch.chdir(place.directory)
-    _the(WARNING, _examine(place, "--data-dir", name), part)
+    _only_finding(WARNING, _examine(place, "--data-dir", name), part)
 
 
-def test_a_damaged_log(place):
-    place.found()
+def test_corrupt_wal_is_an_error(place):
+    place.create_member()
     (segment,) = (place.data / "member" / "wal").glob("*.wal")
     data = bytearray(segment.read_bytes())
     data[40] ^= 1
     segment.write_bytes(data + data)
-    _the(ERROR, _examine(place), "Cannot use the data directory")
+    _only_finding(ERROR, _examine(place), "Cannot use the data directory")
 
 
-def test_both_kinds_of_data(place):
+def test_member_and_proxy_data_in_one_directory_is_an_error(place):
     (place.data / "member").mkdir(parents=True, mode=0o700)
     (place.data / "proxy").mkdir(mode=0o700)
-    _the(ERROR, _examine(place), "Both member and proxy directories exist")
+    _only_finding(ERROR, _examine(place), "Both member and proxy directories exist")
 
 
-def test_the_clock_is_behind_the_log(place):
-    place.found()
+def test_clock_earlier_than_the_wal_is_a_warning(place):
+    place.create_member()
     (segment,) = (place.data / "member" / "wal").glob("*.wal")
     future_s = time.time() + 7200
     os.utime(segment, (future_s, future_s))
-    _the(WARNING, _examine(place), "earlier than the newest WAL file")
+    _only_finding(WARNING, _examine(place), "earlier than the newest WAL file")
 
 
 @pytest.mark.parametrize(
-    ("sync_ms", "mark", "part"),
+    ("sync_ms", "severity", "part"),
     [
         (5, OK, "at most 5.0 ms."),
         (50, WARNING, "slow, and every write waits"),
         (150, WARNING, "too slow for a heartbeat every 100 ms"),
     ],
 )
-def test_the_speed_of_the_disk(place, sync_ms, mark, part):
+def test_sync_latency_is_rated(place, sync_ms, severity, part):
     ticks = count()
     timer = lambda: next(ticks) * sync_ms / 1000  # noqa: E731
     found = list(check.check_disk(place.settings(), ProcessKind.MEMBER, os.geteuid(), timer))
-    _the(mark, found, part)
+    _only_finding(severity, found, part)
 
 
-def test_a_log_on_a_disk_of_its_own(place):
+def test_free_space_of_a_separate_wal_directory_is_checked(place):
     found = _examine(place, "--wal-dir", f"{place.directory}/wal")
     assert sum("GiB is free" in text for _mark, text in found) == 2
 
 
-def test_the_owner(place):
-    place.found()
+def test_data_directory_of_another_user_is_a_warning(place):
+    place.create_member()
     found = list(check.check_disk(place.settings(), ProcessKind.MEMBER, os.geteuid() + 1))
-    assert any("belongs to user" in text for text in _of(WARNING, found))
+    assert any("belongs to user" in text for text in _texts(WARNING, found))
 
 
 @dataclass
 class _Disk(PosixFiles):
-    """A disk that says of itself what a test wants."""
+    """A disk whose reported properties the test sets."""
 
     free: int = 1 << 40
     mounts: bytes = b""
@@ -437,13 +441,13 @@ class _Disk(PosixFiles):
         return self.syncs_directories
 
 
-def _on(place, disk, monkeypatch):
+def _check_disk(place, disk, monkeypatch):
     monkeypatch.setattr(check, "PosixFiles", lambda: disk)
     return list(check.check_disk(place.settings(), ProcessKind.MEMBER, os.geteuid()))
 
 
 @pytest.mark.parametrize(
-    ("disk", "mark", "part"),
+    ("disk", "severity", "part"),
     [
         (_Disk(free=100 << 20), ERROR, "Only 0.1 GiB is free"),
         (_Disk(free=1 << 30), WARNING, "Only 1.0 GiB is free"),
@@ -452,12 +456,12 @@ def _on(place, disk, monkeypatch):
         (_Disk(syncs_directories=False), WARNING, "cannot sync directories"),
     ],
 )
-def test_the_disk(place, monkeypatch, disk, mark, part):
-    _the(mark, _on(place, disk, monkeypatch), part)
+def test_full_unwritable_or_unsyncable_disk_is_reported(place, monkeypatch, disk, severity, part):
+    _only_finding(severity, _check_disk(place, disk, monkeypatch), part)
 
 
 @pytest.mark.parametrize(
-    ("kind", "mark", "part"),
+    ("kind", "severity", "part"),
     [
         ("ext4", OK, "is on ext4"),
         ("tmpfs", WARNING, "a reboot loses all data"),
@@ -467,7 +471,7 @@ def test_the_disk(place, monkeypatch, disk, mark, part):
         ("overlay", WARNING, "mount a volume there"),
     ],
 )
-def test_the_file_system(place, monkeypatch, kind, mark, part):
+def test_unsuitable_file_system_is_a_warning(place, monkeypatch, kind, severity, part):
     disk = _Disk()
     where = os.path.realpath(place.directory)
     disk.mounts = (
@@ -475,28 +479,28 @@ def test_the_file_system(place, monkeypatch, kind, mark, part):
         f"23 22 8:2 / {where} rw,relatime shared:1 - {kind} /dev/sdb rw\n"
         f"24 22 8:2 / {where}x rw,relatime - btrfs /dev/sdc rw\n"
     ).encode()
-    _the(mark, _on(place, disk, monkeypatch), part)
+    _only_finding(severity, _check_disk(place, disk, monkeypatch), part)
 
 
 # --- the machine ------------------------------------------------------------------------
 
 
-def test_a_clock_that_was_never_set():
+def test_unset_clock_is_a_warning():
     (found,) = check._check_clock(0.0)
     assert found.severity is WARNING
     assert "1970-01-01" in found.text
 
 
 @pytest.mark.parametrize(
-    ("limit", "mark", "part"),
+    ("limit", "severity", "part"),
     [
         (150, ERROR, "file descriptor limit[150] of etcd process is too low"),
         (500, WARNING, "open file limit allows"),
         (20000, OK, "open file limit allows"),
     ],
 )
-def test_open_files(monkeypatch, limit, mark, part):
+def test_open_file_limit_is_rated(monkeypatch, limit, severity, part):
     monkeypatch.setattr(resource, "getrlimit", lambda _what: (limit, limit))
     (found,) = check._check_descriptor_limit()
-    assert found.severity is mark
+    assert found.severity is severity
     assert part in found.text

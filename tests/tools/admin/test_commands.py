@@ -1,4 +1,4 @@
-"""The commands of operators: what they print, how they end, and that they touch nothing else."""
+"""`backup`, `verify` and `restore`: output, exit codes and side effects."""
 
 import asyncio
 import base64
@@ -100,24 +100,24 @@ def test_help_has_examples(run, name):
         ("restore", "--data-dir", "x"),
     ],
 )
-def test_bad_command_lines(run, words):
-    refused = run(*words)
-    assert refused.code == 2
-    assert refused.err.startswith(f"kvraft {words[0]}: ")
-    assert f"see kvraft {words[0]} --help" in refused.err
+def test_invalid_arguments_are_usage_errors(run, words):
+    result = run(*words)
+    assert result.code == 2
+    assert result.err.startswith(f"kvraft {words[0]}: ")
+    assert f"see kvraft {words[0]} --help" in result.err
 
 
 def test_a_backup_uses_the_same_endpoints_as_kvraftctl(run, monkeypatch):
     monkeypatch.setenv("ETCDCTL_ENDPOINTS", "http://")
-    refused = run("backup", "--out", "x")
-    assert refused.code == 2
-    assert "ETCDCTL_ENDPOINTS: 'http://' is not a URL" in refused.err
+    result = run("backup", "--out", "x")
+    assert result.code == 2
+    assert "ETCDCTL_ENDPOINTS: 'http://' is not a URL" in result.err
 
 
 # --- verify ---------------------------------------------------------------------------------
 
 
-def test_verify_shows_a_directory_and_leaves_it_alone(run, tmp_path):
+def test_verify_summarizes_a_directory_without_changing_it(run, tmp_path):
     directories.make(tmp_path / "d", keys=30, snapshots_at=(12, 20))
     before = directories.contents(tmp_path)
     shown = run("verify", tmp_path / "d")
@@ -140,7 +140,7 @@ def test_verify_shows_a_directory_and_leaves_it_alone(run, tmp_path):
 
 
 @pytest.mark.ci
-def test_verify_finds_every_kind_of_damage(run, tmp_path):
+def test_verify_detects_corruption_in_every_wal_and_snapshot_file(run, tmp_path):
     directories.make(tmp_path / "d", keys=30, snapshots_at=(12, 20), segment_bytes=900)
     files = [p for p in (tmp_path / "d").rglob("*") if p.suffix in (".wal", ".snap")]
     assert len(files) > 4
@@ -156,7 +156,7 @@ def test_verify_finds_every_kind_of_damage(run, tmp_path):
     assert run("verify", tmp_path / "d").code == 0
 
 
-def test_verify_reports_uncertain_entries(run, tmp_path):
+def test_verify_reports_entries_beyond_the_commit_index(run, tmp_path):
     directories.make(tmp_path / "d", member_count=3, keys=10, commit=12)
     shown = run("verify", tmp_path / "d")
     assert shown.code == 0
@@ -164,7 +164,7 @@ def test_verify_reports_uncertain_entries(run, tmp_path):
     assert "committed       up to 12 of term 2" in shown.out
 
 
-def test_verify_refuses_missing_and_foreign_files(run, tmp_path):
+def test_verify_rejects_missing_and_unrelated_files(run, tmp_path):
     (tmp_path / "empty").mkdir()
     (tmp_path / "text").write_text("hello")
     for name, text in (
@@ -177,10 +177,10 @@ def test_verify_refuses_missing_and_foreign_files(run, tmp_path):
         assert text in found.err
 
 
-# --- backup out of files --------------------------------------------------------------------
+# --- offline backup -------------------------------------------------------------------------
 
 
-def test_a_backup_out_of_files_is_whole_and_nothing_else_changes(run, tmp_path):
+def test_offline_backup_is_complete_and_leaves_the_source_unchanged(run, tmp_path):
     directories.make(tmp_path / "d", keys=30, snapshots_at=(12,))
     before = directories.contents(tmp_path / "d")
     out = tmp_path / "x.backup"
@@ -199,14 +199,14 @@ def test_a_backup_out_of_files_is_whole_and_nothing_else_changes(run, tmp_path):
     ]
 
 
-def test_uncertain_entries_are_left_out_of_a_backup(run, tmp_path):
+def test_offline_backup_omits_entries_beyond_the_commit_index(run, tmp_path):
     directories.make(tmp_path / "d", member_count=3, keys=10, commit=12)
     saved = run("backup", "--data-dir", tmp_path / "d", "--out", tmp_path / "x")
     assert "omitted the last 6" in saved.out
     assert new_cluster.verify_backup(PosixFiles(), str(tmp_path / "x")).info.meta.index == 12
 
 
-def test_a_backup_directory_has_other_ids_and_the_same_data(run, tmp_path):
+def test_backup_directory_has_new_ids_and_the_same_data(run, tmp_path):
     log = directories.make(tmp_path / "d", member_count=3, keys=30, snapshots_at=(12, 20))
     directories.make(tmp_path / "small", keys=3)
     for name in ("d", "small"):
@@ -242,7 +242,7 @@ def saved(run, tmp_path):
     return out
 
 
-def test_all_founders_restore_one_new_cluster(run, tmp_path, saved):
+def test_members_restored_from_one_file_form_one_new_cluster(run, tmp_path, saved):
     for name in "abc":
         done = run(*restore_words(saved, name, tmp_path / name))
         assert (done.code, done.err) == (0, "")
@@ -263,7 +263,7 @@ def test_all_founders_restore_one_new_cluster(run, tmp_path, saved):
 @pytest.mark.parametrize(
     "flags", [(), ("--name=a", "--initial-advertise-peer-urls=http://127.0.0.1:1")]
 )
-def test_a_cluster_of_one_is_pointed_out(run, tmp_path, saved, flags):
+def test_single_member_restore_prints_a_note(run, tmp_path, saved, flags):
     done = run("restore", saved, "--data-dir", tmp_path / "alone", *flags)
     assert done.code == 0
     assert "note: this is a single-member cluster" in done.err
@@ -304,13 +304,13 @@ def test_a_snapshot_file_can_be_restored(run, tmp_path):
     assert store_of(tmp_path / "a").index == 18
 
 
-def test_a_damaged_backup_is_not_restored(run, tmp_path, saved):
+def test_corrupt_backup_is_not_restored(run, tmp_path, saved):
     saved.write_bytes(flipped(saved.read_bytes(), 500))
     assert run("restore", saved, "--data-dir", tmp_path / "r").code == 1
     assert not (tmp_path / "r").exists()
 
 
-def test_nothing_is_restored_over_a_member_or_by_bad_flags(run, tmp_path, saved):
+def test_restore_rejects_existing_member_and_inconsistent_flags(run, tmp_path, saved):
     before = directories.contents(tmp_path / "d")
     over = run(*restore_words(saved, "a", tmp_path / "d"))
     assert (over.code, "already contains a member" in over.err) == (1, True)
@@ -370,9 +370,9 @@ def test_a_killed_command_leaves_no_directory_that_starts_empty(
         if not list(target.glob("member/wal/*.wal")):
             rejected += 1
             given = settings.parse(["--data-dir", str(target)], {})
-            with pytest.raises(StartRefused) as refusal:
+            with pytest.raises(StartRefused) as caught:
                 asyncio.run(open_member(given, None))
-            assert "run the same kvraft restore" in refusal.value.lines[-1].text
+            assert "run the same kvraft restore" in caught.value.lines[-1].text
             assert run(*words).code == 0
         Storage.open(PosixFiles(), str(target))[0].close()
         assert [path.name for path in target.iterdir()] == ["member"]
@@ -380,7 +380,7 @@ def test_a_killed_command_leaves_no_directory_that_starts_empty(
     assert rejected > 10
 
 
-def test_a_damaged_backup_does_not_clear_the_mark_of_an_interrupted_restore(
+def test_corrupt_backup_does_not_clear_the_interrupted_restore_marker(
     run, tmp_path, saved, monkeypatch
 ):
     words = restore_words(saved, "a", tmp_path / "r")
@@ -413,7 +413,7 @@ async def serving(path):
 
 @pytest.mark.ci
 @pytest.mark.asyncio
-async def test_a_backup_of_a_running_member(tmp_path, capsys):
+async def test_backup_of_a_running_member_succeeds_under_writes(tmp_path, capsys):
     async with serving(tmp_path) as (member, url):
         for first in range(0, 3000, 100):  # few enough at a time for a busy machine
             keys = range(first, first + 100)
@@ -429,17 +429,17 @@ async def test_a_backup_of_a_running_member(tmp_path, capsys):
         assert await saving == 0
         shown, err = capsys.readouterr()
         assert err == ""  # no progress without a terminal
-        proved = new_cluster.verify_backup(PosixFiles(), str(out))
-        assert proved.summary.keys in (3000, 3001)
-        assert index <= proved.etcd_index <= index + late
-        assert f"etcd index {proved.etcd_index}" in shown
-        assert proved.info.cluster_id == member.member.cluster_id
+        verified = new_cluster.verify_backup(PosixFiles(), str(out))
+        assert verified.summary.keys in (3000, 3001)
+        assert index <= verified.etcd_index <= index + late
+        assert f"etcd index {verified.etcd_index}" in shown
+        assert verified.info.cluster_id == member.member.cluster_id
         local = [*words, "--local"]
         assert await asyncio.to_thread(tools.backup, local) == 0
 
 
 @pytest.mark.asyncio
-async def test_a_stranger_gets_no_hashes_of_passwords_while_auth_is_off(tmp_path, capsys):
+async def test_anonymous_backup_omits_password_hashes_while_auth_is_disabled(tmp_path, capsys):
     password_hash = bcrypt.hashpw(b"p", bcrypt.gensalt(4, prefix=b"2a")).decode()
     users = {name: User(name, password_hash, ("app",)) for name in ("root", "web")}
     async with serving(tmp_path) as (member, url):
@@ -471,26 +471,26 @@ async def test_a_stranger_gets_no_hashes_of_passwords_while_auth_is_off(tmp_path
 
 @pytest.fixture
 def server():
-    """A server that is no member."""
+    """A stub server in place of a member."""
     with Stub(lambda _: None) as found:
         yield found
 
 
-def sent(backup):
+def backup_response(backup):
     return http_response(200, backup, Connection="close")
 
 
-def test_a_broken_download_leaves_the_old_file(run, tmp_path, saved, server):
+def test_failed_download_keeps_the_old_file(run, tmp_path, saved, server):
     whole = saved.read_bytes()
     out = tmp_path / "y.backup"
     out.write_bytes(b"the one of yesterday")
     words = ("backup", "--endpoint", server.url, "--out", out)
     for act, text in (
-        (breaks(sent(whole)[:-100]), "unexpected EOF"),
-        (sends(sent(whole[:-100])), "truncated"),
-        (sends(sent(flipped(whole, 500))), "checksum"),
-        (sends(sent(b"<html>")), "not a kvraft backup"),
-        (sends(sent(b"")), "empty"),
+        (breaks(backup_response(whole)[:-100]), "unexpected EOF"),
+        (sends(backup_response(whole[:-100])), "truncated"),
+        (sends(backup_response(flipped(whole, 500))), "checksum"),
+        (sends(backup_response(b"<html>")), "not a kvraft backup"),
+        (sends(backup_response(b"")), "empty"),
     ):
         server.act = act
         failed = run(*words)
@@ -498,12 +498,12 @@ def test_a_broken_download_leaves_the_old_file(run, tmp_path, saved, server):
         assert text in failed.err
         assert out.read_bytes() == b"the one of yesterday"
         assert sorted(p.name for p in tmp_path.iterdir()) == ["d", "x.backup", "y.backup"]
-    server.act = sends(sent(whole))
+    server.act = sends(backup_response(whole))
     assert run(*words).code == 0
     assert out.read_bytes() == whole
 
 
-def test_refusals_of_members_are_explained(run, tmp_path, server):
+def test_error_responses_of_members_are_explained(run, tmp_path, server):
     words = ("backup", "--endpoint", server.url, "--out", tmp_path / "x")
     for status, body, text in (
         (401, b'{"message":"Insufficient credentials"}', "the name or password is wrong, or"),
@@ -511,10 +511,10 @@ def test_refusals_of_members_are_explained(run, tmp_path, server):
         (503, b'{"message":"2 backups are already in progress"}', "2 backups are already"),
     ):
         server.act = responds(status, body)
-        refused = run(*words, "--user", "root:secret")
-        assert refused.code == 1
-        assert text in refused.err
-        assert "secret" not in refused.err
+        result = run(*words, "--user", "root:secret")
+        assert result.code == 1
+        assert text in result.err
+        assert "secret" not in result.err
     assert str(server.seen[0]) == "GET /v2/admin/backup?quorum=true"
     assert server.seen[0].headers["authorization"] == "Basic cm9vdDpzZWNyZXQ="
     server.act = responds(401, b'{"message":"Insufficient credentials"}')
@@ -526,7 +526,7 @@ def test_refusals_of_members_are_explained(run, tmp_path, server):
 @pytest.mark.ci
 @pytest.mark.parametrize("source", ["--endpoint", "--data-dir"])
 def test_standard_output_gets_the_backup_and_nothing_else(tmp_path, saved, server, source):
-    server.act = sends(sent(saved.read_bytes()))
+    server.act = sends(backup_response(saved.read_bytes()))
     place = server.url if source == "--endpoint" else tmp_path / "d"
     words = [sys.executable, "-m", "kvraft", "backup", source, place, "--out", "-"]
     done = subprocess.run(words, capture_output=True, check=True, cwd=tmp_path)
@@ -539,25 +539,25 @@ def test_standard_output_gets_the_backup_and_nothing_else(tmp_path, saved, serve
     assert done.stderr == b"kvraft: cannot write standard output: no space left on device\n"
 
 
-def test_a_stream_is_verified_and_never_gets_a_second_attempt(run, tmp_path, saved, server):
+def test_streamed_backup_is_verified_and_not_retried(run, tmp_path, saved, server):
     whole = saved.read_bytes()
     words = ("backup", "--endpoint", f"{server.url},{server.url}", "--out")
-    server.act = sends(sent(flipped(whole, 500)))
+    server.act = sends(backup_response(flipped(whole, 500)))
     assert "checksum" in run(*words, os.devnull).err
-    server.act = breaks(sent(whole)[:-100])
+    server.act = breaks(backup_response(whole)[:-100])
     for out, attempts in ((os.devnull, 1), (tmp_path / "y", 2)):
         server.seen.clear()
         assert (run(*words, out).code, len(server.seen)) == (1, attempts)
 
 
-def test_a_terminal_gets_no_backup(run, tmp_path, saved, monkeypatch):
+def test_backup_is_not_written_to_a_terminal(run, tmp_path, saved, monkeypatch):
     monkeypatch.setattr("sys.stdout.isatty", lambda: True)
-    refused = run("backup", "--data-dir", tmp_path / "d", "--out", "-")
-    assert (refused.code, refused.out, "terminal" in refused.err) == (1, "", True)
+    result = run("backup", "--data-dir", tmp_path / "d", "--out", "-")
+    assert (result.code, result.out, "terminal" in result.err) == (1, "", True)
 
 
-def hinted(failed):
-    """The words of the command in the last hint."""
+def suggested_command(failed):
+    """Return the arguments of the command that the error message suggests."""
     assert failed.code == 1
     return shlex.split(failed.err.split("`")[-2])[1:]
 
@@ -566,10 +566,12 @@ def test_tls_flags_and_variables_are_those_of_kvraftctl(run, tmp_path, saved, mo
     authority = Authority(tmp_path)
     client = authority.issue("client")
     monkeypatch.chdir(tmp_path)
-    with Stub(lambda _: sent(saved.read_bytes()), authority.server_context()) as stub:
+    with Stub(lambda _: backup_response(saved.read_bytes()), authority.server_context()) as stub:
         Path("CA.pem").write_bytes(authority.file.read_bytes())
-        assert run(*hinted(run("backup", "-C", stub.url, "--out", "y"))).code == 0
-    with Stub(lambda _: sent(saved.read_bytes()), authority.server_context(ask=True)) as stub:
+        assert run(*suggested_command(run("backup", "-C", stub.url, "--out", "y"))).code == 0
+    with Stub(
+        lambda _: backup_response(saved.read_bytes()), authority.server_context(ask=True)
+    ) as stub:
         given = {"ca": authority.file, "cert": client.cert_file, "key": client.key_file}
         for names in (("--ca-file", "--cert-file", "--key-file"), ("--cacert", "--cert", "--key")):
             flags = itertools.chain(*zip(names, given.values(), strict=True))
@@ -592,7 +594,9 @@ def test_backup_reads_the_variables_of_etcdctl_2_and_3(run, tmp_path, saved, mon
     files = {"CACERT": authority.file, "CERT": client.cert_file, "KEY": client.key_file}
     for name, value in (files | user).items():
         monkeypatch.setenv(f"ETCDCTL_{name}", str(value))
-    with Stub(lambda _: sent(saved.read_bytes()), authority.server_context(ask=True)) as stub:
+    with Stub(
+        lambda _: backup_response(saved.read_bytes()), authority.server_context(ask=True)
+    ) as stub:
         for url in (stub.url, stub.url.replace("//", "//web:w@")):
             assert run("backup", "--endpoint", url, "--out", tmp_path / "y").code == 0
         users = [base64.b64decode(seen.headers["authorization"][6:]) for seen in stub.seen]
@@ -608,7 +612,7 @@ def test_backup_reads_the_variables_of_etcdctl_2_and_3(run, tmp_path, saved, mon
 def test_backup_warns_of_an_unusable_variable(run, tmp_path, saved, monkeypatch, name, warning):
     monkeypatch.setenv(f"ETCDCTL_{name}", "x")
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO()))
-    with Stub(lambda _: sent(saved.read_bytes())) as stub:
+    with Stub(lambda _: backup_response(saved.read_bytes())) as stub:
         ran = run("backup", "--endpoint", stub.url, "--out", tmp_path / "y")
     assert ran.code == 0
     assert ran.err.startswith(f"warning: {warning}")
@@ -617,7 +621,7 @@ def test_backup_warns_of_an_unusable_variable(run, tmp_path, saved, monkeypatch,
 
 @pytest.mark.parametrize("flag", ["--endpoints", "--endpoint", "--peers"])
 def test_a_flag_overrides_the_variables(run, tmp_path, saved, server, monkeypatch, flag):
-    server.act = sends(sent(saved.read_bytes()))
+    server.act = sends(backup_response(saved.read_bytes()))
     monkeypatch.setenv("ETCDCTL_ENDPOINTS", closed_url())
     assert run("backup", flag, server.url, "--out", tmp_path / "y").code == 0
 
@@ -638,14 +642,14 @@ def test_a_flag_overrides_the_variables(run, tmp_path, saved, server, monkeypatc
 def test_backup_accepts_an_endpoint_with_a_path_of_the_api(
     run, tmp_path, saved, server, caplog, path, route, warns
 ):
-    server.act = sends(by_path({f"{route}/v2/admin/backup": sent(saved.read_bytes())}))
+    server.act = sends(by_path({f"{route}/v2/admin/backup": backup_response(saved.read_bytes())}))
     assert run("backup", "--endpoint", server.url + path, "--out", tmp_path / "y").code == 0
     assert (tmp_path / "y").read_bytes() == saved.read_bytes()
     assert (f"no backup below {path}" in caplog.text) == warns
 
 
 def test_the_path_and_the_user_of_a_url_are_used(run, tmp_path, saved, server):
-    server.act = sends(sent(saved.read_bytes()))
+    server.act = sends(backup_response(saved.read_bytes()))
     url = f"http://root:p%40ss@{server.host}/behind/a proxy/"
     assert run("backup", "--endpoint", url, "--out", tmp_path / "y").code == 0
     assert str(server.seen[0]) == "GET /behind/a%20proxy/v2/admin/backup?quorum=true"
@@ -655,45 +659,45 @@ def test_the_path_and_the_user_of_a_url_are_used(run, tmp_path, saved, server):
     assert "p%40ss" not in late.err
 
 
-def test_without_a_quorum_the_hint_saves_what_the_member_has(run, tmp_path, saved, monkeypatch):
+def test_suggested_command_backs_up_without_a_quorum(run, tmp_path, saved, monkeypatch):
     def respond(seen):
         if "quorum" in seen.target:
             return http_response(503, {"message": TIMED_OUT})
-        return sent(saved.read_bytes())
+        return backup_response(saved.read_bytes())
 
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"secret\n")))
     with Stub(respond) as stub:
         failed = run("backup", "-C", stub.url, "-u", "root:secret", "--out", tmp_path / "y z")
         assert "secret" not in failed.err
-        assert run(*hinted(failed)).code == 0
+        assert run(*suggested_command(failed)).code == 0
 
 
-def test_progress_is_for_terminals(run, tmp_path, saved, server, monkeypatch):
-    server.act = sends(sent(saved.read_bytes()))
+def test_progress_is_shown_on_a_terminal(run, tmp_path, saved, server, monkeypatch):
+    server.act = sends(backup_response(saved.read_bytes()))
     monkeypatch.setattr("sys.stderr.isatty", lambda: True)
     shown = run("backup", "--endpoint", server.url, "--out", tmp_path / "y")
     assert "\rreceived 0.0 MiB" in shown.err
 
 
-def test_a_script_sends_the_password(run, tmp_path, server, monkeypatch):
+def test_password_is_read_from_piped_stdin_without_a_prompt(run, tmp_path, server, monkeypatch):
     """Like a nightly cron job, which mails all other output."""
     server.act = responds(401, b'{"message":"no"}')
     for sent_in, user in ((b"secret\nmore\n", b"root:secret"), (b"p\xe4\r\n", b"root:p\xe4")):
         monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(sent_in), "utf-8"))
-        refused = run("backup", "--endpoint", server.url, "--out", tmp_path / "x", "--user", "root")
-        assert refused.out == ""
-        assert refused.err.startswith(f"kvraft: {server.url}: no; ")
+        result = run("backup", "--endpoint", server.url, "--out", tmp_path / "x", "--user", "root")
+        assert result.out == ""
+        assert result.err.startswith(f"kvraft: {server.url}: no; ")
         assert base64.b64decode(server.seen[-1].headers["authorization"][6:]) == user
     for nothing in (io.TextIOWrapper(io.BytesIO()), None):  # /dev/null, closed
         monkeypatch.setattr("sys.stdin", nothing)
-        refused = run("backup", "--endpoint", server.url, "--out", tmp_path / "x", "--user", "root")
-        assert refused.err == "kvraft: cannot read the password for root: standard input is empty\n"
+        result = run("backup", "--endpoint", server.url, "--out", tmp_path / "x", "--user", "root")
+        assert result.err == "kvraft: cannot read the password for root: standard input is empty\n"
 
 
-# --- reading what changes meanwhile ---------------------------------------------------------
+# --- reading files that are in use ----------------------------------------------------------
 
 
-def test_damage_counts_only_if_it_is_found_twice(monkeypatch):
+def test_corruption_is_reported_only_if_found_twice(monkeypatch):
     monkeypatch.setattr(backup, "_RETRY_PAUSE_S", 0.0)
     outcomes = [Corrupt("/a", 1, "moved", ""), 7]
 

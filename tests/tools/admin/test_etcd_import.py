@@ -120,7 +120,7 @@ def test_a_member_serves_what_etcd_listed(run, samples, tmp_path, name):
 
 
 @pytest.mark.ci
-def test_all_members_are_restored_alike(run, samples, tmp_path):
+def test_all_restored_members_have_the_same_cluster_id_and_data(run, samples, tmp_path):
     clusters, digests = set(), set()
     for name, url in URLS.items():
         words = "--name", name, "--initial-cluster", THREE, "--initial-advertise-peer-urls", url
@@ -131,14 +131,14 @@ def test_all_members_are_restored_alike(run, samples, tmp_path):
     assert len(clusters) == len(digests) == 1
 
 
-@pytest.mark.parametrize("damage", [lambda data: flipped(data, 5000), lambda data: b""])
-def test_the_log_replaces_a_corrupt_snapshot(run, samples, tmp_path, damage):
+@pytest.mark.parametrize("corrupt", [lambda data: flipped(data, 5000), lambda data: b""])
+def test_the_log_replaces_a_corrupt_snapshot(run, samples, tmp_path, corrupt):
     copy = shutil.copytree(samples / "2.3-snapshot", tmp_path / "etcd")
     intact = run("verify", copy)
     assert intact.code == 0
     assert re.search(r"last entry +term \d+, index 719\n", intact.out)
     (snapshot,) = copy.rglob("*.snap")
-    snapshot.write_bytes(damage(snapshot.read_bytes()))
+    snapshot.write_bytes(corrupt(snapshot.read_bytes()))
     shown = run("verify", copy)
     assert shown.code == 1
     assert f"corrupt: {snapshot}: " in shown.err
@@ -290,7 +290,9 @@ def test_entries_are_applied_as_in_etcd(restore, tmp_path, requests, index, key)
     ("words", "verb", "keys"),
     [((), "applied", [b"/a", b"/c\n"]), (("--committed-only",), "omitted", [b"/a"])],
 )
-def test_replaced_and_uncommitted_entries(restore, tmp_path, words, verb, keys):
+def test_overwritten_entries_are_dropped_and_uncommitted_ones_reported(
+    restore, tmp_path, words, verb, keys
+):
     first = [entry(1, SET), commit(1), entry(2, write(b"/1/x")), entry(3, write(b"/1/y"))]
     build(tmp_path / "etcd", first, [commit(1), entry(2, write(b"/1/c\n"), term=2)])
     done = restore(*words)
@@ -299,7 +301,7 @@ def test_replaced_and_uncommitted_entries(restore, tmp_path, words, verb, keys):
 
 
 @pytest.mark.parametrize("is_marked", [False, True])
-def test_only_an_adopted_snapshot_counts(run, restore, tmp_path, is_marked):
+def test_only_a_committed_snapshot_is_used(run, restore, tmp_path, is_marked):
     etcd = tmp_path / "etcd"
     received = save_snapshot(etcd, 12, 2, "/1/b", "2100-01-01T05:30:00.00000001+05:30")
     uncommitted = save_snapshot(etcd, 14, 2, "/1/uncommitted")
@@ -318,7 +320,7 @@ def test_only_an_adopted_snapshot_counts(run, restore, tmp_path, is_marked):
     assert re.search(rf"{last}: the log ends .*byte {last.stat().st_size}\)", restore().err)
 
 
-def test_a_backup_with_a_deep_tree(restore, tmp_path):
+def test_keys_beyond_the_depth_limit_are_omitted_with_a_warning(restore, tmp_path):
     mark = save_snapshot(tmp_path / "etcd", 5, 1, "/1" + "/d" * 1200)
     deepest = b"/e" * 128
     build(tmp_path / "etcd", [entry(6, write(b"/1" + deepest)), commit(6), mark])
@@ -328,7 +330,7 @@ def test_a_backup_with_a_deep_tree(restore, tmp_path):
     assert "made by etcdctl backup" in done.err
 
 
-def test_a_directory_from_etcdctl_snapshot_restore(run, tmp_path):
+def test_snapshot_restore_directory_is_not_mistaken_for_a_v2_backup(run, tmp_path):
     build(tmp_path / "etcd", [entry(1), commit(1), save_snapshot(tmp_path / "etcd", 1, 1, "/0/m")])
     shown = run("verify", tmp_path / "etcd").out
     assert "cluster version not set" in shown
@@ -339,7 +341,7 @@ BIG = write(b"/1/big", b"x" * 2000)
 
 
 @pytest.mark.parametrize(
-    ("file", "damage", "error"),
+    ("file", "corrupt", "error"),
     [
         (2, lambda data: data[:-1000], None),
         (2, lambda data: data[:44], None),
@@ -353,10 +355,10 @@ BIG = write(b"/1/big", b"x" * 2000)
         (0, None, "no intact snapshot reaches"),
     ],
 )
-def test_a_torn_end_is_dropped_and_corruption_rejected(restore, tmp_path, file, damage, error):
+def test_a_torn_end_is_dropped_and_corruption_rejected(restore, tmp_path, file, corrupt, error):
     last = [entry(3, write(b"/1/last", b"x" * 2000))]
     path = build(tmp_path / "etcd", log_of(SET), [entry(2, BIG), commit(2)], last)[file]
-    path.write_bytes(damage(path.read_bytes())) if damage else path.unlink()
+    path.write_bytes(corrupt(path.read_bytes())) if corrupt else path.unlink()
     done = restore()
     assert re.search(error or "$", done.err)
     assert done.code == 1 if error else list(done.values) == [b"/a", b"/big"]
@@ -386,7 +388,7 @@ def test_an_invalid_log_is_rejected(restore, tmp_path, records, error):
 
 
 @pytest.mark.parametrize("ttl", ["left", "restart", "drop"])
-def test_overdue_keys(restore, tmp_path, ttl):
+def test_ttl_flag_keeps_restarts_or_drops_overdue_ttls(restore, tmp_path, ttl):
     hour_ns = 3600 * 10**9
     directory = write(b"/1/d", directory=True, expiration_ns=YEAR_2001 + hour_ns)
     build(tmp_path / "etcd", log_of(directory, write(b"/1/d/a"), sync(0)))
@@ -400,7 +402,7 @@ def test_overdue_keys(restore, tmp_path, ttl):
     assert nodes_of(tmp_path / "new")[b"/d"].expiration_ns in expected[ttl]
 
 
-def test_other_layouts_and_mistakes(run, restore, tmp_path):
+def test_other_layouts_are_read_and_usage_errors_explained(run, restore, tmp_path):
     etcd, wal, new = tmp_path / "etcd", tmp_path / "old/wal", tmp_path / "new"
     (etcd / "member/snap").mkdir(parents=True)
     (etcd / "member/snap/db").write_bytes(b"not bbolt")
@@ -457,7 +459,9 @@ def test_no_acknowledged_write_is_lost_when_etcd_is_killed_under_load(run, tmp_p
 
 @pytest.mark.realetcd
 @pytest.mark.etcdctl
-def test_member_changes_a_backup_and_v3_keys(run, tmp_path, tmp_path_factory):
+def test_import_handles_member_changes_backups_and_v3_keys_of_real_etcd(
+    run, tmp_path, tmp_path_factory
+):
     with (
         Cluster((*ETCD, "--snapshot-count", "5"), 1, tmp_path) as old,
         Cluster(KVRAFT_V3, 1, tmp_path_factory.mktemp("kvraft")) as new,

@@ -25,62 +25,62 @@ async def console(size: int, notify: Notify | None = None) -> AsyncIterator[Cons
             await console.close()
 
 
-async def test_a_tour() -> None:
+async def test_fault_commands_act_on_the_cluster_and_report_it() -> None:
     async with console(3) as shell:
         cluster = shell.cluster
 
-        async def say(line: str) -> str:
+        async def run(line: str) -> str:
             return (await shell.execute(line)).text
 
-        assert await say("wait") == "m1 is the leader."
+        assert await run("wait") == "m1 is the leader."
         first = "m1"
-        assert f"{first}  {cluster.url(first)}    leader     term " in await say("status")
-        assert await say("kill") == (f'Killed {first}; "start {first}" restarts it.')
-        assert "stopped" in await say("status")
-        assert "No leader" in await say("status")
+        assert f"{first}  {cluster.url(first)}    leader     term " in await run("status")
+        assert await run("kill") == (f'Killed {first}; "start {first}" restarts it.')
+        assert "stopped" in await run("status")
+        assert "No leader" in await run("status")
         second = await cluster.wait_leader()
-        assert await say(f"start {first}") == f"Restarted {first} at {cluster.url(first)}."
+        assert await run(f"start {first}") == f"Restarted {first} at {cluster.url(first)}."
         await cluster.wait_leader()
-        assert await say(f"stop {first}") == f'Stopped {first}; "start {first}" restarts it.'
-        await say(f"start {first}")
-        assert await say(f"pause {second}") == (f'Paused {second}; "resume {second}" resumes it.')
-        assert f"{second}  {cluster.url(second)}    paused " in await say("status")
-        assert await say("resume") == f"Resumed {second}."
-        assert await say("resume") == "No member was paused."
-        await say("pause m1")
-        await say("pause m2")
-        assert await say("resume") == "Resumed m1, m2."
+        assert await run(f"stop {first}") == f'Stopped {first}; "start {first}" restarts it.'
+        await run(f"start {first}")
+        assert await run(f"pause {second}") == (f'Paused {second}; "resume {second}" resumes it.')
+        assert f"{second}  {cluster.url(second)}    paused " in await run("status")
+        assert await run("resume") == f"Resumed {second}."
+        assert await run("resume") == "No member was paused."
+        await run("pause m1")
+        await run("pause m2")
+        assert await run("resume") == "Resumed m1, m2."
         await cluster.wait_leader()
-        assert await say("partition m1") == (
+        assert await run("partition m1") == (
             'Partitioned: m1 | m2 m3. Clients still reach every member; "heal" reconnects them.'
         )
-        assert (await say("partition m1,m2 m3")).startswith("Partitioned: m1 m2 | m3.")
+        assert (await run("partition m1,m2 m3")).startswith("Partitioned: m1 m2 | m3.")
         await cluster.wait_leader()
-        assert "Partitioned: " in await say("partition")
-        assert await say("heal") == "All members are connected."
+        assert "Partitioned: " in await run("partition")
+        assert await run("heal") == "All members are connected."
         await cluster.wait_leader()
-        assert await say("set /a 1 --ttl 30") == "1"
-        assert await say("advance 30") == "30 seconds have passed for keys with a TTL."
-        assert await say("ls") == "/ is empty."
+        assert await run("set /a 1 --ttl 30") == "1"
+        assert await run("advance 30") == "30 seconds have passed for keys with a TTL."
+        assert await run("ls") == "/ is empty."
 
 
-async def test_observers_take_the_commands_of_members() -> None:
+async def test_member_commands_work_on_observers() -> None:
     async with console(1) as shell:
         cluster = shell.cluster
         await cluster.add_observer()
 
-        async def say(line: str) -> str:
+        async def run(line: str) -> str:
             return (await shell.execute(line)).text
 
         row = f"  o1  {cluster.url('o1'):<24}  "
-        assert (await say("status")).endswith(f"{row}observer   term 2, index 3, follows m1")
-        assert await say("partition o1") == (
+        assert (await run("status")).endswith(f"{row}observer   term 2, index 3, follows m1")
+        assert await run("partition o1") == (
             'Partitioned: o1 | m1. Clients still reach every member; "heal" reconnects them.'
         )
-        assert (await say("status")).endswith("index 3, follows no member")
-        assert await say("heal") == "All members are connected."
-        assert await say("set /a 1") == "1"
-        assert await say("wait") == "m1 is the leader."
+        assert (await run("status")).endswith("index 3, follows no member")
+        assert await run("heal") == "All members are connected."
+        assert await run("set /a 1") == "1"
+        assert await run("wait") == "m1 is the leader."
         status = await shell.execute("status")
         assert status.fields is not None
         assert status.fields["observers"] == [
@@ -93,11 +93,11 @@ async def test_observers_take_the_commands_of_members() -> None:
                 "source": "m1",
             }
         ]
-        assert await say("pause o1") == ('Paused o1; "resume o1" resumes it.')
-        assert (await say("status")).endswith(f"{row}paused     term 2, index 4")
-        assert await say("kill o1") == 'Killed o1; "start o1" restarts it.'
-        assert (await say("status")).endswith(f"{row}stopped")
-        assert await say("start o1") == f"Restarted o1 at {cluster.url('o1')}."
+        assert await run("pause o1") == ('Paused o1; "resume o1" resumes it.')
+        assert (await run("status")).endswith(f"{row}paused     term 2, index 4")
+        assert await run("kill o1") == 'Killed o1; "start o1" restarts it.'
+        assert (await run("status")).endswith(f"{row}stopped")
+        assert await run("start o1") == f"Restarted o1 at {cluster.url('o1')}."
         assert shell.complete("kill ") == ["m1", "o1"]
 
 
@@ -105,7 +105,7 @@ async def test_keys_are_written_read_and_watched(monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr("kvraft.tools.dev.console.TIMEOUT_S", 60.0)
     events: asyncio.Queue[str] = asyncio.Queue()
     async with console(1, events.put) as using, asyncio.timeout(60):
-        for line, answer in (
+        for line, expected in (
             ("watch", "No watch is active."),
             ("watch /a", 'Watching /a recursively; type "watch" to stop.'),
             ("set /a/b 'two words'", "two words"),
@@ -124,7 +124,7 @@ async def test_keys_are_written_read_and_watched(monkeypatch: pytest.MonkeyPatch
             ("set /a b --ttl x", "Invalid TTL 'x': expected a duration such as 500ms"),
             ("set /a 'b", "No closing quotation: set /a 'b"),
         ):
-            assert (await using.execute(line)).text.startswith(answer), line
+            assert (await using.execute(line)).text.startswith(expected), line
         assert [await events.get(), await events.get()] == [
             "[set] /a/b two words",
             "[set] /a/c \\x1b[31m",
@@ -145,7 +145,9 @@ async def test_keys_are_written_read_and_watched(monkeypatch: pytest.MonkeyPatch
         }
 
 
-async def test_no_command_ends_the_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_failing_command_reports_its_error_instead_of_raising(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     async with console(3) as broken:
         cluster = broken.cluster
         async with cluster.client() as client:
@@ -168,7 +170,7 @@ async def test_no_command_ends_the_cluster(monkeypatch: pytest.MonkeyPatch) -> N
         )
 
 
-async def test_words_are_completed() -> None:
+async def test_commands_members_and_keys_are_completed() -> None:
     async with console(2) as typed:
         await typed.execute("set /colours/sky blue")
         await typed.execute("set /size 7")
@@ -187,10 +189,10 @@ async def test_words_are_completed() -> None:
             assert typed.complete(text) == choices, text
 
 
-async def test_what_is_not_understood() -> None:
+async def test_invalid_command_gets_an_explanation() -> None:
     examples = "expected a duration such as 500ms, 30s, 1h30m or 1d"
     async with console(1) as shell:
-        for line, answer in (
+        for line, expected in (
             ("", ""),
             ("   ", ""),
             ("explode", 'Unknown command "explode"; type "help" for a list.'),
@@ -206,7 +208,7 @@ async def test_what_is_not_understood() -> None:
                 "cannot partition: a member is listed twice; put it in only one group",
             ),
         ):
-            assert (await shell.execute(line)).text == answer, line
+            assert (await shell.execute(line)).text == expected, line
 
 
 async def test_help_names_every_command() -> None:

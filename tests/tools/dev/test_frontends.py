@@ -22,7 +22,7 @@ pytestmark = pytest.mark.asyncio
 
 
 class _SlowToKill(AsyncCluster):
-    """Has killed a member long before it says so."""
+    """A cluster whose `kill` returns long after the member has stopped."""
 
     async def kill(self, name: str | None = None) -> str:
         killed = await super().kill(name)
@@ -32,7 +32,7 @@ class _SlowToKill(AsyncCluster):
 
 @asynccontextmanager
 async def typing(cluster: AsyncCluster, out: io.StringIO) -> AsyncIterator[Callable[[str], None]]:
-    """A front whose user types lines; at the end it has been told to quit."""
+    """Run a terminal frontend; yield a function that types a line, and quit on exit."""
     frontend = TerminalFrontend(cluster, Screen(out, {}), None)
     running = asyncio.create_task(frontend.run())
     yield frontend._lines.put_nowait
@@ -50,20 +50,22 @@ async def test_changes_are_printed_after_the_result_of_their_command(
 ) -> None:
     monkeypatch.setattr(frontends, "POLL_S", 0.001)
     out = io.StringIO()
-    async with _SlowToKill(3) as cluster, typing(cluster, out) as say:
-        say("kill")
+    async with _SlowToKill(3) as cluster, typing(cluster, out) as type_line:
+        type_line("kill")
         await shown(out, " is the leader in term ")
     assert out.getvalue().startswith("Killed m1;")
 
 
-async def test_observers_that_find_another_member(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_observer_switching_to_another_member_is_reported(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(frontends, "POLL_S", 0.001)
     out = io.StringIO()
     async with AsyncCluster(3) as cluster:
         await cluster.add_observer()
         source = cluster.source("o1")
-        async with typing(cluster, out) as say:
-            say(f"kill {source}")
+        async with typing(cluster, out) as type_line:
+            type_line(f"kill {source}")
             await shown(out, "o1 follows m")
         assert f"o1 follows {source}" not in out.getvalue()
 
@@ -71,16 +73,16 @@ async def test_observers_that_find_another_member(monkeypatch: pytest.MonkeyPatc
 async def test_a_long_wait_is_explained(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(frontends, "PROGRESS_NOTE_S", 0.005)
     out = Terminal()
-    async with AsyncCluster(3) as cluster, typing(cluster, out) as say:
+    async with AsyncCluster(3) as cluster, typing(cluster, out) as type_line:
         await cluster.kill("m2")
         await cluster.kill("m3")
-        say("wait")
+        type_line("wait")
         await shown(out, 'still running "wait": there is no leader')
         await cluster.restart("m2")
         await shown(out, " is the leader.\n")
 
 
-async def test_a_member_that_ends_by_itself_is_named() -> None:
+async def test_member_that_stops_by_itself_is_reported() -> None:
     out = io.StringIO()
     async with AsyncCluster(3) as cluster, typing(cluster, out):
         async with cluster.client() as client:
@@ -93,7 +95,7 @@ async def test_a_member_that_ends_by_itself_is_named() -> None:
 
 
 @pytest.mark.parametrize(
-    ("given", "answers"),
+    ("given", "responses"),
     [
         (b"", []),
         (b"heal\n\nadvance 1", [{"ok": True}] * 3),
@@ -111,7 +113,7 @@ async def test_a_member_that_ends_by_itself_is_named() -> None:
     ],
 )
 async def test_commands_get_responses_until_the_input_ends(
-    given: bytes, answers: list[object], monkeypatch: pytest.MonkeyPatch
+    given: bytes, responses: list[object], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(frontends, "LINE_MAX_BYTES", 40)
     read, write = os.pipe()
@@ -125,4 +127,4 @@ async def test_commands_get_responses_until_the_input_ends(
             await frontend.close()
     first, *rest = map(json.loads, out.getvalue().splitlines())
     assert (first["leader"], len(first["members"])) == ("m1", 1)
-    assert rest == answers
+    assert rest == responses

@@ -21,7 +21,7 @@ from kvraft.tools.dev.settings import (
 from kvraft.tools.dev.terminal import Screen
 
 
-def test_nothing_and_everything() -> None:
+def test_defaults_and_all_flags_are_parsed() -> None:
     assert parse([]) == DevSettings(None, 2379, None)
     words = ["--nodes", "5", "--client-port=4001", "--data-dir", "here"]
     assert parse(words) == DevSettings(5, 4001, "here")
@@ -47,14 +47,14 @@ def test_nothing_and_everything() -> None:
         (["start"], "start"),
     ],
 )
-def test_wrong_words_are_named(
+def test_invalid_argument_is_named_in_the_error(
     words: list[str], argument: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with pytest.raises(SystemExit, match="^2$"):
         parse(words)
-    told = capsys.readouterr()
-    assert not told.out
-    assert argument in told.err
+    output = capsys.readouterr()
+    assert not output.out
+    assert argument in output.err
 
 
 def test_help_has_examples(
@@ -69,7 +69,7 @@ def test_help_has_examples(
     assert all(len(line) <= 80 for line in shown.splitlines())
 
 
-def test_the_usual_ports() -> None:
+def test_default_client_ports() -> None:
     assert default_ports(2379, 1) == [2379]
     assert default_ports(2379, 4) == [2379, 22379, 32379, 42379]
     assert default_ports(40000, 4) == [40000, 60000, 0, 0]
@@ -89,7 +89,7 @@ def test_a_port_in_use_is_not_free(host: str) -> None:
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("taken", [0, 1, 2, 3])
-async def test_any_port_that_is_taken_is_in_the_way(
+async def test_any_port_in_use_prevents_startup(
     monkeypatch: pytest.MonkeyPatch, taken: int
 ) -> None:
     with closing(socket.create_server(("127.0.0.1", 0))) as other:
@@ -103,7 +103,7 @@ async def test_any_port_that_is_taken_is_in_the_way(
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("flags", [[], ["--enable-v3"]])
-async def test_v3_and_its_line_in_the_banner(flags: list[str]) -> None:
+async def test_enable_v3_sets_the_version_and_adds_a_banner_line(flags: list[str]) -> None:
     settings, out = parse(["--client-port=0", *flags]), io.StringIO()
     cluster = await main.start_cluster(settings)
     try:

@@ -50,7 +50,7 @@ def test_a_typed_command_stays_above_its_result() -> None:
     screen = Screen(out, {})
     screen.prompt()
     screen.show_input("hel", 1)
-    screen.line("m1 leads")  # what is being typed comes again below it
+    screen.line("m1 leads")  # the pending input is redrawn below this line
     screen.echo_command("heal")
     screen.show_input("", 0)
     screen.echo_command("ahead")  # before there was a prompt again
@@ -60,7 +60,7 @@ def test_a_typed_command_stays_above_its_result() -> None:
     )
 
 
-def test_a_file_gets_lines() -> None:
+def test_non_terminal_output_has_no_prompt_or_color() -> None:
     out = io.StringIO()
     screen = Screen(out, {})
     screen.prompt()
@@ -71,7 +71,7 @@ def test_a_file_gets_lines() -> None:
     assert out.getvalue() == "up\n"
 
 
-def test_colour_can_be_declined() -> None:
+def test_no_color_and_dumb_terminal_disable_color() -> None:
     assert Screen(Terminal(), {"NO_COLOR": "1"}).bold("x") == "x"
     out = Terminal()
     screen = Screen(out, {"TERM": "dumb"})
@@ -81,7 +81,7 @@ def test_colour_can_be_declined() -> None:
 
 
 @pytest.mark.parametrize("calls", [1, 3])
-def test_a_closed_screen_is_silent(calls: int) -> None:
+def test_screen_stops_writing_after_a_broken_pipe(calls: int) -> None:
     out = Broken()
     screen = Screen(out, {})
     for _ in range(calls):
@@ -135,7 +135,7 @@ class Typed:
         ("x" + TAB, "x", 1),
     ],
 )
-def test_keys(keys: str, text: str, cursor: int) -> None:
+def test_editing_keys_change_text_and_cursor(keys: str, text: str, cursor: int) -> None:
     typed = Typed()
     typed.editor.feed(keys)
     assert (typed.editor.text, typed.editor.cursor) == (text, cursor)
@@ -149,7 +149,7 @@ def test_a_key_may_arrive_in_pieces() -> None:
     assert typed.lines == ["ab"]
 
 
-def test_history() -> None:
+def test_arrow_keys_browse_a_limited_history() -> None:
     typed = Typed()
     editor = typed.editor
     editor.feed(f"one\ntwo\rtwo\r\r{UP}{UP}")
@@ -165,7 +165,7 @@ def test_history() -> None:
     assert editor.text == "5"
 
 
-def test_several_choices_are_shown_and_an_empty_line_ends() -> None:
+def test_tab_lists_choices_and_ctrl_d_on_an_empty_line_is_eof() -> None:
     typed = Typed()
     typed.editor.feed("st\t\x04")
     assert typed.choices == [["status", "stop", "start"]]
@@ -209,7 +209,7 @@ class Recorder:
 
 
 class Typist:
-    """A terminal and who types at it."""
+    """A pseudo-terminal that the test types into."""
 
     def __init__(self) -> None:
         self.master, slave = pty.openpty()
@@ -247,7 +247,7 @@ async def test_lines_arrive_whole(typist: Typist) -> None:
 
 
 @pytest.mark.asyncio
-async def test_keys_are_taken_as_they_come_and_the_terminal_is_left_as_it_was(
+async def test_raw_mode_delivers_keys_and_restores_terminal_settings(
     typist: Typist,
 ) -> None:
     before = termios.tcgetattr(typist.stdin)
@@ -293,7 +293,7 @@ async def test_nothing_is_read_in_the_background(
 
 
 @pytest.mark.asyncio
-async def test_other_streams_are_left_alone() -> None:
+async def test_non_terminal_stdin_is_not_read() -> None:
     recorder = Recorder(None)
     recorder.keyboard.start()
     read, write = os.pipe()

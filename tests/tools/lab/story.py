@@ -1,4 +1,4 @@
-"""``make story``: a guide from its first line to its last, on five hosts of this machine.
+"""``make story``: an end-to-end scenario on five lab hosts.
 
     python -m tests.tools.lab.story [--kill ROUNDS] [--seed N]
 
@@ -23,7 +23,7 @@ from typing import Final, NamedTuple
 from kvraft.layers.fleet.process.processes import descendants
 from kvraft.tools.lab import control
 
-LIMIT_S: Final = 120.0  # for one step on a busy machine; most take a second
+STEP_TIMEOUT_S: Final = 120.0  # for one step on a busy machine; most take a second
 PAUSE_S: Final = 0.5
 CENTRAL: Final = ("central1", "central2", "central3")
 LAB: Final = (sys.executable, "-m", "kvraft", "lab")
@@ -84,7 +84,7 @@ STORY: Final = (
         "curl -s localhost:2379/metrics | grep -c '^kvraft_observer_following{'",
         "1",
     ),
-    Step("a file there follows a key", "worker1", CONFD, r"red\nblue"),
+    Step("confd there updates a file from a key", "worker1", CONFD, r"red\nblue"),
     Step("all five are a fleet", "worker1", "fleetctl list-machines --no-legend | wc -l", "5"),
     Step("a unit is given to the fleet", "central1", "cd /root; fleetctl start web@1 web@2"),
     Step(
@@ -102,13 +102,13 @@ STORY: Final = (
         "2",
     ),
     Step(
-        "any host tells of them",
+        "any host reports their status",
         "central2",
         "fleetctl status web@1 | grep -o running; fleetctl journal web@2 | grep -o Started;"
         " fleetctl ssh web@1 hostname",
         r"running\nStarted\nworker\d",
     ),
-    Step("a unit of its own kind follows", "central1", "cd /root; fleetctl start ticker"),
+    Step("a unit without a container starts", "central1", "cd /root; fleetctl start ticker"),
     Step(
         "it runs",
         "central2",
@@ -132,13 +132,13 @@ def report(what, begun_s, *, passed):
     )
 
 
-def take(step, host):
+def run_step(step, host):
     """Repeat a step until its output is the expected one."""
     begun_s = time.monotonic()
     while not (
         passed := re.fullmatch(step.expected, output := run(host, step.command)) is not None
     ):
-        if time.monotonic() - begun_s > LIMIT_S:
+        if time.monotonic() - begun_s > STEP_TIMEOUT_S:
             break
         time.sleep(PAUSE_S)
     report(f"{step.what} ({host})", begun_s, passed=passed)
@@ -160,15 +160,15 @@ def failover(message):
     lost = worker_of("ticker", message)
     subprocess.run((*LAB, "kill", lost), check=True)
     while (now := worker_of("ticker", message)) in ("", lost):
-        if time.monotonic() - begun_s > LIMIT_S:
+        if time.monotonic() - begun_s > STEP_TIMEOUT_S:
             break
         time.sleep(PAUSE_S)
     passed = now not in ("", lost)
-    report(f"{lost} dies, and {now or 'nobody'} runs its unit", begun_s, passed=passed)
+    report(f"{lost} dies, and {now or 'no host'} runs its unit", begun_s, passed=passed)
     return passed
 
 
-def spaces(pids):
+def namespaces(pids):
     """The network namespaces of those processes that still run."""
     found = set()
     for pid in pids:
@@ -183,13 +183,13 @@ def traces(own):
     for process in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):
             argv = (process / "cmdline").read_bytes().replace(b"\0", b" ").decode()
-            if "kvraft.tools.lab" in argv or not spaces([int(process.name)]).isdisjoint(own):
+            if "kvraft.tools.lab" in argv or not namespaces([int(process.name)]).isdisjoint(own):
                 found.append(f"process {argv}")
     return found
 
 
 def story(killed, before):
-    """Take all steps; the host `killed` dies `before` one of them, if there is one."""
+    """Run all steps; the host `killed` dies `before` one of them, if there is one."""
     begun_s = time.monotonic()
     started = subprocess.run((*LAB, "up", "--central", "3", "--workers", "2"), check=False)
     passed = started.returncode == 0
@@ -205,9 +205,9 @@ def story(killed, before):
             if host in CENTRAL:
                 run(host, "cat >/root/web@.service", WEB)
                 run(host, "cat >/root/ticker.service", TICKER)
-            passed = take(step, host) and passed
+            passed = run_step(step, host) and passed
         passed = failover(alive) and passed
-        own = spaces(descendants(control.request("lab", "status")["supervisor"])) - spaces(
+        own = namespaces(descendants(control.request("lab", "status")["supervisor"])) - namespaces(
             [os.getpid()]
         )
     ended_s = time.monotonic()

@@ -25,8 +25,8 @@ def directory(tmp_path, monkeypatch):
 
 def test_ps(capsys):
     docker.ps([])
-    head, line = capsys.readouterr().out.splitlines()
-    assert head.split("  ")[0] == "CONTAINER ID"
+    header, line = capsys.readouterr().out.splitlines()
+    assert header.split("  ")[0] == "CONTAINER ID"
     assert line.split() == ["a" * 12, "nginx", '"nginx', '-g"', "Up", "0.0.0.0:80->8/tcp", "web"]
     docker.ps(["-a"])
     assert "Exited (3)" in capsys.readouterr().out
@@ -51,7 +51,7 @@ def test_pull(capsys):
 
 
 @pytest.mark.ci
-def test_nothing_is_done_to_what_is_not_there_or_runs():
+def test_kill_rejects_missing_container_and_rm_rejects_running_one():
     with pytest.raises(CallerError, match="Cannot kill container: No such container: no"):
         docker.kill(["no"])
     with pytest.raises(CallerError, match="the container is running"):
@@ -63,12 +63,12 @@ def test_nothing_is_done_to_what_is_not_there_or_runs():
 @pytest.mark.parametrize(
     ("text", "ports"), [("80", (80, 80)), ("81:80", (81, 80)), ("127.0.0.1:81:80/tcp", (81, 80))]
 )
-def test_ports(text, ports):
+def test_port_mapping_is_parsed(text, ports):
     assert docker._parse_port_mapping(text) == ports
 
 
 def test_options_end_before_the_command(monkeypatch):
-    """Options for docker are ignored, and options behind the image belong to the program."""
+    """Options for docker are ignored, and options after the image belong to the command."""
     seen = []
 
     def connect(container):

@@ -56,7 +56,7 @@ class Lab:
 
 
 def is_served(address, user):
-    """Whether the store at an address answers a user of this machine."""
+    """Whether the store at an address responds to a user of this machine."""
     before = os.geteuid()
     os.seteuid(user)
     try:
@@ -71,7 +71,7 @@ def is_served(address, user):
 
 
 def traces_of(home):
-    """Processes with this home directory, and the folder of a lab without namespaces."""
+    """Processes with this home directory, and the directory of a lab without namespaces."""
     found = [str(path) for path in Path(tempfile.gettempdir()).glob(f"kvraft-lab-*{os.getpid()}")]
     for process in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):
@@ -94,7 +94,7 @@ def lab(request, tmp_path):
         user = AS_NOBODY
         tried = (*user, "env", sys.executable, "-c", "import kvraft")  # like the processes of a lab
         if subprocess.run(tried, check=False).returncode:
-            pytest.skip("these tests are not root's, or nobody else may run this Python")
+            pytest.skip("needs root, and a Python that other users may run")
     yield Lab(environ, user)
     deadline_s = time.monotonic() + 60
     while (left := traces_of(tmp_path)) and time.monotonic() < deadline_s:
@@ -103,13 +103,13 @@ def lab(request, tmp_path):
 
 
 @pytest.mark.parametrize("lab", ["namespaces", "namespaces of a user", "shared"], indirect=True)
-def test_a_host_from_its_start_to_its_end(lab):
+def test_host_lifecycle_from_up_to_down(lab):
     shown = lab.run("up", "--central", "1", "--workers", "0")
     assert "central1  172.17.8.101  ready" in shown.replace("127.17.0", "172.17.8"), shown
     assert "is already running" in lab.run("up")
     owner = 65534 if lab.python[0] == AS_NOBODY[0] else os.getuid()
-    places = re.findall(r"(127\.\S+?)(?:$|:(\d+)|(?= ))", shown, re.MULTILINE)
-    for host, port in places:  # without namespaces the host's own address is another one
+    endpoints = re.findall(r"(127\.\S+?)(?:$|:(\d+)|(?= ))", shown, re.MULTILINE)
+    for host, port in endpoints:  # without namespaces the host's own address is another one
         address = (host, int(port or 2379))
         assert is_served(address, owner)
         if os.getuid() == 0:
@@ -136,13 +136,13 @@ def test_a_host_from_its_start_to_its_end(lab):
     assert "no lab" in lab.run("status")
 
 
-def test_nothing_is_left_if_it_is_killed(lab):
+def test_killed_supervisor_leaves_no_processes(lab):
     lab.run("up", "--central", "1", "--workers", "0")
     os.kill(control.request(lab.name, "status")["supervisor"], signal.SIGKILL)
     assert lab.is_gone()
 
 
-def test_nothing_is_left_if_the_start_is_interrupted(lab, tmp_path):
+def test_interrupted_start_leaves_no_processes(lab, tmp_path):
     with subprocess.Popen(lab.argv("up"), env=lab.environ, stderr=subprocess.PIPE) as starting:
         while not any("kvraft.tools.lab.supervisor" in trace for trace in traces_of(tmp_path)):
             time.sleep(0.05)
@@ -150,15 +150,15 @@ def test_nothing_is_left_if_the_start_is_interrupted(lab, tmp_path):
     assert starting.returncode == 130
 
 
-def test_a_document_with_a_mistake_starts_nothing(lab, tmp_path):
+def test_invalid_cloud_config_starts_no_lab(lab, tmp_path):
     document = tmp_path / "cloud-config.yml"
     document.write_text("#cloud-config\ncoreos:\n  units:\n    - name: a\n      command: launch\n")
     assert "line 5: error: invalid value launch" in lab.run("up", str(document))
     assert "no lab" in lab.run("status")
 
 
-def test_the_place_of_a_lab_that_another_user_has_taken():
-    """Its answers could make `enter` run the other user's programs."""
+def test_control_socket_of_another_user_is_rejected():
+    """Its responses could make `enter` run the other user's programs."""
     name = f"test-{os.getpid()}"
     with control.bind_socket(name) as listening, pytest.MonkeyPatch.context() as patch:
         listening.listen()

@@ -10,7 +10,7 @@ from kvraft.layers.cloudinit.main import validate
 from kvraft.tools.lab import main, plan, programs
 
 
-def test_a_first_word_that_is_no_command(tmp_path, capsys):
+def test_command_defaults_to_up_and_unknown_command_is_rejected(tmp_path, capsys):
     document = tmp_path / "user-data"
     document.touch()
     assert main.parse([]).command == "up"
@@ -22,7 +22,7 @@ def test_a_first_word_that_is_no_command(tmp_path, capsys):
     assert "invalid choice: 'log'" in capsys.readouterr().err
 
 
-def test_what_is_ignored_in_a_document_is_reported(tmp_path, capsys):
+def test_unrecognized_cloud_config_key_is_reported(tmp_path, capsys):
     document = tmp_path / "cloud-config.yml"
     document.write_text("#cloud-config\ncoreos:\n  etcd2:\n    nam: a\n")
     assert main._read_cloud_config(str(document)).startswith("#cloud-config")
@@ -33,7 +33,7 @@ def test_what_is_ignored_in_a_document_is_reported(tmp_path, capsys):
 # --- The hosts of a lab and their documents -------------------------------------------------------
 
 
-def test_hosts_have_names_addresses_and_documents_without_mistakes():
+def test_hosts_get_names_addresses_and_valid_cloud_configs():
     hosts = plan.hosts("10.0.0", 2, 1)
     assert [host[:2] for host in hosts] == [
         ("central1", "10.0.0.101"),
@@ -47,7 +47,7 @@ def test_hosts_have_names_addresses_and_documents_without_mistakes():
     assert not [found for host in hosts for found in validate(host.document)]
 
 
-def test_documents_of_the_user():
+def test_user_cloud_configs_replace_the_defaults():
     both = plan.hosts("10.0.0", 1, 1, "a")
     assert [host.document for host in both] == ["a", "a"]
     assert [host.document for host in plan.hosts("10.0.0", 1, 1, "a", "b")] == ["a", "b"]

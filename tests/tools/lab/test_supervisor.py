@@ -1,4 +1,4 @@
-"""What the supervisor shows of a host."""
+"""The lab supervisor: host states, boot readiness and access from outside."""
 
 import asyncio
 import os
@@ -16,7 +16,7 @@ from kvraft.tools.lab.supervisor import HostProcess
 
 
 class _Plain(Isolation):
-    """No network at all; the first process of a host only says how its boot went."""
+    """No network at all; the first process of a host only reports its boot result."""
 
     network = "127.0.0"
     is_shared = False
@@ -41,7 +41,7 @@ class _Plain(Isolation):
 @pytest.mark.ci
 @pytest.mark.asyncio
 @pytest.mark.parametrize(("problem", "state"), [("", "ready"), ("no disk", "failed")])
-async def test_a_cable_leaves_the_state_of_the_boot(tmp_path, problem, state):
+async def test_reconnected_host_returns_to_its_boot_state(tmp_path, problem, state):
     machine = HostProcess(
         Host("core1", "127.0.0.2", "", is_central=True), "", _Plain(str(tmp_path), problem)
     )
@@ -59,7 +59,7 @@ async def test_a_cable_leaves_the_state_of_the_boot(tmp_path, problem, state):
 # --- The condition for a host to be ready ---------------------------------------------------------
 
 
-def test_a_unit_of_the_users_may_fail(monkeypatch):
+def test_failed_user_unit_is_reported_without_blocking_boot(monkeypatch):
     """A well-known cloud-config starts a container that does not exist."""
     polls = iter(
         [
@@ -86,7 +86,7 @@ OUTSIDE = b'{"clientURLs":["http://127.0.0.1:9"]}'
 
 
 async def member(reader, writer):
-    """Sends the same answer to all requests, in two pieces."""
+    """Sends the same response to all requests, in two pieces."""
     while request := await reader.readuntil(b"\r\n\r\n"):
         writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n" % len(INSIDE) + INSIDE[:20])
         await writer.drain()
@@ -97,8 +97,8 @@ async def member(reader, writer):
 
 
 @pytest.mark.asyncio
-async def test_clients_are_sent_to_ports_outside():
-    """Other answers with such an address are not changed."""
+async def test_member_urls_are_rewritten_to_external_ports():
+    """Other responses with such an address are not changed."""
     with open_netlink() as kernel:
         urls = {b"http://172.17.8.101:2379": b"http://127.0.0.1:9"}
         outside = ExternalAccess(UserGate(os.getuid(), kernel), urls)
@@ -113,8 +113,8 @@ async def test_clients_are_sent_to_ports_outside():
                     (b"/v2/machines?a=b", OUTSIDE),
                 ):
                     writer.write(b"GET %b HTTP/1.1\r\n\r\n" % path)
-                    head = await reader.readuntil(b"\r\n\r\n")
-                    assert b"Content-Length: %d\r\n" % len(body) in head
+                    headers = await reader.readuntil(b"\r\n\r\n")
+                    assert b"Content-Length: %d\r\n" % len(body) in headers
                     assert await reader.readexactly(len(body)) == body
                 writer.write(b"GET / HTTP/1.1\r\nConnection: close\r\n\r\n")
                 assert (await reader.read()).endswith(INSIDE)

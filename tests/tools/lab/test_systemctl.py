@@ -17,7 +17,7 @@ from tests.layers.fleet.process.units import backend_in, service
 
 @pytest.mark.ci
 @pytest.mark.asyncio
-async def test_stop_and_start_return_when_it_is_done(tmp_path):
+async def test_start_and_stop_wait_for_the_unit_and_its_dependencies(tmp_path):
     def slow(directive, text):
         return f"{directive}=/bin/sh -c 'sleep 0.2; echo {text} >>{tmp_path}/said'"
 
@@ -39,13 +39,13 @@ async def test_stop_and_start_return_when_it_is_done(tmp_path):
         assert await manager.is_active("web.service") == 0
         assert await manager.restart("web.service") == 0
         assert output() == ["up", "removed", "up"]
-        assert await manager.is_active("key.service") == 0, "it runs again with what it needs"
+        assert await manager.is_active("key.service") == 0, "it restarts with its dependency"
         assert await manager.stop("web.service") == 0
         assert output() == ["up", "removed", "up", "removed"]
 
 
 @pytest.mark.asyncio
-async def test_what_is_no_service_changes_nothing(tmp_path, monkeypatch, capsys):
+async def test_non_service_unit_is_ignored(tmp_path, monkeypatch, capsys):
     """A well-known cloud-config opens a socket for docker."""
     monkeypatch.setattr(systemctl, "HOST_STATE_DIR", str(tmp_path / "units"))
     monkeypatch.setattr(systemctl, "UNIT_DIRS", (str(tmp_path),))
@@ -62,7 +62,7 @@ async def test_what_is_no_service_changes_nothing(tmp_path, monkeypatch, capsys)
 
 
 @pytest.fixture(autouse=True)
-def folders(tmp_path, monkeypatch):
+def unit_directories(tmp_path, monkeypatch):
     places = tuple(str(tmp_path / name) for name in ("etc", "run"))
     for place in places:
         os.mkdir(place)
@@ -74,7 +74,7 @@ def write(path, text):
     path.write_text(text)
 
 
-def test_a_unit_with_its_drop_ins(tmp_path):
+def test_unit_file_is_merged_with_its_drop_ins(tmp_path):
     write(tmp_path / "run" / "a.service", "[Service]\nExecStart=/bin/run\n")
     write(tmp_path / "etc" / "a.service", "[Service]\nExecStart=/bin/etc\n")
     write(tmp_path / "run" / "a.service.d" / "20-b.conf", "[Service]\nEnvironment=B=1\n")
@@ -92,14 +92,14 @@ def test_instances_have_the_file_of_their_template(tmp_path):
     assert "a@.service" not in systemctl.known_units()
 
 
-def test_settings_for_a_unit_of_the_system(tmp_path):
+def test_drop_in_applies_to_a_builtin_unit(tmp_path):
     write(tmp_path / "run" / "etcd2.service.d" / "20.conf", "[Service]\nEnvironment=ETCD_NAME=a\n")
     file = systemctl.find_unit("etcd2.service")
     assert file.values("Service", "ExecStart") == ["/usr/bin/etcd2"]
     assert file.values("Service", "Environment")[-1] == "ETCD_NAME=a"
 
 
-def test_what_is_masked_or_missing(tmp_path):
+def test_masked_or_missing_unit_is_not_found(tmp_path):
     (tmp_path / "etc" / "fleet.service").symlink_to("/dev/null")
     assert systemctl.unit_text("fleet.service") == ""
     assert systemctl.find_unit("fleet.service") is None
@@ -129,7 +129,7 @@ def environ(tmp_path):
 
 
 @pytest.mark.ci
-def test_one_unit_or_all(environ):
+def test_journalctl_shows_selected_units_or_all(environ):
     for options, output in (
         (["-xe"], b"zero\none\ntwo\n"),
         (["-n", "1", "-u", "a", "-u", "b"], b"two\n"),
@@ -139,7 +139,7 @@ def test_one_unit_or_all(environ):
 
 
 @pytest.mark.ci
-def test_a_reader_that_has_seen_enough(environ):
+def test_journalctl_exits_quietly_on_a_closed_pipe(environ):
     reading, writing = os.pipe()
     os.close(reading)
     ran = subprocess.run(ARGV, env=environ, stdout=writing, stderr=subprocess.PIPE, check=False)
