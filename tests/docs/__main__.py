@@ -1,4 +1,4 @@
-"""`python -m tests.docs [--update] [PAGE ...]`: run the examples, or renew what they show."""
+"""`python -m tests.docs [--update] [PAGE ...]`: run the examples, or update their output."""
 
 from __future__ import annotations
 
@@ -14,9 +14,11 @@ from tests.docs.runner import ROOT, pages, run_page
 
 
 def main() -> int:
-    """Run the pages; the exit code is 1 if one of them shows something else than happens."""
+    """Run the pages; the exit code is 1 if the output on a page differs from the real output."""
     parser = argparse.ArgumentParser(prog="python -m tests.docs", description=__doc__)
-    parser.add_argument("--update", action="store_true", help="show what really happened")
+    parser.add_argument(
+        "--update", action="store_true", help="write the real output into the pages"
+    )
     parser.add_argument("pages", nargs="*", type=Path, metavar="PAGE", help="default: all")
     arguments = parser.parse_args()
     chosen = [path.absolute() for path in arguments.pages] or pages()
@@ -27,7 +29,7 @@ def main() -> int:
     with Playground() as playground:
         for path in chosen:
             start = time.monotonic()
-            report = run_page(path, playground, renew=arguments.update)
+            report = run_page(path, playground, update=arguments.update)
             ran += report.ran
             wrong += len(report.wrong)
             reasons.update(report.left_out)

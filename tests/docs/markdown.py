@@ -3,16 +3,16 @@
 Only fenced and indented blocks are recognized. Instructions for the runner, which readers need not
 see, are comments above a block:
 
-    <!-- not run: REASON -->      it cannot run here
-    <!-- file: NAME -->           it is not run but saved, for later blocks to use
-    <!-- another terminal -->     it watches while the next block runs, and its output comes then
-    <!-- another terminal: does not watch -->    the same for what need not have begun by then
-    <!-- stays -->                it is a server: it has to print what is shown, and goes on
-    <!-- typed there -->          lines that are typed into that server, behind `> `
-    <!-- fails: NAME -->          a program that has to end with this exception
+    <!-- not run: REASON -->      the block cannot run here
+    <!-- file: NAME -->           the block is saved as a file for later blocks
+    <!-- another terminal -->     a watch that prints its output while the next block runs
+    <!-- another terminal: does not watch -->    the same, without waiting for a watch to open
+    <!-- stays -->                a server that must print the output shown, and keeps running
+    <!-- typed there -->          lines that are typed into that server, after `> `
+    <!-- fails: NAME -->          a program that must raise this exception
 
 and for a whole page, before its first block: `<!-- page: not run: REASON -->`, or
-`<!-- page: own servers -->` if it starts what listens at the ports it names.
+`<!-- page: own servers -->` if it starts its own servers on the ports it names.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from typing import Final, NamedTuple
 
 MARKS: Final = ("not run", "file", "another terminal", "stays", "typed there", "fails")
 DOES_NOT_WATCH: Final = "does not watch"
-# Languages of blocks that readers type: these have to run, or to say why not.
+# Languages of blocks that readers type: these must run, or have a `not run` reason.
 RUNNABLE: Final = ("console", "python", "sh")
 
 _FENCE: Final = re.compile(r"^(?P<indent> {0,3})(?P<ticks>`{3,})\s*(?P<language>[\w{}-]*)")
@@ -41,7 +41,7 @@ _LOOKS_TYPED: Final = re.compile(
 class Block:
     """A fenced block; `line` is that of its opening fence, counted from 1.
 
-    `output` is the ```text block right behind a program, which shows what it prints.
+    `output` is the ```text block directly after a Python block, with its output.
     """
 
     line: int
@@ -58,7 +58,7 @@ class Block:
 
 
 class Typed(NamedTuple):
-    """A command in a console block, the lines it is made of, and what it is to print."""
+    """A command in a console block, its source lines, and its expected output."""
 
     command: str
     shown: list[str]
@@ -77,11 +77,11 @@ class Page:
 
 
 class MarkdownError(Exception):
-    """A page that cannot be understood; the text says where."""
+    """A page cannot be parsed; the message names the line."""
 
 
 def parse(text: str) -> Page:
-    """Take a page apart."""
+    """Parse a page into its blocks."""
     page = Page()
     lines = text.split("\n")
     mark, argument = "", ""
@@ -114,7 +114,7 @@ def _end_of_fence(lines: list[str], number: int, ticks: str) -> int:
     for index in range(number, len(lines)):
         if lines[index].strip() == ticks:
             return index + 1
-    raise MarkdownError(f"line {number}: this block has no end")
+    raise MarkdownError(f"line {number}: this block has no closing fence")
 
 
 def _append(page: Page, block: Block, lines: list[str]) -> None:
@@ -130,7 +130,7 @@ def _append(page: Page, block: Block, lines: list[str]) -> None:
 
 
 def typed(block: Block, prompt: str = "$ ") -> list[Typed]:
-    """The commands of a console block: `$ ` begins one, `> ` goes on with it."""
+    """The commands of a console block: `$ ` begins one, `> ` continues it."""
     commands: list[Typed] = []
     for number, line in enumerate(block.text, block.first_text_line):
         if line.startswith(prompt):
@@ -145,7 +145,7 @@ def typed(block: Block, prompt: str = "$ ") -> list[Typed]:
     return commands
 
 
-# Patterns of equal words, in this order, with the word that replaces them.
+# Patterns of output that varies between runs, with their placeholders; applied in this order.
 VARYING: Final = tuple(
     (re.compile(pattern), name)
     for pattern, name in (
@@ -169,7 +169,7 @@ VARYING: Final = tuple(
         (r"\b\d+(?:\.\d+)?(?: ?(?:ms|µs|us)| ?s(?:econds)?)\b", "<duration>"),
         (r"/tmp/[\w.-]+", "<directory>"),
         (r"\bisLeader=(?:true|false)\b", "isLeader=<yes or no>"),
-        # of `kvraft dev`: the columns are as wide as the ports, and chance decides who leads next
+        # of `kvraft dev`: the columns are as wide as the ports, and the next leader is random
         (r"^(\s*m\d  http://\S+) +(\w+) +term \d+, index \d+", r"\1 \2"),
         (r"^m\d is the leader in term \d+", "<member> leads"),
     )
@@ -180,7 +180,7 @@ _PROGRESS_NOTE: Final = re.compile(r'\S+: waiting to be scheduled|still running 
 
 
 def plain(line: str) -> str:
-    """A line with what varies replaced by its kind; spaces at the end do not count."""
+    """Replace the varying parts of a line by placeholders, and strip trailing spaces."""
     for pattern, name in VARYING:
         line = pattern.sub(name, line)
     return line.rstrip()

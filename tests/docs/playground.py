@@ -52,7 +52,7 @@ class Ports:
         return [_ADDRESS.sub(back, line) for line in lines]
 
     def learn(self, expected: Iterable[str], actual: Iterable[str]) -> None:
-        """Take over the ports that a server chose: it prints them where the page shows others."""
+        """Map the ports shown on the page to those that a server chose and printed."""
         shown = [int(port) for _, port in _ADDRESS.findall("\n".join(expected))]
         chosen = [int(port) for _, port in _ADDRESS.findall("\n".join(actual))]
         if len(shown) <= len(chosen):  # the page may show less

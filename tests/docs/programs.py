@@ -1,4 +1,4 @@
-"""Runs the Python blocks of a page, one after the other in one name space.
+"""Runs the Python blocks of a page, one after the other in one namespace.
 
 A block may be a complete program, or use `await` at its top as `python -m asyncio` allows; all of a
 page's blocks share one event loop, as they would there.
@@ -30,7 +30,7 @@ class Programs:
         """Run a block that begins at a line of the page.
 
         Returns the name of the exception that ended it (empty: none), and what it printed,
-        with the traceback behind it in that case.
+        followed by the traceback in that case.
         """
         printed = io.StringIO()
         ended_by = ""
@@ -57,6 +57,6 @@ class Programs:
             exec(code, self._names)
 
     def close(self) -> None:
-        """End what the blocks have left running."""
+        """Cancel the tasks that the blocks left running."""
         self._names.clear()
         self._runner.close()

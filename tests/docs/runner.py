@@ -21,22 +21,22 @@ from tests.docs.programs import Programs
 from tests.docs.shell import Screen, Shell, ShellError, Terminal
 
 ROOT: Final = Path(__file__).parent.parent.parent
-PAGES_ROOT = ROOT  # what the names of pages are relative to
+PAGES_ROOT = ROOT  # page names are relative to this directory
 COMMAND_TIMEOUT_S: Final = 180.0
-STARTED_TIMEOUT_S: Final = 30.0  # a server has to show what the page says, a watch to be there
-PRINTED_TIMEOUT_S: Final = 20.0  # output of another terminal, or of what goes on in the background
-BEGUN_S: Final = 5.0  # what is left in the background may go on for good
+STARTED_TIMEOUT_S: Final = 30.0  # for a server's startup output, or for a watch to open
+PRINTED_TIMEOUT_S: Final = 20.0  # for the output of another terminal or a background job
+BACKGROUND_TIMEOUT_S: Final = 5.0  # short, because a background job may never exit
 POLL_S: Final = 0.01
 
 
 @dataclass
 class Report:
-    """The outcome of a page's blocks; `replaced` are new lines for a run of old ones."""
+    """The outcome of a page's blocks; `replaced` are the edits that `--update` makes."""
 
     ran: int = 0
     left_out: list[str] = field(default_factory=list)
     wrong: list[str] = field(default_factory=list)
-    # first line (from 0), line after the last, what should stand there
+    # first line (from 0), line after the last, the replacement lines
     replaced: list[tuple[int, int, list[str]]] = field(default_factory=list)
 
 
@@ -47,8 +47,8 @@ def pages() -> list[Path]:
     return [ROOT / "README.md", ROOT / "jepsen_like" / "README.md", *sorted(found)]
 
 
-def run_page(path: Path, playground: Playground, *, renew: bool = False) -> Report:
-    """Run a page; with `renew`, its lines are replaced by what really happened."""
+def run_page(path: Path, playground: Playground, *, update: bool = False) -> Report:
+    """Run a page; with `update`, replace the output that it shows by the real output."""
     text = path.read_text("utf-8")
     page = markdown.parse(text)
     report = Report()
@@ -67,7 +67,7 @@ def run_page(path: Path, playground: Playground, *, renew: bool = False) -> Repo
                 run.close()
     else:
         _count_left_out(page, report)
-    if renew and report.replaced:
+    if update and report.replaced:
         path.write_text(_rewritten(text, report), "utf-8")
     return report
 
@@ -91,7 +91,7 @@ def _rewritten(text: str, report: Report) -> str:
 
 
 def _wrap_kvraftctl(directory: Path) -> None:
-    """Have kvraftctl wait for longer than a second: passwords take time on a busy machine."""
+    """Raise kvraftctl's timeouts: password hashing is slow on a busy machine."""
     directory.mkdir()
     program = directory / "kvraftctl"
     real = Path(sys.executable).with_name("kvraftctl")
@@ -110,7 +110,7 @@ class _Pending:
 
 @dataclass
 class _Waiting:
-    """A block in another terminal; `watchers` were there before it began."""
+    """A block in another terminal; `watchers` is the number of watches before it started."""
 
     shell: Shell
     pending: _Pending
@@ -118,7 +118,7 @@ class _Waiting:
 
 
 class _Run:
-    """One page on its way."""
+    """The state of one running page."""
 
     def __init__(self, path: Path, directory: Path, ports: Ports, report: Report) -> None:
         self._path = path
@@ -131,13 +131,13 @@ class _Run:
         self._left: list[Shell] = []
         self._waiting: list[_Waiting] = []
         self._background: list[_Pending] = []
-        # A person's terminal shows no progress of such short transfers, a pipe does.
+        # curl prints a progress meter when it writes to a pipe, but not on a reader's terminal.
         (directory / ".curlrc").write_text("silent\nshow-error\n")
         self._wrappers = directory / ".patient"
         _wrap_kvraftctl(self._wrappers)
 
     def close(self) -> None:
-        """End everything the page has started."""
+        """Stop everything the page has started."""
         if self._programs is not None:
             self._programs.close()
         for shell in (self._shell, *self._left, *(waiting.shell for waiting in self._waiting)):
@@ -147,7 +147,7 @@ class _Run:
             server.close()
 
     def block(self, page: Page, block: Block) -> None:
-        """One block, in the way that its mark asks for."""
+        """Run one block according to its mark."""
         if block.mark == "file":
             text = self._ports.to_real("\n".join(block.text) + "\n")
             target = self._directory / block.argument
@@ -175,9 +175,9 @@ class _Run:
         self._finish_waiting()
 
     def finish(self) -> None:
-        """Look at what has not been looked at when the page is over."""
+        """Check the output that is still pending at the end of the page."""
         self._finish_waiting()
-        self._settle()
+        self._check_background()
 
     # --- shells ---------------------------------------------------------------------------
 
@@ -209,9 +209,9 @@ class _Run:
             ended = self._run_in(self._shell, typed.command, line + 1)
             line += len(typed.shown)
             if ended is not None:
-                self._look_at(_Pending(line, typed, ended[1]))
+                self._check_output(_Pending(line, typed, ended[1]))
             line += len(typed.expected)
-        self._settle()
+        self._check_background()
 
     def _script(self, shell: Shell, block: Block) -> None:
         ended = self._run_in(shell, "\n".join(block.text), block.line)
@@ -221,7 +221,7 @@ class _Run:
         if status != 0:
             printed = "\n".join(self._printed(screen))
             self._fail(block.line, f"exit code {status}\n{printed}")
-        _until(lambda: _is_over(screen), BEGUN_S)
+        _until(lambda: _is_finished(screen), BACKGROUND_TIMEOUT_S)
 
     def _run_in(self, shell: Shell, command: str, line: int) -> tuple[int, Screen] | None:
         try:
@@ -232,31 +232,31 @@ class _Run:
             self._shell = self._new_shell()
             return None
 
-    def _look_at(self, pending: _Pending) -> None:
-        """Compare what a command has printed, now if nothing more can come, or at the end."""
-        if not _is_over(pending.screen):
+    def _check_output(self, pending: _Pending) -> None:
+        """Compare a command's output: now if it is complete, otherwise at the end of the block."""
+        if not _is_finished(pending.screen):
             self._background.append(pending)
-            self._await(pending, BEGUN_S)
+            self._await(pending, BACKGROUND_TIMEOUT_S)
             return
         self._compare(pending.line, pending.typed, self._printed(pending.screen))
 
-    def _settle(self) -> None:
-        """Compare what goes on in the background; what is still there then is compared again."""
-        going_on = []
+    def _check_background(self) -> None:
+        """Compare the output of background jobs; those still running are compared again later."""
+        still_running = []
         for pending in self._background:
             self._await(pending, PRINTED_TIMEOUT_S)
-            over = _is_over(pending.screen)
-            right = self._compare(pending.line, pending.typed, self._printed(pending.screen))
-            if right and not over:
-                going_on.append(pending)
-        self._background = going_on
+            finished = _is_finished(pending.screen)
+            matches = self._compare(pending.line, pending.typed, self._printed(pending.screen))
+            if matches and not finished:
+                still_running.append(pending)
+        self._background = still_running
 
     def _await(self, pending: _Pending, timeout_s: float) -> None:
         """Wait until a command has printed what the page shows, or can print nothing more."""
 
         def shown() -> bool:
-            over = _is_over(pending.screen)
-            return over or same(pending.typed.expected, self._printed(pending.screen))
+            finished = _is_finished(pending.screen)
+            return finished or same(pending.typed.expected, self._printed(pending.screen))
 
         _until(shown, timeout_s)
 
@@ -266,7 +266,7 @@ class _Run:
     # --- other terminals ------------------------------------------------------------------
 
     def _begin(self, block: Block) -> None:
-        """Start what another terminal shows, and wait until it watches."""
+        """Start a command in another terminal, and wait until its watch is open."""
         watchers = self._watchers()
         shell = self._new_shell()
         (typed,) = markdown.typed(block)
@@ -291,7 +291,7 @@ class _Run:
         return total
 
     def _finish_waiting(self) -> None:
-        """Look at the other terminals, and close them."""
+        """Check the output of the other terminals, and close them."""
         for waiting in self._waiting:
             pending = waiting.pending
             self._await(pending, PRINTED_TIMEOUT_S)
@@ -308,11 +308,11 @@ class _Run:
         return same(expected, self._ports.to_documented(server.peek()))
 
     def _serve(self, block: Block) -> None:
-        """Start a server: its block shows what it prints when it is there."""
+        """Start a server: its block shows its startup output."""
         (typed,) = markdown.typed(block)
         command = self._ports.to_real(typed.command)
         if re.search(r"\bkvraft dev\b(?!.*--client-port)", command):
-            command += " --client-port 0"  # somebody else may have the usual ones
+            command += " --client-port 0"  # the default ports may be in use
         server = Terminal(self._directory, self._environment(), command)
         self._servers.append(server)
 
@@ -324,7 +324,7 @@ class _Run:
         _until(shown, STARTED_TIMEOUT_S)
         printed = self._ports.to_documented(server.output())
         self._compare(block.line + len(typed.shown), typed, printed)
-        if self._shell is not None:  # the endpoint may be another one now
+        if self._shell is not None:  # the endpoint may have changed
             self._left.append(self._shell)
             self._shell = None
 
@@ -363,7 +363,7 @@ class _Run:
             self._fail(block.line, "prints what the page does not show:\n" + "\n".join(printed))
             self._report.replaced.append((end, end, ["", "```text", *printed, "```"]))
 
-    # --- what came of it ------------------------------------------------------------------
+    # --- results --------------------------------------------------------------------------
 
     def _compare(self, line: int, typed: Typed, printed: list[str]) -> bool:
         if same(typed.expected, printed):
@@ -373,7 +373,7 @@ class _Run:
         self._fail(
             line,
             "\n".join(
-                [*typed.shown, "--- the page shows", *typed.expected, "--- printed was", *printed]
+                [*typed.shown, "--- the page shows", *typed.expected, "--- actual output", *printed]
             ),
         )
         return False
@@ -382,14 +382,14 @@ class _Run:
         self._report.wrong.append(f"{self._path.relative_to(PAGES_ROOT)}:{line}: {what}")
 
 
-def _is_over(screen: Screen) -> bool:
-    """The command has ended, and all that it has started."""
+def _is_finished(screen: Screen) -> bool:
+    """Whether the command and all of its background jobs have exited."""
     screen.lines()
     return screen.closed
 
 
 def _until(condition: Callable[[], bool], timeout_s: float) -> bool:
-    """Wait until it is so; whether it has become so in time."""
+    """Wait for the condition; return whether it became true before the timeout."""
     deadline = time.monotonic() + timeout_s
     while not condition():
         if time.monotonic() >= deadline:

@@ -20,35 +20,35 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-# Reads commands from descriptor 3, each behind the name of its screen and both ended by a zero
-# byte, and reports their ends on 4.
+# Reads commands from descriptor 3, each preceded by the name of its screen; both are
+# NUL-terminated. Writes each exit code to descriptor 4.
 _LOOP: Final = """
 while IFS= read -r -d '' screen <&3 && IFS= read -r -d '' command <&3; do
   eval "$command" </dev/null >"$screen" 2>&1 3<&- 4>&-
   printf '%s\\n' "$?" >&4
 done
 """
-# The size of a screen that is not read for a while.
+# The pipe buffer of a screen, which may not be read for a while.
 _SCREEN_BYTES: Final = 1 << 18
 _READ_BYTES: Final = 65536
 STOP_TIMEOUT_S: Final = 3.0
 
 
 class ShellError(Exception):
-    """A command that did not end in time."""
+    """A command that did not exit in time."""
 
 
 class Screen:
-    """What one command prints, with all that it has started."""
+    """The output of one command and its background jobs."""
 
     def __init__(self) -> None:
         self._read, self._write = os.pipe()
-        with contextlib.suppress(PermissionError):  # more than one user may have: it stays small
+        with contextlib.suppress(PermissionError):  # over the user's limit: keep the default
             fcntl.fcntl(self._write, fcntl.F_SETPIPE_SZ, _SCREEN_BYTES)
         os.set_blocking(self._read, False)
         self._text = b""
         self.closed = False
-        """Whether nothing more can come: nobody is left who could write."""
+        """Whether the output is complete: all writers have closed the pipe."""
 
     @property
     def name(self) -> str:
@@ -60,7 +60,7 @@ class Screen:
         return self._read
 
     def leave(self) -> None:
-        """The command has ended: only what it has left in the background still writes."""
+        """Close our write end after the command exits; only background jobs still write."""
         if self._write >= 0:
             os.close(self._write)
             self._write = -1
@@ -80,7 +80,7 @@ class Screen:
         return lines[:-1] if lines[-1] == "" else lines
 
     def close(self) -> None:
-        """Look at it no more."""
+        """Close both ends of the pipe."""
         self.leave()
         if not self.closed:
             self.closed = True
@@ -111,18 +111,18 @@ class Shell:
         self._screens: list[Screen] = []
 
     def begin(self, command: str) -> Screen:
-        """Give a command to the shell, without waiting for its end."""
+        """Start a command without waiting for it to exit."""
         screen = Screen()
         self._screens.append(screen)
         os.write(self._commands, f"{screen.name}\0{command}\0".encode())
         return screen
 
     def run(self, command: str, timeout_s: float) -> tuple[int, Screen]:
-        """Run a command to its end; its exit code, and what it printed."""
+        """Run a command; return its exit code and its output."""
         screen = self.begin(command)
         status = self.ended(timeout_s)
         if status is None:
-            raise ShellError(f"no end within {timeout_s:g} s: {command}")
+            raise ShellError(f"did not exit within {timeout_s:g} s: {command}")
         return status, screen
 
     def ended(self, timeout_s: float = 0.0) -> int | None:
@@ -148,7 +148,7 @@ class Shell:
         return int(status)
 
     def close(self) -> None:
-        """End the shell and everything that was started in it."""
+        """Stop the shell and everything that was started in it."""
         for number in (signal.SIGTERM, signal.SIGKILL):
             try:
                 os.killpg(self._process.pid, number)
@@ -198,13 +198,13 @@ class Terminal:
         return self._text.decode("utf-8", "replace").split("\n")[:-1]
 
     def output(self) -> list[str]:
-        """The same, taking note of it."""
+        """Like `peek`, but consume the lines."""
         lines = self.peek()
         self._text = self._text[self._text.rfind(b"\n") + 1 :]
         return lines
 
     def close(self) -> None:
-        """End the command as Ctrl-C would, or harder."""
+        """Stop the command with SIGINT, then SIGTERM, then SIGKILL."""
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGKILL):
             if self._process.poll() is not None:
                 break

@@ -32,38 +32,38 @@ esac
 
 @pytest.fixture
 def machine() -> Iterator[Path]:
-    """A root directory that everybody can enter, with a program in its place."""
+    """A root directory that any user can enter, with the stand-in installed."""
     with tempfile.TemporaryDirectory(prefix="kvraft-cron-") as name:
-        place = Path(name)
-        place.chmod(0o755)
-        program = place / "opt" / "kvraft" / "bin" / "kvraft"
+        root = Path(name)
+        root.chmod(0o755)
+        program = root / "opt" / "kvraft" / "bin" / "kvraft"
         program.parent.mkdir(parents=True)
         program.write_text(PROGRAM)
         program.chmod(0o755)
-        yield place
+        yield root
 
 
-def test_the_nightly_backup(machine: Path) -> None:
+def test_nightly_backup_job_saves_silently_and_deletes_old_backups(machine: Path) -> None:
     text = PAGE.read_text("utf-8")
     (line,) = CRONTAB.finditer(text)
     user, command = line["user"], line["command"].replace(r"\%", "%")
     directory = MAKE_DIRECTORY.findall(text)[0]
     if os.geteuid() != 0:  # only root can become another user
         directory, user = directory.replace(f"-o {user}", ""), getpass.getuser()
-    there = re.compile(r"(?<![\w.])/(?=opt/|backup\b)")
+    absolute_paths = re.compile(r"(?<![\w.])/(?=opt/|backup\b)")
 
-    subprocess.run(["sh", "-c", there.sub(f"{machine}/", directory)], check=True)
+    subprocess.run(["sh", "-c", absolute_paths.sub(f"{machine}/", directory)], check=True)
     backups = machine / "backup"
     for age_days in (20, 2):
         old = backups / f"kvraft-{age_days}.backup"
         old.touch()
         os.utime(old, (time.time() - age_days * 86400,) * 2)
-    who = pwd.getpwnam(user)
+    account = pwd.getpwnam(user)
     done = subprocess.run(
-        ["sh", "-c", there.sub(f"{machine}/", command)],
+        ["sh", "-c", absolute_paths.sub(f"{machine}/", command)],
         cwd=machine,
-        user=who.pw_uid,
-        group=who.pw_gid,
+        user=account.pw_uid,
+        group=account.pw_gid,
         extra_groups=[] if os.geteuid() == 0 else None,
         capture_output=True,
         text=True,

@@ -20,7 +20,7 @@ from tests.docs import markdown
 from tests.docs.playground import Playground
 from tests.docs.runner import ROOT, pages, run_page
 
-# Languages of blocks that are only shown: drawings, answers, files of other programs.
+# Languages of blocks that are only shown: diagrams, responses, files of other programs.
 SHOWN_ONLY: Final = ("", "text", "json", "yaml", "ini", "dockerfile", "http", "{toctree}")
 DIRECTIVES: Final = ("{eval-rst}", "{include}", "{toctree}")
 # Pages with programs that start whole machines.
@@ -48,21 +48,21 @@ def test_examples_do_what_the_page_shows(page: Path, playground: Playground) -> 
 
 
 @pytest.mark.parametrize("page", pages(), ids=lambda page: str(page.relative_to(ROOT)))
-def test_blocks_are_run_or_say_why_not(page: Path) -> None:
+def test_blocks_are_runnable_or_have_a_skip_reason(page: Path) -> None:
     known = (*markdown.RUNNABLE, *SHOWN_ONLY, *DIRECTIVES)
     wrong = []
     parsed = markdown.parse(page.read_text("utf-8"))
     for block in parsed.blocks:
         if block.language not in known and block.mark != "file":
-            wrong.append(f"{page.name}:{block.line}: ```{block.language} is none of {known}")
+            wrong.append(f"{page.name}:{block.line}: ```{block.language} is not one of {known}")
         if block.mark == "not run" and not block.argument:
             wrong.append(f"{page.name}:{block.line}: no reason given")
     for line, command in parsed.unfenced.items():
-        wrong.append(f"{page.name}:{line}: commands belong into a fenced block: {command}")
+        wrong.append(f"{page.name}:{line}: commands belong in a fenced block: {command}")
     assert not wrong, "\n".join(wrong)
 
 
-def test_files_are_named_where_they_are_shown() -> None:
+def test_file_blocks_are_named_in_the_preceding_text() -> None:
     """Readers of the built page see no comments, and have to save files under these names."""
     nameless = []
     for page in pages():
@@ -78,17 +78,17 @@ def test_files_are_named_where_they_are_shown() -> None:
 
 
 @pytest.mark.parametrize("name", TYPED_IN)
-def test_programs_can_be_typed_in_line_by_line(name: str) -> None:
+def test_python_examples_can_be_typed_into_the_repl(name: str) -> None:
     """Before Python 3.13 an empty line ends a function there, and nothing else does."""
-    take = codeop.CommandCompiler()
-    take.compiler.flags |= ast.PyCF_ALLOW_TOP_LEVEL_AWAIT
+    compile_command = codeop.CommandCompiler()
+    compile_command.compiler.flags |= ast.PyCF_ALLOW_TOP_LEVEL_AWAIT
     for block in markdown.parse((ROOT / "docs" / name).read_text("utf-8")).blocks:
         if block.language != "python" or any("asyncio.run(" in line for line in block.text):
             continue  # whole programs are run from files
         lines: list[str] = []
         for line in [*block.text, ""]:
             lines.append(line)
-            if take("\n".join(lines), f"{name}:{block.line}", "single") is not None:
+            if compile_command("\n".join(lines), f"{name}:{block.line}", "single") is not None:
                 lines.clear()
         assert not lines, f"{name}:{block.line} has no end"
 
@@ -106,7 +106,7 @@ def anchors(path: Path) -> set[str]:
 
 
 @pytest.mark.parametrize("page", sorted(set(PAGES)), ids=lambda p: str(p.relative_to(ROOT)))
-def test_links_lead_somewhere(page: Path) -> None:
+def test_relative_links_and_anchors_exist(page: Path) -> None:
     """On GitHub, where pages are read as files."""
     text = _FENCED.sub("", page.read_text("utf-8"))
     for target, anchor in _LINK.findall(text):
@@ -119,7 +119,7 @@ def test_links_lead_somewhere(page: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(600)  # a minute of computing, on a machine that may have others to do
+@pytest.mark.timeout(600)  # a minute of computing, longer on a busy machine
 def test_the_manual_builds_without_warnings(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "sphinx", "-q", "-W", "--keep-going", "-c", "docs"]
     done = subprocess.run(

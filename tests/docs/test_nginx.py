@@ -58,7 +58,7 @@ def run(path, check_cmd, values):
     Updater(store, None, Commands(), RunSettings()).make(group, read_group(store, group)[0])
 
 
-def test_a_complete_configuration(address):
+def test_nginx_check_guards_a_complete_configuration(address):
     path = "confd/conf.d/nginx.toml"
     (check,) = re.findall(r"check_cmd = .* # (.*)", Path(path).read_text())
     run(path, check, {"/sinatra/port": address, "/sinatra/a/address": "127.0.0.1:4567"})
@@ -67,7 +67,7 @@ def test_a_complete_configuration(address):
     assert "server 127.0.0.1:4567;" in Path("nginx.conf").read_text()
 
 
-def test_an_included_file(address):
+def test_nginx_check_guards_an_included_file(address):
     block = Path("included-check.toml").read_text()
     template = Path("web/templates/site.conf.j2")
     template.write_text(template.read_text().replace("server {", f"server {{ listen {address};"))

@@ -22,9 +22,9 @@ def run(directory: Path, text: str) -> tuple[list[str], str]:
     path.write_text(PAGE_MARK + text)
     with Playground() as playground, pytest.MonkeyPatch.context() as patch:
         patch.setattr(runner, "PAGES_ROOT", directory)
-        patch.setattr(runner, "BEGUN_S", 0.0)
+        patch.setattr(runner, "BACKGROUND_TIMEOUT_S", 0.0)
         patch.setattr(runner, "STARTED_TIMEOUT_S", 0.0)
-        report = runner.run_page(path, playground, renew=True)
+        report = runner.run_page(path, playground, update=True)
     return report.wrong, path.read_text().removeprefix(PAGE_MARK)
 
 
@@ -39,7 +39,7 @@ def run(directory: Path, text: str) -> tuple[list[str], str]:
         ),
         (
             f"```console\n$ mkfifo pipe; {LATE}\n```\n\n```console\n$ echo now > pipe; wait\n```\n",
-            "printed was\nlate",
+            "actual output\nlate",
         ),
     ],
     ids=["command", "program", "background", "background after its block"],
@@ -85,7 +85,7 @@ def test_different_output_is_not_the_same(expected: list[str], actual: list[str]
     assert not same(expected, actual)
 
 
-def test_no_block_escapes_the_parser() -> None:
+def test_unfenced_mismarked_and_malformed_blocks_are_detected() -> None:
     assert parse("Text.\n\n    kvraftctl get /a\n").unfenced == {3: "kvraftctl get /a"}
     (block,) = parse("<!-- not run: no wings -->\nText.\n```sh\nfly\n```\n").blocks
     assert not block.mark, "a mark applies only to the block right after it"
