@@ -12,11 +12,11 @@ import urllib.parse
 
 ROOT_PASSWORD = "correct horse"
 HIDDEN = ("/_secret", "/dir/_hidden")
-SOON_GONE = "/soon"
+SHORT_TTL_KEY = "/soon"
 """A key that had an hour to live when the data was made."""
 
 
-def ask(url, method, path, form=None, document=None, token=""):
+def request(url, method, path, form=None, document=None, token=""):
     """Send a request as root, or with a v3 token; returns the response's JSON, or None."""
     target = urllib.parse.urlsplit(url)
     credentials = base64.b64encode(f"root:{ROOT_PASSWORD}".encode()).decode()
@@ -31,11 +31,11 @@ def ask(url, method, path, form=None, document=None, token=""):
     connection = http.client.HTTPConnection(target.hostname, target.port, timeout=30)
     try:
         connection.request(method, path, body, headers)
-        answer = connection.getresponse()
-        text = answer.read()
+        response = connection.getresponse()
+        text = response.read()
     finally:
         connection.close()
-    assert answer.status < 300, f"{method} {path}: {answer.status} {text!r}"
+    assert response.status < 300, f"{method} {path}: {response.status} {text!r}"
     return json.loads(text) if text else None
 
 
@@ -44,22 +44,22 @@ def contents(url):
     listed = "?recursive=true&sorted=true&quorum=true"
     nodes = {}
     for path in ("/", *HIDDEN):
-        _collect(ask(url, "GET", f"/v2/keys{path}{listed}")["node"], nodes)
+        _collect(request(url, "GET", f"/v2/keys{path}{listed}")["node"], nodes)
     return {
         "nodes": nodes,
-        "users": ask(url, "GET", "/v2/auth/users"),
-        "roles": ask(url, "GET", "/v2/auth/roles"),
-        "auth": ask(url, "GET", "/v2/auth/enable"),
+        "users": request(url, "GET", "/v2/auth/users"),
+        "roles": request(url, "GET", "/v2/auth/roles"),
+        "auth": request(url, "GET", "/v2/auth/enable"),
     }
 
 
 def _collect(node, found):
     children = node.pop("nodes", ())
-    # time goes on: what is left of it differs between any two answers
+    # the remaining TTL differs between any two responses
     node["ttl"] = "ttl" in node
     node.pop("expiration", None)
     path = node.pop("key", "/")
-    if path != SOON_GONE:
+    if path != SHORT_TTL_KEY:
         found[path] = node
     for child in children:
         _collect(child, found)

@@ -28,7 +28,7 @@ import kvraft
 HERE = Path(__file__).parent
 sys.path.insert(0, str(HERE))
 
-from contents import HIDDEN, ROOT_PASSWORD, SOON_GONE, ask, contents  # noqa: E402
+from contents import HIDDEN, ROOT_PASSWORD, SHORT_TTL_KEY, contents, request  # noqa: E402
 from counter import Counter  # noqa: E402
 
 # Segments are cut after 16 KiB instead of 64 MiB.
@@ -47,14 +47,14 @@ def fill(url):
     """Keys of all kinds, changed in all ways."""
 
     def put(key, value=b"", method="PUT", **more):
-        return ask(url, method, "/v2/keys" + key, {"value": value, **more})["node"]
+        return request(url, method, "/v2/keys" + key, {"value": value, **more})["node"]
 
     for number in range(250):
         put(f"/many/{number % 40}", f"value {number} ".encode() * 10)
     put("/dir/below/file", b"1")
     put("/dir/_hidden/file", b"not listed")
     put("/_secret", b"not listed either")
-    ask(url, "PUT", "/v2/keys/empty", {"dir": "true"})
+    request(url, "PUT", "/v2/keys/empty", {"dir": "true"})
     put("/text", 'ü "<&>" \n\u2028'.encode())
     put("/binary", bytes(range(256)))
     put("/no-value")
@@ -62,55 +62,55 @@ def fill(url):
     put("/%FF%FE", b"a name that is no text")
     for job in (b"first", b"second", b"third"):
         last = put("/queue", job, "POST")
-    ask(url, "DELETE", "/v2/keys" + last["key"])
+    request(url, "DELETE", "/v2/keys" + last["key"])
     put("/years", b"a lease", ttl=YEARS_S)
-    ask(url, "PUT", "/v2/keys/years-dir", {"dir": "true", "ttl": YEARS_S})
+    request(url, "PUT", "/v2/keys/years-dir", {"dir": "true", "ttl": YEARS_S})
     put("/years-dir/file", b"goes with it")
-    put(SOON_GONE, b"an hour", ttl=3600)
+    put(SHORT_TTL_KEY, b"an hour", ttl=3600)
     put("/expired", b"a second", ttl=1)
     put("/swapped", b"old")
     put("/swapped", b"new", prevValue="old")
     put("/updated", b"kept", ttl=YEARS_S)
     put("/updated", b"kept", prevExist="true", ttl="")
     put("/deleted", b"x")
-    ask(url, "DELETE", "/v2/keys/deleted?prevValue=x")
+    request(url, "DELETE", "/v2/keys/deleted?prevValue=x")
     wait_until("a key expires", lambda: "/expired" not in names(url))
 
 
 def names(url):
-    return [node["key"] for node in ask(url, "GET", "/v2/keys/")["node"]["nodes"]]
+    return [node["key"] for node in request(url, "GET", "/v2/keys/")["node"]["nodes"]]
 
 
 def add_users(url):
     """Two roles, three users, and the guest may only read; authentication is on in the end."""
     for role, read in (("reader", ["/dir/*"]), ("none", [])):
         document = {"role": role, "permissions": {"kv": {"read": read, "write": []}}}
-        ask(url, "PUT", f"/v2/auth/roles/{role}", document=document)
+        request(url, "PUT", f"/v2/auth/roles/{role}", document=document)
     for user, password, roles in (
         ("root", ROOT_PASSWORD, ["root"]),
         ("alice", "wonderland", ["reader", "none"]),
         ("bob", "builder", []),
     ):
         document = {"user": user, "password": password, "roles": roles}
-        ask(url, "PUT", f"/v2/auth/users/{user}", document=document)
-    ask(url, "PUT", "/v2/auth/enable")
+        request(url, "PUT", f"/v2/auth/users/{user}", document=document)
+    request(url, "PUT", "/v2/auth/enable")
     revoked = {"role": "guest", "revoke": {"kv": {"read": [], "write": ["/*"]}}}
-    ask(url, "PUT", "/v2/auth/roles/guest", document=revoked)
+    request(url, "PUT", "/v2/auth/roles/guest", document=revoked)
 
 
-def exchange_a_member(cluster, directory):
-    """The second one goes, a fourth one comes."""
+def replace_member(cluster, directory):
+    """Remove the second member and add a fourth."""
     first, second, _ = cluster.members
     url = first.client_url
-    listed = ask(url, "GET", "/v2/members")["members"]
+    listed = request(url, "GET", "/v2/members")["members"]
     gone = next(one["id"] for one in listed if one["name"] == second.name)
-    ask(url, "DELETE", f"/v2/members/{gone}")
+    request(url, "DELETE", f"/v2/members/{gone}")
     second.process.wait(30)
     second.process = None
     cluster.members.remove(second)
     new = Member(SERVER, "m4", directory, tuple(free_ports(2)))
     new.extra_flags = FLAGS
-    ask(url, "POST", "/v2/members", document={"peerURLs": [new.peer_url]})
+    request(url, "POST", "/v2/members", document={"peerURLs": [new.peer_url]})
     known = [*cluster.members, new]
     new.initial_cluster = ",".join(f"{one.name}={one.peer_url}" for one in known)
     new.initial_cluster_state = "existing"
@@ -139,7 +139,7 @@ async def count(directory):
 
 
 def make_cluster(size, place, out):
-    """The directories of a cluster's members after a whole life; what they hold."""
+    """Run and fill a cluster; return its contents and its members' data directories."""
     directory = place / f"of-{size}"
     directory.mkdir()
     with Cluster(SERVER, size, directory) as cluster:
@@ -150,8 +150,8 @@ def make_cluster(size, place, out):
         fill(url)
         add_users(url)
         if size > 1:
-            exchange_a_member(cluster, directory)
-            ask(url, "PUT", "/v2/keys/after", {"value": "the exchange"})
+            replace_member(cluster, directory)
+            request(url, "PUT", "/v2/keys/after", {"value": "the exchange"})
         else:
             login = ("--user", f"root:{ROOT_PASSWORD}")
             run(*KVRAFT, "backup", "--endpoint", url, *login, "--out", str(out / "all.backup"))
@@ -182,8 +182,8 @@ def main(commit):
             if label != "embedded":
                 expected["states"][label] = state(data_dir)
             packed.add(data_dir, label)
-    told = run(*KVRAFT, "verify", str(out / "all.backup"))
-    expected["backup"] = next(line for line in told.splitlines() if "digest" in line)
+    output = run(*KVRAFT, "verify", str(out / "all.backup"))
+    expected["backup"] = next(line for line in output.splitlines() if "digest" in line)
     (out / "expected.json").write_text(json.dumps(expected, indent=1, sort_keys=True) + "\n")
 
 

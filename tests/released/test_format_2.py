@@ -1,4 +1,4 @@
-"""Format 2 adds the v3 key space: the way there from format 1, and every way to copy its data.
+"""Format 2 adds the v3 key space: the upgrade from format 1, and all ways to copy its data.
 
 `format-2.tar.xz` has a data directory and a backup from before v3 auth, which later versions must
 open. It was made by `python -m tests.released.test_format_2`, and must never be made again.
@@ -19,9 +19,9 @@ import pytest
 
 from jepsen_like.cluster import released
 from jepsen_like.cluster.members import KVRAFT, Cluster, Member, free_ports, wait_until
-from tests.released.contents import ask
-from tests.released.test_released import Start, kvraft_, start, state_of  # noqa: F401
-from tests.released.test_upgrade import compared, restart
+from tests.released.contents import request
+from tests.released.test_released import Start, run_kvraft, start, state_of  # noqa: F401
+from tests.released.test_upgrade import restart, wait_for_corruption_check
 
 ARCHIVE: Final = Path(__file__).with_name("format-2.tar.xz")
 LAST_WITHOUT_V3: Final = "59d648a2"
@@ -32,12 +32,12 @@ YEARS_S: Final = 2_000_000_000
 
 def call(member: Member, path: str, token: str = "", **fields: Any) -> Any:
     document = json.loads(json.dumps(fields, default=lambda raw: b64encode(raw).decode()))
-    return ask(member.client_url, "POST", f"/v3/{path}", document=document, token=token)
+    return request(member.client_url, "POST", f"/v3/{path}", document=document, token=token)
 
 
 def fill(member: Member) -> None:
     """Apply every kind of command, except an expiry."""
-    ask(member.client_url, "PUT", "/v2/keys/beside", {"value": "v3"})
+    request(member.client_url, "PUT", "/v2/keys/beside", {"value": "v3"})
     for lease in (1, -2, 3):
         call(member, "lease/grant", ID=lease, TTL=YEARS_S)
     for number in range(40):
@@ -64,7 +64,7 @@ def contents(member: Member, token: str = "") -> list[Any]:
         response["header"] = response["header"].get("revision")
         response.pop("TTL", None)
     size = get("maintenance/status")["dbSize"]
-    return [*found, size, ask(member.client_url, "GET", "/v2/keys/beside")["node"]["value"]]
+    return [*found, size, request(member.client_url, "GET", "/v2/keys/beside")["node"]["value"]]
 
 
 @pytest.fixture
@@ -78,41 +78,41 @@ def expected_in(stored: Path) -> Any:
     return json.loads((stored / "expected.json").read_text())
 
 
-def test_stored_data_is_read_to_the_last_bit(stored: Path) -> None:
+def test_stored_data_has_the_recorded_digest(stored: Path) -> None:
     assert state_of(stored / "m1.data") == expected_in(stored)["state"]
-    told = kvraft_("verify", stored / "all.backup")
-    assert expected_in(stored)["state"]["digest"] in told
-    assert "v3 keys         5, revision 44\n  v3 leases       2\n" in told
+    output = run_kvraft("verify", stored / "all.backup")
+    assert expected_in(stored)["state"]["digest"] in output
+    assert "v3 keys         5, revision 44\n  v3 leases       2\n" in output
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("way", ["restart", "restore", "offline backup", "kvraftctl backup"])
-def test_v3_data_survives(way: str, stored: Path, start: Start) -> None:  # noqa: F811
+def test_v3_data_survives_restart_backup_and_restore(way: str, stored: Path, start: Start) -> None:  # noqa: F811
     source, backup, copy = stored / "m1.data", stored / "all.backup", stored / "copy"
     flags = [V3]
     if way == "restart":
         copy = source
         start(copy).terminate()  # without the flag
     elif way == "kvraftctl backup":
-        kvraft_("backup", "--data-dir", source, "--backup-dir", copy, module="kvraft_cli.main")
+        run_kvraft("backup", "--data-dir", source, "--backup-dir", copy, module="kvraft_cli.main")
         flags.append("--force-new-cluster")
     else:
         if way == "offline backup":
             backup = stored / "offline.backup"
-            kvraft_("backup", "--data-dir", source, "--out", backup)
-        assert V3 in kvraft_("restore", backup, "--data-dir", copy)
+            run_kvraft("backup", "--data-dir", source, "--out", backup)
+        assert V3 in run_kvraft("restore", backup, "--data-dir", copy)
     assert contents(start(copy, *flags)) == expected_in(stored)["contents"]
 
 
 def has_snapshot_from(member: Member, index: int) -> bool:
-    ask(member.client_url, "PUT", "/v2/keys/filler", {"value": ""})
+    request(member.client_url, "PUT", "/v2/keys/filler", {"value": ""})
     saved = re.findall(r"saved snapshot at index (\d+)", member.log_file.read_text())
     return int(saved[-1]) >= index
 
 
 @pytest.mark.slow
 @pytest.mark.released
-def test_a_cluster_is_upgraded_gets_v3_grows_and_loses_its_quorum(tmp_path: Path) -> None:
+def test_upgraded_cluster_keeps_v3_data_through_join_and_quorum_loss(tmp_path: Path) -> None:
     released.unpack(tmp_path / "old", LAST_WITHOUT_V3)
     flags = ("--corrupt-check-interval=1", "--snapshot-count=20")
     with Cluster(released.command(tmp_path / "old"), 3, tmp_path) as cluster:
@@ -132,7 +132,7 @@ def test_a_cluster_is_upgraded_gets_v3_grows_and_loses_its_quorum(tmp_path: Path
         fill(members[0])
         expected = contents(members[0])
         for _ in range(20):  # more than a leader keeps of its log
-            ask(members[0].client_url, "PUT", "/v2/keys/large", {"value": "x" * 900_000})
+            request(members[0].client_url, "PUT", "/v2/keys/large", {"value": "x" * 900_000})
         index = int(members[0].call("GET", "/v2/keys/large").headers["x-raft-index"])
         for member in members:
             wait_until("a later snapshot", partial(has_snapshot_from, member, index))
@@ -143,7 +143,7 @@ def test_a_cluster_is_upgraded_gets_v3_grows_and_loses_its_quorum(tmp_path: Path
         members.append(new)
         new.start()
         new.wait_ready()
-        compared(members)
+        wait_for_corruption_check(members)
         assert "sent a snapshot" in "".join(member.log_file.read_text() for member in members)
         assert [contents(member) for member in members] == [expected] * 4
 
@@ -152,7 +152,7 @@ def test_a_cluster_is_upgraded_gets_v3_grows_and_loses_its_quorum(tmp_path: Path
         new.start()
         new.wait_ready()
         assert contents(new) == expected
-        listed = ask(new.client_url, "GET", "/v2/keys/written")["node"]["nodes"]
+        listed = request(new.client_url, "GET", "/v2/keys/written")["node"]["nodes"]
         assert {node["key"] for node in listed} == written
 
 
@@ -164,7 +164,7 @@ def make_archive() -> None:
         fill(member)
         found = contents(member)
         member.terminate()
-        kvraft_("backup", "--data-dir", member.data_dir, "--out", place / "all.backup")
+        run_kvraft("backup", "--data-dir", member.data_dir, "--out", place / "all.backup")
         expected = {"contents": found, "state": state_of(member.data_dir)}
         (place / "expected.json").write_text(json.dumps(expected))
         with tarfile.open(ARCHIVE, "x:xz") as packed:

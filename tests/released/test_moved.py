@@ -40,7 +40,7 @@ def test_every_module_of_a_release_can_be_imported(release):
     """)
 
 
-def test_each_row_leads_from_an_unused_path_to_a_module():
+def test_each_moved_entry_maps_an_unused_path_to_an_existing_module():
     for old, new in MOVED.items():
         path = ROOT.joinpath(*old.split("."))
         assert not path.with_suffix(".py").exists(), old

@@ -63,7 +63,7 @@ def test_released_names_keep_working():
         "kvraft:Client.set(key, value, *, gone=)",
     ],
 )
-def test_a_broken_promise_is_found(line):
+def test_removed_name_or_incompatible_signature_is_detected(line):
     assert problem(line)
 
 

@@ -1,6 +1,6 @@
 """Data of released versions: today's program opens, verifies, restores and imports all of it.
 
-Each release has a folder here, named after its commit; `make.py` tells how it was made.
+Each release has a directory here, named after its commit; `make.py` shows how it was made.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ import kvraft
 from jepsen_like.cluster.members import KVRAFT, Cluster, Member
 from kvraft.core.storage import PosixFiles
 from kvraft.server.bootstrap.replay import summarize_store
-from tests.released.contents import ROOT_PASSWORD, SOON_GONE, ask, contents
+from tests.released.contents import ROOT_PASSWORD, SHORT_TTL_KEY, contents, request
 from tests.released.counter import Counter
 
 RELEASE = Path(__file__).parent / "eae3917"
 EXPECTED = json.loads((RELEASE / "expected.json").read_text())
-ALONE = "1-m1"
+SINGLE_MEMBER = "1-m1"
 DIRECTORIES = sorted(EXPECTED["states"])  # named <size of the cluster>-<member>
 
 Start = Callable[..., Member]
@@ -43,7 +43,7 @@ def data(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def start(tmp_path: Path) -> Iterator[Start]:
-    """Starts a member of today on a data directory, alone."""
+    """Starts a single member of the current version on a data directory."""
     with Cluster(KVRAFT, 1, tmp_path) as cluster:
         member = cluster.members[0]
 
@@ -57,8 +57,8 @@ def start(tmp_path: Path) -> Iterator[Start]:
         print(cluster.logs())
 
 
-def kvraft_(*words: object, module: str = "kvraft") -> str:
-    """Run a command that has to succeed; what it says."""
+def run_kvraft(*words: object, module: str = "kvraft") -> str:
+    """Run a command that must succeed, and return its output."""
     done = subprocess.run(
         [sys.executable, "-m", module, *map(str, words)],
         stdout=subprocess.PIPE,
@@ -77,19 +77,21 @@ def state_of(data_dir: Path) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("name", DIRECTORIES)
-def test_a_data_directory_is_read_to_the_last_bit(name: str, data: Path) -> None:
+def test_data_directory_has_the_recorded_digest(name: str, data: Path) -> None:
     """The digest covers every key with its indices and its time to live, users and roles."""
     assert state_of(data / name) == EXPECTED["states"][name]
-    assert kvraft_("verify", data / name).endswith("no corruption found\n")
+    assert run_kvraft("verify", data / name).endswith("no corruption found\n")
 
 
 @pytest.mark.parametrize("name", DIRECTORIES)
-def test_a_member_goes_on_with_its_data(name: str, data: Path, start: Start) -> None:
-    alone = () if name == ALONE else ("--force-new-cluster",)
-    member = start(data / name, *alone)
+def test_member_starts_on_released_data_and_accepts_writes(
+    name: str, data: Path, start: Start
+) -> None:
+    recovery_flags = () if name == SINGLE_MEMBER else ("--force-new-cluster",)
+    member = start(data / name, *recovery_flags)
     expected = EXPECTED["contents"][name[0]]
     assert contents(member.client_url) == expected
-    ask(member.client_url, "PUT", "/v2/keys/today", {"value": "written"})
+    request(member.client_url, "PUT", "/v2/keys/today", {"value": "written"})
     member.terminate()
     found = contents(start(data / name).client_url)
     assert found["nodes"].pop("/today")["value"] == "written"
@@ -98,17 +100,17 @@ def test_a_member_goes_on_with_its_data(name: str, data: Path, start: Start) -> 
 
 def test_a_backup_is_verified_and_restored(tmp_path: Path, start: Start) -> None:
     backup = RELEASE / "all.backup"
-    told = kvraft_("verify", backup)
-    assert EXPECTED["backup"] in told
-    assert told.endswith("no corruption found\n")
-    kvraft_("restore", backup, "--data-dir", tmp_path / "restored")
+    output = run_kvraft("verify", backup)
+    assert EXPECTED["backup"] in output
+    assert output.endswith("no corruption found\n")
+    run_kvraft("restore", backup, "--data-dir", tmp_path / "restored")
     assert contents(start(tmp_path / "restored").client_url) == EXPECTED["contents"]["1"]
 
 
 def test_an_export_is_imported(tmp_path: Path, start: Start) -> None:
     member = start(tmp_path / "new")
     url = member.client_url
-    kvraft_("--endpoint", url, "import-json", RELEASE / "all.json", module="kvraft_cli.main")
+    run_kvraft("--endpoint", url, "import-json", RELEASE / "all.json", module="kvraft_cli.main")
 
     def without_indices(nodes: dict[str, Any]) -> dict[str, Any]:
         return {
@@ -117,11 +119,11 @@ def test_an_export_is_imported(tmp_path: Path, start: Start) -> None:
         }
 
     nodes = contents(url)["nodes"]
-    assert SOON_GONE not in nodes
+    assert SHORT_TTL_KEY not in nodes
     assert without_indices(nodes) == without_indices(EXPECTED["contents"]["1"]["nodes"])
 
 
-def test_an_embedded_node_goes_on_with_its_state_machine(data: Path) -> None:
+def test_embedded_node_restores_its_state_machine(data: Path) -> None:
     machine = Counter()
 
     async def main() -> None:
@@ -133,8 +135,8 @@ def test_an_embedded_node_goes_on_with_its_state_machine(data: Path) -> None:
     assert machine.total == 56
 
 
-def test_the_password_still_opens(data: Path, start: Start) -> None:
-    member = start(data / ALONE)
+def test_released_password_and_permissions_still_apply(data: Path, start: Start) -> None:
+    member = start(data / SINGLE_MEMBER)
     with kvraft.SyncClient(member.client_url, username="root", password=ROOT_PASSWORD) as root:
         root.set("/guarded", "by root")
     with (

@@ -18,7 +18,7 @@ from jepsen_like.cluster import released
 from jepsen_like.cluster.connection import Response
 from jepsen_like.cluster.members import KVRAFT, Cluster, Member, wait_until
 from kvraft import ClientError, SyncClient
-from tests.released.contents import ROOT_PASSWORD, ask
+from tests.released.contents import ROOT_PASSWORD, request
 
 pytestmark = pytest.mark.released
 
@@ -29,7 +29,7 @@ ROOT: Final = {"username": "root", "password": ROOT_PASSWORD}
 
 @pytest.fixture(scope="module")
 def program(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The folder with the packages of the first release."""
+    """The directory with the packages of the first release."""
     place = tmp_path_factory.mktemp("released")
     released.unpack(place)
     return place
@@ -44,15 +44,15 @@ def old_cluster(tmp_path: Path, program: Path) -> Iterator[Cluster]:
         cluster.start()
         url = cluster.members[0].client_url
         user = {"user": "root", "password": ROOT_PASSWORD, "roles": ["root"]}
-        ask(url, "PUT", "/v2/auth/users/root", document=user)
-        ask(url, "PUT", "/v2/auth/enable")
-        ask(url, "DELETE", "/v2/auth/roles/guest")
+        request(url, "PUT", "/v2/auth/users/root", document=user)
+        request(url, "PUT", "/v2/auth/enable")
+        request(url, "DELETE", "/v2/auth/roles/guest")
         yield cluster
         print(cluster.logs())
 
 
 def restart(member: Member) -> None:
-    """Stop it, and go on with today's program."""
+    """Restart the member with the current version."""
     member.terminate()
     member.command = KVRAFT
     member.start()
@@ -63,7 +63,7 @@ class Writers:
 
     def __init__(self, cluster: Cluster) -> None:
         self.acknowledged: set[str] = set()
-        self._over = threading.Event()
+        self._stopping = threading.Event()
         self._threads = [
             threading.Thread(target=self._write, args=(member,)) for member in cluster.members
         ]
@@ -74,7 +74,7 @@ class Writers:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._over.set()
+        self._stopping.set()
         for thread in self._threads:
             thread.join()
 
@@ -85,24 +85,26 @@ class Writers:
                 with contextlib.suppress(ClientError):
                     client.set(key, key)
                     self.acknowledged.add(key)
-                if self._over.wait(0.01):
+                if self._stopping.wait(0.01):
                     return
 
 
-def serves_root_alone(members: list[Member]) -> None:
-    """A write through each member is judged by its user, under every leader."""
+def assert_only_root_can_write(members: list[Member]) -> None:
+    """Every member accepts a write from root and rejects a write from a guest."""
     for member in members:
-        ask(member.client_url, "PUT", f"/v2/keys/{member.name}", {"value": "root's", "ttl": 9999})
-        answer = member.call("PUT", f"/v2/keys/{member.name}", {"value": "a guest's"})
-        assert answer.status == 401, answer
+        request(
+            member.client_url, "PUT", f"/v2/keys/{member.name}", {"value": "root's", "ttl": 9999}
+        )
+        response = member.call("PUT", f"/v2/keys/{member.name}", {"value": "a guest's"})
+        assert response.status == 401, response
 
 
-def compared(members: list[Member]) -> None:
-    """Wait until all have found their data equal at an entry of the log behind this moment."""
+def wait_for_corruption_check(members: list[Member]) -> None:
+    """Wait until a corruption check passes on all members, at the current index or later."""
 
     def metrics(name: str) -> list[int | None]:
-        answers = [member.call("GET", "/metrics") for member in members]
-        return [Response(one.status, one.headers, one.body).metric(name) for one in answers]
+        responses = [member.call("GET", "/metrics") for member in members]
+        return [Response(one.status, one.headers, one.body).metric(name) for one in responses]
 
     before = max(metrics("kvraft_applied_index"))
 
@@ -114,8 +116,8 @@ def compared(members: list[Member]) -> None:
     assert set(metrics("kvraft_corrupt_check_failures_total")) == {0}
 
 
-def led_by(cluster: Cluster, leaders: list[Member], act: Callable[[], None]) -> None:
-    """Do something while one of these leads. Any other leader is stopped, and so hands over."""
+def run_under_leader(cluster: Cluster, leaders: list[Member], act: Callable[[], None]) -> None:
+    """Call `act` while one of `leaders` is the leader; restart any other leader."""
     while True:
         leader = cluster.leader()
         if leader in leaders:
@@ -130,35 +132,35 @@ def led_by(cluster: Cluster, leaders: list[Member], act: Callable[[], None]) -> 
 
 @pytest.mark.slow
 def test_a_cluster_is_upgraded_member_by_member(old_cluster: Cluster) -> None:
-    """Each version leads both, under writes through all members."""
+    """Each version leads the mixed cluster, while clients write through all members."""
     members = old_cluster.members
 
-    def all_work() -> None:
-        serves_root_alone(members)
-        compared(members)
+    def check_cluster() -> None:
+        assert_only_root_can_write(members)
+        wait_for_corruption_check(members)
 
     with Writers(old_cluster) as writers:
         *first, last = *old_cluster.followers(), old_cluster.leader()
         restart(first[0])
         old_cluster.wait_ready()
-        led_by(old_cluster, [first[1], last], all_work)
+        run_under_leader(old_cluster, [first[1], last], check_cluster)
         restart(first[1])
         old_cluster.wait_ready()
-        led_by(old_cluster, first, all_work)
+        run_under_leader(old_cluster, first, check_cluster)
         restart(last)
         old_cluster.wait_ready()
-        all_work()
-    compared(members)
+        check_cluster()
+    wait_for_corruption_check(members)
     for member in members:
-        listed = ask(member.client_url, "GET", "/v2/keys/written?quorum=true")["node"]["nodes"]
+        listed = request(member.client_url, "GET", "/v2/keys/written?quorum=true")["node"]["nodes"]
         assert writers.acknowledged <= {
             node["key"] for node in listed if node["key"] == node["value"]
         }
     assert len(writers.acknowledged) > 100
 
 
-def toured(server: Member, environment: dict[str, str]) -> str:
-    """The contents for a program made for the first release, with today's packages."""
+def run_tour(server: Member, environment: dict[str, str]) -> str:
+    """Run `tour.py`, which was written for the first release, and return its output."""
     done = subprocess.run(
         [sys.executable, "-P", str(TOUR), server.client_url],
         env={**os.environ, **environment},
@@ -170,8 +172,8 @@ def toured(server: Member, environment: dict[str, str]) -> str:
     return done.stdout
 
 
-def test_clients_and_servers_of_both_versions(tmp_path: Path, program: Path) -> None:
-    """A program sees the same, whichever of the two it meets or is run with."""
+def test_old_and_new_clients_work_with_old_and_new_servers(tmp_path: Path, program: Path) -> None:
+    """An application gets the same results with either client and either server version."""
     old, today = {"PYTHONPATH": str(program)}, {"PYTHONPATH": str(released.ROOT)}
     seen = {}
     for number, (server, client) in enumerate(itertools.product(("old", "today"), repeat=2)):
@@ -180,7 +182,7 @@ def test_clients_and_servers_of_both_versions(tmp_path: Path, program: Path) -> 
         command = released.command(program) if server == "old" else KVRAFT
         with Cluster(command, 1, place) as cluster:
             cluster.start()
-            seen[server, client] = toured(cluster.members[0], old if client == "old" else today)
+            seen[server, client] = run_tour(cluster.members[0], old if client == "old" else today)
     expected = seen["old", "old"].partition("frobnicate\n")[0]
     assert "user list" in expected
     for (_, client), text in seen.items():

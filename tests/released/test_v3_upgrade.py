@@ -21,8 +21,8 @@ from jepsen_like.cluster import released
 from jepsen_like.cluster.members import KVRAFT, Cluster, Member
 from tests.released.contents import ROOT_PASSWORD
 from tests.released.test_format_2 import V3, YEARS_S, call, contents, fill
-from tests.released.test_released import Start, kvraft_, start  # noqa: F401
-from tests.released.test_upgrade import compared, led_by, restart
+from tests.released.test_released import Start, run_kvraft, start  # noqa: F401
+from tests.released.test_upgrade import restart, run_under_leader, wait_for_corruption_check
 
 COMMIT: Final = released.RELEASES["0.4.0"]
 ARCHIVE: Final = Path(__file__).with_name(COMMIT) / "data.tar.xz"
@@ -88,7 +88,7 @@ def test_released_data_keeps_its_keys_leases_and_users(
     expected, data_dir = json.loads((stored / "expected.json").read_text()), stored / source
     if source == "all.backup":
         assert digests(KVRAFT, stored) == expected["digests"]
-        kvraft_("restore", stored / source, "--data-dir", data_dir := stored / "restored")
+        run_kvraft("restore", stored / source, "--data-dir", data_dir := stored / "restored")
     member = start(data_dir, V3)
     assert contents_with_auth(member) == expected["contents"]
     write_as_app(member, log_in(member, "app"), "new")
@@ -98,7 +98,7 @@ def test_released_data_keeps_its_keys_leases_and_users(
 @pytest.mark.released
 @pytest.mark.timeout(300)
 def test_a_cluster_with_v3_auth_is_upgraded_member_by_member(tmp_path: Path) -> None:
-    """Each version leads both, and accepts the tokens that the other has issued."""
+    """Each version leads the mixed cluster, and accepts the tokens that the other has issued."""
     released.unpack(tmp_path / "old", COMMIT)
     with Cluster(released.command(tmp_path / "old"), 3, tmp_path) as cluster:
         members, written = cluster.members, []
@@ -108,7 +108,7 @@ def test_a_cluster_with_v3_auth_is_upgraded_member_by_member(tmp_path: Path) -> 
         fill_with_auth(members[0])
         tokens = [log_in(members[0], "app")]
 
-        def all_work() -> None:
+        def check_cluster() -> None:
             tokens[1:] = [log_in(cluster.leader(), "app")]
             for member in members:
                 for token in tokens:
@@ -120,8 +120,8 @@ def test_a_cluster_with_v3_auth_is_upgraded_member_by_member(tmp_path: Path) -> 
         for upgraded, leaders in enumerate((members[1:], members[:2], members)):
             restart(members[upgraded])
             cluster.wait_ready()
-            led_by(cluster, leaders, all_work)
-        compared(members)
+            run_under_leader(cluster, leaders, check_cluster)
+        wait_for_corruption_check(members)
         for member in members:
             assert call(member, "kv/range", tokens[0], **APP_KEYS)["count"] == str(len(written))
 
