@@ -1,4 +1,4 @@
-"""`ConnectionGroup` and `Writer`, against a server of the test's own."""
+"""`ConnectionGroup` and `Writer`, against a stub server."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ Handler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]
 
 @asynccontextmanager
 async def serving(handler: Handler) -> AsyncIterator[tuple[str, int]]:
-    """A server that lives until all of its connections are over."""
+    """A server that runs until all of its connections are closed."""
     handlers: set[asyncio.Task[None] | None] = set()
 
     async def handle(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -38,7 +38,7 @@ async def serving(handler: Handler) -> AsyncIterator[tuple[str, int]]:
 
 
 @pytest.mark.asyncio
-async def test_events_are_counted_however_they_are_cut() -> None:
+async def test_events_are_counted_across_chunk_boundaries() -> None:
     resume = asyncio.Event()
 
     async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -65,7 +65,7 @@ async def test_events_are_counted_however_they_are_cut() -> None:
 
 
 @pytest.mark.asyncio
-async def test_one_that_is_hung_up_on_ends_the_wait() -> None:
+async def test_closed_watch_connection_raises_connection_error() -> None:
     async def hang_up(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
         writer.write(HEADERS)
@@ -82,12 +82,12 @@ async def test_one_that_is_hung_up_on_ends_the_wait() -> None:
 
 @pytest.mark.asyncio
 async def test_a_rejection_is_reported() -> None:
-    async def refuse(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def reject(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
         writer.write(b"HTTP/1.1 502 Bad Gateway\r\n\r\n{}\n")
         await reader.read()
 
-    async with serving(refuse) as address:
+    async with serving(reject) as address:
         with pytest.raises(ConnectionError, match="502 Bad Gateway"):
             async with ConnectionGroup([address], 3, watch("here", "/key")):
                 pass
@@ -97,7 +97,7 @@ async def test_a_rejection_is_reported() -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_writer_that_is_hung_up_on_fails_as_a_connection_does() -> None:
+async def test_closed_writer_connection_raises_connection_error() -> None:
     async def hang_up(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"value=")
 

@@ -1,4 +1,4 @@
-"""One short run of the benchmarks, and the checks that keep a failure from passing."""
+"""A short run of each benchmark, and the checks that detect failed runs and missed targets."""
 
 from __future__ import annotations
 
@@ -47,7 +47,9 @@ SHORT_RUNS = (
 @pytest.mark.timeout(300)
 @pytest.mark.skipif(shutil.which("wrk") is None, reason="wrk is not installed")
 @pytest.mark.parametrize("words", SHORT_RUNS)
-def test_a_short_run(words: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_benchmark_completes_a_short_run(
+    words: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     file = tmp_path / "figures.json"
     status = main([*words.split(), "--json", str(file)])
     out, err = capsys.readouterr()
@@ -89,7 +91,7 @@ def test_build_directory_must_contain_kvraft(capsys, tmp_path) -> None:
     assert "has no kvraft package" in capsys.readouterr().err
 
 
-def test_sides_alternate_and_all_failures_count() -> None:
+def test_servers_alternate_each_round_and_failures_are_summed() -> None:
     order: list[str] = []
 
     def sample(side: str) -> list[tuple[str, dict[str, float]]]:
@@ -110,17 +112,17 @@ def test_percentiles_are_values_that_were_measured() -> None:
     [
         (0.99, Case(1, "leader", "get", 32), True),
         (1.0, Case(1, "leader", "get", 32), False),
-        (0.5, Case(1, "leader", "get", 1), False),  # no bar for one connection
+        (0.5, Case(1, "leader", "get", 1), False),  # no target for one connection
         (0.9, Case(1, "leader", "quorum", 32), False),  # nor for a single member
         (0.9, Case(3, "follower", "quorum", 32), True),
         (0.81, Case(3, "leader", "put", 256), False),
         (0.79, Case(3, "leader", "put", 256), True),
     ],
 )
-def test_bars(ratio: float, case: Case, missed: bool) -> None:
+def test_missed_throughput_target_is_detected(ratio: float, case: Case, missed: bool) -> None:
     line = {"name": case.name(), **case._asdict(), "ratio": ratio}
     assert bool(missed_bars({"cases": [line]})) is missed
 
 
-def test_goals_are_of_cases_that_are_measured() -> None:
+def test_every_goal_names_a_measured_case() -> None:
     assert set(GOALS) <= {case.name() for case in all_cases((1, 3), CONNECTIONS, "")}

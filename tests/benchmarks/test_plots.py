@@ -20,7 +20,7 @@ MAX_BYTES = 60_000
 SVG = "{http://www.w3.org/2000/svg}"
 
 
-def test_charts_are_small_and_reproducible_and_their_text_is_text(tmp_path: Path) -> None:
+def test_charts_are_small_reproducible_svgs_with_text_labels(tmp_path: Path) -> None:
     for name in ("once", "again"):
         assert main(["plots", "--from", str(FIGURES), "--out", str(tmp_path / name)]) == 0
     for name in ("connections.svg", "members.svg", "keys.svg"):
