@@ -27,10 +27,10 @@ class FakeFault(Fault):
         return self._lacks
 
     async def _inject(self, context: FaultContext) -> None:
-        context.note("struck")
+        context.note("injected")
         await asyncio.sleep(0.05)
         if self._error is not None:
             raise self._error
 
 
-BROKEN = Violation("the fake promise is broken")
+BROKEN = Violation("a fake invariant is violated")

@@ -63,7 +63,7 @@ def test_a_short_run_passes(words: str) -> None:
 
 
 @pytest.mark.parametrize("jobs", [1, 2])
-def test_a_time_limit_ends_the_seeds_and_loses_no_result(jobs: int) -> None:
+def test_time_limit_stops_new_seeds_and_keeps_all_results(jobs: int) -> None:
     results = sorted(options.run_seeds(abs, options.Seeds(7, None, seconds=0.01), jobs))
     assert results[0] == 7
     assert results == list(range(7, 7 + len(results)))
@@ -86,18 +86,18 @@ def test_a_simulation_with_a_time_limit_reports_its_runs(
 def test_campaigns_that_start_together_write_into_their_own_directories(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    places = []
+    directories = []
 
     def run_campaign(stages: list[Planned], how: runner.CampaignSettings) -> Campaign:
-        places.append(how.out)
+        directories.append(how.out)
         return Campaign("", how.seed, "", 0.0, {}, [])
 
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(runner, "run_campaign", run_campaign)
     for seed in (7, 8):
         exit_status(["run", "--minutes", "1", "--seed", str(seed)])
-    assert [place.name.rpartition("-")[2] for place in places] == ["7", "8"]
-    assert all(place.is_dir() for place in places)
+    assert [place.name.rpartition("-")[2] for place in directories] == ["7", "8"]
+    assert all(place.is_dir() for place in directories)
 
 
 @pytest.mark.parametrize(
@@ -127,17 +127,17 @@ def test_a_campaign_prefers_a_current_compiled_build(
 
 
 @pytest.mark.parametrize(
-    ("error", "status", "says"),
+    ("error", "status", "message"),
     [
         (KeyboardInterrupt(), 130, "interrupted"),
         (OSError(28, "No space left on device"), 3, "No space left on device"),
-        (ValueError("a mistake of the harness"), 3, "a mistake of the harness"),
+        (ValueError("a bug in the harness"), 3, "a bug in the harness"),
     ],
 )
 def test_an_error_of_the_harness_does_not_exit_with_status_1(
     error: BaseException,
     status: int,
-    says: str,
+    message: str,
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
@@ -147,11 +147,11 @@ def test_an_error_of_the_harness_does_not_exit_with_status_1(
     monkeypatch.setattr(program, "main", fail)
     monkeypatch.setattr(program, "_discard_stdout", lambda: None)
     assert program.run_main() == status
-    assert says in capsys.readouterr().err
+    assert message in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_an_interrupted_simulation_ends_with_all_its_processes(number: signal.Signals) -> None:
+def test_interrupted_simulation_stops_all_its_processes(number: signal.Signals) -> None:
     """Ctrl-C reaches the whole process group; SIGTERM only the parent."""
     with subprocess.Popen(
         [sys.executable, "-c", INTERRUPTED_SIM, "sim", "--jobs", "2"],
@@ -193,9 +193,9 @@ def test_an_interruption_takes_precedence_over_errors(ends_with: Exception | Non
         options.run_interruptibly(affected())
 
 
-def test_a_task_that_fails_beside_others_is_no_interruption() -> None:
+def test_failing_task_in_a_group_is_not_treated_as_an_interruption() -> None:
     async def fails() -> None:
-        raise ValueError("a broken promise")
+        raise ValueError("a violated invariant")
 
     async def together() -> None:
         async with asyncio.TaskGroup() as group:
@@ -206,7 +206,7 @@ def test_a_task_that_fails_beside_others_is_no_interruption() -> None:
         options.run_interruptibly(together())
 
 
-def test_an_interrupted_stage_leaves_nothing_behind(tmp_path: Path) -> None:
+def test_interrupted_stage_removes_its_directory_unless_kept(tmp_path: Path) -> None:
     def make(job: Job, directory: Path) -> TestRun:
         (directory / "log").touch()
         raise KeyboardInterrupt

@@ -10,7 +10,7 @@ from kvraft.core.mvcc.messages import ResponseHeader, WatchCreateRequest, WatchR
 @pytest.mark.parametrize(
     ("server", "checked"), [("kvraft", [16, 22, 30]), ("etcd", [22, 30]), ("etcd-3.4", [])]
 )
-def test_progress_notifications_that_are_checked(server, checked):
+def test_known_defects_remove_only_the_affected_progress_notifications(server, checked):
     responses = [
         (0, WatchResponse(ResponseHeader(revision=revision), watch_id=-1))
         for revision in (16, 22, 30)

@@ -34,7 +34,7 @@ def test_a_pass_needs_stale_reads_on_both_servers(
     ours = Result("kvraft", "kill all", {"order": (Verdict.PASSED, "")}, {STALE_KEYS: 1})
     theirs = Result("etcd", "kill all", {"order": (verdict, "")}, {STALE_KEYS: stale_keys})
     assert command.status([ours, theirs]) == status
-    assert command.status([]) == 3, "nothing that ran is no pass"
+    assert command.status([]) == 3, "an empty result must not pass"
 
 
 @pytest.mark.parametrize(
@@ -65,8 +65,8 @@ def test_control_requires_etcd_35(monkeypatch, capsys, tmp_path) -> None:
 @pytest.mark.slow
 @pytest.mark.etcd35
 @pytest.mark.timeout(300)
-def test_both_servers_for_real(tmp_path: Path) -> None:
-    """What must hold holds on both; whether a short run meets a stale read is left to chance."""
+def test_control_experiment_passes_on_real_kvraft_and_etcd(tmp_path: Path) -> None:
+    """All checks pass on both servers; a short run may or may not observe a stale read."""
     file = tmp_path / "control.json"
     main(["control", "--seconds=6", "--seed=3", "--fault=pause one", f"--json={file}"])
     outcomes = json.loads(file.read_text())["outcomes"]

@@ -20,7 +20,9 @@ MARKUP = "</title><script>alert(1)</script> \"quoted\" & 'single'"
     ("verdict", "status"),
     [(Verdict.PASSED, 0), (Verdict.FAILED, 1), (Verdict.UNKNOWN, 3), (Verdict.SKIPPED, 3)],
 )
-def test_the_report_repeats_the_verdict(verdict: Verdict, status: int, tmp_path: Path) -> None:
+def test_report_exits_with_the_verdict_and_escapes_markup(
+    verdict: Verdict, status: int, tmp_path: Path
+) -> None:
     stage = Stage(MARKUP, 1, 3, 99, verdict, MARKUP, 12.5, kept=MARKUP, again=MARKUP)
     stage.strikes = [Injection(2.0, 3.1, MARKUP)]
     stage.slices = [Slice(number / 10, 50, 3, 1, 1, 2.5, 9.0, 40.0) for number in range(1000)]

@@ -41,7 +41,7 @@ def planned(*faults: FakeFault) -> list[Planned]:
 @pytest.mark.parametrize(
     ("verdict", "status"), [(Verdict.PASSED, 0), (Verdict.FAILED, 1), (Verdict.UNKNOWN, 3)]
 )
-def test_the_worst_stage_counts(
+def test_campaign_verdict_is_that_of_its_worst_stage(
     verdict: str, status: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     seen: list[Job] = []
@@ -59,7 +59,7 @@ def test_the_worst_stage_counts(
     }
     text = capsys.readouterr().out
     assert "no such thing" in text
-    for words in ("because", "m3| empty segment"):  # of a log the end is shown
+    for words in ("because", "m3| empty segment"):  # the end of a long log is shown
         assert (words in text) == (verdict != Verdict.PASSED)
     assert load(tmp_path / "out" / runner.RESULT).verdict() == verdict
 
@@ -83,7 +83,7 @@ def test_an_interruption_saves_the_partial_result(tmp_path: Path) -> None:
     assert runner.status(campaign, 3) == 1
 
 
-def test_the_plan_leaves_out_no_fault() -> None:
+def test_plan_includes_every_fault() -> None:
     assert len(BY_NAME) == len(FAULTS)
     assert {fault.row for fault in FAULTS} <= set(ROWS)
     found = stages(FAULTS, (3, 5), 1, 10.0, mix=True)

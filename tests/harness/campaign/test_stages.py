@@ -1,4 +1,4 @@
-"""Stages on real members: what fails, what is kept, and one that passes."""
+"""Stages on real members: verdicts, and the files that are kept."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ LOAD_S = 4.0
 
 @pytest.mark.timeout(120)
 def test_a_violation_fails_the_stage_and_its_files_are_kept(tmp_path: Path) -> None:
-    fault = FakeFault("break a promise", error=BROKEN)
+    fault = FakeFault("cause a violation", error=BROKEN)
     place = tmp_path / "stage"
     stage = run_stage(Job(fault, 1, 7, LOAD_S), place)
     assert stage.verdict == Verdict.FAILED
@@ -31,12 +31,12 @@ def test_a_violation_fails_the_stage_and_its_files_are_kept(tmp_path: Path) -> N
     assert stage.kept == str(place)
     assert (place / "m1.log").exists()
     assert (place / "history.jsonl").stat().st_size > 0
-    assert "--fault 'break a promise' --members 1 --seed 7" in stage.again
+    assert "--fault 'cause a violation' --members 1 --seed 7" in stage.again
     assert stage.strikes[0].what == fault.name
 
 
 @pytest.mark.timeout(120)
-def test_a_defect_of_the_harness_is_no_pass(tmp_path: Path) -> None:
+def test_harness_exception_fails_the_stage(tmp_path: Path) -> None:
     fault = FakeFault(error=ZeroDivisionError("a defect of the harness"))
     stage = run_stage(Job(fault, 1, 7, LOAD_S), tmp_path / "stage")
     assert stage.verdict == Verdict.FAILED
@@ -65,7 +65,7 @@ def test_nothing_is_lost_while_all_members_are_replaced(tmp_path: Path, seed: in
     assert stage.verdict == Verdict.PASSED, (seed, stage.reason)
 
 
-def test_directories_are_never_taken_twice(tmp_path: Path) -> None:
+def test_stage_directory_is_never_reused(tmp_path: Path) -> None:
     job = Job(FakeFault("Kill  all!"), 3, 5, 1.0)
     first = stage_directory(job, tmp_path)
     first.mkdir()
@@ -77,7 +77,7 @@ def test_directories_are_never_taken_twice(tmp_path: Path) -> None:
 @pytest.mark.release
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.name)
-def test_every_fault_of_the_matrix(fault: Fault, tmp_path: Path, seed: int) -> None:
+def test_stage_passes_with_each_fault(fault: Fault, tmp_path: Path, seed: int) -> None:
     reason = fault.missing()
     if reason:
         pytest.skip(reason)
@@ -88,7 +88,7 @@ def test_every_fault_of_the_matrix(fault: Fault, tmp_path: Path, seed: int) -> N
 @pytest.mark.slow
 @pytest.mark.realetcd
 @pytest.mark.timeout(240)
-def test_all_workloads_on_a_real_etcd(tmp_path: Path, seed: int) -> None:
+def test_all_workloads_pass_on_real_etcd(tmp_path: Path, seed: int) -> None:
     stage = run_stage(Job(FakeFault(), 3, seed, LOAD_S, server=ETCD), tmp_path / "stage")
     assert stage.verdict == Verdict.PASSED, (seed, stage.reason)
 
@@ -103,7 +103,7 @@ def test_the_v3_workload_finds_a_mutant(tmp_path: Path) -> None:
     assert (tmp_path / "stage" / "v3-history.txt").stat().st_size > 0
 
 
-def test_writes_in_time_after_each_fault() -> None:
+def test_recovery_check_reports_the_longest_recovery() -> None:
     verdict = recovery([1 * SECOND_NS, 6 * SECOND_NS], [0, 5 * SECOND_NS])
     assert "2 recoveries, the longest in 1.0 s" in verdict
 

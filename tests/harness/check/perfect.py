@@ -21,7 +21,7 @@ from kvraft.core.store.request import Op, Request
 
 ROOT = b"/c"
 KEYS = [b"/c/a", b"/c/b", b"/c/d"]
-FLEETING = [b"/c/x", b"/c/y"]
+TTL_KEYS = [b"/c/x", b"/c/y"]
 TREE = [b"/c/t", b"/c/t/u", b"/c/t/u/v", b"/c/t/w"]
 QUEUE = b"/c/q"
 MEMBERS = 3
@@ -91,8 +91,8 @@ class PerfectRun:
         node = self.model.nodes.get(path)
         present = node.value if node is not None and node.value is not None else b"nobody's"
         version = node.modified if node is not None else 1
-        fleeting, branch = rng.choice(FLEETING), rng.choice(TREE)
-        reads: list[Request | bytes] = [path, fleeting, branch, b"/c/t", QUEUE, ROOT]
+        ttl_key, branch = rng.choice(TTL_KEYS), rng.choice(TREE)
+        reads: list[Request | bytes] = [path, ttl_key, branch, b"/c/t", QUEUE, ROOT]
         return rng.choice(
             [
                 *reads,
@@ -104,8 +104,8 @@ class PerfectRun:
                 Request(Op.DELETE, path),
                 Request(Op.COMPARE_AND_DELETE, path, prev_value=present),
                 Request(Op.CREATE_IN_ORDER, QUEUE, value),
-                Request(Op.SET, fleeting, value, ttl_seconds=rng.randint(1, 3)),
-                Request(Op.UPDATE, fleeting, refresh=True, ttl_seconds=rng.randint(1, 3)),
+                Request(Op.SET, ttl_key, value, ttl_seconds=rng.randint(1, 3)),
+                Request(Op.UPDATE, ttl_key, refresh=True, ttl_seconds=rng.randint(1, 3)),
                 Request(Op.CREATE, branch, directory=True, ttl_seconds=rng.choice([None, 1])),
                 Request(Op.SET, branch + b"/leaf", value),
                 Request(Op.DELETE, branch, directory=True, recursive=True),
@@ -115,7 +115,7 @@ class PerfectRun:
     def execute(self, operation: Operation) -> None:
         self.done.add(operation.number)
         if operation.request is None:
-            self.look(operation)
+            self.read(operation)
             return
         result = execute(self.model, operation.request)
         assert isinstance(result, Change | Rejection)
@@ -130,7 +130,7 @@ class PerfectRun:
         if result.previous is not None:
             operation.previous = (result.previous.value, result.previous.modified)
 
-    def look(self, operation: Operation) -> None:
+    def read(self, operation: Operation) -> None:
         """A read of the current state, or of a member's local state."""
         model, path = self.model, operation.node_path
         index = model.index if operation.quorum else self.reached[operation.member]
@@ -153,7 +153,7 @@ class PerfectRun:
         member = operation.member
         if operation.request is not None or operation.quorum:
             self.reached[member] = max(self.reached[member], operation.index)
-        if operation.index < self.reached[member]:  # a local read that was on its way for long
+        if operation.index < self.reached[member]:  # a local read whose response was long delayed
             operation.outcome = Outcome.UNKNOWN
         del self.busy[operation.client]
 
@@ -189,9 +189,9 @@ class PerfectRun:
         self.watch()
         for member in range(MEMBERS):
             self.evidence.sessions += self.sessions_of(member)
-            look = document(self.model, ROOT)
+            final_tree = document(self.model, ROOT)
             self.evidence.finals.append(
-                FinalRead(member, ROOT, self.model.index, self.now_ns, {"node": look})
+                FinalRead(member, ROOT, self.model.index, self.now_ns, {"node": final_tree})
             )
         return self.evidence
 
@@ -211,7 +211,7 @@ class PerfectRun:
     def watch(self) -> None:
         """Watches of single keys and of trees, from anywhere to the end or to the first event."""
         for number in range(4):
-            path = self.rng.choice([*KEYS, *TREE, *FLEETING, ROOT])
+            path = self.rng.choice([*KEYS, *TREE, *TTL_KEYS, ROOT])
             watch = Watch(number, self.rng.randrange(MEMBERS), path)
             watch.recursive = self.rng.random() < 0.5
             watch.stream = self.rng.random() < 0.7
@@ -221,8 +221,8 @@ class PerfectRun:
             for change, must in events if watch.stream else events[:1]:
                 if must or self.rng.random() < 0.5 or not watch.stream:
                     before = change.previous.value if change.previous is not None else None
-                    told = Delivered(change.index, change.action, change.path, before)
-                    watch.events.append(told)
+                    sent = Delivered(change.index, change.action, change.path, before)
+                    watch.events.append(sent)
             self.evidence.watches.append(watch)
 
 
@@ -249,10 +249,10 @@ def event(change: Change, at_ns: int) -> ReceivedEvent:
     else:
         assert change.previous is not None
         node |= {"createdIndex": change.previous.created}
-    told: dict[str, Any] = {"action": change.action, "node": node}
+    sent: dict[str, Any] = {"action": change.action, "node": node}
     if change.previous is not None and change.action != "create":
-        told["prevNode"] = shown(change.previous) | {"key": change.path.decode()}
-    return ReceivedEvent(change.index, json.dumps(told).encode(), told, at_ns)
+        sent["prevNode"] = shown(change.previous) | {"key": change.path.decode()}
+    return ReceivedEvent(change.index, json.dumps(sent).encode(), sent, at_ns)
 
 
 def shown(node: Node) -> dict[str, Any]:

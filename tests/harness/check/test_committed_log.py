@@ -57,7 +57,7 @@ def _set(value: bytes, path: bytes = b"/a", ttl: int | None = None) -> Request:
     return Request(Op.SET, path, value, ttl_seconds=ttl)
 
 
-def _reported() -> ScriptedLog:
+def _two_writes() -> ScriptedLog:
     log = ScriptedLog()
     log.write(_set(b"one"))
     log.write(_set(b"two"))
@@ -69,49 +69,49 @@ def _check_all(log: ScriptedLog) -> None:
     check_ttls(log.operations, log.agreed)
 
 
-def test_a_right_history_passes() -> None:
-    _check_all(_reported())
+def test_correct_history_passes() -> None:
+    _check_all(_two_writes())
 
 
-def test_an_acknowledged_write_that_is_in_no_log() -> None:
-    log = _reported()
+def test_acknowledged_write_missing_from_the_log_is_a_violation() -> None:
+    log = _two_writes()
     log.operations[1].tag = b"nowhere"
     with pytest.raises(Violation, match="in no log"):
         _check_all(log)
 
 
-def test_a_write_applied_twice() -> None:
-    log = _reported()
+def test_write_applied_twice_is_a_violation() -> None:
+    log = _two_writes()
     log.apply(_set(b"two"))
     with pytest.raises(Violation, match="applied 2 times"):
         _check_all(log)
 
 
-def test_a_failed_write_that_took_effect() -> None:
-    log = _reported()
+def test_failed_write_that_was_applied_is_a_violation() -> None:
+    log = _two_writes()
     log.operations[1].outcome = Outcome.FAILED
     with pytest.raises(Violation, match="reported as failed, yet applied"):
         _check_all(log)
 
 
 def test_an_unknown_write_may_have_happened_or_not() -> None:
-    log = _reported()
+    log = _two_writes()
     log.operations[1].outcome = Outcome.UNKNOWN
     log.begin(_set(b"lost")).outcome = Outcome.UNKNOWN
     _check_all(log)
 
 
 @pytest.mark.parametrize("field", ["index", "action", "node_value", "previous"])
-def test_a_response_that_differs_from_the_model(field: str) -> None:
-    log = _reported()
+def test_response_that_differs_from_the_model_is_a_violation(field: str) -> None:
+    log = _two_writes()
     wrong = {"index": 9, "action": "create", "node_value": b"x", "previous": (b"x", 1)}[field]
     setattr(log.operations[1], field, wrong)
     with pytest.raises(Violation, match="the model says"):
         check_responses(log.operations, log.agreed)
 
 
-def test_members_that_apply_different_entries() -> None:
-    log = _reported()
+def test_members_applying_different_entries_is_a_violation() -> None:
+    log = _two_writes()
     other = Entry(1, 2, EntryKind.NORMAL, encode_request(2, _set(b"other")))
     with pytest.raises(Violation, match="was applied before"):
         log.agreed.observe(2, 1, [other])
@@ -119,8 +119,8 @@ def test_members_that_apply_different_entries() -> None:
         log.agreed.observe(2, 0, [other])
 
 
-def test_stores_that_differ() -> None:
-    log = _reported()
+def test_differing_stores_are_a_violation() -> None:
+    log = _two_writes()
     log.agreed.digest(1, 2, b"x")
     with pytest.raises(Violation, match="stores of members 1 and 2 differ"):
         log.agreed.digest(2, 2, b"y")
@@ -128,7 +128,7 @@ def test_stores_that_differ() -> None:
         log.agreed.store_index(2, 2, 3)
 
 
-def test_a_key_that_expires_early() -> None:
+def test_early_expiry_is_a_violation() -> None:
     log = ScriptedLog()
     log.write(_set(b"v", ttl=4))
     log.apply(Request(Op.SYNC, b"", time_ns=5 * SECOND_NS))
@@ -136,7 +136,7 @@ def test_a_key_that_expires_early() -> None:
         check_ttls(log.operations, log.agreed)
 
 
-def test_a_key_that_expires_late() -> None:
+def test_late_expiry_is_a_violation_if_a_limit_is_set() -> None:
     log = ScriptedLog()
     log.write(_set(b"v", ttl=1))
     for _ in range(3):
@@ -147,7 +147,7 @@ def test_a_key_that_expires_late() -> None:
         check_ttls(log.operations, log.agreed, 0, SECOND_NS)
 
 
-def test_a_key_that_expires_late_since_its_end_had_to_wait_for_an_election() -> None:
+def test_expiry_delayed_by_an_election_is_allowed() -> None:
     log = ScriptedLog()
     log.write(_set(b"v", ttl=1))
     log.world.run_until(log.world.now_ns + 3 * SECOND_NS)
@@ -155,14 +155,14 @@ def test_a_key_that_expires_late_since_its_end_had_to_wait_for_an_election() -> 
     check_ttls(log.operations, log.agreed, 0, SECOND_NS)
 
 
-def test_a_key_that_does_not_expire() -> None:
+def test_missing_expiry_is_a_violation() -> None:
     log = ScriptedLog()
     log.write(_set(b"v", ttl=4))
     with pytest.raises(Violation, match="has not expired"):
         check_expired(log.agreed, [b"/a"])
 
 
-def test_a_watch_is_not_shown_hidden_keys() -> None:
+def test_watch_event_for_a_hidden_key_is_a_violation() -> None:
     log = ScriptedLog()
     for path in (b"/d/a", b"/d/_h"):
         log.write(_set(b"v", path))

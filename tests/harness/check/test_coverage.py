@@ -51,24 +51,24 @@ def test_the_removal_of_a_directory_above_is_an_event() -> None:
     assert sorted(merge([session(b"/a/b", 1, seen(4, "/a"))]).events) == [4]
 
 
-def test_an_event_from_elsewhere_is_none() -> None:
+def test_event_outside_the_watched_directory_is_a_violation() -> None:
     with pytest.raises(Violation, match="received"):
         merge([session(b"/a", 1, seen(4, "/b/x"))])
 
 
-def test_the_first_to_see_an_event_says_when() -> None:
+def test_merged_event_has_the_earliest_receive_time() -> None:
     sessions = [session(b"/", 1, seen(4, "/a", 700)), session(b"/", 1, seen(4, "/a", 500))]
     assert merge(sessions).events[4].at_ns == 500
 
 
-def test_the_time_that_is_left_may_differ() -> None:
+def test_events_may_differ_in_remaining_ttl() -> None:
     events = [seen(4, "/a"), seen(4, "/a")]
     events[1].document["node"]["ttl"] = 7
-    told = [session(b"/", 1, event._replace(text=b"%d" % n)) for n, event in enumerate(events)]
-    assert len(merge(told).events) == 1
+    sessions = [session(b"/", 1, event._replace(text=b"%d" % n)) for n, event in enumerate(events)]
+    assert len(merge(sessions).events) == 1
 
 
-def test_nothing_at_all_is_covered_by_no_session() -> None:
+def test_session_without_events_covers_nothing() -> None:
     assert merge([session(b"/", 1)]) == Coverage({}, [], (b"/",))
 
 
@@ -79,7 +79,7 @@ def test_below() -> None:
     assert not below(b"/a", b"/ab")
 
 
-def test_ranges() -> None:
+def test_ranges_are_joined_and_intersected() -> None:
     assert join([(5, 9), (1, 4), (20, 19)]) == [(1, 9)]
     assert join([(12, 20), (16, 20), (1, 9)]) == [(1, 9), (12, 20)]
     assert intersect([[(1, 5), (8, 12)], [(4, 9)]]) == [(4, 5), (8, 9)]

@@ -47,7 +47,7 @@ def fits(call: Call, state: bytes | None) -> bool:
     return call.needs is Precondition.ANYTHING or (state is not None and state != call.value)
 
 
-def by_trying_all(calls: list[Call]) -> bool:
+def brute_force(calls: list[Call]) -> bool:
     """Try every order of every subset of the calls of unknown outcome."""
     certain = [call for call in calls if call.ended_ns is not None]
     unknown = [call for call in calls if call.ended_ns is None]
@@ -96,12 +96,12 @@ def any_call(draw: st.DrawFn) -> Call:
 
 @settings(max_examples=400, deadline=None)
 @given(calls=st.lists(any_call(), max_size=6))
-def test_agrees_with_trying_all_orders(calls: list[Call]) -> None:
-    expected = Verdict.PASSED if by_trying_all(calls) else Verdict.FAILED
+def test_search_agrees_with_brute_force(calls: list[Call]) -> None:
+    expected = Verdict.PASSED if brute_force(calls) else Verdict.FAILED
     assert search(calls).verdict is expected
 
 
-def test_nothing_at_all_is_linearizable() -> None:
+def test_empty_history_is_linearizable() -> None:
     assert search([]).verdict is Verdict.PASSED
 
 
@@ -118,7 +118,7 @@ VIOLATIONS = {
         *(swap(b"1", b"3", 4, 5), read(b"3", 6, 7)),
     ],
     "a swap that should not have failed": [write(b"1", 0, 1), not_swapped(b"1", 2, 3)],
-    "a refused write that was done": [write(b"1", 0, 1), read(b"2", 2, 3)],
+    "a rejected write that was applied": [write(b"1", 0, 1), read(b"2", 2, 3)],
     "created twice": [create(b"1", 0, 1), create(b"2", 2, 3)],
     "two swaps from one value": [
         write(b"0", 0, 1),
@@ -154,7 +154,7 @@ def test_an_unknown_write_may_never_happen() -> None:
     assert search([write(b"1", 0, None), read(None, 10, 11)]).verdict is Verdict.PASSED
 
 
-def test_a_write_that_nobody_read_may_be_what_an_update_needs() -> None:
+def test_unread_unknown_write_may_enable_an_update() -> None:
     calls = [write(b"1", 0, None), update(b"2", 1, None), read(b"2", 3, 4)]
     assert search(calls).verdict is Verdict.PASSED
 
@@ -193,7 +193,7 @@ def test_long_histories_are_cheap() -> None:
     assert result.steps < 500_000
 
 
-def test_a_wrong_history_with_unknown_outcomes_is_cheap_enough() -> None:
+def test_invalid_history_with_unknown_outcomes_fails_within_the_step_budget() -> None:
     calls = concurrent(200, 5, 0.05, seed=2)
     calls.append(read(b"nobody's", 1 << 30, 1 << 31))
     result = search(calls)
@@ -201,7 +201,7 @@ def test_a_wrong_history_with_unknown_outcomes_is_cheap_enough() -> None:
     assert result.steps < 2_000_000
 
 
-def test_beyond_the_budget_there_is_no_verdict() -> None:
+def test_exceeding_the_step_budget_gives_unknown_verdict() -> None:
     result = search(concurrent(400, 20, 0.0, seed=3), budget_steps=1000)
     assert result.verdict is Verdict.UNKNOWN
     assert "no order was found" in result.explanation

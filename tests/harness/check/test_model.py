@@ -20,7 +20,7 @@ def test_indexes_grow_with_changes_only() -> None:
     assert (node.value, node.created, node.modified) == (b"3", 1, 2)
 
 
-def test_compare_looks_at_value_and_index() -> None:
+def test_compare_checks_value_and_index() -> None:
     model = Model()
     model.set(b"/a", b"1", None, False)
     assert _kind(model.compare_and_swap(b"/a", b"2", None, b"x", 0)) == "COMPARE_FAILED"
@@ -31,7 +31,7 @@ def test_compare_looks_at_value_and_index() -> None:
     assert _kind(model.compare_and_delete(b"/a", b"2", 0)) == "KEY_NOT_FOUND"
 
 
-def test_directories_and_files_stand_in_each_others_way() -> None:
+def test_file_and_directory_conflicts_are_rejected() -> None:
     model = Model()
     model.set(b"/d/s/a", b"1", None, False)
     assert model.nodes[b"/d/s"].value is None
@@ -44,7 +44,7 @@ def test_directories_and_files_stand_in_each_others_way() -> None:
     assert removed.removed == {b"/d", b"/d/s", b"/d/s/a"}
 
 
-def test_keys_expire_when_log_time_passes_and_take_what_is_below() -> None:
+def test_keys_expire_by_log_time_together_with_their_children() -> None:
     model = Model()
     model.sync(10 * SECOND_NS)
     model.set(b"/t", None, 2, False)

@@ -12,11 +12,9 @@ from tests.harness.check.perfect import hide, perfect
 
 @settings(max_examples=60, deadline=None)
 @given(seed=st.integers(0, 1 << 32), steps=st.integers(20, 500))
-def test_a_perfect_run_passes(seed: int, steps: int) -> None:
-    objections = [
-        one for one in check_history(perfect(seed, steps)) if one.verdict != Verdict.PASSED
-    ]
-    assert objections == []
+def test_correct_history_passes_all_checkers(seed: int, steps: int) -> None:
+    failures = [one for one in check_history(perfect(seed, steps)) if one.verdict != Verdict.PASSED]
+    assert failures == []
 
 
 @settings(max_examples=60, deadline=None)

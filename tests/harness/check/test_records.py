@@ -15,7 +15,7 @@ def fields(operation: Operation) -> dict[str, object]:
     return {name: getattr(operation, name) for name in Operation.__slots__}
 
 
-def test_nothing_is_lost(tmp_path: Path) -> None:
+def test_history_round_trips_through_a_file(tmp_path: Path) -> None:
     evidence = perfect(seed=4)
     evidence.moments.append(Moment(1, 2, "kill the leader"))
     evidence.operations[0].node_path = b"/\xff"
@@ -28,7 +28,7 @@ def test_nothing_is_lost(tmp_path: Path) -> None:
     assert check_history(again) == check_history(evidence)
 
 
-def test_the_exit_status_of_the_command(tmp_path: Path) -> None:
+def test_check_command_exit_status_reflects_verdict_or_invalid_file(tmp_path: Path) -> None:
     file, evidence = tmp_path / "history", perfect(seed=5)
     records.save(evidence, file)
     assert main(["check", str(file)]) == 0

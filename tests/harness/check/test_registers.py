@@ -14,7 +14,7 @@ from jepsen_like.check.result import Verdict
 from kvraft.core.store.request import Op, Request
 
 
-class Told:
+class HistoryBuilder:
     def __init__(self) -> None:
         self.operations: list[Operation] = []
 
@@ -40,27 +40,27 @@ class Told:
         return operation
 
 
-def test_what_is_no_register() -> None:
-    told = Told()
-    told.write(Op.SET, b"/plain", b"1")
-    told.write(Op.SET, b"/fleeting", b"1", ttl_seconds=5)
-    told.write(Op.CREATE, b"/directory", directory=True)
-    told.write(Op.SET, b"/tree/leaf", b"1")
-    told.write(Op.DELETE, b"/tree", directory=True, recursive=True)
-    told.write(Op.CREATE_IN_ORDER, b"/queue", b"1").node_path = b"/queue/%020d" % 7
-    told.write(Op.DELETE, b"/queue/%020d" % 7)
-    refused = told.write(Op.SET, b"/in-the-way", b"1")
-    refused.outcome, refused.error = Outcome.REFUSED, "NOT_A_FILE"
-    assert set(registers_of(told.operations)) == {b"/plain"}
+def test_ttl_directory_and_queue_keys_are_not_registers() -> None:
+    history = HistoryBuilder()
+    history.write(Op.SET, b"/plain", b"1")
+    history.write(Op.SET, b"/fleeting", b"1", ttl_seconds=5)
+    history.write(Op.CREATE, b"/directory", directory=True)
+    history.write(Op.SET, b"/tree/leaf", b"1")
+    history.write(Op.DELETE, b"/tree", directory=True, recursive=True)
+    history.write(Op.CREATE_IN_ORDER, b"/queue", b"1").node_path = b"/queue/%020d" % 7
+    history.write(Op.DELETE, b"/queue/%020d" % 7)
+    rejected = history.write(Op.SET, b"/in-the-way", b"1")
+    rejected.outcome, rejected.error = Outcome.REFUSED, "NOT_A_FILE"
+    assert set(registers_of(history.operations)) == {b"/plain"}
 
 
-def test_a_condition_on_an_index_needs_a_key() -> None:
-    told = Told()
-    swap = told.write(Op.COMPARE_AND_SWAP, b"/a", b"2", prev_index=7)
+def test_prev_index_condition_requires_an_existing_key() -> None:
+    history = HistoryBuilder()
+    swap = history.write(Op.COMPARE_AND_SWAP, b"/a", b"2", prev_index=7)
     swap.outcome = Outcome.UNKNOWN
-    refused = told.write(Op.COMPARE_AND_SWAP, b"/a", b"3", prev_index=7)
-    refused.outcome, refused.error = Outcome.REFUSED, "COMPARE_FAILED"
-    calls = registers_of(told.operations)[b"/a"]
+    rejected = history.write(Op.COMPARE_AND_SWAP, b"/a", b"3", prev_index=7)
+    rejected.outcome, rejected.error = Outcome.REFUSED, "COMPARE_FAILED"
+    calls = registers_of(history.operations)[b"/a"]
     assert [(call.needs, call.value, call.leaves) for call in calls] == [
         (Precondition.OTHER, None, b"2"),
         (Precondition.OTHER, None, KEEP),
@@ -69,29 +69,29 @@ def test_a_condition_on_an_index_needs_a_key() -> None:
 
 
 def test_the_previous_value_of_a_response_is_used() -> None:
-    told = Told()
-    told.write(Op.SET, b"/a", b"1")
-    told.write(Op.SET, b"/a", b"2").previous = (b"something else", 1)
-    assert search_registers(told.operations)[b"/a"].verdict is Verdict.FAILED
+    history = HistoryBuilder()
+    history.write(Op.SET, b"/a", b"1")
+    history.write(Op.SET, b"/a", b"2").previous = (b"something else", 1)
+    assert search_registers(history.operations)[b"/a"].verdict is Verdict.FAILED
 
 
-def test_plain_reads_count_only_on_demand() -> None:
-    told = Told()
-    told.write(Op.SET, b"/a", b"1")
-    told.write(Op.SET, b"/a", b"2").previous = (b"1", 1)
-    told.read(b"/a", b"1", quorum=False)
-    assert search_registers(told.operations)[b"/a"].verdict is Verdict.PASSED
-    assert search_registers(told.operations, local=True)[b"/a"].verdict is Verdict.FAILED
+def test_local_reads_are_checked_only_on_request() -> None:
+    history = HistoryBuilder()
+    history.write(Op.SET, b"/a", b"1")
+    history.write(Op.SET, b"/a", b"2").previous = (b"1", 1)
+    history.read(b"/a", b"1", quorum=False)
+    assert search_registers(history.operations)[b"/a"].verdict is Verdict.PASSED
+    assert search_registers(history.operations, local=True)[b"/a"].verdict is Verdict.FAILED
 
 
 def test_a_deleted_key_is_absent() -> None:
-    told = Told()
-    told.write(Op.SET, b"/a", b"1")
-    told.write(Op.DELETE, b"/a").previous = (b"1", 1)
-    told.read(b"/a", None)
-    assert search_registers(told.operations)[b"/a"].verdict is Verdict.PASSED
-    check_registers(told.operations)
-    told.read(b"/a", b"1")
-    assert search_registers(told.operations)[b"/a"].verdict is Verdict.FAILED
+    history = HistoryBuilder()
+    history.write(Op.SET, b"/a", b"1")
+    history.write(Op.DELETE, b"/a").previous = (b"1", 1)
+    history.read(b"/a", None)
+    assert search_registers(history.operations)[b"/a"].verdict is Verdict.PASSED
+    check_registers(history.operations)
+    history.read(b"/a", b"1")
+    assert search_registers(history.operations)[b"/a"].verdict is Verdict.FAILED
     with pytest.raises(Violation, match="/a is not linearizable: the longest explanation"):
-        check_registers(told.operations)
+        check_registers(history.operations)

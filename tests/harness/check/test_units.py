@@ -10,7 +10,7 @@ from jepsen_like.check.units import NOT_AT_ALL, FleetSample, Program, check_unit
 
 GRACE_S = 15.0
 UNIT = "web.service"
-LOOK_S = 0.5
+SAMPLE_INTERVAL_S = 0.5
 
 
 def program(machine: str, pid: int = 1, version: int = 1) -> frozenset[Program]:
@@ -23,20 +23,20 @@ NEWER = program("m2", 2, 2)
 
 
 def samples(*spans: tuple[float, FleetSample]) -> Iterator[FleetSample]:
-    """Each of these for so many seconds, one after the other."""
+    """Repeat each sample for its number of seconds, in order."""
     at_s = 0.0
     for seconds, sample in spans:
-        for _ in range(round(seconds / LOOK_S)):
+        for _ in range(round(seconds / SAMPLE_INTERVAL_S)):
             yield sample._replace(at_s=at_s)
-            at_s += LOOK_S
+            at_s += SAMPLE_INTERVAL_S
 
 
 def seen(
-    programs: frozenset[Program], *silent: str, fails: bool = False, wanted: int | None = 1
+    programs: frozenset[Program], *unresponsive: str, fails: bool = False, wanted: int | None = 1
 ) -> FleetSample:
-    orders = {} if wanted is None else {UNIT: wanted}
+    desired = {} if wanted is None else {UNIT: wanted}
     running = {UNIT: programs} if programs else {}
-    return FleetSample(0.0, running, orders, frozenset(silent), store_fails=fails)
+    return FleetSample(0.0, running, desired, frozenset(unresponsive), store_fails=fails)
 
 
 NOTHING: frozenset[Program] = frozenset()
@@ -44,7 +44,7 @@ LEAVING = {"leaving": frozenset({"m1"})}
 
 
 @pytest.mark.parametrize(
-    "story",
+    "timeline",
     [
         pytest.param([(60, seen(HERE)), (60, seen(HERE, fails=True))], id="the store fails"),
         pytest.param(
@@ -54,21 +54,21 @@ LEAVING = {"leaving": frozenset({"m1"})}
         pytest.param(
             [(5, seen(HERE)), (12, seen(HERE, "m1")), (9, seen(HERE | THERE, "m1"))]
             + [(14, seen(HERE | THERE)), (30, seen(THERE))],
-            id="a machine stands still and comes back",
+            id="a machine stalls and resumes",
         ),
         pytest.param(
             [(5, seen(HERE)), (9, seen(HERE, "m1")), (30, seen(HERE | NEWER, "m1", wanted=2))],
-            id="a silent machine runs what was changed meanwhile",
+            id="an unresponsive machine runs an outdated unit",
         ),
         pytest.param(
             [(5, seen(HERE)), (3, seen(HERE)._replace(**LEAVING))]
             + [(2, seen(NOTHING)._replace(**LEAVING)), (30, seen(THERE, "m1"))],
-            id="a machine ends in order",
+            id="a machine shuts down gracefully",
         ),
         pytest.param(
             [(5, seen(HERE)), (3, seen(NOTHING, "m1")), (40, seen(NOTHING, fails=True))]
             + [(14, seen(NOTHING)), (30, seen(THERE))],
-            id="nobody can mend anything without the store",
+            id="no unit is rescheduled while the store is down",
         ),
         pytest.param(
             [
@@ -77,7 +77,7 @@ LEAVING = {"leaving": frozenset({"m1"})}
                 (20, seen(NOTHING, fails=True, wanted=2)),
             ]
             + [(30, seen(NEWER, wanted=2))],
-            id="a changed unit begins once there is a store again",
+            id="a changed unit starts after the store recovers",
         ),
         pytest.param(
             [(5, seen(HERE)), (2, seen(HERE, wanted=None)), (3, seen(NOTHING, wanted=2))]
@@ -87,12 +87,12 @@ LEAVING = {"leaving": frozenset({"m1"})}
         ),
     ],
 )
-def test_what_a_fleet_may_do(story: list[tuple[float, FleetSample]]) -> None:
-    assert check_units(list(samples(*story)), GRACE_S).problems == []
+def test_allowed_fleet_behavior_passes(timeline: list[tuple[float, FleetSample]]) -> None:
+    assert check_units(list(samples(*timeline)), GRACE_S).problems == []
 
 
 @pytest.mark.parametrize(
-    ("says", "story"),
+    ("message", "timeline"),
     [
         ("no machine was unresponsive", [(5, seen(HERE)), (5, seen(THERE, fails=True))]),
         ("no machine was unresponsive", [(5, seen(HERE)), (5, seen(program("m1", 7)))]),
@@ -111,18 +111,20 @@ def test_what_a_fleet_may_do(story: list[tuple[float, FleetSample]]) -> None:
         (", expected 2", [(5, seen(HERE)), (17, seen(HERE, wanted=2))]),
     ],
 )
-def test_what_a_fleet_must_not_do(says: str, story: list[tuple[float, FleetSample]]) -> None:
-    problems = check_units(list(samples(*story)), GRACE_S).problems
-    assert any(says in problem for problem in problems), problems
+def test_forbidden_fleet_behavior_is_reported(
+    message: str, timeline: list[tuple[float, FleetSample]]
+) -> None:
+    problems = check_units(list(samples(*timeline)), GRACE_S).problems
+    assert any(message in problem for problem in problems), problems
 
 
 def test_each_violation_is_reported_once_per_unit() -> None:
-    story = [(5, seen(HERE)), (5, seen(HERE | THERE)), (5, seen(HERE)), (5, seen(HERE | THERE))]
-    problems = check_units(list(samples(*story)), GRACE_S).problems
+    timeline = [(5, seen(HERE)), (5, seen(HERE | THERE)), (5, seen(HERE)), (5, seen(HERE | THERE))]
+    problems = check_units(list(samples(*timeline)), GRACE_S).problems
     assert len([problem for problem in problems if "none of which" in problem]) == 1
 
 
 def test_the_longest_wait_and_all_moves_are_counted() -> None:
-    story = [(5, seen(HERE)), (12, seen(NOTHING, "m1")), (10, seen(THERE, "m1"))]
-    report = check_units(list(samples(*story)), GRACE_S)
+    timeline = [(5, seen(HERE)), (12, seen(NOTHING, "m1")), (10, seen(THERE, "m1"))]
+    report = check_units(list(samples(*timeline)), GRACE_S)
     assert (report.moves, report.longest_wait_s) == (1, 11.5)

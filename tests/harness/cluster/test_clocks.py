@@ -69,27 +69,27 @@ def watchers(shown: Clocks) -> Iterator[list[Watcher]]:
         each.close()
 
 
-def near(expected_s: float, watcher: Watcher) -> None:
+def wait_for_offset(expected_s: float, watcher: Watcher) -> None:
     wait_until(
         f"{expected_s:+} s", lambda: abs(watcher.ahead_s() - expected_s) < 0.5, timeout_s=10.0
     )
 
 
-def test_each_clock_is_right_until_it_is_set_and_after_healing(
+def test_clocks_jump_independently_and_are_reset_by_heal(
     shown: Clocks, watchers: list[Watcher]
 ) -> None:
-    near(0.0, watchers[0])
+    wait_for_offset(0.0, watchers[0])
     shown.jump(0, 3600.0)
-    near(3600.0, watchers[0])
-    near(0.0, watchers[1])
+    wait_for_offset(3600.0, watchers[0])
+    wait_for_offset(0.0, watchers[1])
     shown.jump(0, -3601.0)
     shown.jump(1, -7200.0)
-    near(-1.0, watchers[0])
-    near(-7200.0, watchers[1])
+    wait_for_offset(-1.0, watchers[0])
+    wait_for_offset(-7200.0, watchers[1])
     assert shown.offset_s(1) == -7200.0
     shown.heal()
-    near(0.0, watchers[0])
-    near(0.0, watchers[1])
+    wait_for_offset(0.0, watchers[0])
+    wait_for_offset(0.0, watchers[1])
 
 
 def test_a_clock_drifts(shown: Clocks, watchers: list[Watcher]) -> None:
@@ -97,10 +97,10 @@ def test_a_clock_drifts(shown: Clocks, watchers: list[Watcher]) -> None:
     shown.drift(0, 2.0)
     wait_until("a second gained", lambda: watchers[0].ahead_s() > 1.0, timeout_s=20.0)
     shown.heal()
-    near(0.0, watchers[0])
+    wait_for_offset(0.0, watchers[0])
 
 
-def test_the_clock_of_a_member_jumps_and_keys_live_on(tmp_path: Path, shown: Clocks) -> None:
+def test_wall_clock_jump_does_not_expire_keys(tmp_path: Path, shown: Clocks) -> None:
     with Cluster(KVRAFT, 1, tmp_path) as cluster:
         member = cluster.members[0]
         member.environment = shown.environment(0)
@@ -113,13 +113,13 @@ def test_the_clock_of_a_member_jumps_and_keys_live_on(tmp_path: Path, shown: Clo
             return time.mktime(time.strptime(shown_date, "%a, %d %b %Y %H:%M:%S GMT"))
 
         began_s = time.mktime(time.gmtime())
-        wait_until("the member believes it", lambda: date_s() > began_s + 3500)
+        wait_until("the member reports the new time", lambda: date_s() > began_s + 3500)
         member.call("PUT", "/v2/keys/b", {"value": "1", "ttl": "1"})
         wait_until("b is gone", lambda: member.call("GET", "/v2/keys/b").status == 404)
         assert 60 < member.call("GET", "/v2/keys/a").body["node"]["ttl"] <= 120
 
 
-def test_what_killed_processes_leave_in_shared_memory_is_removed(shown: Clocks) -> None:
+def test_shared_memory_of_killed_processes_is_removed(shown: Clocks) -> None:
     watcher = Watcher(shown.environment(0))
     watcher.ahead_s()
     pid = watcher.process.pid

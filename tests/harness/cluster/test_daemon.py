@@ -18,7 +18,7 @@ from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.faults.processes import restore
 
 SLEEPER = (sys.executable, "-c", "import time; time.sleep(600)")
-ORDERLY = """
+GRACEFUL = """
 import os, signal, sys, time
 signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
 print("ready", flush=True)
@@ -56,9 +56,9 @@ def test_an_unexpected_exit_is_a_violation(daemon: Daemon) -> None:
 
 
 def test_a_daemon_must_exit_cleanly_on_sigterm(tmp_path: Path) -> None:
-    stop(tmp_path, ORDERLY)
+    stop(tmp_path, GRACEFUL)
     with pytest.raises(Violation, match="d2 exited with status -9 on SIGTERM"):
-        stop(tmp_path, ORDERLY.replace("sys.exit(0)", "os.kill(os.getpid(), signal.SIGKILL)"))
+        stop(tmp_path, GRACEFUL.replace("sys.exit(0)", "os.kill(os.getpid(), signal.SIGKILL)"))
 
 
 def stop(directory: Path, program: str) -> None:
@@ -69,12 +69,12 @@ def stop(directory: Path, program: str) -> None:
     asyncio.run(daemon.stop())
 
 
-def test_a_daemon_that_has_not_begun_may_end_of_the_signal(daemon: Daemon) -> None:
+def test_daemon_still_starting_may_be_killed_by_sigterm(daemon: Daemon) -> None:
     asyncio.run(daemon.stop())
     assert not daemon.running
 
 
-def test_a_power_cut_takes_what_the_daemon_has_left(tmp_path: Path) -> None:
+def test_power_off_kills_the_daemon_and_runs_its_cleanup(tmp_path: Path) -> None:
     left = tmp_path / "left"
     left.touch()
     daemon = Daemon("fleet", "d3", SLEEPER, tmp_path / "d3.log", switch_off=left.unlink)

@@ -48,7 +48,7 @@ class Link:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_untouched_frames_arrive_whatever_the_cut_of_the_stream(seed: int) -> None:
+def test_frames_arrive_intact_however_the_stream_is_split(seed: int) -> None:
     link, rng = Link(), random.Random(seed)
     rest = encoded(*FRAMES)
     while rest:
@@ -60,7 +60,7 @@ def test_untouched_frames_arrive_whatever_the_cut_of_the_stream(seed: int) -> No
     assert not link.counts
 
 
-def test_loss_takes_whole_frames_and_leaves_the_stream_intact() -> None:
+def test_loss_drops_whole_frames_and_keeps_the_order() -> None:
     link = Link()
     link.send(Rule(loss=0.3))
     left = link.wait()
@@ -78,7 +78,7 @@ def test_replayed_frames_were_sent_before_and_may_come_late() -> None:
     assert 120 < link.counts["replay"] < 280
 
 
-def test_overtaken_frames_arrive_later_than_others() -> None:
+def test_reorder_changes_the_order_and_loses_no_frame() -> None:
     link = Link()
     link.send(Rule(reorder=0.2))
     arrived = link.wait()
@@ -86,7 +86,7 @@ def test_overtaken_frames_arrive_later_than_others() -> None:
     assert sorted(arrived) == FRAMES
 
 
-def test_a_delay_keeps_the_order_and_its_bounds() -> None:
+def test_delay_keeps_the_order_and_stays_within_its_jitter() -> None:
     link = Link()
     link.send(Rule(delay_ms=75, jitter_ms=50))
     assert link.wait(0.0249) == []
@@ -95,7 +95,7 @@ def test_a_delay_keeps_the_order_and_its_bounds() -> None:
     assert some + link.wait(0.0802) == FRAMES
 
 
-def test_a_clogged_link_lets_everything_go_in_a_burst() -> None:
+def test_clogged_link_releases_all_frames_when_healed() -> None:
     link = Link()
     link.send(Rule(clogged=True, loss=0.0))
     assert link.wait() == []
@@ -108,7 +108,7 @@ def test_a_clogged_link_lets_everything_go_in_a_burst() -> None:
     assert link.faulty_link.held_bytes == 0
 
 
-def test_once_healed_what_is_late_arrives_at_once_and_in_order() -> None:
+def test_healing_delivers_delayed_frames_immediately_and_in_order() -> None:
     link = Link()
     link.send(Rule(delay_ms=5000, jitter_ms=500), FRAMES[:200])
     link.faulty_link.changed(NOTHING, link.now_s)
@@ -116,7 +116,7 @@ def test_once_healed_what_is_late_arrives_at_once_and_in_order() -> None:
     assert link.wait(0) == FRAMES
 
 
-def test_the_end_comes_after_everything_else() -> None:
+def test_close_is_delivered_after_all_frames() -> None:
     link = Link()
     link.send(Rule(delay_ms=1000))
     link.faulty_link.end(link.now_s)
@@ -127,7 +127,7 @@ def test_the_end_comes_after_everything_else() -> None:
     assert link.broken
 
 
-def test_a_truncated_frame_ends_the_connection_and_is_none() -> None:
+def test_truncated_frame_closes_the_connection_and_is_not_delivered() -> None:
     link = Link()
     link.send(Rule(truncate=0.01))
     arrived = link.wait()
@@ -139,7 +139,7 @@ def test_a_truncated_frame_ends_the_connection_and_is_none() -> None:
 
 @pytest.mark.parametrize("seed", range(12))
 @pytest.mark.parametrize("make", [no_frame, too_long])
-def test_garbage_is_refused_and_nothing_of_it_acted_on(seed: int, make: Any) -> None:
+def test_garbage_raises_malformed_frame_before_later_frames(seed: int, make: Any) -> None:
     decoder = FrameDecoder(frame_from_wire)
     assert list(decoder.feed(encoded(FRAMES[0]))) == FRAMES[:1]
     frames = decoder.feed(make(random.Random(seed)) + encoded(FRAMES[1]))
@@ -148,7 +148,7 @@ def test_garbage_is_refused_and_nothing_of_it_acted_on(seed: int, make: Any) -> 
 
 
 @pytest.mark.parametrize("rule", [Rule(flip=1.0), Rule(garbage=1.0), Rule(oversize=1.0)])
-def test_damage_takes_the_place_of_a_frame(rule: Rule) -> None:
+def test_corruption_replaces_a_frame_with_a_malformed_one(rule: Rule) -> None:
     link = Link()
     link.send(rule, FRAMES[:1])
     with pytest.raises(MalformedFrame):

@@ -47,58 +47,58 @@ def sockets(network: Namespaces) -> Iterator[list[socket.socket]]:
         each.close()
 
 
-def say(source: socket.socket, destination: socket.socket, text: bytes) -> None:
+def send(source: socket.socket, destination: socket.socket, text: bytes) -> None:
     source.sendto(text, destination.getsockname())
 
 
 def test_a_cut_is_one_way_and_heals(network: Namespaces, sockets: list[socket.socket]) -> None:
     network.cut(0, 1)
-    say(sockets[0], sockets[1], b"lost")
-    say(sockets[1], sockets[0], b"the other way")
-    say(sockets[0], sockets[2], b"elsewhere")
+    send(sockets[0], sockets[1], b"lost")
+    send(sockets[1], sockets[0], b"the other way")
+    send(sockets[0], sockets[2], b"elsewhere")
     assert sockets[0].recv(100) == b"the other way"
     assert sockets[2].recv(100) == b"elsewhere"
     network.heal()
-    say(sockets[0], sockets[1], b"after")
+    send(sockets[0], sockets[1], b"after")
     assert sockets[1].recv(100) == b"after"
 
 
 def test_cuts_add_up(network: Namespaces, sockets: list[socket.socket]) -> None:
     network.cut(0, 2)
     network.cut_all([(1, 2), (2, 1)])
-    say(sockets[0], sockets[2], b"lost")
-    say(sockets[1], sockets[2], b"lost")
-    say(sockets[2], sockets[1], b"lost")
-    say(sockets[0], sockets[1], b"heard")
+    send(sockets[0], sockets[2], b"lost")
+    send(sockets[1], sockets[2], b"lost")
+    send(sockets[2], sockets[1], b"lost")
+    send(sockets[0], sockets[1], b"heard")
     assert sockets[1].recv(100) == b"heard"
     network.heal()
-    say(sockets[0], sockets[2], b"after")
+    send(sockets[0], sockets[2], b"after")
     assert sockets[2].recv(100) == b"after"
 
 
-def test_a_member_cut_off_from_clients_hears_members(
+def test_member_cut_off_from_clients_still_reaches_members(
     network: Namespaces, sockets: list[socket.socket]
 ) -> None:
     network.cut_client(1)
     with client_socket(network) as client:
-        say(client, sockets[1], b"lost")
-        with contextlib.suppress(PermissionError):  # a sender of datagrams is told
-            say(sockets[1], client, b"lost")
-        say(sockets[0], sockets[1], b"from a member")
-        say(sockets[0], client, b"to a client")
+        send(client, sockets[1], b"lost")
+        with contextlib.suppress(PermissionError):  # the sender of a datagram gets an error
+            send(sockets[1], client, b"lost")
+        send(sockets[0], sockets[1], b"from a member")
+        send(sockets[0], client, b"to a client")
         assert sockets[1].recv(100) == b"from a member"
         assert client.recv(100) == b"to a client"
         network.heal()
-        say(client, sockets[1], b"after")
+        send(client, sockets[1], b"after")
         assert sockets[1].recv(100) == b"after"
 
 
 def test_a_cut_without_responses_stalls_only_the_connections_of_the_source(
     network: Namespaces,
 ) -> None:
-    own, heard = stream(network, caller=0, called=1, port=PORT)
+    own, accepted = stream(network, caller=0, called=1, port=PORT)
     there, others = stream(network, caller=1, called=0, port=PORT)
-    with own, heard, there, others:
+    with own, accepted, there, others:
         network.cut(0, 1, responses=False)
         own.sendall(b"held")
         for _ in range(20):
@@ -106,22 +106,22 @@ def test_a_cut_without_responses_stalls_only_the_connections_of_the_source(
             assert others.recv(100) == b"question"
             others.sendall(b"answer")
             assert there.recv(100) == b"answer"
-        heard.setblocking(False)
+        accepted.setblocking(False)
         with pytest.raises(BlockingIOError):
-            heard.recv(100)
+            accepted.recv(100)
         network.heal()
-        heard.settimeout(20)
-        assert heard.recv(100) == b"held"
+        accepted.settimeout(20)
+        assert accepted.recv(100) == b"held"
 
 
-def test_two_networks_do_not_meet_and_leave_nothing(network: Namespaces) -> None:
+def test_two_networks_are_independent_and_cleaned_up(network: Namespaces) -> None:
     with Namespaces() as other:
         for member in range(2):
             other.add(member, PORT)
         assert other.host(0) != network.host(0)
         other.cut(0, 1)
         with socket_on(network, 0) as near, socket_on(network, 1) as far:
-            say(near, far, b"not cut here")
+            send(near, far, b"not cut here")
             assert far.recv(100) == b"not cut here"
         number = int(other.bridge.removeprefix(namespaces.PREFIX))
         assert len(namespaces.present(number)) == 5
@@ -129,7 +129,7 @@ def test_two_networks_do_not_meet_and_leave_nothing(network: Namespaces) -> None
     assert namespaces.present(int(network.bridge.removeprefix(namespaces.PREFIX)))
 
 
-def test_what_a_killed_run_left_is_removed() -> None:
+def test_namespaces_of_a_killed_run_are_removed() -> None:
     done = subprocess.run(
         [sys.executable, "-c", CRASHING], capture_output=True, text=True, check=False, timeout=60
     )

@@ -19,7 +19,7 @@ from jepsen_like.cluster.config import ClusterConfig, DiskMode
 from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.faults.processes import restore
 
-END_S = 30.0
+EXIT_TIMEOUT_S = 30.0
 SLEEPER = (sys.executable, "-c", "import time; time.sleep(600)")
 
 
@@ -52,7 +52,7 @@ def test_an_exit_is_a_violation_unless_expected(cluster: ProcessCluster) -> None
     cluster.expected_exits[0] = "the test ended it"
     cluster.check_alive()
     assert cluster.running() == [1, 2]
-    assert asyncio.run(cluster.ended(0, END_S)) == -signal.SIGTERM
+    assert asyncio.run(cluster.ended(0, EXIT_TIMEOUT_S)) == -signal.SIGTERM
     cluster.start([0])
     assert not cluster.expected_exits
 
@@ -82,7 +82,7 @@ def test_observers_serve_clients_and_belong_to_no_cluster(tmp_path: Path) -> Non
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="mounting needs root")
-def test_small_disks_are_full_soon_and_gone_in_the_end(tmp_path: Path) -> None:
+def test_small_disk_is_size_limited_and_unmounted_on_exit(tmp_path: Path) -> None:
     try:
         cluster = ProcessCluster(
             1, tmp_path, config=ClusterConfig(disk=DiskMode.SMALL), kind=SLEEPER

@@ -32,7 +32,7 @@ from tests.support.loops import until
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(60)]
 
 IDS = (11, 12)
-"""Of members 0 and 1."""
+"""The IDs of members 0 and 1."""
 
 
 @pytest.fixture
@@ -49,7 +49,7 @@ async def ports(proxies: Proxies) -> AsyncIterator[list[Port]]:
         yield [zero, one]
 
 
-def beat(sender: int, number: int) -> Heartbeat:
+def heartbeat(sender: int, number: int) -> Heartbeat:
     return Heartbeat(IDS[1 - sender], IDS[sender], 1, number, number, number)
 
 
@@ -58,7 +58,7 @@ def hello(proxies: Proxies, sender: int) -> Hello:
 
 
 @asynccontextmanager
-async def calling(proxies: Proxies, sender: int) -> AsyncIterator[Peer]:
+async def peer_connection(proxies: Proxies, sender: int) -> AsyncIterator[Peer]:
     """A member's connection to the other one, through the proxy."""
     peer = Peer(
         [proxies.peer_url(1 - sender)],
@@ -78,50 +78,52 @@ async def test_frames_pass_and_each_direction_has_its_own_rule(
     proxies: Proxies, ports: list[Port]
 ) -> None:
     zero, one = (port.member for port in ports)
-    async with calling(proxies, 0) as to_one, calling(proxies, 1) as to_zero:
+    async with peer_connection(proxies, 0) as to_one, peer_connection(proxies, 1) as to_zero:
         await until(lambda: to_one.connected and to_zero.connected)
         proxies.set_rules({(0, 1): Rule(loss=1.0)})
-        to_one.send([beat(0, 1)])
-        to_zero.send([beat(1, 1)])
+        to_one.send([heartbeat(0, 1)])
+        to_zero.send([heartbeat(1, 1)])
         await until(lambda: bool(zero.frames))
-        assert zero.frames == [beat(1, 1)]
+        assert zero.frames == [heartbeat(1, 1)]
         await until(lambda: proxies.counts().get("loss") == 1)
         proxies.heal()
-        to_one.send([beat(0, 2), beat(0, 3)])
+        to_one.send([heartbeat(0, 2), heartbeat(0, 3)])
         await until(lambda: len(one.frames) == 2)
-        assert one.frames == [beat(0, 2), beat(0, 3)]
+        assert one.frames == [heartbeat(0, 2), heartbeat(0, 3)]
 
 
-async def test_delay_repetition_and_loss_on_the_way(proxies: Proxies, ports: list[Port]) -> None:
+async def test_delay_replay_and_loss_are_applied_together(
+    proxies: Proxies, ports: list[Port]
+) -> None:
     one = ports[1].member
     loop = asyncio.get_running_loop()
-    async with calling(proxies, 0) as to_one:
+    async with peer_connection(proxies, 0) as to_one:
         await until(lambda: to_one.connected)
         proxies.set_rules({(0, 1): Rule(loss=0.2, replay=0.3, delay_ms=200, jitter_ms=50)})
         began_s = loop.time()
-        to_one.send([beat(0, number) for number in range(1, 201)])
+        to_one.send([heartbeat(0, number) for number in range(1, 201)])
         await until(lambda: bool(one.frames))
         assert loop.time() - began_s >= 0.15
         proxies.heal()
-        to_one.send([beat(0, 999)])
-        await until(lambda: beat(0, 999) in one.frames)
+        to_one.send([heartbeat(0, 999)])
+        await until(lambda: heartbeat(0, 999) in one.frames)
         counts = proxies.counts()
         await until(lambda: len(one.frames) == 201 - counts["loss"] + counts["replay"])
         assert counts["loss"] > 10
         assert counts["replay"] > 10
 
 
-async def test_a_clogged_link_holds_back_and_bursts(proxies: Proxies, ports: list[Port]) -> None:
+async def test_clogged_link_holds_frames_until_healed(proxies: Proxies, ports: list[Port]) -> None:
     one = ports[1].member
-    async with calling(proxies, 0) as to_one:
+    async with peer_connection(proxies, 0) as to_one:
         await until(lambda: to_one.connected)
         proxies.set_rules({(0, 1): Rule(clogged=True)})
-        to_one.send([beat(0, number) for number in range(50)])
+        to_one.send([heartbeat(0, number) for number in range(50)])
         await until(lambda: proxies.counts().get("clogged") == 50)
         assert one.frames == []
         proxies.heal()
         await until(lambda: len(one.frames) == 50)
-        assert one.frames == [beat(0, number) for number in range(50)]
+        assert one.frames == [heartbeat(0, number) for number in range(50)]
 
 
 @pytest.mark.parametrize(
@@ -131,20 +133,22 @@ async def test_a_malformed_frame_closes_the_connection_and_the_next_one_works(
     proxies: Proxies, ports: list[Port], rule: Rule
 ) -> None:
     one = ports[1].member
-    async with calling(proxies, 0) as to_one:
+    async with peer_connection(proxies, 0) as to_one:
         await until(lambda: to_one.connected)
         proxies.set_rules({(0, 1): rule})
-        to_one.send([beat(0, 1)])
+        to_one.send([heartbeat(0, 1)])
         await until(lambda: not to_one.connected)
         proxies.heal()
         await until(lambda: to_one.connected)
-        to_one.send([beat(0, 2)])
+        to_one.send([heartbeat(0, 2)])
         await until(lambda: bool(one.frames))
-        assert one.frames == [beat(0, 2)]
+        assert one.frames == [heartbeat(0, 2)]
 
 
-async def test_links_can_be_hung_up(proxies: Proxies, ports: list[Port]) -> None:
-    async with calling(proxies, 0) as to_one, calling(proxies, 1) as to_zero:
+async def test_hang_up_closes_one_direction_and_the_peer_reconnects(
+    proxies: Proxies, ports: list[Port]
+) -> None:
+    async with peer_connection(proxies, 0) as to_one, peer_connection(proxies, 1) as to_zero:
         await until(lambda: to_one.connected and to_zero.connected)
         assert proxies.hang_up([(0, 1)]) == 1
         await until(lambda: not to_one.connected)
@@ -156,26 +160,26 @@ async def test_a_silent_member_accepts_connections_and_never_responds(
     proxies: Proxies, ports: list[Port]
 ) -> None:
     zero, one = (port.member for port in ports)
-    async with calling(proxies, 0) as to_one:
+    async with peer_connection(proxies, 0) as to_one:
         await until(lambda: to_one.connected)
         proxies.set_rules({(0, 1): Rule(silent=True), (1, 0): Rule(silent=True)})
-        to_one.send([beat(0, 1)])
-        async with calling(proxies, 1) as to_zero:
+        to_one.send([heartbeat(0, 1)])
+        async with peer_connection(proxies, 1) as to_zero:
             await until(lambda: proxies.counts().get("silent", 0) >= 2)
             assert to_one.connected
             assert not to_zero.connected
             proxies.heal()
             await until(lambda: not to_one.connected)
             await until(lambda: to_one.connected and to_zero.connected)
-            to_one.send([beat(0, 2)])
+            to_one.send([heartbeat(0, 2)])
             await until(lambda: bool(one.frames))
-    assert one.frames == [beat(0, 2)]
+    assert one.frames == [heartbeat(0, 2)]
     assert zero.frames == []
 
 
-async def test_documents_pass(proxies: Proxies, ports: list[Port]) -> None:
-    answer = await asyncio.to_thread(call, proxies.peer_url(1), "GET", "/version")
-    assert (answer.status, answer.body) == (200, {"path": 1})
+async def test_http_requests_are_forwarded(proxies: Proxies, ports: list[Port]) -> None:
+    response = await asyncio.to_thread(call, proxies.peer_url(1), "GET", "/version")
+    assert (response.status, response.body) == (200, {"path": 1})
 
 
 async def transfer(proxies: Proxies) -> None:
@@ -202,7 +206,7 @@ async def test_snapshots_pass_or_are_cut(proxies: Proxies, ports: list[Port]) ->
     assert None not in one.snapshot
 
 
-async def test_what_is_held_back_is_bounded(proxies: Proxies, ports: list[Port]) -> None:
+async def test_held_bytes_are_limited(proxies: Proxies, ports: list[Port]) -> None:
     proxies.set_rules({(0, 1): Rule(clogged=True)})
     port = urlsplit(proxies.peer_url(1)).port
     _, writer = await asyncio.open_connection("127.0.0.1", port)

@@ -13,7 +13,7 @@ from kvraft.core.storage.wal import WAL_RECORD_BYTES
 
 
 @pytest.mark.parametrize("corrupt", [corruption.last_segment, corruption.last_record])
-def test_a_flipped_bit_always_damages_a_record(tmp_path: Path, corrupt: corruption.Corrupt) -> None:
+def test_flipped_bit_always_corrupts_a_record(tmp_path: Path, corrupt: corruption.Corrupt) -> None:
     framer = Framer()
     records = b"".join(framer.frame(1, number, b"a record") for number in range(5))
     segment = tmp_path / "member" / "wal" / "0.wal"

@@ -13,7 +13,7 @@ import pytest
 from jepsen_like.cluster.config import ClusterConfig
 from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.faults import observers
-from tests.harness.workloads.scripted import answer, server
+from tests.harness.workloads.scripted import response, server
 
 pytestmark = pytest.mark.asyncio
 
@@ -34,7 +34,7 @@ def context(cluster: ProcessCluster) -> Any:
     return SimpleNamespace(cluster=cluster, rng=random.Random(1))
 
 
-async def test_some_observers_or_some_of_all(cluster: ProcessCluster) -> None:
+async def test_victims_are_one_or_two_observers_or_any_servers(cluster: ProcessCluster) -> None:
     affected = context(cluster)
     some = [await observers.some(affected) for _ in range(TRIES)]
     assert {len(victims) for victims in some} == {1, 2}
@@ -57,7 +57,7 @@ async def test_isolated_servers_reach_only_each_other(cluster: ProcessCluster) -
 async def test_the_source_of_an_observer_is_read_from_its_metrics(cluster: ProcessCluster) -> None:
     followed = cluster.member(5).peer_url
     metric = f'kvraft_observer_following{{source="{followed}"}} 1.0\n'
-    async with server(lambda _: answer(200, b"# HELP something\n" + metric.encode())) as one:
+    async with server(lambda _: response(200, b"# HELP something\n" + metric.encode())) as one:
         cluster.member(3).ports = (one.port, 0)
         assert await observers.source_of(cluster, 3) == 5
-    assert await observers.source_of(cluster, 3) == 0, "nobody answers any more"
+    assert await observers.source_of(cluster, 3) == 0, "the observer no longer responds"

@@ -30,7 +30,7 @@ class FakeCluster:
         return 0
 
 
-def heard(cuts: Cuts, size: int) -> dict[int, set[int]]:
+def reachable_from(cuts: Cuts, size: int) -> dict[int, set[int]]:
     return {
         to: {n for n in range(size) if n != to and (n, to) not in cuts.pairs} for to in range(size)
     }
@@ -44,28 +44,28 @@ async def drawn(shape: Topology, size: int, seed: int) -> Cuts:
 @pytest.mark.asyncio
 @pytest.mark.parametrize("size", SIZES)
 @pytest.mark.parametrize("seed", range(5))
-async def test_shapes(size: int, seed: int) -> None:
-    everybody = set(range(size))
+async def test_each_topology_cuts_the_expected_links(size: int, seed: int) -> None:
+    members = set(range(size))
     cuts = await drawn(partition.halves, size, seed)
-    groups = {frozenset(others | {to}) for to, others in heard(cuts, size).items()}
+    groups = {frozenset(others | {to}) for to, others in reachable_from(cuts, size).items()}
     assert len(groups) == 2
-    assert frozenset.union(*groups) == everybody
+    assert frozenset.union(*groups) == members
 
-    ears = heard(await drawn(partition.leader_alone, size, seed), size)
-    assert ears[0] == set()
-    assert all(ears[n] == everybody - {0, n} for n in range(1, size))
+    senders = reachable_from(await drawn(partition.leader_alone, size, seed), size)
+    assert senders[0] == set()
+    assert all(senders[n] == members - {0, n} for n in range(1, size))
 
-    ears = heard(await drawn(partition.everybody_alone, size, seed), size)
-    assert not any(ears.values())
+    senders = reachable_from(await drawn(partition.everybody_alone, size, seed), size)
+    assert not any(senders.values())
 
-    ears = heard(await drawn(partition.bridge, size, seed), size)
-    assert sum(others == everybody - {n} for n, others in ears.items()) == 1
-    assert all(size // 2 <= len(others) for others in ears.values() if len(others) < size - 1)
+    senders = reachable_from(await drawn(partition.bridge, size, seed), size)
+    assert sum(others == members - {n} for n, others in senders.items()) == 1
+    assert all(size // 2 <= len(others) for others in senders.values() if len(others) < size - 1)
 
-    ears = heard(await drawn(partition.deaf, size, seed), size)
-    assert sorted(map(len, ears.values())) == [0, *[size - 1] * (size - 1)]
-    ears = heard(await drawn(partition.mute, size, seed), size)
-    assert sorted(map(len, ears.values())) == [*[size - 2] * (size - 1), size - 1]
+    senders = reachable_from(await drawn(partition.deaf, size, seed), size)
+    assert sorted(map(len, senders.values())) == [0, *[size - 1] * (size - 1)]
+    senders = reachable_from(await drawn(partition.mute, size, seed), size)
+    assert sorted(map(len, senders.values())) == [*[size - 2] * (size - 1), size - 1]
 
     cuts = await drawn(partition.no_clients, size, seed)
     assert not cuts.pairs
@@ -73,7 +73,7 @@ async def test_shapes(size: int, seed: int) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_leader_in_a_minority_has_company_where_there_is_room() -> None:
-    ears = heard(await drawn(partition.leader_in_minority, 5, 1), 5)
-    assert len(ears[0]) == 1
-    assert sorted(map(len, ears.values())) == [1, 1, 2, 2, 2]
+async def test_leader_in_minority_of_five_keeps_one_follower() -> None:
+    senders = reachable_from(await drawn(partition.leader_in_minority, 5, 1), 5)
+    assert len(senders[0]) == 1
+    assert sorted(map(len, senders.values())) == [1, 1, 2, 2, 2]

@@ -73,5 +73,5 @@ async def test_network_clocks_disks_and_failpoints_are_healed() -> None:
     for broken in (cluster.network, cluster.clocks, cluster.disks):
         broken.heal.assert_called_once_with()
     control.disarm.assert_awaited_once_with()
-    mended = {"sync_delay_s": 0.0, "failing_syncs": 0, "full": False, "short_writes": False}
-    control.disk.assert_awaited_once_with(**mended)
+    healthy = {"sync_delay_s": 0.0, "failing_syncs": 0, "full": False, "short_writes": False}
+    control.disk.assert_awaited_once_with(**healthy)

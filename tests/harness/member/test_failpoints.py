@@ -27,7 +27,7 @@ def points() -> Failpoints:
     return found
 
 
-def test_it_fires_once_at_the_chosen_hit(points: Failpoints) -> None:
+def test_failpoint_fires_once_at_the_chosen_hit(points: Failpoints) -> None:
     points.arm("here", FailpointAction("power", after=3, mode="torn"))
     points.hit("here")
     points.hit("there")
@@ -38,7 +38,7 @@ def test_it_fires_once_at_the_chosen_hit(points: Failpoints) -> None:
     assert points.passed == {"here": 4, "there": 1}
 
 
-def test_an_error_is_one_of_a_disk(points: Failpoints) -> None:
+def test_error_action_raises_io_error_only_where_declared(points: Failpoints) -> None:
     points.arm("here", FailpointAction("error"))
     with pytest.raises(OSError, match="Input/output error"):
         points.hit("here")
@@ -53,14 +53,14 @@ def test_sleep_blocks_the_caller(points: Failpoints) -> None:
     assert time.monotonic() - began_s >= 0.05
 
 
-def test_disarmed_it_does_nothing(points: Failpoints) -> None:
+def test_disarmed_failpoint_does_nothing(points: Failpoints) -> None:
     points.arm("here", FailpointAction("kill"))
     points.disarm()
     points.hit("here")
 
 
 @pytest.mark.parametrize(
-    ("name", "order"),
+    ("name", "action"),
     [
         ("nowhere", FailpointAction("kill")),
         ("here", FailpointAction("jump")),
@@ -68,13 +68,13 @@ def test_disarmed_it_does_nothing(points: Failpoints) -> None:
     ],
 )
 def test_an_invalid_action_is_rejected(
-    points: Failpoints, name: str, order: FailpointAction
+    points: Failpoints, name: str, action: FailpointAction
 ) -> None:
     with pytest.raises(ValueError, match=r"unknown failpoint|cannot do"):
-        points.arm(name, order)
+        points.arm(name, action)
 
 
-def test_a_disk_that_loses_nothing_has_no_power_cut() -> None:
+def test_power_action_requires_a_lossy_disk() -> None:
     points = Failpoints(None)
     points.declare(["here"], None)
     with pytest.raises(ValueError, match="cannot simulate data loss"):

@@ -16,7 +16,7 @@ from jepsen_like.member.control import Control
 KILLED = -9
 
 
-class Held:
+class Harnessed:
     def __init__(self, directory: Path, *options: str) -> None:
         self.socket = directory / "control"
         self.options = options
@@ -45,8 +45,8 @@ class Held:
         return status
 
     def put(self, number: int) -> None:
-        answer = self.member.call("PUT", f"/v2/keys/k{number}", {"value": "v"})
-        assert answer.status == 201, answer
+        response = self.member.call("PUT", f"/v2/keys/k{number}", {"value": "v"})
+        assert response.status == 201, response
 
     def keys(self) -> int:
         nodes = self.member.call("GET", "/v2/keys/").body["node"].get("nodes", [])
@@ -58,82 +58,82 @@ class Held:
 
 
 @pytest.fixture
-def held(tmp_path: Path) -> Iterator[Held]:
-    found = Held(tmp_path)
+def harnessed(tmp_path: Path) -> Iterator[Harnessed]:
+    found = Harnessed(tmp_path)
     with found.cluster:
         yield found
 
 
-def test_what_was_acknowledged_is_there_after_power_cuts(held: Held) -> None:
-    held.serve()
+def test_acknowledged_writes_survive_power_cuts(harnessed: Harnessed) -> None:
+    harnessed.serve()
     count = 0
     for mode in ("nothing", "torn"):
         for _ in range(30):
-            held.put(count)
+            harnessed.put(count)
             count += 1
-        held.cut(mode)
-        held.serve()
-        assert held.keys() == count
+        harnessed.cut(mode)
+        harnessed.serve()
+        assert harnessed.keys() == count
 
 
-def test_without_syncs_it_is_not(tmp_path: Path) -> None:
-    held = Held(tmp_path, "--mutant", "no sync")
-    with held.cluster:
-        held.serve()
-        held.put(1)
-        held.cut("nothing")
-        held.start()
-        assert held.ended() == 1
-        assert "empty segment" in held.member.log_tail()
+def test_power_cut_loses_the_log_without_syncs(tmp_path: Path) -> None:
+    harnessed = Harnessed(tmp_path, "--mutant", "no sync")
+    with harnessed.cluster:
+        harnessed.serve()
+        harnessed.put(1)
+        harnessed.cut("nothing")
+        harnessed.start()
+        assert harnessed.ended() == 1
+        assert "empty segment" in harnessed.member.log_tail()
 
 
-def test_it_dies_at_points_of_its_recovery_and_recovers_all_the_same(held: Held) -> None:
-    held.serve()
-    held.put(1)
-    held.member.kill()
-    for order in ("before recovery repair=kill", "after rename=power:2"):
-        held.start("--arm", order)
-        assert held.ended() == KILLED
-    held.serve()
-    assert held.keys() == 1
+def test_member_recovers_after_crashes_during_recovery(harnessed: Harnessed) -> None:
+    harnessed.serve()
+    harnessed.put(1)
+    harnessed.member.kill()
+    for failpoint in ("before recovery repair=kill", "after rename=power:2"):
+        harnessed.start("--arm", failpoint)
+        assert harnessed.ended() == KILLED
+    harnessed.serve()
+    assert harnessed.keys() == 1
 
 
-def test_the_control_socket_responds_while_the_loop_is_blocked(held: Held) -> None:
-    async def look() -> None:
-        read = asyncio.to_thread(held.member.call, "GET", "/v2/keys/")
-        await held.control.block(1.0)
+def test_the_control_socket_responds_while_the_loop_is_blocked(harnessed: Harnessed) -> None:
+    async def check() -> None:
+        read = asyncio.to_thread(harnessed.member.call, "GET", "/v2/keys/")
+        await harnessed.control.block(1.0)
         began_s = time.monotonic()
         reading = asyncio.create_task(read)
-        await held.control.arm("before apply", "kill")
-        await held.control.disarm()
+        await harnessed.control.arm("before apply", "kill")
+        await harnessed.control.disarm()
         assert not reading.done()
         assert (await reading).status == 200
         assert time.monotonic() - began_s > 0.5
-        passed = await held.control.passed()
+        passed = await harnessed.control.passed()
         assert passed["after log sync"] > 0
         with pytest.raises(ConnectionError, match="unknown failpoint 'nowhere'"):
-            await held.control.arm("nowhere", "kill")
+            await harnessed.control.arm("nowhere", "kill")
         with pytest.raises(ConnectionError, match="a disk has no"):
-            await held.control._call("disk", color=1)
+            await harnessed.control._call("disk", color=1)
 
-    held.serve()
-    asyncio.run(look())
+    harnessed.serve()
+    asyncio.run(check())
 
 
-def test_a_failed_sync_ends_it_with_a_message(held: Held) -> None:
-    held.serve()
-    held.put(1)
-    asyncio.run(held.control.disk(failing_syncs=1))
+def test_failed_sync_exits_with_an_error_message(harnessed: Harnessed) -> None:
+    harnessed.serve()
+    harnessed.put(1)
+    asyncio.run(harnessed.control.disk(failing_syncs=1))
     with pytest.raises(OSError, match=r".*"):
-        held.put(2)
-    assert held.ended() == 1
-    assert "input/output error" in held.member.log_tail()
-    held.serve()
-    assert held.keys() == 1
+        harnessed.put(2)
+    assert harnessed.ended() == 1
+    assert "input/output error" in harnessed.member.log_tail()
+    harnessed.serve()
+    assert harnessed.keys() == 1
 
 
-def test_invalid_failpoints_are_rejected_before_the_start(held: Held) -> None:
-    held.start("--arm", "nowhere=kill")
-    assert held.ended() == 1
-    assert "unknown failpoint 'nowhere'" in held.member.log_tail()
-    assert not held.member.data_dir.exists()
+def test_invalid_failpoints_are_rejected_before_the_start(harnessed: Harnessed) -> None:
+    harnessed.start("--arm", "nowhere=kill")
+    assert harnessed.ended() == 1
+    assert "unknown failpoint 'nowhere'" in harnessed.member.log_tail()
+    assert not harnessed.member.data_dir.exists()

@@ -43,12 +43,12 @@ def names(mutants: tuple[Mutant, ...]) -> list[str]:
 @pytest.mark.parametrize(
     "name", [n if n in QUICK else pytest.param(n, marks=pytest.mark.slow) for n in names(MUTANTS)]
 )
-def test_a_planted_bug_is_caught(name: str) -> None:
+def test_mutant_is_caught(name: str) -> None:
     for result in runner.run_mutant(by_name(name)):
         assert result.caught, result
 
 
-def test_nothing_stays_planted() -> None:
+def test_patches_are_undone_after_each_mutant() -> None:
     for mutant in MUTANTS:
         before = [(owner, name, owner.__dict__[name]) for owner, name, _ in mutant.patches()]
         with patched(mutant.patches):
@@ -57,16 +57,16 @@ def test_nothing_stays_planted() -> None:
             assert owner.__dict__[name] is value
 
 
-def test_names_are_used_once_and_every_mutant_is_to_be_caught() -> None:
+def test_mutant_names_are_unique_and_each_has_a_catching_run() -> None:
     assert len(set(names(MUTANTS))) == len(MUTANTS)
     assert all(mutant.caught_by for mutant in MUTANTS)
 
 
-def test_the_nine_usual_mistakes_are_there() -> None:
+def test_common_raft_bugs_have_mutants() -> None:
     assert {*USUAL, *QUICK} <= set(names(MUTANTS))
 
 
-def test_the_simulator_knows_every_action_of_the_scripts() -> None:
+def test_mutant_scripts_use_valid_simulator_actions() -> None:
     for mutant in MUTANTS:
         for run in mutant.caught_by:
             if isinstance(run, SimRuns):
@@ -75,7 +75,7 @@ def test_the_simulator_knows_every_action_of_the_scripts() -> None:
                     executor.check(action.name, action.details)
 
 
-def test_another_verdict_than_the_expected_one_does_not_count() -> None:
+def test_unexpected_failure_does_not_count_as_caught() -> None:
     mutant = by_name("vote not persisted")
     [run] = mutant.caught_by
     assert isinstance(run, SimRuns)
@@ -85,7 +85,7 @@ def test_another_verdict_than_the_expected_one_does_not_count() -> None:
     assert "recovered less" in result.verdict
 
 
-def test_an_error_of_the_harness_does_not_count() -> None:
+def test_harness_error_does_not_count_as_caught() -> None:
     def broken() -> list[tuple[type, str, object]]:
         return [(Replica, "tick", lambda replica: 1 / 0)]
 
@@ -95,7 +95,7 @@ def test_an_error_of_the_harness_does_not_count() -> None:
     assert result.verdict.startswith("ZeroDivisionError")
 
 
-def test_a_run_that_fails_anyway_does_not_count() -> None:
+def test_run_that_also_fails_without_the_mutant_does_not_count_as_caught() -> None:
     config = SimConfig(safety_ms=1000, faults=("kill",), think_ms=1 << 20)  # nothing is done
     mutant = Mutant("none", "", "", list, (SimRuns(config, "Violation", seeds=1),))
     [result] = runner.run_mutant(mutant)
@@ -103,7 +103,7 @@ def test_a_run_that_fails_anyway_does_not_count() -> None:
     assert "without the mutant" in result.verdict
 
 
-def test_a_run_without_an_end_does_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_timed_out_run_does_not_count_as_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(runner, "RUN_LIMIT_S", 1)
     run = OneTest("tests/harness/mutants/test_mutants.py::endless", "")
     [result] = runner.run_mutant(Mutant("none", "", "", list, (run,)))
@@ -134,14 +134,14 @@ def test_the_list_names_origin_and_runs(capsys: pytest.CaptureFixture[str]) -> N
     )
 
 
-def test_an_unknown_name_is_refused(capsys: pytest.CaptureFixture[str]) -> None:
+def test_unknown_mutant_name_is_rejected(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["mutants", "--only", "nonsense"]) == 2
     assert "unknown mutant" in capsys.readouterr().err
 
 
-def test_a_compiled_build_is_refused(
+def test_compiled_build_is_rejected(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(command, "RaftCore", SimpleNamespace(step=len))  # no function of Python's
+    monkeypatch.setattr(command, "RaftCore", SimpleNamespace(step=len))  # not a Python function
     assert main(["mutants", "--only", "apply twice"]) == 2
     assert "run this command on the plain build" in capsys.readouterr().err

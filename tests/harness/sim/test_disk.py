@@ -1,4 +1,4 @@
-"""What a power cut leaves: synced bytes and names for certain, others perhaps."""
+"""After a power cut, synced bytes and names always survive, and others may be lost."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def _after_power_cuts(prepare: str) -> set[bytes | None]:
     return found
 
 
-def test_what_is_synced_survives_for_certain() -> None:
+def test_synced_data_always_survives() -> None:
     assert _after_power_cuts("sync dir") == {b"a" * BLOCK}
 
 
@@ -53,7 +53,7 @@ def test_unsynced_blocks_survive_in_any_combination() -> None:
     assert _after_power_cuts("sync dir more") == {a, a + b, a + b + c, a + hole + c}
 
 
-def test_a_failed_sync_forgets_what_it_should_have_written() -> None:
+def test_failed_sync_discards_the_dirty_data() -> None:
     disk = _disk(1)
     files = DiskFiles(disk)
     handle = files.create("/data/f")
@@ -78,7 +78,7 @@ def test_power_can_fail_in_the_middle_of_a_write() -> None:
     assert b"abc".startswith(files.read("/data/f"))
 
 
-def test_a_full_disk_takes_a_part_and_then_refuses() -> None:
+def test_full_disk_accepts_partial_writes_then_fails() -> None:
     disk = _disk(1)
     files = DiskFiles(disk)
     handle = files.create("/data/f")

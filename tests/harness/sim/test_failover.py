@@ -1,4 +1,4 @@
-"""Fast failover in virtual time: what true evidence gains, and what false evidence costs."""
+"""Fast failover in virtual time, after real and spurious connection refusals."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def test_requests_in_flight_complete_within_half_a_tick(members: int) -> None:
     assert [type(outcome) for outcome in writes] == [Event] * (members - 1)
 
 
-def test_a_power_cut_gives_no_evidence() -> None:
+def test_power_cut_does_not_trigger_fast_failover() -> None:
     run, leader = started(CONFIG, seconds=3)
     act(run, "cut power", member=leader.number, calls=0, mode="nothing", chance=1, ms=2000)
     advance(run, 0.5)
@@ -38,7 +38,7 @@ def test_a_power_cut_gives_no_evidence() -> None:
 
 
 @pytest.mark.parametrize("members", [3, 5])
-def test_a_misled_minority_changes_nothing(members: int) -> None:
+def test_spurious_refusals_at_a_minority_cause_no_election(members: int) -> None:
     run, leader = started(CONFIG._replace(members=members), seconds=3)
     term = leader.replica.core.term
     minority = followers(run, leader)[: members // 2]

@@ -18,7 +18,7 @@ from tests.harness.sim.support import QUIET, act, advance, end, followers, isola
 POWER = {"calls": 0, "mode": "nothing", "chance": 1, "ms": 100}
 
 
-def test_every_fault_can_be_drawn_and_every_end_has_its_beginning() -> None:
+def test_every_fault_can_be_drawn_and_every_heal_has_its_fault() -> None:
     assert {*FAULTS, *OBSERVER_FAULTS} == set(DRAWS)
     ends = {name.removeprefix("heal ") for name in ACTIONS if name.startswith("heal ")}
     assert ends <= set(ACTIONS)
@@ -34,7 +34,7 @@ def test_a_run_with_this_fault_alone_passes(name: str) -> None:
     assert run.actions
 
 
-def test_actions_for_members_that_are_not_there_do_nothing() -> None:
+def test_actions_on_unknown_members_do_nothing() -> None:
     cut = {"side": [8], "others": [9], "into": True, "out": True}
     details = {
         "members": [8, 9], "member": 9, "ms": 1, "jitter_ms": 0, "calls": 1, "seconds": 1,
@@ -61,7 +61,7 @@ def test_a_kill_happens_at_the_given_step(steps: int) -> None:
 
 
 @pytest.mark.parametrize("power", [True, False])
-def test_repeated_crashes_during_recovery(power: bool) -> None:
+def test_member_survives_repeated_crashes_during_recovery(power: bool) -> None:
     run, leader = started()
     incarnation = leader.incarnation
     act(run, "crash in recovery", member=leader.number, calls=[1, 5, 9, 14], power=power, ms=1)
@@ -83,7 +83,7 @@ def test_a_kill_at_a_disk_call_loses_nothing_that_was_written() -> None:
 
 
 @pytest.mark.parametrize("members", [1, 3, 5])
-def test_power_fails_at_a_majority(members: int) -> None:
+def test_cluster_survives_a_power_cut_at_a_majority(members: int) -> None:
     run, _ = started(QUIET._replace(members=members))
     for number in range(1, members // 2 + 2):
         act(run, "cut power", member=number, **POWER)
@@ -92,7 +92,7 @@ def test_power_fails_at_a_majority(members: int) -> None:
     end(run)
 
 
-def test_kills_come_in_the_middle_of_writes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_kills_mostly_happen_during_writes(monkeypatch: pytest.MonkeyPatch) -> None:
     busy: list[bool] = []
     original = Member.kill
 
@@ -120,7 +120,7 @@ def test_a_leader_paused_for_long_comes_back_as_a_follower() -> None:
     end(run)
 
 
-def test_slow_syncs_leave_the_heartbeats_alone() -> None:
+def test_slow_syncs_cause_no_election() -> None:
     run, leader = started()
     term = leader.replica.core.term
     victim = followers(run, leader)[0]
@@ -132,7 +132,7 @@ def test_slow_syncs_leave_the_heartbeats_alone() -> None:
     end(run)
 
 
-def test_an_emptied_directory_is_refused_and_its_owner_comes_back_as_another() -> None:
+def test_wiped_member_is_rejected_and_can_be_replaced() -> None:
     run, leader = started()
     victim, helper = followers(run, leader)
     act(run, "wipe disk", member=victim.number, ms=1)
@@ -149,7 +149,7 @@ def test_an_emptied_directory_is_refused_and_its_owner_comes_back_as_another() -
     end(run)
 
 
-def test_a_directory_that_was_set_back_ends_its_member() -> None:
+def test_member_with_a_rolled_back_disk_exits() -> None:
     run, leader = started()
     victim = followers(run, leader)[0]
     act(run, "copy disk", member=victim.number)
@@ -202,10 +202,10 @@ def test_a_delay_has_the_given_length() -> None:
     end(run)
 
 
-def test_two_snapshots_close_to_each_other() -> None:
+def test_partitioned_follower_catches_up_after_two_quick_snapshots() -> None:
     run, leader = started(QUIET._replace(snapshot_count=1000, think_ms=20))
-    away = followers(run, leader)[0]
-    cut = isolation(run, away)
+    isolated = followers(run, leader)[0]
+    cut = isolation(run, isolated)
     act(run, "long partition", **cut)
     advance(run, 3)
     for _ in range(2):
@@ -216,7 +216,7 @@ def test_two_snapshots_close_to_each_other() -> None:
     act(run, "heal long partition", **cut)
     advance(run, 3)
     assert run.world.faults["snapshot taken"] == 4
-    assert away.replica.snapshot_index
+    assert isolated.replica.snapshot_index
     end(run)
 
 
@@ -239,7 +239,7 @@ def test_a_member_unaware_of_its_removal_causes_no_election(
     end(run)
 
 
-def test_strangers_are_sent_away() -> None:
+def test_removed_and_foreign_peers_are_rejected() -> None:
     run, leader = started()
     gone, other = followers(run, leader)
     act(run, "remove member", ask=leader.number, member=gone.number)
@@ -286,7 +286,7 @@ def test_mixed_settings_are_those_of_the_config() -> None:
     end(run)
 
 
-def test_a_script_that_cuts_for_ever_is_healed_in_the_end() -> None:
+def test_unhealed_scripted_faults_are_healed_at_the_end() -> None:
     cut = {"side": [1], "others": [2, 3], "into": True, "out": True}
     script = [Action(SECOND_NS, "partition", cut), Action(2 * SECOND_NS, "pause", {"member": 2})]
     run = Run(1, QUIET, script)

@@ -14,13 +14,13 @@ ENTRY = Entry(3, 1, int(EntryKind.NORMAL), b"")
 def saved(
     state: HardState | None = None, entries: tuple[Entry, ...] = (), snapshot: int = 0
 ) -> DurableState:
-    promises = DurableState()
+    durable = DurableState()
     meta = SnapshotMeta(snapshot, 1, NO_MEMBERS) if snapshot else None
-    promises.take(Persist(state, list(entries), meta, [], sync=True))
-    return promises
+    durable.take(Persist(state, list(entries), meta, [], sync=True))
+    return durable
 
 
-def test_a_vote_may_leave_once_it_is_saved() -> None:
+def test_vote_may_be_sent_once_it_is_durable() -> None:
     for_two, own = VoteReply(2, 1, 3, True, 0, 0), Vote(2, 1, 3, 0, 0, False, 0, 0)
     assert not saved(HardState(3, 0, 0)).covers(for_two)
     assert not saved(HardState(2, 2, 0)).covers(for_two)
@@ -29,7 +29,7 @@ def test_a_vote_may_leave_once_it_is_saved() -> None:
     assert saved(HardState(3, 1, 0)).covers(own)
 
 
-def test_a_vote_may_leave_when_a_later_term_has_taken_its_place() -> None:
+def test_vote_may_be_sent_once_a_later_term_is_durable() -> None:
     assert saved(HardState(4, 0, 0)).covers(VoteReply(2, 1, 3, True, 0, 0))
 
 
@@ -40,7 +40,7 @@ def test_entries_are_acknowledged_once_they_are_saved() -> None:
     assert saved(snapshot=1).covers(accepted)
 
 
-def test_entries_that_a_later_leader_has_replaced_need_not_be_there() -> None:
+def test_entries_replaced_by_a_later_leader_need_not_be_durable() -> None:
     """Both leaders' entries came in one batch: only the outcome is written."""
     accepted = AppendReply(2, 1, 3, 4, True, 0, 0)
     assert saved(entries=(Entry(4, 1, int(EntryKind.NORMAL), b""),)).covers(accepted)

@@ -1,4 +1,4 @@
-"""The lossy disk of a real member, against files in memory that remember what they held.
+"""The lossy disk of a real member, compared with in-memory files that keep their past contents.
 
 The same calls go to both. What the process sees must be the same; what is in the real directory, as
 SIGKILL leaves it or after a power cut, must be one of the outcomes that the reference allows.
@@ -80,7 +80,7 @@ class Reference(MemoryFiles):
         self._directories.add(root)
         self.versions: dict[int, list[bytes]] = {}  # by the identity of the content; newest last
         self.durable: dict[str, bytearray] = {}
-        self.changes: list[tuple[str, str, bytearray]] = []  # what went, what came
+        self.changes: list[tuple[str, str, bytearray]] = []  # old name, new name, content
 
     def create(self, path: str) -> int:
         new = not self.exists(path)
@@ -185,7 +185,7 @@ class Both:
         assert any(
             held.keys() == real.keys() and all(possible(held[path], real[path]) for path in held)
             for held in self.reference.outcomes()
-        ), f"{real} is no outcome of {self.reference.changes} after {self.reference.durable}"
+        ), f"{real} is not an outcome of {self.reference.changes} after {self.reference.durable}"
 
 
 def possible(versions: list[bytes], data: bytes) -> bool:
@@ -238,7 +238,7 @@ def test_a_power_cut_leaves_what_posix_allows(steps: list[Step], mode: str, seed
             assert sorted(path.name for path in Path(disks.root).iterdir()) == sorted(names)
 
 
-def test_directories_are_lost_until_the_one_above_is_synced(tmp_path: Path) -> None:
+def test_new_directory_is_durable_only_after_its_parent_is_synced(tmp_path: Path) -> None:
     root = str(tmp_path / "data")
     files = LossyFiles([root], 0)
     files.make_dir(root)
@@ -253,7 +253,7 @@ def test_directories_are_lost_until_the_one_above_is_synced(tmp_path: Path) -> N
     assert os.path.exists(f"{root}/member/f")
 
 
-def test_a_failed_sync_forgets_what_it_should_have_written(tmp_path: Path) -> None:
+def test_failed_sync_discards_the_dirty_data(tmp_path: Path) -> None:
     root = str(tmp_path)
     files = LossyFiles([root], 0)
     handle = files.create(f"{root}/f")
@@ -268,7 +268,7 @@ def test_a_failed_sync_forgets_what_it_should_have_written(tmp_path: Path) -> No
     assert b"x" not in (tmp_path / "f").read_bytes()
 
 
-def test_a_full_disk_and_short_writes(tmp_path: Path) -> None:
+def test_full_disk_and_short_writes_are_simulated(tmp_path: Path) -> None:
     root = str(tmp_path)
     files = LossyFiles([root], 0)
     handle = files.create(f"{root}/f")
@@ -287,7 +287,7 @@ def test_a_full_disk_and_short_writes(tmp_path: Path) -> None:
     files.create(f"{root}/g")
 
 
-def test_a_lock_is_a_real_one(tmp_path: Path) -> None:
+def test_lock_excludes_other_instances(tmp_path: Path) -> None:
     root = str(tmp_path)
     one, other = LossyFiles([root], 0), LossyFiles([root], 0)
     handle = one.lock(f"{root}/lock")

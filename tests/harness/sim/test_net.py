@@ -43,7 +43,7 @@ def test_loss_duplication_and_reordering_happen() -> None:
     assert arrived != sorted(arrived)
 
 
-def test_a_clogged_link_lets_go_in_a_burst() -> None:
+def test_clogged_link_delivers_when_unclogged() -> None:
     world = World(1)
     network = Network(world)
     network.clog((1, 2))

@@ -49,7 +49,7 @@ FOUND = (
     ),
     Found(
         5231,
-        "time stamps that a leader cut off had made long ago were taken for fresh ones",
+        "old timestamps of a partitioned leader were treated as fresh",
         SimConfig(
             tick_ms=29, election_ticks=9, snapshot_keep_entries=50, segment_bytes=4096,
             check_quorum=False, max_append_bytes=4096, drift=False, clients=5, think_ms=150,
@@ -79,7 +79,7 @@ FOUND = (
     ),
     Found(
         1643,
-        "the first heartbeat over a slow network set a right wall clock back by its delay",
+        "the first heartbeat over a slow network set a correct wall clock back by its delay",
         SimConfig(
             tick_ms=29, election_ticks=9, snapshot_count=100, segment_bytes=4096,
             max_append_bytes=4096, max_inflight_appends=16, clients=7, think_ms=20,
@@ -95,7 +95,7 @@ FOUND = (
     ),
     Found(
         1632,
-        "a member that had heard of the time late led, and a later restart made up for it at once",
+        "a leader's log time lagged, and a later restart made it jump forward",
         SimConfig(
             tick_ms=29, election_ticks=9, snapshot_count=100, segment_bytes=1 << 20,
             max_inflight_appends=16, request_timeout_ms=5542,
@@ -114,6 +114,6 @@ FOUND = (
 
 
 @pytest.mark.parametrize("found", FOUND, ids=lambda found: str(found.seed))
-def test_a_run_that_once_failed(found: Found) -> None:
+def test_seed_that_once_found_a_bug_passes(found: Found) -> None:
     result = run_seed(found.seed, found.config)
     assert not result.failure, f"seed {found.seed}, once because {found.bug}: {result.failure}"

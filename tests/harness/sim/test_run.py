@@ -1,4 +1,4 @@
-"""Whole runs: a few seeds pass, one seed is one run, and a failure says how to see it again."""
+"""Whole runs: a few seeds pass, runs are deterministic, and a failure prints how to repeat it."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def test_a_seed_passes_with_observers_of_observers(seed: int) -> None:
     assert any(len(observer.feeds) for observer in run.cluster.observers.values())
 
 
-def test_nothing_is_under_way_in_the_end() -> None:
+def test_no_auth_change_is_in_progress_at_the_end() -> None:
     run = Run(5, SimConfig(members=3, auth_every_ms=50, safety_ms=2000))
     result = run.execute()
     assert not result.failure, result.failure
@@ -91,7 +91,7 @@ def test_the_same_seed_is_the_same_run_under_any_hash_seed() -> None:
     assert len(outputs) == 1
 
 
-def test_frames_that_stay_objects_make_the_same_run() -> None:
+def test_unencoded_frames_give_the_same_run() -> None:
     as_bytes = run_seed(5, FULL._replace(change_every_ms=400))
     as_objects = run_seed(5, FULL._replace(change_every_ms=400, encoded=False))
     assert as_bytes == as_objects._replace(config=as_bytes.config)
@@ -102,13 +102,13 @@ def test_a_failure_prints_seed_reason_events_and_the_command(
 ) -> None:
     def wrong_index(agreed: CommittedLog, member: int, applied: int, index: int) -> None:
         if applied > 20:
-            raise Violation("planted")
+            raise Violation("injected")
 
     monkeypatch.setattr(CommittedLog, "store_index", wrong_index)
     status = main(["sim", "--seed", "3", "--safety-ms", "3000"])
     output = capsys.readouterr().out
     assert status == 1
-    assert "FAILED: Violation: planted" in output
+    assert "FAILED: Violation: injected" in output
     assert "again: python -m jepsen_like sim --seed 3 --safety-ms 3000" in output
     events = output.partition("last events:")[2].partition("shape:")[0].strip().splitlines()
     assert len(events) == 100
@@ -155,7 +155,7 @@ def test_a_new_member_is_given_only_the_other_members() -> None:
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
-def test_the_actions_of_a_run_repeat_it(seed: int) -> None:
+def test_replaying_recorded_actions_repeats_the_run(seed: int) -> None:
     drawn = Run(seed, OBSERVED._replace(change_every_ms=400 if seed % 2 else 0))
     first = drawn.execute()
     text = json.dumps(drawn.actions)
@@ -169,7 +169,7 @@ def test_the_actions_of_a_run_repeat_it(seed: int) -> None:
     assert repeated.actions == drawn.actions
 
 
-def test_a_script_may_leave_things_out() -> None:
+def test_script_with_a_subset_of_actions_passes() -> None:
     drawn = Run(1, FULL)
     drawn.execute()
     half = Run(1, FULL, drawn.actions[::2])
@@ -178,7 +178,7 @@ def test_a_script_may_leave_things_out() -> None:
     assert not Run(1, FULL, ()).execute().faults.keys() & set(FAULTS)
 
 
-def test_a_cluster_whose_members_were_all_removed_ends() -> None:
+def test_all_members_exit_when_all_are_removed() -> None:
     config = SimConfig(members=3, strict_reconfig=False, safety_ms=4000, tick_ms=50, clients=2)
     script = [
         Action((2000 + ms) * MILLISECOND_NS, "remove member", {"ask": ask, "member": member})

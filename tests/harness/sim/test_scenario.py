@@ -1,4 +1,4 @@
-"""Scenario files: what is written is read back, and nonsense is refused with a reason."""
+"""Scenario files round-trip, and invalid ones are rejected with a reason."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from jepsen_like.sim.scenario import Malformed, Scenario, dump, load, parse, sav
 GOOD: dict[str, Any] = {"format": 1, "seed": 3, "shape": {"members": 5, "drift": False}}
 
 
-def test_a_drawn_run_can_be_written_down(tmp_path: Path) -> None:
+def test_saved_random_run_replays_identically(tmp_path: Path) -> None:
     run = Run(9)
     result = run.execute()
     scenario = Scenario(9, run.config, tuple(run.actions), "something")
@@ -40,7 +40,7 @@ def test_times_are_kept_to_the_nanosecond(times: list[int], seed: int, fails: st
     assert parse(dump(scenario)) == scenario
 
 
-def test_the_file_is_short() -> None:
+def test_dump_omits_default_settings() -> None:
     kill = Action(1_500_000, "kill", {"member": 1, "ms": 1})
     assert dump(Scenario(7, SimConfig(members=1), (kill,), "dead")) == (
         '{\n "format": 1,\n "fails": "dead",\n "seed": 7,\n "shape": {"members": 1},\n'
@@ -72,12 +72,12 @@ def test_the_file_is_short() -> None:
         ({"actions": [{"at_ms": 1, "do": "kill", "membre": 1}]}, "action 1, 'kill': "),
     ],
 )
-def test_nonsense_is_refused(change: dict[str, Any], reason: str) -> None:
+def test_invalid_scenario_is_rejected_with_a_reason(change: dict[str, Any], reason: str) -> None:
     with pytest.raises(Malformed, match="."):
         parse("{")
-    with pytest.raises(Malformed) as refused:
+    with pytest.raises(Malformed) as caught:
         parse(json.dumps({**GOOD, **change}))
-    assert reason in str(refused.value)
+    assert reason in str(caught.value)
 
 
 def test_the_error_names_the_file(tmp_path: Path) -> None:

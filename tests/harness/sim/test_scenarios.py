@@ -24,7 +24,7 @@ from tests.harness.sim.support import (
 )
 
 
-def test_a_returning_member_leaves_the_leader_alone() -> None:
+def test_returning_member_does_not_disrupt_the_leader() -> None:
     run, leader = started()
     term = leader.replica.core.term
     absence(run, followers(run, leader)[0], 30)
@@ -33,7 +33,7 @@ def test_a_returning_member_leaves_the_leader_alone() -> None:
     end(run)
 
 
-def test_without_pre_vote_and_stickiness_it_does_not() -> None:
+def test_returning_member_forces_an_election_without_pre_vote() -> None:
     run, leader = started(QUIET._replace(pre_vote=False, check_quorum=False))
     term = leader.replica.core.term
     absence(run, followers(run, leader)[0], 30)
@@ -51,29 +51,29 @@ def test_a_leader_without_a_majority_steps_down() -> None:
     end(run)
 
 
-def test_a_long_absent_member_gets_a_snapshot_and_its_watchers_go_on() -> None:
+def test_long_partitioned_member_gets_a_snapshot_and_keeps_its_watchers() -> None:
     run, leader = started(QUIET._replace(think_ms=10, snapshot_count=50, watch_share=0.3))
-    away = followers(run, leader)[0]
-    watches = [watch for watch in run.history.watches if watch.member == away.number]
+    follower = followers(run, leader)[0]
+    watches = [watch for watch in run.history.watches if watch.member == follower.number]
     assert watches
-    absence(run, away, 5)
+    absence(run, follower, 5)
     assert run.world.faults["snapshot sent"] >= 1
-    assert away.incarnation == 1
+    assert follower.incarnation == 1
     end(run)
     assert any(watch.ended == "" and watch.events for watch in watches)
 
 
-def test_snapshots_that_consensus_ignored_do_not_keep_out_later_ones() -> None:
+def test_ignored_snapshots_do_not_block_later_ones() -> None:
     run, leader = started(QUIET._replace(clients=6, think_ms=10, snapshot_count=50))
-    away = followers(run, leader)[0]
-    core = away.replica.core
-    for beyond in (1000, 2000, 3000):  # from a leader of a term gone by: nothing to install
+    follower = followers(run, leader)[0]
+    core = follower.replica.core
+    for beyond in (1000, 2000, 3000):  # from a leader of an earlier term: nothing to install
         meta = SnapshotMeta(core.log.last + beyond, core.term, core.membership)
-        message = InstallSnapshot(away.number, leader.number, core.term - 1, meta)
-        away.replica.receive_snapshot(message, Store())
-    absence(run, away, 5)
+        message = InstallSnapshot(follower.number, leader.number, core.term - 1, meta)
+        follower.replica.receive_snapshot(message, Store())
+    absence(run, follower, 5)
     assert run.world.faults["snapshot sent"] >= 1
-    assert away.replica.applied_index > leader.replica.applied_index - 50
+    assert follower.replica.applied_index > leader.replica.applied_index - 50
 
 
 @pytest.mark.parametrize("members", [1, 3, pytest.param(5, marks=pytest.mark.slow)])
@@ -88,7 +88,7 @@ def test_no_acknowledged_write_is_lost_by_a_power_cut_everywhere(members: int) -
     end(run)
 
 
-def test_a_full_disk_refuses_writes_and_recovers() -> None:
+def test_full_disk_rejects_writes_and_recovers() -> None:
     run, leader = started(QUIET._replace(members=1))
     leader.disk.full = True
     advance(run, 1)
@@ -99,7 +99,7 @@ def test_a_full_disk_refuses_writes_and_recovers() -> None:
     end(run)
 
 
-def test_local_reads_in_the_place_of_quorum_reads_are_noticed(
+def test_local_reads_served_as_quorum_reads_are_detected(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(Replica, "read_barrier", lambda replica, done: done(None))
@@ -115,7 +115,7 @@ CONFIG = SimConfig(
 
 
 @pytest.mark.slow
-def test_two_hundred_observers(seed: int) -> None:
+def test_two_hundred_observers_form_a_tree_and_add_little_load(seed: int) -> None:
     print(f"seed {seed}")
     run = Run(seed, CONFIG)
     run.safety()
@@ -123,11 +123,11 @@ def test_two_hundred_observers(seed: int) -> None:
     members = [*run.cluster.members.values()]
     run.cluster.heal(members)
     run.world.run_until(run.world.now_ns + 5 * SECOND_NS)
-    while sum(found := levels(run)) < CONFIG.observers:  # a run without an end is a violation
+    while sum(found := levels(run)) < CONFIG.observers:  # an endless run is a violation
         run.world.run_until(run.world.now_ns + SECOND_NS)
     print(f"observers at each level: {found}")
     assert found[0] <= 3, "each member feeds one"
-    assert len(found) >= 3  # who loses its source may end up farther away
+    assert len(found) >= 3  # an observer that loses its source may move to a deeper level
 
     leader = run.cluster.leader()
     assert leader is not None

@@ -21,7 +21,7 @@ from jepsen_like.sim.shrink import Limits, NoFailure, Progress, kind_of, of_seed
 from kvraft.core.raft.core import RaftCore
 from kvraft.core.store.store import Store
 
-BOUNDS = Limits(runs=40, seconds=60.0)
+LIMITS = Limits(runs=40, seconds=60.0)
 CONFIG = SimConfig(
     faults=("kill", "cut power", "kill leader"), fault_every_ms=400, safety_ms=3_000, think_ms=30,
     clients=2, check_core=False,
@@ -55,12 +55,12 @@ def failing() -> Scenario:
     "name",
     [pytest.param("promise before sync", marks=pytest.mark.slow), "no sync", "compare ignored"],
 )
-def test_a_planted_bug_comes_down_to_a_few_lines(name: str) -> None:
+def test_injected_bug_shrinks_to_a_few_actions(name: str) -> None:
     progress_reports: list[Progress] = []
     with patched(name):
         long = failing()
-        short = shrink(long, BOUNDS, progress_reports.append)
-        assert shrink(long, BOUNDS) == short, "not deterministic"
+        short = shrink(long, LIMITS, progress_reports.append)
+        assert shrink(long, LIMITS) == short, "not deterministic"
         again = parse(dump(short)).prepare().execute()
         assert kind_of(again.failure) == short.fails == long.fails
     assert short.prepare().execute().failure == "", "fails without the bug, too"
@@ -71,7 +71,7 @@ def test_a_planted_bug_comes_down_to_a_few_lines(name: str) -> None:
     )
 
 
-def test_the_limits_hold() -> None:
+def test_shrinking_respects_run_and_time_limits() -> None:
     name = "no sync"
     with patched(name):
         long = failing()
@@ -88,7 +88,7 @@ def test_a_passing_run_is_not_shrunk(tmp_path: Path, capsys: pytest.CaptureFixtu
     assert "seed 8 passes" in capsys.readouterr().err
 
 
-def test_the_command_writes_a_file_and_says_how_to_see_it(
+def test_shrink_command_writes_a_file_and_prints_the_replay_command(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     first, second = tmp_path / "first.json", tmp_path / "second.json"
@@ -118,7 +118,7 @@ def test_the_command_writes_a_file_and_says_how_to_see_it(
         ("Traceback (most recent call last):\n  File 'x'\nKeyError: 12\n", "KeyError: #"),
     ],
 )  # fmt: skip
-def test_the_kind_of_a_failure(failure: str, kind: str) -> None:
+def test_failure_kind_omits_numbers_and_details(failure: str, kind: str) -> None:
     assert kind_of(failure) == kind
 
 
@@ -131,8 +131,8 @@ def test_the_kind_of_a_failure(failure: str, kind: str) -> None:
         "membership change before own-term commit", "local read as quorum read",
     ],
 )  # fmt: skip
-def test_known_mutants_come_down_to_little(name: str) -> None:
-    """In one of the first three runs that they break: some breaks need the whole history."""
+def test_known_mutants_shrink_to_at_most_five_actions(name: str) -> None:
+    """One of the first three failing runs must shrink; some failures need the whole history."""
     mutant = by_name(name)
     runs = next(run for run in mutant.caught_by if isinstance(run, SimRuns))
     with mutated(mutant.patches):

@@ -1,4 +1,4 @@
-"""A member that differs from the others is found at the very entry, whatever it differs in."""
+"""Any divergence of a member is detected at the entry where it begins."""
 
 from __future__ import annotations
 
@@ -39,14 +39,14 @@ def test_equal_members_agree() -> None:
     other.reached(7, 2, store(b"x", b"y"))
 
 
-def test_another_event_is_found() -> None:
+def test_differing_event_is_detected() -> None:
     one, other = pair()
     one.compare_batch(0, 2, store(b"x", b"y"), Tally())
     with pytest.raises(Violation, match="at store index 1 members 1 and 2 saw different"):
         other.compare_batch(0, 1, store(b"z"), Tally())
 
 
-def test_a_mistake_that_all_members_make_is_found() -> None:
+def test_bug_shared_by_all_members_is_detected_by_the_model() -> None:
     one, _ = pair()
     with pytest.raises(Violation, match="store index 2 shows .*, the model has"):
         one.compare_batch(0, 2, store(b"x", b"x"), Tally())
@@ -61,7 +61,7 @@ def test_different_failure_counters_are_found() -> None:
         other.compare_batch(0, 2, counted, Tally())
 
 
-def test_another_state_of_the_machine_is_found() -> None:
+def test_differing_state_machine_is_detected() -> None:
     one, other = pair()
     tally = Tally()
     one.compare_batch(0, 1, store(), tally)
@@ -70,7 +70,7 @@ def test_another_state_of_the_machine_is_found() -> None:
         other.compare_batch(0, 1, store(), tally)
 
 
-def test_what_no_event_shows_is_found_by_the_digest() -> None:
+def test_difference_without_an_event_is_detected_by_the_digest() -> None:
     one, other = pair()
     one.compare_digest(1, store(b"x"))
     changed = store(b"x")

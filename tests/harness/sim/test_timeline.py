@@ -46,7 +46,7 @@ def test_lines_are_in_order_and_complete() -> None:
         assert words in text, words
 
 
-def test_an_end_belongs_to_the_fault_of_the_same_member() -> None:
+def test_heal_is_paired_with_the_fault_of_the_same_member() -> None:
     def slow(member: int) -> Action:
         return Action(0, "slow disk", {"member": member, "ms": 50})
 
@@ -56,7 +56,7 @@ def test_an_end_belongs_to_the_fault_of_the_same_member() -> None:
     assert pairs([slow(1), slow(2), heal(2), heal(1), heal(3)]) == [(0, 3), (1, 2), (4, None)]
 
 
-def test_the_page_is_sound_and_holds_the_run() -> None:
+def test_page_is_valid_and_contains_the_run() -> None:
     blocks = check_page(page.render(recorded(), "again"))
     data = json.loads(blocks["data"])
     assert data["members"] == ["m1", "m2", "m3"]
@@ -68,16 +68,16 @@ def test_the_page_is_sound_and_holds_the_run() -> None:
     assert {band[2] for band in data["bands"]} == {"partition", "kill", "pause", "slow disk"}
 
 
-def test_what_the_run_says_stays_text() -> None:
+def test_markup_in_run_data_is_escaped() -> None:
     nasty = "</script><img src=x onerror=alert(1)><!-- {{script}} & \u2028"
     text = page.render(recorded()._replace(failure=nasty), nasty)
     data = json.loads(check_page(text)["data"])
     assert data["failure"] == data["command"] == nasty
     assert "<img" not in text
-    assert text.count("use strict") == 1, "what looks like a mark is none"
+    assert text.count("use strict") == 1, "a placeholder in the data must not be expanded"
 
 
-def test_replay_writes_both(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_replay_writes_text_and_html(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     target = tmp_path / "run.html"
     arguments = ("--seed", SHORT, "--html", str(target), "--kind", "member", "--until-ms", "100")
     assert main(["replay", *arguments]) == 0
@@ -106,8 +106,8 @@ def test_a_recorded_run_is_the_same_run(seed: int) -> None:
     assert (before.fingerprint, before.faults) == (after.fingerprint, after.faults)
 
 
-class Taking(Recorder):
-    """Also keeps the frames that members have taken in."""
+class ReceiveRecorder(Recorder):
+    """Also keeps the frames that members have received."""
 
     def __init__(self, world):
         super().__init__(world)
@@ -120,7 +120,7 @@ class Taking(Recorder):
 
 def test_no_frame_reaches_a_process_that_started_after_it_was_sent() -> None:
     run = Run(2, CONFIG._replace(faults=("kill", "delay"), encoded=False))
-    recorder = run.world.recorder = Taking(run.world)
+    recorder = run.world.recorder = ReceiveRecorder(run.world)
     assert run.execute().failure == ""
     late = [frame for frame in recorder.frames if frame.why == "receiver restarted"]
     assert late

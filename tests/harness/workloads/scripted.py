@@ -41,7 +41,7 @@ class OneMember:
         return cast(ProcessCluster, self)
 
 
-def answer(status: int, document: object, index: int = 9) -> bytes:
+def response(status: int, document: object, index: int = 9) -> bytes:
     """A complete response with a JSON document, or with these bytes."""
     return scripted.http_response(status, document, X_Etcd_Index=index)
 

@@ -70,7 +70,7 @@ def test_lost_and_surplus_increments_are_found(total: bytes | None) -> None:
     assert check_total(total, some)
 
 
-def test_in_order_keys() -> None:
+def test_lost_duplicate_and_unrequested_in_order_keys_are_reported() -> None:
     posts = [
         post(ORDERED, b"a", 0, 7),
         post(ORDERED, b"b", 10, 8),
@@ -101,36 +101,36 @@ def journal_of(accepted: dict[int, int], *tokens: int) -> LockJournal:
     return journal
 
 
-def test_tokens_that_rise() -> None:
+def test_increasing_fencing_tokens_pass() -> None:
     assert check_lock(journal_of({11: 10, 12: 10, 21: 20}, 10, 20)) == []
 
 
-def test_an_older_token_accepted_after_a_newer_one() -> None:
+def test_older_token_accepted_after_a_newer_one_is_reported() -> None:
     assert "accepted after 20" in check_lock(journal_of({11: 10, 21: 20, 22: 10}, 10, 20))[0]
 
 
-def test_a_token_that_nobody_was_given() -> None:
+def test_token_that_was_never_granted_is_reported() -> None:
     assert "under 15" in check_lock(journal_of({11: 10, 16: 15}, 10))[0]
 
 
-def test_a_later_holder_with_a_smaller_token() -> None:
+def test_later_holder_without_a_greater_token_is_reported() -> None:
     assert "after 20" in check_grants([grant(20, 1), grant(10, 2)])[0]
     assert "after 20" in check_grants([grant(20, 1), grant(20, 2)])[0]
 
 
-def test_what_the_lock_was_taken_away_for() -> None:
+def test_lock_lost_too_early_is_reported() -> None:
     journal = journal_of({11: 10}, 10)
     journal.early.append("the lock was lost too early")
     assert check_lock(journal)
 
 
-def test_holders_side_by_side_are_counted() -> None:
+def test_overlapping_lock_holders_are_counted() -> None:
     assert overlaps([grant(1, 1, 2), grant(2, 3, 4)]) == 0
     assert overlaps([grant(1, 1, 5), grant(2, 3, 4)]) == 1
     assert overlaps([grant(1, 1), grant(2, 3, 4), grant(3, 5, 6)]) == 2
 
 
-def test_states_of_the_resource_come_from_all_kinds_of_responses() -> None:
+def test_lock_journal_records_tokens_from_new_and_previous_values() -> None:
     journal = LockJournal(b"/c/lock", 0)
     swap = Request(Op.COMPARE_AND_SWAP, journal.resource, b"10 c1-1", prev_index=9)
     journal.note(done(swap, at=0, index=12, previous=(b"7 c0-1", 9)))
@@ -155,43 +155,43 @@ def take(number: int, at: int, outcome: Outcome = Outcome.OK, value: bytes = b""
     return done(request, at=at, outcome=outcome, index=100 + number, previous=previous)
 
 
-def test_everything_is_accounted_for() -> None:
+def test_queue_with_all_items_accounted_for_passes() -> None:
     pushes = [push(1, 0), push(2, 10), push(3, 20), push(4, 30, Outcome.UNKNOWN)]
     takes = [take(1, 40), take(2, 50, Outcome.UNKNOWN), take(4, 60)]
     assert check_items(pushes, takes, {key(3): b"v3"}) == []
     assert check_items(pushes, takes, {key(2): b"v2", key(3): b"v3"}) == []
 
 
-def test_a_lost_item() -> None:
+def test_lost_queue_item_is_reported() -> None:
     assert "lost" in check_items([push(1, 0)], [], {})[0]
     assert "lost" in check_items([push(1, 0)], [take(1, 10, Outcome.REFUSED)], {})[0]
 
 
-def test_an_item_taken_twice() -> None:
+def test_queue_item_taken_twice_is_reported() -> None:
     assert "taken 2 times" in check_items([push(1, 0)], [take(1, 10), take(1, 20)], {})[0]
 
 
-def test_an_item_that_is_there_after_it_was_taken() -> None:
+def test_item_still_queued_after_it_was_taken_is_reported() -> None:
     assert "still in the queue" in check_items([push(1, 0)], [take(1, 10)], {key(1): b"v1"})[0]
 
 
-def test_an_item_that_nobody_appended() -> None:
+def test_item_that_no_client_appended_is_reported() -> None:
     assert "no client appended" in check_items([push(1, 0)], [take(1, 10)], {key(2): b"v2"})[0]
     failed = [push(1, 0), push(2, 5, Outcome.FAILED)]
     assert "no client appended" in check_items(failed, [take(1, 10), take(2, 20)], {})[0]
 
 
-def test_a_changed_item() -> None:
+def test_changed_queue_item_is_reported() -> None:
     assert "held" in check_items([push(1, 0)], [take(1, 10, value=b"other")], {})[0]
 
 
-def test_a_key_out_of_order() -> None:
+def test_queue_key_out_of_order_is_reported() -> None:
     left = {key(1): b"v1", key(2): b"v2"}
     assert "before" in check_items([push(2, 0), push(1, 10)], [], left)[0]
     assert not check_items([push(2, 0), push(1, 3)], [], left)  # at the same time
 
 
-def test_a_head_before_which_something_was_waiting() -> None:
+def test_queue_head_that_skips_a_waiting_item_is_reported() -> None:
     journal = QueueJournal()
     journal.pushes = [push(1, 0), push(2, 10)]
     journal.reads = [ShownHead(20, 25, key(2))]
@@ -211,7 +211,7 @@ def written(at: int, outcome: Outcome = Outcome.OK, client: int = 0) -> Operatio
     return operation
 
 
-def test_only_what_was_acknowledged_can_be_lost() -> None:
+def test_only_acknowledged_writes_count_as_lost() -> None:
     operations = [written(1), written(2, Outcome.UNKNOWN), written(3, Outcome.FAILED)]
     assert lost(operations, {b"/c/1": (b"v1", 1)}) == []
     assert lost(operations, {b"/c/2": (b"v2", 2)}) == [b"/c/1"]
@@ -222,7 +222,7 @@ def test_a_write_that_was_replaced_is_lost(there: tuple[bytes | None, int]) -> N
     assert lost([written(1)], {b"/c/1": there}) == [b"/c/1"]
 
 
-def test_a_pause_is_one_of_a_single_client_and_ends_with_a_success() -> None:
+def test_longest_pause_is_per_client_and_ends_with_a_success() -> None:
     operations = [
         written(1 * SECOND_NS),
         written(2 * SECOND_NS, Outcome.UNKNOWN),
@@ -239,12 +239,12 @@ def members(names: str) -> Members:
     return {name: (name, f"http://{name}") for name in names}
 
 
-def test_members_come_and_go() -> None:
+def test_added_and_removed_members_pass() -> None:
     seen = {1: [members("abc"), members("ab"), members("abd")], 1001: [members("abc")]}
     assert check_member_lists(seen, members("abd")) == []
 
 
-def test_a_removed_member_comes_back() -> None:
+def test_reappearing_removed_member_is_reported() -> None:
     assert (
         "c reappeared"
         in check_member_lists({1: [members("abc"), members("ab"), members("abc")]}, {})[0]
@@ -255,7 +255,7 @@ def test_a_removed_member_comes_back() -> None:
     )
 
 
-def test_a_member_behind_may_show_the_past() -> None:
+def test_lagging_member_may_return_an_old_member_list() -> None:
     seen = {1: [members("abc"), members("ab")], 2: [members("abc")]}
     assert check_member_lists(seen, members("ab")) == []
 
@@ -282,7 +282,7 @@ def expired(*times_s: float) -> dict[bytes, int]:
     return expiry_times([session], {KEY})
 
 
-def test_in_time() -> None:
+def test_timely_expiry_passes() -> None:
     ends = expired(2.3, 2.1, 9.0)
     assert ends[KEY] == round(2.1 * SECOND_NS)
     leases = lease((0, 2, Outcome.OK))
@@ -290,7 +290,7 @@ def test_in_time() -> None:
     assert check_not_late(leases.values(), ends, SECOND_NS) == []
 
 
-def test_too_early() -> None:
+def test_early_expiry_is_reported() -> None:
     ends = expired(1.4)
     assert "too early" in check_not_early(lease((0, 2, Outcome.OK)), ends, ERROR_NS)[0]
     assert not check_not_early(lease((0, 2, Outcome.OK)), ends, SECOND_NS)
@@ -306,14 +306,14 @@ def test_a_refresh_counts_once_it_is_acknowledged() -> None:
         assert not check_not_early(lease((0, 2, Outcome.OK), (2, 3, outcome)), ends, ERROR_NS)
 
 
-def test_a_refresh_that_may_have_shortened_it() -> None:
+def test_unknown_refresh_may_shorten_the_ttl() -> None:
     ends = expired(2.0)
     doubtful = lease((0, 4, Outcome.OK), (1, 1, Outcome.UNKNOWN))
     assert not check_not_early(doubtful, ends, ERROR_NS)
     assert not doubtful[KEY].certain
 
 
-def test_too_late_and_never() -> None:
+def test_late_or_missing_expiry_is_reported() -> None:
     leases = lease((0, 1, Outcome.OK)).values()
     assert "late" in check_not_late(leases, expired(5), SECOND_NS)[0]
     assert "no expire event" in check_not_late(leases, {}, SECOND_NS)[0]
@@ -339,7 +339,7 @@ def test_a_subtree_follows_the_model_until_it_is_deleted_or_expires() -> None:
         assert (ROOT in model.nodes) == subtree.expiring
 
 
-def test_a_change_of_unknown_outcome_is_the_last_one() -> None:
+def test_subtree_stops_after_a_change_of_unknown_outcome() -> None:
     subtree = Subtree(ROOT, random.Random(1))
     subtree.record(done(subtree.next(CLIENT), at=0, outcome=Outcome.UNKNOWN))
     assert subtree.over

@@ -1,4 +1,4 @@
-"""What a client may claim: `failed` only where nothing was sent, `unknown` wherever in doubt."""
+"""Outcomes of requests: `failed` only if nothing was sent, `unknown` whenever in doubt."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from jepsen_like.cluster.members import free_ports, release_ports
 from jepsen_like.workloads import clients
 from jepsen_like.workloads.clients import Client, Recorder
 from kvraft.core.store.request import Op, Request
-from tests.harness.workloads.scripted import OneMember, Responder, answer, server
+from tests.harness.workloads.scripted import OneMember, Responder, response, server
 
 KEY = b"/c/k"
 NODE = {"key": "/c/k", "value": "v", "modifiedIndex": 12, "createdIndex": 12}
@@ -26,7 +26,9 @@ def client_of(member: OneMember, timeout_s: float = 5.0) -> Client:
     return Client(member.as_cluster(), Recorder(), random.Random(1), timeout_s)
 
 
-async def told(responder: Responder, request: Request = SET, timeout_s: float = 5.0) -> Operation:
+async def write_outcome(
+    responder: Responder, request: Request = SET, timeout_s: float = 5.0
+) -> Operation:
     async with server(responder) as member:
         client = client_of(member, timeout_s)
         try:
@@ -39,10 +41,10 @@ def error(code: int, index: int = 30) -> dict[str, Any]:
     return {"errorCode": code, "message": "x", "cause": "/c/k", "index": index}
 
 
-async def test_acknowledged() -> None:
+async def test_successful_response_is_an_ok_outcome() -> None:
     previous = {"key": "/c/k", "value": "u", "modifiedIndex": 7}
     document = {"action": "set", "node": NODE, "prevNode": previous}
-    operation = await told(lambda _: answer(200, document))
+    operation = await write_outcome(lambda _: response(200, document))
     assert operation.outcome is Outcome.OK
     assert (operation.index, operation.node_value, operation.action) == (12, b"v", "set")
     assert operation.previous == (b"u", 7)
@@ -50,8 +52,8 @@ async def test_acknowledged() -> None:
 
 
 @pytest.mark.parametrize("code", [100, 101, 102, 104, 105, 108])
-async def test_refused_by_the_key_space(code: int) -> None:
-    operation = await told(lambda _: answer(404, error(code)))
+async def test_key_error_is_a_refused_outcome(code: int) -> None:
+    operation = await write_outcome(lambda _: response(404, error(code)))
     assert operation.outcome is Outcome.REFUSED
     assert operation.error == clients.KEY_ERRORS[code]
     assert operation.index == 30
@@ -60,22 +62,22 @@ async def test_refused_by_the_key_space(code: int) -> None:
 @pytest.mark.parametrize(
     "text",
     [
-        answer(500, error(300)),
-        answer(503, error(301)),
-        answer(401, error(110)),
-        answer(502, b"<html>no JSON</html>"),
-        answer(200, {"action": "set", "node": NODE})[:-5],
+        response(500, error(300)),
+        response(503, error(301)),
+        response(401, error(110)),
+        response(502, b"<html>no JSON</html>"),
+        response(200, {"action": "set", "node": NODE})[:-5],
         b"",
         None,
     ],
-    ids=["raft error", "election", "no right", "not JSON", "cut off", "silence", "reset"],
+    ids=["raft error", "election", "unauthorized", "not JSON", "truncated", "timeout", "reset"],
 )
 async def test_any_other_response_is_an_unknown_outcome(text: bytes | None) -> None:
-    operation = await told(lambda _: text, timeout_s=0.3)
+    operation = await write_outcome(lambda _: text, timeout_s=0.3)
     assert operation.outcome is Outcome.UNKNOWN
 
 
-async def test_nobody_listens() -> None:
+async def test_connection_refused_is_a_failed_outcome() -> None:
     (port,) = free_ports(1)
     try:
         operation = await client_of(OneMember(port)).write(SET)
@@ -85,10 +87,10 @@ async def test_nobody_listens() -> None:
 
 
 async def test_no_request_goes_to_a_member_that_restarted_while_connecting() -> None:
-    asked: list[str] = []
+    requests: list[str] = []
 
     def responder(line: str) -> bytes | None:
-        asked.append(line)
+        requests.append(line)
         return None
 
     class Restarted(OneMember):
@@ -99,7 +101,7 @@ async def test_no_request_goes_to_a_member_that_restarted_while_connecting() -> 
     async with server(responder) as member:
         operation = await client_of(Restarted(member.port)).write(SET)
     assert operation.outcome is Outcome.FAILED
-    assert asked == []
+    assert requests == []
 
 
 @pytest.mark.parametrize(
@@ -118,14 +120,14 @@ async def test_no_request_goes_to_a_member_that_restarted_while_connecting() -> 
         ),
     ],
 )
-async def test_how_writes_are_encoded(request_: Request, line: str) -> None:
+async def test_writes_are_encoded_as_v2_requests(request_: Request, line: str) -> None:
     lines: list[str] = []
 
     def responder(first: str) -> bytes:
         lines.append(first)
-        return answer(404, error(100))
+        return response(404, error(100))
 
-    await told(responder, request_)
+    await write_outcome(responder, request_)
     assert lines == [line]
 
 
@@ -137,7 +139,7 @@ async def test_a_tree_is_recorded_with_all_below_it() -> None:
         ]},
     ]  # fmt: skip
     root = {"key": "/c/d", "dir": True, "modifiedIndex": 4, "nodes": nodes}
-    async with server(lambda _: answer(200, {"action": "get", "node": root}, 40)) as member:
+    async with server(lambda _: response(200, {"action": "get", "node": root}, 40)) as member:
         client = client_of(member)
         deep = await client.read_directory(b"/c/d", recursive=True)
         flat = await client.read_directory(b"/c/d")
@@ -151,7 +153,7 @@ async def test_a_tree_is_recorded_with_all_below_it() -> None:
 async def test_the_last_writes_are_repeated_with_new_values(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    texts = iter([None, answer(500, error(300)), answer(200, {"action": "set", "node": NODE})])
+    texts = iter([None, response(500, error(300)), response(200, {"action": "set", "node": NODE})])
     async with server(lambda _: next(texts)) as member:
         client = client_of(member)
         made: list[bytes] = []

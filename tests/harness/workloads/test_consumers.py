@@ -55,7 +55,7 @@ EVENTS = [event(place) for place in ORDER]
         consumer(Resync(tree(a=("5", 5)), 12, "initial")),
     ],
 )
-def test_complete_ones_pass(accepted: Consumer) -> None:
+def test_complete_event_sequence_passes(accepted: Consumer) -> None:
     check_consumer(accepted, MODEL)
 
 
@@ -76,6 +76,6 @@ def test_complete_ones_pass(accepted: Consumer) -> None:
         (consumer(Resync(None, 5, "late")), "Resync at 5 is wrong"),
     ],
 )
-def test_others_do_not(rejected: Consumer, why: str) -> None:
+def test_missing_duplicate_or_wrong_event_is_a_violation(rejected: Consumer, why: str) -> None:
     with pytest.raises(Violation, match=why):
         check_consumer(rejected, MODEL)

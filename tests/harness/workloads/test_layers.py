@@ -25,18 +25,18 @@ from tests.support.loops import until
 WHOLE = text_of({"k1": "a", "k0": "b"})
 
 
-def test_the_text_of_some_keys_and_of_none_is_whole() -> None:
+def test_rendered_file_is_complete_with_or_without_keys() -> None:
     assert WHOLE.startswith("/k0=b\n/k1=a\n")
     assert is_whole(WHOLE)
     assert is_whole(text_of({}))
 
 
 @pytest.mark.parametrize("text", ["", WHOLE[:-1], WHOLE[:2000], WHOLE + WHOLE])
-def test_a_part_is_not_whole(text: str) -> None:
+def test_truncated_or_repeated_file_is_not_complete(text: str) -> None:
     assert not is_whole(text)
 
 
-def test_a_file_that_is_replaced_may_be_read_on(tmp_path: Path) -> None:
+def test_atomically_replaced_file_passes(tmp_path: Path) -> None:
     path, fresh = tmp_path / "file", tmp_path / "fresh"
     path.write_text(WHOLE)
     file = ReadFile(path)
@@ -63,18 +63,18 @@ def test_a_file_that_is_written_in_place_is_reported(tmp_path: Path) -> None:
 FIRST = "take 100 5\nhold 110 5\nDidNotHappen: no server took it\nhold 140 5\n"
 
 
-def test_one_holder_after_the_other() -> None:
+def test_consecutive_lock_holders_pass() -> None:
     lines = [*parse_lines("a", FIRST), *parse_lines("b", "take 150 9\nhold 160 9\n")]
     assert len(lines) == 5
     assert check_holders(lines) == []
 
 
-def test_two_that_are_sure_at_once() -> None:
+def test_simultaneous_lock_holders_are_reported() -> None:
     lines = [*parse_lines("a", FIRST), *parse_lines("b", "take 130 9\n")]
     assert "a still held the lock" in check_holders(lines)[0]
 
 
-def test_a_fence_that_is_not_greater_than_the_one_before() -> None:
+def test_non_increasing_fencing_token_is_reported() -> None:
     lines = [*parse_lines("a", FIRST), *parse_lines("b", "take 150 5\n")]
     assert "came after" in check_holders(lines)[0]
 
@@ -142,7 +142,7 @@ def test_only_the_runners_of_this_fleet_are_found(started: Any, tmp_path: Path) 
     assert runners(cluster) == [pid]
 
 
-def test_a_power_cut_ends_the_units_of_one_machine(started: Any, tmp_path: Path) -> None:
+def test_power_cut_kills_only_the_units_of_one_machine(started: Any, tmp_path: Path) -> None:
     mine, other = tmp_path / "fleetd1", tmp_path / "fleetd10"
     processes = UnitProcesses("trial")
     for number, machine in enumerate((mine, other)):

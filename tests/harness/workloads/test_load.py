@@ -16,7 +16,7 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(load.probes, "missing", lambda *_: "")
 
 
-def test_clients_do_everything_unless_the_fault_is_about_daemons() -> None:
+def test_default_workloads_run_unless_the_fault_targets_daemons() -> None:
     assert load.plan_workloads((), ClusterConfig()).names == DEFAULT
     assert load.plan_workloads((), CONFIG).names == (*LAYERS, load.WITNESS)
     assert set(DEFAULT) <= set(load.SHARES)
@@ -24,14 +24,14 @@ def test_clients_do_everything_unless_the_fault_is_about_daemons() -> None:
     assert load.plan_workloads(["counter"], CONFIG).names == ("counter",)
 
 
-def test_hosts_of_containers_need_members_that_are_hosts() -> None:
+def test_flannel_workload_requires_network_namespaces() -> None:
     assert load.plan_workloads(["fleet"], ClusterConfig()).config.network is NetworkMode.LOOPBACK
     assert (
         load.plan_workloads(["flannel"], ClusterConfig()).config.network is NetworkMode.NAMESPACES
     )
 
 
-def test_what_cannot_run_here_is_skipped_with_the_reason(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unavailable_workload_is_skipped_with_the_reason(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(load.probes, "missing", lambda *_: "there is no pyroute2")
     found = load.plan_workloads(["flannel", "confd"], ClusterConfig())
     assert (found.names, found.skipped) == (

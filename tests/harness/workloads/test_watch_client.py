@@ -18,7 +18,7 @@ from jepsen_like.workloads.clients import Recorder
 from jepsen_like.workloads.watch import WatchWorkload
 from jepsen_like.workloads.watch_client import Watcher, WatcherSettings
 from jepsen_like.workloads.workload import Context
-from tests.harness.workloads.scripted import Responder, answer, server, stream
+from tests.harness.workloads.scripted import Responder, response, server, stream
 
 KEY = b"/c/watch/k"
 
@@ -79,7 +79,7 @@ async def test_a_watch_may_get_more_events_after_a_snapshot_than_live() -> None:
         check_watch(watch, model)
 
 
-async def test_a_stream_that_ends_is_resumed_behind_its_last_event() -> None:
+async def test_closed_stream_is_resumed_after_its_last_event() -> None:
     texts = iter([stream(event(21), event(23)), stream(event(24))])
     lines: list[str] = []
 
@@ -100,19 +100,19 @@ async def test_after_cleared_history_a_watcher_reads_and_resumes() -> None:
 
     def responder(line: str) -> bytes:
         if "wait=true" not in line:
-            return answer(200, {"action": "get", "node": event(1895)["node"]}, 1905)
+            return response(200, {"action": "get", "node": event(1895)["node"]}, 1905)
         if "waitIndex=22" in line:
-            return answer(400, cleared, 1900)
+            return response(400, cleared, 1900)
         return stream(event(21 if "waitIndex" not in line else 1950))
 
     watcher = await follow(responder, WatcherSettings(KEY), lambda one: one.position >= 1950)
-    refused = watcher.watches[1]
-    assert refused.refused_cause == b"cleared [900/22]"
-    assert refused.registered_index == 1900
+    rejected = watcher.watches[1]
+    assert rejected.refused_cause == b"cleared [900/22]"
+    assert rejected.registered_index == 1900
     assert watcher.watches[2].first_index == 1906
 
 
-async def test_a_broken_watch_is_noted_as_such() -> None:
+async def test_malformed_stream_is_recorded_as_a_crash_and_resumed() -> None:
     texts = iter([stream(event(21))[:-5], stream(event(22))])
     settings = WatcherSettings(KEY, stream=True)
 
@@ -137,8 +137,8 @@ async def test_a_watch_can_begin_at_a_future_index() -> None:
     assert "waitIndex=131" in lines[1]
 
 
-async def test_a_watcher_of_everything_records_sessions_and_skips_cleared_history() -> None:
-    cleared = answer(400, {"errorCode": 401, "index": 1900})
+async def test_whole_tree_watcher_records_sessions_and_skips_cleared_history() -> None:
+    cleared = response(400, {"errorCode": 401, "index": 1900})
     responses = iter([stream(event(21)), cleared, stream(event(1950))])
     settings = WatcherSettings(KEY, stream=True, complete=True)
     watcher = await follow(lambda _: next(responses, b""), settings, lambda w: w.position >= 1950)

@@ -180,7 +180,7 @@ BUGS: Final = (
         (
             f"{HERE}::test_quiet_key_watched_past_1000_foreign_events",
             "tests/client/test_watcher.py::test_a_quiet_key_in_a_busy_store",
-            f"{SITUATION}::test_a_long_absent_member_gets_a_snapshot_and_its_watchers_go_on",
+            f"{SITUATION}::test_long_partitioned_member_gets_a_snapshot_and_keeps_its_watchers",
         ),
         ("quiet watch cleared",),
         "a registered watch needs no history; our client resumes from the store's index",

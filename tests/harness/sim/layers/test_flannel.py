@@ -1,4 +1,4 @@
-"""Situations in which hosts of a network once lost their way to each other."""
+"""Regressions in which flannel hosts lost their routes to each other."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ async def sim(tmp_path: Path) -> AsyncIterator[FlannelSim]:
         await host.kill()
 
 
-async def test_a_lost_lease_is_taken_back_soon_though_the_first_try_fails(
+async def test_lost_lease_is_reacquired_soon_after_a_failed_attempt(
     sim: FlannelSim,
 ) -> None:
     first = len(sim.store.calls) + len(sim.hosts)
@@ -38,7 +38,7 @@ async def test_a_lost_lease_is_taken_back_soon_though_the_first_try_fails(
     assert not sim.problems
 
 
-async def test_a_new_daemon_waits_for_leases_that_are_being_taken_back(sim: FlannelSim) -> None:
+async def test_new_daemon_waits_for_leases_that_are_being_reacquired(sim: FlannelSim) -> None:
     one, *others = sim.hosts
     for key in sim.store.keys(f"{PREFIX}/subnets"):
         await sim.store.refresh(key, SHORT_S)

@@ -9,7 +9,7 @@ from jepsen_like.workloads.fanout.holder import MAX_STEPS, ChangeSequence, Progr
 from tests.harness.workloads.fanout.test_holder import chunk
 
 
-def test_each_watcher_continues_where_it_is() -> None:
+def test_each_watcher_advances_from_its_own_position() -> None:
     sequence = ChangeSequence(4)
     assert sequence.advance(4, chunk(5)) == Progress(5, 1)
     assert sequence.advance(5, chunk(7) + chunk(9)) == Progress(9, 2)
@@ -36,7 +36,7 @@ def test_a_difference_is_found(position: int, lines: bytes, why: str) -> None:
         sequence.advance(position, lines)
 
 
-def test_more_changes_than_are_remembered() -> None:
+def test_sequence_works_beyond_the_step_cache_limit() -> None:
     sequence = ChangeSequence(0)
     for _ in range(2):
         position = 0

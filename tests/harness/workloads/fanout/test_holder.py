@@ -13,7 +13,7 @@ import pytest
 from jepsen_like.cluster.deadline import Deadline, end_tasks
 from jepsen_like.workloads.fanout import holder
 from jepsen_like.workloads.fanout.holder import Directory, HolderSettings, PoolStatus, WatcherPool
-from tests.harness.workloads.scripted import Responder, answer, server, stream
+from tests.harness.workloads.scripted import Responder, response, server, stream
 from tests.support import scripted
 
 
@@ -30,7 +30,7 @@ def chunk(index: int, value: str = "") -> bytes:
 pytestmark = pytest.mark.asyncio
 
 WATCHERS = 10
-LIMIT_S = 30.0
+TIMEOUT_S = 30.0
 CHANGES = (5, 7, 9)
 POLL_S = 0.001
 
@@ -42,7 +42,7 @@ def _no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def one_by_one(request: str) -> bytes:
-    """The first change from `waitIndex` on, then the end; a stream without end after the last."""
+    """The first change from `waitIndex` on, then EOF; after the last change, an open stream."""
     found = re.search(r"/v2/keys/c\?wait=true&recursive=true&stream=true&waitIndex=(\d+)", request)
     assert found is not None, request
     following = [index for index in CHANGES if index >= int(found[1])]
@@ -50,12 +50,12 @@ def one_by_one(request: str) -> bytes:
 
 
 async def watched(responder: Responder, *, until_problem: bool = False) -> PoolStatus:
-    """What is found when all watchers know the last change, or when something is wrong."""
+    """Return the findings once all watchers have the last change, or a problem is found."""
     last = CHANGES[-1]
     async with server(responder) as one:
         pool = WatcherPool(HolderSettings([one.address(0)], [Directory("/c", WATCHERS)], 4, "seed"))
         running = asyncio.create_task(pool.run())
-        deadline = Deadline(LIMIT_S, POLL_S)
+        deadline = Deadline(TIMEOUT_S, POLL_S)
         while pool.status(last).behind and not (until_problem and pool.status().problems):
             await deadline.wait(lambda: f"{pool.status(last)}")
         findings = pool.findings(last)
@@ -63,7 +63,7 @@ async def watched(responder: Responder, *, until_problem: bool = False) -> PoolS
         return findings
 
 
-async def test_they_continue_after_the_last_change() -> None:
+async def test_watchers_resume_after_their_last_event() -> None:
     findings = await watched(one_by_one)
     assert findings.problems == []
     assert findings.changes == {"/c": list(CHANGES)}
@@ -71,19 +71,23 @@ async def test_they_continue_after_the_last_change() -> None:
     assert findings.breaks >= WATCHERS * (len(CHANGES) - 1)
 
 
-async def test_a_change_that_comes_twice_is_noted() -> None:
+async def test_duplicate_event_is_reported() -> None:
     findings = await watched(lambda _: stream(document(5), document(5)), until_problem=True)
     assert findings.problems[0] == "/c: a watcher at 5 received 5 again"
 
 
-async def test_a_history_that_was_forgotten_is_noted() -> None:
-    refusal = answer(400, {"errorCode": 401, "message": "The event in requested index is outdated"})
-    findings = await watched(lambda _: refusal, until_problem=True)
+async def test_cleared_history_is_reported() -> None:
+    cleared = response(
+        400, {"errorCode": 401, "message": "The event in requested index is outdated"}
+    )
+    findings = await watched(lambda _: cleared, until_problem=True)
     assert "HTTP/1.1 400" in findings.problems[0]
     assert findings.behind == WATCHERS
 
 
-async def test_a_silent_server_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_request_to_an_unresponsive_server_is_retried(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(holder, "RESPONSE_TIMEOUT_S", 0.2)
     requests = itertools.count()
     findings = await watched(
@@ -94,7 +98,7 @@ async def test_a_silent_server_is_given_up(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 async def test_an_unavailable_server_is_retried() -> None:
-    refusals = iter([answer(503, {"message": "later"})] * WATCHERS)
-    findings = await watched(lambda request: next(refusals, None) or one_by_one(request))
+    errors = iter([response(503, {"message": "later"})] * WATCHERS)
+    findings = await watched(lambda request: next(errors, None) or one_by_one(request))
     assert findings.problems == []
     assert findings.changes == {"/c": list(CHANGES)}

@@ -13,14 +13,14 @@ from jepsen_like.faults import observers
 from jepsen_like.workloads.fanout.load import REACHED, behind_s, paths, spread
 
 
-def test_a_change_reaches_some_or_all() -> None:
+def test_watchers_are_spread_over_nested_directories() -> None:
     directories = spread(20_000)
     reached = [sum(count for _, count in directories[: depth + 1]) for depth in range(len(REACHED))]
     assert reached == [500, 1000, 2500, 5000, 10_000, 20_000]
     assert all(inner.startswith(outer + b"/") for outer, inner in pairwise(paths()))
 
 
-def test_the_longest_time_behind_counts_from_the_first_sight() -> None:
+def test_lag_is_measured_from_the_first_delivery_of_an_event() -> None:
     near, far = Session(0, 1), Session(1, 1)
     near.events = [
         ReceivedEvent(5, b"", {}, 1_000_000_000),

@@ -1,7 +1,7 @@
-"""Plants one anomaly of each kind in a recorded history; the right checker must find it.
+"""Injects one anomaly of each kind into a recorded history; the right checker must find it.
 
 The history is in `data/clean.jsonl`, recorded while leaders of a cluster of three were killed. The
-same changes are planted in it at the same places every time.
+same changes are injected at the same positions every time.
 """
 
 from __future__ import annotations
@@ -26,15 +26,17 @@ from tests.harness.check.perfect import hide
 
 CLEAN = Path(__file__).parent / "data" / "clean.jsonl"
 
-Plant = Callable[[Evidence], None]
-PLANTS: dict[str, tuple[Plant, str, str, str]] = {}
+Anomaly = Callable[[Evidence], None]
+ANOMALIES: dict[str, tuple[Anomaly, str, str, str]] = {}
 
 
-def plant(checker: str, words: str, verdict: str = Verdict.FAILED) -> Callable[[Plant], Plant]:
+def anomaly(
+    checker: str, words: str, verdict: str = Verdict.FAILED
+) -> Callable[[Anomaly], Anomaly]:
     """Register an anomaly that `checker` must report with `words` in its text."""
 
-    def add(function: Plant) -> Plant:
-        PLANTS[function.__name__] = function, checker, words, verdict
+    def add(function: Anomaly) -> Anomaly:
+        ANOMALIES[function.__name__] = function, checker, words, verdict
         return function
 
     return add
@@ -49,7 +51,7 @@ def test_the_recorded_history_passes() -> None:
     assert texts["sight"] == f"{204 - 181 - 15} of 204 changes are internal to the server"
 
 
-# --- finding places ----------------------------------------------------------------------
+# --- finding targets ---------------------------------------------------------------------
 
 
 def request_of(operation: Operation) -> Request:
@@ -58,7 +60,7 @@ def request_of(operation: Operation) -> Request:
 
 
 def middle(found: list[Any]) -> Any:
-    assert found, "the recorded history has no place for this"
+    assert found, "the recorded history has no suitable operation"
     return found[len(found) // 2]
 
 
@@ -137,68 +139,68 @@ def busy_stream(evidence: Evidence) -> Watch:
     return max((w for w in evidence.watches if w.stream), key=lambda watch: len(watch.events))
 
 
-# --- what clients are told of writes -------------------------------------------------------
+# --- responses to writes -------------------------------------------------------------------
 
 
-@plant("order", "no watcher was shown")
+@anomaly("order", "no watcher was shown")
 def an_acknowledged_write_is_lost(evidence: Evidence) -> None:
     lost = middle(writes(evidence, Op.SET))
     for session, _, seen in list(everywhere(evidence, lost.index)):
         session.events.remove(seen)
 
 
-@plant("order", "or it was applied twice")
-def a_write_is_done_twice(evidence: Evidence) -> None:
+@anomaly("order", "or it was applied twice")
+def a_write_is_applied_twice(evidence: Evidence) -> None:
     done = middle(writes(evidence, Op.CREATE_IN_ORDER))
     index = free_index(evidence)
     path = done.node_path.rpartition(b"/")[0] + b"/%020d" % index
     put_event(evidence, event_of(path, done.node_value, index))
 
 
-@plant("order", "or it was applied twice")
-def a_write_of_unknown_outcome_is_done_twice(evidence: Evidence) -> None:
+@anomaly("order", "or it was applied twice")
+def a_write_of_unknown_outcome_is_applied_twice(evidence: Evidence) -> None:
     request, index = request_of(unknown_but_seen(evidence)), free_index(evidence)
     put_event(evidence, event_of(request.path, request.value, index))
 
 
-@plant("order", "no client requested this change")
-def a_value_appears_that_nobody_wrote(evidence: Evidence) -> None:
+@anomaly("order", "no client requested this change")
+def a_value_appears_that_no_client_wrote(evidence: Evidence) -> None:
     put_event(evidence, event_of(b"/c/keys/k0", b"nobody's", free_index(evidence)))
 
 
-@plant("order", "reported as failed, yet applied")
-def a_failed_write_was_done(evidence: Evidence) -> None:
+@anomaly("order", "reported as failed, yet applied")
+def a_failed_write_was_applied(evidence: Evidence) -> None:
     unknown_but_seen(evidence).outcome = Outcome.FAILED
 
 
-@plant("order", "two writes with one index")
+@anomaly("order", "two writes with one index")
 def two_writes_have_one_index(evidence: Evidence) -> None:
     one, other = writes(evidence, Op.SET)[:2]
     one.index = other.index
 
 
-@plant("replay", "the model says Change")
-def a_wrong_previous_value_is_told(evidence: Evidence) -> None:
+@anomaly("replay", "the model says Change")
+def a_response_has_a_wrong_previous_value(evidence: Evidence) -> None:
     found = [o for o in writes(evidence, Op.SET) if o.previous is not None]
     middle(found).previous = (b"something else", 1)
 
 
-@plant("replay", "watchers saw")
+@anomaly("replay", "watchers saw")
 def an_event_shows_a_wrong_previous_value(evidence: Evidence) -> None:
     changed = middle([o for o in writes(evidence, Op.SET) if o.previous is not None])
     for _, _, seen in everywhere(evidence, changed.index):
         seen.document["prevNode"]["value"] = "something else"
 
 
-@plant("replay", "COMPARE_FAILED")
+@anomaly("replay", "COMPARE_FAILED")
 def a_swap_succeeds_that_should_have_failed(evidence: Evidence) -> None:
     swap = middle([o for o in writes(evidence, Op.COMPARE_AND_SWAP) if request_of(o).prev_value])
     swap.request = request_of(swap)._replace(prev_value=b"something else")
 
 
-@plant("replay", "the model says Change")
+@anomaly("replay", "the model says Change")
 def a_swap_fails_that_should_have_succeeded(evidence: Evidence) -> None:
-    """Refused at the very version it asked for."""
+    """The swap is rejected although its condition matches the current version."""
     model = replay(Explanation(evidence.operations, merge(evidence.sessions)))
     swap = middle(
         [o for o in writes(evidence, outcome=Outcome.REFUSED) if o.error == "COMPARE_FAILED"]
@@ -208,7 +210,7 @@ def a_swap_fails_that_should_have_succeeded(evidence: Evidence) -> None:
     swap.request = request_of(swap)._replace(prev_value=node.value or b"", prev_index=0)
 
 
-@plant("replay", "KEY_EXISTS")
+@anomaly("replay", "KEY_EXISTS")
 def a_create_succeeds_on_an_existing_key(evidence: Evidence) -> None:
     later = middle([o for o in writes(evidence, Op.SET) if o.previous is not None])
     later.request = request_of(later)._replace(op=Op.CREATE)
@@ -218,15 +220,15 @@ def a_create_succeeds_on_an_existing_key(evidence: Evidence) -> None:
         session.events[place] = seen._replace(document=document)
 
 
-@plant("real time", "began after another had ended")
+@anomaly("real time", "began after another had ended")
 def a_write_comes_before_one_that_had_ended(evidence: Evidence) -> None:
     done = middle(writes(evidence, Op.SET))
     done.invoked_ns += 3 * SECOND_NS
     done.ended_ns += 3 * SECOND_NS
 
 
-@plant("real time", "began after another had ended")
-def a_write_of_unknown_outcome_was_done_before_it_began(evidence: Evidence) -> None:
+@anomaly("real time", "began after another had ended")
+def a_write_of_unknown_outcome_is_applied_before_it_began(evidence: Evidence) -> None:
     unknown_but_seen(evidence).invoked_ns += 3 * SECOND_NS
 
 
@@ -238,46 +240,46 @@ def make_a_read_stale(evidence: Evidence, *, quorum: bool) -> None:
     read.index, read.node_value, read.node_modified = old.index, old.node_value, old.index
 
 
-@plant("real time", "began after another had ended")
+@anomaly("real time", "began after another had ended")
 def a_quorum_read_is_stale(evidence: Evidence) -> None:
     make_a_read_stale(evidence, quorum=True)
 
 
-@plant("registers", "the longest explanation")
+@anomaly("registers", "the longest explanation")
 def a_quorum_read_is_stale_and_its_index_hides_it(evidence: Evidence) -> None:
     read, old = middle(list(overwritten(evidence, quorum=True)))
     read.node_value = old.node_value
 
 
-@plant("local reads", "began after another had ended")
-def a_plain_read_goes_back_on_its_member(evidence: Evidence) -> None:
+@anomaly("local reads", "began after another had ended")
+def a_local_read_goes_back_in_time_on_its_member(evidence: Evidence) -> None:
     make_a_read_stale(evidence, quorum=False)
 
 
-@plant("reads", "the model has Node")
+@anomaly("reads", "the model has Node")
 def a_read_shows_another_value(evidence: Evidence) -> None:
     middle(reads(evidence, quorum=False)).node_value = b"something else"
 
 
-@plant("reads", "the key exists")
+@anomaly("reads", "the key exists")
 def a_read_finds_nothing_where_a_key_is(evidence: Evidence) -> None:
     read = middle(reads(evidence, quorum=True))
     read.outcome, read.error, read.node_value = Outcome.REFUSED, "KEY_NOT_FOUND", None
 
 
-@plant("reads", "listing")
+@anomaly("reads", "listing")
 def a_directory_lacks_a_child(evidence: Evidence) -> None:
-    look = middle([o for o in evidence.operations if o.tree])
-    here = look.node_path.count(b"/") + 1
-    look.listing = sorted(path for path in look.tree if path.count(b"/") == here)
-    look.listing.pop()
-    look.tree = None
+    read = middle([o for o in evidence.operations if o.tree])
+    here = read.node_path.count(b"/") + 1
+    read.listing = sorted(path for path in read.tree if path.count(b"/") == here)
+    read.listing.pop()
+    read.tree = None
 
 
-@plant("reads", "the model has None")
+@anomaly("reads", "the model has None")
 def a_deleted_tree_leaves_something_behind(evidence: Evidence) -> None:
-    look = middle([o for o in evidence.operations if o.tree])
-    look.tree[look.node_path + b"/orphan"] = (b"1", 1)
+    read = middle([o for o in evidence.operations if o.tree])
+    read.tree[read.node_path + b"/orphan"] = (b"1", 1)
 
 
 # --- directories -------------------------------------------------------------------------
@@ -293,34 +295,34 @@ def subtree_update(evidence: Evidence) -> Operation:
     return next(o for o in writes(evidence, Op.UPDATE) if o.node_path.startswith(SUBTREE))
 
 
-@plant("reads", "as None, the model has")
+@anomaly("reads", "as None, the model has")
 def a_subtree_lacks_a_key(evidence: Evidence) -> None:
     subtree_read(evidence).tree = {}
 
 
-@plant("reads", "as (b'something else'")
+@anomaly("reads", "as (b'something else'")
 def a_subtree_shows_another_value(evidence: Evidence) -> None:
     read = subtree_read(evidence)
     read.tree = {path: (b"something else", index) for path, (_, index) in read.tree.items()}
 
 
-@plant("reads", "the key exists")
+@anomaly("reads", "the key exists")
 def a_subtree_is_gone(evidence: Evidence) -> None:
     read = subtree_read(evidence)
     read.outcome, read.error, read.tree = Outcome.REFUSED, "KEY_NOT_FOUND", None
 
 
-@plant("reads", "the model has (None")
+@anomaly("reads", "the model has (None")
 def a_key_has_no_directory_above_it(evidence: Evidence) -> None:
     del next(o for o in evidence.operations if o.node_path == b"/c/tree").tree[SUBTREE]
 
 
-@plant("replay", "DIRECTORY_NOT_EMPTY")
+@anomaly("replay", "DIRECTORY_NOT_EMPTY")
 def a_directory_is_deleted_although_not_empty(evidence: Evidence) -> None:
     subtree_update(evidence).request = Request(Op.DELETE, SUBTREE, directory=True)
 
 
-@plant("replay", "the model says Change")
+@anomaly("replay", "the model says Change")
 def a_recursive_delete_is_rejected(evidence: Evidence) -> None:
     rejected = copy.copy(subtree_update(evidence))
     rejected.request = Request(Op.DELETE, SUBTREE, directory=True, recursive=True)
@@ -328,23 +330,23 @@ def a_recursive_delete_is_rejected(evidence: Evidence) -> None:
     evidence.operations.append(rejected)
 
 
-# --- watchers of everything -------------------------------------------------------------
+# --- whole-tree watchers ----------------------------------------------------------------
 
 
-@plant("watchers", "left out [107]")
+@anomaly("watchers", "left out [107]")
 def a_watcher_misses_an_event(evidence: Evidence) -> None:
     session = max(evidence.sessions, key=lambda one: len(one.events))
     del session.events[len(session.events) // 2]
 
 
-@plant("watchers", "received index 11 after 12")
+@anomaly("watchers", "received index 11 after 12")
 def a_watcher_is_shown_events_out_of_order(evidence: Evidence) -> None:
     events = evidence.sessions[0].events
     events[3], events[4] = events[4], events[3]
 
 
-@plant("watchers", "two events at one index")
-def two_watchers_are_told_different_things(evidence: Evidence) -> None:
+@anomaly("watchers", "two events at one index")
+def two_watchers_receive_different_events(evidence: Evidence) -> None:
     done = next(o for o in writes(evidence, Op.SET) if any(everywhere(evidence, o.index)))
     session, place, seen = next(everywhere(evidence, done.index))
     document = copy.deepcopy(seen.document)
@@ -352,8 +354,8 @@ def two_watchers_are_told_different_things(evidence: Evidence) -> None:
     session.events[place] = seen._replace(text=b"planted", document=document)
 
 
-@plant("sight", "7 of 204 changes were not seen by any watcher", Verdict.UNKNOWN)
-def the_beginning_was_seen_by_nobody(evidence: Evidence) -> None:
+@anomaly("sight", "7 of 204 changes were not seen by any watcher", Verdict.UNKNOWN)
+def no_watcher_saw_the_first_changes(evidence: Evidence) -> None:
     for session in evidence.sessions:
         session.events = session.events[20:]
         if session.events:
@@ -363,48 +365,48 @@ def the_beginning_was_seen_by_nobody(evidence: Evidence) -> None:
 # --- watches of the workload -------------------------------------------------------------
 
 
-@plant("watches", "owed is Change")
+@anomaly("watches", "owed is Change")
 def a_watch_leaves_an_event_out(evidence: Evidence) -> None:
     events = busy_stream(evidence).events
     del events[len(events) // 2]
 
 
-@plant("watches", "owed is Change")
+@anomaly("watches", "owed is Change")
 def a_watch_shows_an_event_twice(evidence: Evidence) -> None:
     events = busy_stream(evidence).events
     events.insert(1, events[0])
 
 
-@plant("watches", "owed is Change")
+@anomaly("watches", "owed is Change")
 def a_watch_shows_an_event_before_its_first_index(evidence: Evidence) -> None:
     watch = busy_stream(evidence)
     watch.first_index = watch.events[0].index + 1
 
 
-@plant("watches", "never delivered")
+@anomaly("watches", "never delivered")
 def a_watch_never_shows_the_last_event(evidence: Evidence) -> None:
     watch = busy_stream(evidence)
     watch.ended, watch.reached_index = "", watch.events.pop().index
 
 
-@plant("watches", "more than one event")
-def a_watch_for_one_event_goes_on(evidence: Evidence) -> None:
+@anomaly("watches", "more than one event")
+def a_single_event_watch_delivers_more(evidence: Evidence) -> None:
     busy_stream(evidence).stream = False
 
 
-@plant("watches", "the model has Change")
-def a_watch_tells_a_wrong_previous_value(evidence: Evidence) -> None:
+@anomaly("watches", "the model has Change")
+def a_watch_reports_a_wrong_previous_value(evidence: Evidence) -> None:
     busy_stream(evidence).events[-1].previous = b"something else"
 
 
-@plant("watches", "owed is nothing more")
+@anomaly("watches", "owed is nothing more")
 def a_watch_shows_a_foreign_key(evidence: Evidence) -> None:
     watch = busy_stream(evidence)
     watch.path, watch.recursive = b"/c/elsewhere", False
 
 
-@plant("watches", "although recent enough")
-def a_watch_is_refused_although_recent_enough(evidence: Evidence) -> None:
+@anomaly("watches", "although recent enough")
+def a_watch_is_rejected_although_recent_enough(evidence: Evidence) -> None:
     watch = busy_stream(evidence)
     watch.refused_cause, watch.registered_index = b"too old", watch.first_index + 10
 
@@ -421,7 +423,7 @@ def expiries(evidence: Evidence) -> list[ReceivedEvent]:
     ]
 
 
-@plant("expiry", "s early")
+@anomaly("expiry", "s early")
 def a_key_expires_early(evidence: Evidence) -> None:
     done = middle([o for o in writes(evidence) if request_of(o).ttl_seconds is not None])
     ttl_seconds = 1000
@@ -431,7 +433,7 @@ def a_key_expires_early(evidence: Evidence) -> None:
     assert request_of(done).ttl_seconds == ttl_seconds
 
 
-@plant("expiry", "s late")
+@anomaly("expiry", "s late")
 def a_key_expires_late(evidence: Evidence) -> None:
     evidence.moments.clear()
     for session in evidence.sessions:
@@ -440,7 +442,7 @@ def a_key_expires_late(evidence: Evidence) -> None:
         ]
 
 
-@plant("replay", "watchers saw")
+@anomaly("replay", "watchers saw")
 def a_key_without_a_ttl_expires(evidence: Evidence) -> None:
     index = middle(expiries(evidence)).document["prevNode"]["modifiedIndex"]
     setter = next(o for o in evidence.operations if o.index == index and o.request is not None)
@@ -454,23 +456,23 @@ def expire_in_the_end(evidence: Evidence, key: str) -> None:
         seen.document["node"]["key"] = key
 
 
-@plant("replay", "the model rejects a change that watchers saw")
+@anomaly("replay", "the model rejects a change that watchers saw")
 def a_key_expires_twice(evidence: Evidence) -> None:
     expire_in_the_end(evidence, expiries(evidence)[0].key.decode())
 
 
-@plant("replay", "the model rejects a change that watchers saw")
-def a_key_expires_that_nobody_created(evidence: Evidence) -> None:
+@anomaly("replay", "the model rejects a change that watchers saw")
+def a_key_expires_that_was_never_created(evidence: Evidence) -> None:
     expire_in_the_end(evidence, "/c/ttl/nobody")
 
 
-@plant("watchers", "left out")
+@anomaly("watchers", "left out")
 def one_member_does_not_report_an_expiry(evidence: Evidence) -> None:
     session, place, _ = next(everywhere(evidence, expiries(evidence)[0].change_index))
     del session.events[place]
 
 
-@plant("replay", "KEY_NOT_FOUND")
+@anomaly("replay", "KEY_NOT_FOUND")
 def a_key_is_updated_after_its_expiry(evidence: Evidence) -> None:
     last = max(writes(evidence), key=lambda operation: operation.index)
     last.request = Request(Op.UPDATE, expiries(evidence)[0].key, b"late", ttl_seconds=1)
@@ -479,46 +481,46 @@ def a_key_is_updated_after_its_expiry(evidence: Evidence) -> None:
 # --- the end ---------------------------------------------------------------------------
 
 
-def forget(node: dict[str, Any]) -> None:
+def remove_last_key(node: dict[str, Any]) -> None:
     """Take the last file out of a tree."""
     last = node["nodes"][-1]
     if last.get("nodes"):
-        forget(last)
+        remove_last_key(last)
     else:
         node["nodes"].pop()
 
 
-@plant("final state", "on the members, the model has")
-def all_members_have_forgotten_a_key(evidence: Evidence) -> None:
+@anomaly("final state", "on the members, the model has")
+def all_members_have_lost_a_key(evidence: Evidence) -> None:
     document = copy.deepcopy(evidence.finals[0].document)
-    forget(document["node"])
-    evidence.finals = [look._replace(document=document) for look in evidence.finals]
+    remove_last_key(document["node"])
+    evidence.finals = [read._replace(document=document) for read in evidence.finals]
 
 
-@plant("convergence", "members 0 and 1 differ")
-def one_member_has_forgotten_a_key(evidence: Evidence) -> None:
+@anomaly("convergence", "members 0 and 1 differ")
+def one_member_has_lost_a_key(evidence: Evidence) -> None:
     document = copy.deepcopy(evidence.finals[0].document)
-    forget(document["node"])
+    remove_last_key(document["node"])
     evidence.finals[0] = evidence.finals[0]._replace(document=document)
 
 
-@plant("convergence", "end at different indexes, 204 and 203")
+@anomaly("convergence", "end at different indexes, 204 and 203")
 def one_member_stays_behind(evidence: Evidence) -> None:
-    look = evidence.finals[1]
-    evidence.finals[1] = look._replace(store_index=look.store_index - 1)
+    read = evidence.finals[1]
+    evidence.finals[1] = read._replace(store_index=read.store_index - 1)
 
 
-@plant("convergence", "no final state was recorded", Verdict.UNKNOWN)
-def nobody_looked_in_the_end(evidence: Evidence) -> None:
+@anomaly("convergence", "no final state was recorded", Verdict.UNKNOWN)
+def no_final_read_was_made(evidence: Evidence) -> None:
     evidence.finals.clear()
 
 
-@plant("progress", "a verdict needs")
-def hardly_anything_was_done(evidence: Evidence) -> None:
+@anomaly("progress", "a verdict needs")
+def too_few_writes_succeeded(evidence: Evidence) -> None:
     evidence.writes_expected = 10_000
 
 
-def test_a_watch_that_ended_owes_nothing_more() -> None:
+def test_ended_watch_need_not_deliver_later_events() -> None:
     evidence = records.load(CLEAN)
     watch = busy_stream(evidence)
     del watch.events[2:]
@@ -526,9 +528,9 @@ def test_a_watch_that_ended_owes_nothing_more() -> None:
     assert [one for one in check_history(evidence) if one.verdict != Verdict.PASSED] == []
 
 
-@pytest.mark.parametrize("name", PLANTS)
-def test_each_lie_is_found_by_its_checker(name: str) -> None:
-    function, checker, words, verdict = PLANTS[name]
+@pytest.mark.parametrize("name", ANOMALIES)
+def test_each_anomaly_is_found_by_its_checker(name: str) -> None:
+    function, checker, words, verdict = ANOMALIES[name]
     evidence = records.load(CLEAN)
     function(evidence)
     found = {finding.checker: finding for finding in check_history(evidence)}
@@ -539,10 +541,12 @@ def test_each_lie_is_found_by_its_checker(name: str) -> None:
 NEED_THE_MODEL = ("replay", "reads", "watches", "final state")
 
 
-@pytest.mark.parametrize("name", [name for name in PLANTS if PLANTS[name][1] in NEED_THE_MODEL])
-def test_unseen_changes_do_not_hide_a_lie_that_they_cannot_explain(name: str) -> None:
+@pytest.mark.parametrize(
+    "name", [name for name in ANOMALIES if ANOMALIES[name][1] in NEED_THE_MODEL]
+)
+def test_unseen_changes_do_not_hide_an_unrelated_anomaly(name: str) -> None:
     evidence = records.load(CLEAN)
-    PLANTS[name][0](evidence)
+    ANOMALIES[name][0](evidence)
     hide(evidence, 1, 8)
     found = {finding.checker: finding.verdict for finding in check_history(evidence)}
     assert found["sight"] == Verdict.FAILED, found
