@@ -1,4 +1,4 @@
-"""The files that a document gives below a root, byte for byte."""
+"""The exact files that a cloud-config or Ignition document writes under `--root`."""
 
 from __future__ import annotations
 
@@ -41,17 +41,17 @@ def addresses(monkeypatch):
     monkeypatch.setenv("COREOS_PUBLIC_IPV4", "203.0.113.29")
 
 
-def run(*words):
-    with pytest.raises(SystemExit) as ended:
-        main([str(word) for word in words])
-    return int(ended.value.code or 0)
+def run(*args):
+    with pytest.raises(SystemExit) as exit_info:
+        main([str(word) for word in args])
+    return int(exit_info.value.code or 0)
 
 
-def render(tmp_path, text, *words, status=0):
-    """Set up the system below `root`, which is returned; the program ends with this status."""
+def render(tmp_path, text, *args, status=0):
+    """Apply a document, assert the exit status, and return the root directory."""
     document, root = tmp_path / "document", tmp_path / "root"
     document.write_bytes(text.encode() if isinstance(text, str) else text)
-    assert run("--from-file", document, "--root", root, *words) == status
+    assert run("--from-file", document, "--root", root, *args) == status
     return root
 
 
@@ -59,7 +59,7 @@ def files(root):
     return sorted(f"/{path.relative_to(root)}" for path in root.rglob("*") if not path.is_dir())
 
 
-def test_a_cloud_config_of_the_guides(tmp_path):
+def test_example_cloud_config_writes_expected_files(tmp_path):
     root = render(tmp_path, GUIDE.read_bytes())
     assert (root / "run/systemd/system/etcd2.service.d/20-cloudinit.conf").read_text() == ETCD2
     assert (root / "run/systemd/system/fleet.service.d/20-cloudinit.conf").read_text() == FLEET
@@ -107,7 +107,7 @@ coreos:
 """
 
 
-def test_a_host_with_an_address_and_a_port_of_its_own(tmp_path, capsys):
+def test_network_and_socket_units_are_written_and_restarted(tmp_path, capsys):
     root = render(tmp_path, HOST)
     assert {name: (root / name[1:]).read_text() for name in files(root)} == {
         "/etc/environment": "COREOS_PRIVATE_IPV4=192.168.50.14\nCOREOS_PUBLIC_IPV4=203.0.113.29\n",
@@ -159,7 +159,7 @@ def test_a_host_with_an_address_and_a_port_of_its_own(tmp_path, capsys):
         ("{hostname: a, manage_etc_hosts: localhost}", "etc/hosts", "127.0.0.1 a\n"),
     ],
 )
-def test_each_section_has_its_file(tmp_path, section, path, content):
+def test_each_section_writes_its_config_file(tmp_path, section, path, content):
     before = tmp_path / "root/etc/coreos/update.conf"
     before.parent.mkdir(parents=True)
     before.write_text("# ours\nGROUP=stable")
@@ -167,7 +167,7 @@ def test_each_section_has_its_file(tmp_path, section, path, content):
     assert (root / path).read_text() == content
 
 
-def test_the_order_of_the_commands(capsys):
+def test_dry_run_lists_commands_in_order(capsys):
     assert run("--from-file", GUIDE, "--dry-run") == 0
     assert re.findall("run (.*)", capsys.readouterr().out) == [
         "hostnamectl set-hostname node01",
@@ -204,21 +204,21 @@ coreos:
     ("encoding", "content"),
     [("b64", b"eAo="), ("gzip+base64", b"H4sIAAAAAAACA6vgAgAfCOpGAgAAAA=="), ("", b'"x\\n"')],
 )
-def test_encodings(tmp_path, encoding, content):
+def test_encoded_file_content_is_decoded(tmp_path, encoding, content):
     text = f"#cloud-config\nwrite_files:\n- path: /x\n  encoding: {encoding!r}\n  content: "
     root = render(tmp_path, text.encode() + content)
     assert (root / "x").read_bytes() == b"x\n"
 
 
-def test_documents_of_many_editors(tmp_path):
+def test_document_is_read_in_any_encoding_and_line_ending(tmp_path):
     text = "#cloud-config  \nhostname: a \ncoreos:\n  etcd2:\n    name: é\t\n"
     windows = text.replace("\n", "\r\n")
     for name, data in {
         "Windows": windows.encode(),
         "Notepad": windows.encode("utf-8-sig"),
         "PowerShell": windows.encode("utf-16"),
-        "UTF-16 without a mark": windows.encode("utf-16-le"),
-        "packed": gzip.compress(text.encode()),
+        "UTF-16 without a BOM": windows.encode("utf-16-le"),
+        "gzip": gzip.compress(text.encode()),
         "old Macintosh": text.replace("\n", "\r").encode(),
     }.items():
         root = render(tmp_path, data)
@@ -227,8 +227,8 @@ def test_documents_of_many_editors(tmp_path):
         assert drop_in.read_text() == '[Service]\nEnvironment="ETCD_NAME=é"\n', name
 
 
-def test_binary_text(tmp_path):
-    """For packed files, as in the manual of coreos-cloudinit; the first one is no UTF-8."""
+def test_yaml_binary_values_are_decoded(tmp_path):
+    """The coreos-cloudinit manual uses `!!binary` for gzip. The first file is not UTF-8."""
     text = f"""#cloud-config
 hostname: !!binary bm9kZTAx
 write_files:
@@ -283,7 +283,7 @@ def test_an_address_without_a_value_is_reported(tmp_path, monkeypatch, capsys):
     assert capsys.readouterr().err == warning
 
 
-def test_a_script(tmp_path, capsys):
+def test_script_is_written_as_executable_with_addresses_substituted(tmp_path, capsys):
     root = render(tmp_path, b"#!/bin/sh\r\necho $private_ipv4\r\n")
     environment, script, name = capsys.readouterr().out.splitlines()
     assert environment == "write /etc/environment"
@@ -309,14 +309,14 @@ def test_a_script(tmp_path, capsys):
         ),
     ],
 )
-def test_a_mistake_changes_nothing(tmp_path, capsys, text, message):
+def test_invalid_cloud_config_changes_nothing(tmp_path, capsys, text, message):
     root = render(tmp_path, f"#cloud-config\n{text}", status=1)
     assert message in capsys.readouterr().err
     assert not root.exists()
 
 
 def test_nothing_is_read_outside_the_root(tmp_path):
-    """The parts of an image may come from other people than its maker."""
+    """An image may contain files from untrusted sources."""
     etc, secret = tmp_path / "root/etc", tmp_path / "secret"
     secret.write_text("SECRET=1\nnobody-here:x:12:12:\n")
     (etc / "coreos").mkdir(parents=True)
@@ -333,7 +333,7 @@ def test_nothing_is_read_outside_the_root(tmp_path):
         assert (etc / "hosts").read_text() == "127.0.0.1 localhost\n", target
         owned = "#cloud-config\nwrite_files: [{path: /x, owner: nobody-here}]\n"
         render(tmp_path, owned, status=1)
-    left = etc / ".hosts01"  # looks like the stage file of a killed process, and leads outside
+    left = etc / ".hosts01"  # looks like the stage file of a killed process, but points outside
     left.symlink_to(secret)
     os.utime(secret, (0, 0))
     render(tmp_path, text)
@@ -353,7 +353,7 @@ def test_links_within_the_root_are_followed(tmp_path):
     assert (etc / "environment").read_text().startswith("A=1\nCOREOS_PRIVATE_IPV4=")
 
 
-def test_root_needs_no_table(tmp_path):
+def test_owner_root_needs_no_passwd_file_and_invalid_owners_fail(tmp_path):
     text = "#cloud-config\nwrite_files: [{path: /usr/local/bin/x, owner: 'root:root'}]\n"
     root = render(tmp_path, text)
     assert (root / "usr/local/bin/x").exists()
@@ -383,7 +383,7 @@ def test_nothing_is_written_outside_the_root(tmp_path):
     assert (root / "outside/c").exists()
 
 
-def test_an_ignition_configuration(tmp_path, capsys):
+def test_ignition_config_writes_files_and_units(tmp_path, capsys):
     time = "[Time]\nNTP=0.ru.pool.ntp.org\n"
     document = {
         "ignition": {"version": "2.0.0"},
@@ -419,7 +419,7 @@ def test_an_ignition_configuration(tmp_path, capsys):
     ]
 
 
-def test_ignition_reports_that_it_fetches_nothing(tmp_path, capsys):
+def test_ignition_reports_remote_configs_as_not_applied(tmp_path, capsys):
     config = {"append": [{"source": "http://a/"}], "replace": {"source": "http://b/"}}
     document = {"ignition": {"version": "2.0.0", "config": config}}
     render(tmp_path, json.dumps(document))
@@ -429,10 +429,10 @@ def test_ignition_reports_that_it_fetches_nothing(tmp_path, capsys):
     ]
 
 
-def test_hashes_of_ignition(tmp_path, capsys):
+def test_ignition_verifies_content_hashes(tmp_path, capsys):
     right = f"sha512-{hashlib.sha512(b'a').hexdigest()}"
-    for wanted, status in ((right, 0), (right[:-1], 1), ("sha256-00", 1), ([right], 1)):
-        contents = {"source": "data:,a", "verification": {"hash": wanted}}
+    for digest, status in ((right, 0), (right[:-1], 1), ("sha256-00", 1), ([right], 1)):
+        contents = {"source": "data:,a", "verification": {"hash": digest}}
         file = {"filesystem": "root", "path": "/a", "contents": contents}
         document = {"ignition": {"version": "2.0.0"}, "storage": {"files": [file]}}
         root = tmp_path / str(status)
@@ -454,7 +454,7 @@ def test_hashes_of_ignition(tmp_path, capsys):
         ),
     ],
 )
-def test_a_mistake_in_ignition(tmp_path, capsys, part, message):
+def test_invalid_ignition_config_changes_nothing(tmp_path, capsys, part, message):
     root = render(tmp_path, json.dumps({"ignition": {"version": "2.0.0"}} | part), status=1)
     assert not root.exists()
     stderr = capsys.readouterr().err
@@ -462,7 +462,7 @@ def test_a_mistake_in_ignition(tmp_path, capsys, part, message):
     assert stderr.endswith("; nothing was changed\n")
 
 
-def test_wrong_use():
+def test_exit_status_for_usage_errors_help_and_missing_file():
     assert run() == 2
     assert run("--no-such-flag") == 2
     assert run("--help") == 0
@@ -470,7 +470,7 @@ def test_wrong_use():
 
 
 @pytest.mark.ci
-def test_the_work_continues_if_its_output_is_closed(tmp_path):
+def test_document_is_applied_even_if_stdout_is_closed(tmp_path):
     document = tmp_path / "cloud-config.yml"
     document.write_text(
         "#cloud-config\nwrite_files:\n"
@@ -478,15 +478,15 @@ def test_the_work_continues_if_its_output_is_closed(tmp_path):
     )
     reading, writing = os.pipe()
     os.close(reading)
-    words = ("--from-file", str(document), "--root", str(tmp_path))
-    ran = subprocess.run(
-        (sys.executable, "-m", "kvraft.layers.cloudinit.main", *words),
+    args = ("--from-file", str(document), "--root", str(tmp_path))
+    result = subprocess.run(
+        (sys.executable, "-m", "kvraft.layers.cloudinit.main", *args),
         stdout=writing,
         stderr=subprocess.PIPE,
         check=False,
     )
     os.close(writing)
-    assert (ran.returncode, ran.stderr) == (0, b"")
+    assert (result.returncode, result.stderr) == (0, b"")
     assert (tmp_path / "opt" / "b").read_text() == "b"
 
 
@@ -510,11 +510,11 @@ ENVIRON = {
         ("[$public_ipv6]", "[]"),
     ],
 )
-def test_substitution(text, result):
+def test_address_variables_are_substituted(text, result):
     assert substitute(text, ENVIRON) == result
 
 
-def test_the_environment_file_is_brought_up_to_date():
+def test_environment_file_update_is_idempotent_and_keeps_other_lines():
     before = "FOO=bar\nCOREOS_PUBLIC_IPV4=10.0.0.1\nLAST=x"
     after = "FOO=bar\nCOREOS_PUBLIC_IPV4=203.0.113.29\nLAST=x\nCOREOS_PRIVATE_IPV4=192.168.50.14\n"
     assert update_assignments(before, address_variables(ENVIRON)) == after

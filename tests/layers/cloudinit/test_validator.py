@@ -1,4 +1,4 @@
-"""The findings of `--validate`, in the words of coreos-cloudinit."""
+"""The findings of `--validate`, with the messages of coreos-cloudinit."""
 
 from __future__ import annotations
 
@@ -69,24 +69,24 @@ HEADER = "#cloud-config\n"
         ("hostname: a\n---\nhostname: b\n", "3: warning: only the first document is read"),
     ],
 )
-def test_findings(text, findings):
+def test_findings_report_line_severity_and_message(text, findings):
     found = validate(HEADER + text, lambda path: path.startswith("/readonly/"))
     assert "\n".join(map(str, found)) == re.sub("(?m)^(?=.)", "line ", findings)
 
 
 @pytest.mark.parametrize("text", ["", "#!/bin/sh\n", '{"ignition": {"version": "2.0.0"}}', HEADER])
-def test_some_documents_have_no_findings(text):
+def test_empty_script_and_minimal_documents_have_no_findings(text):
     assert validate(text) == []
 
 
 @pytest.mark.parametrize("text", ["coreos: {}\n", " #cloud-config\n", "{}", '{"ignition": 1}'])
-def test_a_document_without_its_first_line(text):
+def test_missing_header_line_is_an_error(text):
     (finding,) = validate(text)
     assert str(finding) == 'line 1: error: must be "#cloud-config" or begin with "#!"'
 
 
 @pytest.mark.ci
-def test_too_large_documents_are_refused_at_once(monkeypatch):
+def test_oversized_documents_and_values_are_rejected(monkeypatch):
     monkeypatch.setattr("kvraft.layers.cloudinit.validator.MAX_CONTENT_BYTES", 4 << 20)
     values = "the document has more than 100000 values"
     lines = ["a0: &a0 [x, x, x, x, x, x, x, x, x, x]"]
