@@ -70,7 +70,7 @@ class FakeStore:
 
 
 def resource(directory, template='{{getv "/a"}}', **settings):
-    """A resource that writes the value of `/a` to `folder/out`."""
+    """A resource that writes the value of `/a` to `directory/out`."""
     source = directory / "a.tmpl"
     source.write_text(template)
     plain = Resource("a.toml", str(source), str(directory / "out"), "/", ("/a",))
@@ -78,7 +78,7 @@ def resource(directory, template='{{getv "/a"}}', **settings):
 
 
 class FakeHost:
-    """Surroundings with some variables, one file, one host and one service."""
+    """A host with environment variables, one file, one DNS name and one SRV service."""
 
     def __init__(self, variables):
         self.variables = variables

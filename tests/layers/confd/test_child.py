@@ -1,4 +1,4 @@
-"""`-exec`: kvraft-confd starts another program, as the first process of a container."""
+"""`-exec`: kvraft-confd supervises a child process, as PID 1 of a container."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from jepsen_like.cluster.members import wait_until
 from kvraft.layers.confd.child import survives_signal, to_argv
 from kvraft.lib.program.process_tree import is_alive
 
-# Logs its signals, and ends with a status of its own.
+# Logs its signals, and exits with status 7 on SIGTERM.
 PROGRAM: Final = """\
 trap 'echo HUP >> log' HUP
 trap 'echo TERM >> log; exit 7' TERM
@@ -39,9 +39,9 @@ def start(tmp_path):
     set_key(tmp_path, "1")
 
     def run(command, *flags, **options):
-        words = ("-watch", "-backend", "file", "-file", "keys.yml", "-confdir", ".", "-exec")
+        args = ("-watch", "-backend", "file", "-file", "keys.yml", "-confdir", ".", "-exec")
         process = subprocess.Popen(
-            [sys.executable, "-m", "kvraft.layers.confd", *words, command, *flags],
+            [sys.executable, "-m", "kvraft.layers.confd", *args, command, *flags],
             cwd=tmp_path,
             **options,
         )
@@ -60,16 +60,16 @@ def set_key(directory, value):
 
 
 @pytest.mark.ci
-def test_the_program_begins_with_its_files_and_hears_of_changes(start, tmp_path):
+def test_child_starts_after_files_exist_and_is_signaled_on_changes(start, tmp_path):
     log = tmp_path / "log"
     (tmp_path / "keys.yml").write_text("b: 1")
     process = start("sh program", "-exec-signal", "HUP")
 
-    def prints(*words):
-        wait_until(f"{words}", lambda: log.exists() and log.read_text().split() == list(words))
+    def wait_for_log(*lines):
+        wait_until(f"{lines}", lambda: log.exists() and log.read_text().split() == list(lines))
 
     set_key(tmp_path, "one")
-    prints("one", "one")
+    wait_for_log("one", "one")
     set_key(tmp_path, "two")
     wait_until("the reload", lambda: "reload" in log.read_text())
     wait_until("the signal", lambda: "HUP" in log.read_text())
@@ -82,8 +82,8 @@ def test_the_program_begins_with_its_files_and_hears_of_changes(start, tmp_path)
 
 
 @pytest.mark.ci
-def test_a_change_does_not_end_a_program_that_still_starts(start, tmp_path):
-    """Before it handles the signal, the signal would end it."""
+def test_change_signal_is_delayed_until_child_handles_it(start, tmp_path):
+    """The signal would terminate a child that has not installed its handler yet."""
     (tmp_path / "program").write_text(
         f"touch started; while ! test -e go; do sleep 0.01; done\n{PROGRAM}"
     )
@@ -98,8 +98,8 @@ def test_a_change_does_not_end_a_program_that_still_starts(start, tmp_path):
 
 
 @pytest.mark.ci
-def test_a_signal_that_is_blocked_for_a_moment_is_not_survived(tmp_path):
-    """As in shells that start a command. A program that blocks it and waits may read it later."""
+def test_blocked_signal_counts_as_survivable_only_while_process_sleeps(tmp_path):
+    """Shells block signals briefly to start a command. A sleeping process may read them later."""
     busy = (
         "import os, signal, sys; signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1]);"
         "print(flush=True)\nwhile not os.path.exists('go'): pass\nsys.stdin.read()"
@@ -109,7 +109,7 @@ def test_a_signal_that_is_blocked_for_a_moment_is_not_survived(tmp_path):
         process.stdout.readline()
         survived = survives_signal(process.pid, signal.SIGUSR1)
         (tmp_path / "go").touch()
-        wait_until("it waits", lambda: survives_signal(process.pid, signal.SIGUSR1))
+        wait_until("the process sleeps", lambda: survives_signal(process.pid, signal.SIGUSR1))
         assert not survived
 
 
@@ -118,28 +118,30 @@ def test_a_signal_that_is_blocked_for_a_moment_is_not_survived(tmp_path):
     ("command", "status"),
     [("true", 0), ("sh -c 'exit 5'", 5), ("sh -c 'kill -9 $$'", -9), ("/no/such/program", 127)],
 )
-def test_its_status_comes_back(start, tmp_path, command, status):
+def test_child_exit_status_is_propagated(start, tmp_path, command, status):
     assert start(command).wait() == status
 
 
 @pytest.mark.ci
-def test_orphans_are_collected(start, tmp_path):
+def test_orphans_are_reaped(start, tmp_path):
     orphan = "sh -c 'echo $$ > orphan.new; mv orphan.new orphan; exec sleep 0.1' &"
     (tmp_path / "program").write_text(f"({orphan})\n{PROGRAM}")
     process, pid = start("sh program"), tmp_path / "orphan"
-    wait_until("the orphan is there", pid.exists)
-    wait_until("it has gone", lambda: not os.path.exists(f"/proc/{pid.read_text().strip()}"))
+    wait_until("the orphan has started", pid.exists)
+    wait_until(
+        "the orphan is reaped", lambda: not os.path.exists(f"/proc/{pid.read_text().strip()}")
+    )
     process.send_signal(signal.SIGTERM)
     assert process.wait() == 7
 
 
 @pytest.mark.ci
-def test_a_signal_before_the_program_begins_ends_the_wait(start, tmp_path):
+def test_sigterm_before_child_starts_exits_cleanly(start, tmp_path):
     (tmp_path / "keys.yml").write_text("b: 1")
     (tmp_path / "conf.d" / "0.toml").write_text("[template]\nsrc = '0.tmpl'\ndest = '0'")
     (tmp_path / "templates" / "0.tmpl").touch()
     process = start("sh program")
-    wait_until("the first file is there", (tmp_path / "0").exists)
+    wait_until("the first file exists", (tmp_path / "0").exists)
     process.terminate()
     assert process.wait() == 0
     assert not (tmp_path / "log").exists()
@@ -162,14 +164,14 @@ def test_a_signal_before_the_program_begins_ends_the_wait(start, tmp_path):
         (". /dev/null", ""),
     ],
 )
-def test_the_command_is_a_line_of_shell_syntax(start, tmp_path, command, output):
+def test_command_supports_shell_syntax(start, tmp_path, command, output):
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
     process = start(command, env={**os.environ, "dotted.name": "kept"}, **pipes)
     assert (process.communicate("input")[0], process.returncode) == (output, 0)
 
 
 @pytest.mark.ci
-def test_signals_reach_the_program_below_a_shell(start, tmp_path):
+def test_signals_reach_child_through_a_shell(start, tmp_path):
     command = "sh -c 'true; sh program; true'"
     process, log = start(command, "-exec-signal", "HUP"), tmp_path / "log"
     wait_until("the program starts", log.read_text)
@@ -181,7 +183,7 @@ def test_signals_reach_the_program_below_a_shell(start, tmp_path):
 
 
 @pytest.mark.ci
-def test_a_program_that_ignores_sigterm_is_killed(start, tmp_path):
+def test_child_that_ignores_sigterm_is_killed(start, tmp_path):
     (tmp_path / "program").write_text("trap '' TERM; echo $$; exec sleep 1000")
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
     process = start("sh program", "-exec-kill-after", "10ms", **pipes)
@@ -200,7 +202,7 @@ def test_a_service_keeps_running_after_the_command_exits(start):
 
 
 @pytest.mark.slow
-def test_sigterm_waits_for_a_program_that_needs_14_seconds(start, tmp_path):
+def test_shutdown_waits_for_child_that_needs_14_seconds(start, tmp_path):
     (tmp_path / "program").write_text(
         "trap 'sleep 14; exit 4' TERM; echo; while :; do sleep 0.05 & wait; done"
     )
@@ -211,7 +213,7 @@ def test_sigterm_waits_for_a_program_that_needs_14_seconds(start, tmp_path):
 
 
 @pytest.mark.ci
-def test_statuses_are_read_although_sigchld_is_ignored(start, tmp_path):
+def test_exit_status_is_propagated_when_sigchld_is_ignored(start, tmp_path):
     process = start(
         "sh -c 'exit 5'", preexec_fn=lambda: signal.signal(signal.SIGCHLD, signal.SIG_IGN)
     )

@@ -1,4 +1,4 @@
-"""Checks and reloads: their arguments, and how they end."""
+"""Check and reload commands: placeholders, failures and timeouts."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from kvraft.lib.program.process_tree import is_alive
 pytestmark = pytest.mark.ci
 
 
-def test_both_may_name_the_file(tmp_path):
+def test_check_and_reload_expand_src_and_dest(tmp_path):
     out = tmp_path / "out"
     Commands().check(f"echo {{{{.src}}}} {{{{ .dest }}}} > {out}", "/a/.x1", "/a/x", None)
     assert out.read_text() == "/a/.x1 /a/x\n"
@@ -32,12 +32,12 @@ def test_failures_are_reported_as_in_go(command, message):
         Commands().reload(command, "", None)
 
 
-def test_collecting_orphans_takes_no_status_of_commands(tmp_path):
+def test_reaping_orphans_does_not_consume_command_exit_status(tmp_path):
     """Without its status a failed check would count as passed."""
-    commands, ended = Commands(), threading.Event()
+    commands, done = Commands(), threading.Event()
 
     def collect():
-        while not ended.is_set():
+        while not done.is_set():
             commands.collect_orphans()
 
     thread = threading.Thread(target=collect)
@@ -47,11 +47,11 @@ def test_collecting_orphans_takes_no_status_of_commands(tmp_path):
             with pytest.raises(CommandError, match="exit status 3"):
                 commands.check("exit 3", "", "", None)
     finally:
-        ended.set()
+        done.set()
         thread.join()
 
 
-def test_a_check_is_a_template():
+def test_check_cmd_with_invalid_template_raises_error():
     with pytest.raises(TemplateError, match="template: checkcmd:1: unclosed action"):
         Commands().check("x {{.src", "", "", None)
 
@@ -66,7 +66,7 @@ def test_the_output_of_a_failed_command_is_logged(caplog):
     assert caplog.messages == [r'"out\nerr\n"']
 
 
-def test_the_whole_group_is_killed_when_its_time_is_up(tmp_path):
+def test_timeout_kills_the_whole_process_group(tmp_path):
     file = tmp_path / "pid"
     for timeout_s in (0.2, 1.0, 10.0):  # on a busy machine the command may not have begun by then
         with pytest.raises(CommandError, match=f"^killed after {timeout_s:g} s: sleep 100"):
@@ -83,18 +83,18 @@ def test_a_reload_does_not_wait_for_background_processes(tmp_path):
     pipe.write_text("it still runs, since somebody reads this")
 
 
-def test_the_end_of_the_program_kills_checks(tmp_path):
-    commands, begun, errors = Commands(), tmp_path / "begun", []
+def test_shutdown_kills_checks_but_allows_reloads(tmp_path):
+    commands, started, errors = Commands(), tmp_path / "begun", []
 
     def check():
         try:
-            commands.check(f"touch {begun}; sleep 60", "", "", None)
+            commands.check(f"touch {started}; sleep 60", "", "", None)
         except CommandError as error:
             errors.append(str(error))
 
     thread = threading.Thread(target=check)
     thread.start()
-    wait_until("the check runs", begun.exists)
+    wait_until("the check runs", started.exists)
     commands.end()
     thread.join()
     assert errors == ["signal: killed"]

@@ -1,4 +1,4 @@
-"""The process: signals, resources, the store that it opens, and `-diff` and `-explain`."""
+"""The confd process: signals, resource loading, store connections, `-diff` and `-explain`."""
 
 from __future__ import annotations
 
@@ -24,10 +24,10 @@ LISTING = {
 }
 
 
-def parse(*words):
-    given = settings.parse(["-config-file", "/none", *words], {}, toml.load)
-    assert isinstance(given, ConfdSettings)
-    return given
+def parse(*args):
+    parsed = settings.parse(["-config-file", "/none", *args], {}, toml.load)
+    assert isinstance(parsed, ConfdSettings)
+    return parsed
 
 
 @pytest.fixture
@@ -39,31 +39,31 @@ def pause():
     signal.signal(signal.SIGTERM, before)
 
 
-def test_a_signal_that_reaches_another_thread_ends_the_pause(pause):
-    """It does so while that thread starts a command. The main thread must not sleep on."""
+def test_signal_delivered_to_another_thread_interrupts_pause(pause):
+    """This happens while that thread starts a command. The main thread must wake up."""
 
     def interrupt():
         signal.pthread_kill(threading.get_ident(), signal.SIGTERM)
 
     thread = threading.Thread(target=interrupt)
 
-    def wait_for_it():
+    def start_and_pause():
         thread.start()
         pause()
 
     with pytest.raises(main._Signalled) as caught:
-        wait_for_it()
+        start_and_pause()
     assert caught.value.number == signal.SIGTERM
     thread.join()
 
 
-def test_without_a_signal_it_ends_in_time(pause):
+def test_pause_returns_after_timeout(pause):
     pause(0.001)
 
 
 @pytest.mark.parametrize("same", ["{{.name}}", "./{{.name}}", "../out//{{.name}}"])
-def test_two_resources_do_not_share_the_files_of_keys(tmp_path, same):
-    """Each would remove the files of the other, for ever."""
+def test_two_each_resources_with_same_dest_are_rejected(tmp_path, same):
+    """Each resource would keep pruning the files of the other."""
     directory = tmp_path / "conf.d"
     directory.mkdir()
     for name, dest in (("a", "{{.name}}"), ("b", same), ("c", "c-{{.name}}")):
@@ -86,8 +86,8 @@ def test_a_missing_directory_or_a_skipped_key_does_not_delay_exec(tmp_path, valu
     assert bool(main._run_each(parse(confdir, "-onetime"), store, updater)) == bool(values)
 
 
-def strict(seen):
-    """A store that wants a password."""
+def require_password(seen):
+    """Respond like a store that requires basic authentication."""
     if seen.headers.get("authorization") == f"Basic {base64.b64encode(b'me:word').decode()}":
         return http_response(200, LISTING, X_Etcd_Index=5)
     return http_response(401, {"message": "Insufficient credentials"})
@@ -95,40 +95,40 @@ def strict(seen):
 
 @pytest.fixture
 def port(tmp_path):
-    """The port of a store that wants a certificate, too."""
-    with Stub(strict, Authority(tmp_path).server_context(ask=True)) as server:
+    """The port of a store that also requires a client certificate."""
+    with Stub(require_password, Authority(tmp_path).server_context(ask=True)) as server:
         yield server.port
 
 
-def secure(directory, *words):
-    """The settings for that store."""
+def tls_settings(directory, *args):
+    """Settings with a client certificate and a password."""
     certificates = {"cert": "server.cert.pem", "key": "server.key.pem", "ca-keys": "ca.pem"}
     flags = [f"-client-{name}={directory / file}" for name, file in certificates.items()]
-    return parse(*flags, "-basic-auth", "-username=me", "-password=word", *words)
+    return parse(*flags, "-basic-auth", "-username=me", "-password=word", *args)
 
 
-def test_a_store_that_wants_certificate_and_password(port, tmp_path):
-    backend, _ = open_backend(secure(tmp_path, f"-node=https://127.0.0.1:{port}"), {})
+def test_backend_authenticates_with_certificate_and_password(port, tmp_path):
+    backend, _ = open_backend(tls_settings(tmp_path, f"-node=https://127.0.0.1:{port}"), {})
     assert backend.read(["/a"]).values == {"/a": "secret"}
     backend.close()
 
 
-def test_the_members_that_the_dns_names(port, tmp_path, monkeypatch):
+def test_backend_discovers_members_from_srv_records(port, tmp_path, monkeypatch):
     def look_up(name):
         if name != "_etcd._tcp.example.com.":
             raise SrvLookupError("lookup x on 127.0.0.1:53: connection refused")
         return [SrvRecord("localhost.", port, 0, 0)]
 
     monkeypatch.setattr("kvraft.lib.net.srv.look_up", look_up)
-    found = secure(tmp_path, "-srv-domain=example.com", "-scheme=https")
+    found = tls_settings(tmp_path, "-srv-domain=example.com", "-scheme=https")
     backend, _ = open_backend(found, {})
     assert backend.read(["/a"]).values == {"/a": "secret"}
     backend.close()
     with pytest.raises(CallerError, match=r"^Cannot get nodes from SRV records lookup .*refused"):
-        open_backend(secure(tmp_path, "-srv-record=_none._tcp.example.com"), {})
+        open_backend(tls_settings(tmp_path, "-srv-record=_none._tcp.example.com"), {})
 
 
-def test_a_unified_difference(tmp_path):
+def test_diff_files_returns_unified_diff(tmp_path):
     old, new = tmp_path / "old", tmp_path / "new"
     new.write_text("a\nc")
     shown = f"--- {old}\n+++ {old} (new)\n"
@@ -141,15 +141,15 @@ def test_a_unified_difference(tmp_path):
     )
 
 
-def test_the_keys_of_a_template(tmp_path):
+def test_explain_lists_keys_available_to_template(tmp_path):
     store = FakeStore({"/a/name": "x", "/a/port": "1", "/b": "2"})
-    wanted = resource(tmp_path, '{{getv "/a/name"}}')
-    text, is_complete = explain(wanted, store)
+    config = resource(tmp_path, '{{getv "/a/name"}}')
+    text, is_complete = explain(config, store)
     assert is_complete
     assert text.splitlines()[1:] == ["  /a/name", "  /a/port"]
 
 
-def test_a_missing_key_has_a_neighbour(tmp_path):
+def test_explain_suggests_similar_key_for_missing_key(tmp_path):
     store = FakeStore({"/a/name": "x", "/a/port": "1"})
     text, is_complete = explain(resource(tmp_path, '{{getv "/a/nmae"}}'), store)
     assert not is_complete

@@ -1,4 +1,4 @@
-"""Template files, in Go's language and in Jinja2, and what their functions learn of the machine."""
+"""Rendering of Go and Jinja2 templates, and the template functions that query the host."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ TEXTS = {"a.tmpl": 'é {{getv "/app/name"}}\n', "a.j2": 'é {{ getv("/app/name")
 
 
 @pytest.mark.parametrize("name", TEXTS)
-def test_encodings(tmp_path, name):
-    """The file is in UTF-8 without a byte order mark, or the old one stays."""
+def test_utf8_template_renders_without_bom_and_utf16_is_rejected(tmp_path, name):
+    """The output is UTF-8 without a byte order mark; otherwise rendering fails."""
     path = tmp_path / name
     for encoding in ("utf-8", "utf-8-sig"):
         path.write_text(TEXTS[name], encoding)
@@ -35,7 +35,7 @@ def test_encodings(tmp_path, name):
 
 
 @pytest.mark.parametrize(("name", "text"), [("a.tmpl", "{{.name}}"), ("a.j2", "{{ name }}")])
-def test_names_beside_the_keys(tmp_path, name, text):
+def test_extra_variables_are_available_to_templates(tmp_path, name, text):
     (tmp_path / name).write_text(text)
     assert render(str(tmp_path / name), Keys({}), {"name": "shop"}) == b"shop"
 
@@ -57,7 +57,7 @@ def test_names_beside_the_keys(tmp_path, name, text):
         ("é{{ toUpper('é') }}", "éÉ"),
     ],
 )
-def test_jinja_renders(template, text):
+def test_jinja_templates_can_call_confd_functions(template, text):
     assert render_jinja("/none/a.j2", template, VALUES) == text
 
 
@@ -74,7 +74,7 @@ def test_jinja_renders(template, text):
         ("{{ 1 / 0 }}", "template: a.j2:1: division by zero"),
     ],
 )
-def test_jinja_refuses(template, message):
+def test_jinja_errors_raise_rendering_error(template, message):
     with pytest.raises(RenderingError) as caught:
         render_jinja("/none/a.j2", template, VALUES)
     assert message in str(caught.value)
@@ -95,7 +95,7 @@ def test_jinja_includes_come_from_the_same_directory(tmp_path):
             render_jinja(path, f"{{% include '{name}' %}}", VALUES)
 
 
-# what confd's manual lists
+# The functions that confd's manual lists.
 NAMES = """
     add atoi base base64Decode base64Encode contains datetime dir div exists fileExists get getenv
     gets getv getvs join json jsonArray lookupIP lookupIPV4 lookupIPV6 lookupSRV ls lsdir map mod
@@ -109,7 +109,7 @@ def table():
     return functions(Keys({"/a": "1"}), FakeHost({"HOME": "/root"}))
 
 
-def test_every_function_is_there(table):
+def test_all_confd_functions_are_defined(table):
     assert sorted(table) == NAMES
     assert not set(table) & set(BUILTINS)
 
@@ -131,11 +131,11 @@ def test_every_function_is_there(table):
         ("lookupSRV", ["db", "tcp", "example.com"], "[{a. 8 1 2} {a. 90 1 2} {b. 80 1 2}]"),
     ],
 )
-def test_results(table, name, arguments, text):
+def test_functions_return_values_from_keys_and_host(table, name, arguments, text):
     assert text_of(table[name].call(*arguments)) == text
 
 
-def test_variables_and_files_of_this_machine(tmp_path, monkeypatch):
+def test_system_host_reads_environment_and_checks_files(tmp_path, monkeypatch):
     monkeypatch.setenv("CONFD_T", "va")
     monkeypatch.delenv("CONFD_T_NONE", raising=False)
     assert SystemHost().variable("CONFD_T") == "va"
@@ -144,13 +144,13 @@ def test_variables_and_files_of_this_machine(tmp_path, monkeypatch):
     assert not SystemHost().file_exists(str(tmp_path / "nope"))
 
 
-def test_the_clock_of_this_machine():
+def test_system_host_clock_is_monotonic():
     earlier, later = SystemHost().now(), SystemHost().now()
     assert earlier.monotonic_ns <= later.monotonic_ns
     assert text_of(earlier).count(" ") == 4
 
 
-def test_looking_up_hosts(monkeypatch):
+def test_system_host_resolves_addresses(monkeypatch):
     def found(name, port, **_):
         if name != "db":
             raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
@@ -161,7 +161,7 @@ def test_looking_up_hosts(monkeypatch):
     assert SystemHost().addresses("nobody") == []
 
 
-def test_looking_up_services(monkeypatch, caplog):
+def test_system_host_resolves_srv_records_and_logs_errors(monkeypatch, caplog):
     """On an error a template finds nothing, as in confd, but the log has a warning."""
 
     def look_up(name):

@@ -1,4 +1,4 @@
-"""The settings of template resources, and the errors for wrong ones."""
+"""The settings of template resources, and the errors for invalid settings."""
 
 from __future__ import annotations
 
@@ -8,24 +8,24 @@ from kvraft.layers.confd import toml
 from kvraft.layers.confd.resource import Resource, ResourceError, build, find, load
 from kvraft.layers.confd.toml import TomlError
 
-LEAST = 'src = "a.tmpl"\ndest = "/out"\n'
+MINIMAL = 'src = "a.tmpl"\ndest = "/out"\n'
 
 
 def read(text="", prefix=""):
-    return build("a.toml", toml.parse(f"[template]\n{LEAST}{text}".encode()), "/t", prefix)
+    return build("a.toml", toml.parse(f"[template]\n{MINIMAL}{text}".encode()), "/t", prefix)
 
 
-def test_defaults():
+def test_minimal_resource_uses_defaults():
     assert read() == Resource("a.toml", "/t/a.tmpl", "/out", "/", ())
 
 
-def test_a_source_stays_a_name_below_the_templates():
+def test_absolute_src_is_relative_to_template_directory():
     document = toml.parse(b'[template]\nsrc = "/sub/a.tmpl"\ndest = "out"')
     assert build("a.toml", document, "/t").src == "/t/sub/a.tmpl"
 
 
 @pytest.mark.parametrize(
-    ("own", "given", "key", "wanted"),
+    ("resource_prefix", "global_prefix", "key", "expected"),
     [
         ("", "", "/db", "/db"),
         ("app", "", "db", "/app/db"),
@@ -36,19 +36,21 @@ def test_a_source_stays_a_name_below_the_templates():
         ("/a", "", "../../b", "/b"),
     ],
 )
-def test_wanted_keys(own, given, key, wanted):
-    assert read(f'prefix = "{own}"\nkeys = ["{key}"]', given).store_keys == (wanted,)
+def test_store_keys_are_joined_with_prefix(resource_prefix, global_prefix, key, expected):
+    assert read(f'prefix = "{resource_prefix}"\nkeys = ["{key}"]', global_prefix).store_keys == (
+        expected,
+    )
 
 
 @pytest.mark.parametrize(
     ("text", "mode"),
     [("0644", 0o644), ("0o600", 0o600), ("600", 0o130), ("", None), ("0x1ff", 0o777)],
 )
-def test_modes_are_numbers_as_go_writes_them(text, mode):
+def test_mode_is_parsed_as_go_integer_literal(text, mode):
     assert read(f'mode = "{text}"').mode == mode
 
 
-def test_settings_beyond_those_of_confd():
+def test_kvraft_specific_settings_are_parsed():
     found = read(
         'min_keys = 2\ncheck_cmd_timeout = "1m30s"\nreload_cmd_timeout = "0.5s"\n'
         'reload_retry = "2h"\nreload_lock = "locks/nginx"'
@@ -60,7 +62,7 @@ def test_settings_beyond_those_of_confd():
     assert (found.reload_group, found.debounce_s) == ("web", 2)
 
 
-def test_one_file_for_each_key():
+def test_each_adds_its_parent_directory_to_store_keys():
     """The directory above the pattern is read, whatever other keys are given."""
     for more, keys in (
         ("", ("/sites",)),
@@ -75,7 +77,7 @@ def test_one_file_for_each_key():
 @pytest.mark.parametrize(
     ("text", "seconds"), [('"500ms"', 0.5), ('"1d"', 86400), ('"3"', 3), ("3", 3)]
 )
-def test_durations_have_the_syntax_of_all_programs(text, seconds):
+def test_durations_accept_units_and_plain_seconds(text, seconds):
     assert read(f"debounce = {text}").debounce_s == seconds
 
 
@@ -98,7 +100,7 @@ def test_durations_have_the_syntax_of_all_programs(text, seconds):
         ),
     ],
 )
-def test_refused(text, message):
+def test_invalid_setting_is_rejected(text, message):
     with pytest.raises(TomlError) as caught:
         read(text)
     assert message in str(caught.value)
@@ -122,21 +124,21 @@ def test_errors_name_the_file(tmp_path):
         load(str(tmp_path / "none"), str(tmp_path), "")
 
 
-def test_a_decimal_mode_is_remarked(tmp_path, caplog):
+def test_decimal_mode_logs_warning(tmp_path, caplog):
     file = tmp_path / "a.toml"
     for mode in ("0600", "600"):
-        file.write_text(f"[template]\n{LEAST}mode = '{mode}'")
+        file.write_text(f"[template]\n{MINIMAL}mode = '{mode}'")
         load(str(file), str(tmp_path), "")
     assert caplog.messages == [
         f'{file}: mode = "600" is a decimal number, and means 0130; did you mean "0600"?'
     ]
 
 
-def test_ignored_settings_are_named(tmp_path, caplog):
-    """With the name that was probably meant. confd ignores such settings silently."""
+def test_unknown_settings_are_logged_with_suggestions(tmp_path, caplog):
+    """The original confd ignores such settings silently."""
     file = tmp_path / "a.toml"
     file.write_text(
-        f"[template]\n{LEAST}owner = 'nginx'\nchekc_cmd = 'x'\nx = 1\n[template2]\na = 1"
+        f"[template]\n{MINIMAL}owner = 'nginx'\nchekc_cmd = 'x'\nx = 1\n[template2]\na = 1"
     )
     load(str(file), str(tmp_path), "")
     ignored = "unknown setting ignored"

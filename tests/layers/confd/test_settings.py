@@ -1,4 +1,4 @@
-"""Which setting counts, and what is refused."""
+"""The settings of confd: defaults, precedence and validation."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ watch = true
 """
 
 
-def test_a_flag_counts_before_the_file_and_the_file_before_a_variable():
+def test_flag_overrides_file_and_file_overrides_environment():
     environ = {"ETCDCTL_PEERS": "http://env:1, http://env:2", "CONFD_CLIENT_CAKEYS": "env.pem"}
     by_variable = read(environ=environ)
     assert by_variable.node == ("http://env:1", "http://env:2")
@@ -53,15 +53,15 @@ def test_a_flag_counts_before_the_file_and_the_file_before_a_variable():
     assert by_file.node == ("http://file:1", "http://file:2")
     assert (by_file.client_ca_keys, by_file.prefix, by_file.interval) == ("file.pem", "/file", 5)
     assert (by_file.noop, by_file.watch) == (True, True)
-    words = ("-node=http://flag:1", "--node", "http://flag:2", "-prefix", "/flag", "-noop=false")
-    by_flag = read(*words, "-interval=7", "-client-ca-keys=f.pem", environ=environ, file=FILE)
+    args = ("-node=http://flag:1", "--node", "http://flag:2", "-prefix", "/flag", "-noop=false")
+    by_flag = read(*args, "-interval=7", "-client-ca-keys=f.pem", environ=environ, file=FILE)
     assert by_flag.node == ("http://flag:1", "http://flag:2")
     assert (by_flag.client_ca_keys, by_flag.prefix, by_flag.interval) == ("f.pem", "/flag", 7)
     assert not by_flag.noop
     assert by_flag.watch
 
 
-def test_nodes_may_share_a_flag_as_they_share_a_variable():
+def test_node_accepts_comma_separated_urls():
     both = ("http://a:1", "http://b:2")
     assert read("-node", "http://a:1,http://b:2").node == both
     assert read("-node=http://a:1, ", "-node=http://b:2").node == both
@@ -74,19 +74,19 @@ def test_unknown_names_in_the_file_are_reported():
     assert remark.endswith("; did you mean nodes?")
 
 
-def test_credentials_are_for_basic_auth_only():
+def test_credentials_are_used_only_with_basic_auth():
     assert read("-username=a", "-password=b").username == ""
     found = read("-username=a", "-password=b", "-basic-auth")
     assert (found.username, found.password) == ("a", "b")
 
 
 @pytest.mark.parametrize("name", ["HUP", "SIGHUP", "hup"])
-def test_the_program_of_a_container(name):
+def test_exec_signal_accepts_any_spelling_of_signal_name(name):
     found = read("-watch", "-exec", "nginx -g 'daemon off;'", "-exec-signal", name)
     assert (found.exec, found.exec_signal) == ("nginx -g 'daemon off;'", signal.SIGHUP)
 
 
-def test_which_dns_name_is_queried():
+def test_srv_record_defaults_to_name_under_srv_domain():
     assert read("-srv-domain=example.com").srv_record == "_etcd._tcp.example.com."
     assert read("-srv-domain=example.com", "-srv-record=_x._tcp.y").srv_record == "_x._tcp.y"
     assert read().srv_record == ""
@@ -122,7 +122,7 @@ def test_which_dns_name_is_queried():
         (["-noop"], "noop = 1", 1, "line 1: noop"),
     ],
 )
-def test_ends(argv, file, code, text):
+def test_help_version_and_invalid_settings_exit_with_message(argv, file, code, text):
     found = parse(*argv, file=file)
     assert isinstance(found, Exit)
     assert found.code == code
@@ -130,7 +130,7 @@ def test_ends(argv, file, code, text):
     assert found.on_stdout == (code == 0)
 
 
-def test_a_file_that_may_not_be_read_is_named():
+def test_unreadable_config_file_is_named_in_error():
     def load(path):
         raise PermissionError(13, "Permission denied", path)
 

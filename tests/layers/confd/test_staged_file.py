@@ -1,4 +1,4 @@
-"""Files are replaced whole or not at all, and nothing stays beside them."""
+"""Files are replaced atomically, and no temporary files are left behind."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def put(dest, data, mode=None, keep=False):
     return differences
 
 
-def test_a_new_file(tmp_path):
+def test_new_file_is_created_with_mode_644(tmp_path):
     dest = tmp_path / "out"
     assert put(dest, b"new") == [f"{dest} does not exist"]
     assert dest.read_bytes() == b"new"
@@ -50,13 +50,13 @@ def test_a_stage_file_is_kept_on_request(tmp_path):
     assert (tmp_path / name).read_bytes() == b"new"
 
 
-def test_what_a_killed_process_has_left_is_removed(tmp_path):
+def test_stale_stage_files_of_killed_process_are_removed(tmp_path):
     dest = tmp_path / "out"
     with StagedFile(str(dest)) as running:
         names = [".out0123", ".out01", ".out123", ".out0x", "out0123", Path(running.path).name]
         for name in names:
             (tmp_path / name).touch()
-            if name != ".out01":  # which is new
+            if name != ".out01":  # this file stays recent
                 os.utime(tmp_path / name, (1, 1))
         put(dest, b"new")
         assert sorted(os.listdir(tmp_path)) == sorted(["out", *names[1:]])
@@ -75,7 +75,7 @@ def test_a_guard_protects_closed_files_from_other_processes(tmp_path):
     assert (os.listdir(tmp_path), dest.read_bytes()) == (["out"], b"new")
 
 
-def test_a_link_is_replaced_and_not_what_it_leads_to(tmp_path):
+def test_symlink_is_replaced_instead_of_its_target(tmp_path):
     dest, other = tmp_path / "out", tmp_path / "other"
     other.write_bytes(b"other")
     dest.symlink_to(other)
@@ -84,14 +84,14 @@ def test_a_link_is_replaced_and_not_what_it_leads_to(tmp_path):
     assert other.read_bytes() == b"other"
 
 
-def test_a_pipe_in_the_place_is_not_waited_for(tmp_path):
+def test_fifo_at_dest_is_replaced_without_blocking(tmp_path):
     dest = tmp_path / "out"
     os.mkfifo(dest)
     assert put(dest, b"new")
     assert dest.read_bytes() == b"new"
 
 
-def test_a_mounted_file_is_written_into(tmp_path, monkeypatch):
+def test_bind_mounted_file_is_overwritten_in_place(tmp_path, monkeypatch):
     dest = tmp_path / "out"
     dest.write_bytes(b"a longer one")
     inode = dest.stat().st_ino
@@ -106,7 +106,7 @@ def test_a_mounted_file_is_written_into(tmp_path, monkeypatch):
     assert os.listdir(tmp_path) == ["out"]
 
 
-def test_what_cannot_be_written_is_named(tmp_path):
+def test_write_error_names_the_path(tmp_path):
     with pytest.raises(FileError, match=r"^open .*/none/\.out\d+: no such file or directory$"):
         put(tmp_path / "none" / "out", b"")
     (tmp_path / "folder").mkdir()
@@ -119,8 +119,8 @@ def test_what_cannot_be_written_is_named(tmp_path):
     ("error", "keep", "kept"),
     [(LookupError, False, []), (LookupError, True, [b"new"]), (KeyboardInterrupt, True, [])],
 )
-def test_an_error_leaves_the_old_file_and_on_request_the_staged_one(tmp_path, error, keep, kept):
-    """A rejected file is the one that people want to read; an interrupted one is not."""
+def test_error_keeps_old_file_and_optionally_the_stage_file(tmp_path, error, keep, kept):
+    """A rejected file is useful for debugging; an interrupted write is not."""
     dest = tmp_path / "out"
     dest.write_bytes(b"old")
     with contextlib.suppress(error), StagedFile(str(dest), keep) as stage:
@@ -129,8 +129,8 @@ def test_an_error_leaves_the_old_file_and_on_request_the_staged_one(tmp_path, er
     assert [path.read_bytes() for path in sorted(tmp_path.iterdir())] == [*kept, b"old"]
 
 
-def test_a_reload_marker_is_made_behind_no_link(tmp_path):
-    """In a shared folder another user could choose where root makes a file."""
+def test_reload_marker_rejects_symlinks_and_fifos(tmp_path):
+    """In a shared directory, another user could choose where root creates a file."""
     dest, elsewhere = str(tmp_path / "out"), tmp_path / "elsewhere"
     path = tmp_path / ".out.reload"
     path.symlink_to(elsewhere)
@@ -146,7 +146,7 @@ def test_a_reload_marker_is_made_behind_no_link(tmp_path):
     assert not ReloadMarker(dest).is_set()
 
 
-def test_a_reload_marker_of_another_user_does_not_count(tmp_path, monkeypatch):
+def test_reload_marker_owned_by_another_user_is_not_trusted(tmp_path, monkeypatch):
     dest = str(tmp_path / "out")
     ReloadMarker(dest).set()
     monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
@@ -155,7 +155,7 @@ def test_a_reload_marker_of_another_user_does_not_count(tmp_path, monkeypatch):
         ReloadMarker(dest).set()
 
 
-def test_a_reload_marker_outlives_its_process(tmp_path):
+def test_reload_marker_persists_until_cleared(tmp_path):
     dest = str(tmp_path / "out")
     ReloadMarker(dest).set()
     assert ReloadMarker(dest).is_set()

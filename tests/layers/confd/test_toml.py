@@ -1,4 +1,4 @@
-"""TOML as people save it, and the errors in wrong files."""
+"""TOML parsing: encodings, line endings and error messages."""
 
 from __future__ import annotations
 
@@ -21,18 +21,18 @@ TEXT = '[template]\nsrc = "a.tmpl"\nkeys = [\n  "/a",\n]\nuid = 3'
         TEXT.replace("src", "SRC").replace("template", "Template").encode(),
     ],
 )
-def test_a_file_reads_the_same_however_it_was_saved(data):
+def test_parsing_ignores_bom_line_endings_and_key_case(data):
     table = toml.parse(data).table("template")
     assert (table.string("src"), table.strings("keys")) == ("a.tmpl", ("/a",))
     assert table.integer("uid", -1) == 3
 
 
-def test_the_plain_spelling_counts():
+def test_exact_key_case_takes_precedence():
     assert toml.parse(b'a = "1"\nA = "2"').string("a") == "1"
     assert toml.parse(b'A = "2"\na = "1"').string("a") == "1"
 
 
-def test_what_is_missing_is_empty():
+def test_missing_keys_return_defaults():
     table = toml.parse(b"").table("template")
     assert (table.string("a"), table.strings("b"), table.boolean("c")) == ("", (), False)
     assert table.integer("d", 7) == 7
@@ -74,14 +74,14 @@ def test_bad_syntax_names_the_line(data, message):
         (lambda t: t.string("day"), "line 6: day: toml: .* type datetime"),
     ],
 )
-def test_a_wrong_type_names_the_line_and_the_cure(call, message):
+def test_type_error_names_the_line_and_the_fix(call, message):
     text = '# a\nmode = 600\nuid = "0"\nnoop = true\nkeys = [1]\nday = 2026-01-01\nzero = "\\u0000"'
     table = toml.parse(text.encode())
     with pytest.raises(TomlError, match=message):
         call(table)
 
 
-def test_a_too_long_file_is_not_read_as_a_whole(tmp_path):
+def test_oversized_file_is_rejected(tmp_path):
     file = tmp_path / "a.toml"
     file.write_bytes(b"#" * (MAX_FILE_BYTES + 1))
     with pytest.raises(TomlError, match="longer than"):

@@ -1,4 +1,4 @@
-"""Keys from YAML files, with confd's values."""
+"""The file backend: keys from YAML files, with values formatted as in confd."""
 
 from __future__ import annotations
 
@@ -34,11 +34,11 @@ from kvraft.layers.confd.backends.listing import BackendError, Change, Closed
         ("é", "é"),
     ],
 )
-def test_values(text, value):
+def test_scalars_are_formatted_as_in_confd(text, value):
     assert parse("a.yaml", f"a: {text}".encode()) == {"/a": value}
 
 
-def test_maps_and_lists_are_paths():
+def test_maps_and_lists_are_flattened_to_key_paths():
     text = "app: {list: [a, {b: c}], none: null, empty: {}, nothing: []}\n1: x\ny: x\n/b/: x\n"
     found = {"/app/list/0": "a", "/app/list/1/b": "c", "/1": "x", "/y": "x", "/b": "x"}
     assert parse("a.yaml", text.encode()) == found
@@ -59,12 +59,12 @@ def test_maps_and_lists_are_paths():
         ("a: é".encode("latin-1"), "a.yaml: line 1: invalid UTF-8"),
     ],
 )
-def test_bad_documents(data, message):
+def test_invalid_document_raises_backend_error(data, message):
     with pytest.raises(BackendError, match=message):
         parse("a.yaml", data)
 
 
-def test_a_file_does_not_fill_the_memory(monkeypatch):
+def test_value_count_and_total_key_length_are_limited(monkeypatch):
     monkeypatch.setattr(documents, "MAX_FILE_VALUES", 50)
     monkeypatch.setattr(documents, "MAX_KEYS_CHARS", 5000)
     text = "a: &a [1, 1, 1, 1]\nb: &b [*a, *a, *a, *a]\nc: [*b, *b, *b, *b]"
@@ -74,7 +74,7 @@ def test_a_file_does_not_fill_the_memory(monkeypatch):
         parse("a.yaml", f"{'k' * 1000}: [1, 1, 1, 1, 1, 1]".encode())
 
 
-def test_later_files_win_and_directories_are_searched(tmp_path):
+def test_later_files_take_precedence_and_directories_are_searched(tmp_path):
     directory = tmp_path / "folder"
     (directory / "sub").mkdir(parents=True)
     (directory / "a.yaml").write_text("app: {a: 1, b: 1}")
@@ -89,7 +89,7 @@ def test_later_files_win_and_directories_are_searched(tmp_path):
         Documents([str(tmp_path / "none.yaml")], "*").read(["/app"])
 
 
-def test_a_change_is_noticed(tmp_path):
+def test_modified_or_deleted_file_triggers_resync(tmp_path):
     file = tmp_path / "a.yaml"
     file.write_text("a: 1")
     backend = Documents([str(tmp_path)], "*")

@@ -23,7 +23,7 @@ def test_only_the_newest_of_many_changes_is_reported():
     assert changes.wait(0) is None
 
 
-def test_another_store_may_have_a_smaller_index():
+def test_resync_may_lower_the_index():
     changes = MergedChanges()
     changes.put(Change(900))
     changes.put(Change(3, is_resync=True))
@@ -31,7 +31,7 @@ def test_another_store_may_have_a_smaller_index():
     assert changes.wait(None) == Change(4, is_resync=True)
 
 
-def test_pending_changes_are_reported_before_the_end():
+def test_pending_changes_are_reported_before_closed_is_raised():
     changes = MergedChanges()
     changes.put(Change(3))
     changes.fail(Closed())
@@ -43,7 +43,7 @@ def test_pending_changes_are_reported_before_the_end():
 @pytest.mark.parametrize(
     ("prefix", "names"), [("/", ["/app/a", "/b"]), ("/app", ["/a", "/b"]), ("/b", ["/app/a", "/"])]
 )
-def test_templates_do_not_see_the_prefix(prefix, names):
+def test_prefix_is_stripped_from_keys(prefix, names):
     assert list(without_prefix({"/app/a": "1", "/b": "2"}, prefix)) == names
 
 
@@ -58,7 +58,7 @@ VARIABLES = {
 
 
 @pytest.mark.parametrize(
-    ("wanted", "found"),
+    ("prefixes", "expected"),
     [
         (["/app/db"], {"/app/db/host": "h"}),
         (["/app"], {"/app/db/host": "h", "/app/x": "x", "/apple": "a", "/app/a-b.c": "s"}),
@@ -67,11 +67,11 @@ VARIABLES = {
         (["/apple", "/other"], {"/apple": "a", "/other": "o"}),
     ],
 )
-def test_names(wanted, found):
-    assert select(VARIABLES, wanted) == found
+def test_environment_variables_are_mapped_to_keys(prefixes, expected):
+    assert select(VARIABLES, prefixes) == expected
 
 
-def test_they_never_change():
+def test_environment_backend_never_reports_a_change():
     backend = Environment(VARIABLES)
     assert backend.read(["/other"]) == Listing({"/other": "o"})
     with backend.follow(["/other"], 0) as next_change:

@@ -1,4 +1,4 @@
-"""Keys of a real server: read, followed and locked."""
+"""The store backend against a real server: reads, watches and locks."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.layers.confd.fakes import resource
 from tests.support.scripted import Stub, breaks
 
 
-def never():
+def no_client():
     raise AssertionError("no client is needed")
 
 
@@ -30,18 +30,18 @@ def store(kvraft_server):
     store.close()
 
 
-def test_reading_at_once_needs_no_client(store, kvraft_server):
-    quickly = Store([kvraft_server.url], never, plain=True)
-    found = quickly.read(["/a", "/_hidden"])
+def test_direct_read_does_not_create_a_client(store, kvraft_server):
+    direct = Store([kvraft_server.url], no_client, plain=True)
+    found = direct.read(["/a", "/_hidden"])
     names = ["/a/b", "/a/c/d", "/_hidden/x"]
     assert found.values == {name: f"value of {name} é" for name in names}
     assert found.store_index > 0
     with pytest.raises(KeyNotFound, match="/nope"):
-        quickly.read(["/a", "/nope"])
+        direct.read(["/a", "/nope"])
     assert store.read([]).values == {}
 
 
-def test_a_member_that_is_away_is_left_to_the_client(kvraft_server):
+def test_direct_read_falls_back_to_client_if_member_is_unreachable(kvraft_server):
     (port,) = free_ports(1)
     store = Store([f"http://127.0.0.1:{port}"], partial(Client, kvraft_server.url), plain=True)
     with kvraft_server.client() as client:
@@ -70,7 +70,7 @@ def test_changes_after_the_index_are_reported(store, kvraft_server):
         store.lock("/locks/a", 30)
 
 
-def test_a_snapshot_reads_like_the_store(store, kvraft_server):
+def test_snapshot_returns_the_same_keys_as_the_store(store, kvraft_server):
     with kvraft_server.client() as client:
         client.make_dir("/a/empty")
     keys = ["/", "/a", "/a/b", "/a/empty", "/_hidden/x"]
@@ -86,7 +86,7 @@ def test_a_snapshot_reads_like_the_store(store, kvraft_server):
 def read_while_writing(store, kvraft_server, monkeypatch, tmp_path):
     """Reads a group, and increments some keys before each request. Returns values and requests."""
 
-    def run(wanted, changing):
+    def run(keys, changing):
         requests, original = [], store._read
 
         def write_then_read(key):
@@ -96,10 +96,10 @@ def read_while_writing(store, kvraft_server, monkeypatch, tmp_path):
             return original(key)
 
         monkeypatch.setattr(store, "_read", write_then_read)
-        group = tuple(resource(tmp_path, keys=(key,), reload_group="web") for key in wanted)
+        group = tuple(resource(tmp_path, keys=(key,), reload_group="web") for key in keys)
         with kvraft_server.client() as client:
             listings, _ = read_group(store, group)
-        return [each.values[key] for each, key in zip(listings, wanted, strict=True)], requests
+        return [each.values[key] for each, key in zip(listings, keys, strict=True)], requests
 
     return run
 
@@ -120,7 +120,7 @@ def test_a_group_that_cannot_be_read_at_one_index_fails(read_while_writing):
         read_while_writing(["/x", "/_y"], changing=["/x", "/_y"])
 
 
-def test_a_lock_is_a_key_while_it_is_held(store, kvraft_server):
+def test_lock_key_exists_only_while_lock_is_held(store, kvraft_server):
     with kvraft_server.client() as client:
         with store.lock("/locks/nginx", 30):
             assert len(client.get("/locks/nginx").node.nodes) == 1
@@ -137,19 +137,19 @@ def test_a_lock_is_a_key_while_it_is_held(store, kvraft_server):
         ([], []),
     ],
 )
-def test_what_is_watched(keys, watched):
+def test_watches_omit_nested_keys_unless_hidden(keys, watched):
     assert outermost_keys(keys) == watched
 
 
 @pytest.mark.parametrize(
     "partial_response", [b"", b"no HTTP\r\n\r\n", b"HTTP/1.1 200 OK\r\nContent-Length: 9"]
 )
-def test_a_truncated_response_counts_as_none(partial_response):
+def test_get_once_returns_none_for_truncated_response(partial_response):
     with Stub(lambda _: None) as server:
         server.act = breaks(partial_response)
         assert get_once(server.url, "/v2/keys/") is None
 
 
 @pytest.mark.parametrize("url", ["https://127.0.0.1:1", "http://127.0.0.1:1/p", "http://a:b@h:1"])
-def test_other_endpoints_are_not_tried(url):
+def test_get_once_skips_urls_with_tls_path_or_credentials(url):
     assert get_once(url, "/v2/keys/") is None

@@ -1,4 +1,4 @@
-"""Moments in Go's layouts."""
+"""The `datetime` template function and Go's time layouts."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ NEW_YEAR = Time(1767225600_000000000)
 
 
 @pytest.mark.parametrize(
-    ("moment", "layout", "text"),
+    ("timestamp", "layout", "text"),
     [
         (NOW, "2006-01-02T15:04:05Z07:00", "2026-11-20T18:17:24Z"),
         (EVENING, "2006-01-02T15:04:05Z07:00", "2026-11-20T14:47:24-03:30"),
@@ -35,21 +35,21 @@ NEW_YEAR = Time(1767225600_000000000)
         (NOW, "", ""),
     ],
 )
-def test_layouts(moment, layout, text):
-    assert moment.format(layout) == text
+def test_time_is_formatted_with_go_layouts(timestamp, layout, text):
+    assert timestamp.format(layout) == text
 
 
-def test_how_moments_are_printed():
+def test_time_is_printed_as_in_go():
     assert text_of(NOW) == "2026-11-20 18:17:24.878394864 +0000 UTC m=+0.005462659"
     assert text_of(EVENING) == "2026-11-20 14:47:24.87 -0330 NST"
     assert text_of(NEW_YEAR) == "2026-01-01 00:00:00 +0000 UTC"
 
 
-def method(moment, name):
-    return moment.methods()[name].call()
+def method(timestamp, name):
+    return timestamp.methods()[name].call()
 
 
-def test_parts_of_a_moment():
+def test_time_methods_return_date_and_time_components():
     names = ["Year", "Month", "Day", "Hour", "Minute", "Second", "Nanosecond", "Weekday", "YearDay"]
     assert [text_of(method(NOW, name)) for name in names] == (
         "2026 November 20 18 17 24 878394864 Friday 324".split()

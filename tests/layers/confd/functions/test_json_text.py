@@ -1,4 +1,4 @@
-"""JSON in templates, and Go's errors for wrong JSON."""
+"""JSON in templates, and Go's errors for invalid JSON."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ def read(text):
     return found[0]
 
 
-def refusal(name, text):
+def error_message(name, text):
     with pytest.raises(FunctionError) as caught:
         FUNCTIONS[name].call(text)
     return str(caught.value)
 
 
-def test_documents_become_values():
+def test_json_is_decoded_to_go_values():
     found = FUNCTIONS["json"].call(' {"a": [1, "x", null, true], "b": {"c": 2.5}, "a": [3]} ')
     assert found == {"a": [3.0], "b": {"c": 2.5}}
     assert found["a"].type_name == ANYTHING
@@ -39,7 +39,7 @@ def test_documents_become_values():
     assert text_of(FUNCTIONS["jsonArray"].call("null")) == "[]"
 
 
-def test_what_is_no_character_is_replaced():
+def test_invalid_unicode_becomes_replacement_character():
     assert read(r'"\ud800a\ud83d\ude00"') == "\ufffda\U0001f600"
     assert read('{"\udcff": "\udcc3"}') == {"\ufffd": "\ufffd"}
 
@@ -53,8 +53,8 @@ def test_what_is_no_character_is_replaced():
         ("jsonArray", "[1e999]", "number 1e999 into Go value of type float64"),
     ],
 )
-def test_other_documents(name, text, found):
-    assert refusal(name, text) == f"json: cannot unmarshal {found}"
+def test_wrong_type_raises_go_unmarshal_error(name, text, found):
+    assert error_message(name, text) == f"json: cannot unmarshal {found}"
 
 
 @pytest.mark.parametrize(
@@ -67,22 +67,24 @@ def test_other_documents(name, text, found):
         ("é", f"'Ã' {VALUE}"),
     ],
 )
-def test_what_is_no_json(text, found):
-    assert refusal("json", text) == f"invalid character {found}"
+def test_invalid_json_raises_go_syntax_error(text, found):
+    assert error_message("json", text) == f"invalid character {found}"
 
 
-def test_depth_has_a_bound():
+def test_nesting_depth_is_limited():
     assert read("[" * (MAX_JSON_DEPTH - 1) + "]" * (MAX_JSON_DEPTH - 1)) is not None
     for depth in (MAX_JSON_DEPTH + 1, 100_000):
-        assert refusal("jsonArray", "[" * depth + "]" * depth) == "exceeded max depth"
+        assert error_message("jsonArray", "[" * depth + "]" * depth) == "exceeded max depth"
 
 
 @given(st.text(alphabet='[]{}:,"\\ truefalsn0123.-+eu\n'))
-def test_any_text_is_read_or_refused_as_python_does(text):
+def test_parser_accepts_and_rejects_the_same_input_as_python(text):
     assume(re.search("e[+]?[0-9]{3}", text) is None)  # infinite to Python
     try:
         expected = json.loads(f"[{text}]", parse_int=float)
     except ValueError:
-        assert refusal("jsonArray", f"[{text}]").startswith(("invalid character", "unexpected end"))
+        assert error_message("jsonArray", f"[{text}]").startswith(
+            ("invalid character", "unexpected end")
+        )
     else:
         assert FUNCTIONS["jsonArray"].call(f"[{text}]") == expected

@@ -44,23 +44,23 @@ def result_text(name, *arguments, values=SHOP):
         ("lsdir", ["/"], "[]"),
     ],
 )
-def test_results(name, arguments, text):
+def test_key_functions_return_expected_values(name, arguments, text):
     assert result_text(name, *arguments) == text
 
 
-def test_a_key_that_is_a_directory_as_well():
+def test_listing_handles_key_that_is_also_a_directory():
     values = {"/a": "1", "/a/b": "2", "/a/b/c": "3"}
     assert result_text("ls", "/a", values=values) == "[a b]"
     assert result_text("lsdir", "/a", values=values) == "[b]"
 
 
 @pytest.mark.parametrize("name", ["get", "getv"])
-def test_missing_keys(name):
+def test_missing_key_raises_error(name):
     with pytest.raises(FunctionError, match=r"^key does not exist: /nope$"):
         result_text(name, "/nope")
 
 
-def test_a_bad_pattern_is_refused_whatever_keys_there_are():
+def test_invalid_pattern_is_rejected_even_without_keys():
     for values in (SHOP, {}):
         with pytest.raises(FunctionError, match="syntax error in pattern"):
             result_text("gets", "/zzz/[", values=values)
@@ -72,7 +72,7 @@ NAMES = st.lists(st.sampled_from(["a", "a-", "a0", "b", "é"]), min_size=1, max_
 @pytest.mark.ci
 @settings(max_examples=50)
 @given(st.lists(NAMES), NAMES)
-def test_listings_are_those_of_a_look_at_every_key(paths, names):
+def test_ls_and_lsdir_match_a_full_scan(paths, names):
     values = {"/" + "/".join(path): "" for path in paths}
     directory = "/" + "/".join(names)
     below = [key.removeprefix(directory + "/") for key in values if key.startswith(directory + "/")]
@@ -85,18 +85,18 @@ def test_listings_are_those_of_a_look_at_every_key(paths, names):
     assert functions(Keys(values))["lsdir"].call(directory) == sorted(directories, key=str.encode)
 
 
-def test_a_listing_looks_at_one_key_of_each_directory():
-    looked_at = 0
+def test_listing_inspects_one_key_per_subdirectory():
+    inspected = 0
 
     class Counted(bytes):
-        """The name of a key that counts how often it is taken apart."""
+        """A key name that counts how often it is inspected."""
 
         def startswith(self, *arguments):
-            nonlocal looked_at
-            looked_at += 1
+            nonlocal inspected
+            inspected += 1
             return super().startswith(*arguments)
 
     keys = Keys({f"/d/{number % 10}/{number}": "" for number in range(10_000)})
     keys._names = [Counted(name) for name in keys._names]
     assert keys.children("/d") == list("0123456789")
-    assert looked_at <= 11
+    assert inspected <= 11

@@ -41,12 +41,12 @@ def call(name, *arguments):
         ("map", ["z", 1, "a", None, "z", 2], {"z": 2, "a": None}),
     ],
 )
-def test_results(name, arguments, expected):
+def test_string_path_and_map_functions_return_expected_values(name, arguments, expected):
     assert call(name, *arguments) == expected
 
 
 @pytest.mark.parametrize(
-    ("text", "place"),
+    ("text", "offset"),
     [
         ("VmFsdQ=", 7),
         ("VmFsdQ=x", 6),
@@ -60,14 +60,14 @@ def test_results(name, arguments, expected):
         ("é", 0),
     ],
 )
-def test_what_is_no_base64(text, place):
+def test_invalid_base64_error_reports_byte_offset(text, offset):
     with pytest.raises(FunctionError) as caught:
         call("base64Decode", text)
-    assert str(caught.value) == f"illegal base64 data at input byte {place}"
+    assert str(caught.value) == f"illegal base64 data at input byte {offset}"
 
 
 @given(st.binary(), st.integers(0, 20))
-def test_a_damaged_text_is_refused_at_some_place_in_it(data, at):
+def test_corrupt_base64_error_offset_is_within_the_input(data, at):
     text = b64encode(data).decode()
     assert call("base64Encode", call("base64Decode", text)) == text
     with pytest.raises(FunctionError) as caught:
@@ -75,7 +75,7 @@ def test_a_damaged_text_is_refused_at_some_place_in_it(data, at):
     assert 0 <= int(str(caught.value).rpartition(" ")[2]) <= len(text) + 1
 
 
-def test_lists_are_turned_round_where_they_are():
+def test_reverse_modifies_list_in_place():
     words = Slice(STRINGS, ["a", "b", "c"])
     assert call("reverse", words) is words
     assert words == ["c", "b", "a"]
@@ -97,7 +97,7 @@ def test_sorting_by_length_counts_bytes_and_is_stable():
 @pytest.mark.parametrize(
     ("items", "text"), [(["a"], "invalid map call"), ([1, 2], "map keys must be strings")]
 )
-def test_what_is_no_map(items, text):
+def test_map_rejects_invalid_arguments(items, text):
     with pytest.raises(FunctionError, match=f"^{text}$"):
         call("map", *items)
 
@@ -121,19 +121,19 @@ MIN, MAX = -(1 << 63), (1 << 63) - 1
         ("seq", 4, 2, []),
     ],
 )
-def test_arithmetic(name, first, second, result):
+def test_arithmetic_follows_go_int64_semantics(name, first, second, result):
     assert call(name, first, second) == result
 
 
 @given(st.integers(MIN, MAX), st.integers(MIN, MAX).filter(bool))
-def test_quotient_and_remainder_belong_together(first, second):
+def test_div_and_mod_are_consistent(first, second):
     remainder = call("mod", first, second)
     assert call("add", call("mul", call("div", first, second), second), remainder) == first
     assert abs(remainder) < abs(second)
     assert not remainder or (remainder < 0) == (first < 0)
 
 
-def test_sequences_have_a_bound():
+def test_seq_length_is_limited():
     assert text_of(call("seq", 1, 3)) == "[1 2 3]"
     with pytest.raises(FunctionError, match=f"exceeds the limit of {MAX_SEQUENCE} numbers"):
         call("seq", 1, MAX_SEQUENCE + 1)
