@@ -1,4 +1,4 @@
-"""A store for each test of a network."""
+"""The in-process store that the flannel tests use."""
 
 from __future__ import annotations
 

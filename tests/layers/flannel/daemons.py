@@ -1,4 +1,4 @@
-"""One host of several networks in one process: `python -m tests.layers.flannel.daemons`.
+"""Run several flannel daemons in one process: `python -m tests.layers.flannel.daemons`.
 
 Reads one command line of `kvraft-flanneld` from each line of standard input.
 """
@@ -18,8 +18,8 @@ from kvraft.lib.program.daemon import Shutdown
 async def main(lines):
     logs.configure()
     shutdown = Shutdown()
-    given = [settings.parse(line.split(), {}) for line in lines]
-    hosts = [FlannelServer(each, shutdown) for each in given if isinstance(each, FlannelSettings)]
+    parsed = [settings.parse(line.split(), {}) for line in lines]
+    hosts = [FlannelServer(each, shutdown) for each in parsed if isinstance(each, FlannelSettings)]
     await shutdown.future
     for host in hosts:
         await host.stop()

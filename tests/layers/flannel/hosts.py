@@ -1,4 +1,4 @@
-"""A daemon of a network on a fake kernel."""
+"""Helpers that run a flannel daemon on a fake kernel."""
 
 from __future__ import annotations
 
@@ -17,16 +17,16 @@ from tests.support.loops import until
 SUBNETS: Final = "/coreos.com/network/subnets"
 
 
-def given(directory, *words, number=1):
-    parsed = settings.parse(["-subnet-file", str(directory / f"{number}.env"), *words], {})
+def make_settings(directory, *args, number=1):
+    parsed = settings.parse(["-subnet-file", str(directory / f"{number}.env"), *args], {})
     assert isinstance(parsed, FlannelSettings), parsed
     return parsed
 
 
 @contextlib.asynccontextmanager
-async def running(store, kernel, given, seed=1):
-    """Run a daemon; the block begins when its network is complete."""
-    daemon = Daemon(given, store, kernel, random.Random(seed))
+async def running(store, kernel, options, seed=1):
+    """Run a daemon; enter the block once the daemon is ready."""
+    daemon = Daemon(options, store, kernel, random.Random(seed))
     task = asyncio.create_task(daemon.run())
     try:
         await until(lambda: daemon.ready.is_set() or task.done())

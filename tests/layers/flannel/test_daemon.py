@@ -1,4 +1,4 @@
-"""A host in a network, with a real store and a fake kernel."""
+"""The flannel daemon, with a real store and a fake kernel."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from kvraft.layers.flannel.kernel import KernelError
 from kvraft.layers.flannel.leases import LeaseError, Leases
 from kvraft.layers.flannel.network_config import BackendError
 from kvraft.layers.flannel.routes import Tunnel
-from tests.layers.flannel.hosts import SUBNETS, given, running
+from tests.layers.flannel.hosts import SUBNETS, make_settings, running
 from tests.support.loops import until
 
 SHORT_HOLD_S = 0.2
@@ -30,14 +30,14 @@ pytestmark = [pytest.mark.ci, pytest.mark.asyncio]
 
 CONFIG = "/coreos.com/network/config"
 HOST_GW = '{"Network": "10.5.0.0/16", "Backend": {"Type": "host-gw"}}'
-SECOND = f"{SUBNETS}/10.5.2.0-24"
-OTHERS = '{"PublicIP":"192.168.77.2","BackendType":"host-gw"}'
+PEER_KEY = f"{SUBNETS}/10.5.2.0-24"
+PEER_LEASE = '{"PublicIP":"192.168.77.2","BackendType":"host-gw"}'
 ROUTE = "10.5.2.0/24 via 192.168.77.2 dev eth0"
 
 
 @pytest.fixture(autouse=True)
-def _soon(monkeypatch):
-    """Repeat at once what is usually repeated after seconds."""
+def _short_intervals(monkeypatch):
+    """Shorten the retry and repair intervals, which are normally seconds."""
     for name in ("REPAIR_INTERVAL_S", "RETRY_S", "RENEW_RETRY_S"):
         monkeypatch.setattr(f"kvraft.layers.flannel.daemon.{name}", 0.01)
     monkeypatch.setattr("kvraft.layers.flannel.daemon.SETTLE_S", 0.0)
@@ -53,14 +53,14 @@ def _no_iptables(monkeypatch):
 async def kernel(store):
     """The kernel of the first host; the store has the lease of a second one."""
     await store.set(CONFIG, HOST_GW)
-    await store.set(SECOND, OTHERS)
+    await store.set(PEER_KEY, PEER_LEASE)
     return FakeKernel()
 
 
-async def passes(kernel, count=3):
-    """Wait until the daemon has looked at the kernel so many more times."""
-    looked = kernel.reads
-    await until(lambda: kernel.reads > looked + count)
+async def wait_for_syncs(kernel, count=3):
+    """Wait until the daemon has read the kernel state more than `count` further times."""
+    reads = kernel.reads
+    await until(lambda: kernel.reads > reads + count)
 
 
 async def own_key(store):
@@ -71,16 +71,16 @@ async def own_key(store):
 
 async def test_routes_follow_the_leases(store, kernel, tmp_path, caplog):
     caplog.set_level(logging.INFO)
-    async with running(store, kernel, given(tmp_path)):
+    async with running(store, kernel, make_settings(tmp_path)):
         assert kernel.state == [ROUTE]
         await store.set(f"{SUBNETS}/notes", "hello")
         await store.set(f"{SUBNETS}/10.5.3.0-24", "no JSON")
-        await store.set(f"{SUBNETS}/10.5.4.0-24", OTHERS.replace("77.2", "77.4"))
+        await store.set(f"{SUBNETS}/10.5.4.0-24", PEER_LEASE.replace("77.2", "77.4"))
         fourth = "10.5.4.0/24 via 192.168.77.4 dev eth0"
         await until(lambda: kernel.state == [ROUTE, fourth])
-        await store.delete(SECOND)
+        await store.delete(PEER_KEY)
         await until(lambda: kernel.state == [fourth])
-        await passes(kernel)
+        await wait_for_syncs(kernel)
     assert kernel.state == [fourth]  # a restart interrupts nothing
     no_lease = "which is not a valid lease:"
     invalid = [line for line in caplog.messages if no_lease in line]
@@ -90,12 +90,12 @@ async def test_routes_follow_the_leases(store, kernel, tmp_path, caplog):
     ]
 
 
-async def test_changes_by_others_are_repaired(store, kernel, tmp_path, caplog):
+async def test_external_kernel_changes_are_repaired(store, kernel, tmp_path, caplog):
     await store.set(CONFIG, HOST_GW.replace("host-gw", "vxlan"))
     data = '"BackendData":{"VtepMAC":"0a:00:00:00:00:02"}}'
-    value = OTHERS.replace("host-gw", "vxlan").replace("}", f",{data}")
-    await store.set(SECOND, value, ttl=60)
-    async with running(store, kernel, given(tmp_path)):
+    value = PEER_LEASE.replace("host-gw", "vxlan").replace("}", f",{data}")
+    await store.set(PEER_KEY, value, ttl=60)
+    async with running(store, kernel, make_settings(tmp_path)):
         complete = kernel.state
         assert len(complete) == 3
         kernel.installed.pop()
@@ -103,49 +103,49 @@ async def test_changes_by_others_are_repaired(store, kernel, tmp_path, caplog):
         (tunnel,) = kernel.tunnels.values()
         await kernel.remove_device(tunnel.name)
         await until(lambda: kernel.state == complete)
-        assert list(kernel.tunnels.values()) == [tunnel]  # others know its MAC
+        assert list(kernel.tunnels.values()) == [tunnel]  # other hosts use its MAC
         kernel.refused = set(complete)
         kernel.installed.clear()
-        await passes(kernel)
+        await wait_for_syncs(kernel)
         kernel.refused = set()
         await until(lambda: kernel.state == complete)
     assert len([line for line in caplog.messages if "network is unreachable" in line]) == 3
 
 
-async def test_routes_stay_while_the_store_is_away(tmp_path):
+async def test_routes_are_kept_while_store_is_unreachable(tmp_path):
     directory = tmp_path / "store"
     store = Node(directory, client_url="http://127.0.0.1:0")
     await store.start()
     await store.set(CONFIG, HOST_GW)
-    await store.set(SECOND, OTHERS)
+    await store.set(PEER_KEY, PEER_LEASE)
     kernel = FakeKernel()
     async with (
         store.client(timeout_s=0.2) as client,
-        running(client, kernel, given(tmp_path)) as daemon,
+        running(client, kernel, make_settings(tmp_path)) as daemon,
     ):
         store.pause()
-        await passes(kernel, 10)
+        await wait_for_syncs(kernel, 10)
         assert kernel.state == [ROUTE]
         assert not daemon.done()
         await store.resume()
-        await store.delete(SECOND)
+        await store.delete(PEER_KEY)
         await until(lambda: kernel.state == [])
     await store.stop()
 
 
-async def test_a_lost_lease_ends_the_daemon_and_is_found_again(store, kernel, tmp_path):
-    async with running(store, kernel, given(tmp_path)) as daemon:
+async def test_lost_lease_stops_daemon_and_restart_reuses_subnet(store, kernel, tmp_path):
+    async with running(store, kernel, make_settings(tmp_path)) as daemon:
         key = await own_key(store)
         await store.delete(key)
         await until(daemon.done)
         daemon.result()
     assert kernel.state == [ROUTE]
-    async with running(store, kernel, given(tmp_path), seed=2):
+    async with running(store, kernel, make_settings(tmp_path), seed=2):
         assert await own_key(store) == key
 
 
-async def test_a_lost_lease_is_taken_back_if_that_is_wanted(store, kernel, tmp_path):
-    async with running(store, kernel, given(tmp_path, "-keep-subnet")) as daemon:
+async def test_keep_subnet_reacquires_lost_lease(store, kernel, tmp_path):
+    async with running(store, kernel, make_settings(tmp_path, "-keep-subnet")) as daemon:
         key = await own_key(store)
         before = (await store.get(key)).node
         lost_s = boot_time()
@@ -153,35 +153,35 @@ async def test_a_lost_lease_is_taken_back_if_that_is_wanted(store, kernel, tmp_p
         again = await store.wait(key, after_index=deleted.node.modified_index)
         assert again.value == before.value
         await until(lambda: kernel.state == [])
-        # others need time to take theirs back, too
+        # Other hosts also need time to reacquire their leases.
         assert boot_time() - lost_s >= SHORT_HOLD_S
-        await store.set(key, OTHERS.replace("77.2", "77.9"))
+        await store.set(key, PEER_LEASE.replace("77.2", "77.9"))
         await until(daemon.done)
         daemon.result()
 
 
-async def test_the_network_stays_up_while_all_hosts_take_their_leases_back(
+async def test_routes_are_kept_while_hosts_reacquire_their_leases(
     store, kernel, tmp_path, monkeypatch
 ):
     monkeypatch.setattr("kvraft.layers.flannel.daemon.LOST_LEASE_HOLD_S", 3600.0)
-    async with running(store, kernel, given(tmp_path, "-keep-subnet")):
+    async with running(store, kernel, make_settings(tmp_path, "-keep-subnet")):
         key = await own_key(store)
-        await store.delete(SECOND)  # the daemon sees the end of this lease before that of its own
-        await passes(kernel)
+        await store.delete(PEER_KEY)  # the daemon sees this deletion before that of its own lease
+        await wait_for_syncs(kernel)
         deleted = await store.delete(key)
         await store.wait(key, after_index=deleted.node.modified_index)
-        await passes(kernel)
+        await wait_for_syncs(kernel)
         assert kernel.state == [ROUTE]
-        # A new lease counts at once, and a lost one no more once its host has another.
-        await store.set(f"{SUBNETS}/10.5.3.0-24", OTHERS)
+        # A new lease applies immediately, and replaces the lost lease of the same host.
+        await store.set(f"{SUBNETS}/10.5.3.0-24", PEER_LEASE)
         await until(lambda: kernel.state == [ROUTE.replace("10.5.2", "10.5.3")])
 
 
-async def test_a_lease_is_renewed_in_time_and_a_reservation_never(store, tmp_path):
+async def test_lease_is_renewed_before_expiry_but_reservation_is_not(store, tmp_path):
     await store.set(CONFIG, HOST_GW)
-    words = ("-subnet-lease-renew-margin", "1")
+    args = ("-subnet-lease-renew-margin", "1")
     kernel = FakeKernel()
-    async with running(store, kernel, given(tmp_path, *words)):
+    async with running(store, kernel, make_settings(tmp_path, *args)):
         key = await own_key(store)
         mine = (await store.get(key)).node
         await store.set(key, str(mine.value))
@@ -191,13 +191,13 @@ async def test_a_lease_is_renewed_in_time_and_a_reservation_never(store, tmp_pat
         changed = await store.set(key, '{"PublicIP":"192.168.77.1"}')
         reserved = await store.wait(key, after_index=changed.node.modified_index)
         assert (reserved.node.ttl, reserved.value) == (None, mine.value)
-        await store.set(SECOND, OTHERS)
+        await store.set(PEER_KEY, PEER_LEASE)
         await until(lambda: kernel.state == [ROUTE])
-        await passes(kernel)
+        await wait_for_syncs(kernel)
         assert (await store.get(key)).node == reserved.node
 
 
-async def test_a_renewal_that_fails_is_repeated(store, tmp_path, monkeypatch, caplog):
+async def test_failed_renewal_is_retried(store, tmp_path, monkeypatch, caplog):
     write, failures = Leases.write, [OutcomeUnknown("no answer"), CompareFailed(101, "changed")]
 
     async def flaky(leases, lease, own):
@@ -207,7 +207,7 @@ async def test_a_renewal_that_fails_is_repeated(store, tmp_path, monkeypatch, ca
 
     monkeypatch.setattr(Leases, "write", flaky)
     await store.set(CONFIG, HOST_GW)
-    async with running(store, FakeKernel(), given(tmp_path)) as daemon:
+    async with running(store, FakeKernel(), make_settings(tmp_path)) as daemon:
         key = await own_key(store)
         changed = await store.set(key, str((await store.get(key)).value), ttl=60)
         renewed = await store.wait(key, after_index=changed.node.modified_index)
@@ -218,24 +218,24 @@ async def test_a_renewal_that_fails_is_repeated(store, tmp_path, monkeypatch, ca
     assert "its lease was overwritten: its value is not a JSON object" in caplog.text
 
 
-async def test_an_existing_device_is_kept_if_it_fits(store, tmp_path, caplog):
+async def test_existing_device_is_recreated_only_if_incompatible(store, tmp_path, caplog):
     kernel = FakeKernel()
     await store.set(CONFIG, HOST_GW.replace('"host-gw"', '"vxlan", "Port": 4789'))
-    there = Tunnel("flannel.1", 1, 4790, False, "eth0", IPv4Address("192.168.77.1"), "0a:")
-    kernel.tunnels["flannel.1"] = there
-    async with running(store, kernel, given(tmp_path)):
-        made = kernel.tunnels["flannel.1"]
-        assert (made.port, len(made.mac)) == (4789, 17)
+    existing = Tunnel("flannel.1", 1, 4790, False, "eth0", IPv4Address("192.168.77.1"), "0a:")
+    kernel.tunnels["flannel.1"] = existing
+    async with running(store, kernel, make_settings(tmp_path)):
+        created = kernel.tunnels["flannel.1"]
+        assert (created.port, len(created.mac)) == (4789, 17)
         assert kernel.addresses["flannel.1"][0].network.prefixlen == 32
-    async with running(store, kernel, given(tmp_path), seed=2):
-        assert kernel.tunnels["flannel.1"] == made
+    async with running(store, kernel, make_settings(tmp_path), seed=2):
+        assert kernel.tunnels["flannel.1"] == created
     expected = "incompatable configuration: port: 4789 vs 4790; recreating device"
     assert caplog.text.count(expected) == 1
 
 
-async def test_a_configuration_is_waited_for(store, tmp_path, caplog):
+async def test_daemon_waits_for_valid_network_config(store, tmp_path, caplog):
     async def start():
-        async with running(store, FakeKernel(), given(tmp_path)):
+        async with running(store, FakeKernel(), make_settings(tmp_path)):
             pass
 
     starting = asyncio.create_task(start())
@@ -247,7 +247,7 @@ async def test_a_configuration_is_waited_for(store, tmp_path, caplog):
 
 
 @pytest.mark.parametrize(
-    ("config", "words", "error", "text"),
+    ("config", "args", "error", "text"),
     [
         ('{"Network": "10.5.0.0/16", "Backend": {"Type": "nope"}}', [], BackendError, "type: nope"),
         (HOST_GW, ["-public-ip", "1.2.3.4"], KernelError, "not supported by host-gw backend"),
@@ -259,50 +259,52 @@ async def test_a_configuration_is_waited_for(store, tmp_path, caplog):
         ),
     ],
 )
-async def test_a_wrong_setup_ends_the_start(store, tmp_path, config, words, error, text):
+async def test_invalid_setup_fails_startup_without_taking_a_lease(
+    store, tmp_path, config, args, error, text
+):
     await store.set(CONFIG, config)
-    await store.set(SECOND, OTHERS)
+    await store.set(PEER_KEY, PEER_LEASE)
     with pytest.raises(error, match=text):
-        async with running(store, FakeKernel(), given(tmp_path, *words)):
+        async with running(store, FakeKernel(), make_settings(tmp_path, *args)):
             pass
     assert len((await store.get(SUBNETS)).node.nodes) == 1
 
 
-def written_in(directory):
+def subnet_files(directory):
     """The subnet files of all daemons."""
     return {path.read_text() for path in directory.glob("*.env")}
 
 
-async def test_twenty_hosts_with_little_rights(store, tmp_path, monkeypatch):
-    """The backend alloc only takes leases, and needs no rights."""
+async def test_twenty_unprivileged_hosts_get_distinct_subnets(store, tmp_path, monkeypatch):
+    """The alloc backend only acquires leases, so it does not need CAP_NET_ADMIN."""
     monkeypatch.undo()
     config = '{"Network": "10.5.0.0/16", "Backend": {"Type": "alloc"}}'
     daemons = []
     for number in range(1, 21):
         kernel = FakeKernel(number)
         kernel.net_admin = False
-        words = given(tmp_path, "-net-config", config, number=number)
-        daemons.append(running(store, kernel, words, seed=number))
+        args = make_settings(tmp_path, "-net-config", config, number=number)
+        daemons.append(running(store, kernel, args, seed=number))
     await asyncio.gather(*(daemon.__aenter__() for daemon in daemons))
     assert (await store.get(CONFIG)).value == config
     assert len((await store.get(SUBNETS)).node.nodes) == 20
     for daemon in daemons:
         await daemon.__aexit__(None, None, None)
-    assert len(written_in(tmp_path)) == 20
+    assert len(subnet_files(tmp_path)) == 20
 
 
 @pytest.mark.realetcd
 async def test_etcd_works_as_the_store(tmp_path):
-    """Its answers differ in many details, and keys expire by its own clock."""
+    """etcd's responses differ in many details, and keys expire by its own clock."""
     with Cluster(ETCD, 1, tmp_path) as cluster:
         cluster.start()
         async with Client(cluster.members[0].client_url) as store:
             kernel = FakeKernel()
             await store.set(CONFIG, HOST_GW)
-            await store.set(SECOND, OTHERS, ttl=60)
-            async with running(store, kernel, given(tmp_path, "-keep-subnet")):
+            await store.set(PEER_KEY, PEER_LEASE, ttl=60)
+            async with running(store, kernel, make_settings(tmp_path, "-keep-subnet")):
                 assert kernel.state == [ROUTE]
-                await store.set(SECOND, OTHERS, ttl=1)
+                await store.set(PEER_KEY, PEER_LEASE, ttl=1)
                 await until(lambda: kernel.state == [])
                 key = await own_key(store)
                 deleted = await store.delete(key)
@@ -310,19 +312,17 @@ async def test_etcd_works_as_the_store(tmp_path):
                 assert (again.action, again.node.ttl) == ("create", 86_400)
 
 
-async def test_a_lasting_refusal_of_the_store_is_logged_once(
-    store, kernel, tmp_path, monkeypatch, caplog
-):
+async def test_repeated_watch_error_is_logged_once(store, kernel, tmp_path, monkeypatch, caplog):
     caplog.set_level(logging.INFO)
-    watch, refusals = store.watch, iter(range(5))
+    watch, errors = store.watch, iter(range(5))
 
-    def refuse_first(key, **how):
-        if next(refusals, None) is not None:
+    def fail_at_first(key, **options):
+        if next(errors, None) is not None:
             raise ReadFailed("not now")
-        return watch(key, **how)
+        return watch(key, **options)
 
-    monkeypatch.setattr(store, "watch", refuse_first)
-    async with running(store, kernel, given(tmp_path)):
+    monkeypatch.setattr(store, "watch", fail_at_first)
+    async with running(store, kernel, make_settings(tmp_path)):
         await until(lambda: kernel.state == [ROUTE])
     assert [line for line in caplog.messages if "the leases" in line] == [
         "cannot watch the leases (retrying): not now",

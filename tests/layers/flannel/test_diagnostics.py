@@ -14,7 +14,7 @@ from kvraft.layers.flannel.diagnostics import NetworkState
 from kvraft.layers.flannel.leases import Attributes, Lease, Listing
 from kvraft.layers.flannel.routes import Attachment, Route, desired_state
 from kvraft.layers.flannel.subnet_file import SubnetFile, write_subnet_file
-from tests.layers.flannel.hosts import SUBNETS, given, interface
+from tests.layers.flannel.hosts import SUBNETS, interface, make_settings
 
 CONFIG = '{"Network": "10.5.0.0/16", "Backend": {"Type": "host-gw"}}'
 NETWORK, OWN = IPv4Network("10.5.0.0/16"), IPv4Network("10.5.1.0/24")
@@ -28,8 +28,8 @@ def lease(third, last, kind="host-gw", ttl=86_000):
     return Lease(IPv4Network(f"10.5.{third}.0/24"), attributes, ttl)
 
 
-def facts(*leases):
-    """A network in which all is well."""
+def network_state(*leases):
+    """The state of a healthy network with these leases."""
     network = network_config.parse(CONFIG)
     return NetworkState(
         config=network,
@@ -45,13 +45,13 @@ def facts(*leases):
 
 
 VIA_UDP = [Route(NETWORK, None, "")]
-WELL = facts(lease(1, 1), lease(2, 2), lease(3, 3, ttl=None))
+HEALTHY = network_state(lease(1, 1), lease(2, 2), lease(3, 3, ttl=None))
 
 
-def test_each_host_has_a_line():
-    lost = WELL._replace(
-        entries=[entry for entry in WELL.entries if "10.5.3.0" not in str(entry)],
-        listing=WELL.listing._replace(leases=(*WELL.listing.leases, lease(4, 4, "vxlan"))),
+def test_status_table_has_one_row_per_host():
+    lost = HEALTHY._replace(
+        entries=[entry for entry in HEALTHY.entries if "10.5.3.0" not in str(entry)],
+        listing=HEALTHY.listing._replace(leases=(*HEALTHY.listing.leases, lease(4, 4, "vxlan"))),
     )
     assert diagnostics.format_table(diagnostics.status_rows(lost)) == (
         "SUBNET       HOST          BACKEND  EXPIRES   PATH\n"
@@ -66,8 +66,8 @@ def test_each_host_has_a_line():
 MOVED = network_config.parse('{"Network": "10.6.0.0/16"}')
 HALF_OPEN = "-P FORWARD DROP\n-A FORWARD -s 10.5.0.0/16 -j ACCEPT"
 NO_ROUTE = {IPv4Address("192.168.77.2"): "", HERE.public_ip: "lo"}
-OTHERS = dict.fromkeys(WELL.devices, "eth1")
-BARE = {"entries": [], "listing": WELL.listing._replace(leases=(lease(2, 2),))}
+VIA_ETH1 = dict.fromkeys(HEALTHY.devices, "eth1")
+NO_ENTRIES = {"entries": [], "listing": HEALTHY.listing._replace(leases=(lease(2, 2),))}
 
 
 @pytest.mark.parametrize(
@@ -77,7 +77,7 @@ BARE = {"entries": [], "listing": WELL.listing._replace(leases=(lease(2, 2),))}
         ({"forward_rules": HALF_OPEN}, "drops forwarded", "FORWARD -d 10.5.0.0/16 -j ACCEPT"),
         ({"config": MOVED, "entries": VIA_UDP}, "is now 10.6.0.0/16, but this host", "restart"),
         (
-            {"devices": OTHERS},
+            {"devices": VIA_ETH1},
             "eth0, but eth1 has the route to 192.168.77.2, 192.168.77.3",
             "-iface eth1",
         ),
@@ -91,35 +91,39 @@ BARE = {"entries": [], "listing": WELL.listing._replace(leases=(lease(2, 2),))}
             *("docker0 has 172.17.0.0/16, not", "dockerd --bip=10.5.1.1/24 --mtu=1500"),
         ),
         ({"mtu": 1450}, "docker0 has an MTU of 1500", "ip link set docker0 mtu 1450"),
-        (BARE, "the kernel does not have 10.5.2.0/24 via", "systemctl restart"),
-        (facts(lease(2, 2)), "this host has no lease", "systemctl restart"),
-        (facts(lease(1, 1), lease(2, 2), lease(3, 2)), "2 leases have the public IP", "-iface"),
-        (facts(lease(1, 1), lease(2, 2, "")), "its backend is udp", "check 192.168.77.2"),
+        (NO_ENTRIES, "the kernel does not have 10.5.2.0/24 via", "systemctl restart"),
+        (network_state(lease(2, 2)), "this host has no lease", "systemctl restart"),
+        (
+            network_state(lease(1, 1), lease(2, 2), lease(3, 2)),
+            "2 leases have the public IP",
+            "-iface",
+        ),
+        (network_state(lease(1, 1), lease(2, 2, "")), "its backend is udp", "check 192.168.77.2"),
     ],
 )
-def test_each_fault_has_a_remedy(changes, text, remedy):
-    found = changes if isinstance(changes, NetworkState) else WELL._replace(**changes)
+def test_each_fault_is_reported_with_a_remedy(changes, text, remedy):
+    found = changes if isinstance(changes, NetworkState) else HEALTHY._replace(**changes)
     (fault,) = diagnostics.find_faults(found)
     assert text in fault.text
     assert remedy in fault.remedy
 
 
 def test_a_healthy_network_has_no_faults():
-    assert not list(diagnostics.find_faults(WELL))
+    assert not list(diagnostics.find_faults(HEALTHY))
 
 
 @pytest.mark.ci
 @pytest.mark.asyncio
-async def test_orders_on_a_host(store, tmp_path, monkeypatch):
+async def test_status_check_and_cleanup_act_on_host_state(store, tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", "")  # no iptables
-    options = given(tmp_path, "-status", "-json")
+    options = make_settings(tmp_path, "-status", "-json")
     kernel = FakeKernel()
     output = []
     with pytest.raises(CallerError, match="has not joined a network on this host"):
         await diagnostics.show_status(options, store, kernel, output.append)
     write_subnet_file(options.subnet_file, SubnetFile(NETWORK, OWN, 1500, False))
     await store.set("/coreos.com/network/config", CONFIG)
-    await store.set(f"{SUBNETS}/10.5.2.0-24", WELL.listing.leases[1].attributes.to_json())
+    await store.set(f"{SUBNETS}/10.5.2.0-24", HEALTHY.listing.leases[1].attributes.to_json())
     assert await diagnostics.show_status(options, store, kernel, output.append) == 0
     assert await diagnostics.check(options, store, kernel, output.append) == 1
     assert json.loads(output[0]) == [
@@ -132,7 +136,7 @@ async def test_orders_on_a_host(store, tmp_path, monkeypatch):
         }
     ]
     assert "has no lease" in output[1]
-    kernel.installed = set(WELL.entries)
+    kernel.installed = set(HEALTHY.entries)
     assert await diagnostics.clean_up(options, kernel, output.append) == 0
     assert not kernel.installed
     assert output[-1] == f"removed {options.subnet_file}\n"

@@ -34,7 +34,7 @@ INTERFACES = [
         ([], [r"^[:digt0e-h]+$|\[[:digit:]]"], "eth0", "10.0.2.15"),
     ],
 )
-def test_choice(names, patterns, name, address):
+def test_interface_is_chosen_by_name_address_or_regex(names, patterns, name, address):
     chosen, at = choose_interface(INTERFACES, "eth0", names, patterns)
     assert (chosen.name, str(at.ip)) == (name, address)
 
@@ -52,17 +52,17 @@ def test_choice(names, patterns, name, address):
         ("eth0", [], ["[[:^digit:]]"], "[:^digit:] is not one of [:alnum:], [:alpha:], [:digit:]"),
     ],
 )
-def test_no_choice(default, names, patterns, text):
-    with pytest.raises(NoInterface) as refusal:
+def test_no_usable_interface_raises_error(default, names, patterns, text):
+    with pytest.raises(NoInterface) as caught:
         choose_interface(INTERFACES, default, names, patterns)
-    assert text in str(refusal.value)
+    assert text in str(caught.value)
 
 
-def test_the_interface_that_has_the_public_address():
+def test_interface_with_public_ip_is_preferred_to_default_route():
     lo = interface("lo", "127.0.0.1/8", "10.0.0.7/32", mtu=65536)
     for public_ip, name in (
         ("192.168.77.100", "eth1"),
-        ("1.2.3.4", "eth0"),  # others see this host under it
+        ("1.2.3.4", "eth0"),  # behind NAT
         ("10.0.0.7", "eth0"),  # announced to a router
     ):
         chosen, address = choose_interface([lo, *INTERFACES[1:]], "eth0", public_ip=public_ip)
@@ -73,7 +73,7 @@ def test_the_interface_that_has_the_public_address():
     )
 
 
-def test_others_may_know_this_host_by_another_address():
+def test_public_ip_overrides_interface_address():
     here = IPv4Interface("10.0.2.15/24")
     assert public_address("", here) == here.ip
     assert public_address("1.2.3.4", here) == IPv4Address("1.2.3.4")

@@ -34,8 +34,8 @@ class Tables:
             if command == "-D":
                 self.rules.remove(rule)
             else:
-                place, _, rule = rule.partition(" ")
-                self.rules.insert(int(place) - 1, rule)
+                position, _, rule = rule.partition(" ")
+                self.rules.insert(int(position) - 1, rule)
             self.changes += 1
         return ""
 
@@ -45,9 +45,9 @@ class Tables:
 
 @pytest.fixture
 def tables(monkeypatch):
-    made = Tables()
-    monkeypatch.setattr(iptables, "_call", made.call)
-    return made
+    fake = Tables()
+    monkeypatch.setattr(iptables, "_call", fake.call)
+    return fake
 
 
 def test_rules_are_those_of_flanneld():
@@ -61,7 +61,7 @@ def test_rules_are_those_of_flanneld():
 
 
 @pytest.mark.asyncio
-async def test_a_missing_rule_comes_back_in_its_place(tables):
+async def test_missing_rule_is_restored_in_order(tables):
     assert await ensure(MASQUERADE)
     assert tuple(tables.rules) == MASQUERADE.rules
     changes = tables.changes
@@ -75,7 +75,7 @@ async def test_a_missing_rule_comes_back_in_its_place(tables):
 
 
 @pytest.mark.asyncio
-async def test_rules_stand_in_front_of_those_that_would_hide_containers(tables):
+async def test_rules_are_inserted_before_conflicting_nat_rules(tables):
     harmless = [
         "-j KUBE-POSTROUTING",
         "-s 172.17.0.0/16 ! -o docker0 -j MASQUERADE",

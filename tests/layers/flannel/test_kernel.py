@@ -26,11 +26,11 @@ class NetlinkError(Exception):
 
 
 class Interrupted(NetlinkError):
-    """Something has changed while a list was read."""
+    """The kernel state changed during a netlink dump."""
 
 
 class Handle:
-    """In place of a handle of pyroute2."""
+    """A fake pyroute2 handle."""
 
     async def __aenter__(self):
         return self
@@ -40,9 +40,9 @@ class Handle:
 
 
 class Busy(Handle):
-    """A host whose interfaces come and go.
+    """A host whose interfaces keep changing.
 
-    As with a real handle, the rest of an interrupted list is in the way of the next one.
+    As with a real handle, the unread part of an interrupted dump blocks the next dump.
     """
 
     opened = 0
@@ -65,7 +65,7 @@ class Busy(Handle):
 
 
 class Failing(Handle):
-    """The kernel refuses every change with this error."""
+    """The kernel rejects every change with this error."""
 
     def __init__(self, code):
         self._code = code
@@ -76,8 +76,8 @@ class Failing(Handle):
     fdb = link
 
 
-def use(monkeypatch, make):
-    """Put something in place of pyroute2 that makes such handles."""
+def patch_pyroute2(monkeypatch, make):
+    """Replace pyroute2 with a fake whose handles are created by `make`."""
     module = SimpleNamespace(
         NetlinkError=NetlinkError, NetlinkDumpInterrupted=Interrupted, AsyncIPRoute=make
     )
@@ -93,15 +93,15 @@ def use(monkeypatch, make):
     ],
 )
 async def test_a_kernel_error_names_the_remedy(monkeypatch, code, text):
-    use(monkeypatch, lambda: Failing(code))
+    patch_pyroute2(monkeypatch, lambda: Failing(code))
     async with Kernel() as kernel:
-        with pytest.raises(KernelError) as refusal:
+        with pytest.raises(KernelError) as caught:
             await kernel.make_tunnel(Tunnel("flannel.1", 1, 0, False, "eth0", HOST))
-        assert f"Error creating the vxlan device flannel.1: {text}" in str(refusal.value)
+        assert f"Error creating the vxlan device flannel.1: {text}" in str(caught.value)
 
 
-async def test_removing_what_is_gone_is_no_failure(monkeypatch):
-    use(monkeypatch, lambda: Failing(errno.ENOENT))
+async def test_removing_a_missing_entry_succeeds(monkeypatch):
+    patch_pyroute2(monkeypatch, lambda: Failing(errno.ENOENT))
     entry = FdbEntry("0a:00:00:00:00:01", HOST, "flannel.1")
     async with Kernel() as kernel:
         await kernel.remove(entry)
@@ -109,9 +109,9 @@ async def test_removing_what_is_gone_is_no_failure(monkeypatch):
             await kernel.put(entry)
 
 
-async def test_an_interrupted_list_is_read_again(monkeypatch):
+async def test_interrupted_netlink_dump_is_retried(monkeypatch):
     monkeypatch.setattr(Busy, "opened", 0)
-    use(monkeypatch, Busy)
+    patch_pyroute2(monkeypatch, Busy)
     async with Kernel() as kernel:
         assert await kernel.default_device() == socket.if_indextoname(1)
     monkeypatch.setattr(Busy, "opened", -MAX_DUMP_ATTEMPTS)
@@ -120,15 +120,15 @@ async def test_an_interrupted_list_is_read_again(monkeypatch):
             await kernel.default_device()
 
 
-async def test_a_missing_library_is_named(monkeypatch):
+async def test_missing_pyroute2_error_gives_install_command(monkeypatch):
     monkeypatch.setitem(sys.modules, "pyroute2", None)
     with pytest.raises(KernelError, match=r"-m pip install pyroute2"):
         async with Kernel():
             pass
 
 
-async def test_a_device_has_one_daemon(monkeypatch):
-    use(monkeypatch, lambda: Failing(0))
+async def test_device_can_be_claimed_by_only_one_daemon(monkeypatch):
+    patch_pyroute2(monkeypatch, lambda: Failing(0))
     device = f"test{os.getpid()}"
     async with Kernel() as second:
         async with Kernel() as first:

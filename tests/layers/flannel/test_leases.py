@@ -1,4 +1,4 @@
-"""Leases in flanneld's bytes, and how hosts get theirs without taking another host's."""
+"""Subnet leases: flanneld's wire format, and acquisition without conflicts."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def node(name, value, ttl=60):
     return KeyNode(f"/coreos.com/network/subnets/{name}", value, ttl=ttl, modified_index=7)
 
 
-def mine(third, last=1, ttl=60):
+def lease_node(third, last=1, ttl=60):
     return node(f"10.5.{third}.0-24", f'{{"PublicIP":"192.168.77.{last}"}}', ttl)
 
 
@@ -71,7 +71,7 @@ def test_attributes_are_written_as_flanneld_does(kind, mac, text):
     assert lease == Lease(subnet(1), attributes, ttl=60, index=7)
 
 
-def test_a_wrong_lease_is_named_and_takes_its_subnet():
+def test_invalid_lease_is_reported_and_still_occupies_its_subnet():
     listing = read_listing(
         [
             node("notes", "hello"),
@@ -97,19 +97,29 @@ def test_a_wrong_lease_is_named_and_takes_its_subnet():
     ("nodes", "previous", "kind", "subnets"),
     [
         ([], None, CreateLease, [1, 2, 3]),
-        ([mine(2, last=2)], None, CreateLease, [1, 3]),
-        ([mine(2)], None, ReuseLease, [2]),
-        ([mine(1), mine(2)], 2, ReuseLease, [2]),  # of several, the one that was used before
-        ([mine(9)], None, DeleteLease, [9]),
-        ([mine(2)], 3, ReuseLease, [2]),
+        ([lease_node(2, last=2)], None, CreateLease, [1, 3]),
+        ([lease_node(2)], None, ReuseLease, [2]),
+        (
+            [lease_node(1), lease_node(2)],
+            2,
+            ReuseLease,
+            [2],
+        ),  # of several, the one that was used before
+        ([lease_node(9)], None, DeleteLease, [9]),
+        ([lease_node(2)], 3, ReuseLease, [2]),
         ([], 3, CreateLease, [3]),
         ([], 9, CreateLease, [1, 2, 3]),  # no longer allowed
-        ([mine(3, last=2)], 3, CreateLease, [1, 2]),  # another host's: the subnet file was copied
-        ([mine(3, last=2, ttl=None)], 3, CreateLease, [1, 2]),
+        (
+            [lease_node(3, last=2)],
+            3,
+            CreateLease,
+            [1, 2],
+        ),  # another host's: the subnet file was copied
+        ([lease_node(3, last=2, ttl=None)], 3, CreateLease, [1, 2]),
         ([node("10.5.2.0-23", "{}")], 3, CreateLease, [1]),
     ],
 )
-def test_next_step(nodes, previous, kind, subnets):
+def test_next_step_creates_reuses_or_deletes_lease(nodes, previous, kind, subnets):
     before = None if previous is None else subnet(previous)
     step = next_step(CONFIG, read_listing(nodes), ME, before)
     assert isinstance(step, kind)
@@ -117,8 +127,8 @@ def test_next_step(nodes, previous, kind, subnets):
     assert found == [subnet(third) for third in subnets]
 
 
-def test_a_full_network_is_refused():
-    listing = read_listing([mine(third, last=9) for third in (1, 2, 3)])
+def test_full_network_raises_out_of_subnets():
+    listing = read_listing([lease_node(third, last=9) for third in (1, 2, 3)])
     with pytest.raises(LeaseError, match=r"^out of subnets: 10\.5\.1\.0 to 10\.5\.3\.0 are taken"):
         next_step(CONFIG, listing, ME, None)
 
@@ -140,13 +150,13 @@ async def test_hosts_that_start_together_get_different_subnets(store):
 
 
 @pytest.mark.asyncio
-async def test_a_reservation_stays_one_and_a_changed_lease_is_not_renewed(store):
+async def test_reservation_keeps_no_ttl_and_changed_lease_is_not_renewed(store):
     leases, rng = Leases(store, "/net"), random.Random(1)
     key = leases.key(subnet(2))
     await store.set(key, '{"PublicIP":"192.168.77.1"}')
     attributes = attributes_of(ME, "vxlan", MAC)
-    lease, story = await leases.acquire(CONFIG, attributes, None, rng)
-    assert story == ["Found lease (10.5.2.0/24) for current IP (192.168.77.1), reusing"]
+    lease, messages = await leases.acquire(CONFIG, attributes, None, rng)
+    assert messages == ["Found lease (10.5.2.0/24) for current IP (192.168.77.1), reusing"]
     kept = (await store.get(key)).node
     assert (lease.ttl, kept.ttl, kept.value) == (None, None, attributes.to_json())
     await store.delete(key)
@@ -159,7 +169,7 @@ async def test_a_reservation_stays_one_and_a_changed_lease_is_not_renewed(store)
 
 
 @pytest.mark.asyncio
-async def test_ten_lost_races_are_enough(store, monkeypatch):
+async def test_acquire_gives_up_after_ten_conflicts(store, monkeypatch):
     tried = []
 
     async def taken(_leases, subnet, _attributes):
@@ -188,20 +198,20 @@ async def test_ten_lost_races_are_enough(store, monkeypatch):
         ("/x/notes", None),
     ],
 )
-def test_keys_name_subnets(key, subnet):
+def test_subnet_is_parsed_from_key_name(key, subnet):
     found = subnet_of(key)
     assert found == (IPv4Network(subnet) if subnet else None)
     if found is not None:
         assert key.endswith(key_name(found))
 
 
-def test_a_lease_of_any_length_takes_what_it_overlaps():
+def test_lease_of_any_prefix_length_occupies_overlapping_subnets():
     taken = [IPv4Network(text) for text in ("10.5.2.0/23", "10.5.5.128/30", "10.5.8.0/21")]
     free = [str(subnet) for subnet in free_subnets(WIDE, taken)]
     assert free == [f"10.5.{number}.0/24" for number in (1, 4, 6, 7)]
 
 
-def test_a_large_network_is_not_walked_through():
+def test_free_subnet_search_stops_after_100_results():
     config = parse('{"Network": "10.0.0.0/8", "SubnetLen": 30}')
     free = free_subnets(config, [IPv4Network("10.0.0.0/9")])
     assert len(free) == 100
@@ -218,7 +228,7 @@ def test_a_large_network_is_not_walked_through():
         max_size=12,
     )
 )
-def test_free_means_that_nothing_overlaps(taken):
+def test_free_subnets_are_exactly_those_without_overlap(taken):
     every = [IPv4Network(f"10.5.{number}.0/24") for number in range(1, 16)]
     expected = [one for one in every if not any(one.overlaps(other) for other in taken)]
     assert free_subnets(WIDE, taken) == expected
@@ -231,7 +241,7 @@ def lease(subnet, last):
 ONE, TWO, THREE = (lease(f"10.5.{number}.0/24", number) for number in (1, 2, 3))
 
 
-def test_a_lost_lease_counts_for_a_while():
+def test_lost_lease_is_kept_for_the_hold_period():
     lost = LostLeases(10.0)
     assert lost.with_held([ONE, TWO, THREE], 0.0) == [ONE, TWO, THREE]
     assert lost.with_held([ONE, THREE], 100.0) == [ONE, THREE, TWO]
@@ -241,7 +251,7 @@ def test_a_lost_lease_counts_for_a_while():
     assert lost.with_held([ONE], 116.0) == [ONE, THREE], "the timer restarts"
 
 
-def test_a_lost_lease_ends_when_its_host_or_subnet_has_another():
+def test_lost_lease_is_dropped_when_its_host_or_subnet_has_a_new_lease():
     for instead in (lease("10.5.9.0/24", 2), lease("10.5.2.128/25", 9)):
         lost = LostLeases(10.0)
         lost.with_held([ONE, TWO], 0.0)
@@ -249,7 +259,7 @@ def test_a_lost_lease_ends_when_its_host_or_subnet_has_another():
         assert lost.with_held([ONE, instead], 2.0) == [ONE, instead]
 
 
-def test_without_a_hold_a_lost_lease_ends_at_once():
+def test_lost_lease_is_dropped_immediately_without_hold_period():
     lost = LostLeases(0.0)
     lost.with_held([ONE, TWO], 0.0)
     assert lost.with_held([ONE], 0.0) == [ONE]

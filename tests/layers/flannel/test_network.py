@@ -25,7 +25,7 @@ MISSING: Final = probes.missing("namespaces", "iptables") or (
 pytestmark = [pytest.mark.ci, pytest.mark.skipif(bool(MISSING), reason=MISSING)]
 
 HOSTS: Final = range(3)
-CONTAINERS: Final = 10  # the number of a container is that of its host and this
+CONTAINERS: Final = 10  # a container's number is its host's number plus this offset
 BACKENDS: Final = ("udp", "vxlan", "host-gw")
 PORT: Final = 7000
 START_S: Final = 90.0  # for three interpreters on a busy machine
@@ -58,15 +58,15 @@ def network(tmp_path_factory):
     with (
         Namespaces() as hosts,
         SyncNode(client_url=f"http://{hosts.client_host}:0") as store,
-        contextlib.ExitStack() as ending,
+        contextlib.ExitStack() as stack,
     ):
         for backend in BACKENDS:
             config = {"Network": f"10.{second_octet(backend)}.0.0/16", "Backend": {"Type": backend}}
             store.set(f"/{backend}/config", json.dumps(config))
         for number in HOSTS:
             daemons = start_host(hosts, number, str(store.client_url), directory)
-            ending.enter_context(daemons)  # waits
-            ending.callback(daemons.kill)
+            stack.enter_context(daemons)  # waits
+            stack.callback(daemons.kill)
         subnet_files = {}
         for backend in BACKENDS:
             for number in HOSTS:
@@ -149,7 +149,7 @@ def test_containers_reach_each_other_with_packets_of_full_size(network, backend)
             arrives(sender, receiver, mtu + 1)
 
 
-def test_a_lease_that_expires_takes_its_entries_along(network):
+def test_expired_lease_removes_its_kernel_entries(network):
     mac, host = "0a:00:00:00:00:77", network.hosts.host(99)
     data = {"PublicIP": host, "BackendType": "vxlan", "BackendData": {"VtepMAC": mac}}
 
@@ -164,9 +164,11 @@ def test_a_lease_that_expires_takes_its_entries_along(network):
         f"10.62.0.0 lladdr {mac} PERMANENT",
         f"{mac} dst {host} self permanent",
     )
-    wait_until("the entries are there", lambda: all(line in entries() for line in expected))
+    wait_until("the entries exist", lambda: all(line in entries() for line in expected))
     network.store.set("/vxlan/subnets/10.62.0.0-24", json.dumps(data), ttl=1)
-    wait_until("they are gone", lambda: not any(word in entries() for word in ("10.62.0.0", mac)))
+    wait_until(
+        "the entries are removed", lambda: not any(word in entries() for word in ("10.62.0.0", mac))
+    )
 
 
 SET_UP: Final = """
@@ -179,7 +181,7 @@ async def main():
     async with Kernel() as kernel:
         here = IPv4Address(sys.argv[1])
         await kernel.make_tunnel(Tunnel("flannel.1", 1, 0, False, "eth0", here))
-        # An address of the same network takes the device's own along, and with that all routes.
+        # Removing an address in the same network also removes the device's address and routes.
         for length, others, route in ((32, "10.9.9.9/24", "flannel.1"), (16, "10.5.9.9/16", "")):
             own = IPv4Interface(f"10.5.1.0/{length}")
             batch = ["addr flush dev flannel.1", f"addr add {others} dev flannel.1"]
@@ -195,7 +197,7 @@ asyncio.run(main())
 """
 
 
-def test_a_device_with_addresses_of_others_gets_its_own_and_keeps_its_routes():
+def test_set_up_removes_foreign_addresses_and_keeps_routes():
     with Namespaces() as hosts:
         hosts.add(0, 1)
         command = [*hosts.prefix(0), sys.executable, "-c", SET_UP, hosts.host(0)]
@@ -220,13 +222,13 @@ asyncio.run(main())
 """
 
 
-def test_rules_are_recognised_as_iptables_lists_them():
+def test_rules_are_recognized_in_real_iptables_output():
     with Namespaces() as hosts:
         hosts.add(0, 1)
         subprocess.run([*hosts.prefix(0), sys.executable, "-c", RULES], check=True)
 
 
-ORDERS: Final = """
+STATUS_AND_CLEANUP: Final = """
 import asyncio, sys
 from kvraft.layers.flannel import main, settings
 for order in ("-status", "-cleanup"):
@@ -234,16 +236,16 @@ for order in ("-status", "-cleanup"):
 """
 
 
-def test_one_host_from_its_start_to_the_cleanup(network, tmp_path):
-    """With the real command, which shows the network, and leaves nothing behind."""
+def test_daemon_lifecycle_from_start_to_status_and_cleanup(network, tmp_path):
+    """Runs the real command: `-status` shows the network, and `-cleanup` leaves nothing behind."""
     hosts, number, file = network.hosts, 5, tmp_path / "subnet.env"
     hosts.add(number, 1)
     url = str(network.store.client_url)
-    words = ["-etcd-endpoints", url, "-etcd-prefix", "vxlan", "-iface", "eth0"]
-    words += ["-subnet-file", str(file), "-ip-masq"]
+    args = ["-etcd-endpoints", url, "-etcd-prefix", "vxlan", "-iface", "eth0"]
+    args += ["-subnet-file", str(file), "-ip-masq"]
 
-    def shown(*words):
-        done = subprocess.run([*hosts.prefix(number), *words], stdout=subprocess.PIPE, check=True)
+    def shown(*args):
+        done = subprocess.run([*hosts.prefix(number), *args], stdout=subprocess.PIPE, check=True)
         return done.stdout.decode().splitlines()
 
     def rules():
@@ -252,10 +254,12 @@ def test_one_host_from_its_start_to_the_cleanup(network, tmp_path):
     def routes():
         return [line for line in shown("ip", "route") if "dev flannel.1 onlink" in line]
 
-    command = [*hosts.prefix(number), sys.executable, "-m", "kvraft.layers.flannel.main", *words]
+    command = [*hosts.prefix(number), sys.executable, "-m", "kvraft.layers.flannel.main", *args]
     daemon = subprocess.Popen(command, stderr=subprocess.PIPE, text=True)
     try:
-        wait_until("all is there", lambda: len(rules()) == 5 and len(routes()) == 3, START_S)
+        wait_until(
+            "the rules and routes exist", lambda: len(rules()) == 5 and len(routes()) == 3, START_S
+        )
         subnet = parse_subnet_file(file.read_text()).subnet
         assert rules()[1:] == [
             "-A POSTROUTING -s 10.62.0.0/16 -d 10.62.0.0/16 -j RETURN",
@@ -269,7 +273,7 @@ def test_one_host_from_its_start_to_the_cleanup(network, tmp_path):
     finally:
         daemon.kill()
         daemon.wait()
-    output = shown(sys.executable, "-c", ORDERS, *words)
+    output = shown(sys.executable, "-c", STATUS_AND_CLEANUP, *args)
     assert [line.endswith("  ok") for line in output[1:5]].count(True) == 3
     assert "removed flannel.1" in output
     assert len(rules()) == 1

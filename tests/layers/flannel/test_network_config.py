@@ -15,7 +15,7 @@ from kvraft.layers.flannel.subnet_file import (
 )
 
 
-def beside_network(fields):
+def parse_with_network(fields):
     return parse(f'{{"Network": "10.5.0.0/16", {fields}}}')
 
 
@@ -31,14 +31,18 @@ def beside_network(fields):
         ('{"Network": "10.5.0.0/22", "SubnetLen": 0}', "10.5.0.0/22", 24, "10.5.1.0", "10.5.3.0"),
     ],
 )
-def test_subnets_follow_from_the_network(text, network, subnet_len, subnet_min, subnet_max):
+def test_subnet_defaults_are_derived_from_network(
+    text, network, subnet_len, subnet_min, subnet_max
+):
     config = parse(text)
     assert (config.network, config.subnet_len) == (IPv4Network(network), subnet_len)
     assert (str(config.subnet_min), str(config.subnet_max)) == (subnet_min, subnet_max)
 
 
 def test_the_range_of_subnets_may_be_narrower():
-    config = beside_network('"SubnetLen": 28, "SubnetMin": "10.5.9.16", "SubnetMax": "10.5.10.0"')
+    config = parse_with_network(
+        '"SubnetLen": 28, "SubnetMin": "10.5.9.16", "SubnetMax": "10.5.10.0"'
+    )
     assert config.subnet_len == 28
     assert (str(config.subnet_min), str(config.subnet_max)) == ("10.5.9.16", "10.5.10.0")
 
@@ -59,16 +63,16 @@ def test_the_range_of_subnets_may_be_narrower():
         ("{}", 'Network is missing; example: {"Network": "10.5.0.0/16"}'),
     ],
 )
-def test_wrong_documents_are_refused_in_known_words(text, message):
-    with pytest.raises(ConfigError) as refusal:
+def test_invalid_document_raises_flannel_error_message(text, message):
+    with pytest.raises(ConfigError) as caught:
         parse(text)
-    assert str(refusal.value) == message
+    assert str(caught.value) == message
 
 
 STRING = "json: cannot unmarshal string into Go"
 
 
-# Of two fields with one name the last one counts.
+# If a field is repeated, the last value is used.
 @pytest.mark.parametrize(
     ("fields", "message"),
     [
@@ -103,11 +107,11 @@ STRING = "json: cannot unmarshal string into Go"
         ),
     ],
 )
-def test_wrong_fields_are_refused_in_known_words(fields, message):
-    with pytest.raises(ConfigError) as refusal:
-        beside_network(fields)
-    assert str(refusal.value) == message
-    assert not isinstance(refusal.value, BackendError)
+def test_invalid_field_raises_flannel_error_message(fields, message):
+    with pytest.raises(ConfigError) as caught:
+        parse_with_network(fields)
+    assert str(caught.value) == message
+    assert not isinstance(caught.value, BackendError)
 
 
 @pytest.mark.parametrize(
@@ -124,8 +128,8 @@ def test_wrong_fields_are_refused_in_known_words(fields, message):
         ),
     ],
 )
-def test_backends_have_options(text, backend):
-    assert beside_network(f'"Backend": {text}').backend == backend
+def test_backend_options_are_parsed(text, backend):
+    assert parse_with_network(f'"Backend": {text}').backend == backend
 
 
 DECODING = "Error registering network: error decoding"
@@ -141,10 +145,10 @@ DECODING = "Error registering network: error decoding"
         ('{"Type": "vxlan", "GBP": 1}', f"{DECODING} VXLAN backend config: GBP must be"),
     ],
 )
-def test_a_wrong_backend_has_its_own_error(text, message):
-    with pytest.raises(BackendError) as refusal:
-        beside_network(f'"Backend": {text}')
-    assert str(refusal.value).startswith(message)
+def test_invalid_backend_raises_backend_error(text, message):
+    with pytest.raises(BackendError) as caught:
+        parse_with_network(f'"Backend": {text}')
+    assert str(caught.value).startswith(message)
 
 
 FOUND = SubnetFile(IPv4Network("10.5.0.0/16"), IPv4Network("10.5.5.0/24"), 1472, True)
@@ -156,7 +160,7 @@ FLANNEL_IPMASQ=true
 """
 
 
-def test_the_file_is_written_only_if_it_changes(tmp_path):
+def test_subnet_file_is_written_only_if_it_changes(tmp_path):
     path = tmp_path / "new" / "subnet.env"
     assert read_subnet_file(str(path)) is None
     assert write_subnet_file(str(path), FOUND)
@@ -171,11 +175,11 @@ def test_the_file_is_written_only_if_it_changes(tmp_path):
 @pytest.mark.parametrize(
     "text", [TEXT, "\ufeff" + TEXT.replace("\n", "\r\n"), TEXT.rstrip(), TEXT.replace("=", ' = "')]
 )
-def test_an_edited_file_is_read(text):
+def test_subnet_file_tolerates_bom_crlf_and_quotes(text):
     assert parse_subnet_file(text) == FOUND
 
 
-def test_a_subnet_alone_is_enough():
+def test_subnet_file_requires_only_a_valid_subnet():
     assert parse_subnet_file("FLANNEL_SUBNET=10.5.5.1/24\n").subnet == FOUND.subnet
     with pytest.raises(ValueError, match="junk"):
         parse_subnet_file("FLANNEL_SUBNET=junk\n")

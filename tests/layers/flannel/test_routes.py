@@ -80,7 +80,7 @@ def test_every_other_subnet_becomes_reachable(backend, leases, expected):
     assert not found.skipped
 
 
-def test_leases_that_cannot_be_reached_are_named():
+def test_unusable_leases_are_skipped_with_a_reason():
     leases = [
         NEAR,
         lease(14, "192.168.77.4", "host-gw"),
@@ -102,14 +102,14 @@ def test_leases_that_cannot_be_reached_are_named():
     ]
 
 
-def test_udp_has_a_table_of_its_own():
+def test_udp_backend_maps_subnets_to_peers():
     assert desired_state(Backend("udp"), HERE, [OWN, NEAR, FAR]).peers == {
         NEAR.subnet: IPv4Address("192.168.77.3"),
         FAR.subnet: IPv4Address("172.31.0.9"),
     }
 
 
-def test_a_route_comes_last_and_goes_first():
+def test_route_is_added_last_and_removed_first():
     want = desired_state(VXLAN, HERE, [NEAR]).entries
     route, neighbour, forwarding = (
         next(entry for entry in want if isinstance(entry, kind))
@@ -120,7 +120,7 @@ def test_a_route_comes_last_and_goes_first():
     assert diff_entries(want, want) == EntryChanges((), ())
 
 
-def test_what_is_replaced_is_not_removed_before():
+def test_replaced_entries_are_not_removed_first():
     """Only the forwarding entry of the old MAC is removed, since nothing replaces it."""
     other = "0a:00:00:00:00:01"
     have = desired_state(VXLAN, HERE, [NEAR]).entries
@@ -158,7 +158,7 @@ def entries():
 @pytest.mark.ci
 @settings(max_examples=40)
 @given(entries(), entries())
-def test_two_passes_lead_to_what_is_wanted(want, have):
+def test_two_passes_converge_to_desired_state(want, have):
     """From any state: the first pass replaces entries, the second one removes the rest."""
     unique = {kernel_key(entry): entry for entry in want}
 
@@ -176,11 +176,11 @@ def test_two_passes_lead_to_what_is_wanted(want, have):
     asyncio.run(main())
 
 
-def test_a_device_that_differs_is_of_no_use():
+def test_tunnel_conflict_lists_differing_settings():
     local = IPv4Address("192.168.77.1")
-    there = Tunnel("flannel.7", 7, 4790, False, "eth0", local, MAC)
-    assert not Tunnel("flannel.7", 7, 0, False, "eth0", local).conflict(there)
-    assert not Tunnel("flannel.7", 7, 4790, False, "eth0", local, MAC).conflict(there)
-    assert Tunnel("flannel.7", 7, 4789, True, "eth0", local).conflict(there) == (
+    existing = Tunnel("flannel.7", 7, 4790, False, "eth0", local, MAC)
+    assert not Tunnel("flannel.7", 7, 0, False, "eth0", local).conflict(existing)
+    assert not Tunnel("flannel.7", 7, 4790, False, "eth0", local, MAC).conflict(existing)
+    assert Tunnel("flannel.7", 7, 4789, True, "eth0", local).conflict(existing) == (
         "port: 4789 vs 4790, gbp: True vs False"
     )

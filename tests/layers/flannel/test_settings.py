@@ -1,4 +1,4 @@
-"""Flags and variables of flanneld, and the errors for wrong ones."""
+"""The flags and environment variables of flanneld, and their validation."""
 
 from __future__ import annotations
 
@@ -13,32 +13,32 @@ from kvraft.layers.flannel.settings import USAGE, Exit, parse
 
 
 def test_defaults_are_those_of_flanneld():
-    given = parse([], {})
-    assert given.store_access.endpoints == ("http://127.0.0.1:4001", "http://127.0.0.1:2379")
-    assert given.etcd_prefix == "/coreos.com/network"
-    assert given.subnet_file == "/run/flannel/subnet.env"
-    assert given.subnet_lease_renew_margin == 60
-    assert (given.healthz_ip, given.healthz_port) == ("0.0.0.0", 0)
-    assert not any((given.ip_masq, given.keep_subnet, given.status, given.net_config))
+    parsed = parse([], {})
+    assert parsed.store_access.endpoints == ("http://127.0.0.1:4001", "http://127.0.0.1:2379")
+    assert parsed.etcd_prefix == "/coreos.com/network"
+    assert parsed.subnet_file == "/run/flannel/subnet.env"
+    assert parsed.subnet_lease_renew_margin == 60
+    assert (parsed.healthz_ip, parsed.healthz_port) == ("0.0.0.0", 0)
+    assert not any((parsed.ip_masq, parsed.keep_subnet, parsed.status, parsed.net_config))
 
 
-def test_flags_may_be_repeated_and_beat_variables():
-    words = ["--iface=eth1", "-iface", "10.0.0.1", "-ip-masq=false", "--etcd-prefix", "blue/"]
+def test_flags_are_repeatable_and_override_environment():
+    args = ["--iface=eth1", "-iface", "10.0.0.1", "-ip-masq=false", "--etcd-prefix", "blue/"]
     variables = {"FLANNELD_IP_MASQ": "true", "FLANNELD_IFACE_REGEX": "eth", "FLANNELD_V": ""}
-    given = parse(words, variables)
-    assert (given.iface, given.iface_regex) == (("eth1", "10.0.0.1"), ("eth",))
-    assert (given.ip_masq, given.etcd_prefix) == (False, "/blue")
+    parsed = parse(args, variables)
+    assert (parsed.iface, parsed.iface_regex) == (("eth1", "10.0.0.1"), ("eth",))
+    assert (parsed.ip_masq, parsed.etcd_prefix) == (False, "/blue")
 
 
 def test_the_log_contains_no_password():
-    given = parse([], {"FLANNELD_ETCD_PASSWORD": "secret", "FLANNELD_IFACE": "eth1"})
-    assert given.store_access.password == "secret"
-    texts = [line.text for line in given.log_messages]
+    parsed = parse([], {"FLANNELD_ETCD_PASSWORD": "secret", "FLANNELD_IFACE": "eth1"})
+    assert parsed.store_access.password == "secret"
+    texts = [line.text for line in parsed.log_messages]
     assert texts == ["recognized and used environment variable FLANNELD_IFACE=eth1"]
 
 
 @pytest.mark.parametrize(
-    ("words", "variables", "code", "text"),
+    ("args", "variables", "code", "text"),
     [
         (["-help"], {}, 0, "Usage: "),
         (["-version"], {}, 0, "kvraft-flanneld "),
@@ -53,24 +53,24 @@ def test_the_log_contains_no_password():
         (["-net-config", "{}"], {}, 1, "Network is missing"),
     ],
 )
-def test_what_ends_at_once(words, variables, code, text):
-    ended = parse(words, variables)
-    assert isinstance(ended, Exit)
-    assert ended.code == code
-    assert text in ended.text
+def test_help_version_and_invalid_flags_exit_with_message(args, variables, code, text):
+    result = parse(args, variables)
+    assert isinstance(result, Exit)
+    assert result.code == code
+    assert text in result.text
 
 
 @pytest.mark.parametrize(
-    ("words", "text"),
+    ("args", "text"),
     [
         (["-etcd-certfile", "/x"], r"must both be present\[key: , cert: /x\]"),
         (["-etcd-cafile", "/nowhere/x"], "'/nowhere/x'"),
     ],
 )
-def test_files_for_https_are_looked_at(words, text):
-    given = parse(words, {})
+def test_invalid_tls_files_are_rejected(args, text):
+    parsed = parse(args, {})
     with pytest.raises(KvraftError, match=f"^Failed to create SubnetManager: .*{text}"):
-        make_client(given)
+        make_client(parsed)
 
 
 def test_the_help_names_every_flag():
