@@ -1,10 +1,10 @@
-"""Fleets written as text, and what becomes of them when a plan is carried out.
+"""A text notation for fleets, and helpers that apply scheduler plans to them.
 
 machine m1 role=web              a machine with its metadata
 a.service on m1 Conflicts=b*     a unit that runs there, with its options of [X-Fleet]
-b.service                        one that is to run, but has no machine yet
-c.service starting on m1         its machine has not brought it that far yet
-d.service inactive on m1         is to be nowhere; `loaded` and `unknown` are other wanted states
+b.service                        a launched unit that is not scheduled yet
+c.service starting on m1         a scheduled unit that has not started yet
+d.service inactive on m1         the desired state: `inactive`, `loaded` or `unknown`
 """
 
 from dataclasses import replace
@@ -17,7 +17,7 @@ from kvraft.layers.fleet.unit_file import parse
 
 KEYS = KeyLayout()
 NOTHING = parse("[Service]\nExecStart=/bin/true\n")
-WANTED = {"inactive": DesiredState.INACTIVE, "loaded": DesiredState.LOADED, "unknown": None}
+DESIRED_STATES = {"inactive": DesiredState.INACTIVE, "loaded": DesiredState.LOADED, "unknown": None}
 
 
 def read_fleet(text):
@@ -41,7 +41,9 @@ def make_machine(name, *metadata):
 
 def make_unit(name, *words):
     file = parse("\n".join(["[X-Fleet]", *(word for word in words if "=" in word)]))
-    desired = next((WANTED[word] for word in words if word in WANTED), DesiredState.LAUNCHED)
+    desired = next(
+        (DESIRED_STATES[word] for word in words if word in DESIRED_STATES), DesiredState.LAUNCHED
+    )
     target = words[words.index("on") + 1] if "on" in words else ""
     return a_unit(name, file, desired, target)
 
@@ -64,7 +66,7 @@ def a_fleet(*values):
 
 
 def bring_up(fleet, names):
-    """The machines of units bring them as far as they are to be."""
+    """Bring the named units to their desired state, as their machines would."""
     units = dict(fleet.units)
     states = dict(fleet.states)
     for unit in (units[name] for name in names):
@@ -76,7 +78,7 @@ def bring_up(fleet, names):
 
 
 def apply_plan(fleet, tasks):
-    """The fleet after a plan; a task has to fit what the registry has."""
+    """The fleet after a plan; each task must match the unit's current target."""
     units = dict(fleet.units)
     for task in tasks:
         unit = units[task.unit]
@@ -87,6 +89,6 @@ def apply_plan(fleet, tasks):
 
 
 def write_script(path, text):
-    """Write an executable stand-in for a command."""
+    """Write an executable stub for a command."""
     path.write_text(text)
     path.chmod(0o755)

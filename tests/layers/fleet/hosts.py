@@ -1,10 +1,10 @@
 """Real fleetds on one host, each a machine of its own, with units that are processes.
 
     with Machines(tmp_path, {"m1": "127.0.0.1", "m2": "127.0.0.1"}) as machines:
-        machines[0].kill()                      # its units run on
+        machines[0].kill()                      # its units keep running
         machines.until("one is left", lambda fleet: len(fleet["machines"]) == 1)
 
-Leaving ends all: daemons, units, and the store.
+Leaving the block stops the daemons, the units and the store.
 """
 
 import ssl
@@ -18,8 +18,8 @@ from kvraft.layers.fleet.records import KeyLayout
 from kvraft.lib.cli.http import Transport
 from kvraft.lib.cli.url import parse_url
 
-AGENT_TTL_S = 60  # no machine of a busy host is taken for lost; see `Machines.expire_key`
-WAIT_S = 60.0  # three interpreters that start together on one may need half of it
+AGENT_TTL_S = 60  # so that no machine expires on a busy host; see `Machines.expire_key`
+TIMEOUT_S = 60.0  # three interpreters starting on a busy host may need half of this
 RESPONSE_TIMEOUT_S = 20.0
 
 
@@ -70,11 +70,11 @@ class Machines:
     def __enter__(self):
         try:
             self.store.start()
-            self.store.wait_ready(WAIT_S)
+            self.store.wait_ready(TIMEOUT_S)
             for machine in self.all:
                 machine.start()
             count = len(self.all)
-            self.until("all machines are there", lambda fleet: len(fleet["machines"]) == count)
+            self.until("all machines have joined", lambda fleet: len(fleet["machines"]) == count)
         except BaseException:
             self.__exit__()
             raise
@@ -88,22 +88,22 @@ class Machines:
         self._cluster.__exit__(None, None, None)
 
     def fleet(self):
-        """All there is, as the first machine that answers has it."""
+        """The whole fleet, as reported by the first machine that responds."""
         for machine in self.all:
             if machine.running:
-                answer = call(machine.url, "GET", "/kvraft/v1/fleet")
-                if answer.status == 200:
-                    return answer.body
-        raise ConnectionError("no fleetd answers")
+                response = call(machine.url, "GET", "/kvraft/v1/fleet")
+                if response.status == 200:
+                    return response.body
+        raise ConnectionError("no fleetd responds")
 
     def driver(self):
-        """A driver as fleetctl has it, for the first machine."""
+        """A fleetctl API driver connected to the first machine."""
         url = self.all[0].url
         transport = Transport(ssl.create_default_context, RESPONSE_TIMEOUT_S)
         return ApiDriver(transport, parse_url(url), url, RESPONSE_TIMEOUT_S)
 
     def expire_key(self, machine):
-        """Let a machine that was killed be missed in a second rather than after its TTL."""
+        """Expire a killed machine's key in one second instead of after its full TTL."""
         key = f"/v2/keys{KeyLayout().machine(machine.name)}"
         form = {"ttl": "1", "refresh": "true", "prevExist": "true"}
         assert self.store.call("PUT", key, form).status == 200
@@ -111,7 +111,7 @@ class Machines:
     def until(self, what, reached):
         """Wait for something to be true of the fleet."""
         try:
-            wait_until(what, lambda: reached(self.fleet()), WAIT_S)
+            wait_until(what, lambda: reached(self.fleet()), TIMEOUT_S)
         except TimeoutError as error:
             logs = "".join(f"--- {machine.name}\n{machine.log()}" for machine in self.all)
             raise TimeoutError(f"{error}\n{logs}") from error

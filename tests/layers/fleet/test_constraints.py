@@ -1,4 +1,4 @@
-"""Reasons against a unit on a machine, and the units that a machine has to run."""
+"""Placement constraints: why a machine is ineligible for a unit, and which units it must run."""
 
 import pytest
 
@@ -103,7 +103,7 @@ from tests.layers.fleet.fleets import read_fleet
         ),
     ],
 )
-def test_rejection_reasons(fleet, reasons):
+def test_rejection_reasons_name_the_violated_constraint(fleet, reasons):
     found = read_fleet(fleet)
     assert rejection_reasons(found, found.units["x.service"]) == reasons
 
@@ -115,22 +115,22 @@ def test_rejection_reasons(fleet, reasons):
         ("a.service loaded on m1 \n b.service inactive on m1 \n c.service unknown on m1", "a c"),
         ("b.service Global=1 \n a.service Global=1 \n c.service inactive Global=1", "a b"),
         ("a.service Global=1 MachineMetadata=r=a \n b.service Global=1 MachineMetadata=r=b", "a"),
-        # Of those that cannot be together the first by name is there,
+        # Of conflicting units, the first by name runs,
         ("b.service Global=1 Conflicts=a* \n a.service Global=1 \n c.service Global=1", "a c"),
         ("c.service on m1 Conflicts=b* \n b.service on m1 Conflicts=a* \n a.service on m1", "a c"),
-        # but one that was given to the machine goes before global ones.
+        # but a scheduled unit takes precedence over global units.
         ("b.service on m1 \n a.service Global=1 Conflicts=b*", "b"),
-        # An engine takes care of all else: nothing is stopped before it has decided.
+        # The engine enforces the other constraints; the agent waits for its decision.
         ("a.service on m1 MachineOf=x.service \n b.service on m1 MachineMetadata=r=b", "a b"),
     ],
 )
-def test_what_a_machine_has_to_run(units, local):
+def test_local_units_selects_scheduled_and_global_units(units, local):
     fleet = read_fleet(f"machine m1 r=a drain=yes \n machine m2 \n {units}")
     found = [unit.name.removesuffix(".service") for unit in local_units(fleet, "m1")]
     assert found == local.split()
 
 
-# --- The section [X-Fleet]: what is read, and what contradicts itself -----------------------------
+# --- Parsing and validation of [X-Fleet] ----------------------------------------------------------
 
 
 def unit(*lines):
@@ -164,22 +164,22 @@ def unit(*lines):
         (["MachineMetadata=a=b=c", "MachineMetadata==b", "MachineMetadata=a="], Requirements()),
     ],
 )
-def test_requirements(lines, expected):
+def test_x_fleet_options_are_parsed_into_requirements(lines, expected):
     assert read(unit(*lines), "a@1.service") == expected
 
 
-def test_requirements_that_go_together():
+def test_compatible_requirements_pass_validation():
     check(unit("Global=true", "Conflicts=a*", "MachineMetadata=a=b"))
     check(unit("MachineOf=b.service", "Conflicts=a*"))
 
 
-def test_unknown_options():
+def test_unknown_options_are_listed_once():
     assert unknown(unit("Foo=1", "MachineOf=a", "X-Conflicts=b", "Foo=2", "global=true")) == [
         "Foo",
         "global",
     ]
 
 
-def test_a_pattern_without_an_end_fits_nothing():
+def test_unterminated_glob_matches_nothing():
     assert not Glob("[a").matches("[a")
     assert Glob("a?[^b]").matches("abc")

@@ -1,6 +1,6 @@
-"""Machines of a fleet from their first to their last moment, in virtual time.
+"""The fleet daemon from startup to shutdown, in virtual time.
 
-There is no engine here: the tests give units to machines.
+Most tests disable the engine and schedule units themselves.
 """
 
 import asyncio
@@ -28,7 +28,7 @@ TTL = 30
 BOUND = parse("[Unit]\nBindsTo=web.service\n[Service]\nExecStart=/bin/true\n")
 
 
-class World:
+class Cluster:
     """A store with machines."""
 
     def __init__(self, store):
@@ -37,13 +37,13 @@ class World:
         words = ("--disable-engine", "--log-tail", "2")
         self.hosts = [Host(store, name, *words) for name in ("m1", "m2")]
 
-    async def give(self, host, name, file=None, desired=DesiredState.LAUNCHED):
+    async def assign(self, host, name, file=None, desired=DesiredState.LAUNCHED):
         await self.registry.submit(name, file or unit(), desired)
         if host is not None:
             await self.registry.schedule(name, host.name)
 
     async def run(self, host, name):
-        await self.give(host, name)
+        await self.assign(host, name)
         await until(lambda: name in host.backend.running)
 
     async def move(self, name, source, target):
@@ -56,7 +56,7 @@ class World:
         return "" if node is None else records.decode_state(name, node.value).active
 
     def keys_about(self, host):
-        """The keys that tell of a machine."""
+        """The keys whose values mention a machine."""
         keys = self.store.keys(KEYS.root)
         return {key for key in keys if host.name in self.store.nodes[key].value}
 
@@ -67,75 +67,75 @@ class World:
 
 
 @pytest_asyncio.fixture
-async def world(store):
-    world = World(store)
-    for host in world.hosts:
+async def cluster(store):
+    cluster = Cluster(store)
+    for host in cluster.hosts:
         host.start()
-    await until(lambda: all(host.daemon.ready for host in world.hosts))
-    yield world
-    for host in world.hosts:
+    await until(lambda: all(host.daemon.ready for host in cluster.hosts))
+    yield cluster
+    for host in cluster.hosts:
         await host.kill()
 
 
 @pytest.fixture
-def one(world):
-    return world.hosts[0]
+def m1(cluster):
+    return cluster.hosts[0]
 
 
 @pytest.fixture
-def two(world):
-    return world.hosts[1]
+def m2(cluster):
+    return cluster.hosts[1]
 
 
-async def test_a_unit_is_loaded_started_stopped_and_unloaded(world, one):
-    began_s = now()
-    await world.give(one, "a.service")
-    await until(lambda: world.active("a.service", one) == "active")
-    assert now() - began_s < 1
-    assert world.started_by("a.service") == "m1"
-    await world.registry.set_desired_state("a.service", DesiredState.LOADED)
-    await until(lambda: world.active("a.service", one) == "inactive")
-    assert world.started_by("a.service") == ""
-    await world.registry.set_desired_state("a.service", DesiredState.INACTIVE)
-    await until(lambda: not one.backend.files)
-    await until(lambda: not world.store.keys(f"{KEYS.root}/states"))
-    assert one.backend.calls == [
+async def test_a_unit_is_loaded_started_stopped_and_unloaded(cluster, m1):
+    started_s = now()
+    await cluster.assign(m1, "a.service")
+    await until(lambda: cluster.active("a.service", m1) == "active")
+    assert now() - started_s < 1
+    assert cluster.started_by("a.service") == "m1"
+    await cluster.registry.set_desired_state("a.service", DesiredState.LOADED)
+    await until(lambda: cluster.active("a.service", m1) == "inactive")
+    assert cluster.started_by("a.service") == ""
+    await cluster.registry.set_desired_state("a.service", DesiredState.INACTIVE)
+    await until(lambda: not m1.backend.files)
+    await until(lambda: not cluster.store.keys(f"{KEYS.root}/states"))
+    assert m1.backend.calls == [
         *("load a.service", "reload", "start a.service"),
         *("stop a.service", "unload a.service", "reload"),
     ]
 
 
-async def test_units_that_need_each_other_are_all_loaded_before_one_is_started(world, one):
-    await one.kill()
+async def test_all_units_are_loaded_before_any_is_started(cluster, m1):
+    await m1.kill()
     names = [f"{name}.service" for name in "cab"]
     for name in names:
-        await world.give(one, name)
-    one.start()
-    await until(lambda: one.backend.running == sorted(names))
-    assert one.backend.calls == [
+        await cluster.assign(m1, name)
+    m1.start()
+    await until(lambda: m1.backend.running == sorted(names))
+    assert m1.backend.calls == [
         *(f"load {name}" for name in sorted(names)),
         "reload",
         *(f"start {name}" for name in sorted(names)),
     ]
 
 
-async def test_new_content_replaces_the_old(world, one):
-    await world.run(one, "a.service")
+async def test_new_content_replaces_the_old(cluster, m1):
+    await cluster.run(m1, "a.service")
     file = unit("Conflicts=b*")
-    await world.registry.submit("a.service", file, DesiredState.LAUNCHED)
-    await until(lambda: one.backend.files.get("a.service") == file and one.backend.running)
+    await cluster.registry.submit("a.service", file, DesiredState.LAUNCHED)
+    await until(lambda: m1.backend.files.get("a.service") == file and m1.backend.running)
 
 
-async def test_a_bad_unit_does_not_affect_others(world, one, caplog):
-    one.backend.refused = {"load bad.service": "no ExecStart", "start worse.service": "no"}
+async def test_a_bad_unit_does_not_affect_others(cluster, m1, caplog):
+    m1.backend.refused = {"load bad.service": "no ExecStart", "start worse.service": "no"}
     for name in ("bad.service", "good.service", "worse.service"):
-        await world.give(one, name)
-    await until(lambda: one.backend.running == ["good.service"])
+        await cluster.assign(m1, name)
+    await until(lambda: m1.backend.running == ["good.service"])
     await asyncio.sleep(20)
-    assert one.backend.calls.count("load bad.service") in (4, 5)
-    one.backend.refused.clear()
-    await until(lambda: len(one.backend.running) == 3)
-    assert one.backend.calls.count("start good.service") == 1
+    assert m1.backend.calls.count("load bad.service") in (4, 5)
+    m1.backend.refused.clear()
+    await until(lambda: len(m1.backend.running) == 3)
+    assert m1.backend.calls.count("start good.service") == 1
     messages = [record.getMessage() for record in caplog.records if record.levelno >= logging.ERROR]
     assert sorted(messages) == [
         "cannot load bad.service: no ExecStart",
@@ -143,348 +143,348 @@ async def test_a_bad_unit_does_not_affect_others(world, one, caplog):
     ]
 
 
-async def test_other_units_do_not_wait_for_one_that_ends_slowly(world, one):
-    await world.run(one, "slow.service")
-    one.backend.slow_s["slow.service"] = 15
-    await world.registry.destroy("slow.service")
+async def test_slowly_stopping_unit_does_not_block_other_units(cluster, m1):
+    await cluster.run(m1, "slow.service")
+    m1.backend.slow_s["slow.service"] = 15
+    await cluster.registry.destroy("slow.service")
     await asyncio.sleep(1)
-    await world.give(one, "a.service")
-    await until(lambda: "a.service" in one.backend.running, within_s=5)
-    assert world.active("slow.service", one) == "deactivating"
-    await until(lambda: one.backend.alive == ["a.service"])
-    await until(lambda: world.active("slow.service", one) == "", within_s=3)
-    assert one.backend.calls.count("unload slow.service") == 1
+    await cluster.assign(m1, "a.service")
+    await until(lambda: "a.service" in m1.backend.running, within_s=5)
+    assert cluster.active("slow.service", m1) == "deactivating"
+    await until(lambda: m1.backend.alive == ["a.service"])
+    await until(lambda: cluster.active("slow.service", m1) == "", within_s=3)
+    assert m1.backend.calls.count("unload slow.service") == 1
 
 
-async def test_a_unit_that_failed_or_ended_is_not_started_again(world, one):
+async def test_failed_or_exited_unit_is_not_restarted(cluster, m1):
     for name in ("failed.service", "ended.service"):
-        await world.give(one, name)
-    await until(lambda: len(one.backend.running) == 2)
-    one.backend.fail("failed.service")
-    await one.backend.stop("ended.service")
-    one.backend.lines["failed.service"] = [f"line {number}" for number in range(5)]
-    await until(lambda: world.active("failed.service", one) == "failed")
+        await cluster.assign(m1, name)
+    await until(lambda: len(m1.backend.running) == 2)
+    m1.backend.fail("failed.service")
+    await m1.backend.stop("ended.service")
+    m1.backend.lines["failed.service"] = [f"line {number}" for number in range(5)]
+    await until(lambda: cluster.active("failed.service", m1) == "failed")
     await asyncio.sleep(10)
-    await one.kill()
-    one.start()
+    await m1.kill()
+    m1.start()
     await asyncio.sleep(10)
-    assert one.backend.running == []
-    assert world.store.nodes[KEYS.tail("failed.service")].value == "line 3\nline 4"
-    assert world.started_by("ended.service") == "m1"
+    assert m1.backend.running == []
+    assert cluster.store.nodes[KEYS.tail("failed.service")].value == "line 3\nline 4"
+    assert cluster.started_by("ended.service") == "m1"
 
 
-async def test_a_daemon_that_was_killed_finds_its_units_again(world, one):
-    await world.give(one, "a.service")
-    await world.give(None, "everywhere.service", unit("Global=true"))
-    await until(lambda: len(one.backend.running) == 2)
-    await one.kill()
+async def test_restarted_daemon_adopts_its_units(cluster, m1):
+    await cluster.assign(m1, "a.service")
+    await cluster.assign(None, "everywhere.service", unit("Global=true"))
+    await until(lambda: len(m1.backend.running) == 2)
+    await m1.kill()
     await asyncio.sleep(10)
-    one.backend.calls.clear()
-    one.start()
+    m1.backend.calls.clear()
+    m1.start()
     await asyncio.sleep(10)
-    assert one.backend.calls == []
-    assert world.active("a.service", one) == "active"
-    assert world.started_by("a.service") == "m1"
+    assert m1.backend.calls == []
+    assert cluster.active("a.service", m1) == "active"
+    assert cluster.started_by("a.service") == "m1"
 
 
-async def test_changes_while_a_daemon_was_down_are_made_up_for(world, one, two):
+async def test_changes_made_while_daemon_was_down_are_applied(cluster, m1, m2):
     for name in ("destroyed.service", "moved.service", "stopped.service", "kept.service"):
-        await world.give(one, name)
-    await until(lambda: len(one.backend.running) == 4)
-    await one.kill()
-    await world.registry.destroy("destroyed.service")
-    await world.move("moved.service", one, two)
-    await world.registry.set_desired_state("stopped.service", DesiredState.LOADED)
-    await asyncio.sleep(TTL)  # it is no machine any more, and its units are said to be nowhere
-    one.start()
-    await until(lambda: one.backend.running == ["kept.service"])
-    assert sorted(one.backend.files) == ["kept.service", "stopped.service"]
-    assert one.backend.calls.count("start kept.service") == 1
-    assert two.backend.running == ["moved.service"]
+        await cluster.assign(m1, name)
+    await until(lambda: len(m1.backend.running) == 4)
+    await m1.kill()
+    await cluster.registry.destroy("destroyed.service")
+    await cluster.move("moved.service", m1, m2)
+    await cluster.registry.set_desired_state("stopped.service", DesiredState.LOADED)
+    await asyncio.sleep(TTL)  # the machine's key and its unit states expire
+    m1.start()
+    await until(lambda: m1.backend.running == ["kept.service"])
+    assert sorted(m1.backend.files) == ["kept.service", "stopped.service"]
+    assert m1.backend.calls.count("start kept.service") == 1
+    assert m2.backend.running == ["moved.service"]
 
 
-async def test_a_machine_that_was_cut_off_keeps_its_units_until_it_knows_better(world, one, two):
+async def test_partitioned_machine_keeps_its_units_until_it_reconnects(cluster, m1, m2):
     for name in ("a.service", "b.service", "kept.service"):
-        await world.give(one, name)
-    await world.give(None, "everywhere.service", unit("Global=true"))
-    await until(lambda: len(one.backend.running) == 4)
-    one.link.cut = True
+        await cluster.assign(m1, name)
+    await cluster.assign(None, "everywhere.service", unit("Global=true"))
+    await until(lambda: len(m1.backend.running) == 4)
+    m1.link.cut = True
     await asyncio.sleep(TTL + 1)
-    assert world.store.keys(f"{KEYS.root}/machines") == [KEYS.machine("m2")]
+    assert cluster.store.keys(f"{KEYS.root}/machines") == [KEYS.machine("m2")]
     for name in ("a.service", "b.service"):
-        await world.move(name, one, two)
-    await until(lambda: len(two.backend.running) == 3)
-    assert len(one.backend.running) == 4
-    one.backend.calls.clear()
-    one.link.cut = False
+        await cluster.move(name, m1, m2)
+    await until(lambda: len(m2.backend.running) == 3)
+    assert len(m1.backend.running) == 4
+    m1.backend.calls.clear()
+    m1.link.cut = False
     back_s = now()
-    await until(lambda: one.backend.running == ["everywhere.service", "kept.service"])
+    await until(lambda: m1.backend.running == ["everywhere.service", "kept.service"])
     assert now() - back_s < 3
-    assert one.backend.calls == ["unload a.service", "unload b.service", "reload"]
-    await until(lambda: world.started_by("kept.service") == "m1")
-    assert world.started_by("a.service") == "m2"
-    assert world.active("a.service", two) == "active"
-    assert world.active("a.service", one) == ""
+    assert m1.backend.calls == ["unload a.service", "unload b.service", "reload"]
+    await until(lambda: cluster.started_by("kept.service") == "m1")
+    assert cluster.started_by("a.service") == "m2"
+    assert cluster.active("a.service", m2) == "active"
+    assert cluster.active("a.service", m1) == ""
 
 
-async def test_a_store_that_is_unreachable_changes_nothing(world, one, two):
-    await world.give(one, "a.service")
-    await world.give(two, "b.service")
-    await until(lambda: one.backend.running and two.backend.running)
-    one.backend.calls.clear()
-    for host in (one, two):
+async def test_store_outage_does_not_affect_running_units(cluster, m1, m2):
+    await cluster.assign(m1, "a.service")
+    await cluster.assign(m2, "b.service")
+    await until(lambda: m1.backend.running and m2.backend.running)
+    m1.backend.calls.clear()
+    for host in (m1, m2):
         host.link.cut = True
     await asyncio.sleep(3 * TTL)
-    for host in (one, two):
+    for host in (m1, m2):
         host.link.cut = False
-    await until(lambda: world.active("a.service", one) and world.active("b.service", two))
-    await until(lambda: world.started_by("a.service"))
-    assert one.backend.calls == []
+    await until(lambda: cluster.active("a.service", m1) and cluster.active("b.service", m2))
+    await until(lambda: cluster.started_by("a.service"))
+    assert m1.backend.calls == []
 
 
-async def test_of_global_units_in_conflict_the_first_one_runs(world, one, two):
-    await world.give(None, "b.service", unit("Global=true\nConflicts=a*"))
-    await until(lambda: one.backend.running == two.backend.running == ["b.service"])
-    await world.give(None, "a.service", unit("Global=true"))
-    await until(lambda: one.backend.running == two.backend.running == ["a.service"])
-    await world.registry.destroy("a.service")
-    await until(lambda: one.backend.running == two.backend.running == ["b.service"])
+async def test_first_of_conflicting_global_units_runs(cluster, m1, m2):
+    await cluster.assign(None, "b.service", unit("Global=true\nConflicts=a*"))
+    await until(lambda: m1.backend.running == m2.backend.running == ["b.service"])
+    await cluster.assign(None, "a.service", unit("Global=true"))
+    await until(lambda: m1.backend.running == m2.backend.running == ["a.service"])
+    await cluster.registry.destroy("a.service")
+    await until(lambda: m1.backend.running == m2.backend.running == ["b.service"])
 
 
 @pytest.mark.ci
-async def test_a_machine_that_leaves_takes_its_units_and_keys_along(world, one, two):
-    await world.give(one, "a.service")
-    await world.give(two, "b.service")
-    await world.give(one, "stuck.service")
-    await until(lambda: len(one.backend.running) == 2 and two.backend.running)
-    await until(lambda: world.started_by("stuck.service") and world.started_by("b.service"))
-    one.backend.slow_s["stuck.service"] = 1000
-    began_s = now()
-    await one.stop()
-    assert now() - began_s < LEAVE_TIMEOUT_S + 5, "systemd kills it after 90 s"
-    assert one.backend.alive == ["stuck.service"]
-    assert world.keys_about(one) >= {KEYS.machine("m1"), KEYS.state("stuck.service", "m1")}
-    assert KEYS.state("a.service", "m1") not in world.store.nodes
-    assert world.started_by("b.service") == "m2"
+async def test_shutdown_stops_units_and_gives_up_on_stuck_unit(cluster, m1, m2):
+    await cluster.assign(m1, "a.service")
+    await cluster.assign(m2, "b.service")
+    await cluster.assign(m1, "stuck.service")
+    await until(lambda: len(m1.backend.running) == 2 and m2.backend.running)
+    await until(lambda: cluster.started_by("stuck.service") and cluster.started_by("b.service"))
+    m1.backend.slow_s["stuck.service"] = 1000
+    started_s = now()
+    await m1.stop()
+    assert now() - started_s < LEAVE_TIMEOUT_S + 5, "systemd kills it after 90 s"
+    assert m1.backend.alive == ["stuck.service"]
+    assert cluster.keys_about(m1) >= {KEYS.machine("m1"), KEYS.state("stuck.service", "m1")}
+    assert KEYS.state("a.service", "m1") not in cluster.store.nodes
+    assert cluster.started_by("b.service") == "m2"
     await asyncio.sleep(TTL * HEARTBEAT_TTLS)
     targets = {KEYS.job(name, "target") for name in ("a.service", "stuck.service")}
-    assert world.keys_about(one) == targets, "the rest has gone with its TTL"
+    assert cluster.keys_about(m1) == targets, "the other keys have expired"
 
 
-async def test_a_machine_that_leaves_has_its_units_until_they_have_ended(world, one):
-    await world.give(one, "quick.service")
-    await world.give(one, "slow.service")
-    await until(lambda: len(one.backend.running) == 2)
-    one.backend.slow_s["slow.service"] = 2 * TTL
-    leaving = asyncio.create_task(one.stop())
-    await until(lambda: one.backend.alive == ["slow.service"])
+async def test_leaving_machine_stays_registered_until_its_units_stop(cluster, m1):
+    await cluster.assign(m1, "quick.service")
+    await cluster.assign(m1, "slow.service")
+    await until(lambda: len(m1.backend.running) == 2)
+    m1.backend.slow_s["slow.service"] = 2 * TTL
+    leaving = asyncio.create_task(m1.stop())
+    await until(lambda: m1.backend.alive == ["slow.service"])
     await asyncio.sleep(2 * TTL - 5)
-    assert world.keys_about(one) >= {KEYS.machine("m1"), KEYS.state("slow.service", "m1")}
-    assert records.decode_machine(world.store.nodes[KEYS.machine("m1")].value).is_leaving
-    assert KEYS.state("quick.service", "m1") not in world.store.nodes
+    assert cluster.keys_about(m1) >= {KEYS.machine("m1"), KEYS.state("slow.service", "m1")}
+    assert records.decode_machine(cluster.store.nodes[KEYS.machine("m1")].value).is_leaving
+    assert KEYS.state("quick.service", "m1") not in cluster.store.nodes
     await leaving
-    assert not one.backend.alive
-    assert KEYS.machine("m1") not in world.store.nodes
+    assert not m1.backend.alive
+    assert KEYS.machine("m1") not in cluster.store.nodes
 
 
-async def test_a_machine_that_leaves_is_heard_until_its_units_have_ended(world, one):
-    """Even if the store does not answer at first: else they would be started elsewhere."""
-    await world.run(one, "slow.service")
-    one.backend.slow_s["slow.service"] = 2 * TTL
-    calls = len(world.store.calls)
-    world.store.faults = dict.fromkeys(range(calls, calls + 4), Fault.LOST)
-    leaving = asyncio.create_task(one.stop())
-    await until(lambda: not one.backend.running)
-    while one.backend.alive:
-        world.store.expire()
-        assert KEYS.machine("m1") in world.store.nodes
+async def test_leaving_machine_keeps_heartbeating_despite_store_errors(cluster, m1):
+    """Otherwise its units would start elsewhere while they are still stopping."""
+    await cluster.run(m1, "slow.service")
+    m1.backend.slow_s["slow.service"] = 2 * TTL
+    calls = len(cluster.store.calls)
+    cluster.store.faults = dict.fromkeys(range(calls, calls + 4), Fault.LOST)
+    leaving = asyncio.create_task(m1.stop())
+    await until(lambda: not m1.backend.running)
+    while m1.backend.alive:
+        cluster.store.expire()
+        assert KEYS.machine("m1") in cluster.store.nodes
         await asyncio.sleep(1)
     await leaving
-    assert KEYS.machine("m1") not in world.store.nodes
+    assert KEYS.machine("m1") not in cluster.store.nodes
 
 
-async def test_a_unit_begins_only_when_it_has_ended_elsewhere(world, one, two):
-    await world.run(one, "a.service")
-    one.backend.slow_s["a.service"] = 20
-    await world.move("a.service", one, two)
-    await until(lambda: "load a.service" in two.backend.calls)
-    while one.backend.alive:
-        assert not two.backend.alive
+async def test_moved_unit_starts_only_after_it_stops_on_old_machine(cluster, m1, m2):
+    await cluster.run(m1, "a.service")
+    m1.backend.slow_s["a.service"] = 20
+    await cluster.move("a.service", m1, m2)
+    await until(lambda: "load a.service" in m2.backend.calls)
+    while m1.backend.alive:
+        assert not m2.backend.alive
         await asyncio.sleep(0.1)
-    await until(lambda: two.backend.running == ["a.service"], within_s=3)
-    two.backend.slow_s["a.service"] = 20
-    await world.registry.destroy("a.service")
-    await world.give(one, "a.service")
-    while two.backend.alive:
-        assert not one.backend.alive, "a new unit of the same name waits, too"
+    await until(lambda: m2.backend.running == ["a.service"], within_s=3)
+    m2.backend.slow_s["a.service"] = 20
+    await cluster.registry.destroy("a.service")
+    await cluster.assign(m1, "a.service")
+    while m2.backend.alive:
+        assert not m1.backend.alive, "a new unit of the same name waits, too"
         await asyncio.sleep(0.1)
-    await until(lambda: one.backend.running == ["a.service"], within_s=3)
+    await until(lambda: m1.backend.running == ["a.service"], within_s=3)
 
 
-async def test_a_unit_whose_machine_is_lost_waits_no_longer_than_its_key_lives(world, one, two):
-    await world.run(one, "a.service")
-    await one.kill()
-    await world.move("a.service", one, two)
-    await until(lambda: two.backend.running == ["a.service"], within_s=TTL + 3)
+async def test_unit_of_lost_machine_starts_elsewhere_within_ttl(cluster, m1, m2):
+    await cluster.run(m1, "a.service")
+    await m1.kill()
+    await cluster.move("a.service", m1, m2)
+    await until(lambda: m2.backend.running == ["a.service"], within_s=TTL + 3)
 
 
-async def test_a_unit_begins_only_when_its_rival_has_ended_here(world, one):
-    await world.run(one, "old.service")
-    one.backend.slow_s["old.service"] = 10
-    await world.registry.unschedule("old.service", "m1")
-    await world.give(one, "new.service", unit("Conflicts=old*"))
-    await until(lambda: one.backend.alive == ["new.service"])
-    assert one.backend.calls[-1] == "start new.service"
+async def test_unit_starts_only_after_conflicting_unit_stops(cluster, m1):
+    await cluster.run(m1, "old.service")
+    m1.backend.slow_s["old.service"] = 10
+    await cluster.registry.unschedule("old.service", "m1")
+    await cluster.assign(m1, "new.service", unit("Conflicts=old*"))
+    await until(lambda: m1.backend.alive == ["new.service"])
+    assert m1.backend.calls[-1] == "start new.service"
     assert now() > 1010
 
 
-async def test_a_machine_still_has_a_unit_that_was_ending_when_fleetd_was_killed(world, one, two):
-    await world.run(one, "a.service")
-    one.backend.slow_s["a.service"] = 20
-    await world.move("a.service", one, two)
-    await until(lambda: not one.backend.running)
-    await one.kill()
-    one.start()
-    while one.backend.alive:
-        assert not two.backend.alive
+async def test_moved_unit_waits_for_old_instance_across_fleetd_restart(cluster, m1, m2):
+    await cluster.run(m1, "a.service")
+    m1.backend.slow_s["a.service"] = 20
+    await cluster.move("a.service", m1, m2)
+    await until(lambda: not m1.backend.running)
+    await m1.kill()
+    m1.start()
+    while m1.backend.alive:
+        assert not m2.backend.alive
         await asyncio.sleep(0.1)
-    await until(lambda: two.backend.running == ["a.service"], within_s=3)
+    await until(lambda: m2.backend.running == ["a.service"], within_s=3)
 
 
-async def test_a_machine_that_leaves_does_not_wait_for_a_store_that_is_unreachable(world, one):
-    await world.run(one, "a.service")
-    one.link.cut = True
-    began_s = now()
-    await one.stop()
-    assert now() - began_s < 5
-    assert not one.backend.files
+async def test_shutdown_does_not_wait_for_unreachable_store(cluster, m1):
+    await cluster.run(m1, "a.service")
+    m1.link.cut = True
+    started_s = now()
+    await m1.stop()
+    assert now() - started_s < 5
+    assert not m1.backend.files
 
 
-async def test_after_a_reboot_all_is_started_again(world, one):
-    await world.give(one, "a.service")
-    await until(lambda: world.started_by("a.service"))
-    await one.kill()
-    one.backend.reboot()
-    one.start()
-    await until(lambda: one.backend.running == ["a.service"])
+async def test_units_are_restarted_after_reboot(cluster, m1):
+    await cluster.assign(m1, "a.service")
+    await until(lambda: cluster.started_by("a.service"))
+    await m1.kill()
+    m1.backend.reboot()
+    m1.start()
+    await until(lambda: m1.backend.running == ["a.service"])
 
 
-async def test_a_unit_that_was_ending_before_a_reboot_does_not_end_after_it(world, one):
-    await world.run(one, "a.service")
-    one.backend.slow_s["a.service"] = 10
-    await one.backend.stop("a.service")
-    await one.kill()
-    one.backend.reboot()
-    one.start()
-    await until(lambda: one.backend.running == ["a.service"], within_s=5)
+async def test_stop_pending_before_reboot_does_not_affect_restarted_unit(cluster, m1):
+    await cluster.run(m1, "a.service")
+    m1.backend.slow_s["a.service"] = 10
+    await m1.backend.stop("a.service")
+    await m1.kill()
+    m1.backend.reboot()
+    m1.start()
+    await until(lambda: m1.backend.running == ["a.service"], within_s=5)
     await asyncio.sleep(10)
-    assert one.backend.running == ["a.service"]
+    assert m1.backend.running == ["a.service"]
 
 
-async def test_a_unit_that_had_ended_is_started_again_only_after_a_reboot(world, one):
-    await world.give(one, "once.service")
-    await until(lambda: world.started_by("once.service"))
-    one.backend.lose("once.service")
-    await one.kill()
-    one.start()
+async def test_exited_unit_is_restarted_only_after_reboot(cluster, m1):
+    await cluster.assign(m1, "once.service")
+    await until(lambda: cluster.started_by("once.service"))
+    m1.backend.lose("once.service")
+    await m1.kill()
+    m1.start()
     await asyncio.sleep(10)
-    assert not one.backend.running, "it had run to its end"
-    await one.kill()
-    one.backend.changed_s["once.service"] = -1  # before the machine has booted
-    one.start()
-    await until(lambda: one.backend.running == ["once.service"])
+    assert not m1.backend.running, "the unit had already completed"
+    await m1.kill()
+    m1.backend.changed_s["once.service"] = -1  # before the machine has booted
+    m1.start()
+    await until(lambda: m1.backend.running == ["once.service"])
 
 
 @pytest.mark.ci
-async def test_a_bound_unit_runs_again_after_the_other_one(world, one):
-    """After a restart, with new content, and if that has failed; not if it had ended itself."""
+async def test_bound_unit_restarts_with_its_dependency(cluster, m1):
+    """After the dependency restarts, is replaced or fails, but not after the bound unit exits."""
     bound = "[Unit]\nBindsTo=web@%i.service else.where\n[Service]\nType={}\nExecStart=/bin/true\n"
-    await world.give(one, "web@1.service")
-    await world.give(one, "side@1.service", parse(bound.format("simple")))
-    await world.give(one, "once@1.service", parse(bound.format("oneshot")))
-    await until(lambda: len(one.backend.running) == 3)
-    await one.backend.stop("once@1.service")
+    await cluster.assign(m1, "web@1.service")
+    await cluster.assign(m1, "side@1.service", parse(bound.format("simple")))
+    await cluster.assign(m1, "once@1.service", parse(bound.format("oneshot")))
+    await until(lambda: len(m1.backend.running) == 3)
+    await m1.backend.stop("once@1.service")
     await asyncio.sleep(2)
-    one.backend.slow_s = {"web@1.service": 2, "side@1.service": 3}
+    m1.backend.slow_s = {"web@1.service": 2, "side@1.service": 3}
     both = ["side@1.service", "web@1.service"]
-    await world.registry.set_desired_state("web@1.service", DesiredState.LOADED)
-    await until(lambda: not one.backend.alive)
+    await cluster.registry.set_desired_state("web@1.service", DesiredState.LOADED)
+    await until(lambda: not m1.backend.alive)
     await asyncio.sleep(20)
-    assert not one.backend.alive, "one that is to be stopped is not started for others"
-    await world.registry.set_desired_state("web@1.service", DesiredState.LAUNCHED)
-    await until(lambda: one.backend.running == both)
-    await world.registry.submit("web@1.service", unit("Avoid=x*"), DesiredState.LAUNCHED)
-    await until(lambda: not one.backend.running)
-    await until(lambda: one.backend.running == both)
-    one.backend.slow_s = {}
+    assert not m1.backend.alive, "a stopped dependency is not started for a bound unit"
+    await cluster.registry.set_desired_state("web@1.service", DesiredState.LAUNCHED)
+    await until(lambda: m1.backend.running == both)
+    await cluster.registry.submit("web@1.service", unit("Avoid=x*"), DesiredState.LAUNCHED)
+    await until(lambda: not m1.backend.running)
+    await until(lambda: m1.backend.running == both)
+    m1.backend.slow_s = {}
     await asyncio.sleep(20)
-    one.backend.crash("web@1.service")
-    assert one.backend.running == ["web@1.service"]
-    await until(lambda: one.backend.running == both, within_s=5)
+    m1.backend.crash("web@1.service")
+    assert m1.backend.running == ["web@1.service"]
+    await until(lambda: m1.backend.running == both, within_s=5)
     await asyncio.sleep(20)
-    await one.backend.stop("side@1.service")
+    await m1.backend.stop("side@1.service")
     await asyncio.sleep(20)
-    assert one.backend.running == ["web@1.service"], "it has ended by itself"
-    one.backend.fail("web@1.service")
+    assert m1.backend.running == ["web@1.service"], "the bound unit exited by itself"
+    m1.backend.fail("web@1.service")
     await asyncio.sleep(20)
-    await world.registry.set_desired_state("web@1.service", DesiredState.LOADED)
-    await until(lambda: world.active("web@1.service", one) == "inactive")
-    await world.registry.set_desired_state("web@1.service", DesiredState.LAUNCHED)
-    await until(lambda: one.backend.running == both)
+    await cluster.registry.set_desired_state("web@1.service", DesiredState.LOADED)
+    await until(lambda: cluster.active("web@1.service", m1) == "inactive")
+    await cluster.registry.set_desired_state("web@1.service", DesiredState.LAUNCHED)
+    await until(lambda: m1.backend.running == both)
 
 
-async def test_units_that_cannot_be_looked_at_are_still_here(world, one):
-    await world.give(one, "a.service")
-    await until(lambda: world.active("a.service", one) == "active")
-    one.backend.refused["states"] = "systemd does not answer"
+async def test_last_unit_state_is_kept_while_backend_fails(cluster, m1):
+    await cluster.assign(m1, "a.service")
+    await until(lambda: cluster.active("a.service", m1) == "active")
+    m1.backend.refused["states"] = "systemd does not answer"
     await asyncio.sleep(3 * TTL)
-    world.store.expire()
-    assert world.active("a.service", one) == "active"
+    cluster.store.expire()
+    assert cluster.active("a.service", m1) == "active"
 
 
-async def test_a_service_of_the_machine_is_restarted_and_so_are_units(world, one):
+async def test_bound_unit_restarts_with_host_service(cluster, m1):
     bound = parse("[Unit]\nBindsTo=docker.service\n[Service]\nExecStart=/bin/sleep 1000\n")
-    one.backend.run_states["docker.service"] = RUNNING
-    await world.give(one, "a.service", bound)
+    m1.backend.run_states["docker.service"] = RUNNING
+    await cluster.assign(m1, "a.service", bound)
     both = ["a.service", "docker.service"]
-    await until(lambda: one.backend.running == both)
+    await until(lambda: m1.backend.running == both)
     await asyncio.sleep(5)
-    one.backend.crash("docker.service")
-    assert one.backend.running == ["docker.service"]
-    await until(lambda: one.backend.running == both, within_s=6)
+    m1.backend.crash("docker.service")
+    assert m1.backend.running == ["docker.service"]
+    await until(lambda: m1.backend.running == both, within_s=6)
     await asyncio.sleep(5)
-    one.backend.lose("docker.service")
+    m1.backend.lose("docker.service")
     await asyncio.sleep(20)
-    assert not one.backend.running, "nobody starts what is the machine's own"
-    one.backend.crash("docker.service")
-    await until(lambda: one.backend.running == both, within_s=6)
-    assert one.backend.calls.count("start a.service") == 3
+    assert not m1.backend.running, "fleetd does not start the host's own services"
+    m1.backend.crash("docker.service")
+    await until(lambda: m1.backend.running == both, within_s=6)
+    assert m1.backend.calls.count("start a.service") == 3
 
 
 @pytest.mark.ci
-async def test_a_bound_unit_runs_again_if_the_other_one_comes_back_while_it_ends(world, one):
+async def test_bound_unit_restarts_if_dependency_is_rescheduled_while_stopping(cluster, m1):
     both = ["side.service", "web.service"]
-    await world.give(one, "web.service")
-    await world.give(one, "side.service", BOUND)
-    await until(lambda: one.backend.running == both)
-    for slow_s in (5.0, 5.3, 5.6, 5.9):  # whatever is looked at when it has ended
-        one.backend.slow_s["web.service"] = slow_s
+    await cluster.assign(m1, "web.service")
+    await cluster.assign(m1, "side.service", BOUND)
+    await until(lambda: m1.backend.running == both)
+    for slow_s in (5.0, 5.3, 5.6, 5.9):  # vary the exit time relative to the state polls
+        m1.backend.slow_s["web.service"] = slow_s
         for name in both:
-            await world.registry.unschedule(name, one.name)
-        await until(lambda: one.backend.alive == ["web.service"])
+            await cluster.registry.unschedule(name, m1.name)
+        await until(lambda: m1.backend.alive == ["web.service"])
         for name in both:
-            await world.registry.schedule(name, one.name)
+            await cluster.registry.schedule(name, m1.name)
         await asyncio.sleep(slow_s + 8)
-        assert one.backend.running == both
+        assert m1.backend.running == both
 
 
-async def test_a_crash_while_the_states_are_asked_for_is_noticed(world, one):
-    """The states say that the bound unit is active, but it has ended when they are read."""
-    await world.give(one, "web.service")
-    await world.give(one, "side.service", BOUND)
-    await until(lambda: len(one.backend.running) == 2)
+async def test_dependency_crash_during_state_query_is_detected(cluster, m1):
+    """The query reports the bound unit as active, but it has stopped before the query returns."""
+    await cluster.assign(m1, "web.service")
+    await cluster.assign(m1, "side.service", BOUND)
+    await until(lambda: len(m1.backend.running) == 2)
     await asyncio.sleep(5)
-    states = one.backend.states
+    states = m1.backend.states
     crashed = False
 
     async def slow(names):
@@ -493,29 +493,29 @@ async def test_a_crash_while_the_states_are_asked_for_is_noticed(world, one):
         if not crashed and "side.service" in found:
             crashed = True
             await asyncio.sleep(0.1)
-            one.backend.crash("web.service")
+            m1.backend.crash("web.service")
             await asyncio.sleep(0.1)
         return found
 
-    one.backend.states = slow
-    await until(lambda: crashed and len(one.backend.running) == 2, within_s=6)
+    m1.backend.states = slow
+    await until(lambda: crashed and len(m1.backend.running) == 2, within_s=6)
 
 
-async def test_a_crash_while_fleetd_was_down_is_made_up_for(world, one):
-    await world.give(one, "web.service")
-    await world.give(one, "side.service", BOUND)
-    await world.give(one, "ended.service", BOUND)
-    await until(lambda: len(one.backend.running) == 3)
-    one.backend.lose("ended.service")
+async def test_dependency_crash_while_fleetd_was_down_restarts_bound_unit(cluster, m1):
+    await cluster.assign(m1, "web.service")
+    await cluster.assign(m1, "side.service", BOUND)
+    await cluster.assign(m1, "ended.service", BOUND)
+    await until(lambda: len(m1.backend.running) == 3)
+    m1.backend.lose("ended.service")
     await asyncio.sleep(100)
-    await one.kill()
-    one.backend.crash("web.service")
+    await m1.kill()
+    m1.backend.crash("web.service")
     await asyncio.sleep(5)
-    assert one.backend.running == ["web.service"]
-    one.start()
-    await until(lambda: one.backend.running == ["side.service", "web.service"])
+    assert m1.backend.running == ["web.service"]
+    m1.start()
+    await until(lambda: m1.backend.running == ["side.service", "web.service"])
     await asyncio.sleep(20)
-    assert one.backend.running == ["side.service", "web.service"]
+    assert m1.backend.running == ["side.service", "web.service"]
 
 
 pytestmark = pytest.mark.asyncio(loop_factories=["virtual"])
@@ -526,27 +526,27 @@ def fleet(registry, *units, replaces=""):
     return Fleet(read_fleet("\n".join(units)).units, registry=registry, replaces=replaces)
 
 
-async def test_only_the_registry_that_gave_the_units_takes_them_away(tmp_path):
+async def test_only_trusted_registry_can_remove_units(tmp_path):
     path = f"{tmp_path}/units/.registry"
-    there = ("a.service", "b.service")
-    assert not TrustedRegistry(path).orphans(fleet(""), there), "no registry has an id yet"
-    assert not TrustedRegistry(path).orphans(fleet("one", A), there)
+    loaded = ("a.service", "b.service")
+    assert not TrustedRegistry(path).orphans(fleet(""), loaded), "no registry has an id yet"
+    assert not TrustedRegistry(path).orphans(fleet("one", A), loaded)
     for other in ("", "two"):
-        assert TrustedRegistry(path).orphans(fleet(other, A, "b.service"), there) == {"b.service"}
-    assert not TrustedRegistry(path).orphans(fleet("one"), there), "the old one is back"
-    assert not TrustedRegistry(path).orphans(fleet("two", A, "b.service on m2"), there), (
-        "it knows them all"
+        assert TrustedRegistry(path).orphans(fleet(other, A, "b.service"), loaded) == {"b.service"}
+    assert not TrustedRegistry(path).orphans(fleet("one"), loaded), "the old one is back"
+    assert not TrustedRegistry(path).orphans(fleet("two", A, "b.service on m2"), loaded), (
+        "the new registry has all the units"
     )
-    assert not TrustedRegistry(path).orphans(fleet("two", A), there)
-    assert not TrustedRegistry(path).orphans(fleet("three", replaces="two"), there), "people say so"
-    assert not TrustedRegistry(path).orphans(fleet("three"), there)
+    assert not TrustedRegistry(path).orphans(fleet("two", A), loaded)
+    assert not TrustedRegistry(path).orphans(fleet("three", replaces="two"), loaded), "by override"
+    assert not TrustedRegistry(path).orphans(fleet("three"), loaded)
     TrustedRegistry(path).forget()
-    assert not TrustedRegistry(path).orphans(fleet("four"), there), (
-        "a machine that had no units any more"
+    assert not TrustedRegistry(path).orphans(fleet("four"), loaded), (
+        "a machine without units trusts any registry"
     )
 
 
-async def test_an_id_counts_until_the_registry_is_emptied_or_set_back():
+async def test_registry_id_is_cleared_when_registry_is_emptied_or_restored():
     def node(key, value, index):
         return KeyNode(key, value, value is None, index, index)
 
@@ -576,7 +576,7 @@ async def hosts(store):
 
 
 @pytest.mark.ci
-async def test_units_run_on_when_the_registry_is_empty_until_people_say_otherwise(
+async def test_units_keep_running_after_registry_is_emptied_until_operator_confirms(
     store, hosts, caplog
 ):
     registry = Registry(store, KEYS)
@@ -597,7 +597,7 @@ async def test_units_run_on_when_the_registry_is_empty_until_people_say_otherwis
         record.getMessage() for record in caplog.records if "keep running" in record.getMessage()
     }
     assert len(messages) == 2
-    # Submitted again, they run where they are.
+    # Resubmitted units keep running on the same machines.
     for name in names[:2]:
         await registry.submit(name, unit(), DesiredState.LAUNCHED)
     await asyncio.sleep(60)
@@ -607,7 +607,7 @@ async def test_units_run_on_when_the_registry_is_empty_until_people_say_otherwis
     await until(lambda: sorted(sum((host.backend.running for host in hosts), [])) == names[:2])
 
 
-async def test_a_unit_whose_content_is_lost_runs_on(store, hosts):
+async def test_unit_keeps_running_if_its_content_key_is_deleted(store, hosts):
     registry = Registry(store, KEYS)
     await registry.submit("a.service", unit(), DesiredState.LAUNCHED)
     await until(lambda: hosts[0].backend.running)

@@ -24,8 +24,8 @@ pytestmark = pytest.mark.asyncio(loop_factories=["virtual"])
 LEASE_S = 10
 
 
-class Site:
-    """A store, machines that are there, and some engines."""
+class Cluster:
+    """A store, registered machines, and some engines."""
 
     def __init__(self, store):
         self.store = store
@@ -58,28 +58,28 @@ class Site:
         return engine
 
     async def kill(self, name):
-        """End an engine without any farewell."""
+        """Kill an engine without releasing its lease."""
         self.links[name].cut = True
         self.tasks[name].cancel()
         await asyncio.wait((self.tasks.pop(name),))
 
     async def place_two_units(self, machines):
         await self.submit("1.service", "2.service")
-        await self.placed(("1.service", "2.service"), machines)
+        await self.wait_for_placement(("1.service", "2.service"), machines)
 
     def leaders(self):
         return [name for name, engine in self.engines.items() if engine.is_leader]
 
     def targets(self):
-        """Which unit has which machine."""
+        """The target machine of each unit."""
         found = {}
         for key in self.store.keys(f"{KEYS.root}/job"):
             if key.endswith("/target"):
                 found[key.split("/")[-2]] = self.store.nodes[key].value
         return found
 
-    async def placed(self, units, machines):
-        """Wait until these units are on these machines, and no others; when that was so."""
+    async def wait_for_placement(self, units, machines):
+        """Wait until exactly these units are scheduled on these machines; return the time."""
         async with asyncio.timeout(300):
             while set(self.targets()) != set(units) or set(self.targets().values()) - set(machines):
                 await self.store.wait_for_news()
@@ -87,164 +87,169 @@ class Site:
 
 
 @pytest_asyncio.fixture
-async def site(store):
-    site = Site(store)
-    yield site
-    for name in list(site.tasks):
-        await site.kill(name)
+async def cluster(store):
+    cluster = Cluster(store)
+    yield cluster
+    for name in list(cluster.tasks):
+        await cluster.kill(name)
 
 
-async def test_units_are_spread_and_nothing_is_written_afterwards(site):
-    site.add_machines("a", "b")
-    engine = site.start("a")
-    await site.submit("1.service", "2.service", "3.service", "4.service")
-    await site.placed(("1.service", "2.service", "3.service", "4.service"), "ab")
-    assert sorted(site.targets().values()) == ["a", "a", "b", "b"]
-    assert site.store.nodes[KEYS.engine_version].value == "1"
+async def test_units_are_spread_and_nothing_is_written_afterwards(cluster):
+    cluster.add_machines("a", "b")
+    engine = cluster.start("a")
+    await cluster.submit("1.service", "2.service", "3.service", "4.service")
+    await cluster.wait_for_placement(("1.service", "2.service", "3.service", "4.service"), "ab")
+    assert sorted(cluster.targets().values()) == ["a", "a", "b", "b"]
+    assert cluster.store.nodes[KEYS.engine_version].value == "1"
     await asyncio.sleep(1)
-    before, passes = len(site.store.calls), engine.metrics.passes
+    before, passes = len(cluster.store.calls), engine.metrics.passes
     await asyncio.sleep(60)
     assert engine.metrics.passes - passes >= 25
-    calls = set(site.store.calls[before:])
+    calls = set(cluster.store.calls[before:])
     assert calls == {f"refresh {KEYS.lease}", f"get {KEYS.engine_version}"}
     assert engine.metrics.done == {"schedule": 4}
 
 
-async def test_a_new_unit_does_not_wait_for_the_next_interval(site):
-    site.add_machines("a")
-    site.start("a")
+async def test_a_new_unit_does_not_wait_for_the_next_interval(cluster):
+    cluster.add_machines("a")
+    cluster.start("a")
     for number in range(5):
         await asyncio.sleep(3.3)
-        began_s = now()
-        await site.submit(f"{number}.service")
-        assert await site.placed([f"{n}.service" for n in range(number + 1)], "a") < began_s + 1
+        started_s = now()
+        await cluster.submit(f"{number}.service")
+        assert (
+            await cluster.wait_for_placement([f"{n}.service" for n in range(number + 1)], "a")
+            < started_s + 1
+        )
 
 
-async def test_another_engine_takes_over(site):
-    """At once after an orderly stop, within the lease after a crash, a cut, or a lost lease."""
-    site.add_machines("a")
+async def test_another_engine_takes_over(cluster):
+    """Immediately after a clean stop, and within the lease TTL after a crash or a partition."""
+    cluster.add_machines("a")
     for name in "abcd":
-        site.start(name)
+        cluster.start(name)
         await asyncio.sleep(1)
     for count, end in enumerate(("stop", "kill", "cut"), 1):
-        (leader,) = site.leaders()
-        began_s = now()
+        (leader,) = cluster.leaders()
+        started_s = now()
         if end == "stop":
-            site.tasks[leader].cancel()
-            await asyncio.wait((site.tasks.pop(leader),))
+            cluster.tasks[leader].cancel()
+            await asyncio.wait((cluster.tasks.pop(leader),))
         elif end == "kill":
-            await site.kill(leader)
+            await cluster.kill(leader)
         else:
-            site.links[leader].cut = True
-        await site.submit(f"{count}.service")
-        placed_s = await site.placed([f"{n}.service" for n in range(1, count + 1)], "a")
-        assert placed_s - began_s < (2 if end == "stop" else LEASE_S + 2)
-        assert len(site.leaders()) == 1
-        assert leader not in site.leaders()
-    site.links[leader].cut = False
+            cluster.links[leader].cut = True
+        await cluster.submit(f"{count}.service")
+        placed_s = await cluster.wait_for_placement(
+            [f"{n}.service" for n in range(1, count + 1)], "a"
+        )
+        assert placed_s - started_s < (2 if end == "stop" else LEASE_S + 2)
+        assert len(cluster.leaders()) == 1
+        assert leader not in cluster.leaders()
+    cluster.links[leader].cut = False
     await asyncio.sleep(30)
-    assert len(site.leaders()) == 1
+    assert len(cluster.leaders()) == 1
 
 
-async def test_an_engine_that_leads_already_is_respected_unless_it_is_older(site):
-    site.add_machines("a")
-    await site.submit("1.service")
+async def test_existing_leader_is_replaced_only_if_its_version_is_older(cluster):
+    cluster.add_machines("a")
+    await cluster.submit("1.service")
     theirs = '{"MachineID":"x","Version":%d}'
     for version, leads in ((2, False), (1, False), (0, True)):
-        site.store.put("set", KEYS.lease, theirs % version, LEASE_S * 3)
-        site.start(f"beside {version}")
+        cluster.store.put("set", KEYS.lease, theirs % version, LEASE_S * 3)
+        cluster.start(f"beside {version}")
         await asyncio.sleep(LEASE_S)
-        assert not site.leaders(), "an older one has its time, too"
+        assert not cluster.leaders(), "even an older leader's lease is waited out"
         await asyncio.sleep(LEASE_S * 2 + 2 if leads else 1)
-        assert bool(site.leaders()) == leads
-        assert bool(site.targets()) == leads
+        assert bool(cluster.leaders()) == leads
+        assert bool(cluster.targets()) == leads
 
 
-async def test_in_a_fleet_of_newer_engines_this_one_is_idle(site):
-    site.store.put("set", KEYS.engine_version, "2", None)
-    engine = site.start("a")
+async def test_engine_stays_idle_if_cluster_version_is_newer(cluster):
+    cluster.store.put("set", KEYS.engine_version, "2", None)
+    engine = cluster.start("a")
     await asyncio.sleep(60)
     assert not engine.is_leader
-    assert KEYS.lease not in site.store.nodes
+    assert KEYS.lease not in cluster.store.nodes
 
 
-async def test_a_store_that_is_unreachable_changes_nothing(site):
-    site.add_machines("a", "b", ttl=30)
-    engines = [site.start("a"), site.start("b")]
-    await site.place_two_units("ab")
-    before = site.targets()
-    site.store.down = True
+async def test_store_outage_does_not_move_units(cluster):
+    cluster.add_machines("a", "b", ttl=30)
+    engines = [cluster.start("a"), cluster.start("b")]
+    await cluster.place_two_units("ab")
+    before = cluster.targets()
+    cluster.store.down = True
     await asyncio.sleep(120)
     assert not any(engine.is_leader for engine in engines)
-    site.store.down = False
+    cluster.store.down = False
     await asyncio.sleep(7)
-    site.add_machines("a")
+    cluster.add_machines("a")
     await asyncio.sleep(3)
-    site.add_machines("b")
+    cluster.add_machines("b")
     await asyncio.sleep(30)
-    assert len(site.leaders()) == 1
-    assert site.targets() == before
-    await site.submit("3.service")
-    await site.placed(("1.service", "2.service", "3.service"), "ab")
+    assert len(cluster.leaders()) == 1
+    assert cluster.targets() == before
+    await cluster.submit("3.service")
+    await cluster.wait_for_placement(("1.service", "2.service", "3.service"), "ab")
 
 
-async def test_an_engine_that_was_not_heard_itself_waits_for_the_others(site):
-    """An outage that ended before the store was asked looks like a lost machine."""
-    site.add_machines("a")
-    site.add_machines("b", ttl=30)
+async def test_engine_delays_rescheduling_after_its_own_outage(cluster):
+    """An outage that ended before the next request to the store looks like a lost machine."""
+    cluster.add_machines("a")
+    cluster.add_machines("b", ttl=30)
     reachable_since_s = now()
-    site.start("x", LostMachines(ttl_s=30), lambda: now() - reachable_since_s)
-    await site.place_two_units("ab")
+    cluster.start("x", LostMachines(ttl_s=30), lambda: now() - reachable_since_s)
+    await cluster.place_two_units("ab")
     reachable_since_s = now() + 28
     await asyncio.sleep(42)
-    assert set(site.targets().values()) == {"a", "b"}
-    await site.placed(("1.service", "2.service"), "a")
+    assert set(cluster.targets().values()) == {"a", "b"}
+    await cluster.wait_for_placement(("1.service", "2.service"), "a")
     assert now() - reachable_since_s < 18
 
 
-async def test_contents_go_when_no_unit_has_them_any_more(site):
-    site.add_machines("a")
-    site.start("a")
-    await site.submit("1.service", "2.service")
+async def test_unreferenced_unit_contents_are_deleted(cluster):
+    cluster.add_machines("a")
+    cluster.start("a")
+    await cluster.submit("1.service", "2.service")
     secret = parse("[Service]\nEnvironment=PASSWORD=x\n")
-    await site.registry.submit("3.service", secret, DesiredState.LAUNCHED)
-    await site.placed(("1.service", "2.service", "3.service"), "a")
-    await site.registry.destroy("1.service")
-    await site.registry.destroy("3.service")
+    await cluster.registry.submit("3.service", secret, DesiredState.LAUNCHED)
+    await cluster.wait_for_placement(("1.service", "2.service", "3.service"), "a")
+    await cluster.registry.destroy("1.service")
+    await cluster.registry.destroy("3.service")
     await asyncio.sleep(20)
-    assert site.store.keys(f"{KEYS.root}/unit") == [KEYS.content(NOTHING.hash)]
+    assert cluster.store.keys(f"{KEYS.root}/unit") == [KEYS.content(NOTHING.hash)]
 
 
-async def test_one_rejected_task_does_not_stop_the_others(site, caplog):
-    create = site.store.create
+async def test_one_rejected_task_does_not_stop_the_others(cluster, caplog):
+    create = cluster.store.create
 
     async def reject(key, value, **options):
         if key == KEYS.job("2.service", "target"):
             raise Unauthorized(110, "The request requires user authentication")
         return await create(key, value, **options)
 
-    site.store.create = reject
-    site.add_machines("a")
-    engine = site.start("a")
-    await site.submit("1.service", "2.service", "3.service")
-    await site.placed(("1.service", "3.service"), "a")
+    cluster.store.create = reject
+    cluster.add_machines("a")
+    engine = cluster.start("a")
+    await cluster.submit("1.service", "2.service", "3.service")
+    await cluster.wait_for_placement(("1.service", "3.service"), "a")
     await asyncio.sleep(10)
     assert engine.metrics.failed["schedule"] > 2
     (line,) = (record.getMessage() for record in caplog.records if "2.service" in record.message)
     assert line.startswith("cannot schedule 2.service: 110: ")
 
 
-async def test_units_of_a_silent_machine_wait_also_for_a_new_leader(site, caplog):
-    site.add_machines("a")
-    site.add_machines("b", ttl=30)
+async def test_move_after_delay_survives_leader_change(cluster, caplog):
+    cluster.add_machines("a")
+    cluster.add_machines("b", ttl=30)
     for name in "xy":
-        site.start(name, LostMachines(ttl_s=30, move_after_s=120))
-    await site.place_two_units("ab")
-    began_s = now()
+        cluster.start(name, LostMachines(ttl_s=30, move_after_s=120))
+    await cluster.place_two_units("ab")
+    started_s = now()
     await asyncio.sleep(70)
-    (leader,) = site.leaders()
-    await site.kill(leader)
-    moved_s = await site.placed(("1.service", "2.service"), "a") - began_s
+    (leader,) = cluster.leaders()
+    await cluster.kill(leader)
+    moved_s = await cluster.wait_for_placement(("1.service", "2.service"), "a") - started_s
     assert 115 < moved_s < 125
     lines = [
         record.getMessage() for record in caplog.records if "unreachable for" in record.message
@@ -253,28 +258,28 @@ async def test_units_of_a_silent_machine_wait_also_for_a_new_leader(site, caplog
     assert len(lines) == 2, "once by each leader"
 
 
-async def test_units_of_a_machine_that_has_left_move_at_once(site):
-    site.add_machines("a", "b")
-    site.start("x", LostMachines(move_after_s=120))
-    await site.place_two_units("ab")
-    began_s = now()
-    await site.store.delete(KEYS.machine("b"))
-    assert await site.placed(("1.service", "2.service"), "a") - began_s < 1
+async def test_units_of_a_machine_that_has_left_move_at_once(cluster):
+    cluster.add_machines("a", "b")
+    cluster.start("x", LostMachines(move_after_s=120))
+    await cluster.place_two_units("ab")
+    started_s = now()
+    await cluster.store.delete(KEYS.machine("b"))
+    assert await cluster.wait_for_placement(("1.service", "2.service"), "a") - started_s < 1
 
 
-async def test_a_unit_that_never_starts_holds_up_a_drained_machine_for_a_while_only(site):
-    site.add_machines("a")
-    site.start("a")
-    await site.place_two_units("a")
-    began_s = now()
-    site.add_machines("b")
-    await site.registry.set_metadata("a", "drain", "yes")
+async def test_unit_that_never_starts_delays_drain_only_for_grace_period(cluster):
+    cluster.add_machines("a")
+    cluster.start("a")
+    await cluster.place_two_units("a")
+    started_s = now()
+    cluster.add_machines("b")
+    await cluster.registry.set_metadata("a", "drain", "yes")
     await asyncio.sleep(60)
-    assert site.targets() == {"1.service": "b", "2.service": "a"}
-    assert 90 <= await site.placed(["1.service", "2.service"], "b") - began_s < 100
+    assert cluster.targets() == {"1.service": "b", "2.service": "a"}
+    assert 90 <= await cluster.wait_for_placement(["1.service", "2.service"], "b") - started_s < 100
 
 
-# --- A fleet at rest leaves the store alone -------------------------------------------------------
+# --- Store load of an idle fleet ------------------------------------------------------------------
 
 
 MACHINES = 12
@@ -284,8 +289,8 @@ OBSERVE_S = 300  # longer than any entry goes without a refresh
 
 
 @pytest.mark.ci
-async def test_twelve_machines_at_rest_ask_five_times_a_second(store, monkeypatch):
-    monkeypatch.setattr(engine, "MAX_UNITS_PLANNED_INLINE", UNITS)  # threads know no virtual time
+async def test_twelve_idle_machines_send_at_most_five_requests_per_second(store, monkeypatch):
+    monkeypatch.setattr(engine, "MAX_UNITS_PLANNED_INLINE", UNITS)  # threads use real time
     hosts = [Host(store, f"m{number}") for number in range(MACHINES)]
     for host in hosts:
         host.start()

@@ -1,4 +1,4 @@
-"""Heartbeats: written when new, refreshed when due, and left to others."""
+"""Heartbeats: writing, refreshing and removing keys with a TTL."""
 
 import asyncio
 
@@ -23,7 +23,7 @@ async def keep_for(heartbeats, desired, seconds):
         await asyncio.sleep(1)
 
 
-async def test_an_entry_that_stays_the_same_is_refreshed_when_it_is_due(store, heartbeats):
+async def test_unchanged_entry_is_refreshed_when_due(store, heartbeats):
     await keep_for(heartbeats, {"/a": Heartbeat("1")}, 100)
     assert store.calls == ["set /a", *["refresh /a"] * 4]
     assert store.nodes["/a"].value == "1"
@@ -35,7 +35,7 @@ async def test_an_entry_that_stays_the_same_is_refreshed_when_it_is_due(store, h
     assert len(store.calls) == 7
 
 
-async def test_an_entry_that_was_lost_is_put_again(store, heartbeats):
+async def test_expired_entry_is_written_again(store, heartbeats):
     await heartbeats.sync({"/a": Heartbeat("1")})
     store.down = True
     await keep_for(heartbeats, {"/a": Heartbeat("1")}, 60)
@@ -45,7 +45,7 @@ async def test_an_entry_that_was_lost_is_put_again(store, heartbeats):
     assert store.keys() == ["/a"]
 
 
-async def test_a_shared_key_is_left_to_its_last_writer(store, heartbeats):
+async def test_shared_key_overwritten_by_another_writer_is_kept(store, heartbeats):
     desired = {"/own": Heartbeat("1"), "/shared": Heartbeat("1", shared=True)}
     await heartbeats.sync(desired)
     for key in desired:
@@ -57,13 +57,13 @@ async def test_a_shared_key_is_left_to_its_last_writer(store, heartbeats):
     assert store.keys() == ["/shared"]
 
 
-async def test_a_refresh_whose_response_was_lost_is_known_again(store, heartbeats):
+async def test_refresh_recovers_from_lost_response(store, heartbeats):
     store.faults = {1: Fault.UNANSWERED}
     await keep_for(heartbeats, {"/a": Heartbeat("1", shared=True)}, 60)
     assert store.calls == ["set /a", "refresh /a", "refresh /a", "swap /a", "refresh /a"]
 
 
-async def test_a_store_that_is_unreachable_is_asked_once_a_round(store, heartbeats):
+async def test_sync_gives_up_early_if_store_is_unreachable(store, heartbeats):
     store.down = True
     desired = {f"/{number}": Heartbeat("1") for number in range(100)}
     before = now()
@@ -75,7 +75,7 @@ async def test_a_store_that_is_unreachable_is_asked_once_a_round(store, heartbea
     assert len(store.keys()) == 100
 
 
-async def test_a_key_that_was_found_is_removed_unless_it_is_wanted(store, heartbeats):
+async def test_adopted_key_is_removed_unless_desired_or_changed(store, heartbeats):
     for key in ("/ours", "/wanted", "/as-told", "/theirs"):
         store.put("set", key, "1", None)
     heartbeats.adopt({"/ours": None, "/wanted": None, "/as-told": "1", "/theirs": "2"})
@@ -83,7 +83,7 @@ async def test_a_key_that_was_found_is_removed_unless_it_is_wanted(store, heartb
     assert store.keys() == ["/theirs", "/wanted"]
 
 
-async def test_an_unacknowledged_write_is_made_again():
+async def test_unacknowledged_write_is_retried():
     for fault in Fault:
         store = FakeKeys({0: fault})
         heartbeats = Heartbeats(store, TTL, clock=now)
@@ -92,5 +92,5 @@ async def test_an_unacknowledged_write_is_made_again():
         assert store.nodes["/a"].value == "1", fault
 
 
-async def test_intervals_leave_time_for_a_second_try():
+async def test_heartbeat_interval_leaves_time_for_a_retry():
     assert [heartbeat_interval_s(ttl) for ttl in (2, 10, 30)] == [1, 5, 24]

@@ -28,7 +28,7 @@ eth0 00000000 0100A8C0 0003 0 0 100 00000000 0 0 0
 """
 
 
-async def test_the_id_is_that_of_the_machine_or_given(tmp_path, monkeypatch):
+async def test_machine_id_comes_from_setting_or_machine_id_file(tmp_path, monkeypatch):
     file = tmp_path / "machine-id"
     monkeypatch.setattr(machine, "ID_FILE", str(file))
     assert local_machine_id("m1") == "m1"
@@ -43,7 +43,7 @@ async def test_the_id_is_that_of_the_machine_or_given(tmp_path, monkeypatch):
         local_machine_id("a/b")
 
 
-async def test_the_address_is_that_of_the_best_default_route():
+async def test_default_device_is_default_route_with_lowest_metric():
     assert default_device(ROUTES) == "eth0"
     assert default_device(ROUTES.splitlines()[0]) == ""
 
@@ -59,7 +59,7 @@ async def registered(store, describe=lambda: Machine("m1")):
     await registration.leave()
 
 
-async def test_a_key_of_an_earlier_daemon_is_taken_over_at_once(store):
+async def test_key_of_previous_daemon_is_taken_over_immediately(store):
     store.put("set", KEY, "old", 30)
     registration = Registration(store, KEY, 30, lambda: Machine("m1"), clock=now)
     work = asyncio.create_task(registration.run())
@@ -77,7 +77,7 @@ async def test_a_key_of_an_earlier_daemon_is_taken_over_at_once(store):
     assert store.keys() == []
 
 
-async def test_a_lost_key_is_put_again_when_the_store_is_back(store):
+async def test_expired_key_is_rewritten_after_store_outage(store):
     async with registered(store) as registration:
         store.down = True
         await asyncio.sleep(100)
@@ -90,7 +90,7 @@ async def test_a_lost_key_is_put_again_when_the_store_is_back(store):
     assert store.keys() == []
 
 
-async def test_an_outage_in_which_a_key_can_end_is_noticed(store):
+async def test_outage_long_enough_to_expire_a_key_resets_uptime(store):
     """Another machine may have refreshed its key a third of the TTL before."""
     async with registered(store) as registration:
         await asyncio.sleep(100)
@@ -105,8 +105,8 @@ async def test_an_outage_in_which_a_key_can_end_is_noticed(store):
             assert registration.uptime_s() > 45, phase_s
 
 
-async def test_the_time_since_the_last_refresh_does_not_count(store):
-    """The store may have gone right after it, and with it the news that others are there."""
+async def test_uptime_excludes_time_since_last_refresh(store):
+    """The store may have failed right after the refresh, hiding other machines' heartbeats."""
     async with registered(store) as registration:
         store.down = True
         await asyncio.sleep(14)
@@ -120,7 +120,7 @@ async def test_a_new_address_is_reported(store):
         await until(lambda: "10.0.0.2" in store.nodes[KEY].value, within_s=ADDRESS_INTERVAL_S + 1)
 
 
-async def test_two_machines_with_one_id_are_told_apart(store, caplog):
+async def test_duplicate_machine_id_is_logged(store, caplog):
     async with registered(store):
         store.put("set", KEY, "the other one", 30)
         await until(lambda: "the other one" not in store.nodes[KEY].value)

@@ -1,4 +1,4 @@
-"""Three real fleetds on one store: units are shared out, survive their daemons, and move on."""
+"""Three real fleetds on one store: units are spread, survive a daemon restart, and fail over."""
 
 import asyncio
 import contextlib
@@ -21,7 +21,7 @@ def pids(machine, names):
 
 
 def running(fleet):
-    """The units that run, by machine; what one that is lost has last said does not count."""
+    """The units that run, by machine; stale states of lost machines are ignored."""
     found = {machine["id"]: [] for machine in fleet["machines"]}
     for state in fleet["states"]:
         if state["systemdActiveState"] == "active" and state["machineID"] in found:
@@ -35,8 +35,8 @@ def all_run(fleet):
 
 @pytest.mark.ci
 @pytest.mark.timeout(240)  # eight interpreters start one after the other, on a host that is busy
-def test_units_outlive_daemons_and_machines(tmp_path):
-    # A new engine waits for half of it before it moves the units of a silent machine.
+def test_units_survive_daemon_restart_and_machine_loss(tmp_path):
+    # A new engine waits for half the TTL before it moves an unreachable machine's units.
     with Machines(tmp_path, ADDRESSES, agent_ttl="30s") as machines:
         one, two, three = machines.all
         with contextlib.closing(machines.driver()) as driver:
@@ -54,7 +54,7 @@ def test_units_outlive_daemons_and_machines(tmp_path):
 
         three.kill()
         machines.expire_key(three)
-        machines.until("it is missed", lambda fleet: len(fleet["machines"]) == 2)
+        machines.until("its key expires", lambda fleet: len(fleet["machines"]) == 2)
         machines.until("its unit runs elsewhere", all_run)
 
         asyncio.run(two.stop())

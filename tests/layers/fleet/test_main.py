@@ -1,4 +1,4 @@
-"""The process of fleetd: settings that change while it runs, and how it ends."""
+"""The fleetd process: reloading settings, shutdown, and backend selection."""
 
 import asyncio
 import json
@@ -32,12 +32,12 @@ class Store(Link):
         self.cut = True
 
 
-class World:
+class Fleetd:
     """A process with a store, and units that outlive each `Daemon`."""
 
-    def __init__(self, folder):
-        self.file = folder / "fleet.conf"
-        self.units = folder / "units"
+    def __init__(self, directory):
+        self.file = directory / "fleet.conf"
+        self.units = directory / "units"
         self.configure("a=1")
         self.keys = FakeKeys()
         self.backend = FakeBackend()
@@ -48,16 +48,16 @@ class World:
         lines += (f"units_directory={self.units}",)
         self.file.write_text("\n".join(lines))
 
-    def prepare(self, given):
+    def prepare(self, parsed):
         if self.error is not None:
             raise self.error
-        return Components(given, "m1", Store(self.keys), self.backend)
+        return Components(parsed, "m1", Store(self.keys), self.backend)
 
     async def start(self):
-        words = ["-config", str(self.file)]
-        given = main.settings.parse(words, {}, main._read_config_file)
+        args = ["-config", str(self.file)]
+        parsed = main.settings.parse(args, {}, main._read_config_file)
         self.shutdown = Shutdown()
-        self.host = await main.start(words, given, self.shutdown)
+        self.host = await main.start(args, parsed, self.shutdown)
 
     @property
     def metadata(self):
@@ -67,107 +67,107 @@ class World:
 
 
 @pytest.fixture
-def world(tmp_path, monkeypatch):
-    made = World(tmp_path)
-    monkeypatch.setattr(main, "prepare", made.prepare)
-    return made
+def fleetd(tmp_path, monkeypatch):
+    fixture = Fleetd(tmp_path)
+    monkeypatch.setattr(main, "prepare", fixture.prepare)
+    return fixture
 
 
-async def test_new_settings_count_at_once_and_no_unit_notices(world):
-    await world.start()
-    await until(lambda: world.metadata == {"a": "1"})
-    registry = Registry(world.keys, KEYS)
+async def test_reload_applies_settings_without_affecting_units(fleetd):
+    await fleetd.start()
+    await until(lambda: fleetd.metadata == {"a": "1"})
+    registry = Registry(fleetd.keys, KEYS)
     for name in ("a.service", "ended.service"):
         await registry.submit(name, unit(), DesiredState.LAUNCHED)
         await registry.schedule(name, "m1")
     await registry.submit("everywhere.service", unit("Global=true"), DesiredState.LAUNCHED)
-    await until(lambda: len(world.backend.running) == 3)
+    await until(lambda: len(fleetd.backend.running) == 3)
     for name in ("ended.service", "everywhere.service"):
-        await world.backend.stop(name)
-    world.backend.calls.clear()
-    world.configure("a=2")
-    world.host.reload()
-    await until(lambda: world.metadata == {"a": "2"})
+        await fleetd.backend.stop(name)
+    fleetd.backend.calls.clear()
+    fleetd.configure("a=2")
+    fleetd.host.reload()
+    await until(lambda: fleetd.metadata == {"a": "2"})
     await asyncio.sleep(10)
-    assert world.backend.calls == ["close"]
-    await world.host.stop()
-    assert not world.backend.files
-    assert world.metadata == {}
-    assert not world.shutdown.future.done()
+    assert fleetd.backend.calls == ["close"]
+    await fleetd.host.stop()
+    assert not fleetd.backend.files
+    assert fleetd.metadata == {}
+    assert not fleetd.shutdown.future.done()
 
 
-async def test_bad_settings_leave_the_old_ones(world, caplog):
-    await world.start()
-    await until(world.host.ready)
-    world.configure("a=2", "agent_ttl=soon")
-    world.host.reload()
-    world.configure("a=3")
-    world.error = NoBackend("no systemd")
-    world.host.reload()
+async def test_failed_reload_keeps_previous_settings(fleetd, caplog):
+    await fleetd.start()
+    await until(fleetd.host.ready)
+    fleetd.configure("a=2", "agent_ttl=soon")
+    fleetd.host.reload()
+    fleetd.configure("a=3")
+    fleetd.error = NoBackend("no systemd")
+    fleetd.host.reload()
     await asyncio.sleep(1)
-    assert world.metadata == {"a": "1"}
-    assert world.host.ready()
-    await world.host.stop()
+    assert fleetd.metadata == {"a": "1"}
+    assert fleetd.host.ready()
+    await fleetd.host.stop()
     messages = [record.getMessage() for record in caplog.records if record.levelno == logging.ERROR]
     kept = "cannot reload the settings, keeping the previous ones"
     reason = 'agent_ttl: invalid value "soon": time: invalid duration "soon"'
-    assert messages == [f"{kept}: {world.file}:4: {reason}", f"{kept}: no systemd"]
+    assert messages == [f"{kept}: {fleetd.file}:4: {reason}", f"{kept}: no systemd"]
 
 
 @pytest.mark.ci
-async def test_a_daemon_that_is_stopped_while_settings_change_leaves_in_order(world):
-    """However far the change has come."""
-    registry = Registry(world.keys, KEYS)
+async def test_shutdown_during_reload_is_clean(fleetd):
+    """At any point of the reload."""
+    registry = Registry(fleetd.keys, KEYS)
     await registry.submit("a.service", unit("Global=true"), DesiredState.LAUNCHED)
-    for turns in (*range(12), 20, 50, 100):
-        await world.start()
-        await until(lambda: KEYS.state("a.service", "m1") in world.keys.nodes)
-        world.host.reload()
-        for _ in range(turns):
+    for iterations in (*range(12), 20, 50, 100):
+        await fleetd.start()
+        await until(lambda: KEYS.state("a.service", "m1") in fleetd.keys.nodes)
+        fleetd.host.reload()
+        for _ in range(iterations):
             await asyncio.sleep(0)
-        await world.host.stop()
-        assert not world.backend.files, turns
-        assert not [key for key in world.keys.nodes if "m1" in key], turns
+        await fleetd.host.stop()
+        assert not fleetd.backend.files, iterations
+        assert not [key for key in fleetd.keys.nodes if "m1" in key], iterations
 
 
-async def test_the_daemon_shows_its_state(world, capsys):
-    await world.start()
-    await until(world.host.ready)
-    world.host._dump_state()
-    await world.host.stop()
+async def test_state_dump_prints_json(fleetd, capsys):
+    await fleetd.start()
+    await until(fleetd.host.ready)
+    fleetd.host._dump_state()
+    await fleetd.host.stop()
     shown = json.loads(capsys.readouterr().out)
     assert (shown["machine"], shown["registered"], shown["units"]) == ("m1", True, {})
 
 
-async def test_an_address_that_cannot_be_served_ends_the_process(world):
-    world.configure("a=1", "api_listen=unix:///nosuch/directory/fleet.sock")
-    await world.start()
-    assert await world.shutdown.future == 1
-    await world.host.stop()
+async def test_unusable_listen_address_exits_1(fleetd):
+    fleetd.configure("a=1", "api_listen=unix:///nosuch/directory/fleet.sock")
+    await fleetd.start()
+    assert await fleetd.shutdown.future == 1
+    await fleetd.host.stop()
 
 
-async def test_a_machine_that_cannot_run_units_is_rejected(world):
-    world.error = NoBackend("no systemd")
+async def test_daemon_refuses_to_start_without_a_backend(fleetd):
+    fleetd.error = NoBackend("no systemd")
     with pytest.raises(StartRefused) as error:
-        await world.start()
+        await fleetd.start()
     assert [line.text for line in error.value.lines] == ["no systemd"]
 
 
 # --- The choice of a backend, and errors where none can work --------------------------------------
 
 
-async def test_systemd_is_rejected_where_it_does_not_run(tmp_path):
+async def test_systemd_backend_is_rejected_without_systemd(tmp_path):
     with pytest.raises(NoBackend, match="this machine was not booted with systemd: .*=process"):
         open_backend(BackendKind.SYSTEMD, str(tmp_path), "a1", booted=str(tmp_path / "none"))
 
 
 @pytest.mark.parametrize(("booted", "backend"), [(".", SystemdBackend), ("no", ProcessBackend)])
-async def test_systemd_is_taken_where_it_runs(tmp_path, booted, backend):
+async def test_auto_backend_selects_systemd_only_if_booted_with_it(tmp_path, booted, backend):
     units, booted = str(tmp_path / "units"), str(tmp_path / booted)
     assert isinstance(open_backend(BackendKind.AUTO, units, "a1", booted=booted), backend)
 
 
-async def test_a_missing_library_is_named_with_the_way_to_get_it(tmp_path, monkeypatch):
+async def test_missing_dbus_fast_error_gives_install_command(tmp_path, monkeypatch):
     monkeypatch.setitem(sys.modules, "dbus_fast", None)
     with pytest.raises(NoBackend, match=r"-m pip install dbus-fast"):
         open_backend(BackendKind.AUTO, str(tmp_path), "a1", booted=str(tmp_path))

@@ -14,8 +14,8 @@ OLD, NEW = unit(), unit("MachineMetadata=disk=ssd")
 WEB = "web.service"
 
 
-def desired(name, how, started_by=""):
-    return a_unit(name, NEW, how, "m1", started_by)
+def desired(name, state, started_by=""):
+    return a_unit(name, NEW, state, "m1", started_by)
 
 
 @pytest.mark.parametrize(
@@ -27,23 +27,23 @@ def desired(name, how, started_by=""):
         ("launched", "unload", "stop", ""),
     ],
 )
-def test_each_case_has_its_step(found, inactive, loaded, launched):
-    there = {"missing": {}, "other content": {WEB: OLD.hash}}.get(found, {WEB: NEW.hash})
+def test_next_task_depends_on_current_and_desired_state(found, inactive, loaded, launched):
+    on_disk = {"missing": {}, "other content": {WEB: OLD.hash}}.get(found, {WEB: NEW.hash})
     started = {WEB} if found == "launched" else set()
-    for how, step in zip(DesiredState, (inactive, loaded, launched), strict=True):
-        tasks = next_tasks([desired(WEB, how)], there, started)
-        assert [task.action for task in tasks] == ([step] if step else []), how
+    for state, step in zip(DesiredState, (inactive, loaded, launched), strict=True):
+        tasks = next_tasks([desired(WEB, state)], on_disk, started)
+        assert [task.action for task in tasks] == ([step] if step else []), state
 
 
-def test_files_come_first_and_names_in_order():
+def test_tasks_are_ordered_by_action_then_name():
     units = [
         desired("b.service", DesiredState.LAUNCHED),
         desired("a.service", DesiredState.LAUNCHED),
         desired("new.service", DesiredState.LAUNCHED),
         desired("quiet.service", DesiredState.LOADED),
     ]
-    there = dict.fromkeys(("a.service", "b.service", "gone.service", "quiet.service"), NEW.hash)
-    tasks = next_tasks(units, there, {"quiet.service", "gone.service"})
+    on_disk = dict.fromkeys(("a.service", "b.service", "gone.service", "quiet.service"), NEW.hash)
+    tasks = next_tasks(units, on_disk, {"quiet.service", "gone.service"})
     assert [f"{task.action} {task.name}" for task in tasks] == [
         "unload gone.service",
         "load new.service",
@@ -60,27 +60,27 @@ def test_a_unit_with_an_unknown_desired_state_is_left_alone():
 
 
 @pytest.mark.parametrize(
-    ("there", "started", "how"),
+    ("on_disk", "started", "state"),
     list(itertools.product(({}, {WEB: OLD.hash}, {WEB: NEW.hash}), (set(), {WEB}), DesiredState)),
 )
-def test_steps_lead_to_what_is_wanted(there, started, how):
-    there, started = dict(there), started & there.keys()
+def test_tasks_converge_to_desired_state(on_disk, started, state):
+    on_disk, started = dict(on_disk), started & on_disk.keys()
     for _ in range(4):
-        for task in next_tasks([desired(WEB, how)], there, started):
+        for task in next_tasks([desired(WEB, state)], on_disk, started):
             if task.action is Action.LOAD:
-                there[task.name] = task.file.hash
+                on_disk[task.name] = task.file.hash
             elif task.action is Action.UNLOAD:
-                del there[task.name]
+                del on_disk[task.name]
                 started.discard(task.name)
             elif task.action is Action.START:
                 started.add(task.name)
             else:
                 started.remove(task.name)
-    assert there == ({} if how is DesiredState.INACTIVE else {WEB: NEW.hash})
-    assert started == ({WEB} if how is DesiredState.LAUNCHED else set())
+    assert on_disk == ({} if state is DesiredState.INACTIVE else {WEB: NEW.hash})
+    assert started == ({WEB} if state is DesiredState.LAUNCHED else set())
 
 
-def test_units_that_an_earlier_agent_has_started_are_known_again():
+def test_units_started_by_previous_agent_are_recognized():
     states = {
         "runs": RUNNING,
         "begins": RunState("loaded", "activating", "start-pre"),

@@ -74,8 +74,8 @@ async def test_an_unchanged_unit_is_not_written(store, registry):
     assert store.index == index
 
 
-async def test_of_two_units_submitted_at_once_all_of_one_stays():
-    """At any distance in time, and whether or not the unit was there before."""
+async def test_concurrent_submits_do_not_mix_content_and_state():
+    """For any delay between the submits, and whether or not the unit already exists."""
     for step in range(16):
         store = FakeKeys()
         one, other = Registry(store, KEYS), Registry(store, KEYS)
@@ -92,7 +92,7 @@ async def test_of_two_units_submitted_at_once_all_of_one_stays():
 
 
 @pytest.mark.parametrize(("number", "fault"), each_fault(5))
-async def test_a_failure_is_repaired_by_another_try(number, fault):
+async def test_failed_submit_succeeds_on_retry(number, fault):
     store = FakeKeys({number: fault})
     registry = Registry(store, KEYS)
     for desired in (DesiredState.INACTIVE, DesiredState.LAUNCHED):
@@ -105,14 +105,14 @@ async def test_a_failure_is_repaired_by_another_try(number, fault):
     assert (unit(store).file, unit(store).desired) == (content("launched"), DesiredState.LAUNCHED)
 
 
-async def test_leftovers_of_a_destroyed_unit_do_not_count_for_the_next(store, registry):
+async def test_leftover_keys_of_destroyed_unit_do_not_affect_new_unit(store, registry):
     store.put("create", KEYS.job(NAME, "target"), "m1", None)
     store.put("create", KEYS.job(NAME, "target-state"), "launched", None)
     await registry.submit(NAME, content("a"), DesiredState.INACTIVE)
     assert (unit(store).desired, unit(store).target) == (DesiredState.INACTIVE, "")
 
 
-async def test_a_late_request_to_destroy_a_unit_spares_the_next_one_of_its_name(store, registry):
+async def test_delayed_destroy_does_not_remove_resubmitted_unit(store, registry):
     await registry.submit(NAME, content("a"), DesiredState.LAUNCHED)
     store.faults = {len(store.calls) + 1: Fault.LATE}
     with pytest.raises(OutcomeUnknown):
@@ -123,7 +123,7 @@ async def test_a_late_request_to_destroy_a_unit_spares_the_next_one_of_its_name(
     assert unit(store).desired is DesiredState.LAUNCHED
 
 
-async def test_a_late_content_does_not_replace_a_newer_one(store, registry):
+async def test_delayed_submit_does_not_overwrite_newer_content(store, registry):
     await registry.submit(NAME, content("a"), DesiredState.LAUNCHED)
     store.faults = {len(store.calls) + 2: Fault.LATE}
     with pytest.raises(OutcomeUnknown):
@@ -134,7 +134,7 @@ async def test_a_late_content_does_not_replace_a_newer_one(store, registry):
 
 
 @pytest.mark.parametrize("fault", [Fault.REFUSED, Fault.LOST])
-async def test_a_change_that_is_done_in_part_does_not_count_as_not_done(store, registry, fault):
+async def test_partially_applied_submit_raises_outcome_unknown(store, registry, fault):
     await registry.submit(NAME, content("a"), DesiredState.LOADED)
     store.faults = {len(store.calls) + 3: fault}
     with pytest.raises(OutcomeUnknown):
@@ -142,7 +142,7 @@ async def test_a_change_that_is_done_in_part_does_not_count_as_not_done(store, r
     assert (unit(store).file, unit(store).desired) == (content("b"), DesiredState.LOADED)
 
 
-async def test_a_content_that_was_written_again_is_not_removed(store, registry):
+async def test_resubmitted_content_is_not_garbage_collected(store, registry):
     await registry.submit(NAME, content("a"), DesiredState.LOADED)
     await registry.destroy(NAME)
     (unused,) = view_of(store).unused_contents()
@@ -156,7 +156,7 @@ async def test_a_content_that_was_written_again_is_not_removed(store, registry):
     assert store.keys(f"{KEYS.root}/unit") == [KEYS.content(content("b").hash)]
 
 
-async def test_metadata_set_and_taken_away(store, registry):
+async def test_metadata_is_set_and_cleared(store, registry):
     assert await registry.set_metadata("m1", "role", "web") == store.index
     assert store.nodes[KEYS.metadata("m1", "role")].value == "web"
     await registry.set_metadata("m1", "role", None)

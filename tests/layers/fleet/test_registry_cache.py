@@ -1,4 +1,4 @@
-"""The picture of the fleet: current, or known to be old."""
+"""The registry cache is either current or marked as stale."""
 
 import asyncio
 
@@ -24,7 +24,7 @@ async def live(store):
     await asyncio.wait((task,))
 
 
-async def test_a_waiter_sees_the_change(store, live):
+async def test_wait_for_index_returns_once_write_is_cached(store, live):
     assert not live.connected
     await live.wait_for_index(0)
     assert live.connected
@@ -34,7 +34,7 @@ async def test_a_waiter_sees_the_change(store, live):
     assert live.fleet().units["a.service"].desired == DesiredState.LOADED
 
 
-async def test_a_change_during_the_work_is_not_missed(store, live):
+async def test_wait_for_change_detects_change_made_before_the_call(store, live):
     await live.wait_for_index(0)
     seen, before = live.changes, live.fleet()
     await store.set(KEYS.machine("m1"), records.encode_machine(Machine("m1")))
@@ -43,7 +43,7 @@ async def test_a_change_during_the_work_is_not_missed(store, live):
     assert (set(before.machines), set(live.fleet().machines)) == (set(), {"m1"})
 
 
-async def test_refreshes_are_no_changes(store, live):
+async def test_refresh_does_not_count_as_change(store, live):
     await live.wait_for_index(0)
     key, value = KEYS.machine("m1"), records.encode_machine(Machine("m1"))
     await live.wait_for_index((await store.set(key, value, ttl=30)).node.modified_index)
@@ -54,7 +54,7 @@ async def test_refreshes_are_no_changes(store, live):
     assert not live.fleet().machines
 
 
-async def test_a_store_that_is_unreachable_changes_nothing(store, live):
+async def test_cache_keeps_its_data_during_store_outage(store, live):
     await store.set(KEYS.machine("m1"), records.encode_machine(Machine("m1")))
     await live.wait_for_index(0)
     await asyncio.sleep(60)
@@ -71,23 +71,23 @@ async def test_a_store_that_is_unreachable_changes_nothing(store, live):
     assert live.connected
 
 
-async def test_an_outage_is_logged_by_a_new_watch(store, live, monkeypatch):
-    """The client logs what a watch meets when it begins; one that is quiet notices nothing."""
-    begun = []
+async def test_outage_starts_a_new_watch(store, live, monkeypatch):
+    """The client logs errors when a watch starts; an idle watch would not detect the outage."""
+    watches = []
     watch = store.watch
 
     def counted(key, *, recursive=False, initial=False):
-        begun.append(store.down)
+        watches.append(store.down)
         return watch(key, recursive=recursive, initial=initial)
 
     await live.wait_for_index(0)
     monkeypatch.setattr(store, "watch", counted)
     store.down = True
     await asyncio.sleep(2 * IDLE_PROBE_S + CALLER_TIMEOUT_S)
-    assert begun == [True]
+    assert watches == [True]
 
 
-async def test_a_key_that_is_no_record_is_logged_once(store, live, caplog):
+async def test_invalid_record_is_logged_once(store, live, caplog):
     await live.wait_for_index(0)
     for number in range(3):
         await store.set(KEYS.machine("m1"), f"no record {number}")

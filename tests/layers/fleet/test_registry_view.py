@@ -1,4 +1,4 @@
-"""The fleet that the keys of a registry make."""
+"""Building the fleet's state from the keys of the registry."""
 
 from dataclasses import replace
 
@@ -38,7 +38,7 @@ class Registry:
         self.put(KEYS.job(name, "object"), records.encode_job(name, SLEEP.hash))
 
 
-def test_a_unit_from_its_keys():
+def test_unit_is_assembled_from_its_keys():
     registry = Registry()
     registry.submit("a@2.service")
     (unit,) = registry.view.fleet().units.values()
@@ -49,7 +49,7 @@ def test_a_unit_from_its_keys():
     for part, value in (("target-state", "launched"), ("target", "m1"), ("job-state", "m1")):
         assert registry.put(KEYS.job(unit.name, part), value) == {"job"}
     registry.put(KEYS.state(unit.name, "m1"), records.encode_state(STATE))
-    assert not registry.view.fleet().states, "what a machine has said counts while it is there"
+    assert not registry.view.fleet().states, "states of unregistered machines are ignored"
     registry.put(KEYS.machine("m1"), records.encode_machine(Machine("m1")))
     fleet = registry.view.fleet()
     unit = fleet.units[unit.name]
@@ -61,7 +61,7 @@ def test_a_unit_from_its_keys():
     assert not registry.view.fleet().units
 
 
-def test_a_unit_whose_content_comes_late():
+def test_unit_is_skipped_until_its_content_arrives():
     registry = Registry()
     registry.put(KEYS.job("a.service", "object"), records.encode_job("a.service", SLEEP.hash))
     assert not registry.view.fleet().units
@@ -71,7 +71,7 @@ def test_a_unit_whose_content_comes_late():
     assert not registry.view.skipped
 
 
-def test_metadata_that_was_set_later_counts_and_outlives_the_machine():
+def test_dynamic_metadata_overrides_static_and_survives_reregistration():
     registry = Registry()
     machine = Machine("m1", "10.0.0.1", {"role": "web", "disk": "ssd"}, {"GRPC": False}, "1.0.0")
     registry.put(KEYS.machine("m1"), records.encode_machine(machine))
@@ -106,7 +106,7 @@ def test_bad_records_are_skipped():
     assert set(registry.view.skipped) == set(list(junk)[:3])
 
 
-def test_a_lost_watch_changes_nothing():
+def test_resync_with_same_keys_leaves_fleet_unchanged():
     registry = Registry()
     registry.submit("a.service")
     registry.submit("b.service")
@@ -121,14 +121,14 @@ def test_a_lost_watch_changes_nothing():
     assert not registry.view.fleet().units
 
 
-def test_the_leader():
+def test_leader_is_read_from_lease_key():
     registry = Registry()
     assert registry.view.fleet().leader == ""
     registry.put(KEYS.lease, records.encode_lease("m1"))
     assert registry.view.fleet().leader == "m1"
 
 
-def test_values_as_other_fleets_write_them():
+def test_records_use_original_fleet_encoding():
     state = (
         '{"loadState":"loaded","activeState":"active","subState":"running","machineState":'
         '{"ID":"0682","PublicIP":"","Metadata":null,"Capabilities":null,"Version":""},'

@@ -1,4 +1,4 @@
-"""Roles as THREAT_MODEL.md advises them: each layer writes its own keys only."""
+"""The roles that THREAT_MODEL.md recommends: each layer can write only its own keys."""
 
 import pytest
 
@@ -14,7 +14,7 @@ TREES = {"fleet": "/_coreos.com/fleet", "flannel": "/coreos.com/network", "app":
 
 @pytest.mark.ci
 @pytest.mark.asyncio
-async def test_each_layer_has_its_keys_to_itself():
+async def test_each_layer_can_write_only_its_own_keys():
     async with Node() as node, node.client() as guest:
         await guest.auth.add_user("root", "secret")
         for name, tree in TREES.items():

@@ -1,4 +1,4 @@
-"""Plans of the engine, which do no more than needed."""
+"""Scheduler plans, which move units only when necessary."""
 
 import functools
 import random
@@ -30,7 +30,7 @@ from tests.layers.fleet.fleets import (
 )
 
 SCENARIOS = {
-    "units go where there are fewest": (
+    "units go to the least loaded machine": (
         """
         machine m1
         machine m2
@@ -45,7 +45,7 @@ SCENARIOS = {
         d.service to m2: desired state is loaded
         """,
     ),
-    "global units count, too": (
+    "global units count as load": (
         """
         machine m1 log=yes
         machine m2
@@ -54,7 +54,7 @@ SCENARIOS = {
         """,
         "a.service to m2: desired state is launched",
     ),
-    "a unit that is to be nowhere leaves": (
+    "an inactive unit is unscheduled": (
         """
         machine m1
         a.service inactive on m1
@@ -66,15 +66,15 @@ SCENARIOS = {
         b.service from gone: desired state is inactive
         """,
     ),
-    "a unit with an unknown wanted state is left alone": (
+    "a unit with an unknown desired state is left alone": (
         "machine m1 \n a.service unknown \n b.service unknown on gone",
         "",
     ),
-    "what no machine can take waits": (
+    "a unit without an eligible machine stays unscheduled": (
         "machine m1 \n a.service MachineMetadata=role=web \n b.service MachineOf=a.service",
         "",
     ),
-    "a lost machine's units go on elsewhere": (
+    "a lost machine's units are rescheduled": (
         """
         machine m2
         a.service on m1
@@ -86,7 +86,7 @@ SCENARIOS = {
         a.service to m2: m1 is unreachable
         """,
     ),
-    "a machine that no longer suits is left, whatever becomes of the unit": (
+    "a unit leaves an ineligible machine even without an alternative": (
         """
         machine m1
         machine m2 role=web
@@ -99,7 +99,7 @@ SCENARIOS = {
         b.service from m1: lacks metadata role=db
         """,
     ),
-    "a follower moves with its leader": (
+    "a unit moves with its MachineOf peer": (
         """
         machine m1
         machine m2 role=web
@@ -114,14 +114,14 @@ SCENARIOS = {
         b.service to m2: lacks metadata role=web
         """,
     ),
-    "a follower leaves when its leader is stopped": (
+    "a unit is unscheduled when its MachineOf peer is inactive": (
         "machine m1 \n a.service on m1 MachineOf=b.service \n b.service inactive on m1",
         """
         a.service from m1: does not have b.service, which MachineOf requires
         b.service from m1: desired state is inactive
         """,
     ),
-    "a leader goes where its followers can be, too": (
+    "a unit goes to a machine that is eligible for its dependents": (
         """
         machine m1
         machine m2 role=web
@@ -135,7 +135,7 @@ SCENARIOS = {
         c.service to m2: desired state is launched
         """,
     ),
-    "two leaders of one follower come together": (
+    "two MachineOf peers of one unit share a machine": (
         """
         machine m1
         machine m2
@@ -175,7 +175,7 @@ SCENARIOS = {
         a@2.service to m2: desired state is launched
         """,
     ),
-    "a unit stays where its rival leaves": (
+    "a unit stays if the conflicting unit leaves": (
         """
         machine m1
         a.service on m1 MachineMetadata=role=web
@@ -215,7 +215,7 @@ SCENARIOS = {
         old.service to m3: lacks metadata role=db
         """,
     ),
-    "who is replaced needs a machine that suits": (
+    "a replaced unit moves only to an eligible machine": (
         """
         machine m1 role=db
         machine m2
@@ -250,7 +250,7 @@ SCENARIOS = {
         c.service to m2: m1 is being drained
         """,
     ),
-    "who has to be with one that is left alone stays, too": (
+    "the peer of a unit with an unknown desired state is not drained": (
         """
         machine m1 drain=yes
         machine m2
@@ -259,7 +259,7 @@ SCENARIOS = {
         """,
         "",
     ),
-    "the next one waits for the one before it": (
+    "a drain waits for the previous unit to start": (
         "machine m1 drain=yes \n machine m2 \n a.service starting on m2 \n b.service on m1",
         "",
     ),
@@ -272,13 +272,13 @@ def as_lines(tasks):
 
 
 @pytest.mark.parametrize("name", SCENARIOS)
-def test_plan(name):
+def test_plan_matches_scenario(name):
     fleet, expected = SCENARIOS[name]
     lines = (line.strip() for line in expected.splitlines())
     assert as_lines(plan(read_fleet(fleet))) == [line for line in lines if line]
 
 
-def test_units_stay_on_a_machine_that_is_silent_for_now():
+def test_units_stay_on_temporarily_absent_machine():
     fleet = read_fleet(
         """
         machine m2
@@ -289,21 +289,21 @@ def test_units_stay_on_a_machine_that_is_silent_for_now():
         """
     )
     assert as_lines(plan(fleet, absent={"m1"})) == ["d.service from m1: desired state is inactive"]
-    silent_but_listed = read_fleet("machine m1 \n a.service on m1 \n b.service")
-    assert plan(silent_but_listed, absent={"m1"}) == []
+    absent_but_listed = read_fleet("machine m1 \n a.service on m1 \n b.service")
+    assert plan(absent_but_listed, absent={"m1"}) == []
 
 
 @pytest.mark.parametrize(
     ("weight", "units"), [("2", 4), ("0.5", 2), ("0", 3), ("-1", 3), ("nan", 3), ("much", 3)]
 )
-def test_a_machine_takes_units_by_its_weight(weight, units):
+def test_units_are_distributed_by_machine_weight(weight, units):
     fleet = read_fleet(f"machine m1 weight={weight} \n machine m2")
     fleet = replace(fleet, units=read_fleet("\n".join(f"{n}.service" for n in range(6))).units)
     assert sum(task.machine == "m1" for task in plan(fleet, weighted=True)) == units
     assert sum(task.machine == "m1" for task in plan(fleet)) == 3
 
 
-def test_a_machine_is_emptied_while_no_more_than_one_unit_is_on_its_way():
+def test_drain_moves_one_unit_at_a_time():
     fleet = read_fleet(
         """
         machine m1 drain=yes
@@ -322,7 +322,7 @@ def test_a_machine_is_emptied_while_no_more_than_one_unit_is_on_its_way():
     assert left == [["a.service"], ["b.service"]]
 
 
-def test_a_unit_that_never_starts_keeps_no_machine_from_being_emptied():
+def test_timed_out_unit_does_not_block_drain():
     fleet = read_fleet(
         """
         machine m1 drain=yes
@@ -338,7 +338,7 @@ def test_a_unit_that_never_starts_keeps_no_machine_from_being_emptied():
     assert len(plan(fleet, timed_out={"bad.service"})) == 2
 
 
-def test_each_unit_has_its_own_time_to_start():
+def test_grace_period_is_tracked_per_unit():
     grace = GracePeriod(90)
     one = read_fleet("machine m1 \n a.service starting on m1")
     both = read_fleet("machine m1 \n a.service starting on m1 \n b.service starting on m1")
@@ -360,7 +360,7 @@ def test_each_unit_has_its_own_time_to_start():
         ("failed", "failed", False),
     ],
 )
-def test_a_unit_is_starting_until_systemd_says_so(active, sub, expected):
+def test_unit_counts_as_starting_only_during_initial_activation(active, sub, expected):
     fleet = read_fleet("machine m1 \n a.service on m1")
     ((key, state),) = fleet.states.items()
     fleet = replace(fleet, states={key: state._replace(active=active, sub=sub)})
@@ -424,12 +424,12 @@ def test_a_unit_is_starting_until_systemd_says_so(active, sub, expected):
         ),
     ],
 )
-def test_rebalance(fleet, moves):
+def test_rebalance_moves_respect_constraints(fleet, moves):
     found = rebalance(read_fleet(fleet), 10)
     assert ", ".join(" ".join(move).replace(".service", "") for move in found) == moves
 
 
-def test_rebalance_makes_no_more_moves_than_it_may():
+def test_rebalance_respects_move_limit():
     units = [f"{number}.service on m1" for number in range(9)]
     fleet = read_fleet("\n".join(["machine m1", "machine m2", "machine m3", *units]))
     assert len(rebalance(fleet, 10)) == 6
@@ -472,7 +472,7 @@ def random_fleets():
 
 
 @pytest.mark.ci
-def test_after_a_plan_there_is_nothing_to_plan():
+def test_plan_converges_in_one_pass():
     for seed, fleet in random_fleets().items():
         assert plan(apply_plan(fleet, plan(fleet))) == [], seed
 
@@ -484,15 +484,15 @@ def test_a_plan_does_not_depend_on_the_order_of_units_and_machines():
         assert plan(Fleet(units, machines, fleet.states)) == plan(fleet), seed
 
 
-def test_all_run_that_can_and_no_two_conflict():
+def test_plan_schedules_all_eligible_units_without_conflicts():
     for seed, before in random_fleets().items():
         fleet = apply_plan(before, plan(before))
-        there = [unit for unit in fleet.units.values() if unit.target in fleet.machines]
+        placed = [unit for unit in fleet.units.values() if unit.target in fleet.machines]
         for unit in fleet.units.values():
-            if unit.desired is not DesiredState.INACTIVE and unit not in there:
+            if unit.desired is not DesiredState.INACTIVE and unit not in placed:
                 reasons = rejection_reasons(fleet, unit)
                 assert unit.needs.is_global or reasons.keys() == fleet.machines.keys(), seed
-        for one, other in permutations(there, 2):
+        for one, other in permutations(placed, 2):
             if one.target == other.target:
                 assert not any(glob.matches(other.name) for glob in one.needs.conflicts), seed
 
@@ -507,33 +507,33 @@ def settled(fleet):
 
 def suitable_machines(fleet, unit):
     """The machines where a unit can run. A global one may stay beside a unit that replaces it."""
-    against = rejection_reasons(fleet, unit)
+    reasons = rejection_reasons(fleet, unit)
     if unit.needs.is_global:
-        against = {name: why for name, why in against.items() if not why.startswith("gives way")}
-    return fleet.machines.keys() - against.keys()
+        reasons = {name: why for name, why in reasons.items() if not why.startswith("gives way")}
+    return fleet.machines.keys() - reasons.keys()
 
 
 @pytest.mark.ci
-def test_when_an_emptied_machine_is_back_all_run_that_can():
-    """Once, and global ones everywhere."""
+def test_all_eligible_units_run_after_drained_machine_returns():
+    """A regular unit runs once, and a global unit on every eligible machine."""
     back = make_machine("m1", "role=a", "weight=3")
     for seed, before in random_fleets().items():
-        emptied = {**before.machines, "m1": make_machine("m1", "drain=yes")}
-        fleet = settled(replace(before, machines=emptied))
-        fleet = settled(replace(fleet, machines={**emptied, "m1": back}))
+        drained = {**before.machines, "m1": make_machine("m1", "drain=yes")}
+        fleet = settled(replace(before, machines=drained))
+        fleet = settled(replace(fleet, machines={**drained, "m1": back}))
         local = {name: local_units(fleet, name) for name in fleet.machines}
         for unit in fleet.units.values():
-            there = {name for name, units in local.items() if unit in units}
+            placed = {name for name, units in local.items() if unit in units}
             if unit.desired is DesiredState.INACTIVE:
-                assert not there, seed
+                assert not placed, seed
             elif unit.needs.is_global:
-                assert there == suitable_machines(fleet, unit), seed
+                assert placed == suitable_machines(fleet, unit), seed
             else:
-                assert len(there) == min(1, len(suitable_machines(fleet, unit))), seed
+                assert len(placed) == min(1, len(suitable_machines(fleet, unit))), seed
 
 
-def test_no_unit_moves_without_a_reason():
-    """A fleet at rest stays as it is when units come that need no others."""
+def test_adding_independent_units_does_not_move_existing_units():
+    """Only the new units appear in the plan."""
     new = read_fleet("x.service \n y.service \n z.service Global=true").units
     for seed, before in random_fleets().items():
         fleet = apply_plan(before, plan(before))
@@ -541,7 +541,7 @@ def test_no_unit_moves_without_a_reason():
         assert {task.unit for task in tasks} <= new.keys(), seed
 
 
-NOBODY = frozenset()
+NONE_LEFT = frozenset()
 
 
 def fleet(machines, **targets):
@@ -550,66 +550,66 @@ def fleet(machines, **targets):
     return a_fleet(*map(Machine, machines.split()), *units)
 
 
-def test_by_default_no_machine_is_waited_for():
+def test_lost_machine_has_no_grace_period_by_default():
     lost = LostMachines()
-    assert not lost.update(fleet("a b", web="a"), NOBODY, 0)
-    assert not lost.update(fleet("b", web="a"), NOBODY, 1)
+    assert not lost.update(fleet("a b", web="a"), NONE_LEFT, 0)
+    assert not lost.update(fleet("b", web="a"), NONE_LEFT, 1)
 
 
-def test_units_move_after_a_time():
+def test_units_of_lost_machine_move_after_delay():
     lost = LostMachines(ttl_s=30, move_after_s=120)
     both, one = fleet("a1b2 b", web="a1b2", db="a1b2"), fleet("b", web="a1b2", db="a1b2")
-    lost.update(both, NOBODY, 0)
-    assert lost.update(one, NOBODY, 99) == {"a1b2"}
+    lost.update(both, NONE_LEFT, 0)
+    assert lost.update(one, NONE_LEFT, 99) == {"a1b2"}
     assert lost.log_lines(one, 100) == {"a1b2": "a1b2 unreachable for 31s, 2 units move in 89s"}
-    assert lost.update(one, NOBODY, 188) == {"a1b2"}
-    assert not lost.update(one, NOBODY, 189)
-    assert not lost.update(one, NOBODY, 1000), "who is given up is not waited for again"
-    lost.update(both, NOBODY, 1001)
-    assert lost.update(one, NOBODY, 1002) == {"a1b2"}, "but who was back is"
+    assert lost.update(one, NONE_LEFT, 188) == {"a1b2"}
+    assert not lost.update(one, NONE_LEFT, 189)
+    assert not lost.update(one, NONE_LEFT, 1000), "the grace period does not restart"
+    lost.update(both, NONE_LEFT, 1001)
+    assert lost.update(one, NONE_LEFT, 1002) == {"a1b2"}, "it restarts after the machine returns"
 
 
-def test_a_machine_that_has_left_is_not_silent():
+def test_machine_that_left_cleanly_has_no_grace_period():
     lost = LostMachines(move_after_s=120)
-    lost.update(fleet("a b", web="a"), NOBODY, 0)
+    lost.update(fleet("a b", web="a"), NONE_LEFT, 0)
     assert not lost.update(fleet("b", web="a"), {"a"}, 1)
 
 
 def test_a_new_engine_waits_for_machines_that_it_never_saw():
     lost = LostMachines(ttl_s=30, move_after_s=120)
-    assert lost.update(fleet("b", web="a"), NOBODY, 0) == {"a"}
-    assert not lost.update(fleet("b", web="a"), NOBODY, 90)
+    assert lost.update(fleet("b", web="a"), NONE_LEFT, 0) == {"a"}
+    assert not lost.update(fleet("b", web="a"), NONE_LEFT, 90)
 
 
-def test_too_many_at_once_are_no_dead_machines():
-    """Their keys expire within half a TTL: only then their number is known."""
+def test_units_stay_if_lost_machines_exceed_max_lost():
+    """Their keys expire within half a TTL, so only then can the lost machines be counted."""
     lost = LostMachines(ttl_s=30, max_lost_percent=50)
     units = {"web": "a", "db": "b", "log": "c"}
-    lost.update(fleet("a b c d", **units), NOBODY, 0)
-    assert lost.update(fleet("b c d", **units), NOBODY, 1) == {"a"}
-    assert lost.update(fleet("d", **units), NOBODY, 10) == {"a", "b", "c"}
-    assert lost.update(fleet("d", **units), NOBODY, 1000) == {"a", "b", "c"}
+    lost.update(fleet("a b c d", **units), NONE_LEFT, 0)
+    assert lost.update(fleet("b c d", **units), NONE_LEFT, 1) == {"a"}
+    assert lost.update(fleet("d", **units), NONE_LEFT, 10) == {"a", "b", "c"}
+    assert lost.update(fleet("d", **units), NONE_LEFT, 1000) == {"a", "b", "c"}
     assert lost.log_lines(fleet("d", **units), 1000)["a"] == (
         "a unreachable for 1029s, 1 unit stays: 3 of 4 machines are unreachable"
     )
-    assert not lost.update(fleet("b d", **units), NOBODY, 1001), "half of them may be dead"
+    assert not lost.update(fleet("b d", **units), NONE_LEFT, 1001), "half of them may be dead"
 
 
-def test_machines_that_were_given_up_do_not_count_later():
+def test_previously_lost_machines_do_not_count_toward_max_lost():
     lost = LostMachines(ttl_s=30, max_lost_percent=50)
     for day, machines in enumerate(("a b c d", "b c d", "c d", "d")):
-        lost.update(fleet(machines, web="a"), NOBODY, day * 1000)
-        absent = lost.update(fleet(machines, web="a"), NOBODY, day * 1000 + 100)
+        lost.update(fleet(machines, web="a"), NONE_LEFT, day * 1000)
+        absent = lost.update(fleet(machines, web="a"), NONE_LEFT, day * 1000 + 100)
         assert not absent
 
 
-def test_machines_that_could_not_be_heard_are_not_silent():
+def test_machines_get_grace_period_after_store_outage():
     """The store is back, and all keys have expired meanwhile."""
     lost = LostMachines(ttl_s=30)
-    lost.update(fleet("a b", web="a"), NOBODY, 0)
-    assert lost.update(fleet("", web="a"), NOBODY, 300, uptime_s=0) == {"a", "b"}
+    lost.update(fleet("a b", web="a"), NONE_LEFT, 0)
+    assert lost.update(fleet("", web="a"), NONE_LEFT, 300, uptime_s=0) == {"a", "b"}
     assert lost.log_lines(fleet("", web="a"), 300) == {
         "a": "a unreachable for 30s, 1 unit moves in 15s"
     }
-    assert lost.update(fleet("b", web="a"), NOBODY, 314, uptime_s=14) == {"a"}
-    assert not lost.update(fleet("b", web="a"), NOBODY, 315, uptime_s=15)
+    assert lost.update(fleet("b", web="a"), NONE_LEFT, 314, uptime_s=14) == {"a"}
+    assert not lost.update(fleet("b", web="a"), NONE_LEFT, 315, uptime_s=15)

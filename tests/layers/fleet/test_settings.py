@@ -1,4 +1,4 @@
-"""Settings of fleetd: files as people save them, variables, flags, and what is refused."""
+"""Settings of fleetd: the config file, environment variables, flags and validation."""
 
 import pytest
 
@@ -62,7 +62,7 @@ verbosity=1"""
     ],
     ids=["clean", "blank lines", "Windows", "trailing blanks", "single quotes"],
 )
-def test_a_file_is_read_however_it_was_saved(saved):
+def test_config_file_tolerates_bom_line_endings_whitespace_and_quotes(saved):
     found = options(saved)
     assert found.access.endpoints == ("http://10.0.0.1:2379", "https://10.0.0.2:2379")
     assert found.metadata == {"a": "b", "c": "d", "f": "g=h"}
@@ -86,7 +86,7 @@ def test_settings_that_fleet_ignores_are_ignored_and_logged():
     ]
 
 
-def test_a_flag_counts_before_a_variable_and_that_before_the_file():
+def test_flag_overrides_environment_and_environment_overrides_file():
     text = "agent_ttl=10s\nlog_tail=1\nmove_after=1m\n"
     environ = {"FLEET_AGENT_TTL": "20s", "FLEET_LOG_TAIL": "2", "FLEET_ETCD_PASSWORD": "hush"}
     found = options(text, ["--log-tail", "3"], environ)
@@ -110,11 +110,11 @@ def test_a_flag_counts_before_a_variable_and_that_before_the_file():
         (FILE.encode("utf-16"), "invalid UTF-8 at byte 0; save the file as UTF-8"),
     ],
 )
-def test_a_bad_file_is_rejected_by_name(text, reason):
+def test_invalid_config_is_rejected_with_reason(text, reason):
     assert reason in rejection(text)
 
 
-def test_a_file_that_was_asked_for_has_to_be_there():
+def test_missing_explicit_or_unreadable_config_file_is_an_error():
     path = ["--config", "/nosuch"]
     missing = "Unable to use config file /nosuch: stat /nosuch: no such file or directory\n"
     assert rejection(FileNotFoundError(), path) == missing
@@ -124,7 +124,7 @@ def test_a_file_that_was_asked_for_has_to_be_there():
     assert denied == f"Unable to use config file {DEFAULT_CONFIG_FILE}: Permission denied\n"
 
 
-def test_other_words_are_meant_for_fleetctl():
+def test_arguments_other_than_help_and_version_are_rejected():
     assert rejection("", ["list-units"]).startswith("fleetd takes no arguments. Did you mean")
     for word in ("version", "--version", "--help"):
         found = read("", [word])

@@ -1,4 +1,4 @@
-"""Keys in a real store: none are left of units that are gone, whatever others write."""
+"""Unit state keys in a real store, and their removal when units are unloaded."""
 
 import pytest
 
@@ -17,8 +17,8 @@ def fleet(*names):
     return a_fleet(Machine("m1"), *(a_unit(name, target="m1") for name in names))
 
 
-async def found(store):
-    """All there is below the states, directories too."""
+async def state_keys(store):
+    """All keys and directories under `states`."""
     tree = (await store.get(KEYS.root, recursive=True)).node
     return sorted(
         node.key.removeprefix(f"{KEYS.root}/states/")
@@ -28,7 +28,7 @@ async def found(store):
 
 
 @pytest.mark.asyncio
-async def test_no_directory_is_left_but_those_that_others_use():
+async def test_state_directory_is_removed_unless_another_machine_uses_it():
     async with Node() as store:
         backend = FakeBackend()
         agent = Agent("m1", backend)
@@ -37,13 +37,13 @@ async def test_no_directory_is_left_but_those_that_others_use():
         await agent.reconcile(fleet("a.service", "b.service", "c.service"))
         await reporter.report()
         await store.set(KEYS.state("b.service", "m2"), "theirs")
-        assert len(await found(store)) == 7
+        assert len(await state_keys(store)) == 7
         await agent.reconcile(fleet("c.service"))
         await reporter.report()
         c = ["c.service", "c.service/m1"]
-        assert await found(store) == ["b.service", "b.service/m2", *c]
+        assert await state_keys(store) == ["b.service", "b.service/m2", *c]
         await reporter.leave()
-        assert await found(store) == ["b.service", "b.service/m2"]
+        assert await state_keys(store) == ["b.service", "b.service/m2"]
 
 
 def test_a_unit_that_can_never_run_counts_as_started():

@@ -1,4 +1,4 @@
-"""Unit files against the hashes that other fleets have given them."""
+"""Parsing of unit files and unit names, checked against hashes from the original fleet."""
 
 import json
 from pathlib import Path
@@ -25,11 +25,11 @@ VECTORS = Path(__file__).parents[2] / "system" / "conformance" / "fleet-units.js
     [json.loads(line) for line in VECTORS.read_text("utf-8").splitlines()],
     ids=lambda vector: vector["name"],
 )
-def test_hashes_of_recorded_units(vector):
+def test_hash_matches_original_fleet(vector):
     assert parse(vector["text"]).hash == vector["hash"]
 
 
-def test_the_mark_of_an_encoding_is_no_text():
+def test_byte_order_mark_is_ignored():
     text = "[Service]\nExecStart=/bin/true\n"
     assert parse("\ufeff" + text) == parse(text)
 
@@ -49,7 +49,7 @@ def test_the_mark_of_an_encoding_is_no_text():
         ("[S]\nA=b=c\n", [("S", "A", "b=c")]),
     ],
 )
-def test_options(text, options):
+def test_sections_comments_and_continuations_are_parsed(text, options):
     assert list(parse(text).options) == options
 
 
@@ -62,19 +62,19 @@ def test_options(text, options):
         ("[S", "unable to find end of section", 1),
     ],
 )
-def test_bad_unit_files(text, reason, line):
+def test_syntax_error_reports_reason_and_line(text, reason, line):
     with pytest.raises(UnitFileError) as caught:
         parse(text)
     assert (str(caught.value), caught.value.line) == (reason, line)
 
 
-def test_a_line_may_be_just_short_enough():
+def test_line_of_maximum_length_is_accepted():
     value = "x" * (MAX_LINE_BYTES - 1 - len("A="))
     assert parse(f"[S]\nA={value}\n").options == (Option("S", "A", value),)
 
 
 @given(st.text("[]=#;\\ \n\rab", max_size=40))
-def test_a_file_that_was_read_can_be_written_and_read_again(text):
+def test_unit_file_round_trips_through_text(text):
     try:
         file = parse(f"[S]\n{text}\n")
         check(file)
@@ -96,7 +96,7 @@ def test_a_file_that_was_read_can_be_written_and_read_again(text):
         Option("S", "A", " 1"),
     ],
 )
-def test_options_that_no_file_can_hold(option):
+def test_options_that_cannot_be_serialized_are_rejected(option):
     with pytest.raises(UnitFileError):
         check(UnitFile((Option("S", "Fine", "yes"), option)))
 
@@ -119,13 +119,13 @@ def test_options_that_no_file_can_hold(option):
         ("@1.service", 'unit name cannot start in "@"'),
     ],
 )
-def test_names_that_no_unit_can_have(name, reason):
+def test_invalid_unit_name_is_rejected(name, reason):
     with pytest.raises(names.UnitNameError) as caught:
         names.check(name)
     assert str(caught.value) == reason
 
 
-def test_names_that_a_unit_can_have():
+def test_valid_unit_name_is_accepted():
     for name in ("a.service", "a" * 248 + ".service", "a@.service", "a@b@c.timer", r"a\x2d:_.path"):
         names.check(name)
 
@@ -140,7 +140,7 @@ def test_names_that_a_unit_can_have():
         ("a.b@1.service", names.UnitName("a.b@1.service", "a.b@1", "a.b", "1", "a.b@.service")),
     ],
 )
-def test_the_parts_of_a_name(name, parts):
+def test_name_is_split_into_prefix_instance_and_template(name, parts):
     assert names.split(name) == parts
     assert parts.is_template == (parts.instance == "")
 
@@ -155,5 +155,5 @@ def test_the_parts_of_a_name(name, parts):
         ("service", "service.service"),
     ],
 )
-def test_words_that_mean_units(word, name):
+def test_argument_is_completed_to_unit_name(word, name):
     assert names.complete(word) == name

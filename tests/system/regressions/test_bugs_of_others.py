@@ -206,7 +206,7 @@ BUGS: Final = (
     ),
     Bug(
         "a slow store moves healthy units",  # fleet 1289, 1690
-        (f"{FLEET}::test_machines_that_could_not_be_heard_are_not_silent",),
+        (f"{FLEET}::test_machines_get_grace_period_after_store_outage",),
         ("an outage counts as silence",),
         "an engine that could not renew its own key counts no machine as unresponsive",
     ),

@@ -1,4 +1,4 @@
-"""The API as clients meet it: over HTTP, with a registry behind it."""
+"""The fleet API over HTTP, backed by a registry."""
 
 import asyncio
 import io
@@ -25,12 +25,12 @@ pytestmark = pytest.mark.asyncio
 
 MACHINE = "m1"
 UNIT = "/fleet/v1/units/a.service"
-OURS = "/kvraft/v1/units/a.service"
-FOLLOW = f"{OURS}/journal?lines=1&follow=true"
+KVRAFT_UNIT = "/kvraft/v1/units/a.service"
+FOLLOW = f"{KVRAFT_UNIT}/journal?lines=1&follow=true"
 OPTIONS = [option._asdict() for option in NOTHING.options]
 
 
-class Outputs:
+class OneUnitBackend:
     """A backend that has one unit, `a.service`."""
 
     def __init__(self):
@@ -53,14 +53,14 @@ class Outputs:
                 self.left.set()
 
 
-class World:
+class ApiFixture:
     """A fleetd's API, its store and its client."""
 
     def __init__(self):
         self.store = FakeKeys()
         self.live = RegistryCache(self.store, KEYS)
         self.metrics = EngineMetrics()
-        self.backend = Outputs()
+        self.backend = OneUnitBackend()
         registry = Registry(self.store, KEYS)
         served = api.application(self.live, registry, self.backend, 100, self.metrics, MACHINE)
         self.client = TestClient(TestServer(served, handler_cancellation=True))
@@ -70,67 +70,67 @@ class World:
         return await self.send("PUT", UNIT, json={"options": OPTIONS, **more})
 
     async def send(self, method, path, **arguments):
-        """Status and text of an answer."""
+        """Send a request; return the status and body of the response."""
         async with self.client.request(method, path, **arguments) as response:
             return response.status, await response.text()
 
 
 @pytest_asyncio.fixture
-async def world():
-    world = World()
-    following = asyncio.create_task(world.live.run())
-    async with world.client:
-        yield world
-    following.cancel()
-    await asyncio.wait((following,))
+async def fleetd():
+    fleetd = ApiFixture()
+    cache_task = asyncio.create_task(fleetd.live.run())
+    async with fleetd.client:
+        yield fleetd
+    cache_task.cancel()
+    await asyncio.wait((cache_task,))
 
 
-async def test_a_submitted_unit_is_found_at_once(world):
-    assert await world.submit(desiredState="launched") == (201, "")
-    found = json.loads((await world.send("GET", UNIT))[1])
+async def test_submitted_unit_is_immediately_readable(fleetd):
+    assert await fleetd.submit(desiredState="launched") == (201, "")
+    found = json.loads((await fleetd.send("GET", UNIT))[1])
     assert (found["name"], found["desiredState"]) == ("a.service", "launched")
-    assert await world.send("PUT", UNIT, json={"desiredState": "loaded"}) == (204, "")
-    assert json.loads((await world.send("GET", UNIT))[1])["desiredState"] == "loaded"
-    assert await world.send("DELETE", UNIT) == (204, "")
-    assert await world.send("GET", "/fleet/v1/units") == (200, "{}")
+    assert await fleetd.send("PUT", UNIT, json={"desiredState": "loaded"}) == (204, "")
+    assert json.loads((await fleetd.send("GET", UNIT))[1])["desiredState"] == "loaded"
+    assert await fleetd.send("DELETE", UNIT) == (204, "")
+    assert await fleetd.send("GET", "/fleet/v1/units") == (200, "{}")
 
 
-async def test_responses_look_like_those_of_fleetd(world):
-    async with world.client.get("/fleet/v1/machines") as response:
+async def test_responses_look_like_those_of_fleetd(fleetd):
+    async with fleetd.client.get("/fleet/v1/machines") as response:
         assert response.headers["Server"] == "fleetd/1.0.0"
         assert response.headers["Content-Type"] == "application/json"
         assert response.headers["Content-Length"] == "2"
-    async with world.client.put(UNIT, json={"options": OPTIONS}) as response:
+    async with fleetd.client.put(UNIT, json={"options": OPTIONS}) as response:
         assert response.headers["Content-Length"] == "0"
         assert "Content-Type" not in response.headers
     rejected = '{"error":{"code":404,"message":""}}'
-    assert await world.send("GET", "/else") == (404, rejected)
-    assert await world.send("POST", "/metrics") == (404, rejected)
+    assert await fleetd.send("GET", "/else") == (404, rejected)
+    assert await fleetd.send("POST", "/metrics") == (404, rejected)
 
 
-async def test_metadata_is_changed_in_the_order_given(world):
-    await world.store.set(KEYS.machine(MACHINE), records.encode_machine(Machine(MACHINE)))
+async def test_metadata_is_changed_in_the_order_given(fleetd):
+    await fleetd.store.set(KEYS.machine(MACHINE), records.encode_machine(Machine(MACHINE)))
     path = f"/{MACHINE}/metadata/role"
     changes = [
         {"op": "remove", "path": path},
         {"op": "add", "path": path, "value": {"value": "worker"}},
     ]
-    assert await world.send("PATCH", "/fleet/v1/machines", json=changes) == (204, "")
-    found = json.loads((await world.send("GET", "/v1-alpha/machines"))[1])
+    assert await fleetd.send("PATCH", "/fleet/v1/machines", json=changes) == (204, "")
+    found = json.loads((await fleetd.send("GET", "/v1-alpha/machines"))[1])
     assert found["machines"] == [{"id": MACHINE, "metadata": {"role": "worker"}}]
 
 
-async def test_without_its_store_it_serves_its_own_machine_only(monkeypatch):
+async def test_only_local_endpoints_are_served_without_store(monkeypatch):
     monkeypatch.setattr(api, "SYNC_TIMEOUT_S", 0.01)
-    world = World()  # whose `live` does not run
-    async with world.client:
-        async with world.client.get("/fleet/v1/machines") as response:
+    fleetd = ApiFixture()  # whose `live` does not run
+    async with fleetd.client:
+        async with fleetd.client.get("/fleet/v1/machines") as response:
             assert response.status == 503
             assert "Server" not in response.headers
             message = "fleet server unable to communicate with etcd"
             assert (await response.json())["error"] == {"code": 503, "message": message}
-        assert (await world.send("GET", f"{OURS}/status"))[0] == 200
-        assert "fleet_store_connected 0.0" in (await world.send("GET", "/metrics"))[1]
+        assert (await fleetd.send("GET", f"{KVRAFT_UNIT}/status"))[0] == 200
+        assert "fleet_store_connected 0.0" in (await fleetd.send("GET", "/metrics"))[1]
 
 
 @pytest.mark.parametrize(
@@ -140,75 +140,75 @@ async def test_without_its_store_it_serves_its_own_machine_only(monkeypatch):
         (Fault.LOST, "fleet server unable to communicate with etcd; the change may have been made"),
     ],
 )
-async def test_a_change_that_fails_says_whether_it_may_have_happened(
-    world, fault, message, monkeypatch
+async def test_failed_write_reports_whether_it_may_have_been_applied(
+    fleetd, fault, message, monkeypatch
 ):
     monkeypatch.setattr("kvraft.testing.fakekeys.CALLER_TIMEOUT_S", 0.0)
-    await world.live.wait_for_index(0)
-    world.store.faults = {len(world.store.calls) + 1: fault}  # after a read
-    status, text = await world.submit()
+    await fleetd.live.wait_for_index(0)
+    fleetd.store.faults = {len(fleetd.store.calls) + 1: fault}  # after a read
+    status, text = await fleetd.submit()
     assert (status, json.loads(text)["error"]["message"]) == (503, message)
 
 
-async def test_a_change_is_made_to_its_end_for_a_client_that_leaves(world):
-    await world.live.wait_for_index(0)
-    pending = asyncio.create_task(world.submit(desiredState="launched"))
-    while KEYS.content(NOTHING.hash) not in world.store.nodes:
-        await world.live.wait_for_change()
+async def test_write_completes_after_client_disconnects(fleetd):
+    await fleetd.live.wait_for_index(0)
+    pending = asyncio.create_task(fleetd.submit(desiredState="launched"))
+    while KEYS.content(NOTHING.hash) not in fleetd.store.nodes:
+        await fleetd.live.wait_for_change()
     pending.cancel()
-    while "a.service" not in (units := world.live.fleet().units) or (
+    while "a.service" not in (units := fleetd.live.fleet().units) or (
         units["a.service"].desired != "launched"
     ):
-        await world.live.wait_for_change()
+        await fleetd.live.wait_for_change()
 
 
-async def test_a_change_is_not_begun_for_a_client_that_has_gone(world):
-    await world.submit()
-    server = world.client.server
-    with socket.create_connection((server.host, server.port)) as impatient:
-        impatient.sendall(b"DELETE /fleet/v1/units/a.service HTTP/1.1\r\nHost: localhost\r\n\r\n")
-    # Only now does the server get to run, as after a long stop. It takes clients in their order.
-    await world.send("PUT", "/fleet/v1/units/b.service", json={"options": OPTIONS})
-    assert "a.service" in world.live.fleet().units
-    assert not [call for call in world.store.calls if call.startswith("delete")]
+async def test_write_is_not_started_for_disconnected_client(fleetd):
+    await fleetd.submit()
+    server = fleetd.client.server
+    with socket.create_connection((server.host, server.port)) as connection:
+        connection.sendall(b"DELETE /fleet/v1/units/a.service HTTP/1.1\r\nHost: localhost\r\n\r\n")
+    # The server runs only now, as after a long stall. It accepts connections in order.
+    await fleetd.send("PUT", "/fleet/v1/units/b.service", json={"options": OPTIONS})
+    assert "a.service" in fleetd.live.fleet().units
+    assert not [call for call in fleetd.store.calls if call.startswith("delete")]
 
 
 @pytest.mark.parametrize("page", ["tail", "status", "journal"])
-async def test_a_name_that_no_unit_can_have(world, page):
+async def test_invalid_unit_name_returns_400(fleetd, page):
     for name in ("..%2fx", "%2e%2e", "a%00.service", "x"):
         path = URL(f"/kvraft/v1/units/{name}/{page}", encoded=True)
-        status, text = await world.send("GET", path)
+        status, text = await fleetd.send("GET", path)
         assert (status, "unit" in json.loads(text)["error"]["message"]) == (400, True)
 
 
-async def test_a_unit_that_another_client_destroys_first(world):
-    await world.submit()
-    world.store.nodes.clear()  # which `live` does not hear of
-    found = await world.send("DELETE", UNIT)
+async def test_deleting_concurrently_destroyed_unit_returns_404(fleetd):
+    await fleetd.submit()
+    fleetd.store.nodes.clear()  # without an event, so the cache is stale
+    found = await fleetd.send("DELETE", UNIT)
     assert found == (404, '{"error":{"code":404,"message":"unit does not exist"}}')
 
 
-async def test_a_body_is_limited(world):
+async def test_oversized_body_returns_413(fleetd):
     body = io.BytesIO(b" " * (MAX_BODY_BYTES + 1))
-    status, text = await world.send("PUT", UNIT, data=body)
+    status, text = await fleetd.send("PUT", UNIT, data=body)
     assert status == 413
     assert json.loads(text)["error"]["message"] == "the request body exceeds 1048576 bytes"
 
 
-# --- what only ours can tell --------------------------------------------------------------------
+# --- Endpoints specific to kvraft -----------------------------------------------------------------
 
 
-async def test_the_whole_fleet_at_once(world):
+async def test_fleet_endpoint_returns_whole_fleet(fleetd):
     empty = (200, '{"leader":"","machines":[],"states":[],"units":[]}')
-    assert await world.send("GET", "/kvraft/v1/fleet") == empty
-    await world.submit()
-    found = json.loads((await world.send("GET", "/kvraft/v1/fleet"))[1])
+    assert await fleetd.send("GET", "/kvraft/v1/fleet") == empty
+    await fleetd.submit()
+    found = json.loads((await fleetd.send("GET", "/kvraft/v1/fleet"))[1])
     assert [unit["name"] for unit in found["units"]] == ["a.service"]
 
 
-async def test_status_with_the_exit_status_of_systemctl(world):
-    path = f"{OURS}/status"
-    async with world.client.get(path) as response:
+async def test_status_includes_systemctl_exit_status(fleetd):
+    path = f"{KVRAFT_UNIT}/status"
+    async with fleetd.client.get(path) as response:
         assert await response.text() == "● a.service\n"
         assert response.headers[api.EXIT_STATUS_HEADER] == "3"
         assert response.headers[api.MACHINE_ID_HEADER] == MACHINE
@@ -226,44 +226,44 @@ async def test_status_with_the_exit_status_of_systemctl(world):
         ("?output=odd&follow=true", 200, "there is no output odd\n"),
     ],
 )
-async def test_a_journal(world, query, status, text):
-    found = await world.send("GET", f"{OURS}/journal{query}")
+async def test_journal_applies_and_validates_query_parameters(fleetd, query, status, text):
+    found = await fleetd.send("GET", f"{KVRAFT_UNIT}/journal{query}")
     assert found[0] == status
     assert text in found[1]
 
 
-async def test_a_client_that_stops_following_a_journal_makes_place_for_the_next(world, monkeypatch):
+async def test_disconnected_journal_follower_frees_its_slot(fleetd, monkeypatch):
     monkeypatch.setattr(api, "MAX_FOLLOWERS", 1)
-    response = await world.client.get(FOLLOW)
+    response = await fleetd.client.get(FOLLOW)
     assert await response.content.readline() == b"short 0\n"
-    await world.backend.followed.wait()
-    assert (await world.send("GET", FOLLOW))[0] == 429
+    await fleetd.backend.followed.wait()
+    assert (await fleetd.send("GET", FOLLOW))[0] == 429
     response.close()
-    await world.backend.left.wait()
-    response = await world.client.get(FOLLOW)
+    await fleetd.backend.left.wait()
+    response = await fleetd.client.get(FOLLOW)
     assert response.status == 200
     response.close()
 
 
-async def test_followers_do_not_hold_up_the_end(world):
-    async with world.client.get(FOLLOW) as response:
-        await world.backend.followed.wait()
-        await world.client.server.runner.shutdown()
+async def test_journal_followers_do_not_block_shutdown(fleetd):
+    async with fleetd.client.get(FOLLOW) as response:
+        await fleetd.backend.followed.wait()
+        await fleetd.client.server.runner.shutdown()
         assert await response.text() == "short 0\n"
 
 
-async def test_the_last_lines_of_a_unit_that_failed(world):
-    path = f"{OURS}/tail"
-    assert (await world.send("GET", path))[0] == 404
-    await world.store.set(KEYS.tail("a.service"), "out of memory\n")
-    assert await world.send("GET", path) == (200, "out of memory\n")
+async def test_tail_returns_stored_log_lines(fleetd):
+    path = f"{KVRAFT_UNIT}/tail"
+    assert (await fleetd.send("GET", path))[0] == 404
+    await fleetd.store.set(KEYS.tail("a.service"), "out of memory\n")
+    assert await fleetd.send("GET", path) == (200, "out of memory\n")
 
 
-async def test_metrics(world):
-    await world.submit(desiredState="loaded")
-    world.metrics.passes = 2
-    world.metrics.done["schedule"] = 1
-    status, text = await world.send("GET", "/metrics")
+async def test_metrics_report_engine_and_fleet_state(fleetd):
+    await fleetd.submit(desiredState="loaded")
+    fleetd.metrics.passes = 2
+    fleetd.metrics.done["schedule"] = 1
+    status, text = await fleetd.send("GET", "/metrics")
     assert status == 200
     for line in (
         "fleet_engine_leader_start_time 0.0",

@@ -1,4 +1,4 @@
-"""The original's API: answers and changes for each request."""
+"""The fleet v1 API: the response and the registry changes for each request."""
 
 import hashlib
 import json
@@ -48,7 +48,7 @@ SLEEPER_OPTIONS = (
 
 
 def send(line, body="", fleet=FLEET, limit=100, content_types=("application/json",)):
-    """Ask as `GET /state?unitName=a`, below `/fleet/v1` unless the path has a root."""
+    """Handle a request such as `GET /state?unitName=a`; the default root is `/fleet/v1`."""
     method, _, target = line.partition(" ")
     path, _, query = target.partition("?")
     if not path.startswith(("/fleet", "/v1-alpha", "//")):
@@ -65,7 +65,7 @@ def rejection(status, message):
 
 
 @pytest.mark.parametrize("root", ["/fleet/v1", "/v1-alpha"])
-def test_machines(root):
+def test_get_machines_lists_machines_under_both_roots(root):
     assert send(f"GET {root}/machines") == ApiResponse(
         200,
         f'{{"machines":[{{"id":"{ONE}","primaryIP":"192.168.0.10"}},'
@@ -73,7 +73,7 @@ def test_machines(root):
     )
 
 
-def test_a_unit():
+def test_get_unit_returns_state_machine_and_options():
     assert send("GET /units/web.service") == ApiResponse(
         200,
         f'{{"currentState":"launched","desiredState":"launched","machineID":"{TWO}",'
@@ -92,7 +92,7 @@ def test_units_are_listed_by_name():
     assert names == ["all.service", "idle.service", "tt@.service", "web.service"]
 
 
-def test_a_state():
+def test_get_state_returns_systemd_states():
     assert send("GET /state/web.service") == ApiResponse(
         200,
         f'{{"hash":"{SLEEPER.hash}","machineID":"{TWO}","name":"web.service",'
@@ -110,7 +110,7 @@ def test_a_state():
         ("?unitName=&machineID=", ["all 0682", "all 72bd", "web 72bd"]),
     ],
 )
-def test_states_by_unit_and_machine(query, found):
+def test_states_are_filtered_by_unit_and_machine(query, found):
     states = json.loads(send(f"GET /state{query}").body)["states"]
     assert [f"{state['name'][:3]} {state['machineID'][:4]}" for state in states] == found
 
@@ -120,7 +120,7 @@ def test_an_empty_list_is_an_empty_object(path):
     assert send(f"GET {path}", fleet=Fleet()) == ApiResponse(200, "{}")
 
 
-def test_a_full_page_leads_to_the_next():
+def test_full_page_includes_next_page_token():
     page = json.loads(send("GET /units", limit=3).body)
     assert len(page["units"]) == 3
     page = json.loads(send(f"GET /units?nextPageToken={page['nextPageToken']}", limit=3).body)
@@ -150,7 +150,7 @@ def test_a_full_page_leads_to_the_next():
         ("GET /units?nextPageToken=!", 400, "illegal base64 data at input byte 0"),
     ],
 )
-def test_rejections(line, status, message):
+def test_invalid_request_returns_fleet_error(line, status, message):
     assert send(line) == rejection(status, message)
 
 
@@ -260,7 +260,7 @@ def options(*lines):
         ),
     ],
 )
-def test_units_that_are_rejected(name, body, status, message):
+def test_put_rejects_invalid_unit(name, body, status, message):
     assert send(f"PUT /units/{name}", body) == rejection(status, message)
 
 
@@ -285,7 +285,7 @@ def test_units_that_are_rejected(name, body, status, message):
         ),
     ],
 )
-def test_bodies_that_cannot_be_read(body, reason):
+def test_undecodable_body_returns_400(body, reason):
     found = send("PUT /units/api2.service", body)
     assert found == rejection(400, f"unable to decode body: {reason}")
 
@@ -304,12 +304,12 @@ def test_a_lone_surrogate_is_replaced():
         (["application/x-www-form-urlencoded"], "only acceptable Content-Type is application/json"),
     ],
 )
-def test_only_json_is_read(content_types, message):
+def test_put_requires_json_content_type(content_types, message):
     found = send("PUT /units/api2.service", "{}", content_types=content_types)
     assert found == rejection(415, message)
 
 
-def test_a_character_set_is_welcome():
+def test_content_type_may_include_charset():
     found = send(
         "PUT /units/web.service",
         '{"desiredState":"loaded"}',
@@ -318,7 +318,7 @@ def test_a_character_set_is_welcome():
     assert found.status == 204
 
 
-# --- the others ---------------------------------------------------------------------------------
+# --- DELETE, PATCH and discovery ------------------------------------------------------------------
 
 
 def test_a_unit_is_destroyed():
@@ -364,18 +364,18 @@ def test_metadata_is_changed():
         ),
     ],
 )
-def test_one_bad_operation_spoils_all(operation, message):
+def test_one_invalid_operation_rejects_whole_patch(operation, message):
     body = f'[{{"op":"remove","path":"/a/metadata/b"}},{operation}]'
     assert send("PATCH /machines", body) == rejection(400, message)
 
 
-def test_the_discovery_document_is_that_of_fleetd_1_0_0_to_the_byte():
+def test_discovery_document_is_identical_to_fleetd_1_0_0():
     document = send("GET /discovery").body
     digest = hashlib.md5(document.encode(), usedforsecurity=False).hexdigest()
     assert digest == "a1cf38cd57f39ef78909990abaf0bd13"
 
 
-# --- any document -----------------------------------------------------------------------------
+# --- Arbitrary JSON bodies ------------------------------------------------------------------------
 
 WORDS = st.sampled_from(
     ["name", "options", "section", "value", "desiredState", "op", "path", "launched", "remove"]
@@ -402,10 +402,10 @@ def test_any_document_gets_a_response_and_rejected_ones_change_nothing(document,
         assert json.loads(api_response.body)["error"]["code"] == api_response.status
 
 
-# --- Pages of long lists, and the tokens between them ---------------------------------------------
+# --- Pagination -----------------------------------------------------------------------------------
 
 
-def test_a_token_holds_limit_and_page():
+def test_page_token_encodes_limit_and_page():
     assert encode_page_token(2, 100) == "ZAACAA=="
     for tokens, page in ((["ZAACAA=="], 2), ([""], 1), ([], 1)):
         assert decode_page_token(tokens, 100) == page
@@ -424,7 +424,7 @@ def test_a_token_holds_limit_and_page():
         (["ZAA="], "unexpected EOF"),
     ],
 )
-def test_bad_tokens(tokens, reason):
+def test_invalid_page_token_is_rejected(tokens, reason):
     with pytest.raises(PageError) as error:
         decode_page_token(tokens, 100)
     assert str(error.value) == reason
@@ -434,7 +434,7 @@ def test_bad_tokens(tokens, reason):
     ("count", "sizes"),
     [(0, [0]), (9, [9]), (10, [10, 0]), (25, [10, 10, 5]), (30, [10, 10, 10, 0])],
 )
-def test_all_entries_are_on_one_page_each(count, sizes):
+def test_pagination_returns_each_entry_once(count, sizes):
     pages, token = [], ""
     while not pages or token:
         page, token = paginate(range(count), decode_page_token([token], 10), 10)
@@ -443,5 +443,5 @@ def test_all_entries_are_on_one_page_each(count, sizes):
     assert sum(pages, []) == list(range(count))
 
 
-def test_a_page_that_no_token_can_name_is_the_last():
+def test_pagination_stops_at_maximum_page_number():
     assert paginate(range(0x10000), 0xFFFF, 1) == (range(0xFFFE, 0xFFFF), "")

@@ -1,4 +1,4 @@
-"""The addresses of the API."""
+"""The listening sockets of the fleet API."""
 
 import asyncio
 import os
@@ -17,7 +17,7 @@ async def hello(_request):
     return web.Response(text="hello")
 
 
-def an_application():
+def make_application():
     application = web.Application()
     application.router.add_get("/", hello)
     return application
@@ -25,7 +25,7 @@ def an_application():
 
 @asynccontextmanager
 async def served(listen, environ=None):
-    runner = await serve(an_application(), listen, environ or {})
+    runner = await serve(make_application(), listen, environ or {})
     try:
         yield runner
     finally:
@@ -41,38 +41,38 @@ async def send(path):
 
 
 @pytest.mark.asyncio
-async def test_a_socket_left_by_a_killed_daemon_is_replaced_and_one_in_use_is_not(tmp_path):
+async def test_stale_socket_is_replaced_but_active_socket_is_not(tmp_path):
     path = str(tmp_path / "fleet.sock")
     with socket.socket(socket.AF_UNIX) as left:
         left.bind(path)
     async with served(f"unix://{path}"):
         assert await send(path) == "hello"
         with pytest.raises(CannotListen, match="fleet.sock: another process is already listening"):
-            await serve(an_application(), f"unix://{path}", {})
+            await serve(make_application(), f"unix://{path}", {})
         assert await send(path) == "hello"
 
 
-def test_a_file_that_is_in_the_way_stays(tmp_path):
+def test_regular_file_at_socket_path_is_not_replaced(tmp_path):
     path = tmp_path / "precious"
     path.write_text("text")
     with pytest.raises(CannotListen, match="precious: .*in use"):
-        asyncio.run(serve(an_application(), f"unix://{path}", {}))
+        asyncio.run(serve(make_application(), f"unix://{path}", {}))
     assert path.read_text() == "text"
 
 
 @pytest.mark.asyncio
-async def test_over_tcp():
+async def test_api_is_served_over_tcp_and_port_conflict_is_reported():
     async with served("http://127.0.0.1:0") as runner, aiohttp.ClientSession() as session:
         host, port = runner.addresses[0]
         async with session.get(f"http://{host}:{port}/") as response:
             assert await response.text() == "hello"
         with pytest.raises(CannotListen, match=f"^http://127.0.0.1:{port}: "):
-            await serve(an_application(), f"http://127.0.0.1:{port}", {})
+            await serve(make_application(), f"http://127.0.0.1:{port}", {})
 
 
 @pytest.mark.asyncio
-async def test_a_web_page_starts_no_unit():
-    """Neither by a name of its own that leads here, nor by the address."""
+async def test_cross_origin_browser_requests_are_rejected():
+    """Both with a foreign Host header (DNS rebinding) and with the IP address."""
     browser = {"User-Agent": "Mozilla/5.0", "Origin": "http://evil.example"}
     async with served("http://127.0.0.1:0") as front, aiohttp.ClientSession() as session:
         url = "http://{}:{}/".format(*front.addresses[0])
@@ -86,7 +86,7 @@ async def test_a_web_page_starts_no_unit():
 
 
 @pytest.mark.asyncio
-async def test_clients_leave_descriptors_for_the_units(monkeypatch):
+async def test_connection_limit_reserves_descriptors_for_units(monkeypatch):
     monkeypatch.setattr("resource.getrlimit", lambda _: (200, 200))
     async with served("http://127.0.0.1:0") as front:
         assert front.slots.max_connections == 38
@@ -96,7 +96,7 @@ async def test_clients_leave_descriptors_for_the_units(monkeypatch):
 
 
 @pytest.mark.asyncio
-async def test_on_a_socket_that_systemd_has_opened_also_after_a_reload(tmp_path, monkeypatch):
+async def test_socket_activation_works_across_reloads(tmp_path, monkeypatch):
     path = str(tmp_path / "fleet.sock")
     environ = {"LISTEN_FDS": "1", "LISTEN_PID": str(os.getpid())}
     with socket.socket(socket.AF_UNIX) as opened:
@@ -111,7 +111,7 @@ async def test_on_a_socket_that_systemd_has_opened_also_after_a_reload(tmp_path,
 @pytest.mark.parametrize(
     "environ", [{}, {"LISTEN_FDS": "1", "LISTEN_PID": "1"}, {"LISTEN_PID": str(os.getpid())}]
 )
-def test_sockets_for_others_are_left_alone(environ):
+def test_sockets_are_not_inherited_without_matching_listen_variables(environ):
     assert sockets.inherited_sockets(environ) == []
 
 
@@ -124,9 +124,9 @@ def test_sockets_for_others_are_left_alone(environ):
         ("unix:///nosuch/fleet.sock", "unix:///nosuch/fleet.sock: No such file or directory"),
     ],
 )
-def test_addresses_that_are_none(listen, reason):
+def test_invalid_listen_address_is_rejected(listen, reason):
     with pytest.raises(CannotListen) as error:
-        asyncio.run(serve(an_application(), listen, {}))
+        asyncio.run(serve(make_application(), listen, {}))
     assert str(error.value).startswith(reason)
 
 
@@ -140,5 +140,5 @@ def test_addresses_that_are_none(listen, reason):
         ("", ""),
     ],
 )
-def test_advertised_addresses(listen, url):
+def test_advertised_url_replaces_wildcard_with_public_ip(listen, url):
     assert sockets.advertised_url(listen, "10.0.0.1", {}) == url

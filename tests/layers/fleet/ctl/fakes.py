@@ -1,4 +1,4 @@
-"""A fleet in memory, whose time passes only in `sleep`, and fleetctl run on it."""
+"""An in-memory fleet whose clock advances only in `sleep`, and helpers to run fleetctl on it."""
 
 import socket
 from concurrent.futures import ThreadPoolExecutor
@@ -20,22 +20,22 @@ MACHINES = (
     Machine("72bda15890c14ee89b15214c1b87d71f", "192.168.0.11"),
     Machine("90c1e40ca1e749abbc23fa8b2391ce27", "192.168.0.12"),
 )
-STEP_S = 0.25  # in which engine and agents do their work
-REPORT_S = 1.0  # after which a change of a unit is known
+STEP_S = 0.25  # the interval at which the engine and the agents run
+REPORT_S = 1.0  # the delay before a unit's state change is reported
 
 
 class FakeFleet:
-    """Behaves as `kvraft.layers.fleet.ctl.driver` says; engine and agents work in `sleep`.
+    """Implements `kvraft.layers.fleet.ctl.driver`; the engine and the agents run in `sleep`.
 
-    `ends` has the states of units that are not active and running after their start. `down` is the
-    error of every request; `statuses` has the status texts of the machine that is asked.
+    `final_states` overrides the state that a unit reaches after it starts. If `down` is set, every
+    request fails with that error. `statuses` has the status texts of the connected machine.
     """
 
     def __init__(self, *machines):
         self.machines = {machine.id: machine for machine in machines or MACHINES}
         self.units = {}
         self.states = {}
-        self.ends = {}
+        self.final_states = {}
         self.down = ""
         self.leader = ""
         self.tails = {}
@@ -47,7 +47,7 @@ class FakeFleet:
         return Fleet(self.units.copy(), self.machines.copy(), self.states.copy(), self.leader)
 
     def run(self, name, text=""):
-        """Have a unit, with lines for [X-Fleet], on a machine and running."""
+        """Create and start a unit; `text` is its [X-Fleet] section."""
         file = parse(f"[Service]\nExecStart=/bin/true\n[X-Fleet]\n{text}")
         self.create(name, file, DesiredState.LAUNCHED)
         self.sleep(2 * REPORT_S)
@@ -125,17 +125,17 @@ class FakeFleet:
             self.units[task.unit] = replace(self.units[task.unit], target=target, started_by="")
 
     def _run(self):
-        there = {}
+        current = {}
         for machine in self.machines:
             for unit in local_units(self.all(), machine):
                 launched = unit.desired is DesiredState.LAUNCHED
-                end = self.ends.get(unit.name, ("loaded", "active", "running"))
+                end = self.final_states.get(unit.name, ("loaded", "active", "running"))
                 state = end if launched else ("loaded", "inactive", "dead")
-                there[unit.name, machine] = UnitState(unit.name, machine, *state, unit.file.hash)
+                current[unit.name, machine] = UnitState(unit.name, machine, *state, unit.file.hash)
                 if not unit.needs.is_global:
                     self.units[unit.name] = replace(unit, started_by=machine if launched else "")
-        for key in {**there, **self.states}:
-            self._report(key, there.get(key))
+        for key in {**current, **self.states}:
+            self._report(key, current.get(key))
 
     def _report(self, key, state):
         """Publish a new unit at once, and a change only when it is noticed."""
@@ -150,17 +150,17 @@ class FakeFleet:
                 self.states[key] = state
 
 
-def run(*words, environ=None, terminal=False, **more):
+def run(*args, environ=None, terminal=False, **more):
     """Run one command in this process, on the fleet that it names."""
     streams = Stream(), Stream(terminal=terminal), Stream(terminal=terminal)
-    code = main.run(words, *streams, environ=environ or {}, **more)
+    code = main.run(args, *streams, environ=environ or {}, **more)
     return Ran(code, streams[1].text(), streams[2].text())
 
 
-def fleetctl(fleet, *words, environ=None, terminal=False):
+def fleetctl(fleet, *args, environ=None, terminal=False):
     """Run one command on a fleet in memory."""
     return run(
-        *words,
+        *args,
         environ=environ,
         terminal=terminal,
         connect=lambda _options, _warn: fleet,
@@ -170,7 +170,7 @@ def fleetctl(fleet, *words, environ=None, terminal=False):
 
 @contextmanager
 def serving_once(path, reply):
-    """A server at a path that answers one request; the future has the request."""
+    """A server at a path that responds to one request; the future has the request."""
     with (
         socket.create_server(path, family=socket.AF_UNIX) as listening,
         ThreadPoolExecutor() as pool,

@@ -33,19 +33,19 @@ UNIT = {
 }
 
 
-def at(endpoint):
-    words = [f"--endpoint={endpoint}", "--request-timeout=5"]
-    return closing(connect(parse_flags((*GLOBAL_FLAGS, *LEGACY_FLAGS), words).flags, pytest.fail))
+def driver_for(endpoint):
+    args = [f"--endpoint={endpoint}", "--request-timeout=5"]
+    return closing(connect(parse_flags((*GLOBAL_FLAGS, *LEGACY_FLAGS), args).flags, pytest.fail))
 
 
-def test_all_pages_of_a_list():
+def test_list_fetches_all_pages():
     def page(request):
         assert request.target.startswith("/base/fleet/v1/units?alt=json")
         if "nextPageToken=more" in request.target:
             return http_response(200, {"units": [{**UNIT, "name": "a.service"}]})
         return http_response(200, {"units": [UNIT], "nextPageToken": "more"})
 
-    with Stub(page) as stub, at(f"{stub.url}/base/") as driver:
+    with Stub(page) as stub, driver_for(f"{stub.url}/base/") as driver:
         units = driver.fleet("units").units
     assert sorted(units) == ["a.service", "web.service"]
     unit = units["web.service"]
@@ -53,14 +53,14 @@ def test_all_pages_of_a_list():
     assert unit.file == parse("[Service]\nExecStart=/bin/true\n")
 
 
-def test_one_unit_and_one_that_does_not_exist():
+def test_missing_unit_is_omitted_from_lookup_and_fails_destroy():
     rejection = {"error": {"code": 404, "message": "unit does not exist"}}
 
     def found(request):
-        there = "/units/web.service?" in request.target
-        return http_response(200, UNIT) if there else http_response(404, rejection)
+        exists = "/units/web.service?" in request.target
+        return http_response(200, UNIT) if exists else http_response(404, rejection)
 
-    with Stub(found) as stub, at(stub.url) as driver:
+    with Stub(found) as stub, driver_for(stub.url) as driver:
         assert list(driver.fleet("units", names=["no.service", "web.service"]).units) == [
             "web.service"
         ]
@@ -68,22 +68,22 @@ def test_one_unit_and_one_that_does_not_exist():
             driver.destroy("no.service")
 
 
-def test_requests_that_change_units():
-    with Stub(lambda _request: http_response(204)) as stub, at(stub.url) as driver:
+def test_create_and_set_metadata_send_expected_bodies():
+    with Stub(lambda _request: http_response(204)) as stub, driver_for(stub.url) as driver:
         driver.create(
             "web.service", parse("[Service]\nExecStart=/bin/true\n"), DesiredState.INACTIVE
         )
         driver.set_metadata("m1", "role", "web")
         driver.set_metadata("m1", "role", None)
-    created, given, taken = (json.loads(request.body) for request in stub.seen)
+    created, added, removed = (json.loads(request.body) for request in stub.seen)
     assert created == {
         "name": "web.service",
         "desiredState": "inactive",
         "options": UNIT["options"],
     }
     path = "/m1/metadata/role"
-    assert given == [{"op": "add", "path": path, "value": {"value": "web"}}]
-    assert taken == [{"op": "remove", "path": path}]
+    assert added == [{"op": "add", "path": path, "value": {"value": "web"}}]
+    assert removed == [{"op": "remove", "path": path}]
 
 
 @pytest.mark.parametrize(
@@ -95,23 +95,23 @@ def test_requests_that_change_units():
         (503, '{"error":{"code":503,"message":"no etcd"}}', "googleapi: Error 503: no etcd"),
     ],
 )
-def test_a_response_that_is_none(status, body, output):
+def test_unexpected_response_raises_driver_error(status, body, output):
     with (
         Stub(lambda _request: http_response(status, body)) as stub,
-        at(stub.url) as driver,
+        driver_for(stub.url) as driver,
         pytest.raises(DriverError) as failed,
     ):
         driver.fleet("machines")
     assert str(failed.value).startswith(output)
 
 
-def test_a_socket_that_is_not_there(tmp_path):
+def test_missing_socket_error_names_operation_and_fix(tmp_path):
     path = f"{tmp_path}/fleet.sock"
     output = (
         f"cannot connect to kvraft-fleetd: dial unix {path}: connect: no such file or directory; "
         "start the daemon with --api-listen, or set --endpoint to its address\n"
     )
-    for words, doing in (
+    for args, prefix in (
         (["list-units"], "Error retrieving list of units from repository: "),
         (["list-machines"], "Error retrieving list of machines: "),
         (
@@ -119,10 +119,10 @@ def test_a_socket_that_is_not_there(tmp_path):
             "Error creating units: error retrieving Unit(s1.service) from Registry: ",
         ),
     ):
-        assert run(f"--endpoint=unix://{path}", *words) == (1, "", doing + output)
+        assert run(f"--endpoint=unix://{path}", *args) == (1, "", prefix + output)
 
 
-def test_a_socket_of_another_user():
+def test_permission_denied_on_socket_suggests_root():
     def rejected(_timeout_s):
         raise TransportError("dial unix /x: connect: permission denied", dialing=True)
 
@@ -132,16 +132,16 @@ def test_a_socket_of_another_user():
         driver.fleet("machines")
 
 
-def test_a_fleetd_that_hangs_up(tmp_path):
+def test_closed_connection_is_reported_as_no_response(tmp_path):
     endpoint = f"unix://{tmp_path}/fleet.sock"
     with serving_once(f"{tmp_path}/fleet.sock", b""):
-        ran = run(f"--endpoint={endpoint}", "list-units")
+        result = run(f"--endpoint={endpoint}", "list-units")
     output = f"no response from kvraft-fleetd at {endpoint}: EOF\n"
-    assert ran.err == "Error retrieving list of units from repository: " + output
+    assert result.err == "Error retrieving list of units from repository: " + output
 
 
 @pytest.mark.parametrize(
-    ("words", "output"),
+    ("args", "output"),
     [
         (["--endpoint=foo"], "URL scheme undefined"),
         (["--endpoint=unix://var/run/x"], 'unable to connect to host "var" with scheme "unix"'),
@@ -149,22 +149,22 @@ def test_a_fleetd_that_hangs_up(tmp_path):
         (["--driver=etcd", "--endpoint=http://127.0.0.1:0", "--ca-file=/none"], "/none"),
     ],
 )
-def test_options_that_name_no_fleet(words, output):
-    ran = run(*words, "list-units")
-    assert (ran.code, ran.out) == (1, "")
-    assert ran.err.startswith("Unable to initialize client: ")
-    assert output in ran.err
+def test_invalid_connection_options_fail_client_initialization(args, output):
+    result = run(*args, "list-units")
+    assert (result.code, result.out) == (1, "")
+    assert result.err.startswith("Unable to initialize client: ")
+    assert output in result.err
 
 
 # --- fleetctl on a store in this process, without any fleetd --------------------------------------
 
 
-def on_store(url, *words):
+def on_store(url, *args):
     """Run fleetctl on a store."""
-    return run("--driver=etcd", f"--endpoint={url}", *words)
+    return run("--driver=etcd", f"--endpoint={url}", *args)
 
 
-def test_a_unit_in_the_registry(kvraft_server, tmp_path):
+def test_etcd_driver_manages_units_directly_in_registry(kvraft_server, tmp_path):
     url, client = kvraft_server.url, kvraft_server.shared_client
     (tmp_path / "web.service").write_text("[Service]\nExecStart=/bin/sleep 9\n")
     (tmp_path / "web@.service").write_text("[Service]\nExecStart=/bin/sleep 9\n")
@@ -172,10 +172,10 @@ def test_a_unit_in_the_registry(kvraft_server, tmp_path):
 
     machine = Machine("a" * 32, "10.0.0.1", {"role": "web"}, version="v9.1.0")
     client.set(KEYS.machine(machine.id), records.encode_machine(machine))
-    ran = on_store(url, "list-machines")
-    assert ran.out.splitlines()[1:] == ["aaaaaaaa...\t10.0.0.1\trole=web"]
-    assert f"fleetctl ({FLEET_VERSION}) is older than the latest registered" in ran.err
-    assert "(v9.1.0)" in ran.err
+    result = on_store(url, "list-machines")
+    assert result.out.splitlines()[1:] == ["aaaaaaaa...\t10.0.0.1\trole=web"]
+    assert f"fleetctl ({FLEET_VERSION}) is older than the latest registered" in result.err
+    assert "(v9.1.0)" in result.err
     client.delete(KEYS.machine(machine.id))
 
     started = on_store(url, "start", "--no-block", f"{tmp_path}/web")
@@ -188,17 +188,17 @@ def test_a_unit_in_the_registry(kvraft_server, tmp_path):
     assert on_store(url, "destroy", "web", "web@").out.count("Destroyed") == 2
 
 
-def test_a_store_that_is_not_there():
+def test_etcd_driver_reports_unreachable_store():
     (port,) = free_ports(1)
     try:
-        ran = on_store(f"http://127.0.0.1:{port}", "--request-timeout=0.5", "list-units")
+        result = on_store(f"http://127.0.0.1:{port}", "--request-timeout=0.5", "list-units")
     finally:
         release_ports([port])
-    assert ran.code == 1
-    assert ran.err.startswith("Error retrieving list of units from repository: ")
+    assert result.code == 1
+    assert result.err.startswith("Error retrieving list of units from repository: ")
 
 
-def test_newer_machines():
+def test_newer_version_returns_highest_version_above_own():
     assert newer_version([]) == ""
     assert newer_version(["0.11.7", FLEET_VERSION, "unknown", ""]) == ""
     assert newer_version(["1.0.1", "v1.10.0", "1.9.9"]) == "v1.10.0"

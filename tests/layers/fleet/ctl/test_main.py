@@ -24,11 +24,11 @@ SHORT = "0682a8f2...\n72bda158...\n90c1e40c...\n"
         "--experimental-api=false --etcd-cafile= list-machines --fields=machine --no-legend=true",
     ],
 )
-def test_flags_are_read_as_the_original_reads_them(line):
+def test_flags_are_parsed_as_in_original_fleetctl(line):
     assert fleetctl(FakeFleet(), *line.split()) == (0, SHORT, "")
 
 
-def test_variables_count_unless_a_flag_is_given():
+def test_flags_override_environment_variables():
     request = []
     environ = {"FLEETCTL_ENDPOINT": "http://one", "FLEETCTL_REQUEST_TIMEOUT": "7", "X": "y"}
 
@@ -36,8 +36,8 @@ def test_variables_count_unless_a_flag_is_given():
         request.append((options.text("endpoint"), options.seconds("request-timeout")))
         return FakeFleet()
 
-    for words in (["list-units"], ["list-units", "--endpoint", "http://two"]):
-        assert run(*words, environ=environ, connect=connect).code == 0
+    for args in (["list-units"], ["list-units", "--endpoint", "http://two"]):
+        assert run(*args, environ=environ, connect=connect).code == 0
     assert request == [("http://one", 7.0), ("http://two", 7.0)]
 
 
@@ -52,24 +52,24 @@ def test_variables_count_unless_a_flag_is_given():
         ("list-units --request-timeout=soon", "invalid value for flag -request-timeout"),
     ],
 )
-def test_bad_usage_is_status_2(line, output):
-    ran = fleetctl(FakeFleet(), *line.split())
-    assert ran == (2, "", f"kvraft-fleetctl: {output}\nRun 'kvraft-fleetctl help' for usage.\n")
+def test_usage_error_exits_2(line, output):
+    result = fleetctl(FakeFleet(), *line.split())
+    assert result == (2, "", f"kvraft-fleetctl: {output}\nRun 'kvraft-fleetctl help' for usage.\n")
 
 
 @pytest.mark.parametrize(
     ("word", "name"),
     [("re", "restart"), ("s", None), ("star", "start"), ("list-units", "list-units"), ("w", None)],
 )
-def test_short_names_mean_the_commands_of_the_original_first(word, name):
-    fitting = [command.name for command in COMMANDS if command.name.startswith(word)]
+def test_command_prefix_prefers_original_fleetctl_commands(word, name):
+    matches = [command.name for command in COMMANDS if command.name.startswith(word)]
     if name is None:
-        assert len(fitting) > 1
+        assert len(matches) > 1
     else:
         assert find_command(word).name == name
 
 
-def test_help():
+def test_help_lists_every_command_and_flag():
     fleet = FakeFleet()
     whole = fleetctl(fleet)
     assert whole == fleetctl(fleet, "help") == fleetctl(fleet, "--help") == fleetctl(fleet, "-h")
@@ -80,7 +80,7 @@ def test_help():
         assert all(f"--{flag.names[0]}" in lines.out for flag in command.flags)
 
 
-def test_no_command_has_a_flag_of_the_program():
+def test_command_flags_do_not_collide_with_global_flags():
     taken = {name for flag in (*GLOBAL_FLAGS, *LEGACY_FLAGS) for name in flag.names}
     for command in COMMANDS:
         own = [name for flag in command.flags for name in flag.names]
@@ -88,7 +88,7 @@ def test_no_command_has_a_flag_of_the_program():
         assert not taken & set(own), command.name
 
 
-# --- Tables that scripts cut at their tabs, and JSON ----------------------------------------------
+# --- Tab-separated tables and JSON output ---------------------------------------------------------
 
 
 def test_columns_end_at_tab_stops():
@@ -103,13 +103,11 @@ def test_machines_are_shown_by_id_and_address():
     assert machine_label("a" * 32, machines) == "aaaaaaaa.../10.0.0.1"
     assert machine_label("a" * 32, machines, full=True) == f"{'a' * 32}/10.0.0.1"
     assert machine_label("b" * 32, machines) == "bbbbbbbb..."
-    assert (
-        machine_label("c" * 32, machines) == "cccccccc..."
-    )  # it is gone, and its units are not yet
+    assert machine_label("c" * 32, machines) == "cccccccc..."  # a lost machine that still has units
     assert machine_label("", machines) == "-"
 
 
-def test_json_has_all_that_is_known():
+def test_json_output_includes_full_ids_and_states():
     fleet = FakeFleet(Machine("a" * 32, "10.0.0.1", {"role": "web"}))
     fleet.run("web.service")
     (unit,) = json.loads(fleetctl(fleet, "list-units", "--output=json").out)
@@ -124,7 +122,7 @@ def test_json_has_all_that_is_known():
     assert rejected == (1, "", 'Unknown output "yaml": use table or json\n')
 
 
-def test_a_fleet_that_does_not_respond():
+def test_unreachable_fleet_reports_error():
     fleet = FakeFleet()
     fleet.down = "nobody there"
     assert fleetctl(fleet, "list-units") == (
@@ -142,16 +140,16 @@ def test_a_fleet_that_does_not_respond():
 
 @pytest.mark.ci
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
-def test_a_script_that_the_shell_reads(shell):
-    ran = fleetctl(FakeFleet(), "completion", shell)
-    assert ran.code == 0
-    assert "drain" in ran.out
+def test_completion_script_has_valid_syntax(shell):
+    result = fleetctl(FakeFleet(), "completion", shell)
+    assert result.code == 0
+    assert "drain" in result.out
     if shutil.which(shell):
-        script = ran.out.encode()
+        script = result.out.encode()
         read = subprocess.run([shell, "-n"], input=script, capture_output=True, check=False)
         assert (read.returncode, read.stderr) == (0, b"")
 
 
-def test_an_unknown_shell():
-    ran = fleetctl(FakeFleet(), "completion", "csh")
-    assert ran == (2, "", "Specify one shell: bash, zsh, fish\n")
+def test_completion_rejects_unknown_shell():
+    result = fleetctl(FakeFleet(), "completion", "csh")
+    assert result == (2, "", "Specify one shell: bash, zsh, fish\n")

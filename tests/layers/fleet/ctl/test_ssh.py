@@ -1,4 +1,4 @@
-"""Command lines of ssh, and which machine a word means."""
+"""ssh command lines, tunnels, and the lookup of a machine from an argument."""
 
 import os
 import shlex
@@ -34,27 +34,27 @@ FLEET = a_fleet(
 )
 
 
-def test_a_command_on_a_host():
+def test_ssh_command_includes_port_agent_forwarding_and_remote_command():
     assert ssh.command(ACCESS, "10.0.0.2", ["docker", "ps"], port=2222, forward_agent=True) == [
         *("ssh", "-l", "core", "-p", "2222", *STRICT, "-A", "--", "10.0.0.2", "docker", "ps")
     ]
 
 
-def test_a_shell_where_host_keys_do_not_matter():
-    made = ssh.command(SshOptions(username="me", strict=False, timeout_s=0.2), "10.0.0.2")
+def test_non_strict_mode_disables_host_key_checking():
+    argv = ssh.command(SshOptions(username="me", strict=False, timeout_s=0.2), "10.0.0.2")
     settings = ["ConnectTimeout=1", "StrictHostKeyChecking=no", 'UserKnownHostsFile="/dev/null"']
     options = [word for each in (*settings, "LogLevel=ERROR") for word in ("-o", each)]
-    assert made == ["ssh", "-l", "me", "-p", "22", *options, "--", "10.0.0.2"]
+    assert argv == ["ssh", "-l", "me", "-p", "22", *options, "--", "10.0.0.2"]
 
 
-def test_an_address_is_never_an_option():
-    made = ssh.command(ACCESS, "-oProxyCommand=reboot", ["-x"])
-    assert made[-3:] == ["--", "-oProxyCommand=reboot", "-x"]
+def test_address_cannot_inject_ssh_options():
+    argv = ssh.command(ACCESS, "-oProxyCommand=reboot", ["-x"])
+    assert argv[-3:] == ["--", "-oProxyCommand=reboot", "-x"]
 
 
-def test_through_a_tunnel_to_another_host():
-    made = ssh.command(ACCESS._replace(tunnel="gate:2200"), "10.0.0.2")
-    through = next(word for word in made if word.startswith("ProxyCommand="))
+def test_tunnel_adds_proxy_command():
+    argv = ssh.command(ACCESS._replace(tunnel="gate:2200"), "10.0.0.2")
+    through = next(word for word in argv if word.startswith("ProxyCommand="))
     assert shlex.split(through.partition("=")[2]) == [
         *("ssh", "-l", "core", "-p", "2200", *STRICT, "-W", "[%h]:%p", "--", "gate")
     ]
@@ -71,20 +71,20 @@ def test_through_a_tunnel_to_another_host():
         ("fe80::1", "fe80::1", "22"),
     ],
 )
-def test_hosts_of_tunnels(tunnel, host, port):
-    made = ssh.forward(ACCESS._replace(tunnel=tunnel), "/tmp/x/sock", "/run/fleet.sock")
-    assert made[3:5] == ["-p", port]
-    assert made[-5:] == ["-L", "/tmp/x/sock:/run/fleet.sock", "--", host, "echo; exec cat"]
+def test_tunnel_address_is_split_into_host_and_port(tunnel, host, port):
+    argv = ssh.forward(ACCESS._replace(tunnel=tunnel), "/tmp/x/sock", "/run/fleet.sock")
+    assert argv[3:5] == ["-p", port]
+    assert argv[-5:] == ["-L", "/tmp/x/sock:/run/fleet.sock", "--", host, "echo; exec cat"]
 
 
 @pytest.mark.parametrize("tunnel", [":22", "gate:ssh", "gate:"])
-def test_a_tunnel_to_nowhere(tunnel):
+def test_invalid_tunnel_address_is_rejected(tunnel):
     with pytest.raises(SshError, match="expected HOST or HOST:PORT"):
         ssh.forward(ACCESS._replace(tunnel=tunnel), "/tmp/x/sock", "/run/fleet.sock")
 
 
 @pytest.mark.parametrize(
-    ("look", "word", "found"),
+    ("lookup", "word", "found"),
     [
         (ssh.machine_by_id, "90", "90c1e40c"),
         (ssh.machine_by_id, "72", "found more than one machine"),
@@ -105,19 +105,19 @@ def test_a_tunnel_to_nowhere(tunnel):
         (ssh.machine_or_unit, "everywhere", "could not find matching unit or machine"),
     ],
 )
-def test_machines_that_words_mean(look, word, found):
+def test_argument_resolves_to_machine_or_raises_error(lookup, word, found):
     try:
-        answer = look(FLEET, word).id
+        result = lookup(FLEET, word).id
     except SshError as error:
-        answer = str(error)
-    assert answer == found
+        result = str(error)
+    assert result == found
 
 
-# --- A socket that leads through another host, with a stand-in for ssh ----------------------------
+# --- Tunnels, with a stub for ssh -----------------------------------------------------------------
 
 
-# Forwards a socket as -L has it, then runs its last word as the host would.
-STAND_IN = """#!/bin/sh
+# Forwards a socket like `ssh -L`, then runs its last argument as the remote command.
+STUB_SCRIPT = """#!/bin/sh
 while [ $# -gt 1 ]; do
     if [ "$1" = -L ]; then ln -s "${2#*:}" "${2%%:*}"; fi
     shift
@@ -131,12 +131,12 @@ def fake_ssh(tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
     monkeypatch.setenv("HOME", str(tmp_path))
     program = tmp_path / "ssh"
-    write_script(program, STAND_IN)
+    write_script(program, STUB_SCRIPT)
     return program
 
 
 @pytest.mark.ci
-def test_a_socket_that_leads_there(fake_ssh, tmp_path):
+def test_tunnel_forwards_unix_socket(fake_ssh, tmp_path):
     path = f"{tmp_path}/fleet.sock"
     with socket.create_server(path, family=socket.AF_UNIX) as listening:
         tunnel = Tunnel(SshOptions(tunnel="gate"), path)
@@ -148,7 +148,7 @@ def test_a_socket_that_leads_there(fake_ssh, tmp_path):
 
 
 @pytest.mark.ci
-def test_a_port_that_leads_there(fake_ssh, capfd):
+def test_tunnel_forwards_tcp_port(fake_ssh, capfd):
     fake_ssh.write_text('#!/bin/sh\necho "$@" >&2\necho\nexec cat\n')
     tunnel = Tunnel(SshOptions(tunnel="gate"), "10.0.0.1:2379", tcp=True)
     tunnel.close()
@@ -157,7 +157,7 @@ def test_a_port_that_leads_there(fake_ssh, capfd):
 
 
 @pytest.mark.ci
-def test_a_fleet_behind_a_tunnel(fake_ssh, tmp_path):
+def test_fleetctl_connects_through_tunnel(fake_ssh, tmp_path):
     reply = http_response(200, {"machines": [{"id": "0682a8f2"}]})
     path = f"{tmp_path}/fleet.sock"
     words = ("--tunnel=gate", f"--endpoint=unix://{path}", "list-machines", "--no-legend")
@@ -166,7 +166,7 @@ def test_a_fleet_behind_a_tunnel(fake_ssh, tmp_path):
 
 
 @pytest.mark.ci
-def test_no_tunnel(fake_ssh):
+def test_failed_tunnel_reports_error(fake_ssh):
     fake_ssh.write_text("#!/bin/sh\nexit 255\n")
     reason = "failed initializing SSH client: cannot connect to gate"
     output = f"Unable to initialize client: {reason}\n"

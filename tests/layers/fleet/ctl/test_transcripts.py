@@ -1,12 +1,11 @@
-"""What the original was recorded to say, said by ours.
+"""Compare the output of kvraft-fleetctl with recordings of the original fleetctl.
 
 `transcripts.txt` has the runs, scene by scene. Lines that begin with `2> ` were on stderr, which
-was printed after stdout. A line `(differs: REASON)` after a command says why ours does not do the
-same.
+was printed after stdout. A line `(differs: REASON)` after a command explains a known difference.
 
-Each line is typed again, at a fake whose time passes in sleep, or at three real fleetds, each with
-processes as its units. These need other times than the recorded ones, so lists are read again until
-they agree.
+Each command is replayed against a fake fleet with a virtual clock, or against three real fleetds
+with the process backend. Their timing differs from the recording, so list commands are polled until
+the output matches.
 """
 
 from __future__ import annotations
@@ -32,21 +31,21 @@ from tests.layers.fleet.hosts import Machines
 
 RECORDED = Path(__file__).with_name("transcripts.txt")
 _ENTRY = re.compile(
-    r"^\S+ ~ \$ (?P<line>.*)\n(?P<said>(?:(?!\[exit ).*\n)*)"
+    r"^\S+ ~ \$ (?P<line>.*)\n(?P<output>(?:(?!\[exit ).*\n)*)"
     r"\[exit (?P<status>[0-9]+), (?P<seconds>[0-9.]+)s\]\n(?:\(differs: (?P<differs>.*)\)\n)?",
     re.MULTILINE,
 )
-# The hashes of units whose text is known; what others contained is not.
+# The hashes of units whose text was recorded. Other hashes are masked.
 KNOWN_HASHES = ("19451e0", "6c90609", "840b49d", "de71c97", "5f0b053", "16e31fe", "86943ac")
 VECTORS = Path(__file__).parents[3] / "system" / "conformance" / "fleet-units.jsonl"
 TEXTS = {
     each["name"]: each["text"] for each in map(json.loads, VECTORS.read_text("utf-8").splitlines())
 }
 SLEEPER = TEXTS["sleeper.service"]
-OTHER = f"{SLEEPER}Nice=1\n"  # in place of units whose text was not recorded
+OTHER = f"{SLEEPER}Nice=1\n"  # substitutes for units whose text was not recorded
 
 
-def needing(*lines):
+def unit_with(*lines):
     """A unit with these options in [X-Fleet]."""
     return SLEEPER + "[X-Fleet]\n" + "".join(f"{line}\n" for line in lines)
 
@@ -61,8 +60,8 @@ FILES = {
     },
     "a unit on every machine": {
         "helloglobal.service": TEXTS["helloglobal.service"],
-        "nginxweb.service": needing("MachineMetadata=compute=web"),
-        "nginxdb.service": needing("MachineMetadata=compute=db"),
+        "nginxweb.service": unit_with("MachineMetadata=compute=web"),
+        "nginxdb.service": unit_with("MachineMetadata=compute=db"),
     },
     "instances of a template, by metadata": {
         "apache@.service": TEXTS["frontend@.service"],
@@ -70,16 +69,16 @@ FILES = {
         "system/nginx.service": OTHER,
     },
     "files that are no units": {
-        "unkopt.service": needing("Foo=1"),
-        "bad1.service": needing("Global=true", "MachineOf=a.service"),
-        "bad2.service": needing("MachineID=1", "MachineOf=a.service"),
-        "bad3.service": needing("MachineID=1", "Conflicts=a*"),
-        "bad4.service": needing("MachineID=1", "Global=yes"),
-        "bad5.service": needing("MachineID=1", "Replaces=a*"),
-        "bad6.service": needing("Global=true", "Replaces=a*"),
-        "bad7.service": needing("Conflicts=b*", "Replaces=a*"),
-        "bad8.service": needing("MachineOf=a.service", "Conflicts=a*"),
-        "bad9.service": needing("MachineOf=a.service", "Replaces=a*"),
+        "unkopt.service": unit_with("Foo=1"),
+        "bad1.service": unit_with("Global=true", "MachineOf=a.service"),
+        "bad2.service": unit_with("MachineID=1", "MachineOf=a.service"),
+        "bad3.service": unit_with("MachineID=1", "Conflicts=a*"),
+        "bad4.service": unit_with("MachineID=1", "Global=yes"),
+        "bad5.service": unit_with("MachineID=1", "Replaces=a*"),
+        "bad6.service": unit_with("Global=true", "Replaces=a*"),
+        "bad7.service": unit_with("Conflicts=b*", "Replaces=a*"),
+        "bad8.service": unit_with("MachineOf=a.service", "Conflicts=a*"),
+        "bad9.service": unit_with("MachineOf=a.service", "Replaces=a*"),
         "nosect.service": "ExecStart=/bin/true\n",
         "badline.service": "[Service]\nExecStart /bin/true\n",
         "long.service": f"[Service]\nExecStart={'x' * 2200}\n",
@@ -100,14 +99,18 @@ FILES = {
     "a unit that replaces another": {
         "replace.0.service": OTHER,
         "replace.1.service": OTHER,
-        "replace.2.service": needing("MachineOf=replace.1.service"),
-        "replace-kick0.service": needing("Replaces=replace.0.service"),
+        "replace.2.service": unit_with("MachineOf=replace.1.service"),
+        "replace-kick0.service": unit_with("Replaces=replace.0.service"),
     },
     "units that wait for others": {
-        "pong.0.service": needing("MachineOf=ping.0.service"),
+        "pong.0.service": unit_with("MachineOf=ping.0.service"),
         "ping.0.service": OTHER,
-        "conflict-global.0.service": needing("Global=true", "Conflicts=conflict-global.*.service"),
-        "conflict-global.1.service": needing("Global=true", "Conflicts=conflict-global.*.service"),
+        "conflict-global.0.service": unit_with(
+            "Global=true", "Conflicts=conflict-global.*.service"
+        ),
+        "conflict-global.1.service": unit_with(
+            "Global=true", "Conflicts=conflict-global.*.service"
+        ),
     },
 }
 
@@ -122,7 +125,7 @@ METADATA = {
     "several units, and odd arguments": ({}, {"role": "worker"}, {"role": "worker"}),
     "units that wait for others": ({}, {"region": "us-east-1"}, {"role": "worker"}),
 }
-ENDS = {
+FINAL_STATES = {
     "fail.service": ("loaded", "failed", "failed"),
     "noexec.service": ("loaded", "failed", "failed"),
     "one.service": ("loaded", "active", "exited"),
@@ -130,18 +133,18 @@ ENDS = {
     **dict.fromkeys(("s9.socket", "t1.service", "t1.timer"), ("loaded", "inactive", "dead")),
 }
 
-# What differs on real machines beside what differs anyway.
-ON_MACHINES = {
-    ("one unit", "fleetctl list-units; fleetctl list-unit-files"): "ours has reported the end",
+# Additional known differences on real machines.
+REAL_MACHINE_DIFFERENCES = {
+    ("one unit", "fleetctl list-units; fleetctl list-unit-files"): "the exit is already reported",
     (
         "several units, and odd arguments",
         "fleetctl list-units --fields=unit,load,active,sub,machine; fleetctl list-unit-files",
     ): "without systemd no timer or socket can run: their settings are bad",
 }
 READ_ONLY_COMMAND = re.compile(r"sleep .*|(?:\S+=\S+ )?fleetctl .*\blist-\S+.*")
-SETTLE_S = 10.0  # for machines to be as far as they were then
-FIXED_S = 2.0  # the same where something differs anyway
-# As long as the recorded addresses, so that columns have their widths. Nobody connects to them.
+SETTLE_TIMEOUT_S = 10.0  # for the machines to reach the recorded state
+KNOWN_DIFFERENCE_WAIT_S = 2.0  # a shorter wait if the output will never match
+# Same length as the recorded addresses, to keep the column widths. Nothing connects to them.
 NETWORK, RECORDED_NETWORK = "127.168.0.", "192.168.0."
 TOOL = """\
 #!/bin/sh
@@ -150,7 +153,7 @@ case "$1" in run) exec sleep 1000 ;; kill | rm) exit 1 ;; esac
 
 
 class Compared(NamedTuple):
-    """A line with what ours says to it, and why that differs; "" if it is to be the same."""
+    """A recorded command, our output, and the reason for a difference ("" if they must match)."""
 
     entry: Entry
     ran: Ran
@@ -158,13 +161,13 @@ class Compared(NamedTuple):
 
 
 def on_fake(title):
-    """What ours says to each line of a scene, typed when it was typed then."""
+    """Replay a scene on a fake fleet, with the recorded timing."""
     write_files(FILES[title])
     metadata = METADATA.get(title, ({}, {}, {}))
     fleet = FakeFleet(
         *(replace(machine, metadata=each) for machine, each in zip(MACHINES, metadata, strict=True))
     )
-    fleet.ends = ENDS
+    fleet.final_states = FINAL_STATES
     shell = Shell(lambda words, environ: fleetctl(fleet, *words, environ=environ), fleet.sleep)
     for entry in scenes()[title]:
         deadline_s = fleet.now_s + entry.seconds
@@ -187,7 +190,7 @@ def recorded_machines(directory):
 
 
 class Replay:
-    """Types at a real fleet, which runs stand-ins of the programs that were there then."""
+    """Replays commands on a real fleet, with stubs for docker and etcdctl."""
 
     def __init__(self, machines, tools):
         self._machines = machines
@@ -203,17 +206,17 @@ class Replay:
         self._prepare(METADATA.get(title, ({}, {}, {})))
         shell = Shell(self._fleetctl, lambda _seconds: None)
         for entry in scenes()[title]:
-            reason = ON_MACHINES.get((title, entry.line), entry.differs)
-            yield Compared(entry, self._type(shell, entry, differs=bool(reason)), reason)
+            reason = REAL_MACHINE_DIFFERENCES.get((title, entry.line), entry.differs)
+            yield Compared(entry, self._replay_entry(shell, entry, differs=bool(reason)), reason)
 
-    def _type(self, shell, entry, *, differs):
-        """Change what is to be changed, then look until it is as it was."""
-        commands = [command.strip() for command in self._here(entry.line).split(";")]
+    def _replay_entry(self, shell, entry, *, differs):
+        """Run the mutating commands, then poll the read-only ones until the output matches."""
+        commands = [command.strip() for command in self._with_local_urls(entry.line).split(";")]
         polls = []
         while commands and READ_ONLY_COMMAND.fullmatch(commands[-1]):
             polls.insert(0, commands.pop())
         done = shell.run("; ".join(commands)) if commands else Ran(0, "", "")
-        deadline_s = time.monotonic() + (FIXED_S if differs else SETTLE_S)
+        deadline_s = time.monotonic() + (KNOWN_DIFFERENCE_WAIT_S if differs else SETTLE_TIMEOUT_S)
         while True:
             seen = shell.run("; ".join(polls)) if polls else Ran(done.code, "", "")
             ran = Ran(seen.code, done.out + seen.out, done.err + seen.err)
@@ -221,7 +224,7 @@ class Replay:
                 return ran
             time.sleep(0.1)
 
-    def _here(self, line):
+    def _with_local_urls(self, line):
         """The line with the addresses of this fleet."""
         line = re.sub(r"http://192\.168\.0\.1[0-2]:2379", self._machines.store.client_url, line)
         line = re.sub(r"http://192\.168\.0\.1[0-2]:49153", self._machines[1].url, line)
@@ -229,7 +232,7 @@ class Replay:
         return line
 
     def _with_tools(self, text):
-        """A unit file that runs the stand-ins; its hash is shown as that of the original's."""
+        """A unit file that runs the stubs; its hash is mapped back to the recorded hash."""
         found = re.sub(r"(?:/usr/bin/)?\b(docker|etcdctl)(?= )", rf"{self._tools}/\1", text)
         if found != text:
             self._hashes[parse(found).hash] = parse(text).hash
@@ -248,23 +251,23 @@ class Replay:
         return text
 
     def _prepare(self, metadata):
-        """Leave nothing of the last scene, and make the machines what they were in this one."""
+        """Destroy the units of the previous scene, and set this scene's machine metadata."""
         with closing(self._machines.driver()) as driver:
             fleet = driver.fleet()
             for name in fleet.units:
                 driver.destroy(name)
             for machine, desired in zip(self._machines.all, metadata, strict=True):
-                there = fleet.machines[machine.name].metadata
-                for name in there.keys() | desired:
+                current = fleet.machines[machine.name].metadata
+                for name in current.keys() | desired:
                     driver.set_metadata(machine.name, name, desired.get(name))
             wait_until("all units are gone", lambda: not driver.fleet().states)
 
 
-# --- what was recorded ----------------------------------------------------------------------
+# --- Recordings -----------------------------------------------------------------------------------
 
 
 class Entry(NamedTuple):
-    """One line that was typed, with the status of its last command."""
+    """One recorded command line, with the status of its last command."""
 
     line: str
     ran: Ran
@@ -282,7 +285,7 @@ def scenes():
 
 
 def _entry(found):
-    output = found["said"].splitlines(keepends=True)
+    output = found["output"].splitlines(keepends=True)
     out = "".join(line for line in output if not line.startswith("2> "))
     err = "".join(line[3:] for line in output if line.startswith("2> "))
     ran = Ran(int(found["status"]), out, err)
@@ -290,14 +293,14 @@ def _entry(found):
 
 
 class Shell:
-    """A shell that knows just these lines; runs in the present directory."""
+    """A minimal shell for the recorded commands; runs in the current directory."""
 
     def __init__(self, fleetctl, sleep):
         self._fleetctl = fleetctl
         self._sleep = sleep
 
     def run(self, line):
-        """What a whole line says."""
+        """Run a command line; return its exit status and output."""
         code, out, err = 0, "", ""
         for command in line.split(";"):
             words = shlex.split(command.replace("$?", str(code)))
@@ -351,11 +354,11 @@ def _masked(text):
     )
 
 
-# --- Ours says what the original was recorded to say ----------------------------------------------
+# --- Comparison with the recordings ---------------------------------------------------------------
 
 
 @pytest.mark.parametrize("title", FILES)
-def test_fleetctl_says_what_the_original_said(title, tmp_path, monkeypatch):
+def test_output_matches_recording_on_fake_fleet(title, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     for entry, ran, reason in on_fake(title):
         assert (masked(ran) == masked(entry.ran)) is not bool(reason), entry
@@ -368,7 +371,7 @@ FAST = "a unit that replaces another"
 @pytest.mark.parametrize(
     "title", [FAST, *(pytest.param(each, marks=pytest.mark.slow) for each in FILES if each != FAST)]
 )
-def test_it_does_so_on_real_machines(title, tmp_path, monkeypatch):
+def test_output_matches_recording_on_real_machines(title, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     with recorded_machines(tmp_path) as machines:
         for entry, ran, reason in Replay(machines, tmp_path / "tools").scene(title):

@@ -26,7 +26,7 @@ SLEEPER = service("ExecStart=/bin/sleep 1000")
 
 
 @pytest.mark.ci
-async def test_a_unit_is_loaded_started_stopped_and_forgotten(backend, tmp_path):
+async def test_unit_is_loaded_started_stopped_and_unloaded(backend, tmp_path):
     assert await backend.units() == {}
     await backend.load("a.service", SLEEPER)
     assert await backend.units() == {"a.service": SLEEPER.hash}
@@ -44,7 +44,7 @@ async def test_a_unit_is_loaded_started_stopped_and_forgotten(backend, tmp_path)
     assert await backend.units() == {}
 
 
-async def test_a_unit_that_can_never_run_is_loaded_and_says_why(backend):
+async def test_unsupported_unit_is_loaded_and_reports_the_reason(backend):
     with pytest.raises(BackendError, match="not found"):
         await backend.start("a.service")
     await backend.load("a.timer", SLEEPER)
@@ -63,8 +63,8 @@ async def test_a_unit_that_can_never_run_is_loaded_and_says_why(backend):
 
 
 @pytest.mark.ci
-async def test_the_next_agent_finds_what_runs(tmp_path):
-    """And may load it again, which changes nothing."""
+async def test_new_backend_adopts_running_unit(tmp_path):
+    """Loading and starting the unit again changes nothing."""
     async with backend_in(tmp_path) as first:
         await first.load("a.service", SLEEPER)
         await first.start("a.service")
@@ -79,7 +79,7 @@ async def test_the_next_agent_finds_what_runs(tmp_path):
             assert unit_in(tmp_path, "a.service").status().main == main
 
 
-async def test_an_error_of_the_disk_concerns_one_unit(tmp_path):
+async def test_disk_error_on_load_raises_backend_error(tmp_path):
     (tmp_path / "units").write_text("no directory")
     backend = ProcessBackend(str(tmp_path / "units"), "0682a8f2")
     with pytest.raises(BackendError, match="units"):
@@ -96,7 +96,7 @@ async def test_directives_without_effect_are_logged_once(backend):
 
 
 async def test_plans_of_earlier_releases_are_rebuilt(tmp_path):
-    """Those did not know what is refused now."""
+    """Earlier releases accepted directives that are now rejected."""
     async with backend_in(tmp_path) as before:
         await before.load("a.service", service("ExecStart=/bin/true", "DynamicUser=yes"))
         commands = {"ExecStart": [{"words": ["/bin/true"]}]}
@@ -119,7 +119,7 @@ def unit(tmp_path):
     return found
 
 
-async def test_a_run_continues_as_long_as_its_runner(unit):
+async def test_status_becomes_lost_when_runner_exits(unit):
     running = Status(State.RUNNING, boot_id=start_id(), runner=7)
     with unit.locked():
         runner = unit.listen()
@@ -129,7 +129,7 @@ async def test_a_run_continues_as_long_as_its_runner(unit):
     assert unit.status() == running._replace(state=State.FAILED, result=Result.LOST)
 
 
-async def test_a_status_counts_until_the_machine_starts_again(unit):
+async def test_status_is_discarded_after_reboot(unit):
     ended = Status(State.FAILED, Result.SIGNAL, boot_id=start_id())
     unit.write(STATUS, ended.to_json())
     assert unit.status() == ended
@@ -138,7 +138,7 @@ async def test_a_status_counts_until_the_machine_starts_again(unit):
         assert unit.status() == Status()
 
 
-async def test_commands_reach_the_runner_that_there_is(unit):
+async def test_commands_are_sent_to_current_runner(unit):
     assert not unit.send(START)
     first = unit.listen()
     watcher = unit.open_runner_pipe()
@@ -155,7 +155,7 @@ async def test_commands_reach_the_runner_that_there_is(unit):
     os.close(watcher)
 
 
-async def test_a_forgotten_unit_is_not_loaded_and_leaves_nothing(unit):
+async def test_removed_unit_is_not_loaded_and_leaves_no_directory(unit):
     assert unit.is_loaded()
     with unit.locked():
         unit.forget()
@@ -170,8 +170,8 @@ def files_below(directory):
     return sorted(path for path in directory.rglob("*") if path.is_file())
 
 
-async def test_other_directories_are_left_alone(backend, tmp_path):
-    """Other things may lie beside units."""
+async def test_unrelated_directories_are_not_removed(backend, tmp_path):
+    """The units directory may contain unrelated files."""
     files = [tmp_path / "units" / name for name in ("notes/plan.json", "notes/todo", "x/unit.txt")]
     for file in files:
         file.parent.mkdir(parents=True, exist_ok=True)

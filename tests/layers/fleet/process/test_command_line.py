@@ -37,7 +37,7 @@ LINES = [
 
 
 @pytest.mark.parametrize(("line", "words"), LINES)
-def test_words(line, words):
+def test_command_line_is_split_into_words(line, words):
     assert [command.words for command in parse(line, SPECIFIERS)] == words
 
 
@@ -53,7 +53,7 @@ PREFIXES = [
 
 
 @pytest.mark.parametrize(("line", "command"), PREFIXES)
-def test_prefixes(line, command):
+def test_executable_prefixes_set_command_flags(line, command):
     assert parse(line, {}) == [command]
 
 
@@ -93,7 +93,7 @@ VARIABLES = [
 
 
 @pytest.mark.parametrize(("word", "found"), VARIABLES)
-def test_variables(word, found):
+def test_variables_are_expanded_unless_command_is_literal(word, found):
     environ = {"WORDS": "'a b' c", "ONE": "1"}
     assert arguments(Command(("/bin/a", word)), environ) == ["/bin/a", *found]
     assert arguments(Command(("/bin/a", word), literal=True), environ) == ["/bin/a", word]
@@ -102,15 +102,15 @@ def test_variables(word, found):
 @pytest.mark.ci
 @settings(max_examples=50)
 @given(st.lists(st.text("ab \t\\\"'$%;x0é中", max_size=9), max_size=4))
-def test_quoted_words_come_back(words):
+def test_quoted_words_round_trip(words):
     quoted = ('"' + word.replace("\\", "\\\\").replace('"', '\\"') + '"' for word in words)
     assert split(" ".join(quoted)) == words
 
 
-# --- Variables for programs -----------------------------------------------------------------------
+# --- Environment variables ------------------------------------------------------------------------
 
 
-def test_assignments():
+def test_assignments_skip_invalid_entries():
     assert assignments(["A=1", "B=", "C=x=y", "nothing", "1D=2"]) == {"A": "1", "B": "", "C": "x=y"}
 
 
@@ -129,9 +129,9 @@ FILES = [
 
 
 @pytest.mark.parametrize(("text", "variables"), FILES)
-def test_files(text, variables):
+def test_environment_file_is_parsed_as_in_systemd(text, variables):
     assert read_environment_file(text) == variables
 
 
-def test_variables_are_taken_away_by_name_or_with_their_value():
+def test_variables_are_unset_by_name_or_by_name_and_value():
     assert unset_variables({"A": "1", "B": "2", "C": "3"}, ["A", "B=2", "C=4"]) == {"C": "3"}

@@ -1,4 +1,4 @@
-"""Units that need others on the same machine."""
+"""Dependencies between units on the same machine."""
 
 import os
 
@@ -28,7 +28,7 @@ SLEEP = "ExecStart=/bin/sleep 1000"
 LEADER, FOLLOWER = "web@1.service", "announce@1.service"
 
 
-async def test_a_bound_unit_starts_after_the_other_and_ends_with_it(backend, tmp_path):
+async def test_binds_to_unit_starts_after_and_stops_with_its_dependency(backend, tmp_path):
     gate = tmp_path / "pulled"
     os.mkfifo(gate)
     bound = "BindsTo=web@%i.service\nAfter=web@%i.service docker.service\nRequires=docker.service"
@@ -46,7 +46,7 @@ async def test_a_bound_unit_starts_after_the_other_and_ends_with_it(backend, tmp
     assert f"{FOLLOWER}: Bound to unit {LEADER}, but unit isn't active." in lines
 
 
-async def test_a_unit_that_requires_another_ends_when_that_is_stopped(backend, tmp_path):
+async def test_requiring_unit_stops_when_dependency_is_stopped(backend, tmp_path):
     await backend.load(LEADER, service(SLEEP))
     await start(backend, FOLLOWER, SLEEP, unit=f"Requires={LEADER}")
     await wait_for_state(backend, FOLLOWER, "running")
@@ -54,7 +54,7 @@ async def test_a_unit_that_requires_another_ends_when_that_is_stopped(backend, t
     assert await at_rest(unit_in(tmp_path, FOLLOWER)) == "dead"
 
 
-async def test_without_the_other_there_is_no_start(backend, tmp_path):
+async def test_unit_does_not_start_if_dependency_is_missing_or_fails(backend, tmp_path):
     await backend.load(FOLLOWER, service(SLEEP, unit=f"BindsTo={LEADER}\nAfter={LEADER}"))
     with pytest.raises(BackendError, match=f"Unit {LEADER} not found"):
         await backend.start(FOLLOWER)
@@ -64,7 +64,7 @@ async def test_without_the_other_there_is_no_start(backend, tmp_path):
     assert f"Dependency failed for {FOLLOWER}." in await logged(backend, FOLLOWER)
 
 
-async def test_a_unit_whose_runner_is_about_to_end_has_failed(backend, tmp_path):
+async def test_failed_dependency_is_detected_before_its_runner_exits(backend, tmp_path):
     await backend.load(LEADER, service(SLEEP))
     await backend.load(FOLLOWER, service(SLEEP, unit=f"BindsTo={LEADER}\nAfter={LEADER}"))
     leader = unit_in(tmp_path, LEADER)
@@ -76,7 +76,7 @@ async def test_a_unit_whose_runner_is_about_to_end_has_failed(backend, tmp_path)
     os.close(runner)
 
 
-async def test_two_units_that_come_after_each_other_start(backend):
+async def test_units_with_ordering_cycle_both_start(backend):
     await backend.load(LEADER, service(SLEEP, unit=f"After={FOLLOWER}\nWants={FOLLOWER}"))
     await backend.load(FOLLOWER, service(SLEEP, unit=f"After={LEADER}"))
     await backend.start(LEADER)
@@ -84,7 +84,7 @@ async def test_two_units_that_come_after_each_other_start(backend):
     await wait_for_state(backend, FOLLOWER, "running")
 
 
-async def test_other_services_have_to_be_named(tmp_path):
+async def test_external_dependency_must_be_declared_present(tmp_path):
     async with backend_in(tmp_path, present=["etcd*.service"]) as backend:
         await backend.load("a.service", service(SLEEP, unit="Requires=docker.service"))
         with pytest.raises(BackendError, match="Unit docker.service not found"):
@@ -93,7 +93,7 @@ async def test_other_services_have_to_be_named(tmp_path):
         await wait_for_state(backend, "a.service", "running")
 
 
-async def test_dependencies_are_seen_from_both_sides():
+async def test_dependency_graph_resolves_relations_in_both_directions():
     found = Dependencies(
         {
             "app": Relations(requires=("db",), after=("db",), wants=("log",)),
@@ -107,15 +107,15 @@ async def test_dependencies_are_seen_from_both_sides():
     assert list(found.conflicting["old"]) == ["db"]
     assert list(found.predecessors["log"]) == ["db"]
     assert found.stopped_with("db") == {"db": ("app",), "app": ("part",), "part": ()}
-    assert found.stopped_with("a") == {"a": (), "b": ()}, "in a circle nobody waits"
+    assert found.stopped_with("a") == {"a": (), "b": ()}, "units in a cycle do not wait"
     assert found.waits_for("a", "b", ["a", "b"])
     assert not found.waits_for("a", "b", ["a"])
 
 
-# --- The units that the guides to fleet use, with stand-ins for the programs that they call -------
+# --- The units from fleet's documentation, with stubs for the commands that they run --------------
 
 
-# One process for each container, whose number stands in a file of its name.
+# One process for each container, whose PID is stored in a file named after the container.
 DOCKER = """#!/bin/sh
 cd "${0%/*}"
 case "$1" in
@@ -167,7 +167,7 @@ def unit(text, programs):
     return parse(text.replace("/usr/bin", str(programs)))
 
 
-async def test_a_web_server_and_its_sidekick(backend, tmp_path, programs):
+async def test_web_server_and_sidekick_start_and_stop_together(backend, tmp_path, programs):
     web, sidekick = "apache@1.service", "apache_discovery@1.service"
     await backend.load(web, unit(WEB, programs))
     await backend.load(sidekick, unit(SIDEKICK, programs))

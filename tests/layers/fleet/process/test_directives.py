@@ -1,4 +1,4 @@
-"""The table of directives: complete, obeyed where it says so, and the one that the manual shows."""
+"""The table of systemd directives is complete, and matches the implementation and the manual."""
 
 import re
 import subprocess
@@ -22,7 +22,9 @@ from kvraft.layers.fleet.process.values import Values
 from kvraft.layers.fleet.unit_file import Option, parse
 from tests.layers.fleet.process.units import service
 
-SLOWER = "CPUShares= in [Service] has no effect without systemd: resource use is not limited"
+CPU_SHARES_WARNING = (
+    "CPUShares= in [Service] has no effect without systemd: resource use is not limited"
+)
 
 
 def test_each_directive_is_in_one_group():
@@ -32,17 +34,17 @@ def test_each_directive_is_in_one_group():
     assert sorted(words) == sorted(set(words))
 
 
-def test_all_obeyed_directives_are_read(monkeypatch):
-    request = {"Description"}
+def test_all_supported_directives_are_read(monkeypatch):
+    read_names = {"Description"}
     raw = Values.raw
 
     def note(values, name):
-        request.add(name)
+        read_names.add(name)
         return raw(values, name)
 
     monkeypatch.setattr(Values, "raw", note)
     translate("a.service", service("ExecStart=/bin/true"), Host(), {})
-    obeyed = {
+    supported = {
         name
         for group in GROUPS
         if group.support is Support.SUPPORTED
@@ -51,8 +53,8 @@ def test_all_obeyed_directives_are_read(monkeypatch):
     conditions = {
         f"{prefix}{test}" for prefix in ("Condition", "Assert") for test in CONDITION_TESTS
     }
-    assert obeyed == (request | conditions) - {"BusName"}
-    assert "BusName" in request, "it stands for a Type="
+    assert supported == (read_names | conditions) - {"BusName"}
+    assert "BusName" in read_names, "it implies a Type="
 
 
 def test_rejections_name_the_directive_and_give_advice():
@@ -80,7 +82,7 @@ def test_directives_without_effect_are_listed_once():
         "Exec=z\n[Install]\nAlias=b\n[X-Fleet]\nC=d\n[Servce]\nE=f\n"
     )
     assert list(ignored_warnings(unit)) == [
-        SLOWER,
+        CPU_SHARES_WARNING,
         "Unknown key name 'Exec' in section 'Service', ignoring.",
         "Unknown section 'Servce'. Ignoring.",
     ]
@@ -103,8 +105,8 @@ def test_no_directive_of_systemd_is_missing():
     assert missing == []
 
 
-def test_the_manual_shows_this_table():
-    """`python -m tests.layers.fleet.process.test_directives` puts it there."""
+def test_manual_contains_current_directive_table():
+    """`python -m tests.layers.fleet.process.test_directives` regenerates the table."""
     assert table() in PAGE.read_text("utf-8")
 
 
@@ -112,7 +114,7 @@ def test_the_manual_shows_this_table():
 
 
 PAGE = Path(__file__).parents[4] / "docs" / "units.md"
-_HEAD = "| Topic | Without systemd | Directives |\n|---|---|---|\n"
+_TABLE_HEADER = "| Topic | Without systemd | Directives |\n|---|---|---|\n"
 _ALL = re.compile(r"<!-- directives -->\n.*?<!-- end of directives -->\n", re.DOTALL)
 
 
@@ -121,7 +123,7 @@ def table():
     parts = []
     for section in SECTIONS:
         rows = "".join(_row(group) for group in GROUPS if group.section == section)
-        parts.append(f"### [{section}]\n\n{_HEAD}{rows}")
+        parts.append(f"### [{section}]\n\n{_TABLE_HEADER}{rows}")
     return "\n".join(parts)
 
 

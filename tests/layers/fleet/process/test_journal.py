@@ -1,4 +1,4 @@
-"""The files of a unit's output."""
+"""The journal files that store a unit's output."""
 
 import errno
 import os
@@ -47,7 +47,7 @@ def test_the_last_lines_are_found(path, count):
     reader.close()
 
 
-def test_a_new_file_begins_and_nothing_is_missed(path, monkeypatch):
+def test_rotation_loses_no_lines(path, monkeypatch):
     monkeypatch.setattr(journal, "MAX_JOURNAL_BYTES", 20)
     reader = JournalReader(path)
     assert reader.last(5) == []
@@ -66,14 +66,14 @@ def test_a_new_file_begins_and_nothing_is_missed(path, monkeypatch):
     other.close()
 
 
-def test_corrupt_lines_are_left_out(path):
+def test_corrupt_lines_are_skipped(path):
     Path(path).write_bytes(b"half a li\n1 x 2 whole\n1 x y z\n\n")
     reader = JournalReader(path)
     assert texts(reader.last(9)) == ["whole"]
     reader.close()
 
 
-def test_pieces_become_lines(monkeypatch):
+def test_splitter_joins_chunks_and_splits_long_lines(monkeypatch):
     monkeypatch.setattr(journal, "MAX_LINE_BYTES", 4)
     lines = LineSplitter()
     assert lines.feed(b"on") == []
@@ -84,7 +84,7 @@ def test_pieces_become_lines(monkeypatch):
     assert lines.feed(b"") == []
 
 
-def test_a_full_disk_costs_lines_and_nothing_else(path, monkeypatch):
+def test_full_disk_drops_lines_and_writer_recovers(path, monkeypatch):
     monkeypatch.setattr(journal, "MAX_JOURNAL_BYTES", 20)
     writer = Journal(path)
     writer.write(0, "x", 1, [b"before"])

@@ -1,4 +1,4 @@
-"""The table of a unit's life."""
+"""The state machine of a unit."""
 
 from itertools import product
 
@@ -17,19 +17,22 @@ from kvraft.layers.fleet.process.lifecycle import (
 )
 
 
-def test_every_event_has_a_response_in_every_state():
+def test_every_event_has_a_transition_in_every_state():
     assert set(TRANSITIONS) == set(product(State, Event))
     assert set(ACTIVE_STATE) == set(State)
 
 
-def test_a_start_is_kept_in_mind_only_while_a_unit_ends():
-    going_on = ENDING ^ set(State)
-    assert {ACTIVE_STATE[state] for state in going_on - {State.WAITING}} == {"active", "activating"}
-    assert State.WAITING in going_on
+def test_only_active_activating_and_waiting_states_are_not_ending():
+    not_ending = ENDING ^ set(State)
+    assert {ACTIVE_STATE[state] for state in not_ending - {State.WAITING}} == {
+        "active",
+        "activating",
+    }
+    assert State.WAITING in not_ending
 
 
-def test_a_unit_that_is_stopped_always_comes_to_rest():
-    """Time alone leads there, from each state that a stop leads to."""
+def test_stopped_unit_always_reaches_a_final_state():
+    """Timeouts alone are enough, from every state that follows a stop."""
     for start in set(State) - AT_REST:
         state = TRANSITIONS[start, Event.STOP]
         seen = []
@@ -40,7 +43,7 @@ def test_a_unit_that_is_stopped_always_comes_to_rest():
             state = TRANSITIONS[state, Event.TIMEOUT]
 
 
-def test_nothing_leads_back_from_the_end():
+def test_stopping_unit_never_returns_to_an_earlier_phase():
     order = {"inactive": 2, "failed": 2, "deactivating": 1}
     for (state, event), following in TRANSITIONS.items():
         if ACTIVE_STATE[state] in order and state is not State.WAITING:
@@ -58,7 +61,7 @@ def test_nothing_leads_back_from_the_end():
         (Result.START_LIMIT, ""),
     ],
 )
-def test_restarts(result, restarted):
+def test_restart_policy_depends_on_result(result, restarted):
     found = {each for each in Restart if end_state(result, each, final=False) is State.AUTO_RESTART}
     assert found == set(restarted.split())
     fine = result in (Result.SUCCESS, Result.DEPENDENCY)

@@ -1,4 +1,4 @@
-"""Real processes: the order in which they run, their ends, and the journal."""
+"""Real processes: command order, exit handling and recovery from a killed runner."""
 
 import ast
 import asyncio
@@ -72,13 +72,13 @@ async def test_commands_run_in_order(backend, tmp_path):
     )
     own = [
         line for line in messages if line not in ("main", "stopping")
-    ]  # others write to them, too
+    ]  # the order of these two lines varies
     assert own[:2] == [f"Starting {NAME}...", "before"]
     assert own[-3:] == ["stopped", f"{NAME}: Deactivated successfully.", f"Stopped {NAME}."]
 
 
-# What is run, how that ends, and words that the journal has then.
-ENDS = [
+# The unit's directives, its final state, and text that the journal must contain.
+EXIT_CASES = [
     (["ExecStart=/bin/true", "ExecStopPost=/bin/echo last"], "dead", ["Started", "last"]),
     (["ExecStart=/bin/false"], "failed", ["Main process exited, code=exited, status=1/FAILURE"]),
     (["ExecStart=/bin/sh -c 'kill -KILL $$$$'"], "failed", ["code=killed, status=9/KILL"]),
@@ -113,9 +113,9 @@ ENDS = [
 ]
 
 
-async def test_how_units_end(backend, tmp_path):
+async def test_final_state_and_journal_reflect_how_unit_exited(backend, tmp_path):
 
-    async def end(number, lines, state, words):
+    async def run_case(number, lines, state, words):
         name = f"{number}.service"
         await start(backend, name, *lines)
         assert await at_rest(unit_in(tmp_path, name)) == state, lines
@@ -123,12 +123,12 @@ async def test_how_units_end(backend, tmp_path):
         assert [word for word in words if word not in messages] == [], f"{lines}\n{messages}"
 
     async with asyncio.TaskGroup() as group:
-        for number, case in enumerate(ENDS):
-            group.create_task(end(number, *case))
+        for number, case in enumerate(EXIT_CASES):
+            group.create_task(run_case(number, *case))
 
 
-async def test_no_process_of_a_unit_escapes(backend, tmp_path):
-    """Not even one that has left its session and its parent, and does not listen."""
+async def test_stop_kills_every_process_of_unit(backend, tmp_path):
+    """This includes a daemonized process that ignores SIGTERM."""
     inner = "trap : TERM; echo $$$$; while :; do sleep 9; done"
     await start(
         backend,
@@ -151,8 +151,8 @@ async def test_a_unit_may_stay_active_without_a_process(backend, tmp_path):
     assert await at_rest(unit_in(tmp_path, NAME)) == "dead"
 
 
-async def test_a_start_while_a_unit_ends_follows_the_end(backend, tmp_path):
-    """With the content that it has then."""
+async def test_start_during_stop_runs_after_stop_completes(backend, tmp_path):
+    """The new run uses the new unit file."""
     gate = tmp_path / "go on"
     os.mkfifo(gate)
     await start(backend, NAME, "ExecStart=/bin/sleep 1000", f"ExecStop=/bin/sh -c '. \"{gate}\"'")
@@ -186,7 +186,7 @@ async def test_a_runner_imports_nothing_after_its_start():
             assert late_imports(find_spec(name).origin) == [], name
 
 
-# --- Runners that are killed: their units are found again, or started -----------------------------
+# --- Killed runners: their units are adopted or restarted -----------------------------------------
 
 
 LOOP = "ExecStart=/bin/sh -c 'echo begun; while :; do read -r line <@D/in && echo $$line; done'"
@@ -200,7 +200,7 @@ async def run(backend, *lines):
 
 
 def kill_runner(directory):
-    """Kill the runner alone; the main process of its unit."""
+    """Kill only the runner; return the PID of the unit's main process."""
     status = unit_in(directory, NAME).status()
     os.kill(status.runner, signal.SIGKILL)
     while unit_in(directory, NAME).has_runner():
@@ -214,7 +214,7 @@ def kill_all(directory):
     assert kill_marked(unit_in(directory, NAME).path)
 
 
-async def test_a_unit_is_found_again_with_its_output_and_ends_in_order(backend, tmp_path):
+async def test_unit_is_adopted_with_its_output_and_stops_cleanly(backend, tmp_path):
     os.mkfifo(tmp_path / "in")
     await run(backend, LOOP.replace("@D", str(tmp_path)), "ExecStop=/bin/echo stopping")
     await wait_for_line(backend, NAME, "begun")
@@ -236,7 +236,7 @@ async def test_a_unit_is_found_again_with_its_output_and_ends_in_order(backend, 
     ]
 
 
-async def test_a_process_is_found_while_its_program_is_loaded(tmp_path, monkeypatch):
+async def test_marked_process_is_found_during_execve(tmp_path, monkeypatch):
     """Popen returns in the middle of execve(2), when /proc shows an empty environment."""
     mark = str(tmp_path)
     for _ in range(50):
@@ -249,7 +249,7 @@ async def test_a_process_is_found_while_its_program_is_loaded(tmp_path, monkeypa
 
 
 @pytest.mark.parametrize("restarted", [False, True])
-async def test_an_unseen_end_is_a_failure(backend, tmp_path, restarted):
+async def test_adopted_process_exit_counts_as_failure(backend, tmp_path, restarted):
     await run(backend, SLEEP, f"Restart={'on-failure' if restarted else 'no'}")
     main = kill_runner(tmp_path)
     await wait_for_state(backend, NAME, "running")
@@ -264,7 +264,7 @@ async def test_an_unseen_end_is_a_failure(backend, tmp_path, restarted):
         assert f"{NAME}: Failed with result 'lost'." in await logged(backend, NAME)
 
 
-async def test_a_unit_that_ended_with_its_runner_starts_again_but_not_forever(backend, tmp_path):
+async def test_unit_killed_with_its_runner_restarts_up_to_start_limit(backend, tmp_path):
     await run(backend, SLEEP, "StartLimitBurst=2", "StartLimitInterval=1h")
     kill_all(tmp_path)
     assert await wait_for_state(backend, NAME, "running", "failed") == "running"
@@ -273,8 +273,8 @@ async def test_a_unit_that_ended_with_its_runner_starts_again_but_not_forever(ba
     assert f"{NAME}: Start request repeated too quickly." in await logged(backend, NAME)
 
 
-async def test_a_unit_that_ended_with_fleetd_has_to_be_loaded_again(tmp_path):
-    """Another machine may have it by now."""
+async def test_unit_killed_with_fleetd_must_be_loaded_again(tmp_path):
+    """The unit may have been rescheduled to another machine."""
     async with backend_in(tmp_path) as first:
         await run(first, SLEEP)
         kill_all(tmp_path)
@@ -292,7 +292,7 @@ async def test_a_unit_that_ended_with_fleetd_has_to_be_loaded_again(tmp_path):
             assert list((tmp_path / "units").iterdir()) == [], "nothing is left of it"
 
 
-async def test_a_unit_that_was_being_stopped_stays_so(backend, tmp_path):
+async def test_stop_completes_after_runner_is_killed(backend, tmp_path):
     await run(backend, SLEEP, "ExecStop=/bin/sleep 1000")
     await backend.stop(NAME)
     await wait_for_state(backend, NAME, "stop")
@@ -301,8 +301,8 @@ async def test_a_unit_that_was_being_stopped_stays_so(backend, tmp_path):
     assert not is_alive(main)
 
 
-async def test_nothing_stays_of_a_unit_that_was_forgotten(backend, tmp_path):
-    """Though its runner was killed before it could end it."""
+async def test_unloaded_unit_is_cleaned_up_after_runner_is_killed(backend, tmp_path):
+    """The runner is killed before it can stop the unit."""
     await run(backend, SLEEP)
     main = kill_runner(tmp_path)
     unit_in(tmp_path, NAME).forget()
@@ -311,14 +311,14 @@ async def test_nothing_stays_of_a_unit_that_was_forgotten(backend, tmp_path):
     assert not is_alive(main)
 
 
-async def test_a_unit_that_is_active_without_a_process_is_found_again(backend, tmp_path):
+async def test_remain_after_exit_unit_is_adopted(backend, tmp_path):
     await run(backend, "Type=oneshot", "RemainAfterExit=yes", "ExecStart=/bin/true")
     kill_runner(tmp_path)
     assert await wait_for_state(backend, NAME, "exited", "failed") == "exited"
     assert unit_in(tmp_path, NAME).has_runner()
 
 
-async def test_a_job_continues_with_its_next_command(backend, tmp_path):
+async def test_oneshot_continues_with_next_command_after_runner_is_killed(backend, tmp_path):
     gate = tmp_path / "go on"
     os.mkfifo(gate)
     commands = ("Type=oneshot", f"ExecStart=-/bin/sh '{gate}'", "ExecStart=/bin/echo second")
@@ -330,8 +330,8 @@ async def test_a_job_continues_with_its_next_command(backend, tmp_path):
     assert (await logged(backend, NAME)).count("second") == 1
 
 
-async def test_after_all_processes_of_a_machine_died_its_units_start_again(tmp_path):
-    """Not one that another machine has taken over meanwhile; and a refused one harms no other."""
+async def test_assigned_units_restart_after_all_processes_are_killed(tmp_path):
+    """A unit that has moved is not restarted, and a rejected unit does not affect the others."""
     texts = {
         "a.service": SLEEP,
         "moved.service": SLEEP,
@@ -361,10 +361,10 @@ async def test_after_all_processes_of_a_machine_died_its_units_start_again(tmp_p
             assert not unit_in(tmp_path, "moved.service").has_runner()
 
 
-# --- Processes of units, as the kernel starts them or does not ------------------------------------
+# --- Fork failures --------------------------------------------------------------------------------
 
 
-async def test_signals_get_through_although_no_process_can_be_started(monkeypatch):
+async def test_signal_mask_is_restored_when_fork_fails(monkeypatch):
     before = signal.pthread_sigmask(signal.SIG_BLOCK, ())
     monkeypatch.setattr(os, "fork", Mock(side_effect=OSError(errno.EAGAIN, "too many")))
     with pytest.raises(OSError, match="too many"):

@@ -77,14 +77,14 @@ VALUES = [
 
 
 @pytest.mark.parametrize(("line", "field", "value"), VALUES)
-def test_directives(line, field, value):
+def test_directive_sets_plan_field(line, field, value):
     found = getattr(translated(line), field)
     if field == "environ":
         found = " ".join(f"{name}={text}" for name, text in found.items())
     assert found == value
 
 
-def test_relations_and_the_order_of_start_limits():
+def test_unit_section_sets_relations_and_start_limit():
     unit = "BindsTo=b@%i.service\nAfter=b@%i.service c.service\nAfter=d.service\nRequires=c.service"
     found = translated(unit=f"{unit}\nStartLimitIntervalSec=7")
     assert found.relations.binds_to == ("b@1.service",)
@@ -93,7 +93,7 @@ def test_relations_and_the_order_of_start_limits():
     assert found.start_limit_interval_s == 7
 
 
-def test_a_directive_counts_in_its_own_section_only():
+def test_directive_in_wrong_section_is_ignored():
     assert translated("After=b.service", unit="User=nobody") == translated()
 
 
@@ -131,12 +131,12 @@ REJECTED = [
 
 
 @pytest.mark.parametrize(("name", "lines", "reason"), REJECTED)
-def test_what_cannot_be_done_is_rejected(name, lines, reason):
+def test_invalid_or_unsupported_unit_is_rejected(name, lines, reason):
     with pytest.raises(BackendError, match=reason):
         translate(name, service(*lines), HOST, {})
 
 
-def test_the_units_of_the_guides_can_be_run():
+def test_example_units_from_fleet_docs_are_accepted():
     vectors = Path(__file__).parents[3] / "system" / "conformance" / "fleet-units.jsonl"
     for line in vectors.read_text("utf-8").splitlines():
         fields = json.loads(line)
@@ -144,10 +144,10 @@ def test_the_units_of_the_guides_can_be_run():
         assert translate(name, parse(fields["text"]), HOST, {}).commands["ExecStart"], name
 
 
-def test_specifiers():
+def test_specifiers_expand_to_unit_and_host_values():
     host = Host("0682a8f2", "b007", "node00.example", "6.18", "x86-64", {"ID": "debian"})
     found = specifiers(names.split(r"my-app@data-a\x2db.service"), host)
-    wanted = {
+    expected = {
         "n": r"my-app@data-a\x2db.service",
         "N": r"my-app@data-a\x2db",
         "p": "my-app",
@@ -167,17 +167,17 @@ def test_specifiers():
         "t": "/run",
         "%": "%",
     }
-    assert {letter: found[letter] for letter in wanted} == wanted
+    assert {letter: found[letter] for letter in expected} == expected
 
 
-# --- Views of the disk, as one list of paths ------------------------------------------------------
+# --- File system sandboxing, as one list of mounts ------------------------------------------------
 
 
 def kinds(*lines):
     return {mount.path: str(mount.kind) for mount in translated(*lines).mounts}
 
 
-def test_the_stricter_treatment_of_a_path_counts_and_directories_stay_writable():
+def test_stricter_mount_wins_and_managed_directories_stay_writable():
     found = kinds(
         "ProtectSystem=strict",
         "ProtectHome=yes",
@@ -185,7 +185,7 @@ def test_the_stricter_treatment_of_a_path_counts_and_directories_stay_writable()
         "ReadOnlyPaths=/srv",
         "StateDirectory=a",
     )
-    assert list(found) == sorted(found), "the outer ones first"
+    assert list(found) == sorted(found), "parent paths come first"
     assert found == {
         "/": "read-only",
         "/dev": "writable",
@@ -200,7 +200,7 @@ def test_the_stricter_treatment_of_a_path_counts_and_directories_stay_writable()
     }
 
 
-def test_binds_and_temporary_file_systems():
+def test_bind_and_tmpfs_directives_become_mounts():
     found = translated("BindReadOnlyPaths=-/a:/b:norbind /c", "TemporaryFileSystem=/t:ro,size=1M")
     assert found.mounts == (
         Mount(MountKind.BIND, "/b", "/a", "ro,norbind", optional=True),
@@ -209,7 +209,7 @@ def test_binds_and_temporary_file_systems():
     )
 
 
-def test_rights_that_go_with_a_view():
+def test_sandboxing_directives_drop_capabilities():
     assert translated("PrivateTmp=no").capabilities is None
     assert translated(
         "CapabilityBoundingSet=CAP_MKNOD CAP_KILL", "PrivateDevices=yes"
@@ -233,12 +233,12 @@ def test_impossible_mounts_are_rejected(lines, reason):
 
 
 @pytest.mark.ci
-def test_without_the_right_to_mount_the_error_names_it():
+def test_mount_error_names_missing_cap_sys_admin():
     code = (
         "from kvraft.layers.fleet.process.mount_namespace import unshare_mounts; unshare_mounts()"
     )
-    powerless = ["setpriv", "--bounding-set=-sys_admin", "--inh-caps=-sys_admin"]
-    command = [*(powerless if os.geteuid() == 0 else []), sys.executable, "-c", code]
+    unprivileged = ["setpriv", "--bounding-set=-sys_admin", "--inh-caps=-sys_admin"]
+    command = [*(unprivileged if os.geteuid() == 0 else []), sys.executable, "-c", code]
     output = subprocess.run(command, capture_output=True, text=True, check=False).stderr
     assert "PrivateTmp=, RootDirectory= and the like need CAP_SYS_ADMIN: Operation not" in output
 
@@ -262,12 +262,12 @@ def test_without_the_right_to_mount_the_error_names_it():
         ("2 years", 63115200),
     ],
 )
-def test_spans_of_time(text, seconds):
+def test_time_span_is_parsed(text, seconds):
     assert parse_timespan(text) == seconds
 
 
 @pytest.mark.parametrize("text", ["", "soon", "5 apples", "-1", "5s x"])
-def test_bad_spans_of_time(text):
+def test_invalid_time_span_is_rejected(text):
     with pytest.raises(ValueError, match="not a time span"):
         parse_timespan(text)
 
@@ -279,7 +279,7 @@ MET = Condition("PathExists", "/")
 UNMET = Condition("PathExists", "/nowhere")
 
 
-def test_all_have_to_hold_and_one_of_those_that_trigger():
+def test_all_regular_conditions_and_one_triggering_condition_must_hold():
     first, second = (each._replace(triggers=True) for each in (UNMET, MET))
     assert unmet(()) is None
     assert unmet((MET, UNMET)) == UNMET
@@ -289,7 +289,7 @@ def test_all_have_to_hold_and_one_of_those_that_trigger():
     assert unmet((first, second, UNMET)) == UNMET
 
 
-def test_they_are_shown_as_they_are_written():
+def test_condition_is_formatted_as_its_directive():
     assert str(UNMET) == "ConditionPathExists=/nowhere"
     other = Condition("Host", "a*", negated=True, triggers=True, asserts=True)
     assert str(other) == "AssertHost=|!a*"
@@ -315,11 +315,11 @@ FULL = PLAN._replace(
 )
 
 
-def test_a_plan_survives_its_file():
+def test_plan_round_trips_through_json():
     assert from_json(FULL.to_json()) == FULL
 
 
-def test_a_plan_of_another_version_is_read():
+def test_unknown_plan_fields_are_ignored():
     fields = {"name": "a.service", "commands": {EXEC_START: [{"words": ["x"], "new": 1}]}, "new": 2}
     assert from_json(json.dumps(fields)) == Plan(
         "a.service", commands={EXEC_START: (Command(("x",)),)}
@@ -327,7 +327,7 @@ def test_a_plan_of_another_version_is_read():
 
 
 TOLERANT = PLAN._replace(clean=ExitStatusSet((7,), (SIGKILL,)))
-ENDS = [
+EXIT_CASES = [
     (PLAN, 0, 0, True, True),
     (PLAN, 1, 0, True, False),
     (PLAN, 0, SIGTERM, True, True),
@@ -340,7 +340,7 @@ ENDS = [
 ]
 
 
-@pytest.mark.parametrize(("plan", "code", "number", "main", "well"), ENDS)
-def test_ends_of_processes(plan, code, number, main, well):
-    assert plan.accepts(COMMAND, code, number, main=main) == well
+@pytest.mark.parametrize(("plan", "code", "number", "main", "accepted"), EXIT_CASES)
+def test_plan_classifies_exit_as_success_or_failure(plan, code, number, main, accepted):
+    assert plan.accepts(COMMAND, code, number, main=main) == accepted
     assert plan.accepts(COMMAND._replace(may_fail=True), code, number, main=main)

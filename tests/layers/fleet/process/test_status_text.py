@@ -34,7 +34,7 @@ def _in_utc(monkeypatch):
     time.tzset()
 
 
-def test_a_unit_that_runs():
+def test_status_text_of_running_unit():
     found = Status(State.RUNNING, since=NOW_S - 2, main=MAIN, processes=(PRE,))
     assert describe("hello.service - My Service", "/run/x", found, NOW_S) == (
         """\
@@ -48,7 +48,7 @@ def test_a_unit_that_runs():
     )
 
 
-def test_a_unit_that_has_failed():
+def test_status_text_of_failed_unit():
     main = MAIN._replace(exit=Exit(signal=9))
     found = Status(State.FAILED, Result.SIGNAL, since=NOW_S - 83, main=main)
     assert describe("a.service", "/run/x", found, NOW_S) == (
@@ -72,7 +72,7 @@ def test_a_unit_that_has_failed():
         (Status(State.AUTO_RESTART, Result.EXIT_CODE), "(auto-restart) (Result: exit-code)"),
     ],
 )
-def test_states(found, line):
+def test_non_active_state_is_shown_with_exit_status_3(found, line):
     text, code = describe("a.service", "/run/x", found, NOW_S)
     assert f"{line}\n" in text
     assert code == 3
@@ -93,7 +93,7 @@ def test_states(found, line):
         (15 * 86400, "2 weeks 1 day ago"),
     ],
 )
-def test_how_long_ago(seconds, text):
+def test_age_is_formatted_as_in_systemctl(seconds, text):
     assert format_age(seconds) == text
 
 
@@ -107,11 +107,11 @@ OUTPUTS = [
 
 
 @pytest.mark.parametrize(("output", "text"), OUTPUTS)
-def test_lines_of_a_journal(output, text):
+def test_journal_line_is_formatted_for_each_output_mode(output, text):
     assert formatter(output, Source("node00", "hello.service"))(LINE) == text
 
 
-def test_a_journal_as_json():
+def test_json_output_uses_journald_field_names():
     assert json.loads(formatter("json", Source("node00", "hello.service"))(LINE)) == {
         "__REALTIME_TIMESTAMP": "1795197633042417",
         "_HOSTNAME": "node00",
@@ -127,21 +127,21 @@ def test_an_unknown_output_is_rejected():
         formatter("odd", Source("", ""))
 
 
-def test_a_status_survives_its_file():
+def test_status_round_trips_through_json():
     found = Status(State.STOP, Result.TIMEOUT, "b", 1, 2.5, MAIN, (PRE,), asked=True, restarts=3)
     assert status_from_json(found.to_json()) == found
 
 
-def test_a_unit_that_is_rejected_says_why():
+def test_status_text_shows_why_unit_was_rejected():
     text, code = describe("a.service", "/run/x", Status(), NOW_S, "DynamicUser=yes needs systemd")
     assert "Loaded: bad-setting (Reason: DynamicUser=yes needs systemd)\n" in text
     assert code == 3
 
 
-# --- Exit codes and signals in systemd's words ----------------------------------------------------
+# --- Exit codes and signals as systemd names them -------------------------------------------------
 
 
-def test_ends_as_text():
+def test_exit_is_formatted_as_in_systemd():
     shown = {
         Exit(3): ("code=exited, status=3/NOTIMPLEMENTED", "exited", "3"),
         Exit(99): ("code=exited, status=99/n/a", "exited", "99"),
@@ -153,7 +153,7 @@ def test_ends_as_text():
     assert {how: (str(how), how.code_name, how.status) for how in shown} == shown
 
 
-def test_signals_by_name_and_number():
+def test_signal_is_parsed_by_name_or_number():
     for text, number in {
         "15": 15,
         "TERM": 15,

@@ -1,6 +1,6 @@
-"""The same units on a real systemd and without one: they have to be left in the same state.
+"""Units must reach the same state on a real systemd and on the process backend.
 
-`unitcases.txt` has the units, what is done to them, and how they are left.
+`unitcases.txt` lists the units, the actions on them, and their expected states and output.
 """
 
 from __future__ import annotations
@@ -39,14 +39,14 @@ os.execlp("sleep", "sleep", "1000")
 """,
     "end": "echo $1 $SERVICE_RESULT $EXIT_CODE $EXIT_STATUS\n",
 }
-SETTLE_S = 60.0  # on a machine that has others to do
+SETTLE_TIMEOUT_S = 60.0  # generous, for a busy machine
 UNSETTLED = {state for state in State if ACTIVE_STATE[state].endswith("activating")} | {
     State.WAITING
 }
 
 
 class Unit(NamedTuple):
-    """A unit file, the state in which the unit is left, and what its programs have put out."""
+    """A unit file, the unit's expected final state, and its expected output."""
 
     text: str
     state: str
@@ -60,7 +60,7 @@ class Case(NamedTuple):
 
 
 def cases(directory):
-    """All of them; what their programs need is put into the folder."""
+    """Load all cases, and write the files that they need into the directory."""
     directory.chmod(0o755)
     for name, text in FILES.items():
         (directory / name).write_text(text)
@@ -78,20 +78,20 @@ def cases(directory):
 
 
 def _make_root(directory):
-    """A disk with nothing but a shell."""
+    """Create a root file system that contains only a shell."""
     shell = shutil.which("sh") or "/bin/sh"
     found = subprocess.run(["ldd", shell], capture_output=True, text=True, check=True).stdout
     (directory / "etc").mkdir(parents=True)
     shutil.copy(shell, directory / "sh")
     for library in re.findall(r"(/\S+) \(", found):
-        place = directory / library.lstrip("/")
-        place.parent.mkdir(parents=True, exist_ok=True)
-        shutil.copy(library, place)
+        target = directory / library.lstrip("/")
+        target.parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(library, target)
 
 
 def _case(text):
-    head, *parts = text.split("\n-- ")
-    title, *steps = head.splitlines()
+    header, *parts = text.split("\n-- ")
+    title, *steps = header.splitlines()
     units = dict(map(_unit, parts))
     return Case(title, list(_steps(steps)) or [["start", next(iter(units))]], units)
 
@@ -101,8 +101,8 @@ def _steps(lines):
 
 
 def _unit(text):
-    head, *lines = text.splitlines()
-    name, _, state = head.rpartition(": ")
+    header, *lines = text.splitlines()
+    name, _, state = header.rpartition(": ")
     file = "\n".join(line for line in lines if not line.startswith("> "))
     message = [line.removeprefix("> ") for line in lines if line.startswith("> ")]
     return name, Unit(f"{file}\n", state, message)
@@ -110,30 +110,32 @@ def _unit(text):
 
 @pytest.fixture
 def directory():
-    """One that all users can reach."""
+    """A temporary directory that all users can access."""
     with tempfile.TemporaryDirectory(prefix="kvraft-") as path:
         yield Path(path)
         shutil.rmtree(Path("/run", Path(path).name), ignore_errors=True)
 
 
-def wanted(of):
-    """How the units have to be left."""
-    return {name: (unit.state, unit.lines) for case in of for name, unit in case.units.items()}
+def expected_results(all_cases):
+    """The expected state and output of each unit."""
+    return {
+        name: (unit.state, unit.lines) for case in all_cases for name, unit in case.units.items()
+    }
 
 
-def differences(of, found):
-    """A line for each unit that is left otherwise."""
-    left = wanted(of)
+def differences(all_cases, found):
+    """A line for each unit whose state or output is not as expected."""
+    expected = expected_results(all_cases)
     return "\n".join(
-        f"{case.title}: {name} is {found[name]}, not {left[name]}"
-        for case in of
+        f"{case.title}: {name} is {found[name]}, not {expected[name]}"
+        for case in all_cases
         for name in case.units
-        if found[name] != left[name]
+        if found[name] != expected[name]
     )
 
 
-async def on_processes(case, backend, directory):
-    """Do what a case does, as `systemctl` would."""
+async def run_on_processes(case, backend, directory):
+    """Execute the steps of a case, as `systemctl` would."""
     for name, unit in case.units.items():
         await backend.load(name, parse(unit.text))
     for action, *names in case.steps:
@@ -145,8 +147,8 @@ async def on_processes(case, backend, directory):
                 await asyncio.sleep(PAUSE_S)
 
 
-async def left_on_processes(names, backend):
-    """How the units are left now."""
+async def results_on_processes(names, backend):
+    """The current state and output of each unit."""
     states = await backend.states(names)
     found = {}
     for name in names:
@@ -156,52 +158,56 @@ async def left_on_processes(names, backend):
     return found
 
 
-def left_on_systemd(wanted, machine):
-    """The same there, where the journal may mix up the lines of programs that ran in a row."""
+def results_on_systemd(expected, machine):
+    """The same on systemd, whose journal may reorder the lines of consecutive commands."""
     command = machine.command("/usr/bin/journalctl", "--output=json")
     text = subprocess.run(command, capture_output=True, text=True, check=True).stdout
     entries = [json.loads(line) for line in text.splitlines()]
-    states = machine.systemctl("show", "-P", "SubState", *wanted).split()
+    states = machine.systemctl("show", "-P", "SubState", *expected).split()
     found = {}
-    for (name, (_, order)), state in zip(wanted.items(), states, strict=True):
+    for (name, (_, order)), state in zip(expected.items(), states, strict=True):
         lines = [each["MESSAGE"] for each in entries if each.get("_SYSTEMD_UNIT") == name]
         found[name] = (state, order if sorted(lines) == sorted(order) else lines)
     return found
 
 
 def may_change_rights():
-    """Whether this process may give others another user and another view of the disk."""
+    """Whether this process is privileged enough to switch users and create mount namespaces."""
     return not subprocess.run(["unshare", "--mount", "true"], check=False).returncode
 
 
-@pytest.mark.skipif(not may_change_rights(), reason="this user may not change what programs may do")
+@pytest.mark.skipif(not may_change_rights(), reason="this user cannot create mount namespaces")
 @pytest.mark.asyncio
-async def test_units_without_systemd(directory):
-    given = cases(directory)
+async def test_cases_reach_expected_state_on_process_backend(directory):
+    all_cases = cases(directory)
     async with backend_in(directory) as backend:
-        await asyncio.gather(*(on_processes(case, backend, directory) for case in given))
-        deadline_s = time.monotonic() + SETTLE_S
-        while (found := await left_on_processes(wanted(given), backend)) != wanted(given):
+        await asyncio.gather(*(run_on_processes(case, backend, directory) for case in all_cases))
+        deadline_s = time.monotonic() + SETTLE_TIMEOUT_S
+        while (
+            found := await results_on_processes(expected_results(all_cases), backend)
+        ) != expected_results(all_cases):
             if time.monotonic() > deadline_s:
                 break
             await asyncio.sleep(PAUSE_S)
-        assert differences(given, found) == ""
+        assert differences(all_cases, found) == ""
 
 
 @pytest.mark.skipif(bool(machines.missing()), reason=machines.missing())
-def test_the_same_units_on_systemd(directory):
-    """What a case expects is what systemd does."""
-    given = cases(directory)
-    units = {name: unit.text for case in given for name, unit in case.units.items()}
+def test_cases_reach_expected_state_on_systemd(directory):
+    """Verifies the expectations in `unitcases.txt` themselves."""
+    all_cases = cases(directory)
+    units = {name: unit.text for case in all_cases for name, unit in case.units.items()}
     with machines.Machine(directory, "d4" * 16, units) as machine:
         machine.systemctl("enable", "wanted.service")
         machine.systemctl("daemon-reload")
-        for action, *names in (step for case in given for step in case.steps):
+        for action, *names in (step for case in all_cases for step in case.steps):
             if action != "wait":
                 machine.systemctl(action, *names)
-        deadline_s = time.monotonic() + SETTLE_S
-        while (found := left_on_systemd(wanted(given), machine)) != wanted(given):
+        deadline_s = time.monotonic() + SETTLE_TIMEOUT_S
+        while (
+            found := results_on_systemd(expected_results(all_cases), machine)
+        ) != expected_results(all_cases):
             if time.monotonic() > deadline_s:
                 break
             time.sleep(PAUSE_S)
-        assert differences(given, found) == ""
+        assert differences(all_cases, found) == ""

@@ -1,4 +1,4 @@
-"""Units for tests: real processes."""
+"""Helpers for tests that run units on the process backend."""
 
 import asyncio
 import os
@@ -38,7 +38,7 @@ async def wait_for_state(backend, name, *states):
 
 
 async def at_rest(unit):
-    """Wait until a unit has no runner any more; the state in which it was left."""
+    """Wait until a unit has no runner; return its final state."""
     if (runner := unit.open_runner_pipe()) is not None:
         poll = select.poll()
         poll.register(runner, 0)
@@ -48,7 +48,7 @@ async def at_rest(unit):
 
 
 def is_alive(pid):
-    """Whether a process runs; one that has ended may wait for its parent to notice."""
+    """Whether a process runs; a zombie does not count."""
     try:
         return bool(Path(f"/proc/{pid}/environ").read_bytes())
     except (FileNotFoundError, ProcessLookupError):
@@ -74,7 +74,7 @@ async def logged(backend, name):
 
 
 async def wait_for_line(backend, name, text):
-    """Wait until a unit has put out this line."""
+    """Wait until a unit has logged this line."""
     async with aclosing(backend.journal(name, 1000, follow=True, output="cat")) as lines:
         async for line in lines:
             if line == text:

@@ -36,14 +36,14 @@ RUNNING = RunState("loaded", "active", "running")
 
 @pytest.fixture(scope="module")
 def machine(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("machine")
-    with machines.Machine(folder, "0682a8f2b6f04ae5a1bbdc6ce4a49a65") as machine:
+    directory = tmp_path_factory.mktemp("machine")
+    with machines.Machine(directory, "0682a8f2b6f04ae5a1bbdc6ce4a49a65") as machine:
         yield machine
 
 
 @pytest.fixture(autouse=True)
 def _inside(machine, monkeypatch):
-    """What the backend reaches is the machine."""
+    """Point the backend at the test machine instead of the host."""
     monkeypatch.setenv("DBUS_SYSTEM_BUS_ADDRESS", machine.bus)
     monkeypatch.setenv("PATH", f"{machine.programs('systemctl', 'journalctl')}:/usr/bin:/bin")
     monkeypatch.setattr(module, "STOPPING_INTERVAL_S", 0.02)
@@ -51,7 +51,7 @@ def _inside(machine, monkeypatch):
 
 @asynccontextmanager
 async def opened(machine):
-    """A backend as a new fleetd has it; all units are gone at the end."""
+    """A new backend, as after a fleetd restart; unloads all units on exit."""
     backend = SystemdBackend(str(machine.directory / "units"))
     try:
         yield backend
@@ -72,9 +72,9 @@ async def load(backend, name, file):
     await backend.reload()
 
 
-async def reached(backend, name, state):
+async def wait_for_state(backend, name, state):
     """Wait until a unit is in this state."""
-    while (await backend.states([name]))[name] != state:  # noqa: ASYNC110 - only systemd knows
+    while (await backend.states([name]))[name] != state:  # noqa: ASYNC110 - must poll systemd
         await asyncio.sleep(0.01)
 
 
@@ -87,34 +87,34 @@ async def test_a_unit_is_loaded_started_stopped_and_unloaded(machine):
         assert machine.systemctl("is-enabled", HELLO) == "linked-runtime\n"
         assert (machine.directory / "units" / HELLO).read_text() == SLEEPER.text
         await backend.start(HELLO)
-        await reached(backend, HELLO, RUNNING)
+        await wait_for_state(backend, HELLO, RUNNING)
         await backend.stop(HELLO)
-        await reached(backend, HELLO, IDLE)
+        await wait_for_state(backend, HELLO, IDLE)
         await backend.unload(HELLO)
         assert await backend.units() == {}
-        await reached(backend, HELLO, NOT_FOUND)
+        await wait_for_state(backend, HELLO, NOT_FOUND)
         await backend.unload(HELLO)
     assert list((machine.directory / "units").iterdir()) == []
 
 
-async def test_units_continue_without_a_fleetd_and_the_next_one_finds_them(machine):
+async def test_new_backend_adopts_running_units(machine):
     async with opened(machine) as later:
         earlier = SystemdBackend(str(machine.directory / "units"))
         await load(earlier, HELLO, SLEEPER)
         await earlier.start(HELLO)
         await earlier.close()
         assert await later.units() == {HELLO: SLEEPER.hash}
-        await reached(later, HELLO, RUNNING)
+        await wait_for_state(later, HELLO, RUNNING)
 
 
 async def test_a_unit_with_an_install_section_is_enabled(machine):
     file = parse(f"{SLEEPER.text}\n[Install]\nWantedBy=multi-user.target\n")
-    wanted = machine.root / "run/systemd/system/multi-user.target.wants"
+    wants_directory = machine.root / "run/systemd/system/multi-user.target.wants"
     async with opened(machine) as backend:
         await load(backend, HELLO, file)
         assert machine.systemctl("is-enabled", HELLO) == "enabled-runtime\n"
-        assert (wanted / HELLO).is_symlink()
-    assert not (wanted / HELLO).is_symlink()
+        assert (wants_directory / HELLO).is_symlink()
+    assert not (wants_directory / HELLO).is_symlink()
 
 
 async def test_a_unit_that_systemd_rejects_can_be_unloaded(backend):
@@ -127,7 +127,7 @@ async def test_a_unit_that_systemd_rejects_can_be_unloaded(backend):
     assert await backend.units() == {}
 
 
-async def test_a_name_that_no_running_unit_has_leaves_nothing(backend):
+async def test_invalid_unit_name_is_rejected_and_leaves_no_file(backend):
     bad = ("x.snapshot", "a@.service", "../a.service", "a@b.mount")
     await load(backend, HELLO, SLEEPER)
     for name in bad:
@@ -138,7 +138,7 @@ async def test_a_name_that_no_running_unit_has_leaves_nothing(backend):
     assert states == {HELLO: IDLE} | dict.fromkeys(bad, NOT_FOUND)
 
 
-async def test_a_unit_ends_as_its_file_says_also_after_it_was_unloaded(machine, backend):
+async def test_stop_commands_complete_after_unit_is_unloaded(machine, backend):
     ended = machine.directory / "ended"
     go = machine.directory / "go"
     file = parse(
@@ -148,38 +148,38 @@ async def test_a_unit_ends_as_its_file_says_also_after_it_was_unloaded(machine, 
     )
     await load(backend, "slow.service", file)
     await backend.start("slow.service")
-    await reached(backend, "slow.service", RUNNING)
+    await wait_for_state(backend, "slow.service", RUNNING)
     await backend.unload("slow.service")
     assert await backend.units() == {}
-    await backend.reload()  # another unit came or went
+    await backend.reload()  # as when another unit is loaded or unloaded
     go.touch()
-    await reached(backend, "slow.service", NOT_FOUND)
+    await wait_for_state(backend, "slow.service", NOT_FOUND)
     assert ended.exists()
 
 
-async def test_a_unit_that_comes_back_while_it_stops_is_there_again(machine, backend):
+async def test_unit_loaded_again_while_stopping_starts_again(machine, backend):
     go = machine.directory / "again"
     stop = f"ExecStop=/bin/sh -c 'while ! test -e {go}; do sleep 0.01; done'\n"
     file = parse(f"{SLEEPER.text}{stop}")
     await load(backend, HELLO, file)
     await backend.start(HELLO)
-    await reached(backend, HELLO, RUNNING)
+    await wait_for_state(backend, HELLO, RUNNING)
     await backend.unload(HELLO)
     await load(backend, HELLO, SLEEPER)
     await backend.start(HELLO)
     go.touch()
-    await reached(backend, HELLO, RUNNING)
+    await wait_for_state(backend, HELLO, RUNNING)
     assert await backend.units() == {HELLO: SLEEPER.hash}
 
 
-async def test_a_unit_of_the_machine_itself_is_not_stopped(backend):
+async def test_unload_does_not_stop_unit_not_managed_by_fleet(backend):
     await backend.unload("systemd-journald.service")
     assert await backend.states(["systemd-journald.service"]) == {
         "systemd-journald.service": RUNNING
     }
 
 
-async def test_the_connection_comes_back_after_bus_and_systemd_restart(machine, backend):
+async def test_backend_reconnects_after_dbus_or_systemd_restart(machine, backend):
     await load(backend, HELLO, SLEEPER)
     await backend.start(HELLO)
     for command in ("restart dbus.service", "daemon-reexec"):
@@ -191,7 +191,7 @@ async def test_the_connection_comes_back_after_bus_and_systemd_restart(machine, 
         assert found == {HELLO: RUNNING}
 
 
-async def test_what_systemctl_and_journalctl_print(backend):
+async def test_status_and_journal_return_output_of_systemd_tools(backend):
     await load(backend, "talk.service", SLEEPER)
     await backend.start("talk.service")
     follow = backend.journal("talk.service", 10, follow=True, output="cat")
@@ -205,7 +205,7 @@ async def test_what_systemctl_and_journalctl_print(backend):
 
 
 @pytest.mark.slow
-async def test_units_of_a_user_run_on_the_systemd_of_the_user(tmp_path, monkeypatch):
+async def test_user_units_run_on_user_systemd_instance(tmp_path, monkeypatch):
     with machines.Machine(
         tmp_path, "72bda15890c14ee89b15214c1b87d71f", {"user.service": USER}
     ) as m:
@@ -218,7 +218,7 @@ async def test_units_of_a_user_run_on_the_systemd_of_the_user(tmp_path, monkeypa
                 await load(backend, HELLO, SLEEPER)
                 loaded = True
         await backend.start(HELLO)
-        await reached(backend, HELLO, RUNNING)
+        await wait_for_state(backend, HELLO, RUNNING)
         assert (m.root / "run/user/0/systemd/user" / HELLO).is_symlink()
         assert "not-found" in m.systemctl("show", "-P", "LoadState", HELLO)
         await backend.unload(HELLO)

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.asyncio
 
 @pytest.fixture
 def programs(tmp_path, monkeypatch):
-    """Makes a program that is found before all others."""
+    """Creates a stub command in the only directory on PATH."""
     monkeypatch.setenv("PATH", str(tmp_path))
 
     def make(name, script):
@@ -32,7 +32,7 @@ async def read(*, user=False, follow=False):
 
 
 @pytest.mark.ci
-async def test_the_status_comes_with_the_exit_status(programs):
+async def test_unit_status_returns_output_and_exit_status(programs):
     programs("systemctl", 'echo "$@"; echo 中 >&2; exit 3')
     valid = "status --no-pager -l -- a.service\n中\n"
     assert await backend.unit_status("a.service", False) == (valid, 3)
@@ -40,7 +40,7 @@ async def test_the_status_comes_with_the_exit_status(programs):
 
 
 @pytest.mark.ci
-async def test_since_when_a_unit_is_what_it_is(programs):
+async def test_last_state_change_time_is_read_from_systemctl(programs):
     programs("systemctl", 'echo "StateChangeTimestampMonotonic=${#5}500000"')
     assert await backend.last_change_s("a.service", True) == 9.5
     programs("systemctl", "echo nothing")
@@ -51,7 +51,7 @@ async def test_since_when_a_unit_is_what_it_is(programs):
 
 
 @pytest.mark.ci
-async def test_the_journal_is_that_of_the_machine_or_of_the_user(programs):
+async def test_journal_selects_system_or_user_unit(programs):
     programs("journalctl", 'for word; do echo "$word"; done')
     rest = ["--no-pager", "--lines=10", "--output=cat"]
     assert await read() == ["--unit=a.service", *rest]
@@ -59,7 +59,7 @@ async def test_the_journal_is_that_of_the_machine_or_of_the_user(programs):
 
 
 @pytest.mark.ci
-async def test_a_line_without_an_end_is_rejected(programs, monkeypatch):
+async def test_overlong_journal_line_is_rejected(programs, monkeypatch):
     monkeypatch.setattr(backend, "MAX_LINE_BYTES", 100)
     programs("journalctl", "while :; do printf 0123456789; done")
     with pytest.raises(BackendError, match=r"a\.service logged a line longer than 100 bytes"):
@@ -67,12 +67,12 @@ async def test_a_line_without_an_end_is_rejected(programs, monkeypatch):
 
 
 @pytest.mark.ci
-async def test_a_missing_program_is_named(programs):
+async def test_missing_systemctl_is_named_in_error(programs):
     with pytest.raises(BackendError, match="cannot run systemctl: No such file"):
         await backend.unit_status("a.service", False)
 
 
-# --- Errors when systemd cannot be asked, or refuses ----------------------------------------------
+# --- Errors when systemd is unreachable -----------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -88,22 +88,22 @@ async def test_a_missing_program_is_named(programs):
         ),
     ],
 )
-async def test_the_bus_is_found_as_other_programs_find_it(user, environ, address):
+async def test_bus_address_follows_standard_environment_variables(user, environ, address):
     assert bus_address(user, environ) == address
 
 
-async def test_a_user_without_a_bus_hears_what_is_missing():
+async def test_missing_user_bus_error_names_variable_to_set():
     with pytest.raises(SystemdError, match="set DBUS_SESSION_BUS_ADDRESS"):
         bus_address(True, {})
 
 
-async def test_a_bus_that_is_not_there_is_named(tmp_path, monkeypatch):
+async def test_missing_bus_socket_is_named_in_error(tmp_path, monkeypatch):
     monkeypatch.setenv("DBUS_SYSTEM_BUS_ADDRESS", f"unix:path={tmp_path}/none")
     with pytest.raises(SystemdError, match=f"systemd at unix:path={tmp_path}/none: .*No such file"):
         await Manager(False).call("Reload")
 
 
-async def test_a_bus_that_says_nothing_is_not_waited_for_forever(tmp_path, monkeypatch):
+async def test_unresponsive_bus_times_out(tmp_path, monkeypatch):
     path = str(tmp_path / "bus")
     monkeypatch.setenv("DBUS_SYSTEM_BUS_ADDRESS", f"unix:path={path}")
     monkeypatch.setattr(manager, "CONNECT_TIMEOUT_S", 0.01)
@@ -120,7 +120,7 @@ async def test_a_bus_that_says_nothing_is_not_waited_for_forever(tmp_path, monke
 UNIT = parse("[Service]\nExecStart=/bin/echo café 中\n")
 
 
-async def test_a_unit_is_found_by_the_hash_that_it_has_in_the_fleet(tmp_path):
+async def test_written_unit_file_keeps_its_registry_hash(tmp_path):
     files = UnitFileDirectory(str(tmp_path / "new" / "units"))
     assert files.hashes() == {}
     files.write("a.service", UNIT)
@@ -131,7 +131,7 @@ async def test_a_unit_is_found_by_the_hash_that_it_has_in_the_fleet(tmp_path):
     assert not files.has("a.service")
 
 
-async def test_other_files_are_logged_once(tmp_path, caplog):
+async def test_unrecognized_files_are_logged_once(tmp_path, caplog):
     (tmp_path / "notes.txt").touch()
     (tmp_path / "folder.service").mkdir()
     files = UnitFileDirectory(str(tmp_path))

@@ -18,9 +18,9 @@ def files(tmp_path, monkeypatch):
     return tmp_path
 
 
-def test_wait(fleet):
+def test_wait_succeeds_in_requested_state_or_times_out(fleet):
     fleet.run("a.service")
-    fleet.ends["b.service"] = ("loaded", "activating", "start-pre")
+    fleet.final_states["b.service"] = ("loaded", "activating", "start-pre")
     fleet.run("b.service")
     assert fleetctl(fleet, "wait", "a") == (0, "", "")
     assert fleetctl(fleet, "wait", "a", "b", "--timeout=5s") == (
@@ -35,30 +35,30 @@ def test_wait(fleet):
     assert fleetctl(fleet, "wait", "--for", "inactive", "a").code == 0
 
 
-def test_tail(fleet):
+def test_tail_prints_stored_log_lines(fleet):
     fleet.tails["a.service"] = "one\ntwo\n"
     assert fleetctl(fleet, "tail", "a") == (0, "one\ntwo\n", "")
-    ran = fleetctl(fleet, "tail", "b")
-    assert (ran.code, ran.out) == (1, "")
-    assert ran.err.startswith("No log lines are stored for b.service: ")
+    result = fleetctl(fleet, "tail", "b")
+    assert (result.code, result.out) == (1, "")
+    assert result.err.startswith("No log lines are stored for b.service: ")
 
 
-def test_units_are_replaced_one_by_one(fleet, files):
+def test_roll_replaces_units_one_by_one_and_stops_on_failure(fleet, files):
     names = [f"web@{number}.service" for number in (1, 2, 3)]
     for name in names:
         fleet.run(name)
     before = fleet.units[names[2]].file
     (files / "web@.service").write_text("[Service]\nExecStart=/bin/new\n")
-    fleet.ends[names[1]] = ("loaded", "failed", "failed")
-    ran = fleetctl(fleet, "roll", "--wait=5s", *names)
-    assert ran == (
+    fleet.final_states[names[1]] = ("loaded", "failed", "failed")
+    result = fleetctl(fleet, "roll", "--wait=5s", *names)
+    assert result == (
         1,
         "web@1.service is active with the new content\n",
         "web@2.service is not active after 5 s: on bbbbbbbb.../10.0.0.2, failed (failed)\n",
     )
     assert fleet.units[names[2]].file == before
 
-    del fleet.ends[names[1]]
+    del fleet.final_states[names[1]]
     fleet.set_desired_state(names[1], DesiredState.LOADED)
     fleet.sleep(2)
     fleet.set_desired_state(names[1], DesiredState.LAUNCHED)
@@ -69,7 +69,7 @@ def test_units_are_replaced_one_by_one(fleet, files):
     ]
 
 
-def test_a_version_that_dies_soon_replaces_one_unit_only(fleet, files, monkeypatch):
+def test_roll_stops_if_new_version_fails_soon_after_start(fleet, files, monkeypatch):
     names = ("web@1.service", "web@2.service")
     for name in names:
         fleet.run(name)
@@ -80,7 +80,7 @@ def test_a_version_that_dies_soon_replaces_one_unit_only(fleet, files, monkeypat
     def sleep_and_die(seconds):
         sleep(seconds)
         if fleet.states[names[0], "aaaaaaaa11"].hash != before.hash:
-            fleet.ends[names[0]] = ("loaded", "failed", "failed")
+            fleet.final_states[names[0]] = ("loaded", "failed", "failed")
 
     monkeypatch.setattr(fleet, "sleep", sleep_and_die)
     assert fleetctl(fleet, "roll", *names) == (
@@ -90,8 +90,8 @@ def test_a_version_that_dies_soon_replaces_one_unit_only(fleet, files, monkeypat
     assert fleet.units[names[1]].file == before
 
 
-def test_a_version_that_is_started_again_and_again(fleet, files, monkeypatch):
-    """Machines tell of their units each second, so that it seems to be active all the time."""
+def test_roll_detects_restart_loop(fleet, files, monkeypatch):
+    """Machines report once per second, so the unit appears to be active all the time."""
     fleet.run("web.service")
     (files / "web.service").write_text("[Service]\nExecStart=/bin/new\nRestart=always\n")
 
@@ -116,19 +116,19 @@ def test_a_version_that_is_started_again_and_again(fleet, files, monkeypatch):
         ("inactive", "Main PID: 7 (code=exited, status=0/SUCCESS)", 0),
     ],
 )
-def test_a_job(fleet, files, end, main, code):
+def test_run_prints_job_output_and_returns_its_exit_status(fleet, files, end, main, code):
     (files / "job.service").write_text("[Service]\nExecStart=/bin/job\n")
-    fleet.ends["job.service"] = ("loaded", end, "dead")
+    fleet.final_states["job.service"] = ("loaded", end, "dead")
     fleet.statuses["job.service"] = UnitStatus(main, 3)
-    ran = fleetctl(fleet, "run", "--rm", "job", "--lines=4")
-    assert ran == (code, "job.service 4 cat\n", "")
+    result = fleetctl(fleet, "run", "--rm", "job", "--lines=4")
+    assert result == (code, "job.service 4 cat\n", "")
     assert not fleet.units
 
 
-def test_a_job_for_all_machines(fleet, files):
+def test_run_rejects_global_unit(fleet, files):
     (files / "job.service").write_text("[Service]\nExecStart=/bin/job\n[X-Fleet]\nGlobal=yes\n")
-    ran = fleetctl(fleet, "run", "job.service")
-    assert ran == (
+    result = fleetctl(fleet, "run", "job.service")
+    assert result == (
         1,
         "",
         "job.service would run on every machine; remove Global= to run it as a job\n",
@@ -136,22 +136,24 @@ def test_a_job_for_all_machines(fleet, files):
     assert not fleet.units
 
 
-def test_a_job_that_no_machine_can_have(fleet, files):
+def test_run_explains_why_job_cannot_be_scheduled(fleet, files):
     (files / "job.service").write_text(
         "[Service]\nExecStart=/bin/job\n[X-Fleet]\nMachineMetadata=role=db\n"
     )
-    ran = fleetctl(fleet, "run", "job.service", "--timeout=10s")
+    result = fleetctl(fleet, "run", "job.service", "--timeout=10s")
     why = "job.service: not eligible for any machine:\n  aaaaaaaa..., bbbbbbbb...: "
-    assert ran.err.startswith(why), "before the time is over"
+    assert result.err.startswith(why), "reported before the timeout"
 
 
-def test_a_job_that_does_not_end(fleet, files):
+def test_run_times_out_and_leaves_job_launched(fleet, files):
     (files / "job.service").write_text("[Service]\nExecStart=/bin/job\n")
-    ran = fleetctl(fleet, "run", "job.service", "--timeout=10s")
-    assert ran == (
+    result = fleetctl(fleet, "run", "job.service", "--timeout=10s")
+    assert result == (
         1,
         "",
         "job.service is not finished after 10 s: on aaaaaaaa.../10.0.0.1, active (running)\n",
     )
-    ran = fleetctl(fleet, "run", "job.service")
-    assert ran.err == "job.service is already launched; first run: fleetctl destroy job.service\n"
+    result = fleetctl(fleet, "run", "job.service")
+    assert (
+        result.err == "job.service is already launched; first run: fleetctl destroy job.service\n"
+    )

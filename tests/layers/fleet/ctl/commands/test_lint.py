@@ -12,7 +12,7 @@ FLEET = SERVICE + "[X-Fleet]\n"
 COMMENT = "the comment is read as part of the value; put it on a line of its own"
 
 
-def nothing(_name):
+def no_sibling(_name):
     return None
 
 
@@ -78,8 +78,8 @@ def nothing(_name):
         ),
     ],
 )
-def test_findings(name, text, expected):
-    assert findings(name, text, nothing) == expected
+def test_findings_report_line_and_message(name, text, expected):
+    assert findings(name, text, no_sibling) == expected
 
 
 @pytest.mark.parametrize(
@@ -105,7 +105,7 @@ def test_findings(name, text, expected):
         ("a.timer", "", "[Service", None),
     ],
 )
-def test_a_timer_and_its_service(name, timer, service, expected):
+def test_timer_must_be_scheduled_with_its_service(name, timer, service, expected):
     text = f"[Timer]\nOnCalendar=daily\n{timer}\n"
     found = findings(name, text, lambda _name: service)
     assert [finding.text for finding in found] == ([expected] if expected else [])
@@ -116,7 +116,7 @@ def test_the_service_of_an_instance_may_be_a_template():
     assert not findings("a@1.timer", timer, {"a@.service": SERVICE}.get)
 
 
-def test_findings_of_systemd_about_this_machine_do_not_count():
+def test_host_specific_systemd_findings_are_ignored():
     output = [
         "/tmp/web.service:6: Unknown key 'ExecStrat' in section [Service], ignoring.",
         "web.service: Command /usr/bin/docker is not executable: No such file or directory",
@@ -142,16 +142,16 @@ def test_each_finding_has_a_line(text):
 
 
 @pytest.mark.ci
-def test_files_as_people_save_them(tmp_path, monkeypatch):
-    monkeypatch.setenv("PATH", "/nonexistent")  # what systemd says is tested as text
+def test_lint_accepts_bom_and_crlf_and_reports_bad_files(tmp_path, monkeypatch):
+    monkeypatch.setenv("PATH", "/nonexistent")  # systemd's output is tested separately
     good, bad = tmp_path / "good.service", tmp_path / "bad.service"
     good.write_bytes(b"\xef\xbb\xbf[Service]\r\nExecStart=/bin/true  \r\n")
     bad.write_text("[Service]\nExecStart=/bin/true\n[X-Fleet]\nGlobl=true\n")
     (tmp_path / "latin.service").write_bytes(b"[Unit]\nDescription=caf\xe9\n")
     names = ("good.service", "bad.service", "latin.service", "none.service")
-    ran = fleetctl(FakeFleet(), "lint", *(f"{tmp_path}/{name}" for name in names))
-    assert ran.code == 1
-    assert ran.out.replace(f"{tmp_path}/", "").splitlines() == [
+    result = fleetctl(FakeFleet(), "lint", *(f"{tmp_path}/{name}" for name in names))
+    assert result.code == 1
+    assert result.out.replace(f"{tmp_path}/", "").splitlines() == [
         "bad.service:4: Globl: unknown option in [X-Fleet]",
         "latin.service: invalid UTF-8 at byte 22; save the file as UTF-8",
         "none.service: no such file",

@@ -1,4 +1,4 @@
-"""ssh, status and journal with stand-ins for ssh and the tools of systemd."""
+"""ssh, status and journal with stubs for ssh, systemctl and journalctl."""
 
 import asyncio
 import os
@@ -19,9 +19,9 @@ from tests.support.scripted import http_response
 
 pytestmark = pytest.mark.ci
 
-HERE, THERE = "0682a8f2b6f04ae5", "90c1e40ca1e749ab"
+LOCAL, REMOTE = "0682a8f2b6f04ae5", "90c1e40ca1e749ab"
 # Prints how it was called, and exits with $EXIT.
-STAND_IN = """#!/bin/sh
+STUB_SCRIPT = """#!/bin/sh
 printf '%s' "${0##*/}"; printf ' %s' "$@"; echo
 exit ${EXIT:-0}
 """
@@ -30,16 +30,16 @@ exit ${EXIT:-0}
 @pytest.fixture
 def tools(tmp_path, monkeypatch):
     for name in ("ssh", "systemctl", "journalctl"):
-        write_script(tmp_path / name, STAND_IN)
+        write_script(tmp_path / name, STUB_SCRIPT)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
     return tmp_path
 
 
 @pytest.fixture
 def fleet():
-    fleet = FakeFleet(Machine(HERE, "10.0.0.1"), Machine(THERE, "10.0.0.2"))
-    fleet.run("near.service", f"MachineID={HERE}\n")
-    fleet.run("far@1.service", f"MachineID={THERE}\n")
+    fleet = FakeFleet(Machine(LOCAL, "10.0.0.1"), Machine(REMOTE, "10.0.0.2"))
+    fleet.run("near.service", f"MachineID={LOCAL}\n")
+    fleet.run("far@1.service", f"MachineID={REMOTE}\n")
     fleet.run("everywhere.service", "Global=true\n")
     fleet.run("idle.service")
     fleet.set_desired_state("idle.service", DesiredState.INACTIVE)
@@ -49,37 +49,39 @@ def fleet():
 
 def run(fleet, *words):
     options = ("--strict-host-key-checking=false", "--ssh-username=me")
-    return fleetctl(fleet, *options, *words, environ={"FLEET_MACHINE_ID": HERE})
+    return fleetctl(fleet, *options, *words, environ={"FLEET_MACHINE_ID": LOCAL})
 
 
-def last_words(printed):
-    """The words for the host, after all options."""
+def remote_command(printed):
+    """The host and the command, which follow the ssh options."""
     words = shlex.split(printed)
     return words[words.index("--") + 1 :]
 
 
-def test_status_here(tools, fleet, capfd):
+def test_status_of_local_unit_runs_systemctl(tools, fleet, capfd):
     assert run(fleet, "status", "near").code == 0
     assert capfd.readouterr().out == "systemctl status -l near.service\n"
 
 
-def test_status_there_and_its_exit_status(tools, fleet, capfd, monkeypatch):
+def test_status_of_remote_unit_uses_ssh_and_returns_its_exit_status(
+    tools, fleet, capfd, monkeypatch
+):
     monkeypatch.setenv("EXIT", "3")
     assert run(fleet, "status", "--ssh-port=2222", "far@1", "near").code == 3
     printed = capfd.readouterr().out
     assert "-l me -p 2222" in printed
-    assert last_words(printed) == ["10.0.0.2", "systemctl", "status", "-l", "far@1.service"]
+    assert remote_command(printed) == ["10.0.0.2", "systemctl", "status", "-l", "far@1.service"]
 
 
-def test_the_machine_that_is_asked_tells_itself(fleet):
+def test_status_and_journal_use_api_of_connected_machine(fleet):
     fleet.statuses["near.service"] = UnitStatus("near.service - fine\n", 0)
     assert run(fleet, "status", "near") == (0, "near.service - fine\n", "")
     assert run(fleet, "journal", "near", "-f", "--output=cat").out == "near.service 10 cat true\n"
 
 
-def test_the_fleetd_of_the_machine_tells(fleet, tmp_path, capfd):
-    there = fleet.machines[THERE]
-    fleet.machines[THERE] = replace(there, api_url=f"unix://{tmp_path}/fleet.sock")
+def test_status_uses_api_advertised_by_remote_machine(fleet, tmp_path, capfd):
+    remote = fleet.machines[REMOTE]
+    fleet.machines[REMOTE] = replace(remote, api_url=f"unix://{tmp_path}/fleet.sock")
     lines = "far@1.service - fine\n"
     with serving_once(
         f"{tmp_path}/fleet.sock", http_response(200, lines, X_Exit_Status=3)
@@ -88,27 +90,27 @@ def test_the_fleetd_of_the_machine_tells(fleet, tmp_path, capfd):
         assert request.result().startswith(b"GET /kvraft/v1/units/far@1.service/status")
 
 
-def test_a_machine_of_a_lab_is_called_from_there_only(tools, fleet, capfd):
-    """Elsewhere another machine may have its address."""
-    there = fleet.machines[THERE]
-    fleet.machines[THERE] = replace(there, api_url="unix:///run/kvraft-lab/fleet.sock")
+def test_lab_machine_is_contacted_only_from_inside_the_lab(tools, fleet, capfd):
+    """Outside the lab, its address may belong to another machine."""
+    remote = fleet.machines[REMOTE]
+    fleet.machines[REMOTE] = replace(remote, api_url="unix:///run/kvraft-lab/fleet.sock")
     for words in (["status", "far@1"], ["journal", "far@1"], ["ssh", "far@1", "ls"]):
-        ran = run(fleet, *words)
-        assert ran.code == 1
-        assert ran.err.startswith(
+        result = run(fleet, *words)
+        assert result.code == 1
+        assert result.err.startswith(
             "10.0.0.2 is a lab host; run the command inside the lab: kvraft lab enter"
         )
         assert capfd.readouterr().out == ""
-    environ = {"FLEET_MACHINE_ID": HERE, "KVRAFT_LAB_ROOT": ""}
+    environ = {"FLEET_MACHINE_ID": LOCAL, "KVRAFT_LAB_ROOT": ""}
     assert fleetctl(fleet, "ssh", "far@1", "ls", environ=environ).code == 0
-    assert last_words(capfd.readouterr().out) == ["10.0.0.2", "ls"]
+    assert remote_command(capfd.readouterr().out) == ["10.0.0.2", "ls"]
 
 
-def test_a_global_unit_on_all_machines(tools, fleet, capfd):
-    """The machine that is asked tells of itself only, and ssh leads to the other."""
-    fleet.statuses["everywhere.service"] = UnitStatus("here - fine\n", 0, HERE)
-    ran = run(fleet, "status", "everywhere")
-    assert (ran.code, ran.out.splitlines()) == (
+def test_status_and_journal_of_global_unit_cover_all_machines(tools, fleet, capfd):
+    """The connected machine reports only its own unit; the other is reached over ssh."""
+    fleet.statuses["everywhere.service"] = UnitStatus("here - fine\n", 0, LOCAL)
+    result = run(fleet, "status", "everywhere")
+    assert (result.code, result.out.splitlines()) == (
         0,
         [
             "everywhere.service on 0682a8f2.../10.0.0.1:",
@@ -118,17 +120,17 @@ def test_a_global_unit_on_all_machines(tools, fleet, capfd):
         ],
     )
     status = ["10.0.0.2", "systemctl", "status", "-l", "everywhere.service"]
-    assert last_words(capfd.readouterr().out) == status
+    assert remote_command(capfd.readouterr().out) == status
 
     for flags in ([], ["--follow"]):
-        ran = run(fleet, "journal", "everywhere", "--output=cat", *flags)
-        near, far = sorted(ran.out.splitlines())
-        assert (ran.code, near) == (
+        result = run(fleet, "journal", "everywhere", "--output=cat", *flags)
+        near, far = sorted(result.out.splitlines())
+        assert (result.code, near) == (
             0,
             f"0682a8f2 | everywhere.service 10 cat {'true' if flags else 'false'}",
         )
         assert far.startswith("90c1e40c | ssh ")
-        assert last_words(far)[:3] == ["10.0.0.2", "journalctl", "--unit"]
+        assert remote_command(far)[:3] == ["10.0.0.2", "journalctl", "--unit"]
 
     one = run(fleet, "journal", "--machine=0682", "everywhere")
     assert one == (0, "everywhere.service 10 short false\n", "")
@@ -136,21 +138,21 @@ def test_a_global_unit_on_all_machines(tools, fleet, capfd):
     assert unmarked.out.startswith("everywhere.service 10 json")
 
 
-def test_one_machine_of_several_that_cannot_be_read(tools, fleet, monkeypatch):
+def test_journal_of_global_unit_continues_if_one_machine_is_unreachable(tools, fleet, monkeypatch):
     monkeypatch.setenv("EXIT", "255")
-    fleet.statuses["everywhere.service"] = UnitStatus("", 0, HERE)
-    ran = run(fleet, "journal", "everywhere")
-    assert (ran.code, ran.out.splitlines()[0]) == (
+    fleet.statuses["everywhere.service"] = UnitStatus("", 0, LOCAL)
+    result = run(fleet, "journal", "everywhere")
+    assert (result.code, result.out.splitlines()[0]) == (
         255,
         "0682a8f2 | everywhere.service 10 short false",
     )
-    assert ran.err == "Unable to SSH to remote host: everywhere.service is on that host\n"
+    assert result.err == "Unable to SSH to remote host: everywhere.service is on that host\n"
 
 
-def test_journal_there(tools, fleet, capfd):
+def test_journal_of_remote_unit_uses_ssh(tools, fleet, capfd):
     assert run(fleet, "journal", "-f", "--lines", "3", "--sudo", "far@1").code == 0
     command = "sudo journalctl --unit far@1.service --no-pager -n 3 --output short -f"
-    assert last_words(capfd.readouterr().out) == ["10.0.0.2", *command.split()]
+    assert remote_command(capfd.readouterr().out) == ["10.0.0.2", *command.split()]
 
 
 @pytest.mark.parametrize(
@@ -163,11 +165,11 @@ def test_journal_there(tools, fleet, capfd):
         (["far@1"], ["10.0.0.2"]),
     ],
 )
-def test_ssh(tools, fleet, capfd, words, lines):
+def test_ssh_connects_to_given_machine_or_unit(tools, fleet, capfd, words, lines):
     assert run(fleet, "ssh", "-A", *words).code == 0
     printed = capfd.readouterr().out
     assert " -A " in printed
-    assert last_words(printed) == lines
+    assert remote_command(printed) == lines
 
 
 @pytest.mark.parametrize(
@@ -191,32 +193,32 @@ def test_ssh(tools, fleet, capfd, words, lines):
         (["fd-forward"], "Provide a single argument"),
     ],
 )
-def test_invalid_arguments(fleet, words, output):
+def test_invalid_arguments_exit_with_message(fleet, words, output):
     assert run(fleet, *words) == (1, "", output + "\n")
 
 
-def test_no_units_no_status(fleet):
+def test_status_without_units_prints_nothing(fleet):
     assert run(fleet, "status") == (0, "", "")
 
 
-def test_a_host_that_is_not_reached(tools, fleet, monkeypatch):
+def test_status_reports_unreachable_host(tools, fleet, monkeypatch):
     monkeypatch.setenv("EXIT", "255")
-    ran = run(fleet, "status", "far@1")
-    assert ran.code == 255
-    assert ran.err == "Unable to SSH to remote host: far@1.service is on that host\n"
+    result = run(fleet, "status", "far@1")
+    assert result.code == 255
+    assert result.err == "Unable to SSH to remote host: far@1.service is on that host\n"
 
 
-def test_no_ssh(fleet, monkeypatch):
+def test_missing_ssh_binary_exits_127(fleet, monkeypatch):
     monkeypatch.setenv("PATH", "/nonexistent")
-    ran = run(fleet, "ssh", "far@1", "ls")
-    assert (ran.code, ran.err) == (
+    result = run(fleet, "ssh", "far@1", "ls")
+    assert (result.code, result.err) == (
         127,
         "ssh: no such file or directory; install it, or check PATH\n",
     )
 
 
 @pytest.fixture
-def joined(tmp_path):
+def forwarder(tmp_path):
     """fd-forward, and the other end of its connection."""
     path = str(tmp_path / "fleet.sock")
     words = [sys.executable, "-m", "kvraft.layers.fleet.ctl", "fd-forward", path]
@@ -228,8 +230,8 @@ def joined(tmp_path):
         yield forward, connection
 
 
-def test_joined_with_a_socket(joined):
-    forward, connection = joined
+def test_fd_forward_relays_stdin_and_stdout(forwarder):
+    forward, connection = forwarder
     forward.stdin.write(b"question\n")
     forward.stdin.flush()
     assert connection.recv(100) == b"question\n"
@@ -239,8 +241,8 @@ def test_joined_with_a_socket(joined):
     assert forward.wait() == 0
 
 
-class Impatient(asyncio.Protocol):
-    """A server that does not answer a client that has hung up, as those of asyncio."""
+class DelayedReply(asyncio.Protocol):
+    """A server that responds after a delay and, like any asyncio server, closes on EOF."""
 
     def connection_made(self, transport):
         self._transport = transport
@@ -250,19 +252,19 @@ class Impatient(asyncio.Protocol):
 
 
 @pytest.mark.asyncio
-async def test_input_that_ends_with_the_request_gets_its_response(tmp_path):
+async def test_fd_forward_waits_for_response_after_stdin_closes(tmp_path):
     path = str(tmp_path / "fleet.sock")
     words = [sys.executable, "-m", "kvraft.layers.fleet.ctl", "fd-forward", path]
-    async with await asyncio.get_running_loop().create_unix_server(Impatient, path):
+    async with await asyncio.get_running_loop().create_unix_server(DelayedReply, path):
         pipe = asyncio.subprocess.PIPE
         forward = await asyncio.create_subprocess_exec(*words, stdin=pipe, stdout=pipe)
         assert await forward.communicate(b"question") == (b"answer to question", None)
     assert forward.returncode == 0
 
 
-def test_input_that_ends_after_the_response(joined):
-    forward, connection = joined
-    forward.send_signal(signal.SIGSTOP)  # so that both ends are there when it looks
+def test_fd_forward_delivers_response_when_both_sides_close(forwarder):
+    forward, connection = forwarder
+    forward.send_signal(signal.SIGSTOP)  # so that it sees both EOFs at once
     connection.sendall(b"answer")
     connection.close()
     forward.stdin.close()
@@ -271,7 +273,7 @@ def test_input_that_ends_after_the_response(joined):
     assert forward.wait() == 0
 
 
-def test_no_process_to_join(fleet, tmp_path):
+def test_fd_forward_reports_missing_socket(fleet, tmp_path):
     path = f"{tmp_path}/nosuch.sock"
     reason = f"dial unix {path}: connect: no such file or directory"
     assert run(fleet, "fd-forward", path) == (0, "", f"Failed dialing remote address: {reason}\n")

@@ -16,32 +16,32 @@ def fleet():
     return FakeFleet(Machine(A, "10.0.0.1", web), Machine(B, "10.0.0.2"), Machine(C, "", web))
 
 
-def test_why_a_unit_waits(fleet):
+def test_why_explains_unschedulable_unit(fleet):
     needs = "MachineMetadata=role=web\nConflicts=web@*\n"
     for number in (1, 2, 3):
         fleet.run(f"web@{number}.service", needs)
-    ran = fleetctl(fleet, "why", "web@3")
-    assert ran.out.splitlines() == [
+    result = fleetctl(fleet, "why", "web@3")
+    assert result.out.splitlines() == [
         "aaaaaaaa conflicts with web@1.service",
         "bbbbbbbb lacks metadata role=web",
         "cccccccc conflicts with web@2.service",
     ]
-    assert ran.code == 1
+    assert result.code == 1
 
 
-def test_why_a_unit_is_where_it_is(fleet):
-    fleet.ends["web.service"] = ("loaded", "failed", "failed")
+def test_why_shows_current_and_eligible_machines(fleet):
+    fleet.final_states["web.service"] = ("loaded", "failed", "failed")
     fleet.run("web.service", "MachineMetadata=role=web\n")
-    ran = fleetctl(fleet, "why", "web")
-    assert ran.out.splitlines() == [
+    result = fleetctl(fleet, "why", "web")
+    assert result.out.splitlines() == [
         "aaaaaaaa has the unit: failed failed",
         "bbbbbbbb lacks metadata role=web",
         "cccccccc is eligible",
     ]
-    assert ran.code == 0
+    assert result.code == 0
 
 
-def test_why_no_machine_runs_a_unit(fleet):
+def test_why_reports_inactive_unit(fleet):
     fleet.run("web.service")
     fleet.set_desired_state("web.service", DesiredState.INACTIVE)
     output = "the unit is inactive; run: fleetctl start web.service\n"
@@ -49,7 +49,7 @@ def test_why_no_machine_runs_a_unit(fleet):
 
 
 @pytest.mark.parametrize(
-    ("words", "output", "code"),
+    ("args", "output", "code"),
     [
         (["why", "nosuch"], "Unit nosuch.service does not exist.\n", 1),
         (["why"], "Specify one unit\n", 2),
@@ -57,31 +57,31 @@ def test_why_no_machine_runs_a_unit(fleet):
         (["drain", "x"], "x: machine does not exist\n", 1),
     ],
 )
-def test_bad_arguments(fleet, words, output, code):
-    assert fleetctl(fleet, *words) == (code, "", output)
+def test_invalid_arguments_exit_with_message(fleet, args, output, code):
+    assert fleetctl(fleet, *args) == (code, "", output)
 
 
-def test_a_machine_is_emptied(fleet):
+def test_drain_moves_units_and_undo_reenables_scheduling(fleet):
     for name in ("a.service", "b.service", "c.service", "d.service"):
         fleet.run(name)
-    ran = fleetctl(fleet, "drain", "aaaa")
-    assert ran.out.splitlines() == [
+    result = fleetctl(fleet, "drain", "aaaa")
+    assert result.out.splitlines() == [
         "a.service is on bbbbbbbb.../10.0.0.2",
         "d.service is on cccccccc...",
         "aaaaaaaa is drained; run drain --undo to schedule units to it again",
     ]
-    assert ran.code == 0
+    assert result.code == 0
     assert fleetctl(fleet, "drain", "--undo", "aaaa").out == "aaaaaaaa accepts units again\n"
     fleet.run("e.service")
     assert fleet.units["e.service"].target == A
 
 
-def test_another_engine_leads(fleet):
+def test_drain_and_avoid_require_kvraft_engine_leader(fleet):
     fleet.leader = B
     fleet.machines[C] = replace(fleet.machines[C], capabilities={WEIGHTED: False})
-    ran = fleetctl(fleet, "drain", "aaaa")
+    result = fleetctl(fleet, "drain", "aaaa")
     assert (
-        ran.err
+        result.err
         == "bbbbbbbb is the engine leader and runs fleetd; only kvraft-fleetd supports drain\n"
     )
     fleet.run("a.service", "Avoid=b*\n")
@@ -93,7 +93,7 @@ def test_another_engine_leads(fleet):
     assert fleetctl(fleet, "why", "a").err == ""
 
 
-def test_a_machine_with_twice_the_weight_takes_twice_the_units(fleet):
+def test_rebalance_uses_weights_only_if_leader_supports_them(fleet):
     heavy = replace(fleet.machines.pop(C), metadata={"weight": "2"})
     del fleet.machines[B]
     for number in range(6):
@@ -105,20 +105,20 @@ def test_a_machine_with_twice_the_weight_takes_twice_the_units(fleet):
     assert len(fleetctl(fleet, "rebalance", "--dry-run").out.splitlines()) == 4
 
 
-def test_a_unit_that_cannot_leave(fleet):
+def test_drain_reports_unit_that_cannot_move(fleet):
     fleet.run("a.service", f"MachineID={A}\n")
-    ran = fleetctl(fleet, "drain", "aaaa", "--timeout=1s")
-    assert ran.err.splitlines() == [
+    result = fleetctl(fleet, "drain", "aaaa", "--timeout=1s")
+    assert result.err.splitlines() == [
         "aaaaaaaa still has units, and accepts no new units until drain --undo:",
         (
             f"  a.service: bbbbbbbb does not match MachineID={A}; cccccccc does not match "
             f"MachineID={A}"
         ),
     ]
-    assert ran.code == 1
+    assert result.code == 1
 
 
-def test_units_move_to_a_machine_that_is_new(fleet):
+def test_rebalance_moves_units_to_new_machine(fleet):
     new = fleet.machines.pop(B)
     for number in range(6):
         fleet.run(f"web@{number}.service")
@@ -132,10 +132,10 @@ def test_units_move_to_a_machine_that_is_new(fleet):
     assert fleetctl(fleet, "rebalance").out == "nothing to move\n"
 
 
-def test_a_unit_that_has_ended_is_not_started_again(fleet):
+def test_rebalance_skips_exited_units(fleet):
     new = fleet.machines.pop(B), fleet.machines.pop(C)
     for name in ("a.service", "b.service"):
-        fleet.ends[name] = ("loaded", "inactive", "dead")
+        fleet.final_states[name] = ("loaded", "inactive", "dead")
         fleet.run(name)
     fleet.machines |= {machine.id: machine for machine in new}
     (line,) = fleetctl(fleet, "rebalance").out.splitlines()

@@ -1,4 +1,4 @@
-"""Commands that change the wanted state of units: what the recorded runs do not show."""
+"""Commands that change the desired state of units: cases that the transcripts do not cover."""
 
 from pathlib import Path
 
@@ -32,7 +32,7 @@ def test_nothing_is_submitted_if_one_argument_is_rejected(fleet):
         assert not fleet.units
 
 
-def test_a_unit_of_the_fleet_is_replaced_only_on_demand(fleet):
+def test_existing_unit_is_replaced_only_with_replace_flag(fleet):
     fleetctl(fleet, "start", "web")
     before = fleet.units["web.service"].file
     Path("web.service").write_text(f"{SLEEP}Nice=1\n")
@@ -51,25 +51,26 @@ def test_a_unit_of_the_fleet_is_replaced_only_on_demand(fleet):
     assert "on filesystem" in fleetctl(fleet, "start", "--replace", "web").err
 
 
-def test_one_that_its_machine_rejects(fleet):
-    fleet.ends["web.service"] = ("bad-setting", "inactive", "dead")
-    ran = fleetctl(fleet, "start", "web")
-    assert "web.service launched on aaaaaaaa" in ran.out
+def test_start_warns_if_machine_rejects_unit(fleet):
+    fleet.final_states["web.service"] = ("bad-setting", "inactive", "dead")
+    result = fleetctl(fleet, "start", "web")
+    assert "web.service launched on aaaaaaaa" in result.out
     assert (
-        ran.err == "web.service cannot run on that machine: bad-setting; see `status web.service`\n"
+        result.err
+        == "web.service cannot run on that machine: bad-setting; see `status web.service`\n"
     )
 
 
-def test_one_that_no_machine_can_have(fleet):
+def test_start_explains_unschedulable_unit_and_times_out(fleet):
     why = "not eligible for any machine:\n  aaaaaaaa...: conflicts with web@1.service\n"
-    ran = fleetctl(fleet, "start", "--block-attempts=2", "web@1", "web@2", terminal=True)
-    assert ran.code == 1
-    assert f"web@2.service: {why}" in ran.err
-    assert "timed out waiting for unit web@2.service to report state launched" in ran.err
+    result = fleetctl(fleet, "start", "--block-attempts=2", "web@1", "web@2", terminal=True)
+    assert result.code == 1
+    assert f"web@2.service: {why}" in result.err
+    assert "timed out waiting for unit web@2.service to report state launched" in result.err
     piped = fleetctl(fleet, "start", "--block-attempts=5", "web@3")
-    assert piped.err.startswith(f"web@3.service: {why}Error waiting"), "said once, in a log, too"
+    assert piped.err.startswith(f"web@3.service: {why}Error waiting"), "printed only once"
 
-    # it can be stopped: it does not run, and is not going to
+    # An unscheduled unit can still be stopped.
     assert fleetctl(fleet, "stop", "web@2") == (
         0,
         "Unit web@2.service inactive\n",
@@ -77,27 +78,27 @@ def test_one_that_no_machine_can_have(fleet):
     )
 
 
-def test_a_global_one_that_no_machine_can_have(fleet):
+def test_start_warns_if_global_unit_matches_no_machine(fleet):
     Path("all.service").write_text(f"{SLEEP}[X-Fleet]\nGlobal=true\nMachineMetadata=role=db\n")
-    ran = fleetctl(fleet, "start", "all")
-    assert (ran.code, ran.err) == (
+    result = fleetctl(fleet, "start", "all")
+    assert (result.code, result.err) == (
         0,
         "all.service: not eligible for any machine:\n  aaaaaaaa...: lacks metadata role=db\n",
     )
 
 
-def test_a_unit_that_does_not_exist(fleet):
+def test_unknown_unit_fails_command_without_changing_other_units(fleet):
     fleet.run("web.service")
     for command in ("stop", "unload", "restart"):
-        ran = fleetctl(fleet, command, "web", "wbe")
-        assert ran == (1, "", "Unit wbe.service does not exist.\n")
+        result = fleetctl(fleet, command, "web", "wbe")
+        assert result == (1, "", "Unit wbe.service does not exist.\n")
     assert fleet.units["web.service"].desired is DesiredState.LAUNCHED
 
 
 def test_a_global_unit_is_not_restarted(fleet):
     fleet.run("all.service", "Global=true\n")
-    ran = fleetctl(fleet, "restart", "all")
-    assert ran == (1, "", "Unable to restart global unit all.service.\n")
+    result = fleetctl(fleet, "restart", "all")
+    assert result == (1, "", "Unable to restart global unit all.service.\n")
 
 
 def test_an_interrupted_restart_leaves_no_unit_stopped(fleet, monkeypatch):
@@ -112,15 +113,15 @@ def test_an_interrupted_restart_leaves_no_unit_stopped(fleet, monkeypatch):
     assert fleet.units["web.service"].desired is DesiredState.LAUNCHED
 
 
-def test_a_fleetd_that_is_started_again_meanwhile(fleet, monkeypatch):
+def test_start_keeps_waiting_while_fleetd_restarts(fleet, monkeypatch):
     request = fleet.fleet
 
-    def answer(*parts, names=None):
+    def flaky_request(*parts, names=None):
         if 0 < fleet.now_s < 4:
             raise DriverError("connection refused")
         return request(*parts, names=names)
 
-    monkeypatch.setattr(fleet, "fleet", answer)
+    monkeypatch.setattr(fleet, "fleet", flaky_request)
     assert fleetctl(fleet, "start", "web").code == 0
     assert fleet.now_s >= 4
 
@@ -128,7 +129,7 @@ def test_a_fleetd_that_is_started_again_meanwhile(fleet, monkeypatch):
     assert fleetctl(fleet, "stop", "web").err == "Error stopping units: connection refused\n"
 
 
-# --- Unit files as people save them ---------------------------------------------------------------
+# --- Reading unit files ---------------------------------------------------------------------------
 
 
 CLEAN = "# why\n[Service]\nExecStart=/bin/sh -c \\\n  'sleep 9' \\\n  --\nNice=1\n"
@@ -143,9 +144,9 @@ CLEAN = "# why\n[Service]\nExecStart=/bin/sh -c \\\n  'sleep 9' \\\n  --\nNice=1
         CLEAN.replace("\n", " \t\n").encode(),
         CLEAN.rstrip().encode(),
     ],
-    ids=["clean", "byte order mark", "Windows", "blanks", "no last newline"],
+    ids=["clean", "byte order mark", "Windows", "trailing whitespace", "no final newline"],
 )
-def test_one_unit_however_it_was_saved(data):
+def test_unit_hash_ignores_bom_line_endings_and_trailing_whitespace(data):
     assert submission.parse_content(data, "web.service").hash == parse(CLEAN).hash
 
 
@@ -165,7 +166,7 @@ def test_bad_files_are_rejected_with_the_line(data, reason, place):
     assert rejected.value.place == place
 
 
-def test_files_of_arguments(tmp_path):
+def test_arguments_resolve_to_unit_files_and_bad_paths_are_rejected(tmp_path):
     assert submission.path_of("web") == "web.service"
     assert submission.path_of("./units/web@1.socket") == "./units/web@1.socket"
     assert submission.template_path("units/web@1.service") == "units/web@.service"

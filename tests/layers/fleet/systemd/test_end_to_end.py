@@ -1,6 +1,6 @@
 """A fleet of three machines that run systemd, each with its fleetd.
 
-`pytest --slow tests/layers/fleet/systemd/test_stories.py` also says how long everything took.
+`pytest --slow tests/layers/fleet/systemd/test_end_to_end.py` also reports the timings.
 """
 
 import subprocess
@@ -23,7 +23,7 @@ pytestmark = [
 
 ROOT = Path(__file__).parents[4]
 IDS = ("a1" * 16, "b2" * 16, "c3" * 16)
-WAIT_S = 180.0  # on a machine that has others to do
+TIMEOUT_S = 180.0  # generous, for a busy machine
 FLEETD = """
 [Unit]
 Requires=fleet.socket
@@ -68,11 +68,11 @@ class Fleet:
         """Run fleetctl, which has to succeed."""
         module = [sys.executable, "-m", "kvraft.layers.fleet.ctl", *words]
         command = self.machines[on].command("env", f"PYTHONPATH={ROOT}", LONG_TIMEOUT, *module)
-        ended = subprocess.run(command, capture_output=True, text=True, check=False)
-        assert ended.returncode == 0, (words, ended)
-        return ended.stdout
+        result = subprocess.run(command, capture_output=True, text=True, check=False)
+        assert result.returncode == 0, (words, result)
+        return result.stdout
 
-    def places(self, on=IDS[0]):
+    def placements(self, on=IDS[0]):
         """The machines on which each unit is active."""
         found = {}
         fields = "--fields=unit,machine,active"
@@ -83,7 +83,7 @@ class Fleet:
         return found
 
     def size(self, on=IDS[0]):
-        """How many machines take part."""
+        """The number of registered machines."""
         return len(self.ctl("list-machines", "--no-legend", on=on).splitlines())
 
 
@@ -96,62 +96,62 @@ def fleet(tmp_path_factory):
                 root=ROOT, store=store.client_url, python=sys.executable, number=number
             )
             units = {"fleet.service": fleetd, "fleet.socket": SOCKET}
-            folder = tmp_path_factory.mktemp("machine")
-            machine = running.enter_context(machines.Machine(folder, machine_id, units))
-            (folder / "web@.service").write_text(WEB)
-            (folder / EVERYWHERE).write_text(GLOBAL)
-            (folder / "bound@.service").write_text(BOUND)
+            directory = tmp_path_factory.mktemp("machine")
+            machine = running.enter_context(machines.Machine(directory, machine_id, units))
+            (directory / "web@.service").write_text(WEB)
+            (directory / EVERYWHERE).write_text(GLOBAL)
+            (directory / "bound@.service").write_text(BOUND)
             machine.systemctl("start", "fleet.service")
             started[machine_id] = machine
         fleet = Fleet(started)
-        wait_until("all machines take part", lambda: fleet.size() == len(IDS), WAIT_S)
+        wait_until("all machines have joined", lambda: fleet.size() == len(IDS), TIMEOUT_S)
         yield fleet
 
 
 @pytest.fixture(scope="module")
 def web(fleet):
-    """Three units that may run anywhere, and do."""
+    """Three units without placement constraints, started and active."""
     template = str(fleet.machines[IDS[0]].directory / "web@.service")
     names = [f"web@{number}.service" for number in (1, 2, 3)]
     fleet.ctl("submit", template)
     text = fleet.ctl("start", *names)
     assert all(f"Unit {name} launched on " in text for name in names)
-    wait_until("all are active", lambda: fleet.places().keys() >= set(names), WAIT_S)
+    wait_until("all are active", lambda: fleet.placements().keys() >= set(names), TIMEOUT_S)
     return names
 
 
 @pytest.fixture
 def measured(record_property):
-    """Waits, and says at the end of the run how long that took."""
+    """Waits for a condition, and records the duration for the test summary."""
 
     def wait(what, reached):
         started_s = time.monotonic()
-        wait_until(what, reached, WAIT_S)
+        wait_until(what, reached, TIMEOUT_S)
         record_property(what, f"{time.monotonic() - started_s:.1f} s")
 
     return wait
 
 
 def test_units_are_spread_over_the_machines(fleet, web):
-    places = fleet.places()
-    assert sorted(places[name] for name in web) == [[machine_id] for machine_id in IDS]
-    [own] = [name for name in web if places[name] == [IDS[0]]]
+    placements = fleet.placements()
+    assert sorted(placements[name] for name in web) == [[machine_id] for machine_id in IDS]
+    [own] = [name for name in web if placements[name] == [IDS[0]]]
     assert f"● {own} - Web server" in fleet.ctl("status", own)
     assert "serving" in fleet.ctl("journal", own)
 
 
 def test_a_global_unit_runs_on_every_machine(fleet, measured):
     fleet.ctl("start", str(fleet.machines[IDS[0]].directory / EVERYWHERE))
-    measured("a global unit runs everywhere", lambda: fleet.places()[EVERYWHERE] == list(IDS))
+    measured("a global unit runs everywhere", lambda: fleet.placements()[EVERYWHERE] == list(IDS))
     fleet.ctl("destroy", EVERYWHERE)
-    measured("it is gone everywhere", lambda: EVERYWHERE not in fleet.places())
+    measured("it is gone everywhere", lambda: EVERYWHERE not in fleet.placements())
 
 
-def test_a_bound_unit_runs_again_after_the_other_one(fleet, web, measured):
+def test_bound_unit_restarts_with_its_dependency(fleet, web, measured):
     unit = "bound@1.service"
     fleet.ctl("start", str(fleet.machines[IDS[0]].directory / unit))
-    wait_until("it is active", lambda: unit in fleet.places(), WAIT_S)
-    [machine] = [fleet.machines[machine_id] for machine_id in fleet.places()[unit]]
+    wait_until("it is active", lambda: unit in fleet.placements(), TIMEOUT_S)
+    [machine] = [fleet.machines[machine_id] for machine_id in fleet.placements()[unit]]
 
     def runs():
         shown = machine.systemctl("show", "-P", "InvocationID", "-P", "ActiveState", unit)
@@ -168,41 +168,47 @@ def test_a_bound_unit_runs_again_after_the_other_one(fleet, web, measured):
     wait_until("it is gone", lambda: machine.systemctl("show", "-P", "LoadState", unit) == gone)
 
 
-def test_units_continue_when_fleetd_is_killed_and_belong_to_the_next_one(fleet, web, measured):
-    places = fleet.places()
-    unit = next(name for name in web if places[name] == [IDS[0]])
+def test_units_survive_fleetd_kill_and_are_adopted(fleet, web, measured):
+    placements = fleet.placements()
+    unit = next(name for name in web if placements[name] == [IDS[0]])
     machine = fleet.machines[IDS[0]]
     before = machine.systemctl("show", "-P", "InvocationID", unit)
     machine.systemctl("kill", "--signal=KILL", "fleet.service")
     found = f"found units from a previous run: {unit}"
     measured("a new fleetd finds its units", lambda: found in machine.journal("fleet.service"))
-    assert fleet.places()[unit] == [IDS[0]]
+    assert fleet.placements()[unit] == [IDS[0]]
     assert machine.systemctl("show", "-P", "InvocationID", unit) == before != "\n"
 
 
-def test_units_of_a_machine_without_power_run_elsewhere(fleet, web, measured):
+def test_units_of_powered_off_machine_are_rescheduled(fleet, web, measured):
     victim = fleet.machines[IDS[2]]
     victim.kill()
-    measured("the fleet misses a machine without power", lambda: fleet.size() == len(IDS) - 1)
+    measured("a powered-off machine expires", lambda: fleet.size() == len(IDS) - 1)
     measured("after that its units run elsewhere", lambda: all_run(fleet, web, without=victim.id))
     victim.boot()
     victim.systemctl("start", "fleet.service")
     measured("a machine is back after its start", lambda: fleet.size() == len(IDS))
-    wait_until("it takes back what it told", lambda: all_run(fleet, web, without=victim.id), WAIT_S)
+    wait_until(
+        "its stale unit states are removed",
+        lambda: all_run(fleet, web, without=victim.id),
+        TIMEOUT_S,
+    )
 
 
-def test_units_of_a_fleetd_that_ends_run_elsewhere(fleet, web, measured):
+def test_units_of_stopped_fleetd_are_rescheduled(fleet, web, measured):
     victim = fleet.machines[IDS[1]]
-    left = [name for name in web if fleet.places()[name] == [victim.id]]
+    left = [name for name in web if fleet.placements()[name] == [victim.id]]
     victim.systemctl("stop", "fleet.socket", "fleet.service")
-    measured("units of a fleetd that ended", lambda: all_run(fleet, web, without=victim.id))
+    measured("a stopped fleetd's units move", lambda: all_run(fleet, web, without=victim.id))
     assert all((victim.root / "run" / f"{name}-ended").exists() for name in left)
     assert list((victim.root / "run/fleet/units").iterdir()) == []
     victim.systemctl("start", "fleet.service")
-    wait_until("it is back", lambda: fleet.size() == len(IDS), WAIT_S)
+    wait_until("it is back", lambda: fleet.size() == len(IDS), TIMEOUT_S)
 
 
 def all_run(fleet, names, *, without):
     """Whether each runs on one machine, and none on this one."""
-    places = fleet.places()
-    return all(len(places.get(name, ())) == 1 and places[name] != [without] for name in names)
+    placements = fleet.placements()
+    return all(
+        len(placements.get(name, ())) == 1 and placements[name] != [without] for name in names
+    )
