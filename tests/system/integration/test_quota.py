@@ -26,7 +26,7 @@ FORM = "application/x-www-form-urlencoded"
 needs_prlimit = pytest.mark.skipif(not shutil.which("prlimit"), reason="no prlimit here")
 
 
-def test_a_member_with_more_than_its_new_quota_starts_and_recovers_by_a_delete(one):
+def test_member_above_its_new_quota_starts_and_recovers_after_a_delete(one):
     put(start(one), "big", "x" * 20_000)
     one.terminate()
     start(one, "--quota-backend-bytes", "10000")

@@ -1,7 +1,7 @@
 """A Debian 12 for packages, with a disk, a systemd and a network of its own.
 
-What it is installed from is unpacked once. Each machine sees that and keeps its changes to itself.
-There is no way out of its network, so what apt may install has to be in its cache.
+The base system is unpacked once, and each machine keeps its changes in an overlay. The network is
+isolated, so every package that apt installs must be in its cache.
 """
 
 from __future__ import annotations
@@ -22,33 +22,33 @@ _INCLUDED: Final = "--include=systemd-sysv,dbus,iproute2"
 
 
 def missing() -> str:
-    """Why there can be no such machine here; empty if there can."""
+    """The reason why this machine cannot run here; empty if it can."""
     if shutil.which("debootstrap") is None:
         return "there is no debootstrap here (Debian: apt-get install debootstrap)"
     return machines.missing()
 
 
 def unpacked(*packages: str) -> Path:
-    """A Debian whose cache has these packages with all they need. It is kept for the next tests."""
-    place = ROOT / "build" / "debian"
-    place.parent.mkdir(exist_ok=True)
-    with open(place.with_suffix(".packages"), "a+") as note:
-        fcntl.flock(note, fcntl.LOCK_EX)  # tests run beside each other
+    """A Debian with these packages and their dependencies in its cache. Later runs reuse it."""
+    base = ROOT / "build" / "debian"
+    base.parent.mkdir(exist_ok=True)
+    with open(base.with_suffix(".packages"), "a+") as note:
+        fcntl.flock(note, fcntl.LOCK_EX)  # tests run in parallel
         note.seek(0)
         if note.read().split() != [*packages]:
             note.truncate(0)
-            shutil.rmtree(place, ignore_errors=True)
-            _unpack(place, packages)
+            shutil.rmtree(base, ignore_errors=True)
+            _unpack(base, packages)
             note.write(" ".join(packages))
-    return place
+    return base
 
 
-def _unpack(place: Path, packages: Sequence[str]) -> None:
-    _run("debootstrap", "--variant=minbase", _INCLUDED, "bookworm", place, MIRROR)
-    shutil.copy("/etc/resolv.conf", place / "etc" / "resolv.conf")
-    _run("chroot", place, "apt-get", "install", "--yes", "--download-only", *packages)
-    (place / "etc" / "machine-id").write_text("")
-    (place / "etc" / "hosts").write_text("127.0.0.1 localhost\n::1 localhost\n")
+def _unpack(base: Path, packages: Sequence[str]) -> None:
+    _run("debootstrap", "--variant=minbase", _INCLUDED, "bookworm", base, MIRROR)
+    shutil.copy("/etc/resolv.conf", base / "etc" / "resolv.conf")
+    _run("chroot", base, "apt-get", "install", "--yes", "--download-only", *packages)
+    (base / "etc" / "machine-id").write_text("")
+    (base / "etc" / "hosts").write_text("127.0.0.1 localhost\n::1 localhost\n")
 
 
 def _run(*words: str | Path) -> None:
@@ -57,7 +57,7 @@ def _run(*words: str | Path) -> None:
 
 
 class Debian(machines.Machine):
-    """A machine that boots when entered. Its folder has to be empty, and keeps its changes."""
+    """A machine that boots when entered. Its directory must be empty, and keeps its changes."""
 
     def __init__(self, disk: Path, folder: Path, machine_id: str) -> None:
         super().__init__(folder, machine_id)
@@ -71,13 +71,13 @@ class Debian(machines.Machine):
         return self.systemctl("is-system-running") in ("running\n", "degraded\n")
 
     def command(self, *words: str) -> list[str]:
-        """What runs a command inside, for as long as it lives itself."""
+        """A command line that runs these words in the machine. Killing it kills them too."""
         enter = ["nsenter", "-t", str(self._init), *"-m -u -i -n -p -C --".split()]
         clean = ["env", "-i", "HOME=/root", "LANG=C.UTF-8", "PATH=/usr/sbin:/usr/bin:/sbin:/bin"]
         return [*enter, "setpriv", "--pdeathsig", "KILL", *clean, *words]
 
     def run(self, line: str) -> tuple[int, str]:
-        """The status of a shell's line, and all that it prints."""
+        """Run a shell command, and return its exit status and output."""
         done = subprocess.run(
             self.command("sh", "-c", line),
             stdin=subprocess.DEVNULL,
@@ -89,7 +89,7 @@ class Debian(machines.Machine):
         return done.returncode, done.stdout
 
     def do(self, line: str) -> str:
-        """The output of a line of shell, which has to succeed."""
+        """Run a shell command that must succeed, and return its output."""
         status, output = self.run(line)
         assert status == 0, f"{line}: status {status}\n{output}"
         return output

@@ -1,7 +1,7 @@
-# Becomes a Debian of its own, whose PID 1 is systemd: see debian.py. Needs namespaces of its own.
-# Arguments: the folder with the system as it was unpacked, and an empty one for what changes.
+# Boots a Debian whose PID 1 is systemd; see debian.py. Must run in new namespaces.
+# Arguments: the directory of the unpacked system, and an empty directory for the overlay.
 set -e
-read -r init _ </proc/self/stat # what the host calls this process
+read -r init _ </proc/self/stat # the PID of this process on the host
 echo "$init" >"$2/init"
 
 mount --make-rprivate /
@@ -22,7 +22,7 @@ mount -t devpts -o newinstance,ptmxmode=666 devpts dev/pts
 ln -s pts/ptmx dev/ptmx
 mount -t tmpfs -o mode=755 run run
 ip link set lo up
-ip link add eth0 type veth peer name nobody # a network with nobody else
+ip link add eth0 type veth peer name nobody # a network without other hosts
 ip address add 192.0.2.1/24 dev eth0
 ip link set eth0 up
 ip link set nobody up

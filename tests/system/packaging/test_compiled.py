@@ -66,7 +66,7 @@ def test_nothing_is_compiled_by_default(monkeypatch: pytest.MonkeyPatch) -> None
     assert given["ext_modules"] == given["setup_requires"] == []
 
 
-def test_the_suite_of_the_compiled_build_follows_the_list() -> None:
+def test_compiled_suite_includes_the_tests_of_compiled_modules() -> None:
     files = suite()
     assert [name for name in files if not (ROOT / name).is_file()] == []
     assert {
@@ -190,8 +190,8 @@ def test_known_patterns_are_detected(find, source) -> None:
 
 
 @pytest.mark.ci
-def test_no_plain_class_derives_from_a_compiled_one() -> None:
-    """Python refuses to make an object of such a class, and only where it has been compiled."""
+def test_no_interpreted_class_derives_from_a_compiled_one() -> None:
+    """Instantiating such a class fails, but only in the compiled build."""
     paths = {ROOT / path for path in compiled_paths()}
     compiled = {
         (".".join(path.relative_to(ROOT).with_suffix("").parts), made.name)
@@ -241,7 +241,7 @@ def varying(made: ast.ClassDef) -> set[str]:
 
 
 def read_after_call(function: ast.FunctionDef) -> set[str]:
-    """The attributes that are assigned, and read again behind the next call."""
+    """The attributes that are assigned, and read again after the next call."""
     steps = []
     for node in ast.walk(function):
         if isinstance(node, ast.Assign):

@@ -1,6 +1,6 @@
 """The packages for Debian 12, on a Debian 12: installed, used, upgraded, removed.
 
-They are the ones in dist, which `make deb` makes.
+The tests use the packages that `make deb` builds in dist.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ SERVICES: Final = ("kvraft", "kvraft-confd", "kvraft-discovery", "kvraft-flannel
 
 
 def package(name: str) -> Path | None:
-    """The newest one in dist."""
+    """The newest package of this name in dist."""
     found = sorted(ROOT.glob(f"dist/{name}_*.deb"), key=lambda path: path.stat().st_mtime)
     return found[-1] if found else None
 
@@ -55,14 +55,14 @@ def package(name: str) -> Path | None:
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.release,
-    pytest.mark.timeout(900),  # most of it to unpack a Debian, on a machine that may have others
+    pytest.mark.timeout(900),  # mostly for unpacking Debian on a busy machine
     pytest.mark.skipif(bool(missing()), reason=missing()),
     pytest.mark.skipif(package("kvraft") is None, reason="there is no package: `make deb` first"),
 ]
 
 
 def newer(debian: Debian) -> str:
-    """What installs a later version of the package, with a setting more."""
+    """Build a later version of the package with one more setting; return its install command."""
     root = debian.root / "root"
     tree = root / "tree"
     subprocess.run(["dpkg-deb", "-R", root / "kvraft.deb", tree], check=True)
@@ -77,7 +77,7 @@ def newer(debian: Debian) -> str:
 
 @pytest.fixture
 def debian(tmp_path: Path) -> Iterator[Debian]:
-    """It has the packages in /root."""
+    """A running Debian with the packages in /root."""
     with Debian(unpacked(*NEEDED), tmp_path, "d" * 32) as machine:
         for name in ("kvraft", "kvraft-coreos-names"):
             made = package(name)
@@ -96,16 +96,16 @@ def state(debian: Debian, unit: str) -> str:
 
 
 def started(debian: Debian, *units: str) -> None:
-    """Start them; no start waits for ever."""
+    """Start these units, with a timeout."""
     debian.do(f"timeout 60 systemctl start {' '.join(units)}")
 
 
 def members(debian: Debian, flags: str = "") -> str:
-    """One a line; empty without an answer."""
+    """The output of `kvraftctl member list`, one member per line."""
     return debian.run(f"kvraftctl {flags} member list")[1]
 
 
-def test_from_the_first_installation_to_the_purge(debian: Debian) -> None:
+def test_package_installs_upgrades_and_purges_without_unconfirmed_data_loss(debian: Debian) -> None:
     output = debian.do(apt("install ./kvraft.deb"))
     assert "systemctl enable --now kvraft" in output
     assert [state(debian, unit) for unit in SERVICES] == ["inactive"] * 5
@@ -116,7 +116,7 @@ def test_from_the_first_installation_to_the_purge(debian: Debian) -> None:
     assert debian.do("kvraftctl get /greeting") == "hello\n"
     assert "compiled build" in debian.do("kvraft --version")
 
-    # an upgrade: settings, data and what runs stay
+    # an upgrade keeps the settings, the data and the set of running services
     debian.do("echo ETCD_SNAPSHOT_COUNT=5000 >>/etc/kvraft/kvraft.env")
     before = debian.systemctl("show", "--property=MainPID", "kvraft")
     debian.do(newer(debian))
@@ -134,7 +134,7 @@ def test_from_the_first_installation_to_the_purge(debian: Debian) -> None:
     debian.do("systemctl start kvraft")
     assert debian.do("kvraftctl get /greeting") == "hello\n"
 
-    # purged, without a person to ask, and with one who says yes
+    # purged: first noninteractively, then with the deletion confirmed
     output = debian.do(apt("purge kvraft"))
     assert "kept in /var/lib/kvraft" in output
     assert debian.run("ls /etc/kvraft")[0] != 0
@@ -143,15 +143,15 @@ def test_from_the_first_installation_to_the_purge(debian: Debian) -> None:
     terminal = Terminal(
         ROOT, os.environ, shlex.join(debian.command("sh", "-c", apt("purge kvraft", "teletype")))
     )
-    wait_until("it asks", lambda: "The data is in" in "\n".join(terminal.peek()))
+    wait_until("the prompt appears", lambda: "The data is in" in "\n".join(terminal.peek()))
     terminal.type("yes")
     wait_until("the data is gone", lambda: debian.run("ls /var/lib/kvraft")[0] != 0)
     terminal.close()
     debian.do("getent passwd kvraft")
 
 
-def test_all_services(debian: Debian) -> None:
-    """Each does its work; an upgrade starts again what ran, and no unit of the fleet notices."""
+def test_all_services_work_and_survive_an_upgrade(debian: Debian) -> None:
+    """An upgrade restarts the running services, and leaves fleet's units running."""
     debian.do(apt("install ./kvraft.deb iptables curl"))
     assert debian.do("systemd-analyze verify --man=no /lib/systemd/system/kvraft*.service") == ""
     (debian.root / "etc/confd/templates/a.j2").write_text('port={{ getv("/port") }}\n')
@@ -179,8 +179,8 @@ def test_all_services(debian: Debian) -> None:
     assert {state(debian, unit) for unit in (*SERVICES, "sleeper")} == {"inactive"}
 
 
-def test_a_leader_that_is_stopped_hands_over(debian: Debian) -> None:
-    """As each upgrade stops it. Three members are three services of one machine."""
+def test_stopped_leader_transfers_leadership(debian: Debian) -> None:
+    """Each upgrade stops the member. The three members run as services on one machine."""
     debian.do(apt("install ./kvraft.deb"))
     cluster = ",".join(f"m{n}=http://127.0.0.1:238{n}" for n in range(3))
     for n in range(3):
@@ -194,19 +194,19 @@ def test_a_leader_that_is_stopped_hands_over(debian: Debian) -> None:
         debian.do(f"systemd-run --unit m{n} /usr/bin/kvraft {flags}")
 
     def leader(number: int) -> str:
-        """The leader, as that member knows it; empty if there is none."""
+        """The leader, as that member reports it; empty if there is none."""
         endpoint = f"--no-sync --endpoints http://127.0.0.1:237{number}"
         found = re.search(r"name=(\w+) .*isLeader=true", members(debian, endpoint))
         return found[1] if found else ""
 
-    first = wait_until("somebody leads", lambda: leader(0), 60)
+    first = wait_until("a leader is elected", lambda: leader(0), 60)
     debian.do(f"systemctl stop {first}")
     other = next(n for n in range(3) if first != f"m{n}")
     # an election would begin after ten seconds
-    wait_until("another one leads", lambda: leader(other) not in ("", first), 5)
+    wait_until("another member leads", lambda: leader(other) not in ("", first), 5)
 
 
-def test_beside_debians_etcd_and_with_its_names(debian: Debian) -> None:
+def test_coreos_names_package_coexists_with_debians_etcd(debian: Debian) -> None:
     debian.do(apt("install etcd-server etcd-client ./kvraft.deb"))
     assert state(debian, "etcd") == "active"
     assert debian.run("timeout 60 systemctl start kvraft")[0] != 0
@@ -219,7 +219,9 @@ def test_beside_debians_etcd_and_with_its_names(debian: Debian) -> None:
     (debian.root / "root/cloud-config.yml").write_text(CLOUD_CONFIG)
     debian.do("coreos-cloudinit --from-file /root/cloud-config.yml")
     assert "name=node01" in members(debian)
-    wait_until("the fleet is there", lambda: "role=web" in debian.run("fleetctl list-machines")[1])
+    wait_until(
+        "fleet lists the machine", lambda: "role=web" in debian.run("fleetctl list-machines")[1]
+    )
     debian.do("test -d /var/lib/etcd2/member")
     network = '{"Network": "10.5.0.0/16", "Backend": {"Type": "vxlan"}}'
     assert debian.do(f"etcdctl set /coreos.com/network/config '{network}'").strip() == network

@@ -1,4 +1,4 @@
-"""The maintainer scripts on a real systemd, with stand-ins for the programs.
+"""The maintainer scripts on a real systemd, with stubs for the programs.
 
 test_deb.py installs the real packages, which takes minutes.
 """

@@ -49,7 +49,7 @@ def directives(unit: Path) -> list[tuple[str, str]]:
 
 
 def accepted(environ: Mapping[str, str]) -> ServerSettings:
-    """The settings that these variables stand for; fails if they are refused."""
+    """Parse these variables into settings; fails if any is rejected."""
     config = parse([], environ)
     assert isinstance(config, ServerSettings), config
     unknown = [line.text for line in config.lines if "unrecognized" in line.text]
@@ -98,7 +98,7 @@ def test_the_programs_of_the_units_exist() -> None:
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="there is no systemd here")
 @pytest.mark.parametrize("unit", UNITS, ids=lambda unit: unit.name)
 def test_systemd_accepts_the_units(unit: Path, tmp_path: Path) -> None:
-    # It insists on programs that exist.
+    # systemd-analyze requires the programs to exist.
     text = re.sub(r"^ExecStart=\S+", "ExecStart=/bin/true", unit.read_text(), flags=re.MULTILINE)
     file = tmp_path / unit.name
     file.write_text(text)
@@ -118,7 +118,7 @@ def test_systemd_accepts_the_units(unit: Path, tmp_path: Path) -> None:
 
 
 def env_file(*, tls: bool = False, proxy: bool = False, join: bool = False) -> dict[str, str]:
-    """The variables of kvraft.env, with the sections that are commented out where asked for."""
+    """The variables of kvraft.env, with the selected optional sections uncommented."""
     text = (PACKAGING / "systemd" / "kvraft.env").read_text()
     before, _, rest = text.partition("# --- with TLS")
     tls_part, _, rest = rest.partition("# --- a proxy")
@@ -133,7 +133,7 @@ def env_file(*, tls: bool = False, proxy: bool = False, join: bool = False) -> d
     return {name: value for name, _, value in pairs}
 
 
-def test_the_settings_file_of_the_unit() -> None:
+def test_env_file_is_valid_with_each_optional_section() -> None:
     config = accepted(env_file())
     assert config.name in config.initial_cluster
     assert config.initial_cluster[config.name] == config.initial_advertise_peer_urls
@@ -146,8 +146,8 @@ def test_the_settings_file_of_the_unit() -> None:
     assert accepted(env_file(proxy=True) | {"ETCD_PROXY": "observe"}).proxy == "observe"
 
 
-def test_the_settings_of_the_package() -> None:
-    """As they are, and with the lines for several machines."""
+def test_env_file_of_the_debian_package_is_valid() -> None:
+    """As shipped, and with the settings for several machines added."""
     alone = (PACKAGING / "deb" / "kvraft" / "kvraft.env").read_text()
     pairs = (line.partition("=") for line in alone.splitlines() if line.startswith("ETCD_"))
     given = {name: value for name, _, value in pairs}
@@ -156,7 +156,7 @@ def test_the_settings_of_the_package() -> None:
         assert config.initial_cluster[config.name] == config.initial_advertise_peer_urls
 
 
-def test_the_variables_of_the_discovery_unit() -> None:
+def test_discovery_unit_names_variables_that_exist() -> None:
     unit = (PACKAGING / "systemd" / "kvraft-discovery.service").read_text()
     source = Path(discovery_settings.__file__).read_text()
     names = set(re.findall(r"\bDISC_([A-Z_]+)", unit))
@@ -174,7 +174,7 @@ def instructions() -> list[tuple[str, str]]:
     return [(line.partition(" ")[0], line.partition(" ")[2].strip()) for line in lines if line]
 
 
-def test_dockerfile() -> None:
+def test_dockerfile_runs_as_non_root_and_copies_existing_files() -> None:
     known = "ARG FROM WORKDIR RUN COPY ENV USER VOLUME EXPOSE STOPSIGNAL HEALTHCHECK ENTRYPOINT"
     steps = instructions()
     assert {name for name, _ in steps} <= set(known.split())
@@ -255,7 +255,7 @@ def healthcheck() -> ModuleType:
         ({"ETCD_LISTEN_CLIENT_URLS": "x", "HEALTHCHECK_URL": "http://a:1/"}, "http://a:1/health"),
     ],
 )
-def test_the_url_of_the_health_check(
+def test_health_check_derives_its_url_from_the_environment(
     healthcheck: ModuleType, environ: dict[str, str], url: str
 ) -> None:
     assert healthcheck.url_of(environ) == url
@@ -286,7 +286,7 @@ def test_health_check_trusts_what_other_clients_trust(
         (http_response(200, "[]"), 1),
     ],
 )
-def test_what_the_health_check_says(
+def test_health_check_passes_only_on_a_healthy_response(
     healthcheck: ModuleType, response_bytes: bytes, status: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with Stub(lambda _: response_bytes) as server:
@@ -317,7 +317,7 @@ def test_the_health_check_fails_without_a_server(
 
 
 def shown_metrics() -> set[str]:
-    """The metrics of members and proxies, without the endings that depend on their kind."""
+    """The metrics of members and proxies, without their type-specific suffixes."""
     names: set[str] = set()
     for source in METRIC_SOURCES:
         text = (ROOT / source).read_text()
@@ -359,21 +359,21 @@ def test_every_queried_metric_exists() -> None:
     assert "kvraft_has_leader" in known
     assert "etcd_proxy_handled" in known
     wrong = [
-        f"{who}: {name}"
-        for who, expression in expressions()
+        f"{owner}: {name}"
+        for owner, expression in expressions()
         for name in METRIC.findall(expression)
         if SUFFIXES.sub("", name) not in known
     ]
     assert not wrong
 
 
-def test_expressions_are_whole() -> None:
+def test_expressions_have_balanced_brackets_and_name_a_metric() -> None:
     seen = list(expressions())
     assert len(seen) > 40
-    for who, expression in seen:
+    for owner, expression in seen:
         for left, right in ("()", "{}", "[]"):
-            assert expression.count(left) == expression.count(right), who
-        assert METRIC.search(expression) or expression.startswith("up{"), who
+            assert expression.count(left) == expression.count(right), owner
+        assert METRIC.search(expression) or expression.startswith("up{"), owner
 
 
 def test_the_dashboard_is_laid_out_without_overlaps() -> None:
@@ -381,12 +381,12 @@ def test_the_dashboard_is_laid_out_without_overlaps() -> None:
     assert len({panel["id"] for panel in panels}) == len(panels)
     taken: set[tuple[int, int]] = set()
     for panel in panels:
-        place = panel["gridPos"]
-        assert place["x"] + place["w"] <= 24
+        position = panel["gridPos"]
+        assert position["x"] + position["w"] <= 24
         cells = {
-            (place["x"] + column, place["y"] + line)
-            for column in range(place["w"])
-            for line in range(place["h"])
+            (position["x"] + column, position["y"] + line)
+            for column in range(position["w"])
+            for line in range(position["h"])
         }
         assert not cells & taken, panel["title"]
         taken |= cells
@@ -400,7 +400,7 @@ def test_the_dashboard_shows_only_jobs_of_kvraft() -> None:
             assert expression.count('{job=~"$job"') == len(METRIC.findall(expression)), name
 
 
-def test_alerts_say_how_urgent_they_are() -> None:
+def test_every_alert_has_a_severity_and_a_summary() -> None:
     text = (PACKAGING / "prometheus" / "alerts.yml").read_text()
     rules = text.split("- alert: ")[1:]
     for rule in rules:

@@ -34,7 +34,7 @@ def image(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Image]:
         shutil.rmtree(work)  # more than a gigabyte
 
 
-def test_contents(image: Image, tmp_path: Path) -> None:
+def test_image_has_the_compiled_build_and_no_build_leftovers(image: Image, tmp_path: Path) -> None:
     with Container(image, tmp_path / "volume") as member:
         assert "(compiled build)" in member.output("kvraft", "--version")
         assert member.output("id") == "uid=2379(kvraft) gid=2379(kvraft) groups=2379(kvraft)"
@@ -65,7 +65,7 @@ def test_data_survives_a_restart_and_a_restore(image: Image, tmp_path: Path) -> 
         assert member.output(*CTL, "get", "/greeting") == "hello"
 
 
-def test_unhealthy_without_a_quorum(image: Image, tmp_path: Path) -> None:
+def test_health_check_fails_without_a_quorum(image: Image, tmp_path: Path) -> None:
     cluster = "--initial-cluster=default=http://127.0.0.1:2380,absent=http://127.0.0.1:2381"
     peer = "--initial-advertise-peer-urls=http://127.0.0.1:2380"
     with Container(image, tmp_path / "volume", cluster, peer) as member:

@@ -1,7 +1,7 @@
 """Packages built from the sources install into a new environment, and work there.
 
-Nothing is downloaded: what kvraft needs comes from the environment that runs the tests. pip still
-compares it with what kvraft asks for.
+Nothing is downloaded: the dependencies come from the environment that runs the tests. pip still
+checks them against kvraft's requirements.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ ROOT: Final = Path(__file__).parents[3]
 BUILD: Final = "import setuptools.build_meta as b; b.build_sdist('dist'); b.build_wheel('dist')"
 PIP: Final = ("install", "--quiet", "--no-index", "--no-build-isolation", "--no-compile")
 
-# With --strict, a name that mypy takes for Any is an error as a base class or a return value.
+# With --strict, a name that mypy treats as Any is an error as a base class or a return value.
 OLD_PATHS: Final = """
 from kvraft.clock import Clock
 from kvraft.raft import RaftCore
@@ -41,13 +41,13 @@ def term(core: RaftCore, clock: Clock) -> int:
 
 pytestmark = [
     pytest.mark.skipif(shutil.which("git") is None, reason="there is no git here"),
-    pytest.mark.timeout(600),  # seconds of computing, on a machine that may have others to do
+    pytest.mark.timeout(600),  # takes only seconds, unless the machine is busy
 ]
 
 
 def run(*words: str | Path, cwd: Path = ROOT) -> str:
     """The output of a command; the errors of one that fails are shown."""
-    # a hook's own repository must not be taken for another one, nor the sources for the package
+    # Hide a git hook's repository and the source tree, so that neither is used by mistake.
     left_out = ("GIT_", "PYTHONPATH", "ETCD", "PIP_")
     environ = {k: v for k, v in os.environ.items() if not k.startswith(left_out)}
     done = subprocess.run(words, cwd=cwd, env=environ, capture_output=True, text=True, check=False)
@@ -57,43 +57,43 @@ def run(*words: str | Path, cwd: Path = ROOT) -> str:
 
 @pytest.fixture
 def repository(tmp_path: Path) -> Path:
-    """The sources as they stand here, committed or not, in a repository of their own."""
-    place = tmp_path / "kvraft.git"
-    run("git", "init", "--quiet", "--bare", place)
-    git = ("git", "--git-dir", place, "--work-tree", ROOT)
+    """A new repository with the current sources, including uncommitted changes."""
+    directory = tmp_path / "kvraft.git"
+    run("git", "init", "--quiet", "--bare", directory)
+    git = ("git", "--git-dir", directory, "--work-tree", ROOT)
     run(*git, "add", "--all")
     who = ("-c", "user.name=tests", "-c", "user.email=tests@localhost")
     run(*git, *who, "commit", "--quiet", "--message", "as it stands")
-    return place
+    return directory
 
 
-def installed(place: Path, package: str) -> Path:
+def installed(directory: Path, package: str) -> Path:
     """The programs of a new environment with this package and its requirements."""
-    venv.create(place)
-    (packages,) = place.glob("lib/*/site-packages")
-    there = place / "there-already"
+    venv.create(directory)
+    (packages,) = directory.glob("lib/*/site-packages")
+    there = directory / "there-already"
     there.mkdir()
     for path in Path(sysconfig.get_path("purelib")).iterdir():
         if "kvraft" not in path.name:
             (there / path.name).symlink_to(path)
     (packages / "there-already.pth").write_text(f"{there}\n")
-    python = place / "bin" / "python"
-    run(sys.executable, "-m", "pip", "--python", python, *PIP, package, cwd=place)
-    return place / "bin"
+    python = directory / "bin" / "python"
+    run(sys.executable, "-m", "pip", "--python", python, *PIP, package, cwd=directory)
+    return directory / "bin"
 
 
-def serves(programs: Path, place: Path) -> None:
-    """The main job: a member takes a write from the command line, and gives it back."""
-    with Cluster((str(programs / "kvraft"),), 1, place) as cluster:
+def serves(programs: Path, directory: Path) -> None:
+    """Check that an installed member stores a key for kvraftctl, and returns it."""
+    with Cluster((str(programs / "kvraft"),), 1, directory) as cluster:
         (member,) = cluster.members
         member.start()
         member.wait_ready(timeout_s=120)  # the first start compiles what it imports
         ctl = (programs / "kvraftctl", "--endpoints", member.client_url)
-        assert run(*ctl, "set", "/greeting", "hello", cwd=place) == "hello\n"
-        assert run(*ctl, "get", "/greeting", cwd=place) == "hello\n"
+        assert run(*ctl, "set", "/greeting", "hello", cwd=directory) == "hello\n"
+        assert run(*ctl, "get", "/greeting", cwd=directory) == "hello\n"
 
 
-def test_archive_and_wheel(repository: Path, tmp_path: Path) -> None:
+def test_sdist_and_wheel_are_complete_and_the_wheel_works(repository: Path, tmp_path: Path) -> None:
     source = tmp_path / "source"
     run("git", "clone", "--quiet", repository, source)
     kept = set(run("git", "ls-files", cwd=source).splitlines())
@@ -129,9 +129,8 @@ def test_archive_and_wheel(repository: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_address_of_a_repository(repository: Path, tmp_path: Path) -> None:
-    """With all that is optional."""
-    # an address without a host is none to pip's parser of requirements
+def test_install_from_a_git_url_works_with_all_extras(repository: Path, tmp_path: Path) -> None:
+    # pip's requirement parser rejects a URL without a host
     package = f"kvraft[confd,flannel,fleet] @ git+file://localhost{repository}"
     programs = installed(tmp_path / "new", package)
     serves(programs, tmp_path)

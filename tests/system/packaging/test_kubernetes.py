@@ -135,7 +135,7 @@ def test_only_evictions_within_the_disruption_budget_replace_pods() -> None:
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-def test_first_start_lost_volume_new_addresses_rolling_restart_and_backup(kubelet: Kubelet) -> None:
+def test_pods_bootstrap_survive_disruptions_and_are_backed_up(kubelet: Kubelet) -> None:
     member_spec, backup_spec = pod_specs()
     names = [f"kvraft-{number}" for number in range(spec_of("StatefulSet")["replicas"])]
     pods = kubelet.pods

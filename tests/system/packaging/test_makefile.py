@@ -1,4 +1,4 @@
-"""The steps that make takes by itself, as `make -n` tells."""
+"""The Makefile's targets and automatic steps, mostly checked with `make -n`."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ ROOT: Final = Path(__file__).parents[3]
 pytestmark = pytest.mark.skipif(shutil.which("make") is None, reason="there is no make here")
 
 
-def test_a_copy_of_the_sources_is_replaced_by_the_sources(tmp_path: Path) -> None:
-    """`pip install '.[confd]'` puts one into the environment that `make run` uses."""
+def test_non_editable_install_triggers_a_reinstall(tmp_path: Path) -> None:
+    """`pip install '.[confd]'` copies the sources into the environment that `make run` uses."""
 
     def installs(target: str) -> bool:
         command = ["make", "-n", "-f", ROOT / "Makefile", target]

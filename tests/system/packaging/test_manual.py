@@ -34,7 +34,7 @@ OTHERS: Final = frozenset(("no-block", "roles", "embedded", "build-arg", "format
 
 
 def command_lines(page: Path) -> Iterator[str]:
-    """The lines of the blocks that are typed in, those that go on with a backslash joined."""
+    """The lines of the page's shell blocks, with continuation lines joined."""
     for block in re.findall(r"^```(?:sh)?\n(.*?)^```$", page.read_text(), re.DOTALL | re.MULTILINE):
         yield from re.sub(r"\\\n\s*", "", block).splitlines()
 
@@ -46,7 +46,7 @@ def flags_of_tool(command: str, capsys: pytest.CaptureFixture[str]) -> set[str]:
 
 
 def flags_of_kvraftctl() -> set[str]:
-    """Those of its own commands, and the global ones."""
+    """The global flags, and the flags of the commands that etcdctl lacks."""
     found = {name for flag in table.GLOBAL_FLAGS for name in flag.names}
     for command in table.EXTRA_COMMANDS:
         found |= set(FLAG.findall(build_parser(command).format_help()))
@@ -106,7 +106,7 @@ def test_files_exist(page: Path) -> None:
         assert (ROOT / path).exists(), path
 
 
-def test_blocks_say_where_they_are_typed() -> None:
+def test_shell_blocks_name_the_machine_to_run_on() -> None:
     place = re.compile(r"# (?:anywhere|on each|on each client machine|on 10\.0\.0\.[1-4])\n")
     for page in sorted((DOCS / "operations").glob("*.md")):
         for block in re.findall(r"^```sh\n(.*?)^```$", page.read_text(), re.DOTALL | re.MULTILINE):
@@ -131,7 +131,7 @@ def test_units_and_files_are_documented() -> None:
             assert file.name in text or file.suffix in (".dockerignore", ".py", ".sh"), file
 
 
-def test_the_settings_of_fleetd_and_their_defaults() -> None:
+def test_fleetd_settings_and_defaults_match_its_usage() -> None:
     known = {}  # name -> default as it is typed; empty if it has none
     for entry in re.split(r"^  (?=-)", FLEETD_USAGE, flags=re.MULTILINE)[1:]:
         default = re.search(r"\(default: (\S+)\)", entry)
@@ -148,7 +148,7 @@ def test_the_settings_of_fleetd_and_their_defaults() -> None:
         assert default == known[name] or not (default and known[name]), name
 
 
-def test_the_speeds_in_the_readme_are_those_of_the_builds_it_installs() -> None:
+def test_readme_speeds_match_the_benchmarks_page() -> None:
     text = (DOCS / "benchmarks.md").read_text()
     row = r"^\| (\d[^|]*) \| ([^|]+) \| (\d+) \| \S+ \| \S+ \| ([\d.]+) \| ([\d.]+) \|"
     cells = re.findall(row, text, re.MULTILINE)

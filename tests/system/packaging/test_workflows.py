@@ -1,4 +1,4 @@
-"""GitHub runs what people run here: targets of the Makefile, and the script of a fresh machine."""
+"""The GitHub workflows run the same make targets and setup script that developers run."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ WORKFLOWS: Final = sorted((ROOT / ".github" / "workflows").glob("*.yml"))
 
 
 @pytest.mark.parametrize("workflow", WORKFLOWS, ids=lambda workflow: workflow.stem)
-def test_what_a_workflow_runs_exists(workflow: Path) -> None:
+def test_workflow_runs_only_targets_and_scripts_that_exist(workflow: Path) -> None:
     targets = set(re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(), re.M))
     jobs = yaml.safe_load(workflow.read_text())["jobs"]
     commands = [step["run"] for job in jobs.values() for step in job["steps"] if "run" in step]
