@@ -20,7 +20,7 @@ import pytest
 
 from jepsen_like.cluster.members import KVRAFT, LOCALHOST, Cluster, Member, wait_until
 from kvraft.server.http.listener import HANDSHAKE_LOG_S
-from tests.server.transport.ca import Authority
+from tests.server.transport.authority import Authority
 from tests.system.integration.conftest import StartCluster
 from tests.system.integration.support import (
     log_of,

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from jepsen_like.cluster.members import Cluster, Member, free_ports, wait_until
-from tests.server.transport.ca import Authority
+from tests.server.transport.authority import Authority
 from tests.system.integration.conftest import NewCluster
 from tests.system.integration.support import (
     kvraftctl,

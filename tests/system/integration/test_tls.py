@@ -16,7 +16,7 @@ from jepsen_like.cluster.members import KVRAFT, LOCALHOST, Cluster, Member, wait
 from kvraft.client.errors import DidNotHappen, ReadFailed
 from kvraft.client.sync import SyncClient
 from kvraft.server.transport.tls import TlsFiles
-from tests.server.transport.ca import EXPIRED, LONG_AGO, Authority
+from tests.server.transport.authority import EXPIRED, LONG_AGO, Authority
 from tests.system.integration.conftest import NewCluster
 from tests.system.integration.support import (
     etcdctl,

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 import pytest
 
 from jepsen_like.cluster.members import KVRAFT, Cluster, Proxy, wait_until
-from tests.server.transport.ca import Authority
+from tests.server.transport.authority import Authority
 
 pytestmark = [pytest.mark.slow, pytest.mark.etcdctl]
 
