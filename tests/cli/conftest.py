@@ -28,7 +28,7 @@ class Ran(NamedTuple):
 
 
 class Stream(io.TextIOWrapper):
-    """A standard stream in memory; `terminal` says what it pretends to be."""
+    """A standard stream in memory; `terminal` makes it pretend to be a TTY."""
 
     def __init__(self, content: bytes = b"", terminal: bool = False) -> None:
         super().__init__(io.BytesIO(content), "utf-8", "surrogateescape", "")
@@ -52,7 +52,7 @@ def kvraftctl(*words: str, typed: bytes = b"", terminal: bool = False) -> Ran:
 
 
 def on_one_terminal(*words: str, piped: bool = False) -> str:
-    """Run one command, and return both of its outputs as they come; stdout may be piped."""
+    """Run one command, and return its stdout and stderr interleaved; stdout may be piped."""
     both = Stream()
 
     class Half(Stream):
@@ -106,7 +106,7 @@ StartMember = Callable[[], Member]
 
 @pytest.fixture
 def start_member() -> Iterator[StartMember]:
-    """Starts a server of one member, in memory, with a name of its own."""
+    """Starts in-memory single-member servers, each with a unique name."""
     numbers = itertools.count()
     with ExitStack() as running:
 

@@ -13,16 +13,16 @@ R = "/v2/auth/roles/r"
 
 @pytest.fixture
 def cluster():
-    made = Cluster()
-    made.put("GET", AL, 200, {"user": "al", "roles": [{"role": "r1"}, {"role": "r2"}]})
-    made.put("PUT", AL, 200, {"user": "al"})
-    made.put("GET", R, 200, {"role": "r", "permissions": {"kv": {"read": ["/a"], "write": []}}})
-    made.put("PUT", R, 200, {"role": "r"})
-    with made.stub:
-        yield made
+    fake = Cluster()
+    fake.put("GET", AL, 200, {"user": "al", "roles": [{"role": "r1"}, {"role": "r2"}]})
+    fake.put("PUT", AL, 200, {"user": "al"})
+    fake.put("GET", R, 200, {"role": "r", "permissions": {"kv": {"read": ["/a"], "write": []}}})
+    fake.put("PUT", R, 200, {"role": "r"})
+    with fake.stub:
+        yield fake
 
 
-def refused(text):
+def failed_with(text):
     return Ran(1, "", text + "\n")
 
 
@@ -59,23 +59,23 @@ def refused(text):
 )
 def test_arguments_are_checked_in_order_and_before_any_request(words, text):
     dead = ("--endpoints", "http://127.0.0.1:1")
-    assert kvraftctl(*dead, *words.split()) == refused(text)
+    assert kvraftctl(*dead, *words.split()) == failed_with(text)
 
 
-def test_names_and_passwords_are_utf8(cluster):
+def test_non_utf8_password_or_path_is_rejected(cluster):
     for words in (("user", "passwd", "al"), ("role", "grant", "r", "--path", "/\udcfc", "--read")):
         ran = cluster.ctl(*words, typed=b"Gr\xfc\xdfe\n")
         assert ran.code == 1
         assert ran.err.startswith("Error:  an argument is not UTF-8; ")
 
 
-def test_user_get_has_a_space_more_for_each_role(cluster):
+def test_user_get_prints_one_extra_space_per_role(cluster):
     assert cluster.ctl("user", "get", "al") == Ran(0, "User: al\nRoles:   r1 r2\n", "")
     cluster.put("GET", AL, 200, {"user": "al"})
     assert cluster.ctl("user", "get", "al") == Ran(0, "User: al\nRoles: \n", "")
 
 
-def test_listings(cluster):
+def test_user_list_and_role_list_print_one_name_per_line(cluster):
     cluster.put("GET", "/v2/auth/users", 200, {"users": [{"user": "a"}, {"user": "b"}]})
     cluster.put("GET", "/v2/auth/roles", 200, {"roles": [{"role": "r"}, {"role": "root"}]})
     assert cluster.ctl("user", "list") == Ran(0, "a\nb\n", "")
@@ -84,26 +84,28 @@ def test_listings(cluster):
     assert cluster.ctl("user", "list") == Ran(0, "", "")
 
 
-def test_refusals_are_read_but_for_the_list_of_roles(cluster):
+def test_server_error_message_is_printed_except_by_role_list(cluster):
     for path in (AL, R, "/v2/auth/users", "/v2/auth/roles"):
         cluster.put("GET", path, 401, {"message": "Insufficient credentials"})
     cluster.put("PUT", "/v2/auth/enable", 409, {"message": "auth: already enabled"})
-    assert cluster.ctl("user", "list") == refused("Insufficient credentials")
-    assert cluster.ctl("user", "get", "al") == refused("Insufficient credentials")
-    assert cluster.ctl("role", "get", "r") == refused("Insufficient credentials")
-    assert cluster.ctl("role", "list") == refused("unexpected status code 401")
-    assert cluster.ctl("auth", "enable") == refused("auth: already enabled")
-    # a page that is no refusal of ours
-    assert cluster.ctl("auth", "disable") == refused("invalid character 'p' after top-level value")
+    assert cluster.ctl("user", "list") == failed_with("Insufficient credentials")
+    assert cluster.ctl("user", "get", "al") == failed_with("Insufficient credentials")
+    assert cluster.ctl("role", "get", "r") == failed_with("Insufficient credentials")
+    assert cluster.ctl("role", "list") == failed_with("unexpected status code 401")
+    assert cluster.ctl("auth", "enable") == failed_with("auth: already enabled")
+    # a plain 404 page instead of an API error
+    assert cluster.ctl("auth", "disable") == failed_with(
+        "invalid character 'p' after top-level value"
+    )
 
 
-def test_an_existing_user_is_not_asked_for_a_password(cluster):
-    assert cluster.ctl("user", "add", "al", typed=b"pw\n") == refused("User al already exists")
-    assert cluster.ctl("user", "add", "al:pw") == refused("User al already exists")
-    assert {asked.method for asked in cluster.stub.seen} == {"GET"}
+def test_user_add_does_not_prompt_for_an_existing_user(cluster):
+    assert cluster.ctl("user", "add", "al", typed=b"pw\n") == failed_with("User al already exists")
+    assert cluster.ctl("user", "add", "al:pw") == failed_with("User al already exists")
+    assert {request.method for request in cluster.stub.seen} == {"GET"}
 
 
-def test_a_new_user(cluster):
+def test_user_add_takes_the_password_from_a_prompt_or_the_argument(cluster):
     cluster.put("GET", AL, 404, {"message": "auth: User al does not exist."})
     cluster.put("PUT", AL, 201, {"user": "al", "roles": None})
     done = cluster.ctl("user", "add", "al", typed=b" pw \nmore\n")
@@ -115,22 +117,22 @@ def test_a_new_user(cluster):
     )
 
 
-def test_a_new_password(cluster):
+def test_user_passwd_sends_the_new_password(cluster):
     done = cluster.ctl("user", "passwd", "al", typed=b"new\n")
     assert done == Ran(0, "New password: \nPassword updated\n", "")
     assert cluster.stub.seen[-1].body == b'{"user":"al","password":"new","roles":null}'
     cluster.put("GET", AL, 404, {"message": "auth: User al does not exist."})
-    assert cluster.ctl("user", "passwd", "al") == refused("auth: User al does not exist.")
+    assert cluster.ctl("user", "passwd", "al") == failed_with("auth: User al does not exist.")
 
 
-def test_roles_come_and_go(cluster):
+def test_user_grant_and_revoke_send_the_roles(cluster):
     roles = ("--roles", "r1", "-roles", "r2,r3")
     assert cluster.ctl("user", "grant", "al", *roles) == Ran(0, "User al updated\n", "")
     assert cluster.stub.seen[-1].body == b'{"user":"al","roles":null,"grant":["r1","r2,r3"]}'
     assert cluster.ctl("user", "revoke", "al", *roles) == Ran(0, "User al updated\n", "")
     assert cluster.stub.seen[-1].body == b'{"user":"al","roles":null,"revoke":["r1","r2,r3"]}'
     cluster.put("PUT", AL, 409, {"message": "auth: Granting duplicate role r1 for user al"})
-    expected = refused("auth: Granting duplicate role r1 for user al")
+    expected = failed_with("auth: Granting duplicate role r1 for user al")
     assert cluster.ctl("user", "grant", "al", *roles) == expected
 
 
@@ -143,7 +145,7 @@ def test_roles_come_and_go(cluster):
     ],
 )
 @pytest.mark.parametrize("verb", ["grant", "revoke"])
-def test_permissions_come_and_go(cluster, verb, kind, paths):
+def test_role_grant_and_revoke_send_the_permissions(cluster, verb, kind, paths):
     done = cluster.ctl("role", verb, "r", "--path", "/a/*", f"--{kind}")
     assert done == Ran(0, "Role r updated\n", "")
     nothing = {"kv": {"read": None, "write": None}}
@@ -154,25 +156,25 @@ def test_permissions_come_and_go(cluster, verb, kind, paths):
     }
     cluster.put("GET", R, 404, {"message": "auth: Role r does not exist."})
     done = cluster.ctl("role", verb, "r", "--path", "/a", f"--{kind}")
-    assert done == refused("auth: Role r does not exist.")
+    assert done == failed_with("auth: Role r does not exist.")
 
 
 def test_adding_never_changes_an_existing_user(cluster):
-    """A server names the missing role when it is asked for a user who has one that was removed."""
+    """For a user with a removed role, the server responds with a 404 that names the role."""
     cluster.put("GET", AL, 404, {"message": "auth: Role r1 does not exist."})
-    assert cluster.ctl("user", "add", "al:pw") == refused("User al already exists")
-    cluster.put("GET", AL, 500)  # whether there is one cannot be told
+    assert cluster.ctl("user", "add", "al:pw") == failed_with("User al already exists")
+    cluster.put("GET", AL, 500)  # it is unknown whether the user exists
     unavailable = "client: etcd cluster is unavailable or misconfigured"
-    assert cluster.ctl("user", "add", "al:pw") == refused(unavailable)
-    assert all(asked.method == "GET" for asked in cluster.stub.seen)
+    assert cluster.ctl("user", "add", "al:pw") == failed_with(unavailable)
+    assert all(request.method == "GET" for request in cluster.stub.seen)
     cluster.put("GET", AL, 404, {"message": "auth: User al does not exist."})
     cluster.ctl("user", "add", "al:pw")
-    assert cluster.stub.seen[-1].headers["if-none-match"] == "*"  # another one may be faster
+    assert cluster.stub.seen[-1].headers["if-none-match"] == "*"  # guards against a concurrent add
 
 
-def test_role_get_and_add(cluster):
+def test_role_get_prints_permissions_and_role_add_creates_only_new_roles(cluster):
     assert cluster.ctl("role", "get", "r") == Ran(0, "Role: r\nKV Read:\n\t/a\nKV Write:\n", "")
-    assert cluster.ctl("role", "add", "r") == refused("Role r already exists")
+    assert cluster.ctl("role", "add", "r") == failed_with("Role r already exists")
     cluster.put("GET", R, 404, {"message": "auth: Role r does not exist."})
     cluster.put("PUT", R, 201, {"role": "r"})
     assert cluster.ctl("role", "add", "r") == Ran(0, "Role r created\n", "")
@@ -182,23 +184,23 @@ def test_role_get_and_add(cluster):
     }
 
 
-def test_removals(cluster):
+def test_user_remove_and_role_remove_report_the_result(cluster):
     cluster.put("DELETE", AL, 200)
     cluster.put("DELETE", R, 404, {"message": "auth: Role r doesn't exist."})
     assert cluster.ctl("user", "remove", "al") == Ran(0, "User al removed\n", "")
-    assert cluster.ctl("role", "remove", "r") == refused("auth: Role r doesn't exist.")
+    assert cluster.ctl("role", "remove", "r") == failed_with("auth: Role r doesn't exist.")
 
 
 @pytest.mark.parametrize(
     ("name", "path"), [("a b", "a%20b"), ("ä", "%C3%A4"), ("../roles/r", "../roles/r"), ("x/", "x")]
 )
-def test_names_become_paths(cluster, name, path):
+def test_user_name_is_escaped_and_cleaned_in_the_request_path(cluster, name, path):
     cluster.ctl("user", "get", name)
     expected = "/v2/auth/roles/r" if path.startswith("..") else f"/v2/auth/users/{path}"
     assert cluster.stub.seen[-1].target == expected
 
 
-def test_credentials_are_sent_and_asked_for(cluster):
+def test_login_password_is_prompted_for_and_sent(cluster):
     cluster.put("PUT", "/v2/auth/enable", 200)
     done = cluster.ctl("-u", "root", "auth", "enable", typed=b"pw\n")
     assert done == Ran(0, "Password: \nAuthentication Enabled\n", "")

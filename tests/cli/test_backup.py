@@ -17,7 +17,7 @@ def failure(paths):
     return str(failed.value)
 
 
-def test_a_copy_holds_the_same_under_other_ids(tmp_path):
+def test_backup_has_the_same_data_with_new_ids(tmp_path):
     directories.make(tmp_path / "d", keys=30, snapshots_at=(12,))
     before = directories.contents(tmp_path / "d")
     back_up(BackupPaths(str(tmp_path / "d"), "", str(tmp_path / "b"), ""))
@@ -30,7 +30,7 @@ def test_a_copy_holds_the_same_under_other_ids(tmp_path):
     assert set(right.recovered.identity).isdisjoint(left.recovered.identity)
 
 
-def test_logs_elsewhere(tmp_path):
+def test_backup_supports_separate_wal_directories(tmp_path):
     directories.make(tmp_path / "d", keys=5)
     (tmp_path / "d/member/wal").rename(tmp_path / "w")
     paths = BackupPaths(*(str(tmp_path / name) for name in ("d", "w", "b", "bw")))
@@ -51,7 +51,7 @@ def test_empty_flags_mean_the_working_directory(tmp_path, monkeypatch):
     assert failure(BackupPaths("b", "", "", "")) == "file already exists"
 
 
-def test_the_target_is_made_before_the_source_is_looked_at(tmp_path):
+def test_target_error_is_reported_before_source_error(tmp_path):
     (tmp_path / "f").write_text("x")
     target = tmp_path / "f/b"
     text = f"failed creating backup snapshot dir {target}/member/snap: mkdir {tmp_path}/f: "
@@ -74,13 +74,13 @@ def test_a_failure_leaves_nothing_behind(tmp_path):
     (tmp_path / "d/member/wal/0.wal").write_bytes(b"garbage")
     failure(paths)
     assert not (tmp_path / "x").exists()
-    # what was there before stays
+    # a directory that already existed is kept
     (tmp_path / "x").mkdir()
     failure(paths)
     assert list((tmp_path / "x").iterdir()) == []
 
 
-def test_damage_is_reported_with_advice(tmp_path):
+def test_corrupt_log_is_reported_in_one_line_that_names_the_file(tmp_path):
     directories.make(tmp_path / "d", keys=30)
     [log] = (tmp_path / "d/member/wal").glob("*.wal")
     data = log.read_bytes()
@@ -91,7 +91,7 @@ def test_damage_is_reported_with_advice(tmp_path):
     assert not (tmp_path / "b").exists()
 
 
-def test_lines_are_stamped():
+def test_log_lines_have_a_timestamp():
     assert re.fullmatch(
         r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.540877 I \| file already exists\n",
         format_log_line("file already exists", 1_800_000_000.540877),

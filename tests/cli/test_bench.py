@@ -9,7 +9,7 @@ from kvraft_cli.load_generator import histogram, percentile
 from tests.cli.conftest import kvraftctl
 
 
-def test_percentiles_and_bars():
+def test_percentiles_and_histogram_are_computed_from_latencies():
     times = [number / 1000 for number in range(1, 101)]
     assert percentile(times, 50) == 0.051
     assert percentile(times, 99.9) == 0.1
@@ -21,9 +21,9 @@ def test_percentiles_and_bars():
 
 
 @pytest.mark.ci
-def test_it_measures_and_leaves_nothing(start_member):
+def test_bench_measures_each_kind_and_removes_its_keys(start_member):
     member = start_member()
-    # a busy machine may stand still for a while: then nothing is measured in less
+    # a busy machine may stall, so a shorter run could measure nothing
     ran = member.ctl("bench", "--seconds", "1", "-c", "4", "--keys", "20")
     assert ran.code == 0, ran
     assert "p99.9 ms" in ran.out
@@ -35,7 +35,7 @@ def test_it_measures_and_leaves_nothing(start_member):
 
 
 @pytest.mark.ci
-def test_a_terminal_gets_one_table_in_the_end(start_member):
+def test_bench_prints_one_final_table_on_a_terminal(start_member):
     words = ("bench", "--kinds", "get,put", "--seconds", "0.5", "-c", "2", "--keys", "3")
     ran = start_member().ctl(*words, terminal=True)
     assert ran.code == 0
@@ -44,11 +44,11 @@ def test_a_terminal_gets_one_table_in_the_end(start_member):
     assert head.split()[:3] == ["number", "per", "s"]
     assert [get.split()[0], put.split()[0]] == ["GET", "PUT"]
     assert max(map(len, ran.out.splitlines())) < 80
-    assert "0:00:0" in ran.err  # the time that is left
+    assert "0:00:0" in ran.err  # the remaining time
 
 
 @pytest.mark.ci
-def test_json_a_prefix_and_keeping(start_member):
+def test_bench_prints_json_keeps_keys_and_rejects_an_existing_prefix(start_member):
     member = start_member()
     words = ("bench", "--seconds", "0.5", "-c", "2", "--keys", "3", "--kinds", "get", "--json")
     ran = member.ctl(*words, "--prefix", "/load", "--keep")
@@ -74,7 +74,7 @@ def test_json_a_prefix_and_keeping(start_member):
         (("--seconds", "soon"), "argument --seconds: invalid value 'soon': expected a duration"),
     ],
 )
-def test_bad_arguments_are_named(words, text):
+def test_error_names_the_invalid_argument(words, text):
     ran = kvraftctl("bench", *words)
     assert ran.code == 2
     assert text in ran.err

@@ -53,7 +53,7 @@ def test_every_command_and_flag_is_in_the_script(shell):
 @pytest.mark.parametrize("shell", SHELLS)
 def test_the_shell_itself_accepts_the_script(shell, tmp_path):
     if shutil.which(shell) is None:
-        pytest.skip(f"there is no {shell} here")
+        pytest.skip(f"{shell} is not installed")
     path = tmp_path / "script"
     path.write_text(kvraftctl("completion", shell).out)
     ran = subprocess.run(
@@ -82,20 +82,20 @@ def test_bash_completes_commands_flags_values_and_files(script, tmp_path):
     assert complete(script, "completion", "b") == ["bash"]
 
 
-def test_a_link_of_another_name_is_completed_too():
+def test_name_option_sets_the_completed_command():
     assert kvraftctl("completion", "bash", "--name", "etcdctl").out.endswith(
         "complete -F _etcdctl etcdctl\n"
     )
 
 
-def test_an_unknown_shell_is_refused_with_the_known_ones():
+def test_unknown_shell_error_lists_the_supported_shells():
     ran = kvraftctl("completion", "csh")
     assert (ran.code, ran.out) == (2, "")
     assert "argument shell: invalid choice: 'csh' (choose from 'bash', 'zsh', 'fish')" in ran.err
 
 
 @pytest.mark.parametrize("name", ["a b;rm", "", "/bin/etcdctl", "$(x)", "é"])
-def test_a_name_that_is_no_command_is_refused(name):
+def test_invalid_command_name_is_rejected(name):
     ran = kvraftctl("completion", "bash", "--name", name)
     assert (ran.code, ran.out) == (2, "")
     assert f"argument --name: {name!r} must be a command name" in ran.err

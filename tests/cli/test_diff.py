@@ -1,14 +1,14 @@
-"""`diff`: equal servers, the ways to differ, and failures that are no equality."""
+"""`diff`: equal servers, each kind of difference, and errors."""
 
 import json
 
 from tests.cli.conftest import Ran, closed_url, fill, kvraftctl
 
 
-def test_equal_servers_and_the_ways_to_differ(source, target):
+def test_diff_reports_equality_and_each_kind_of_difference(source, target):
     fill(target)
     ran = kvraftctl("diff", source.url, target.url)
-    # names in order come from indices, which differ between servers
+    # in-order keys are named after indexes, which differ between servers
     assert [line[:8] for line in ran.out.splitlines()] in ([], ["- /queue", "+ /queue"])
     target.client.delete("/queue", recursive=True)
     source.client.delete("/queue", recursive=True)
@@ -41,7 +41,7 @@ def test_diff_names_the_side_that_fails(source):
     assert ran.err.startswith("kvraftctl diff: SOURCE: ")
 
 
-def test_missing_keys_are_no_equality(source):
+def test_prefix_missing_on_both_sides_is_an_error(source):
     ran = kvraftctl("diff", "--prefix", "/typo", source.url, source.url)
     reason = "--prefix: neither SOURCE nor TARGET has a key /typo"
     assert ran == Ran(2, "", f"kvraftctl diff: {reason}\n")

@@ -1,4 +1,4 @@
-"""`export`: the file, what it replaces, and what is refused."""
+"""`export`: the output file, how it is replaced, and errors."""
 
 import json
 import os
@@ -10,7 +10,7 @@ from kvraft_cli.commands import export
 from tests.cli.conftest import on_one_terminal
 
 
-def test_an_export_goes_to_stdout_or_a_file_of_its_owner(source, tmp_path):
+def test_export_writes_to_stdout_or_an_owner_only_file(source, tmp_path):
     ran = source.ctl("export", "--hidden", "/_hidden")
     assert ran.code == 0
     documents = [json.loads(line) for line in ran.out.splitlines()]
@@ -25,7 +25,7 @@ def test_an_export_goes_to_stdout_or_a_file_of_its_owner(source, tmp_path):
     assert os.listdir(tmp_path) == ["all.json"]
 
 
-def test_a_key_is_exported_once_with_its_time_as_of_the_first_read(source, monkeypatch):
+def test_key_is_exported_once_with_its_ttl_relative_to_the_first_read(source, monkeypatch):
     source.client.set("/_hidden/timed", "x", ttl=300)
     moments = iter((1000.0, 1000.0, 1100.5, 1200.5))
     monkeypatch.setattr(export, "time", SimpleNamespace(time=lambda: next(moments)))
@@ -38,7 +38,7 @@ def test_a_key_is_exported_once_with_its_time_as_of_the_first_read(source, monke
     assert found["/_hidden/timed"]["ttl"] in range(390, 401)
 
 
-def test_a_part_and_a_single_key_are_exported(source):
+def test_export_accepts_a_directory_or_a_single_key(source):
     keys = [json.loads(line).get("key") for line in source.ctl("export", "/app").out.splitlines()]
     assert keys == ["/app", "/app", "/app/name", "/app/text", None]
     keys = [json.loads(line).get("key") for line in source.ctl("export", "/lock").out.splitlines()]
@@ -62,10 +62,10 @@ def test_a_failed_export_keeps_the_old_file(source, tmp_path, monkeypatch):
     assert path.read_text() == "the export of yesterday"
 
 
-def test_export_replaces_files_only(source, tmp_path):
-    pipe, link, behind = tmp_path / "pipe", tmp_path / "link", tmp_path / "behind"
+def test_export_writes_through_pipes_symlinks_and_devices(source, tmp_path):
+    pipe, link, link_target = tmp_path / "pipe", tmp_path / "link", tmp_path / "behind"
     os.mkfifo(pipe)
-    link.symlink_to(behind)
+    link.symlink_to(link_target)
     with ThreadPoolExecutor(1) as pool:
         reading = pool.submit(pipe.read_bytes)
         assert source.ctl("export", "-q", "-o", str(pipe)).code == 0
@@ -73,7 +73,7 @@ def test_export_replaces_files_only(source, tmp_path):
     assert source.ctl("export", "-q", "-o", str(link)).code == 0
     assert pipe.is_fifo()
     assert link.is_symlink()
-    assert behind.read_bytes().count(b"\n") == 11
+    assert link_target.read_bytes().count(b"\n") == 11
     ran = source.ctl("export", "-o", "/dev/full")
     assert (ran.code, ran.err) == (
         2,
@@ -112,19 +112,19 @@ def test_export_names_the_argument_that_is_wrong(source):
         assert text in ran.err
 
 
-def test_on_a_terminal_there_is_a_bar(source, tmp_path):
+def test_progress_bar_appears_only_on_a_terminal(source, tmp_path):
     ran = source.ctl("export", "-o", str(tmp_path / "x"), terminal=True)
     assert ran.code == 0
     assert "\x1b[" in ran.err
     assert "\x1b[" not in source.ctl("export", "-o", str(tmp_path / "x")).err
 
 
-def test_the_bar_is_gone_before_the_keys_are_shown(source):
+def test_progress_bar_is_erased_before_the_keys_are_printed(source):
     before = on_one_terminal("--endpoints", source.url, "export").partition('{"kvraft_export"')[0]
-    assert before.endswith("\x1b[2K"), "the line was emptied"
+    assert before.endswith("\x1b[2K"), "the progress line must be erased"
 
 
-def test_a_warning_about_bytes_that_are_no_utf8(source):
+def test_export_warns_about_invalid_utf8(source):
     source.client.set("/bytes", b"\xff")
     ran = source.ctl("export")
     assert "warning: 1 key with invalid UTF-8" in ran.err

@@ -14,7 +14,7 @@ from tests.cli.conftest import Ran, closed_url, kvraftctl
 from tests.support.scripted import Stub, http_response
 
 
-def test_every_command_has_help_with_examples_and_codes():
+def test_help_has_examples_and_exit_codes():
     for name in ("export", "import-json", "diff", "sync"):
         ran = kvraftctl(name, "--help")
         assert (ran.code, ran.err) == (0, "")
@@ -26,7 +26,7 @@ def test_every_command_has_help_with_examples_and_codes():
 
 
 @pytest.mark.parametrize("command", ["export", "top", "bench"])
-def test_no_server_is_code_2(command):
+def test_unreachable_server_exits_with_2(command):
     ran = kvraftctl("--endpoints", closed_url(), command)
     assert (ran.code, ran.out) == (2, "")
     assert "connection refused" in ran.err
@@ -64,7 +64,9 @@ def test_the_url_of_a_key_is_rejected_as_an_endpoint(source, path):
         (BrokenPipeError(), "cannot write: the output pipe was closed"),
     ],
 )
-def test_a_crash_is_no_difference(source, monkeypatch, error, text):
+def test_diff_crash_exits_with_2_instead_of_reporting_a_difference(
+    source, monkeypatch, error, text
+):
     async def scan(*_):
         raise error
 
@@ -73,8 +75,8 @@ def test_a_crash_is_no_difference(source, monkeypatch, error, text):
     assert ran == Ran(2, "", f"kvraftctl diff: {text}\n")
 
 
-def test_no_command_holds_a_whole_answer_in_memory(source, target, monkeypatch):
-    """Listings are taken apart as they arrive; a million keys would need a gigabyte."""
+def test_commands_stream_recursive_listings(source, target, monkeypatch):
+    """Listings are parsed as they arrive; a million keys would need a gigabyte."""
     get = Client.get
 
     async def in_pieces(client, key, *, recursive=False, **how):
@@ -88,10 +90,10 @@ def test_no_command_holds_a_whole_answer_in_memory(source, target, monkeypatch):
     assert kvraftctl("diff", source.url, target.url).code == 0
 
 
-def keys_of(url, path="", allowed="/v2/keys"):
-    """A front that passes on the keys of a server, without its headers, and refuses all else."""
+def reverse_proxy(url, path="", allowed="/v2/keys"):
+    """A reverse proxy that forwards `allowed` paths, drops etcd's headers, and denies the rest."""
 
-    def answering(seen):
+    def respond(seen):
         if not seen.target.startswith(path + allowed):
             return http_response(403, "<html>forbidden</html>", Content_Type="text/html")
         kind = seen.headers.get("content-type")
@@ -101,51 +103,51 @@ def keys_of(url, path="", allowed="/v2/keys"):
             reply = server.getresponse()
             return http_response(reply.status, reply.read(), Content_Type="application/json")
 
-    return answering
+    return respond
 
 
-def test_a_front_that_has_only_the_keys(source, target):
-    """It refuses to list the members, so the endpoints given are used."""
-    with Stub(keys_of(source.url)) as front:
-        there = ("--endpoints", front.url)
-        assert kvraftctl(*there, "set", "/app/name", "new") == Ran(0, "new\n", "")
+def test_commands_work_through_a_proxy_that_forwards_only_keys(source, target):
+    """The proxy denies the member list, so the given endpoints are used."""
+    with Stub(reverse_proxy(source.url)) as proxy:
+        access = ("--endpoints", proxy.url)
+        assert kvraftctl(*access, "set", "/app/name", "new") == Ran(0, "new\n", "")
         assert source.client.get("/app/name").value == "new"
-        assert kvraftctl(*there, "export", "-q").out.count("\n") == 11
-        assert kvraftctl("diff", "-q", front.url, source.url).code == 0
-        ran = kvraftctl("sync", "--once", front.url, target.url)
+        assert kvraftctl(*access, "export", "-q").out.count("\n") == 11
+        assert kvraftctl("diff", "-q", proxy.url, source.url).code == 0
+        ran = kvraftctl("sync", "--once", proxy.url, target.url)
         assert ran.code == 2
         assert "are different clusters; if they are, pass --same-ids" in ran.err
-        assert kvraftctl("sync", "--once", "--same-ids", front.url, target.url).code == 0
+        assert kvraftctl("sync", "--once", "--same-ids", proxy.url, target.url).code == 0
     assert target.keys() == source.keys()
 
 
 @pytest.mark.ci
 @pytest.mark.parametrize(("path", "sent"), [("/a/etcd/", "/a/etcd"), ("/é d", "/%C3%A9%20d")])
 def test_every_command_works_behind_a_reverse_proxy(source, target, path, sent):
-    with Stub(keys_of(target.url, sent, "/")) as proxy:
+    with Stub(reverse_proxy(target.url, sent, "/")) as proxy:
         url = proxy.url + path
-        there = ("--no-sync", "--endpoints", url)
+        access = ("--no-sync", "--endpoints", url)
         assert kvraftctl("sync", "--once", "--same-ids", source.url, url).code == 0
         assert kvraftctl("diff", url, source.url).code == 0
-        exported = kvraftctl(*there, "export").out.encode()
-        assert kvraftctl(*there, "import-json", "--to", "/copy", "-", typed=exported).code == 0
+        exported = kvraftctl(*access, "export").out.encode()
+        assert kvraftctl(*access, "import-json", "--to", "/copy", "-", typed=exported).code == 0
         assert target.keys().keys() > {f"/copy{key}" for key in source.keys()}  # noqa: SIM118
         load = ("--seconds", "0.1", "--keys", "2", "--connections", "1", "--kinds", "put,get")
-        assert kvraftctl(*there, "bench", *load).code == 0
+        assert kvraftctl(*access, "bench", *load).code == 0
         assert all(seen.target.startswith(f"{sent}/") for seen in proxy.seen)
 
 
-def test_top_asks_a_member_that_only_a_reverse_proxy_reaches(source):
-    passing = keys_of(source.url, "/etcd", "/")
+def test_top_queries_an_unreachable_member_through_the_reverse_proxy(source):
+    forward = reverse_proxy(source.url, "/etcd", "/")
     unreachable = closed_url().encode()
 
-    def answering(seen):
+    def respond(seen):
         if seen.target != "/etcd/v2/members":
-            return passing(seen)
-        body = passing(seen).partition(b"\r\n\r\n")[2]
+            return forward(seen)
+        body = forward(seen).partition(b"\r\n\r\n")[2]
         return http_response(200, body.replace(source.url.encode(), unreachable))
 
-    with Stub(answering) as proxy:
+    with Stub(respond) as proxy:
         kvraftctl("--endpoints", f"{proxy.url}/etcd", "top", "--once", "--interval", "0.1")
     assert "/etcd/v2/stats/self" in [seen.target for seen in proxy.seen]
 

@@ -1,4 +1,4 @@
-"""`kvraftctl cluster-health`: the answers of members, and members that give none."""
+"""`kvraftctl cluster-health`: healthy, unhealthy and unreachable members."""
 
 import pytest
 
@@ -7,21 +7,21 @@ from tests.cli.conftest import Ran, kvraftctl
 from tests.support.scripted import Stub, by_path, http_response
 
 
-def health(*says):
-    """Ask members that say this, or hang up if it is nothing; with the URL of each.
+def health(*bodies):
+    """Check members that respond with these bodies; return the result and the members' URLs.
 
-    One server is all of them, under a path for each.
+    An empty body closes the connection. One server plays all members, each under its own path.
     """
 
-    def answering(asked):
-        if asked.target == "/v2/members":
+    def respond(request):
+        if request.target == "/v2/members":
             listed = [{"id": str(number), "clientURLs": [url]} for number, url in enumerate(urls)]
             return http_response(200, {"members": listed})
-        said = says[int(asked.target.split("/")[1])]
-        return http_response(503, said) if said else None
+        body = bodies[int(request.target.split("/")[1])]
+        return http_response(503, body) if body else None
 
-    with Stub(answering) as stub:
-        urls = [f"{stub.url}/{number}" for number in range(len(says))]
+    with Stub(respond) as stub:
+        urls = [f"{stub.url}/{number}" for number in range(len(bodies))]
         return kvraftctl("--endpoints", stub.url, "cluster-health"), urls
 
 
@@ -37,16 +37,16 @@ def health(*says):
         (b"true", False),
     ],
 )
-def test_answers_that_count_as_healthy(body, healthy):
+def test_only_health_true_counts_as_healthy(body, healthy):
     assert is_healthy(object_of(body)) is healthy
 
 
-def test_a_member_at_its_quota_still_takes_deletes():
+def test_member_at_its_quota_is_reported_as_taking_no_new_data():
     ran, _ = health('{"health": "false", "reason": "NOSPACE: full"}')
     assert "member 0 takes no new data: NOSPACE: full" in ran.out
 
 
-def test_a_member_that_takes_no_writes_says_why():
+def test_unhealthy_member_is_reported_with_its_reason():
     ran, (full, odd) = health('{"health": "false", "reason": "no\\nspace"}', '{"reason": 1}')
     assert ran.out.splitlines() == [
         f"member 0 is unhealthy: got unhealthy result from {full}",
@@ -56,11 +56,11 @@ def test_a_member_that_takes_no_writes_says_why():
     ]
 
 
-def test_a_member_with_an_unknown_name_is_found_at_the_given_endpoint():
-    away = "http://infra0.invalid:2379"
+def test_member_with_an_unresolvable_host_is_checked_at_the_given_endpoint():
+    unresolvable = "http://infra0.invalid:2379"
     routes = {
         "/v2/members": http_response(
-            200, {"members": [{"id": i, "clientURLs": [away]} for i in "ab"]}
+            200, {"members": [{"id": i, "clientURLs": [unresolvable]} for i in "ab"]}
         ),
         "/v2/stats/self": http_response(200, {"id": "a"}),
         "/health": http_response(200, '{"health": "true"}'),
@@ -68,15 +68,15 @@ def test_a_member_with_an_unknown_name_is_found_at_the_given_endpoint():
     with Stub(by_path(routes)) as stub:
         ran = kvraftctl("--endpoints", stub.url, "cluster-health")
     assert ran.code == 0
-    said = [line for line in ran.out.splitlines() if not line.startswith("failed to check")]
-    assert said == [
+    lines = [line for line in ran.out.splitlines() if not line.startswith("failed to check")]
+    assert lines == [
         f"member a is healthy: got healthy result from {stub.url}",
-        f"member b is unreachable: [{away}] are all unreachable",
+        f"member b is unreachable: [{unresolvable}] are all unreachable",
         "cluster is healthy",
     ]
 
 
-def test_one_healthy_member_is_enough():
+def test_cluster_with_one_healthy_member_is_healthy():
     ran, (ill, well, gone, odd) = health('{"health":false}', '{"health":"true"}', "", "OK")
     assert ran == Ran(
         0,
@@ -91,12 +91,12 @@ def test_one_healthy_member_is_enough():
     )
 
 
-def test_no_members_are_not_healthy():
+def test_cluster_without_members_is_unhealthy():
     ran, _ = health()
     assert ran == Ran(5, "cluster is unhealthy\n", "")
 
 
-def test_bad_files_end_in_the_words_of_this_command():
+def test_missing_ca_file_exits_with_4():
     ran = kvraftctl("--ca-file", "/none/ca", "cluster-health")
     assert (ran.code, ran.out) == (4, "")
     assert ran.err == "Error:  open /none/ca: no such file or directory\n"

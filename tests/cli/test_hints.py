@@ -26,7 +26,7 @@ from tests.server.transport.authority import Authority
 from tests.support.scripted import Stub, by_path, http_response
 
 
-def told(*words):
+def hint_for(*words):
     """The part of stderr that only a terminal gets."""
     shown, piped = kvraftctl(*words, terminal=True), kvraftctl(*words)
     assert (shown.code, shown.out) == (piped.code, piped.out)
@@ -56,8 +56,8 @@ def told(*words):
         ("-u al:secret --endpoints http://al:pw@h put", "-u al --endpoints http://***@h set"),
     ],
 )
-def test_commands_that_were_meant(typed, meant):
-    assert told(*shlex.split(typed)) == f"hint: did you mean `kvraftctl {meant}`?\n"
+def test_hint_suggests_the_intended_command(typed, meant):
+    assert hint_for(*shlex.split(typed)) == f"hint: did you mean `kvraftctl {meant}`?\n"
 
 
 @pytest.mark.parametrize(
@@ -71,48 +71,48 @@ def test_commands_that_were_meant(typed, meant):
         ("export --output f --timeout 5s", "--timeout 5s export --output f"),
     ],
 )
-def test_global_options_behind_the_command(typed, meant):
+def test_hint_moves_global_options_before_the_command(typed, meant):
     hint = f"hint: global options go before the command: `kvraftctl {meant}`\n"
-    assert told(*typed.split()) == hint
+    assert hint_for(*typed.split()) == hint
 
 
 @pytest.mark.parametrize("typed", ["member show", "auth ls", "auth rm"])
 def test_a_command_of_another_group_is_not_suggested(typed):
-    assert told(*typed.split()) == ""
+    assert hint_for(*typed.split()) == ""
 
 
 @pytest.mark.parametrize("typed", ["member promote 1", "compaction 3", "lease grant 5"])
 def test_a_command_of_etcdctl_3_is_not_taken_for_a_typo(typed):
     """`promote` resembles `remove`."""
-    assert told(*typed.split()) == ""
+    assert hint_for(*typed.split()) == ""
 
 
 @pytest.mark.parametrize("typed", ["ls --bogus", "watch -w /a", "--bogus", "--bogus ls --debug"])
 def test_other_flags_get_no_hint(typed):
-    assert told(*typed.split()) == ""
+    assert hint_for(*typed.split()) == ""
 
 
-def test_a_long_line_is_cut():
-    assert len(told("put", "/k", "v" * 10_000)) < 500
+def test_long_hint_is_truncated():
+    assert len(hint_for("put", "/k", "v" * 10_000)) < 500
 
 
-def test_endpoints_without_a_scheme(monkeypatch):
+def test_hint_adds_the_missing_scheme_to_endpoints(monkeypatch):
     hint = "hint: an endpoint must begin with http:// or https://: "
     typed = ("--endpoints", "127.0.0.1:9,http://h:1", "ls")
     meant = "kvraftctl --endpoints http://127.0.0.1:9,http://h:1 ls"
-    assert told(*typed) == f"{hint}`{meant}`\n"
-    assert told("-C=localhost:9", "ls") == f"{hint}`kvraftctl -C=http://localhost:9 ls`\n"
-    assert told("-C=ftp://h", "ls") == ""
+    assert hint_for(*typed) == f"{hint}`{meant}`\n"
+    assert hint_for("-C=localhost:9", "ls") == f"{hint}`kvraftctl -C=http://localhost:9 ls`\n"
+    assert hint_for("-C=ftp://h", "ls") == ""
     monkeypatch.setenv("ETCDCTL_ENDPOINT", "localhost:9")
-    assert told("ls") == f"{hint}`export ETCDCTL_ENDPOINT=http://localhost:9`\n"
+    assert hint_for("ls") == f"{hint}`export ETCDCTL_ENDPOINT=http://localhost:9`\n"
 
 
 def test_the_help_and_the_version_name_our_own_commands_and_version():
     for words in ((), ("--help",), ("help",)):
-        text = told(*words)
+        text = hint_for(*words)
         for command in EXTRA_COMMANDS:
             assert re.search(rf"^   {command.name}\t+{command.summary}$", text, re.MULTILINE)
-    assert told("--version") == f"kvraftctl version {__version__}\n"
+    assert hint_for("--version") == f"kvraftctl version {__version__}\n"
 
 
 def test_hints_come_before_a_pager_takes_the_terminal():
@@ -122,35 +122,35 @@ def test_hints_come_before_a_pager_takes_the_terminal():
     assert on_one_terminal("--version", piped=True) == ours + theirs
 
 
-def test_a_wrong_password_is_told():
-    refused = {"errorCode": 110, "message": "x", "cause": "Insufficient credentials", "index": 0}
+def test_hint_explains_rejected_credentials():
+    denied = {"errorCode": 110, "message": "x", "cause": "Insufficient credentials", "index": 0}
     unauthorized = {"message": "Insufficient credentials"}
     routes = {
-        "/v2/keys/a": http_response(401, refused),
+        "/v2/keys/a": http_response(401, denied),
         "/v2/auth/users": http_response(401, unauthorized),
     }
     with Stub(by_path(routes)) as stub:
         access = ("--no-sync", "--endpoints", stub.url)
         for command in (("get", "/a"), ("user", "list")):
             wrong = "hint: the user name or password is wrong"
-            assert told(*access, "-u", "root:x", *command) == f"{wrong}\n"
-            assert told(*access, "-u", "al:x", *command) == f"{wrong}, or al lacks permission\n"
-            assert "--username" in told(*access, *command)
+            assert hint_for(*access, "-u", "root:x", *command) == f"{wrong}\n"
+            assert hint_for(*access, "-u", "al:x", *command) == f"{wrong}, or al lacks permission\n"
+            assert "--username" in hint_for(*access, *command)
         ran = kvraftctl(*access, "-u", "root:x", "export", "/a")
     assert "the credentials are wrong or missing" in ran.err
 
 
-def test_a_url_with_the_wrong_scheme():
+def test_hint_suggests_the_other_url_scheme():
     no_tls = TransportError("tls: first record does not look like a TLS handshake")
     assert "an http:// URL?" in failure_hint(command_failure(no_tls), [], {})
     with Stub(
         lambda _: http_response(400, "Client sent an HTTP request to an HTTPS server.\n")
     ) as stub:
-        assert "an https:// URL?" in told("--endpoints", stub.url, "get", "/a")
+        assert "an https:// URL?" in hint_for("--endpoints", stub.url, "get", "/a")
 
 
 @pytest.mark.ci
-def test_a_hint_while_guests_may_write(start_member):
+def test_auth_enable_warns_while_guests_can_write(start_member):
     member = start_member()
     member.client.auth.add_user("root", "pw")
     access = ("--endpoints", member.url, "-u", "root:pw", "auth")
@@ -169,16 +169,16 @@ def test_a_hint_while_guests_may_write(start_member):
         assert ran.err.startswith(f"hint: {hint}" if hint else "")
         assert bool(ran.err) is bool(hint)
         assert kvraftctl(*access, "disable").code == 0
-        assert kvraftctl(*access, "enable").err == "", "scripts are told nothing"
+        assert kvraftctl(*access, "enable").err == "", "no hint without a terminal"
         assert kvraftctl(*access, "disable").code == 0
 
 
 @pytest.mark.ci
-def test_own_commands_without_a_server():
-    assert told("--endpoints", closed_url(), "top").startswith("hint: is a server running")
+def test_extra_command_hints_at_a_missing_server():
+    assert hint_for("--endpoints", closed_url(), "top").startswith("hint: is a server running")
 
 
-def test_a_value_that_has_to_be_typed(start_member):
+def test_set_shows_a_hint_when_it_reads_the_value_from_a_terminal(start_member):
     words = ("--endpoints", start_member().url, "set", "/a")
     for terminal in (True, False):
         streams = Stream(b"v", terminal), Stream(), Stream(terminal=terminal)
@@ -188,9 +188,9 @@ def test_a_value_that_has_to_be_typed(start_member):
         assert bool(streams[2].text()) is terminal
 
 
-def test_nothing_to_say():
-    assert told("zzzzzz") == ""
-    assert told("get", "--help") == ""
+def test_no_hint_for_errors_without_a_known_fix():
+    assert hint_for("zzzzzz") == ""
+    assert hint_for("get", "--help") == ""
     assert failure_hint(ConfigError("x"), [], {}) == ""
     assert failure_hint(missing_argument("key"), [], {}) == ""
     assert failure_hint(Failure("x", 1), [], {}) == ""
@@ -209,7 +209,7 @@ def test_nothing_to_say():
         (ClusterUnavailable([TransportError("x has no leader")]), "cluster-health"),
     ],
 )
-def test_hints(reason, words):
+def test_failure_hint_matches_the_error(reason, words):
     hint = failure_hint(command_failure(reason), [], {})
     assert hint.startswith("hint: ")
     assert hint.endswith("\n")
@@ -218,7 +218,7 @@ def test_hints(reason, words):
 
 def hinted_words(*typed):
     """The command line that the hint for these words suggests."""
-    return shlex.split(re.search("`(.*)`", told(*typed))[1])
+    return shlex.split(re.search("`(.*)`", hint_for(*typed))[1])
 
 
 @pytest.mark.parametrize(
@@ -267,10 +267,12 @@ def test_hints_for_tls_name_the_missing_flags(tmp_path, command):
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=authority.file)
     context.load_cert_chain(server.cert_file, server.key_file)
     with Stub(lambda _: http_response(200, "{}"), tls=context) as stub:
-        assert "--ca-file FILE" in told("--endpoints", stub.url, *command.split())
+        assert "--ca-file FILE" in hint_for("--endpoints", stub.url, *command.split())
         trusting = ("--ca-file", str(authority.file), "--endpoints")
         other_name = stub.url.replace("127.0.0.1", "localhost")
-        assert "a name that the certificate lists" in told(*trusting, other_name, *command.split())
+        assert "a name that the certificate lists" in hint_for(
+            *trusting, other_name, *command.split()
+        )
 
 
 def test_a_timeout_points_to_the_quorum_of_the_same_cluster():

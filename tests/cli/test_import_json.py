@@ -1,4 +1,4 @@
-"""`import-json`: the keys that it writes, leaves alone and refuses."""
+"""`import-json`: the keys that it writes, skips and rejects."""
 
 import time
 from pathlib import Path
@@ -16,7 +16,7 @@ def dump(source, tmp_path):
     return str(path)
 
 
-def test_all_keys_arrive_and_a_second_import_writes_nothing(source, dump, target):
+def test_import_writes_all_keys_and_is_idempotent(source, dump, target):
     ran = target.ctl("import-json", dump)
     assert (ran.code, ran.out) == (0, "")
     assert ran.err == "imported: 11 keys written\n"
@@ -30,7 +30,7 @@ def test_all_keys_arrive_and_a_second_import_writes_nothing(source, dump, target
 
 
 @pytest.mark.ci
-def test_an_interrupted_import_says_how_to_go_on(tmp_path, target):
+def test_interrupted_import_can_be_resumed(tmp_path, target):
     records = [KeyRecord(f"/k/{number}", "v") for number in range(1500)]
     path = tmp_path / "many.json"
     path.write_bytes(b"".join(encode(ExportHeader("/", (), 1, time.time(), "", ""), records)))
@@ -45,7 +45,7 @@ def test_an_interrupted_import_says_how_to_go_on(tmp_path, target):
     assert ran.err == f"imported: {1500 - written} keys written, {written} already present\n"
 
 
-def test_it_can_be_read_from_stdin_and_shown_without_writing(dump, target):
+def test_dry_run_from_stdin_prints_changes_without_writing(dump, target):
     ran = target.ctl("import-json", "--dry-run", "-", typed=Path(dump).read_bytes())
     assert ran.code == 0
     assert 'create /app/name "web"\n' in ran.out
@@ -53,7 +53,7 @@ def test_it_can_be_read_from_stdin_and_shown_without_writing(dump, target):
     assert target.keys() == {}
 
 
-def test_other_values_are_refused_kept_or_replaced(dump, target):
+def test_conflicting_values_require_overwrite_or_if_absent(dump, target):
     target.client.set("/app/name", "mine")
     target.client.set("/session", "a file")
     ran = target.ctl("import-json", dump)
@@ -80,7 +80,7 @@ def test_a_directory_with_content_is_never_replaced(dump, target):
     assert set(target.keys()) == {"/app", "/app/name", "/app/name/below"}
 
 
-def test_a_part_can_be_taken_and_put_elsewhere(dump, target):
+def test_prefix_and_to_import_a_subtree_under_another_key(dump, target):
     assert target.ctl("import-json", "--prefix", "/app", "--to", "/copy/of", dump).code == 0
     assert set(target.keys()) == {
         "/copy", "/copy/of", "/copy/of/app", "/copy/of/app/name", "/copy/of/app/text",
@@ -100,7 +100,7 @@ def test_a_part_can_be_taken_and_put_elsewhere(dump, target):
         ("utf-8", "\r"),
     ],
 )
-def test_a_file_may_have_been_saved_by_an_editor(dump, encoding, end, source):
+def test_import_accepts_boms_utf16_and_any_line_ending(dump, encoding, end, source):
     text = Path(dump).read_text("utf-8").replace("\n", end)
     mark = "\ufeff" if encoding == "utf-16-be" else ""
     Path(dump).write_bytes((mark + text).encode(encoding))
@@ -109,7 +109,7 @@ def test_a_file_may_have_been_saved_by_an_editor(dump, encoding, end, source):
     )
 
 
-def test_a_file_in_latin_1_is_refused(dump, target):
+def test_latin_1_file_is_rejected(dump, target):
     text = Path(dump).read_text("utf-8").replace('"web"', '"Grüße"')
     for end in ("\n", "\r"):
         Path(dump).write_bytes(text.replace("\n", end).encode("latin-1", "replace"))
@@ -118,7 +118,7 @@ def test_a_file_in_latin_1_is_refused(dump, target):
         assert "'utf-8' codec can't decode byte 0xfc" in ran.err
 
 
-def test_a_file_may_be_changed_on_purpose(dump, target):
+def test_modified_file_requires_the_edited_flag(dump, target):
     Path(dump).write_text(Path(dump).read_text("utf-8").replace('"web"', '"new"'), "utf-8")
     ran = target.ctl("import-json", dump)
     assert ran.code == 2
@@ -128,7 +128,7 @@ def test_a_file_may_be_changed_on_purpose(dump, target):
     assert target.client.get("/app/name").value == "new"
 
 
-def test_a_truncated_file_is_refused_before_anything_is_written(dump, target):
+def test_truncated_file_is_rejected_before_any_write(dump, target):
     broken = Path(dump).read_bytes()[:-40]
     Path(dump).write_bytes(broken)
     ran = target.ctl("import-json", dump)

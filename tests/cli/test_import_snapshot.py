@@ -1,4 +1,4 @@
-"""`kvraftctl import`: every key arrives by any worker; the output meanwhile."""
+"""`kvraftctl import`: concurrent workers, errors, and progress output."""
 
 import json
 import re
@@ -24,7 +24,7 @@ def write(path, *nodes):
     return str(path)
 
 
-def test_keys_arrive_with_their_ttl(start_member, tmp_path):
+def test_import_copies_keys_with_their_ttls(start_member, tmp_path):
     member = start_member()
     soon, later = (
         (datetime.now(UTC) + timedelta(seconds=s)).isoformat().replace("+00:00", "Z")
@@ -102,10 +102,10 @@ def test_the_first_failure_stops_all_workers():
     assert written == [f"/k{number:03}" for number in range(7)]
 
 
-def test_a_refusal_is_told(tmp_path):
+def test_rejected_write_is_reported(tmp_path):
     snap = write(tmp_path / "s", file("/k", "v"))
     body = '{"errorCode":102,"message":"Not a file","cause":"/k","index":9}'
-    with Stub(lambda asked: http_response(403, body)) as stub:
+    with Stub(lambda request: http_response(403, body)) as stub:
         ran = kvraftctl("--no-sync", "--endpoints", stub.url, "import", "--snap", snap)
     assert (ran.code, ran.out) == (1, f"starting to import snapshot {snap} with 10 clients\n")
     assert STAMP.sub("", ran.err).splitlines()[-1] == (
@@ -113,8 +113,8 @@ def test_a_refusal_is_told(tmp_path):
     )
 
 
-def test_an_export_is_no_snapshot(start_member, tmp_path):
-    """The original takes any JSON object for an empty snapshot; a person is told what it is."""
+def test_export_file_imports_nothing_and_suggests_import_json(start_member, tmp_path):
+    """etcdctl treats any JSON object as an empty snapshot; kvraftctl adds a hint."""
     path = tmp_path / "keys.json"
     head = ExportHeader("/", (), 1, 0.0, "2.3.8", "kvraftctl")
     path.write_bytes(b"".join(encode(head, [KeyRecord("/a", "1")])))
@@ -127,7 +127,7 @@ def test_an_export_is_no_snapshot(start_member, tmp_path):
     assert STAMP.sub("", ran.err).splitlines()[-1] == hint
 
 
-def test_a_hidden_directory_that_is_not_there(start_member, tmp_path):
+def test_missing_hidden_directory_is_an_error(start_member, tmp_path):
     member = start_member()
     snap = write(tmp_path / "s", file("/k", "v"))
     ran = member.ctl("import", "--snap", snap, "--hidden", "/none")
@@ -135,7 +135,7 @@ def test_a_hidden_directory_that_is_not_there(start_member, tmp_path):
     assert ran.out == f"starting to import snapshot {snap} with 10 clients\n"
 
 
-def test_a_snapshot_in_latin_1_is_refused(tmp_path):
+def test_latin_1_snapshot_is_rejected(tmp_path):
     snap = tmp_path / "s"
     snap.write_bytes(b'{"Root": "Gr\xfc\xdfe"}')
     ran = kvraftctl("import", "--snap", str(snap))
@@ -143,7 +143,7 @@ def test_a_snapshot_in_latin_1_is_refused(tmp_path):
     assert ran.err.startswith(f"Error:  snapshot file {snap} is not UTF-8; ")
 
 
-def test_the_file_comes_before_the_cluster(tmp_path):
+def test_snapshot_file_is_checked_before_connecting(tmp_path):
     dead = ("--endpoints", "http://127.0.0.1:1")
     assert kvraftctl(*dead, "import") == Ran(1, "no snapshot file provided (use --snap)\n", "")
     path = str(tmp_path / "none")
@@ -154,18 +154,18 @@ def test_the_file_comes_before_the_cluster(tmp_path):
     assert (ran.code, ran.out) == (2, "")
 
 
-def test_a_person_sees_a_bar(tmp_path):
+def test_terminal_shows_a_progress_bar_instead_of_log_lines(tmp_path):
     snap = write(tmp_path / "s", file("/a", "v"), file("/b", "v"))
-    taken = []
+    bodies = []
 
-    def answering(asked):
-        taken.append(urllib.parse.unquote(asked.body.decode()))
+    def respond(request):
+        bodies.append(urllib.parse.unquote(request.body.decode()))
         return http_response(201, '{"action":"set","node":{"key":"/a"}}')
 
-    with Stub(answering) as stub:
+    with Stub(respond) as stub:
         words = ("--no-sync", "--endpoints", stub.url, "import", "--snap", snap)
         ran = kvraftctl(*words, terminal=True)
     assert ran.code == 0
-    assert taken == ["value=v", "value=v"]
+    assert bodies == ["value=v", "value=v"]
     assert "copying key" not in ran.err
     assert "2/2" in ran.err

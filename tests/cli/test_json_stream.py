@@ -1,4 +1,4 @@
-"""Answers read in pieces say the same as whole ones, in any form of JSON."""
+"""The streaming parser of listings, for any JSON layout and any chunk size."""
 
 import json
 import random
@@ -55,7 +55,7 @@ def expected(node):
         yield "the end", node["modifiedIndex"], node["createdIndex"]
 
 
-def said(part):
+def decoded(part):
     key, value, directory, expiration, ttl, nodes, modified, created = part
     if nodes == NODES_END:
         return "the end", int(modified), int(created)
@@ -75,19 +75,19 @@ def mixed(value, rng):
 @pytest.mark.ci
 @settings(derandomize=True)
 @given(NODES, st.integers(1, 200), st.booleans(), st.booleans(), st.integers(0, 99))
-def test_any_form_of_json_says_the_same(node, size, spaces, shuffled, seed):
+def test_any_json_layout_yields_the_same_parts(node, size, spaces, shuffled, seed):
     rng = random.Random(seed)
-    answer = {"action": "get", "node": node, "prevNode": {"key": "/a", "nodes": [{}]}}
+    response = {"action": "get", "node": node, "prevNode": {"key": "/a", "nodes": [{}]}}
     text = json.dumps(
-        mixed(answer, rng) if shuffled else answer,
+        mixed(response, rng) if shuffled else response,
         ensure_ascii=spaces,
         indent=rng.choice((None, 2)) if spaces else None,
         separators=None if spaces else (",", ":"),
     )
     try:
-        found = [said(part) for part in parts(text.encode(), size)]
+        found = [decoded(part) for part in parts(text.encode(), size)]
     except NotStreamable:
-        assert shuffled  # a directory told something behind its content
+        assert shuffled  # a directory's field came after its children
     else:
         assert found == list(expected(node))
 
@@ -110,7 +110,7 @@ def test_any_form_of_json_says_the_same(node, size, spaces, shuffled, seed):
     ],
 )
 @pytest.mark.parametrize("size", [3, 1000])
-def test_invalid_listings_are_noticed(text, size):
+def test_invalid_listing_raises_not_streamable(text, size):
     with pytest.raises(NotStreamable):
         parts(text.encode(), size)
 

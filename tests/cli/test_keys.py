@@ -1,4 +1,4 @@
-"""The commands on keys: the requests they send, and what they do with the answers."""
+"""The commands on keys: the requests they send, and how they handle the responses."""
 
 from __future__ import annotations
 
@@ -15,19 +15,19 @@ FILE = {"key": "/k", "value": "v", "createdIndex": 3, "modifiedIndex": 4}
 DIRECTORY = {"key": "/d", "dir": True, "createdIndex": 3, "modifiedIndex": 4}
 
 
-class Asked(NamedTuple):
+class Exchange(NamedTuple):
     """The result of a command, and the requests that it sent."""
 
     code: int
     out: str
     err: str
-    asked: list[Seen]
+    requests: list[Seen]
 
     @property
     def sent(self):
         """The one request, as text."""
-        (asked,) = self.asked
-        return f"{asked.method} {asked.target} {asked.body.decode()}".strip()
+        (request,) = self.requests
+        return f"{request.method} {request.target} {request.body.decode()}".strip()
 
 
 def ran(*words, typed=b"", node=FILE, action="set"):
@@ -36,15 +36,15 @@ def ran(*words, typed=b"", node=FILE, action="set"):
 
 
 def ran_against(replies, words, typed=b""):
-    """Run one command on a server that gives these answers, the last one again and again."""
+    """Run one command on a server that sends these responses, repeating the last one."""
     waiting = list(replies)
 
-    def answering(_):
+    def respond(_):
         return waiting.pop(0) if len(waiting) > 1 else waiting[0]
 
-    with Stub(answering) as stub:
+    with Stub(respond) as stub:
         code, out, err = kvraftctl("--no-sync", "--endpoints", stub.url, *words, typed=typed)
-    return Asked(code, out, err.replace(stub.url, "URL"), stub.seen)
+    return Exchange(code, out, err.replace(stub.url, "URL"), stub.seen)
 
 
 @pytest.mark.parametrize(
@@ -80,61 +80,61 @@ def ran_against(replies, words, typed=b""):
         ("ls d --recursive --sort -p", "GET /v2/keys/d?quorum=false&recursive=true&sorted=true"),
     ],
 )
-def test_requests(line, sent):
-    made = ran(*line.split())
-    assert made.sent == sent
-    assert (made.code, made.err) == (0, "")
+def test_command_sends_the_expected_request(line, sent):
+    result = ran(*line.split())
+    assert result.sent == sent
+    assert (result.code, result.err) == (0, "")
 
 
-def test_an_empty_key_and_value():
+def test_set_sends_an_empty_key_and_value():
     assert ran("set", "", "").sent == "PUT /v2/keys value="
     assert ran("set", "/", "").sent == "PUT /v2/keys/ value="
 
 
 def test_the_value_may_come_from_stdin():
-    made = ran("set", "k", typed=b"a\xc3\xbc\x00b \n")
-    assert made.asked[0].body == b"value=a%C3%BC%00b+%0A"
-    assert made.asked[0].headers["content-type"] == "application/x-www-form-urlencoded"
+    result = ran("set", "k", typed=b"a\xc3\xbc\x00b \n")
+    assert result.requests[0].body == b"value=a%C3%BC%00b+%0A"
+    assert result.requests[0].headers["content-type"] == "application/x-www-form-urlencoded"
     assert ran("set", "k", "arg", typed=b"ignored").sent.endswith("value=arg")
 
 
 @pytest.mark.parametrize("command", ["set", "mk", "update", "mkdir"])
 def test_keys_and_values_must_be_utf8(command):
-    """The server would answer with question marks in its place."""
-    latin = "Gr\udcfc\udcdfe"  # as the process passes these bytes on
-    refused = {"the key": ([command, latin, "x"], b"")}
+    """The server would return replacement characters instead."""
+    latin = "Gr\udcfc\udcdfe"  # how Python decodes these bytes in argv
+    invalid = {"the key": ([command, latin, "x"], b"")}
     if command != "mkdir":
-        refused["the value"] = ([command, "k", latin], b"")
-        refused["the value "] = ([command, "k"], b"Gr\xfc\xdfe")
-    for what, (words, typed) in refused.items():
-        made = ran_against([None], words, typed)
-        assert (made.code, made.asked) == (1, [])
-        assert made.err.startswith(f"Error:  {what.strip()} is not UTF-8; if it is Latin-1, ")
+        invalid["the value"] = ([command, "k", latin], b"")
+        invalid["the value "] = ([command, "k"], b"Gr\xfc\xdfe")
+    for what, (words, typed) in invalid.items():
+        result = ran_against([None], words, typed)
+        assert (result.code, result.requests) == (1, [])
+        assert result.err.startswith(f"Error:  {what.strip()} is not UTF-8; if it is Latin-1, ")
 
 
 @pytest.mark.parametrize("command", ["set", "mk", "update"])
-def test_no_value(command):
-    made = ran_against([None], [command, "k"])
-    assert (made.code, made.out, made.err) == (1, "", "Error:  value required\n")
-    assert made.asked == []
+def test_missing_value_is_an_error(command):
+    result = ran_against([None], [command, "k"])
+    assert (result.code, result.out, result.err) == (1, "", "Error:  value required\n")
+    assert result.requests == []
 
 
-def test_a_value_that_never_ends():
-    made = ran_against([None], ["set", "k"], b"x" * (MAX_STDIN_BYTES + 1))
-    assert (made.code, made.err) == (1, "Error:  the value on stdin is too large\n")
+def test_oversized_value_on_stdin_is_rejected():
+    result = ran_against([None], ["set", "k"], b"x" * (MAX_STDIN_BYTES + 1))
+    assert (result.code, result.err) == (1, "Error:  the value on stdin is too large\n")
 
 
 @pytest.mark.parametrize("command", "get set mk update mkdir setdir updatedir rm rmdir".split())
-def test_no_key(command):
-    made = ran_against([None], [command])
-    assert (made.code, made.out, made.err) == (1, "", "Error:  key required\n")
-    assert made.asked == []
+def test_missing_key_is_an_error(command):
+    result = ran_against([None], [command])
+    assert (result.code, result.out, result.err) == (1, "", "Error:  key required\n")
+    assert result.requests == []
 
 
 @pytest.mark.parametrize("format_", ["simple", "json", "bogus"])
-def test_get_refuses_directories(format_):
-    made = ran("-o", format_, "get", "d", node=DIRECTORY)
-    assert made[:3] == (1, "", "/d: is a directory\n")
+def test_get_rejects_directories(format_):
+    result = ran("-o", format_, "get", "d", node=DIRECTORY)
+    assert result[:3] == (1, "", "/d: is a directory\n")
 
 
 def test_a_listing_shows_directories_before_their_content():
@@ -149,26 +149,26 @@ def test_a_listing_shows_directories_before_their_content():
     assert ran_against([half], ["ls"]).out == "/\ufffd\n"
 
 
-def test_a_listing_that_breaks_off_is_an_error():
+def test_truncated_listing_is_an_error():
     body = json.dumps({"action": "get", "node": {**DIRECTORY, "nodes": [FILE, FILE]}})
     whole = http_response(200, body, Connection="close")
     torn = whole[: whole.rindex(b"{")]
     for replies, out in (([torn], "/k\n"), ([torn[:-80], whole], "")):
-        made = ran_against(replies, ["ls"])
-        assert made.code == 4
-        assert made.out == out
-        assert "unexpected EOF" in made.err
-    made = ran_against([http_response(200, body[:-3])], ["ls"])
-    assert (made.code, made.out) == (4, "/k\n/k\n")
-    assert made.err.startswith("Error:  client: response is invalid json. ")
+        result = ran_against(replies, ["ls"])
+        assert result.code == 4
+        assert result.out == out
+        assert "unexpected EOF" in result.err
+    result = ran_against([http_response(200, body[:-3])], ["ls"])
+    assert (result.code, result.out) == (4, "/k\n/k\n")
+    assert result.err.startswith("Error:  client: response is invalid json. ")
 
 
-def test_printed_keys_are_not_asked_for_again():
+def test_partly_printed_listing_is_not_retried():
     body = json.dumps({"action": "get", "node": {**DIRECTORY, "nodes": [FILE, FILE]}})
     whole = http_response(200, body, Connection="close")
     with Stub(lambda _: whole[: whole.rindex(b"{")]) as one, Stub(lambda _: whole) as other:
-        made = kvraftctl("--no-sync", "--endpoints", f"{one.url},{other.url}", "ls")
-        assert made in (
+        result = kvraftctl("--no-sync", "--endpoints", f"{one.url},{other.url}", "ls")
+        assert result in (
             Ran(0, "/k\n/k\n", ""),
             Ran(
                 4, "/k\n", "Error:  client: the listing is incomplete: the response was truncated\n"
@@ -176,25 +176,25 @@ def test_printed_keys_are_not_asked_for_again():
         )
 
 
-def test_outputs():
+def test_output_option_selects_the_format():
     assert ran("rm", "k", action="compareAndDelete").out == "v\n"
     assert ran("-o", "extended", "get", "k").out.endswith("TTL: 0\nIndex: 9\n\nv\n")
     assert ran("-o", "yaml", "set", "k", "v")[:3] == (0, "", "Unsupported output format: yaml\n")
 
 
-def test_refusals():
+def test_error_responses_are_printed_to_stderr():
     body = '{"errorCode":105,"message":"Key already exists","cause":"/k","index":8}'
-    made = ran_against([http_response(412, body)], ["mk", "k", "v"])
-    assert made[:3] == (4, "", "Error:  105: Key already exists (/k) [8]\n")
-    made = ran_against([http_response(200, "<html>")], ["get", "k"])
-    assert made.code == 4
-    assert made.err.startswith("Error:  client: response is invalid json. ")
+    result = ran_against([http_response(412, body)], ["mk", "k", "v"])
+    assert result[:3] == (4, "", "Error:  105: Key already exists (/k) [8]\n")
+    result = ran_against([http_response(200, "<html>")], ["get", "k"])
+    assert result.code == 4
+    assert result.err.startswith("Error:  client: response is invalid json. ")
     assert (
         ran_against([http_response(200, "")], ["ls"]).err
         == "Error:  client: response body is empty\n"
     )
-    made = ran_against([http_response(503)], ["mkdir", "k"])
-    assert made.err == (
+    result = ran_against([http_response(503)], ["mkdir", "k"])
+    assert result.err == (
         "Error:  client: etcd cluster is unavailable or misconfigured\n"
         "error #0: client: etcd member URL has no leader\n\n"
     )
@@ -209,8 +209,8 @@ def test_refusals():
         (["--endpoints", "127.0.0.1:x"], 'parse "127.0.0.1:x": first path segment in URL'),
     ],
 )
-def test_bad_settings_come_before_bad_arguments(words, reason):
-    made = ran_against([None], [*words, "get"])
-    assert made.code == 1
-    assert made.err.startswith(reason)
-    assert made.asked == []
+def test_invalid_options_are_reported_before_missing_arguments(words, reason):
+    result = ran_against([None], [*words, "get"])
+    assert result.code == 1
+    assert result.err.startswith(reason)
+    assert result.requests == []

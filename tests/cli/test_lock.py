@@ -1,4 +1,4 @@
-"""`lock`: the machine that runs the command, its variables, and its end. Real processes."""
+"""`lock`: mutual exclusion, the command's environment, and its exit. Uses real processes."""
 
 import asyncio
 import os
@@ -24,7 +24,7 @@ pytestmark = pytest.mark.ci
 
 VIRTUAL = pytest.mark.asyncio(loop_factories=["virtual"])
 PLACES = "/_locks/x"
-# Says that it runs, and when it is told to end.
+# Runs until SIGTERM, and prints a line at startup and on the signal.
 LASTING = "trap 'echo told to end; exit 0' TERM; echo runs; while :; do sleep 0.05 & wait; done"
 
 
@@ -55,20 +55,20 @@ class Machines:
         return process
 
     def lasting(self, *options):
-        """Start one whose command runs on, and wait until it does."""
+        """Start `kvraftctl lock` with a long-running command, and wait until the command runs."""
         process = self.lock(*options, "x", "--", "sh", "-c", LASTING)
         assert process.stdout.readline() == "runs\n"
         return process
 
     def places(self):
-        """The keys of those who have the lock, or wait for it."""
+        """The queue keys of the lock's holder and waiters."""
         try:
             return sorted(node.key for node in self.client.get(PLACES, quorum=True).node.nodes)
         except KeyNotFound:
             return []
 
     def wait_places(self, count):
-        """Wait until so many have or want the lock."""
+        """Wait until the lock's directory has this many keys."""
         while len(places := self.places()) != count:
             time.sleep(0.01)
         return places
@@ -80,7 +80,7 @@ def machines(kvraft_server):
         yield made
 
 
-def test_the_second_starts_when_the_first_ends(machines):
+def test_waiter_runs_after_the_holder_exits(machines):
     first = machines.lasting()
     second = machines.lock("x", "--", "sh", "-c", "echo $KVRAFT_FENCE; exit 7")
     before, _ = machines.wait_places(2)
@@ -90,47 +90,47 @@ def test_the_second_starts_when_the_first_ends(machines):
     first.send_signal(signal.SIGTERM)
     assert first.communicate() == ("told to end\n", "")
     assert first.returncode == 0
-    fence, complaint = second.communicate()
+    fence, err = second.communicate()
     assert int(fence) > int(before.rpartition("/")[2])
-    assert (second.returncode, complaint) == (7, "")
+    assert (second.returncode, err) == (7, "")
     assert machines.places() == []
 
 
 @pytest.mark.realetcd
-def test_with_a_real_etcd(tmp_path):
+def test_lock_works_with_a_real_etcd(tmp_path):
     with Cluster(ETCD, 1, tmp_path) as cluster:
         cluster.start()
         with Machines(cluster.members[0].client_url) as machines:
-            test_the_second_starts_when_the_first_ends(machines)
-            test_deleting_the_key_ends_the_command(machines)
-            test_a_claim_says_where_it_is(machines)
+            test_waiter_runs_after_the_holder_exits(machines)
+            test_deleting_the_lock_key_stops_the_command(machines)
+            test_claim_publishes_its_value_while_the_command_runs(machines)
             machines.lock("--once-per", "1h", "x", "--", "echo", "once")
             machines.lock("--once-per", "1h", "x", "--", "echo", "once")
             assert sorted(p.communicate()[0] for p in machines.started[-2:]) == ["", "once\n"]
 
 
-def test_the_second_starts_a_ttl_after_the_first_was_killed(machines, kvraft_server):
+def test_waiter_runs_one_ttl_after_the_holder_is_killed(machines, kvraft_server):
     first = machines.lasting("--ttl", "1000")
     second = machines.lock("--ttl", "5000", "x", "--", "echo", "then")
     held, _ = machines.wait_places(2)
     first.kill()
-    assert first.communicate()[0] == "told to end\n"  # the command does not go on without the lock
+    assert first.communicate()[0] == "told to end\n"  # the command does not outlive the lock
     assert machines.places()[0] == held
     kvraft_server.advance(1001)
     assert second.communicate() == ("then\n", "")
 
 
-def test_deleting_the_key_ends_the_command(machines):
+def test_deleting_the_lock_key_stops_the_command(machines):
     process = machines.lasting("--ttl", "3s")
     (key,) = machines.places()
     machines.client.delete(key)
-    out, complaint = process.communicate()
+    out, err = process.communicate()
     assert out == "told to end\n"
-    assert complaint == "kvraftctl lock: /_locks/x was lost, and COMMAND was stopped\n"
+    assert err == "kvraftctl lock: /_locks/x was lost, and COMMAND was stopped\n"
     assert process.returncode == lock.EXIT_LOCK_LOST
 
 
-def test_three_machines_run_it_once(machines, kvraft_server):
+def test_once_per_runs_the_command_on_one_of_three_machines(machines, kvraft_server):
     for _ in range(3):
         machines.lock("--once-per", "1h", "x", "--", "echo", "report")
     done = [process.communicate() for process in machines.started]
@@ -140,11 +140,11 @@ def test_three_machines_run_it_once(machines, kvraft_server):
     assert machines.lock("--once-per", "1h", "x", "--", "echo", "next").communicate()[0] == "next\n"
 
 
-def test_a_machine_that_did_not_get_the_lock_leaves_the_command_to_others(machines):
+def test_once_per_period_is_not_used_up_without_the_lock(machines):
     first = machines.lasting()
     once = ("--once-per", "1h")
     assert machines.lock(*once, "--try", "x", "--", "echo", "no").wait() == lock.EXIT_LOCK_HELD
-    before = signal.signal(signal.SIGINT, signal.SIG_IGN)  # as a script's background jobs have it
+    before = signal.signal(signal.SIGINT, signal.SIG_IGN)  # as in a script's background jobs
     waiting = machines.lock(*once, "x", "--", "echo", "no")
     signal.signal(signal.SIGINT, before)
     machines.wait_places(3)  # with the mark of --once-per
@@ -155,7 +155,7 @@ def test_a_machine_that_did_not_get_the_lock_leaves_the_command_to_others(machin
     assert machines.lock(*once, "x", "--", "echo", "yes").communicate()[0] == "yes\n"
 
 
-def test_a_claim_says_where_it_is(machines):
+def test_claim_publishes_its_value_while_the_command_runs(machines):
     process = machines.lock("--claim", "host-1", "/roles/x", "--", "sh", "-c", LASTING)
     assert process.stdout.readline() == "runs\n"
     assert machines.client.get("/roles/x").value == "host-1"
@@ -165,7 +165,7 @@ def test_a_claim_says_where_it_is(machines):
         machines.client.get("/roles/x")
 
 
-def test_one_that_waits_leaves_no_place(machines):
+def test_terminated_waiter_removes_its_queue_key(machines):
     machines.lasting()
     waiting = machines.lock("x", "--", "echo", "no")
     machines.wait_places(2)
@@ -175,7 +175,7 @@ def test_one_that_waits_leaves_no_place(machines):
     assert len(machines.places()) == 1
 
 
-def test_the_same_claim_twice_runs_once(machines):
+def test_second_claim_with_the_same_value_does_not_run(machines):
     machines.lasting("--claim", "host-1")
     second = machines.lock("--try", "--claim", "host-1", "x", "--", "echo", "no")
     assert (second.communicate(), second.returncode) == (("", ""), lock.EXIT_LOCK_HELD)
@@ -217,7 +217,7 @@ def test_input_after_the_password_is_for_the_command(machines):
     assert finished(*words, stdin=b"secret\ndata")[:2] == (0, b"data")
 
 
-def test_a_role_without_the_locks_is_told_what_to_grant():
+def test_permission_error_suggests_the_role_grant():
     denied = '{"errorCode":110,"message":"The request requires user authentication","index":0}'
     with Stub(lambda _: http_response(401, denied)) as stub:
         code, _, error = finished("--no-sync", "--endpoints", stub.url, "lock", "x", "--", "true")
@@ -225,7 +225,7 @@ def test_a_role_without_the_locks_is_told_what_to_grant():
     assert b"`kvraftctl role grant ROLE --path '/_locks/*' --readwrite`" in error
 
 
-def test_the_signal_that_ends_a_command(machines):
+def test_lock_exits_with_the_signal_that_killed_the_command(machines):
     process = machines.lock("x", "--", "sh", "-c", "kill -KILL $$")
     assert process.wait() == -signal.SIGKILL
 
@@ -249,25 +249,25 @@ def test_the_signal_that_ends_a_command(machines):
         ("--ttl 0 x -- true", "argument --ttl: invalid value '0': expected at least 1s"),
     ],
 )
-def test_bad_arguments(words, problem):
+def test_invalid_arguments_exit_with_2(words, problem):
     ran = kvraftctl("--endpoints", closed_url(), "lock", *words.split())
     assert ran == (2, "", f"kvraftctl lock: {problem}\nsee: kvraftctl lock --help\n")
 
 
-def test_an_empty_name():
+def test_empty_name_is_rejected():
     code, _, error = finished("--endpoints", closed_url(), "lock", "", "--", "true")
     assert (code, error) == (2, b"kvraftctl lock: NAME is empty: use a name such as `nightly`\n")
 
 
-def test_no_server():
-    code, out, complaint = finished("--endpoints", closed_url(), "lock", "x", "--", "echo", "no")
+def test_command_does_not_run_without_a_server():
+    code, out, err = finished("--endpoints", closed_url(), "lock", "x", "--", "echo", "no")
     assert (code, out) == (2, b"")
-    assert b"connection refused" in complaint
+    assert b"connection refused" in err
 
 
 @pytest.mark.parametrize("fault", [Fault.LOST, Fault.UNANSWERED, Fault.LATE, Fault.SLOW])
 @VIRTUAL
-async def test_one_machine_begins_with_any_outcome_of_its_request(fault):
+async def test_claim_period_has_one_winner_despite_request_faults(fault):
     keys = FakeKeys({1: fault})
     assert await lock.claim_period(keys, "/once", "one", 3600)
     assert not await lock.claim_period(keys, "/once", "other", 3600)
@@ -277,7 +277,7 @@ async def test_one_machine_begins_with_any_outcome_of_its_request(fault):
 
 
 @pytest.mark.parametrize(("held_s", "deadline"), [(30, (25, 29)), (4, (-1, 3)), (0, (-5, 2))])
-def test_the_command_ends_before_others_have_the_lock(held_s, deadline):
+def test_command_deadline_follows_the_remaining_lock_time(held_s, deadline):
     client, supervisor = Mock(), Mock()
     client.lock().remaining_s.return_value = held_s
     lock._Job(Mock(), Mock(ttl=30, claim=None), client, supervisor)._update_deadline()

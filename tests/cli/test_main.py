@@ -56,19 +56,19 @@ def test_text_is_utf8_in_any_locale(locale):
         words = (*access, "set", b"/\xc3\xa9")
         assert finished(*words, b"\xc3\xa9", **locale) == (0, b"\xc3\xa9\n", b"")
         assert finished(*words, stdin=b"\xc3\xa9\x00\n", **locale) == (0, b"\xc3\xa9\n", b"")
-        # a key in other bytes, which another client has stored, can be removed by its name
+        # a non-UTF-8 key that another client stored can still be removed
         assert finished(*access, "rm", b"/\xff", **locale) == (0, b"\xc3\xa9\n", b"")
     first, second, third = stub.seen
     assert first.target == "/v2/keys/%C3%A9"
     assert first.body == b"value=%C3%A9"
     assert second.body == b"value=%C3%A9%00%0A"
     assert third.target.startswith("/v2/keys/%FF")
-    told = finished(b"bo\xffgus\xc3\xa9", **locale)
-    assert told == (3, b"", b"No help topic for 'bo\xffgus\xc3\xa9'\nsee: kvraftctl --help\n")
+    unknown = finished(b"bo\xffgus\xc3\xa9", **locale)
+    assert unknown == (3, b"", b"No help topic for 'bo\xffgus\xc3\xa9'\nsee: kvraftctl --help\n")
 
 
 @pytest.mark.ci
-def test_a_reader_that_goes_away_ends_it_by_signal():
+def test_closed_output_pipe_exits_with_sigpipe():
     read_end, write_end = os.pipe()
     os.close(read_end)
     process = start("help", stdout=write_end, stderr=subprocess.PIPE)
@@ -78,7 +78,7 @@ def test_a_reader_that_goes_away_ends_it_by_signal():
 
 
 @pytest.mark.ci
-def test_a_full_disk_is_told():
+def test_write_error_on_stdout_is_reported():
     with Path("/dev/full").open("wb") as full:
         process = start("help", stdout=full, stderr=subprocess.PIPE)
         _, err = process.communicate()
@@ -87,7 +87,7 @@ def test_a_full_disk_is_told():
 
 
 @pytest.mark.ci
-def test_closed_streams():
+def test_closed_standard_streams_are_tolerated():
     words = [*PROGRAM_WORDS, "--version"]
     for closed in ("<&-", ">&-", "2>&-", "<&- >&- 2>&-"):
         script = f'exec "$@" {closed}'
@@ -97,11 +97,11 @@ def test_closed_streams():
 
 
 @pytest.mark.ci
-def test_an_interrupt_ends_a_request_by_signal():
-    asked = threading.Event()
+def test_interrupt_during_a_request_exits_with_sigint():
+    received = threading.Event()
 
     def silent(_):
-        asked.set()
+        received.set()
         return b""
 
     with Stub(silent) as stub:
@@ -110,14 +110,14 @@ def test_an_interrupt_ends_a_request_by_signal():
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
         )
-        assert asked.wait(30)
+        assert received.wait(30)
         process.send_signal(signal.SIGINT)
         out, err = process.communicate(timeout=30)
     assert (process.returncode, out, err) == (-signal.SIGINT, b"", b"")
 
 
 def on_terminal(*words, prompt=b"", typed=b""):
-    """Run at a terminal, and type an answer to the prompt. Returns the output, too."""
+    """Run at a terminal, and respond to the prompt. Returns the exit code and the output."""
     master, slave = pty.openpty()
     process = start(*words, stdin=slave, stdout=slave, stderr=slave)
     os.close(slave)
@@ -133,7 +133,7 @@ def on_terminal(*words, prompt=b"", typed=b""):
 
 
 @pytest.mark.ci
-def test_hints_on_a_terminal():
+def test_hint_follows_the_error_on_a_terminal():
     hint = f"hint: did you mean `{PROGRAM} get /k`?\n"
     error = f"No help topic for 'gett'\nsee: {PROGRAM} --help\n"
     assert on_terminal("gett", "/k") == (3, error + hint)
@@ -159,7 +159,7 @@ def modules_of(*words):
 
 
 @pytest.mark.ci
-def test_a_get_loads_little():
+def test_get_imports_no_expensive_modules():
     """The start has a budget of 60 ms, so expensive modules have to stay out of it."""
     with Stub(lambda _: SET) as stub:
         access = ("--no-sync", "--endpoints", stub.url)
@@ -180,10 +180,10 @@ def test_a_get_loads_little():
 def test_help_names_the_command_that_was_typed(name, shown):
     program = f"import sys; sys.argv[0] = '/bin/{name}'; from kvraft_cli.main import main; main()"
     for words in (["set", "--help"], ["export", "--help"]):
-        answer = subprocess.run(
+        done = subprocess.run(
             [sys.executable, "-c", program, *words], capture_output=True, text=True, check=True
         )
-        assert f"{shown} {words[0]} " in answer.stdout
+        assert f"{shown} {words[0]} " in done.stdout
 
 
 APPLICATION = application_help(COMMANDS)
@@ -198,8 +198,8 @@ TEXTS = {
 }
 
 
-def said(*words):
-    """The output of a line that sends nothing, and ends with code 0."""
+def output_of(*words):
+    """The output of a command that sends no request and exits with 0."""
     ran = kvraftctl(*words)
     assert (ran.code, ran.err) == (0, "")
     return ran.out
@@ -208,11 +208,11 @@ def said(*words):
 @pytest.mark.parametrize(
     ("line", "text"), [(line, text) for lines, text in TEXTS.items() for line in lines.split("|")]
 )
-def test_help_and_version(line, text):
-    assert said(*line.split()) == text
+def test_help_and_version_are_printed_for_every_spelling(line, text):
+    assert output_of(*line.split()) == text
 
 
-def test_the_layout_of_the_application_help():
+def test_application_help_lists_commands_and_options_in_order():
     lines = APPLICATION.splitlines()
     assert lines[4:7] == [
         f"   {PROGRAM} [global options] command [command options] [arguments...]",
@@ -298,7 +298,7 @@ def test_a_link_named_etcdctl_warns_about_api_3(monkeypatch, name, api, warns):
     assert ("ETCDCTL_API=3 has no effect" in ran.err) == warns
 
 
-def test_help_can_be_declined():
+def test_help_false_runs_the_command():
     with pytest.raises(AssertionError, match="not here"):
         main.dispatch(["get", "--help=false", "/x"], no_context)
 
@@ -311,24 +311,24 @@ def in_memory(options):
     return Context(options, {}, Stream(), Stream(), Stream())
 
 
-def test_an_empty_command_shows_everything():
-    text = said("")
+def test_empty_command_name_prints_all_commands_and_options():
+    text = output_of("")
     assert text.startswith(f"NAME:\n   {PROGRAM} - ")
     assert f"USAGE:\n   {PROGRAM} command [command options] [arguments...]\n\nCOMMANDS:\n" in text
     assert "\nOPTIONS:\n   --debug\t" in text
-    assert said("help", "") == text
+    assert output_of("help", "") == text
 
 
 def test_help_for_a_group_is_a_stub():
-    assert said("help", "auth") == (
+    assert output_of("help", "auth") == (
         f"NAME:\n   {PROGRAM} auth - enable or disable authentication\n\n"
         f"USAGE:\n   {PROGRAM} auth [arguments...]\n"
     )
 
 
 @pytest.mark.parametrize("line", ["help help", "help h", "help -h", "h --help"])
-def test_help_for_help(line):
-    assert said(*line.split()).endswith(f"USAGE:\n   {PROGRAM} help [command]\n")
+def test_help_command_has_its_own_help(line):
+    assert output_of(*line.split()).endswith(f"USAGE:\n   {PROGRAM} help [command]\n")
 
 
 def commands():
@@ -346,15 +346,15 @@ def test_every_command_has_its_function_and_help(group, command):
     module, _, function = command.run.partition(":")
     assert callable(getattr(import_module(f"kvraft_cli.commands.{module}"), function))
     words = [group.name, command.name] if group else [command.name]
-    assert said(*words, "-h") == command_help(command, group)
+    assert output_of(*words, "-h") == command_help(command, group)
     assert parse(command.flags, []).error is None
 
 
-def test_extra_commands_have_their_help_and_are_not_in_that_of_the_application():
+def test_extra_commands_have_help_but_are_omitted_from_application_help():
     for command in EXTRA_COMMANDS:
-        helped = said(command.name, "--help")
+        helped = output_of(command.name, "--help")
         assert helped.startswith(f"usage: {PROGRAM} {command.name} ")
-        assert said("help", command.name) == helped
+        assert output_of("help", command.name) == helped
         assert f"   {command.name}\t" not in APPLICATION
         assert command.name not in {command.name for command in COMMANDS}
 
@@ -385,7 +385,7 @@ def test_extra_commands_get_their_settings(monkeypatch):
     assert (output, settings.output, settings.key) == ("json", "f", "/-k")
 
 
-def test_tls_files_each_from_its_flag_or_its_variable():
+def test_each_tls_file_comes_from_its_flag_or_environment_variable():
     options = parse(GLOBAL_FLAGS, ["--cert-file", "c", "--key-file="]).flags
     environ = {f"ETCDCTL_{name}_FILE": name for name in ("CERT", "KEY", "CA")}
     assert Context(options, environ, Stream(), Stream(), Stream()).tls_files() == ("CA", "c", "KEY")
@@ -395,7 +395,7 @@ def test_tls_files_each_from_its_flag_or_its_variable():
     ("name", "credentials", "prompted"),
     [("", None, ""), ("al:pw", "al:pw", ""), ("al:", "al:", ""), ("al", "al:p w", "Password: \n")],
 )
-def test_credentials(name, credentials, prompted):
+def test_password_is_prompted_for_only_if_username_has_no_colon(name, credentials, prompted):
     options = parse(GLOBAL_FLAGS, ["-u", name]).flags
     stdin, stdout = Stream(b" p w \nrest"), Stream()
     context = Context(options, os.environ, stdin, stdout, Stream())

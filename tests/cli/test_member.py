@@ -1,4 +1,4 @@
-"""`kvraftctl member`: valid and invalid answers of a cluster."""
+"""`kvraftctl member`: valid and invalid responses from the cluster."""
 
 import json
 
@@ -18,17 +18,17 @@ UPDATE_ARGUMENTS = (
 
 
 class Cluster:
-    """Answers by method and path; the member list, unless told otherwise, has one member."""
+    """A fake cluster that responds by method and path. By default it has one member."""
 
     def __init__(self):
-        self.answers = {}
+        self.responses = {}
         self.members(FIRST)
         self.put("GET", "/v2/members/leader", 200, FIRST)
-        self.stub = Stub(self._answer)
+        self.stub = Stub(self._respond)
 
     def put(self, method, path, status, body=""):
         text = body if isinstance(body, str) else json.dumps(body)
-        self.answers[method, path] = http_response(status, text)
+        self.responses[method, path] = http_response(status, text)
 
     def members(self, *members):
         self.put("GET", "/v2/members", 200, {"members": members})
@@ -36,17 +36,17 @@ class Cluster:
     def ctl(self, *words, typed=b""):
         return kvraftctl("--no-sync", "--endpoints", self.stub.url, *words, typed=typed)
 
-    def _answer(self, asked):
-        return self.answers.get(
-            (asked.method, asked.target), http_response(404, "404 page not found\n")
+    def _respond(self, request):
+        return self.responses.get(
+            (request.method, request.target), http_response(404, "404 page not found\n")
         )
 
 
 @pytest.fixture
 def cluster():
-    made = Cluster()
-    with made.stub:
-        yield made
+    fake = Cluster()
+    with fake.stub:
+        yield fake
 
 
 def test_list_keeps_the_order_of_the_server(cluster):
@@ -73,14 +73,14 @@ def test_a_list_without_members_is_empty(cluster, body):
         (500, "", "client: etcd cluster is unavailable or misconfigured"),
     ],
 )
-def test_a_list_that_cannot_be_had(cluster, status, body, text):
+def test_failure_to_fetch_the_member_list_is_reported(cluster, status, body, text):
     cluster.put("GET", "/v2/members", status, body)
     assert cluster.ctl("member", "list") == Ran(1, "", text + "\n")
     text = f"Error while verifying ID against known members: {text}\n"
     assert cluster.ctl("member", "remove", "1a") == Ran(1, "", text)
 
 
-def test_list_without_a_leader(cluster):
+def test_list_fails_if_the_leader_cannot_be_fetched(cluster):
     cluster.put("GET", "/v2/members/leader", 200, "x")
     text = "Failed to get leader:  invalid character 'x' looking for beginning of value\n"
     assert cluster.ctl("member", "list") == Ran(1, "", text)
@@ -98,14 +98,14 @@ def test_add_quotes_the_variables_for_a_shell(cluster):
         'ETCD_INITIAL_CLUSTER_STATE="existing"\n',
         "",
     )
-    asked = cluster.stub.seen[0]
-    assert (asked.body, asked.headers["content-type"]) == (
+    request = cluster.stub.seen[0]
+    assert (request.body, request.headers["content-type"]) == (
         b'{"peerURLs":["http://d:1"]}',
         "application/json",
     )
 
 
-def test_add_tells_of_the_addition_even_if_the_list_fails_then(cluster):
+def test_add_reports_the_new_member_even_if_listing_then_fails(cluster):
     cluster.put("POST", "/v2/members", 201, NEW)
     cluster.put("GET", "/v2/members", 403)
     assert cluster.ctl("member", "add", "x", "http://d:1") == Ran(
@@ -124,7 +124,7 @@ def test_add_tells_of_the_addition_even_if_the_list_fails_then(cluster):
         (201, "no", "invalid character 'o' in literal null (expecting 'u')"),
     ],
 )
-def test_add_refused(cluster, status, body, text):
+def test_add_reports_error_responses(cluster, status, body, text):
     cluster.put("POST", "/v2/members", status, body)
     assert cluster.ctl("member", "add", "x", "http://d:1") == Ran(1, "", text + "\n")
 
@@ -140,12 +140,12 @@ def test_add_refused(cluster, status, body, text):
         ("", "URL scheme must be http or https: "),
     ],
 )
-def test_urls_are_judged_here(cluster, url, text):
+def test_invalid_peer_url_is_rejected_by_the_client(cluster, url, text):
     for words in (("add", "x", url), ("update", "1a", url)):
-        refused = cluster.ctl("member", *words)
-        assert (refused.code, refused.out) == (1, "")
-        assert refused.err.startswith(text)
-    assert not [asked for asked in cluster.stub.seen if asked.method in ("POST", "PUT")]
+        ran = cluster.ctl("member", *words)
+        assert (ran.code, ran.out) == (1, "")
+        assert ran.err.startswith(text)
+    assert not [request for request in cluster.stub.seen if request.method in ("POST", "PUT")]
 
 
 def test_update_takes_several_urls(cluster):
@@ -164,28 +164,28 @@ def test_update_takes_several_urls(cluster):
         (410, "", "unexpected status code 410"),
     ],
 )
-def test_update_refused(cluster, status, body, text):
+def test_update_reports_error_responses(cluster, status, body, text):
     cluster.put("PUT", "/v2/members/12", status, body)
     assert cluster.ctl("member", "update", "12", "http://a:1") == Ran(1, "", text + "\n")
 
 
 @pytest.mark.parametrize("status", [204, 410])
-def test_remove(cluster, status):
+def test_remove_treats_204_and_410_as_success(cluster, status):
     cluster.put("DELETE", "/v2/members/1a", status)
     assert cluster.ctl("member", "remove", "1a") == Ran(0, "Removed member 1a from cluster\n", "")
 
 
-def test_a_name_is_not_removed(cluster):
+def test_remove_by_name_fails_and_suggests_the_id(cluster):
     cluster.members(FIRST, {**FIRST, "id": "2b"})
-    refused = cluster.ctl("member", "remove", "n1")
-    assert (refused.code, refused.out) == (1, "")
-    assert refused.err.count("Found a member named n1; if this is correct, please use its ID") == 2
-    assert "\tetcdctl member remove 1a\n" in refused.err
-    assert refused.err.endswith("Couldn't find a member in the cluster with an ID of n1.\n")
-    assert {asked.method for asked in cluster.stub.seen} == {"GET"}
+    ran = cluster.ctl("member", "remove", "n1")
+    assert (ran.code, ran.out) == (1, "")
+    assert ran.err.count("Found a member named n1; if this is correct, please use its ID") == 2
+    assert "\tetcdctl member remove 1a\n" in ran.err
+    assert ran.err.endswith("Couldn't find a member in the cluster with an ID of n1.\n")
+    assert {request.method for request in cluster.stub.seen} == {"GET"}
 
 
-def test_a_member_named_like_the_id_of_another_one(cluster):
+def test_remove_prefers_an_id_over_an_equal_name(cluster):
     cluster.members({**FIRST, "name": "2b"}, {**FIRST, "id": "2b"})
     cluster.put("DELETE", "/v2/members/2b", 204)
     done = cluster.ctl("member", "remove", "2b")

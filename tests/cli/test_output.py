@@ -25,15 +25,15 @@ def read(document, index="9"):
     return parse_result(200, index, json.dumps(document).encode())
 
 
-def test_a_whole_answer():
-    answer = read(
+def test_parse_result_reads_every_field():
+    response = read(
         {
             "action": "set",
             "node": node(value="v", ttl=5, expiration="2026-01-02T03:04:05.5Z"),
             "prevNode": node(value="old"),
         }
     )
-    assert answer == KeysResponse(
+    assert response == KeysResponse(
         "set",
         Node("/k", "v", False, 3, 4, 5, "2026-01-02T03:04:05.5Z", None),
         Node("/k", "old", False, 3, 4, 0, None, None),
@@ -42,11 +42,11 @@ def test_a_whole_answer():
 
 
 def test_missing_fields_are_empty():
-    answer = read({"node": {"dir": True, "nodes": [{}], "unknown": 1}}, "")
-    assert answer.action == ""
-    assert answer.etcd_index == 0
-    assert answer.node.key == ""
-    assert answer.node.nodes == [Node("", "", False, 0, 0, 0, None, None)]
+    response = read({"node": {"dir": True, "nodes": [{}], "unknown": 1}}, "")
+    assert response.action == ""
+    assert response.etcd_index == 0
+    assert response.node.key == ""
+    assert response.node.nodes == [Node("", "", False, 0, 0, 0, None, None)]
 
 
 @pytest.mark.parametrize(
@@ -73,7 +73,7 @@ def test_missing_fields_are_empty():
         b'{"node":' + b'{"nodes":[' * 10_000,
     ],
 )
-def test_invalid_answers(body):
+def test_malformed_success_body_raises_bad_response(body):
     with pytest.raises(BadResponse) as caught:
         parse_result(200, "1", body)
     assert caught.value.text == INVALID
@@ -93,7 +93,7 @@ def test_invalid_answers(body):
         (b'{"ErrorCode":5,"MESSAGE":"m","other":[]}', "5: m () [0]"),
     ],
 )
-def test_refusals(body, text):
+def test_error_body_raises_api_error(body, text):
     for status in (400, 404, 202, 418):
         with pytest.raises(ApiError) as caught:
             parse_result(status, "1", body)
@@ -101,18 +101,18 @@ def test_refusals(body, text):
 
 
 @pytest.mark.parametrize("body", [b"", b"404 page not found\n", b"[]", b'{"errorCode":"5"}', b"{"])
-def test_invalid_refusals(body):
+def test_malformed_error_body_raises_bad_response(body):
     with pytest.raises(BadResponse) as caught:
         parse_result(404, "1", body)
     assert caught.value.text == INVALID
 
 
-def test_texts_never_hold_half_characters():
-    answer = parse_result(
+def test_lone_surrogates_and_invalid_bytes_are_replaced():
+    response = parse_result(
         200, "1", b'{"node":{"key":"/\\ud800","value":"\xff\\udc80\\ud83d\\ude00"}}'
     )
-    assert answer.node.key == "/\ufffd"
-    assert answer.node.value == "\ufffd\ufffd\U0001f600"
+    assert response.node.key == "/\ufffd"
+    assert response.node.value == "\ufffd\ufffd\U0001f600"
 
 
 def shown(action, format_, prev=None, **fields):
@@ -122,14 +122,14 @@ def shown(action, format_, prev=None, **fields):
     return format_response(read(document), format_)
 
 
-def test_simple():
+def test_simple_format_prints_the_value():
     assert shown("get", "simple") == "v\n"
     assert shown("delete", "simple", "old") == "PrevNode.Value: old\n"
     assert shown("delete", "simple") == "PrevNode.Value: \n"
     assert shown("compareAndDelete", "simple", "old") == "v\n"
 
 
-def test_json():
+def test_json_format_matches_etcdctl():
     inner = '"key":"/k","value":"v","nodes":null,"createdIndex":3,"modifiedIndex":4'
     assert shown("get", "json") == f'{{"action":"get","node":{{{inner}}},"prevNode":null}}\n'
     assert shown("set", "json", "v", ttl=7, expiration="2026-01-02T03:04:05.560Z") == (
@@ -153,11 +153,11 @@ def test_json():
         ("2026-01-02T03:04:50.009Z", "2026-01-02T03:04:50.009Z"),
     ],
 )
-def test_times(given_time, text):
+def test_times_are_formatted_as_in_go(given_time, text):
     assert format_go_time(given_time) == text
 
 
-def test_strings_as_go_writes_them():
+def test_json_strings_are_escaped_as_in_go():
     assert go_json_string('a"b\\c<d>&e\t\n\r\b\f\x00\x1f\x7f/') == (
         '"a\\"b\\\\c\\u003cd\\u003e\\u0026e\\t\\n\\r\\u0008\\u000c\\u0000\\u001f\x7f/"'
     )
@@ -167,7 +167,7 @@ def test_strings_as_go_writes_them():
 
 
 @given(st.text())
-def test_strings_read_back(text):
+def test_json_strings_round_trip(text):
     written = go_json_string(text)
     assert json.loads(written) == text
     assert not re.search("[\x00-\x1f<>&\u2028\u2029]", written)

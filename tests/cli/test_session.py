@@ -1,4 +1,4 @@
-"""Failover, redirects, the synchronisation, and the lines of --debug."""
+"""Failover, redirects, endpoint synchronization, and the output of --debug."""
 
 import threading
 import time
@@ -26,7 +26,7 @@ transports = []
 
 
 @pytest.fixture(autouse=True)
-def closed_at_the_end():
+def close_transports():
     yield
     while transports:
         transports.pop().close()
@@ -34,7 +34,7 @@ def closed_at_the_end():
 
 def session(*urls, timeout_s=5.0, total_timeout_s=10.0, credentials=None, lines=None):
     transports.append(Transport(no_tls))
-    made = Session(
+    api = Session(
         transports[-1],
         [],
         timeout_s=timeout_s,
@@ -43,8 +43,8 @@ def session(*urls, timeout_s=5.0, total_timeout_s=10.0, credentials=None, lines=
         report=None if lines is None else lines.append,
     )
     # in the order given: these tests count attempts
-    made.endpoints = [parse_url(url) for url in urls]
-    return made
+    api.endpoints = [parse_url(url) for url in urls]
+    return api
 
 
 def unavailable(call):
@@ -58,7 +58,7 @@ def refused(url):
     return f"dial tcp {url.removeprefix('http://')}: connect: connection refused"
 
 
-def test_paths_are_cleaned_and_escaped_behind_the_endpoints_own():
+def test_request_path_is_cleaned_escaped_and_appended_to_the_endpoint():
     with Stub(lambda _: http_response(200)) as stub:
         api = session(stub.url + "/pre/")
         api.request("GET", "/v2/keys//a b/", query=[("x", "1 2")])
@@ -71,7 +71,7 @@ def test_paths_are_cleaned_and_escaped_behind_the_endpoints_own():
     assert second.headers["content-type"] == FORM
 
 
-def test_the_next_endpoint_is_asked_until_one_answers():
+def test_request_fails_over_until_an_endpoint_responds():
     dead = closed_url()
     with (
         Stub(lambda _: http_response(500)) as ill,
@@ -79,19 +79,19 @@ def test_the_next_endpoint_is_asked_until_one_answers():
     ):
         api = session(dead, ill.url, well.url)
         assert api.request("GET", "/x").body == b"no"
-        # and stays the one that is asked
+        # later requests go to the same endpoint
         assert api.request("GET", "/x").body == b"no"
     assert len(ill.seen) == 1
     assert len(well.seen) == 2
 
 
-def test_all_attempts_are_told():
+def test_error_lists_every_attempt():
     dead = closed_url()
 
-    def by_turn(asked):
-        return http_response(int(asked.target.removeprefix("/")))
+    def status_from_path(request):
+        return http_response(int(request.target.removeprefix("/")))
 
-    with Stub(by_turn) as stub:
+    with Stub(status_from_path) as stub:
         for status, text in (
             (500, f"client: etcd member {stub.url} has no leader"),
             (503, f"client: etcd member {stub.url} has no leader"),
@@ -104,11 +104,11 @@ def test_all_attempts_are_told():
             assert [error.text for error in caught.value.attempts] == [refused(dead), text]
 
 
-def test_a_member_that_says_why_it_refuses_is_quoted():
+def test_error_quotes_the_reason_for_a_rejection():
     cause = "etcdserver: no space left on the device of the data directory"
     key = {"errorCode": 300, "message": "Raft Internal Error", "cause": cause, "index": 0}
     for document in (key, {"message": cause}):
-        with Stub(lambda _, said=document: http_response(500, said)) as stub:
+        with Stub(lambda _, body=document: http_response(500, body)) as stub:
             api = session(stub.url)
             with pytest.raises(ClusterUnavailable) as caught:
                 api.request("PUT", "/x")
@@ -117,7 +117,7 @@ def test_a_member_that_says_why_it_refuses_is_quoted():
         assert bare_failure(caught.value).text == f"{caught.value.text}\n{text}\n"
 
 
-def test_the_detail_is_numbered():
+def test_error_detail_numbers_the_attempts():
     one, two = closed_url(), closed_url()
     with pytest.raises(ClusterUnavailable) as caught:
         session(one, two).request("GET", "/")
@@ -138,29 +138,29 @@ def test_header_timeout_names_the_endpoint():
         api = session(stub.url + "/p", timeout_s=0.05)
         text = f"client: endpoint {stub.url}/p exceeded header timeout"
         assert unavailable(lambda: api.request("GET", "/x")) == [text]
-        # it binds no watch, and with 0 no request
+        # the timeout does not apply to watches, and 0 disables it
         assert api.request("GET", "/x", waits=True).body == b"late"
         api = session(stub.url, timeout_s=0)
         assert api.request("GET", "/x").body == b"late"
 
 
-def test_a_write_that_waits_for_space_is_explained():
+def test_write_timeout_includes_the_reason_from_health():
     waiting = threading.Event()
 
-    def full(asked):
-        if asked.target == "/health":
+    def full(request):
+        if request.target == "/health":
             return http_response(503, '{"health": "false", "reason": "no space"}\n')
         waiting.wait(10)
         return http_response(200, "late")
 
     with Stub(full) as stub:
         api = session(stub.url, timeout_s=0.5)
-        said = unavailable(lambda: api.request("PUT", "/v2/keys/a", b"value=1", FORM))
-        assert said == [f"client: endpoint {stub.url} exceeded header timeout: no space"]
+        errors = unavailable(lambda: api.request("PUT", "/v2/keys/a", b"value=1", FORM))
+        assert errors == [f"client: endpoint {stub.url} exceeded header timeout: no space"]
         waiting.set()
 
 
-def test_the_total_time_ends_the_round():
+def test_total_timeout_stops_failover():
     with Stub(slow) as stub:
         api = session(stub.url, stub.url, total_timeout_s=0.05)
         with pytest.raises(DeadlineExceeded):
@@ -174,7 +174,7 @@ def test_the_total_time_ends_the_round():
             api.request("GET", "/x")
 
 
-def test_no_time_at_all():
+def test_zero_total_timeout_fails_immediately():
     lines = []
     api = session("http://h", total_timeout_s=0, lines=lines)
     with pytest.raises(DeadlineExceeded, match="^context deadline exceeded$"):
@@ -182,7 +182,7 @@ def test_no_time_at_all():
     assert lines == ["cURL Command: curl -X GET http://h/x"]
 
 
-def test_no_endpoints():
+def test_request_without_endpoints_raises_no_endpoints():
     with pytest.raises(NoEndpoints, match="^client: no endpoints available$"):
         session().request("GET", "/x")
 
@@ -194,9 +194,9 @@ def test_redirects_keep_method_body_and_credentials():
         with Stub(lambda _: http_response(307, Location=location)) as stub:
             api = session(stub.url, credentials="al:pw", lines=lines)
             assert api.request("PUT", "/x", b"value=1", FORM).body == b"here"
-    (asked,) = there.seen
-    assert (asked.method, asked.target, asked.body) == ("PUT", "/else%2F?a=b", b"value=1")
-    assert asked.headers["authorization"] == "Basic YWw6cHc="
+    (request,) = there.seen
+    assert (request.method, request.target, request.body) == ("PUT", "/else%2F?a=b", b"value=1")
+    assert request.headers["authorization"] == "Basic YWw6cHc="
     assert lines == [
         f'cURL Command: curl -X PUT {stub.url}/x -d "value=1"',
         f'cURL Command: curl -X PUT {location} -d "value=1"',
@@ -212,8 +212,8 @@ def test_redirects_keep_method_body_and_credentials():
         ("again", "client: too many redirects"),
     ],
 )
-def test_redirects_that_lead_nowhere(location, text):
-    def redirect(asked):
+def test_invalid_or_endless_redirect_is_an_error(location, text):
+    def redirect(request):
         if location is None:
             return http_response(307)
         return http_response(302, Location=stub.url if location == "again" else location)
@@ -253,7 +253,7 @@ def synchronised(*urls, **options):
     return caught.value.text, caught.value.code
 
 
-def test_no_server_to_synchronise_with():
+def test_sync_without_a_server_fails_with_code_2():
     dead = closed_url()
     text = "Error:  client: etcd cluster is unavailable or misconfigured\n"
     assert synchronised(dead) == (f"{text}error #0: {refused(dead)}\n\n", 2)
@@ -270,7 +270,7 @@ def test_no_server_to_synchronise_with():
         http_response(200, '{"members": [{"clientURLs": ["http://h:x"]}]}'),
     ],
 )
-def test_old_servers_list_their_members_elsewhere(bad):
+def test_sync_falls_back_to_v2_peers(bad):
     dead = closed_url()
     peers = http_response(200, "http://a:1, http://b:2")
     with Stub(by_path({"/v2/members": bad, "/v2/peers": peers})) as stub:
@@ -307,38 +307,38 @@ HTML = "<html>sign in, please</html>"
         (members([]), None),
     ],
 )
-def test_the_given_endpoints_stay_where_no_others_are_listed(listed, peers):
-    """Something in between may pass on the keys only, and members need not publish any URL."""
+def test_sync_keeps_the_given_endpoints_if_no_others_are_listed(listed, peers):
+    """A proxy may forward only the keys API, and members need not publish any URL."""
     key = http_response(404, '{"errorCode": 100}')
     routes = {"/v2/members": listed, "/v2/peers": peers, "/v2/keys/a": key}
-    with Stub(lambda asked: routes[asked.target]) as stub:
+    with Stub(lambda request: routes[request.target]) as stub:
         api = session(stub.url)
         api.synchronise()
         assert api.request("GET", "/v2/keys/a").status == 404
     assert [str(url) for url in api.endpoints] == [stub.url]
 
 
-def test_a_server_without_members_and_keys_is_refused():
+def test_request_fails_after_sync_with_a_server_that_is_not_etcd():
     with Stub(by_path({})) as stub:
         api = session(stub.url)
         api.synchronise()
         assert unavailable(lambda: api.request("GET", "/x")) == ['unsupported protocol scheme ""']
 
 
-def test_an_unknown_scheme():
+def test_sync_rejects_an_unknown_scheme():
     assert synchronised("localhost:2379") == (
         'Error:  unsupported protocol scheme "localhost"\n',
         4,
     )
 
 
-def test_no_time_to_synchronise():
+def test_sync_obeys_the_total_timeout():
     with Stub(by_path({})) as stub:
-        told = synchronised(stub.url, total_timeout_s=0)
-    assert told == ("Error:  context deadline exceeded\n", 4)
+        failure = synchronised(stub.url, total_timeout_s=0)
+    assert failure == ("Error:  context deadline exceeded\n", 4)
 
 
-def test_the_debug_line_of_an_empty_body_and_of_odd_bytes():
+def test_debug_line_quotes_empty_and_binary_bodies():
     lines = []
     dead = closed_url()
     api = session(dead, lines=lines)
@@ -361,31 +361,33 @@ def test_a_password_never_goes_from_https_to_http(tmp_path):
     authority = Authority(tmp_path)
     found = http_response(200, "here")
     with Stub(by_path({"/v2/keys/a": found})) as clear:
-        away = http_response(307, Location=clear.url + "/v2/keys/a")
+        response = http_response(307, Location=clear.url + "/v2/keys/a")
         routes = {
             "/v2/members": members([clear.url]),
             "/v2/keys/a": found,
-            "/v2/keys/moved": away,
-            "/v2/auth/users/al": away,
+            "/v2/keys/moved": response,
+            "/v2/auth/users/al": response,
         }
         with Stub(by_path(routes), authority.server_context()) as stub:
             transports.append(Transport(authority.context))
             api = Session(transports[-1], [parse_url(stub.url)], credentials="al:pw")
             api.synchronise()
-            assert list(map(str, api.endpoints)) == [stub.url], "not where a member advertises"
+            assert list(map(str, api.endpoints)) == [stub.url], (
+                "the advertised http URL must be ignored"
+            )
             assert api.request("GET", "/v2/keys/a").body == b"here"
             assert clear.seen == []
             assert api.request("GET", "/v2/keys/moved").body == b"here"
-            said = unavailable(lambda: api.request("PUT", "/v2/auth/users/al", b'{"password":1}'))
-            assert said == [
+            errors = unavailable(lambda: api.request("PUT", "/v2/auth/users/al", b'{"password":1}'))
+            assert errors == [
                 f"cannot redirect to {clear.url}/v2/keys/a: the password would be unencrypted"
             ]
-    assert ["authorization" in asked.headers for asked in clear.seen] == [False]
+    assert ["authorization" in request.headers for request in clear.seen] == [False]
 
 
 @pytest.mark.ci
-def test_where_no_member_is_found_the_given_endpoint_goes_on():
-    """As curl does: members may advertise names that only they know."""
+def test_given_endpoint_is_the_fallback_if_no_advertised_url_is_reachable():
+    """As curl does: members may advertise names that the client cannot resolve."""
     key = http_response(200, "here")
     unknown = ["http://infra0.invalid:2379", closed_url()]
     with Stub(by_path({"/v2/members": members(unknown), "/v2/keys/a": key})) as stub:
@@ -395,14 +397,16 @@ def test_where_no_member_is_found_the_given_endpoint_goes_on():
         assert sorted(map(str, api.endpoints)) == sorted(unknown)
         assert api.request("PUT", "/v2/keys/a", b"value=1", FORM).body == b"here"
         api.endpoints = api.endpoints[:1]
-        assert api.request("PUT", "/v2/keys/a", b"value=1", FORM).body == b"here", "it comes first"
+        assert api.request("PUT", "/v2/keys/a", b"value=1", FORM).body == b"here", (
+            "the fallback is now tried first"
+        )
     with silent_address() as (host, port):
-        away = members([f"http://{host}:{port}"])
-        with Stub(by_path({"/v2/members": away, "/v2/keys/a": key})) as stub:
+        response = members([f"http://{host}:{port}"])
+        with Stub(by_path({"/v2/members": response, "/v2/keys/a": key})) as stub:
             api = session(stub.url, timeout_s=1)
             api.synchronise()
             assert api.request("GET", "/v2/keys/a").body == b"here"
-    # where a member was there, nothing is sent once more
+    # a request that reached a member is not sent again
     with Stub(lambda _: None) as broken:
         listed = {"/v2/members": members([broken.url]), "/v2/keys/a": key}
         with Stub(by_path(listed)) as stub:

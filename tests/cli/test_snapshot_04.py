@@ -1,4 +1,4 @@
-"""Snapshots of etcd 0.4: which keys are in them, in which order, and for how long."""
+"""Snapshots of etcd 0.4: their keys, the order of the keys, and their TTLs."""
 
 import json
 from datetime import UTC, datetime
@@ -42,7 +42,7 @@ def test_directories_come_before_their_keys_in_the_order_of_names():
     ]
 
 
-def test_hidden_names_are_found_only_from_themselves_on():
+def test_hidden_key_is_visited_only_if_the_walk_starts_there():
     inner = directory("/d/_h", file("/d/_h/k", "v"), file("/d/_h/_deep", "w"))
     tree = snapshot(directory("/d", inner, file("/d/_x", "y")))
     assert list(tree.walk("/", NOW)) == [Directory("/"), Directory("/d")]
@@ -59,7 +59,7 @@ def test_hidden_names_are_found_only_from_themselves_on():
         ("/d/f/below", "Not a directory (/d/f)"),
     ],
 )
-def test_missing_paths(path, text):
+def test_missing_path_raises_lookup_failed(path, text):
     tree = snapshot(directory("/d", file("/d/f", "v")))
     with pytest.raises(LookupFailed) as failed:
         tree.walk(path, NOW)
@@ -79,13 +79,13 @@ def test_missing_paths(path, text):
         ("soon", 0),
     ],
 )
-def test_time_left(expires, ttl_s):
+def test_ttl_is_computed_from_the_expire_time(expires, ttl_s):
     tree = snapshot(file("/k", "v", expires))
     assert list(tree.walk("/k", NOW)) == [Key("/k", "v", ttl_s)]
 
 
 @pytest.mark.parametrize("text", ["garbage", "", "[]", "{}", '{"Root": null}', '{"Root": []}'])
-def test_anything_else_counts_as_empty(text):
+def test_malformed_snapshot_is_treated_as_empty(text):
     assert list(Snapshot(text.encode()).walk("/", NOW)) == [Directory("/")]
     assert list(Snapshot(b"\xff\x00").walk("/", NOW)) == [Directory("/")]
 

@@ -1,4 +1,4 @@
-"""`sync`: the plan, the copy, the refusals, and the verdict in the end."""
+"""`sync`: the plan, the copy, the safety checks, and the final verdict."""
 
 import pytest
 
@@ -26,7 +26,7 @@ def test_a_copy_is_planned_made_and_verified(source, target):
     assert "writes 0, removals 0" in again.out
 
 
-def test_a_target_with_a_life_of_its_own_is_refused(source, target):
+def test_target_with_different_keys_requires_merge_or_force(source, target):
     target.client.set("/app/name", "other")
     target.client.set("/mine", "1")
     ran = kvraftctl("sync", "--once", source.url, target.url)
@@ -235,7 +235,7 @@ def test_data_that_cannot_be_detected_is_mentioned(source, target, monkeypatch):
     assert "it is safe to switch" in ran.out
 
 
-def test_a_loop_is_refused(source):
+def test_sync_of_a_cluster_to_itself_is_rejected(source):
     ran = kvraftctl("sync", "--once", source.url, source.url)
     assert ran.code == 2
     assert "TARGET: shares the member" in ran.err
@@ -261,7 +261,7 @@ def test_sync_names_the_argument_that_is_wrong(source):
 
 
 @pytest.mark.ci
-def test_the_side_that_wants_a_user_is_named(source, target):
+def test_auth_error_names_the_side_that_requires_credentials(source, target):
     auth = target.client.auth
     auth.add_user("root", "secret")
     auth.enable()
@@ -295,7 +295,7 @@ def test_changes_are_followed_until_the_source_is_idle(source, target):
 
 
 @pytest.mark.parametrize("terminal", [False, True])
-def test_an_interrupt_ends_with_the_verdict(source, target, terminal, monkeypatch):
+def test_interrupt_verifies_the_copy_and_prints_the_verdict(source, target, terminal, monkeypatch):
     monkeypatch.setenv("TERM", "xterm")  # a dumb terminal gets no table
     target.at_next_write(interrupt)
     ran = kvraftctl("sync", source.url, target.url, terminal=terminal)

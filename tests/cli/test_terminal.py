@@ -31,7 +31,7 @@ from tests.lib.cli.test_sanitize import EVIL, SHOWN
         ("Schlüssel\n".encode(), "Schlüssel"),
     ],
 )
-def test_one_line_without_surrounding_space(typed, password):
+def test_password_is_stripped_of_surrounding_whitespace(typed, password):
     shown = io.StringIO()
     assert read_password("Password: ", io.BytesIO(typed), shown) == password
     assert shown.getvalue() == "Password: \n"
@@ -43,7 +43,7 @@ def test_only_the_first_line_is_read():
     assert stdin.read() == b"the value\n"
 
 
-def test_a_terminal_shows_nothing_and_shows_again_afterwards():
+def test_echo_is_disabled_for_the_password_and_then_restored():
     ours, theirs = pty.openpty()
     try:
         with open(theirs, "rb", buffering=0, closefd=False) as raw:
@@ -60,7 +60,7 @@ def test_a_terminal_shows_nothing_and_shows_again_afterwards():
 
 
 class _Typist(io.StringIO):
-    """Types once the terminal has stopped to echo."""
+    """Types the password as soon as the terminal's echo is off."""
 
     def __init__(self, terminal):
         super().__init__()
@@ -80,7 +80,7 @@ class _Typist(io.StringIO):
         os.write(self._terminal, b"secret\n")
 
 
-def test_commands_show_safely_on_a_terminal_and_pass_on_everything_else(start_member):
+def test_control_characters_are_escaped_only_on_a_terminal(start_member):
     member = start_member()
     member.client.set(f"/d/{EVIL}", EVIL)
     member.client.set("/text", "one\n\ttwo")
@@ -110,7 +110,7 @@ def terminal():
     os.close(outside)
 
 
-def test_it_draws_for_each_size_and_ends_by_a_key(terminal):
+def test_full_screen_redraws_on_resize_and_exits_on_q(terminal):
     outside, stdin = terminal
     before = termios.tcgetattr(stdin)
     shown = Stream(terminal=True)

@@ -39,12 +39,12 @@ process_resident_memory_bytes 4.2e+07
 """
 
 
-def answers(name, **what):
+def member_sample(name, **what):
     return MemberSample(name, f"http://{name}", 10.0, **what)
 
 
-def ours(name, state="StateFollower", sets=50):
-    return answers(
+def kvraft_sample(name, state="StateFollower", sets=50):
+    return member_sample(
         name,
         version={"etcdserver": "2.3.8"},
         self_stats={"state": state, "leaderInfo": {"leader": "ab"}},
@@ -55,21 +55,21 @@ def ours(name, state="StateFollower", sets=50):
     )
 
 
-def test_a_member_of_kvraft_tells_everything():
-    before = {"http://a": ours("a", sets=30)}
+def test_row_of_a_kvraft_member_has_all_fields():
+    before = {"http://a": kvraft_sample("a", sets=30)}
     before["http://a"].taken_s = 8.0
-    (row,) = build_rows([ours("a", "StateLeader")], before)
+    (row,) = build_rows([kvraft_sample("a", "StateLeader")], before)
     assert (row.state, row.term, row.commit, row.applied, row.lag) == ("leader", 7, 120, 118, 2)
     assert (row.writes_per_s, row.watchers, row.memory_bytes) == (10.0, 3, 42_000_000)
     assert row.leader == "ab"
     assert format_summary([row]) == "1 member, 1 reachable, leader a, term 7"
 
 
-def test_an_etcd_tells_less_and_a_dead_member_nothing():
-    etcd = ours("b")
+def test_rows_of_etcd_and_unreachable_members_omit_unknown_fields():
+    etcd = kvraft_sample("b")
     etcd.metrics = "no metrics at all {"
     etcd.healthy = False
-    rows = build_rows([etcd, answers("c")], {})
+    rows = build_rows([etcd, member_sample("c")], {})
     assert (rows[0].state, rows[0].term, rows[0].applied) == ("follower, unhealthy", 1, 5)
     assert rows[0].commit is None
     assert rows[1].state == "unreachable"
@@ -86,7 +86,7 @@ def test_an_etcd_tells_less_and_a_dead_member_nothing():
 
 def test_only_members_with_v3_are_in_the_second_table():
     def with_v3(puts, taken_s):
-        sample = ours("a", "StateLeader")
+        sample = kvraft_sample("a", "StateLeader")
         sample.taken_s = taken_s
         sample.metrics += f"""\
 etcd_debugging_mvcc_keys_total 4
@@ -101,7 +101,9 @@ grpc_server_started_total{{grpc_method="Range"}} 3
 """
         return sample
 
-    rows = build_rows([with_v3("1.00001e+06", 10.0), ours("b")], {"http://a": with_v3(999990, 8.0)})
+    rows = build_rows(
+        [with_v3("1.00001e+06", 10.0), kvraft_sample("b")], {"http://a": with_v3(999990, 8.0)}
+    )
     _, _, line = format_v3_table(rows)
     assert line.split() == ["a", "4", "9", "1.5", "MB", "75%", "2", "10", "6", "NOSPACE"]
     assert format_summary(rows).endswith(", ALARM NOSPACE")
@@ -109,8 +111,8 @@ grpc_server_started_total{{grpc_method="Range"}} 3
     assert format_v3_table(rows[1:]) == []
 
 
-def test_a_full_disk_is_told():
-    full = ours("a")
+def test_state_reports_a_full_disk():
+    full = kvraft_sample("a")
     full.healthy = False
     full.metrics = METRICS + "# TYPE kvraft_disk_full gauge\nkvraft_disk_full 1.0\n"
     assert build_rows([full], {})[0].state == "follower, disk full: takes no writes"
@@ -120,14 +122,14 @@ def test_a_full_disk_is_told():
     ("quota", "shown"), [(0, ""), (1001, ", quota 99%"), (1000, ", quota exceeded: 100%")]
 )
 def test_the_state_has_the_share_of_the_v2_quota(quota, shown):
-    sample = ours("a")
+    sample = kvraft_sample("a")
     sample.metrics += f"kvraft_db_size_bytes 1000\nkvraft_db_quota_bytes {quota}\n"
     assert build_rows([sample], {})[0].state == f"follower{shown}"
 
 
-def test_a_member_with_an_unknown_name_is_found_at_the_given_endpoint():
-    away = "http://infra0.invalid:2379"
-    listed = [{"id": each, "name": f"n{each}", "clientURLs": [away]} for each in "ab"]
+def test_member_with_an_unresolvable_host_is_queried_at_the_given_endpoint():
+    unresolvable = "http://infra0.invalid:2379"
+    listed = [{"id": each, "name": f"n{each}", "clientURLs": [unresolvable]} for each in "ab"]
     routes = {
         "/v2/members": http_response(200, {"members": listed}),
         "/v2/stats/self": http_response(200, {"id": "a", "state": "StateLeader"}),
@@ -136,16 +138,16 @@ def test_a_member_with_an_unknown_name_is_found_at_the_given_endpoint():
         ran = kvraftctl("--endpoints", stub.url, "top", "--json", "--interval", "0.1")
     rows = {row["name"]: row for row in json.loads(ran.out)["members"]}
     assert (rows["na"]["state"], rows["na"]["url"]) == ("leader", stub.url)
-    assert (rows["nb"]["state"], rows["nb"]["url"]) == ("unreachable", away)
+    assert (rows["nb"]["state"], rows["nb"]["url"]) == ("unreachable", unresolvable)
 
 
-def test_two_leaders_are_told_loudly():
-    rows = build_rows([ours("a", "StateLeader"), ours("b", "StateLeader")], {})
+def test_summary_highlights_two_leaders():
+    rows = build_rows([kvraft_sample("a", "StateLeader"), kvraft_sample("b", "StateLeader")], {})
     assert "2 LEADERS: a, b" in format_summary(rows)
 
 
 def test_a_narrow_terminal_gets_fewer_columns_and_our_own_version():
-    rows = build_rows([ours("a", "StateLeader"), ours("b")], {})
+    rows = build_rows([kvraft_sample("a", "StateLeader"), kvraft_sample("b")], {})
     assert format_table(with_own_versions(rows))[1].split()[-2:] == ["0.7.1", "http://a"]
     assert "own_version" not in to_document(rows)["members"][0]
     head, leader, _ = fit_table(rows, 200)
@@ -158,37 +160,37 @@ def test_a_narrow_terminal_gets_fewer_columns_and_our_own_version():
 
 
 def source(name, levels, more=0):
-    """A member that is followed; each observer is one entry further behind than the last."""
+    """A member with observers; each observer lags one entry more than the previous one."""
     listed = [
         {"level": level, "name": f"{name}-{number}", "clientURLs": [f"http://{name}-{number}"]}
         | {"behind": number, "watchers": 5, "clients": 6}
         for number, level in enumerate(levels)
     ]
-    return answers(name, observer_stats={"observers": listed, "more": more}, metrics=METRICS)
+    return member_sample(name, observer_stats={"observers": listed, "more": more}, metrics=METRICS)
 
 
-def test_observers_stand_below_those_that_they_follow():
-    rows = build_rows([source("a", [1, 2, 1]), ours("b")], {})
+def test_observers_are_indented_below_their_source():
+    rows = build_rows([source("a", [1, 2, 1]), kvraft_sample("b")], {})
     assert format_summary(rows).endswith(", term 7, 3 observers")
     lines = format_table(with_observers(rows))
     assert [len(line) - len(line.lstrip()) for line in lines] == [0, 0, 2, 4, 2, 0]
     assert lines[3].split() == ["a-1", "observer", *"---3-5---", "http://a-1"]
-    told = to_document(rows)["members"]
-    assert [len(member["observers"]) for member in told] == [3, 0]
+    members = to_document(rows)["members"]
+    assert [len(member["observers"]) for member in members] == [3, 0]
 
 
-def test_members_keep_their_place_however_many_observers_there_are():
-    rows = build_rows([source("a", [1] * 200, more=7), source("b", [1, 1]), ours("c")], {})
+def test_observer_rows_are_collapsed_so_that_all_members_fit():
+    rows = build_rows([source("a", [1] * 200, more=7), source("b", [1, 1]), kvraft_sample("c")], {})
     assert len(with_observers(rows)) == 3 + 200 + 1 + 2
     listed = with_observers(rows, room=8)
     names = [row.name.strip() for row in listed]
     assert names == ["a", "a-0", "a-1", "a-2", "and 204 more", "b", "b-0", "b-1", "c"]
-    assert listed[4].lag == 2 + 199, "the largest of those that are left out"
+    assert listed[4].lag == 2 + 199, "the largest lag of the omitted observers"
     names = [row.name.strip() for row in with_observers(rows, room=0)]
     assert names == ["a", "and 207 more", "b", "and 2 more", "c"]
 
 
-def test_names_of_observers_steer_no_terminal():
+def test_observer_names_are_escaped_and_indentation_is_limited():
     member = source("a", [10**9])
     member.observer_stats["observers"][0]["name"] = "x\n\x1b[2J"
     name = with_observers(build_rows([member], {}))[1].name
@@ -215,49 +217,49 @@ def test_one_table_is_printed_without_a_terminal(start_member):
     assert row["writes_per_s"] is not None
 
 
-def test_a_password_goes_only_where_it_is_needed():
-    """Members may advertise anything, and list the members without a login."""
+def test_credentials_are_not_sent_with_status_requests_to_advertised_urls():
+    """A member may advertise any URL, and listing the members needs no credentials."""
     listed = {"id": "1a", "name": "n", "peerURLs": []}
     routes = {"/v2/members/leader": http_response(200, listed)}
 
-    def answering(asked):
+    def respond(request):
         members = {"members": [{**listed, "clientURLs": [advertised.url]}]}
-        return by_path({**routes, "/v2/members": http_response(200, members)})(asked)
+        return by_path({**routes, "/v2/members": http_response(200, members)})(request)
 
-    with Stub(answering) as advertised, Stub(answering) as given:
+    with Stub(respond) as advertised, Stub(respond) as given:
         login = ("--endpoints", given.url, "-u", "al:pw")
         assert kvraftctl(*login, "top", "--once", "--interval", "0.1").code == 0
         assert kvraftctl(*login, "member", "list").code == 0
         kvraftctl(*login, "cluster-health")
         kvraftctl(*login, "bench", "--seconds", "0.1")
         assert len(advertised.seen) > 8
-        assert all("authorization" not in asked.headers for asked in advertised.seen)
+        assert all("authorization" not in request.headers for request in advertised.seen)
         kvraftctl(*login, "get", "/k")
         assert "authorization" in advertised.seen[-1].headers
 
 
-class Watched(Stream):
-    """A terminal that gets a Ctrl-C after the second picture."""
+class InterruptingTerminal(Stream):
+    """A terminal that gets a Ctrl-C after the second frame."""
 
-    pictures = 0
+    frames = 0
 
     def write(self, text):
         if "1 member" in text:
-            self.pictures += 1
-            if self.pictures == 2:
+            self.frames += 1
+            if self.frames == 2:
                 os.kill(os.getpid(), signal.SIGINT)
         return super().write(text)
 
 
-def test_on_a_terminal_it_goes_on_until_ctrl_c(start_member):
-    shown, errors = Watched(terminal=True), Stream(terminal=True)
+def test_top_refreshes_on_a_terminal_until_ctrl_c(start_member):
+    shown, errors = InterruptingTerminal(terminal=True), Stream(terminal=True)
     words = ("--endpoints", start_member().url, "top", "--interval", "0.1")
     assert run(words, Stream(), shown, errors) == 0
     assert errors.text() == ""
     assert shown.text().endswith("\x1b[?1049l")
 
 
-def test_an_interval_that_is_none():
+def test_zero_interval_is_rejected():
     ran = kvraftctl("top", "--interval", "0")
     assert ran.code == 2
     assert "argument --interval: invalid value '0': expected at least 0.1s" in ran.err

@@ -1,4 +1,4 @@
-"""Watches: the index of the next request, the end, and the commands that they run."""
+"""Watches: the index of the next request, how they exit, and the commands that they run."""
 
 import os
 import signal
@@ -17,7 +17,7 @@ CLEARED = "Error:  401: cleared (c) [9]\n"
 
 
 @pytest.fixture(autouse=True)
-def keeps_the_handler(monkeypatch):
+def keep_sigint_handler(monkeypatch):
     monkeypatch.setattr(watch, "end_on_interrupt", lambda: None)
 
 
@@ -26,8 +26,8 @@ def event(index, action="set", **fields):
     return http_response(200, {"action": action, "node": node}, X_Etcd_Index="7")
 
 
-def indices(made):
-    return [int(asked.target.rpartition("waitIndex=")[2]) for asked in made.asked]
+def indices(result):
+    return [int(request.target.rpartition("waitIndex=")[2]) for request in result.requests]
 
 
 @pytest.mark.parametrize(
@@ -44,37 +44,37 @@ def indices(made):
         ("k --forever", "/v2/keys/k?recursive=false&wait=true&waitIndex=0"),
     ],
 )
-def test_the_first_request(words, target):
-    made = ran_against([END], ["watch", *words.split()])
-    assert [asked.target for asked in made.asked] == [target]
-    assert made[:3] == (4, "", CLEARED)
+def test_first_request_has_the_expected_query(words, target):
+    result = ran_against([END], ["watch", *words.split()])
+    assert [request.target for request in result.requests] == [target]
+    assert result[:3] == (4, "", CLEARED)
 
 
-def test_on_and_on():
+def test_forever_resumes_after_each_event_and_empty_response():
     replies = [http_response(200), event(5), event(9, "expire", value=""), http_response(200), END]
-    made = ran_against(replies, ["watch", "--forever", "--recursive", "k"])
-    assert made[:3] == (4, "[set] /k\nv5\n[expire] /k\n\n", CLEARED)
-    assert indices(made) == [0, 0, 6, 10, 10]
+    result = ran_against(replies, ["watch", "--forever", "--recursive", "k"])
+    assert result[:3] == (4, "[set] /k\nv5\n[expire] /k\n\n", CLEARED)
+    assert indices(result) == [0, 0, 6, 10, 10]
 
 
-def test_directories_are_passed_over():
-    made = ran_against([event(5, dir=True), event(6)], ["watch", "--recursive", "k"])
-    assert made[:3] == (0, "[set] /k\nv6\n", "")
-    assert indices(made) == [0, 6]
+def test_directory_events_are_skipped():
+    result = ran_against([event(5, dir=True), event(6)], ["watch", "--recursive", "k"])
+    assert result[:3] == (0, "[set] /k\nv6\n", "")
+    assert indices(result) == [0, 6]
 
 
-def test_formats():
-    made = ran_against([event(5), END], ["-o", "bogus", "watch", "--recursive", "k"])
-    assert made[:3] == (0, "[set] /k\n", "Unsupported output format: bogus\n")
-    made = ran_against([event(5), END], ["-o", "extended", "watch", "k"])
-    assert "Index: 7\n" in made.out
+def test_output_option_selects_the_event_format():
+    result = ran_against([event(5), END], ["-o", "bogus", "watch", "--recursive", "k"])
+    assert result[:3] == (0, "[set] /k\n", "Unsupported output format: bogus\n")
+    result = ran_against([event(5), END], ["-o", "extended", "watch", "k"])
+    assert "Index: 7\n" in result.out
 
 
-def test_arguments():
+def test_missing_key_or_command_is_an_error():
     assert ran_against([None], ["watch"])[:3] == (1, "", "Error:  key required\n")
     for line in ("", "k", "-- k"):
-        made = ran_against([None], ["exec-watch", *line.split()])
-        assert made[:3] == (1, "", "Error:  key and command to exec required\n")
+        result = ran_against([None], ["exec-watch", *line.split()])
+        assert result[:3] == (1, "", "Error:  key and command to exec required\n")
 
 
 @pytest.mark.parametrize(
@@ -87,17 +87,17 @@ def test_arguments():
         ("-- c k", "k", "-- c"),
     ],
 )
-def test_key_and_command(arguments, key, command):
+def test_exec_watch_arguments_split_into_key_and_command(arguments, key, command):
     assert split_key_and_command(arguments.split()) == (key, command.split())
 
 
 @pytest.mark.parametrize("arguments", ["", "k", "k --"])
-def test_no_command(arguments):
+def test_splitting_arguments_without_a_command_fails(arguments):
     with pytest.raises(Failure):
         split_key_and_command(arguments.split())
 
 
-def test_exec_watch_starts_two_later():
+def test_exec_watch_waits_from_after_index_plus_two():
     for after, index in ((0, 0), (5, 7), (-1, 0), (-2, 0)):
         words = ["exec-watch", "--after-index", str(after), "k", "--", "true"]
         assert indices(ran_against([END], words)) == [index]
@@ -117,8 +117,8 @@ def test_exec_watch_runs_a_command(monkeypatch):
     monkeypatch.setattr("subprocess.Popen", Process)
     monkeypatch.setenv("KEEP", "me")
     replies = [event(5, value="a\x00b"), event(6, dir=True), event(7, "delete", value=""), END]
-    made = ran_against(replies, ["exec-watch", "--recursive", "k", "--", "c\udcff", "-a"])
-    assert made[:3] == (4, "", f"Ignored dir /k change{CLEARED}")
+    result = ran_against(replies, ["exec-watch", "--recursive", "k", "--", "c\udcff", "-a"])
+    assert result[:3] == (4, "", f"Ignored dir /k change{CLEARED}")
     first, second = started
     assert first[0] == [b"c\xff", b"-a"]
     environment = first[1]
@@ -143,16 +143,16 @@ def test_exec_watch_runs_a_command(monkeypatch):
         ("/", "fork/exec /: permission denied"),
     ],
 )
-def test_commands_that_cannot_start(program, text):
-    made = ran_against([event(5), END], ["exec-watch", "k", "--", program])
-    assert made[:3] == (1, "", text)
+def test_exec_watch_reports_a_command_that_cannot_start(program, text):
+    result = ran_against([event(5), END], ["exec-watch", "k", "--", program])
+    assert result[:3] == (1, "", text)
 
 
-def test_why_a_command_does_not_start():
+def test_start_error_text_describes_the_errno():
     assert start_error_text("x", OSError(7, "")) == "fork/exec x: argument list too long"
 
 
-def test_an_interrupt_ends_with_the_code(monkeypatch):
+def test_interrupt_exits_with_0(monkeypatch):
     monkeypatch.undo()
     codes = []
     monkeypatch.setattr(os, "_exit", codes.append)

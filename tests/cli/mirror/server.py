@@ -1,6 +1,6 @@
-"""A member in memory at either end of a mirror. Its time passes when a test says so.
+"""An in-memory member with a manual clock, as the source or the target of a mirror.
 
-Its changes can be made to fail, before or after they have happened.
+A test can make writes fail, before or after they are applied.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from kvraft.lib.clock import ManualClock
 
 
 class Server(Node):
-    """See above; `before` and `after` are given each change, and may raise."""
+    """The hooks `before` and `after` receive each write request, and may raise."""
 
     def __init__(self) -> None:
         self.clock = ManualClock()
@@ -30,7 +30,7 @@ class Server(Node):
     async def pass_time(self, seconds: float) -> None:
         self.clock.advance(round(seconds * 1e9))
         self.running_member.member.expire_now()
-        await self.get("/", quorum=True)  # what was due has gone
+        await self.get("/", quorum=True)  # wait until the expirations are applied
 
     async def _perform(self, request: Request) -> Result:
         self.before(request)

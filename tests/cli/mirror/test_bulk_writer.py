@@ -1,4 +1,4 @@
-"""Bulk writes: the usual response counts, and the client deals with any other."""
+"""Bulk writes: a success is counted, and any other response is left to the regular client."""
 
 import asyncio
 from contextlib import asynccontextmanager
@@ -31,7 +31,7 @@ async def outcome(act):
         return found
 
 
-async def test_keys_arrive_as_they_are(start_member):
+async def test_keys_values_and_ttls_are_written_unchanged(start_member):
     member = start_member()
     wanted = {"/d": None, "/d/ü &=%+ /x": "a b&c=<é>\n", "/d/empty": "", "/e": None}
     async with writer_to(member.url) as writer:
@@ -63,16 +63,16 @@ async def test_sent_writes_count_after_their_task_was_cancelled(start_member):
             [put(f"/a/{number}", Entry("1"), None, new=True) for number in range(4)]
         )
         puts = [put(f"/n/{number}", Entry("1"), None, new=True) for number in range(4)]
-        asked = asyncio.create_task(writer.write(puts))
+        task = asyncio.create_task(writer.write(puts))
         await asyncio.sleep(0)
-        asked.cancel()
-        await asyncio.gather(asked, return_exceptions=True)
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
         assert writer.unclaimed == 4
         found = await asyncio.to_thread(member.keys)
     assert len([key for key in found if key.startswith("/n/")]) == 4
 
 
-async def test_connections_are_kept_and_get_the_password():
+async def test_connections_are_reused_and_send_credentials():
     async with Scripted(responds(201, DONE)) as server, writer_to(server.url) as writer:
         assert await writer.write([PUT]) == [True]
         puts = [put("/b", Entry("2"), 5, new=False)] * 9
@@ -92,7 +92,7 @@ async def test_connections_are_kept_and_get_the_password():
         responds(429),
     ],
 )
-async def test_a_refusal_is_for_the_client_to_explain(act):
+async def test_rejected_write_returns_false(act):
     assert await outcome(act) is False
 
 
@@ -108,13 +108,13 @@ async def test_a_refusal_is_for_the_client_to_explain(act):
         breaks(),
     ],
 )
-async def test_doubtful_answers_leave_the_outcome_unknown(act):
+async def test_ambiguous_response_is_an_unknown_outcome(act):
     found = await outcome(act)
     assert isinstance(found, OutcomeUnknown)
     assert str(found).startswith("PUT /a may have been executed: ")
 
 
-async def test_a_server_that_is_silent_or_away(monkeypatch):
+async def test_refused_connection_returns_false_and_timeout_is_an_unknown_outcome(monkeypatch):
     async with writer_to(closed_url()) as writer:
         assert await writer.write([PUT]) == [False]
     monkeypatch.setattr("kvraft_cli.mirror.bulk_writer.BULK_TIMEOUT_S", 0.05)
@@ -126,7 +126,7 @@ async def test_a_server_that_is_silent_or_away(monkeypatch):
     assert str(await outcome(waits)).endswith("no response in time")
 
 
-async def test_a_connection_that_ends_is_replaced():
+async def test_closed_connection_is_replaced():
     async with (
         Scripted(responds(201, DONE, Connection="close")) as server,
         writer_to(server.url) as writer,

@@ -1,4 +1,4 @@
-"""A mirror between two servers in memory: copies, follows, survives, and gets TTLs right."""
+"""A mirror between two in-memory servers: the copy, live changes, failures and TTLs."""
 
 import asyncio
 import random
@@ -32,7 +32,7 @@ class Pair:
         self.configure()
 
     def configure(self, **settings):
-        """Have a mirror with other settings."""
+        """Replace the mirror with one that has these settings."""
         self.mirror = Mirror(self.source, self.target, replace(QUICK, **settings), self.clock)
 
     def clock(self):
@@ -93,7 +93,7 @@ async def fill(server):
     await server.create_in_order("/queue", "4")
 
 
-async def test_a_copy_is_the_same_with_ttls_and_empty_directories(pair):
+async def test_copy_preserves_ttls_and_empty_directories(pair):
     await fill(pair.source)
     found = await pair.mirror.survey()
     assert {each.kind for each in found} == {DifferenceKind.MISSING}
@@ -106,7 +106,7 @@ async def test_a_copy_is_the_same_with_ttls_and_empty_directories(pair):
     assert pair.mirror.status.ttl_updates == 0
 
 
-async def test_a_copy_that_was_broken_off_writes_the_rest_only(pair):
+async def test_resumed_copy_writes_only_missing_keys(pair):
     for number in range(20):
         await pair.source.set(f"/k/{number}", "v")
     await pair.target.set("/k/3", "v")
@@ -115,7 +115,7 @@ async def test_a_copy_that_was_broken_off_writes_the_rest_only(pair):
     assert pair.target.changes - before == 19
 
 
-async def test_a_copy_has_changes_after_the_survey(pair):
+async def test_copy_includes_changes_made_after_the_survey(pair):
     await fill(pair.source)
     await pair.mirror.survey()
     await pair.source.set("/late", "1")
@@ -125,7 +125,7 @@ async def test_a_copy_has_changes_after_the_survey(pair):
     assert await pair.differences() == []
 
 
-async def test_changes_are_followed(pair):
+async def test_live_mirror_replicates_changes(pair):
     await fill(pair.source)
     async with pair.live():
         await pair.source.set("/a/file", "new")
@@ -141,7 +141,7 @@ async def test_changes_are_followed(pair):
 
 
 @pytest.mark.ci
-async def test_a_key_that_is_kept_alive_at_the_source_stays_at_the_target(pair):
+async def test_key_refreshed_at_the_source_does_not_expire_at_the_target(pair):
     await pair.source.set("/lock", "owner", ttl=10)
     async with pair.live():
         for _ in range(20):
@@ -154,7 +154,7 @@ async def test_a_key_that_is_kept_alive_at_the_source_stays_at_the_target(pair):
         assert await pair.differences() == []
 
 
-async def test_a_key_that_expires_at_the_source_goes_at_the_target_at_once(pair):
+async def test_key_expired_at_the_source_is_deleted_at_the_target(pair):
     await pair.source.set("/lock", "owner", ttl=10)
     await pair.source.make_dir("/dir", ttl=10)
     await pair.source.set("/dir/file", "x", ttl=1000)
@@ -168,7 +168,7 @@ async def test_a_key_that_expires_at_the_source_goes_at_the_target_at_once(pair)
         await pair.until(empty)
 
 
-async def test_exact_times_are_set_in_the_end(pair):
+async def test_settle_sets_exact_ttls(pair):
     await pair.source.set("/a", "x", ttl=100)
     await pair.source.make_dir("/d", ttl=100)
     await pair.target.set("/stays", "y")
@@ -183,7 +183,7 @@ async def test_exact_times_are_set_in_the_end(pair):
             assert found == ttl or (ttl and found in (ttl, ttl + 1))
 
 
-async def test_changes_by_others_at_the_target_are_found_and_mended(pair):
+async def test_check_repairs_external_changes_at_the_target(pair):
     await fill(pair.source)
     async with pair.live():
         await pair.target.set("/a/file", "other")
@@ -202,7 +202,7 @@ async def test_changes_by_others_at_the_target_are_found_and_mended(pair):
         assert pair.mirror.status.repaired >= 4
 
 
-async def test_extra_keys_go_only_when_that_is_asked_for(pair):
+async def test_delete_extra_removes_keys_that_only_the_target_has(pair):
     pair.configure(delete_extra=True)
     await pair.source.set("/file", "1")
     await pair.target.set("/file/in/the/way", "2")
@@ -211,7 +211,7 @@ async def test_extra_keys_go_only_when_that_is_asked_for(pair):
     assert await pair.differences() == []
 
 
-async def test_a_directory_in_the_way_is_told_and_counted(pair):
+async def test_conflicting_directory_is_reported_and_kept(pair):
     await pair.source.set("/file", "1")
     await pair.source.set("/other", "1")
     await pair.target.set("/file/below", "2")
@@ -223,14 +223,14 @@ async def test_a_directory_in_the_way_is_told_and_counted(pair):
     assert (await pair.target.get("/file/below")).value == "2"
 
 
-async def test_a_file_in_the_way_gives_way_to_a_directory(pair):
+async def test_conflicting_file_is_replaced_by_a_directory(pair):
     await pair.source.set("/a/b/c", "1")
     await pair.target.set("/a", "file")
     assert await pair.copy() == []
     assert await pair.differences() == []
 
 
-async def test_nothing_happens_outside_the_prefix(pair):
+async def test_keys_outside_the_prefix_are_untouched(pair):
     pair.configure(roots=("/app",), delete_extra=True)
     await fill(pair.source)
     await pair.source.set("/app/x", "1")
@@ -245,7 +245,7 @@ async def test_nothing_happens_outside_the_prefix(pair):
     assert set((await pair.trees())[1]) == {"/other", "/other/key", "/apple", "/app", "/app/y"}
 
 
-async def test_hidden_keys_are_followed_if_they_are_named(pair):
+async def test_hidden_keys_are_mirrored_only_if_named_as_roots(pair):
     pair.configure(roots=("/", "/_hidden", "/a/_b"))
     await pair.source.set("/_hidden/x", "1")
     await pair.source.set("/_other/x", "1")
@@ -263,7 +263,7 @@ async def test_hidden_keys_are_followed_if_they_are_named(pair):
                 await pair.target.get(key)
 
 
-async def test_a_cleared_history_is_a_resync_and_loses_nothing(pair):
+async def test_cleared_history_triggers_a_lossless_resync(pair):
     await pair.source.set("/gone/soon", "x")
     async with pair.live():
         # no other task runs meanwhile, so the watch is left behind
@@ -275,20 +275,20 @@ async def test_a_cleared_history_is_a_resync_and_loses_nothing(pair):
         assert pair.mirror.status.resyncs == 1
 
 
-async def test_a_refusal_that_cannot_be_helped_is_told(pair):
+async def test_permanent_rejection_is_reported_as_a_conflict(pair):
     await pair.source.set("/bad", "1")
     await pair.source.set("/good", "1")
 
-    def refuse(request):
+    def reject(request):
         if request.target == "/v2/keys/bad":
             raise EtcdError(209, "Invalid field", "too long")
 
-    pair.target.before = refuse
+    pair.target.before = reject
     assert [each.key for each in await pair.copy()] == ["/bad"]
     assert "too long" in pair.mirror.status.conflicts["/bad"]
 
 
-async def test_a_source_that_is_away_is_told(pair):
+async def test_status_line_reports_an_unreachable_source(pair):
     async with pair.live():
         (watch,) = pair.source.watches
         pair.mirror.update_source_error()
@@ -298,13 +298,13 @@ async def test_a_source_that_is_away_is_told(pair):
         assert pair.mirror.status.line().endswith("(no events: connection refused)")
 
 
-async def test_wrong_credentials_end_the_mirror(pair):
+async def test_wrong_credentials_stop_the_mirror(pair):
     await pair.source.set("/a", "1")
 
-    def refuse(request):
+    def reject(request):
         raise Unauthorized(110, "no")
 
-    pair.target.before = refuse
+    pair.target.before = reject
     await pair.mirror.begin(live=False)
     with pytest.raises(Unauthorized):
         await pair.mirror.wait_drained()
@@ -330,7 +330,7 @@ def random_change(pair, rng):
 
 
 class Faults:
-    """Now and then a request fails, before it has happened or after."""
+    """Makes random requests fail, before or after they are applied."""
 
     def __init__(self, pair, rng):
         self.rng = rng
@@ -348,7 +348,7 @@ class Faults:
 
 @pytest.mark.ci
 @pytest.mark.parametrize("seed", range(5))
-async def test_under_random_changes_and_failures_both_end_up_the_same(pair, seed, monkeypatch):
+async def test_target_converges_under_random_changes_and_failures(pair, seed, monkeypatch):
     monkeypatch.setattr("kvraft_cli.mirror.target_writer.FIRST_BACKOFF_S", 0.001)
     monkeypatch.setattr("kvraft_cli.mirror.target_writer.MIRROR_MAX_BACKOFF_S", 0.002)
     monkeypatch.setattr("kvraft_cli.mirror.target_writer.LATE_WRITE_S", 0.0)
@@ -357,11 +357,11 @@ async def test_under_random_changes_and_failures_both_end_up_the_same(pair, seed
     rng = random.Random(seed)
     pair.configure(poll_s=0.1 if seed % 2 == 0 else 0.01)
     for _ in range(50):
-        await quietly(random_change(pair, rng))
+        await ignore_errors(random_change(pair, rng))
     faults = Faults(pair, rng)
     async with pair.live():
         for _ in range(300):
-            await quietly(random_change(pair, rng))
+            await ignore_errors(random_change(pair, rng))
             if seed % 2 and rng.random() < 0.05:
                 await asyncio.gather(pair.mirror.check(), pair.mirror.check())
         faults.on = False
@@ -371,7 +371,7 @@ async def test_under_random_changes_and_failures_both_end_up_the_same(pair, seed
         assert await pair.differences(3.0) == []
 
 
-async def quietly(change):
+async def ignore_errors(change):
     try:
         await change
     except EtcdError:

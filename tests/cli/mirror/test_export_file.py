@@ -1,4 +1,4 @@
-"""An export file reads as it was written; a damaged one is refused with the number of a line."""
+"""Export files round-trip, and a corrupt file is rejected with a line number."""
 
 import json
 
@@ -17,7 +17,7 @@ from kvraft_cli.mirror.export_file import (
     sort_records,
 )
 
-HEAD = ExportHeader("/", ("/_hidden",), 42, 1795286400.125, "2.3.8", "kvraftctl 1")
+HEADER = ExportHeader("/", ("/_hidden",), 42, 1795286400.125, "2.3.8", "kvraftctl 1")
 RECORDS = [
     KeyRecord("/a", "x", None, None, 7, 6),
     KeyRecord("/d", None, 30, "2026-11-21T18:00:30Z", 8, 8),
@@ -31,14 +31,14 @@ def decode(file, *, edited=False):
 
 
 def lines():
-    return list(encode(HEAD, RECORDS))
+    return list(encode(HEADER, RECORDS))
 
 
-def test_a_written_file_reads_the_same():
-    assert decode(lines()) == (HEAD, RECORDS)
+def test_export_file_round_trips():
+    assert decode(lines()) == (HEADER, RECORDS)
 
 
-def test_the_form_is_the_documented_one():
+def test_file_has_the_documented_format():
     documents = [json.loads(line) for line in lines()]
     assert documents[0]["kvraft_export"] == 1
     assert documents[0]["etcd_index"] == 42
@@ -49,7 +49,7 @@ def test_the_form_is_the_documented_one():
     assert set(documents[-1]) == {"end", "count", "sha256"}
 
 
-def test_a_listing_is_written_in_order_and_directories_first():
+def test_records_are_sorted_with_directories_before_their_children():
     node = KeyNode(
         "",
         dir=True,
@@ -68,22 +68,22 @@ def test_a_listing_is_written_in_order_and_directories_first():
 
 
 @pytest.mark.parametrize("kept", range(5))
-def test_a_file_that_breaks_off_is_refused(kept):
+def test_truncated_file_is_rejected(kept):
     with pytest.raises(BadExport) as caught:
         decode(lines()[:kept])
     assert str(caught.value).startswith(f"line {kept + 1}: ")
     assert caught.value.line == kept + 1
 
 
-def test_a_line_that_breaks_off_is_named():
+def test_error_names_the_truncated_line():
     whole = b"".join(lines())
     cut = whole[: len(whole) - 20].splitlines(keepends=True)
     with pytest.raises(BadExport, match=r"line 5: the file is truncated within this line; "):
         decode(cut)
 
 
-def test_a_key_outside_of_the_export_is_refused():
-    hidden = HEAD._replace(key="/app", hidden=("/_x",))
+def test_key_outside_the_exported_roots_is_rejected():
+    hidden = HEADER._replace(key="/app", hidden=("/_x",))
     inside = [KeyRecord("/_x/y", "1"), KeyRecord("/app", None), KeyRecord("/app/a", "1")]
     assert decode(list(encode(hidden, inside)))[1] == inside
     for key in ("/_coreos.com/fleet/job/x/target-state", "/_xy", "/apple"):
@@ -123,10 +123,10 @@ def with_line(number, text):
 def test_errors_name_the_line(number, text, reason):
     with pytest.raises(BadExport, match=reason) as caught:
         decode(with_line(number, text))
-    assert "; " in str(caught.value), "what to do about it"
+    assert "; " in str(caught.value), "the error must suggest a fix"
 
 
-def test_a_changed_value_is_noticed():
+def test_modified_file_is_rejected_unless_marked_as_edited():
     changed = [line.replace(b'"x"', b'"y"') for line in lines()]
     with pytest.raises(BadExport, match="line 5: the digest .* pass --edited if that was intended"):
         decode(changed)
@@ -159,14 +159,14 @@ def test_errors_in_a_reformatted_file_name_the_line(old, new, message):
         decode(indented().replace(old, new).splitlines(keepends=True))
 
 
-def test_a_reformatted_file_that_is_cut_anywhere_is_truncated():
+def test_truncation_of_a_reformatted_file_is_detected_at_any_offset():
     whole = indented().rstrip()
     for size in range(1, len(whole)):
         with pytest.raises(BadExport, match="truncated"):
             decode(whole[:size].splitlines(keepends=True))
 
 
-def test_how_a_file_is_written_does_not_matter():
+def test_whitespace_and_json_layout_do_not_affect_decoding():
     """Editors, transfers and tools write the same content in other ways."""
     whole = b"".join(lines())
     spaced = [json.dumps(json.loads(line), indent=None).encode() + b"\n" for line in lines()]
@@ -185,13 +185,13 @@ def test_how_a_file_is_written_does_not_matter():
         json.dumps(list(map(json.loads, lines()))).encode(),
     ):
         assert same != whole
-        assert decode(same.splitlines(keepends=True)) == (HEAD, RECORDS)
+        assert decode(same.splitlines(keepends=True)) == (HEADER, RECORDS)
 
 
-def test_a_key_occurs_once_in_any_order():
+def test_duplicate_key_is_rejected_in_an_unsorted_file():
     keys = ["/b", "/b/c", "/b-", "/c", "/_x", "/a", "/_x"]
-    file = list(encode(HEAD, [KeyRecord(key, None) for key in keys]))
-    assert len(decode(list(encode(HEAD, [KeyRecord(key, None) for key in keys[:-1]])))[1]) == 6
+    file = list(encode(HEADER, [KeyRecord(key, None) for key in keys]))
+    assert len(decode(list(encode(HEADER, [KeyRecord(key, None) for key in keys[:-1]])))[1]) == 6
     with pytest.raises(BadExport, match="line 8: the key /_x occurs twice"):
         decode(file)
 
@@ -203,6 +203,6 @@ NAMES = st.text(st.characters(exclude_characters="/"), min_size=1).filter(
 
 @pytest.mark.ci
 @given(st.dictionaries(NAMES, st.text(st.characters())))
-def test_any_text_survives(content):
+def test_any_unicode_text_round_trips(content):
     records = [KeyRecord(f"/{name}", value) for name, value in content.items()]
-    assert decode(list(encode(HEAD, records)))[1] == records
+    assert decode(list(encode(HEADER, records)))[1] == records

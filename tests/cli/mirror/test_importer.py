@@ -11,7 +11,7 @@ from kvraft_cli.mirror.tree import Entry
 from tests.cli.mirror.server import Server
 
 
-def test_ttls_are_the_remaining_time():
+def test_ttl_mode_keeps_restarts_or_drops_the_remaining_time():
     records = [
         KeyRecord("/a", "1", 100, "then"),
         KeyRecord("/b", None, 10, "then"),
@@ -29,7 +29,7 @@ def test_ttls_are_the_remaining_time():
     assert left("drop")[0] == dict.fromkeys(("/a", "/b", "/b/c", "/d"))
 
 
-def test_keys_move_with_their_root():
+def test_rebase_key_moves_keys_to_the_new_root():
     assert rebase_key("/a/b", "/a", "/x") == "/x/b"
     assert rebase_key("/a", "/a", "/x") == "/x"
     assert rebase_key("/a/b", "/", "/x") == "/x/a/b"
@@ -39,7 +39,7 @@ def test_keys_move_with_their_root():
 
 
 @pytest.mark.asyncio
-async def test_unknown_outcomes_are_looked_at_and_counted_once(monkeypatch):
+async def test_writes_with_unknown_outcome_are_verified_and_counted_once(monkeypatch):
     monkeypatch.setattr("kvraft_cli.mirror.importer.FIRST_BACKOFF_S", 0.0)
     calls = 0
 

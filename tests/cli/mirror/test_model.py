@@ -23,7 +23,7 @@ def model():
     return Model("/", tree)
 
 
-def test_a_write_makes_the_directories_above():
+def test_write_creates_parent_directories():
     followed = model()
     assert followed.apply(event("set", "/n/m/k", 12, ttl=5), 100.0) == [
         Write("/n"),
@@ -34,7 +34,7 @@ def test_a_write_makes_the_directories_above():
     assert followed.entries.get("/n") == Entry(None, None, 12)
 
 
-def test_a_removal_takes_everything_below():
+def test_removal_includes_all_descendants():
     followed = model()
     assert followed.apply(event("delete", "/a", value=None), 0) == [
         Remove("/a", ("/a", "/a/b", "/a/b/c"))
@@ -57,7 +57,7 @@ def test_the_directories_above_the_root_are_not_in_the_model():
     assert set(followed.entries) == {"/a/b", "/a/b/c"}
 
 
-def test_hidden_and_strange_keys_are_left_out():
+def test_hidden_keys_and_keys_outside_the_root_are_ignored():
     followed = Model("/a")
     assert followed.apply(event("set", "/a/_h/k"), 0) == []
     assert followed.apply(event("set", "/ab"), 0) == []
@@ -66,7 +66,7 @@ def test_hidden_and_strange_keys_are_left_out():
     assert hidden.apply(event("set", "/_h/k"), 0) == [Write("/_h"), Write("/_h/k")]
 
 
-def test_a_file_in_place_of_a_directory_means_that_the_directory_went():
+def test_file_event_on_a_directory_removes_the_directory():
     followed = model()
     assert followed.apply(event("create", "/a"), 0) == [
         Remove("/a", ("/a", "/a/b", "/a/b/c")),
@@ -75,7 +75,7 @@ def test_a_file_in_place_of_a_directory_means_that_the_directory_went():
     assert set(followed.entries) == {"/a", "/x"}
 
 
-def test_a_newer_tree_leads_to_the_missing_steps():
+def test_replace_with_returns_the_steps_to_the_newer_tree():
     followed = model()
     newer = {"/a": Entry(None, 50.0), "/x": Entry("3"), "/n": Entry(None), "/n/k": Entry("")}
     assert followed.replace_with(Model("/", newer), 2.0) == [
@@ -88,7 +88,7 @@ def test_a_newer_tree_leads_to_the_missing_steps():
     assert dict(followed.entries) == newer
 
 
-def test_a_directory_that_became_a_file_goes_first():
+def test_directory_is_removed_before_a_file_replaces_it():
     followed = Model("/", {"/a": Entry(None), "/a/b": Entry("1")})
     assert followed.replace_with(Model("/", {"/a": Entry("2")}), 0) == [
         Remove("/a", ("/a", "/a/b")),
@@ -96,7 +96,7 @@ def test_a_directory_that_became_a_file_goes_first():
     ]
 
 
-def test_as_few_removals_as_remove_all():
+def test_removals_are_merged_into_their_topmost_key():
     assert list(removals(["/a/b/c", "/ab", "/a", "/a-b", "/a/b", "/x/y"])) == [
         Remove("/a", ("/a", "/a/b", "/a/b/c")),
         Remove("/a-b", ("/a-b",)),
@@ -109,7 +109,7 @@ def take(pending):
     return next(pending.ready(), None)
 
 
-# --- what waits ------------------------------------------------------------------------
+# --- pending steps ---------------------------------------------------------------------
 
 
 def test_nothing_is_written_below_a_key_that_is_to_be_removed():
@@ -121,7 +121,7 @@ def test_nothing_is_written_below_a_key_that_is_to_be_removed():
     assert take(pending) is None
     pending.done(Remove("/a"))
     assert take(pending) == Write("/a/c")
-    assert len(pending) == 2, "both run"
+    assert len(pending) == 2, "running steps still count"
 
 
 def test_nothing_is_removed_while_something_below_is_written():
@@ -145,7 +145,7 @@ def test_a_directory_is_written_before_its_content():
     assert take(pending) == Write("/a/b/c")
 
 
-def test_a_key_waits_once_and_a_write_beats_a_new_time():
+def test_steps_for_one_key_merge_and_write_supersedes_ttl_update():
     pending = PendingSteps()
     pending.add([UpdateTtl("/a"), Write("/a"), UpdateTtl("/a"), Write("/a")])
     assert len(pending) == 1
@@ -155,7 +155,7 @@ def test_a_key_waits_once_and_a_write_beats_a_new_time():
     assert take(pending) == Write("/a")
 
 
-def test_keys_with_steps_are_noted():
+def test_follow_records_keys_with_steps_until_closed():
     pending = PendingSteps()
     pending.add([Write("/before")])
     touched = pending.follow()
@@ -172,7 +172,7 @@ def test_keys_with_steps_are_noted():
 
 @dataclass
 class Store:
-    """The rules of v2 that matter here, in a dict; raises what a server refuses."""
+    """The rules of v2 that matter here, in a dict; raises where a server would reject."""
 
     entries: dict[str, str | None] = field(default_factory=dict)
 
@@ -193,7 +193,7 @@ class Store:
 
 
 class World:
-    """A source that changes at random, and a target that is kept like it, with failures."""
+    """A source that changes at random, and a target that mirrors it despite failures."""
 
     def __init__(self, seed):
         self.random = random.Random(seed)
@@ -235,13 +235,13 @@ class World:
         step, entry = self.running.pop(self.random.randrange(len(self.running)))
         fails = self.random.random()
         if fails > 0.1:
-            self.carry_out(step, entry)
+            self.apply_step(step, entry)
         if fails < 0.2:
-            self.pending.failed(step)  # it may have happened all the same
+            self.pending.failed(step)  # the step may have been applied anyway
         else:
             self.pending.done(step)
 
-    def carry_out(self, step, entry):
+    def apply_step(self, step, entry):
         if isinstance(step, Remove):
             self.target.delete(step.key)
             return
@@ -253,7 +253,7 @@ class World:
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_random_changes_and_failures_leave_the_target_the_same(seed):
+def test_target_converges_under_random_changes_and_failures(seed):
     world = World(seed)
     print(f"seed {seed}")
     for _ in range(400):

@@ -1,4 +1,4 @@
-"""Listings read in pieces say the same as whole ones, and incomplete ones are noticed."""
+"""Streamed listings equal those parsed at once, and incomplete listings are detected."""
 
 import asyncio
 import json
@@ -24,7 +24,7 @@ KEYS = st.lists(NAMES, min_size=1, max_size=3).map(lambda names: "/" + "/".join(
 
 
 def in_pieces(body, size):
-    """The tree of an answer; one piece of it arrives each second."""
+    """Parse a response into a tree, as if one piece arrived each second."""
     listing = Listing()
     tree = {}
     for start in range(0, len(body), size):
@@ -34,7 +34,7 @@ def in_pieces(body, size):
 
 
 def without_indices(tree):
-    """An entry of a directory has none yet when its content follows."""
+    """Drop the indexes: in a stream, a directory's index comes after its children."""
     return [(key, entry._replace(modified=0)) for key, entry in tree.items()]
 
 
@@ -44,7 +44,7 @@ def without_indices(tree):
     st.sets(st.integers(0, 7)),
     st.integers(1, 300),
 )
-def test_pieces_say_the_same_as_the_whole(content, timed, size):
+def test_streamed_listing_equals_the_listing_parsed_at_once(content, timed, size):
     store = Store()
     for number, (key, value) in enumerate(content.items()):
         request = Request(
@@ -88,13 +88,13 @@ LISTING = {"action": "get", "node": {"key": "/a", "value": "x"}}
         "",
     ],
 )
-def test_incomplete_listings_are_noticed(text):
+def test_incomplete_listing_raises_not_streamable(text):
     with pytest.raises(NotStreamable):
         in_pieces(text.encode(), 7)
 
 
 @pytest.mark.asyncio
-async def test_a_listing_written_anew_is_read_as_a_whole():
+async def test_read_tree_accepts_a_reformatted_listing():
     body = json.dumps({"action": "get", "node": {"dir": True, "nodes": [LISTING["node"]]}})
     with Stub(lambda _: http_response(200, body, X_Etcd_Index="7")) as stub:
         async with Client(stub.url) as client:
@@ -102,8 +102,8 @@ async def test_a_listing_written_anew_is_read_as_a_whole():
     assert tree == ({"/a": Entry("x")}, 7)
 
 
-class BreaksOff(Client):
-    """Its first answer ends too early, the second is whole."""
+class TruncatingClient(Client):
+    """A client whose first response is truncated, and whose second is complete."""
 
     async def scan(self, key, receiver):
         begun = b'{"action":"get","node":{"dir":true,"nodes":['
@@ -113,15 +113,15 @@ class BreaksOff(Client):
 
 
 @pytest.mark.asyncio
-async def test_an_interrupted_answer_is_void_and_known_entries_are_shared():
+async def test_read_tree_discards_a_truncated_response_and_reuses_known_entries():
     known, tree = {"/a": Entry("x", None, 3), "/b": Entry("x")}, {}
-    async with BreaksOff("http://127.0.0.1:1") as client:
+    async with TruncatingClient("http://127.0.0.1:1") as client:
         assert await store_io.read_tree(client, "/", lambda: 0.0, tree, known) == 7
     assert tree == {"/a": known["/a"], "/b": Entry("y")}
     assert tree["/a"] is known["/a"]
 
 
-def test_a_key_alone_and_one_that_is_missing(start_member):
+def test_read_tree_handles_a_single_key_and_a_missing_key(start_member):
     member = start_member()
     index = member.client.set("/a", "x").etcd_index
 

@@ -37,7 +37,7 @@ def test_a_listing_becomes_a_tree_without_its_root():
     assert flatten(None, 0) == {}
 
 
-def test_seconds_left_are_whole_and_never_none():
+def test_remaining_ttl_is_rounded_up_to_at_least_one_second():
     assert Entry("", 105.2).ttl_s(100.0) == 6
     assert Entry("", 99.0).ttl_s(100.0) == 1
     assert Entry("").ttl_s(100.0) is None
@@ -72,7 +72,7 @@ def test_every_kind_of_difference_is_found():
     assert found[1] == Difference("/changed", DifferenceKind.CHANGED, Entry("1"), Entry("2"))
 
 
-def test_keys():
+def test_key_helpers_clean_paths_list_parents_and_detect_hidden_keys():
     assert [clean_key(key) for key in ("", "/", "a", "/a//b/", "/./a")] == [
         "/", "/", "/a", "/a/b", "/a",
     ]  # fmt: skip
@@ -82,7 +82,7 @@ def test_keys():
     assert not is_hidden("/_a/b", "/_a")
 
 
-def test_bytes_that_are_no_utf8_are_counted():
+def test_entries_with_invalid_utf8_are_counted():
     assert count_replaced({"/a": Entry("\ufffd"), "/b": Entry("x"), "/d\ufffd": Entry(None)}) == 2
 
 
