@@ -1,6 +1,6 @@
-"""Servers for the tests of a whole client: the same tests run against kvraft and a real etcd.
+"""Servers for end-to-end client tests: the same tests run against kvraft and a real etcd.
 
-Recipes are tested without any, in virtual time.
+Recipes are tested without a server, in virtual time.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ def raised_in_fork(call: Callable[[], object]) -> str:
 
 
 class InOrder(random.Random):
-    """Leaves endpoints in the order in which they were given; pauses are short ones."""
+    """Keeps endpoints in the given order, and picks the shortest backoff."""
 
     def shuffle(self, x: Any) -> None:
         pass
@@ -52,7 +52,7 @@ class InOrder(random.Random):
 def server(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Cluster]:
-    """A cluster of one that lives as long as the run; each test uses a directory of its own."""
+    """A single-member cluster shared by the whole run; each test uses its own directory."""
     command = KVRAFT if request.param == "kvraft" else ETCD
     with Cluster(command, 1, tmp_path_factory.mktemp(request.param)) as cluster:
         yield cluster.start()
@@ -65,8 +65,8 @@ def url(server: Cluster) -> str:
 
 
 @pytest.fixture
-def nowhere() -> Iterator[str]:
-    """The URL of a port that this test has, and where it does not listen."""
+def refusing_url() -> Iterator[str]:
+    """The URL of a reserved port that refuses connections."""
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         yield f"http://127.0.0.1:{taken.getsockname()[1]}"

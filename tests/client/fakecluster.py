@@ -1,7 +1,7 @@
-"""Members that share one history and answer watches as etcd does, with faults on request.
+"""Fake members that share one history and serve watches as etcd does, with optional faults.
 
-The history, what a poll is answered with and when it waits are those of the keys API; everything
-else is as little as a watch needs. Each member may lag, and each answer may break off anywhere.
+The history and long polls behave as in the keys API; the rest is the minimum that a watch needs.
+Each member may lag, and each response may be truncated at any point.
 """
 
 from __future__ import annotations
@@ -51,16 +51,16 @@ class FakeCluster:
         faults: Faults | None = None,
         streams: bool = False,
     ) -> None:
-        """`streams`: members say that their streams are complete, as kvraft's do."""
+        """`streams`: members advertise complete streams, as kvraft does."""
         self.streams = streams
         self.rng = random.Random(seed)
         self.faults = faults or Faults()
         self.history = history
         self.changes: list[Change] = []
-        self.first_index = 10  # as a server's own records come before
+        self.first_index = 10  # a real server's internal records come first
         self.name = "abc"
         self.lag = [0] * size
-        self.polls: list[int] = []  # the indices that were asked for
+        self.polls: list[int] = []  # the requested wait indexes
         self.moved = asyncio.Condition()
         self.members = [Scripted(partial(self._act, number)) for number in range(size)]
 
@@ -94,13 +94,13 @@ class FakeCluster:
             self.moved.notify_all()
 
     async def wipe(self) -> None:
-        """Come back with an empty store."""
+        """Simulate a restart with an empty store."""
         async with self.moved:
             self.changes = []
             self.moved.notify_all()
 
     def tree(self, index: int) -> dict[str, str]:
-        """All keys as they were then."""
+        """All keys as of this index."""
         found: dict[str, str] = {}
         for change in self.changes:
             if change.index > index:
@@ -111,16 +111,16 @@ class FakeCluster:
                 found[change.key] = change.value
         return found
 
-    # --- answers ------------------------------------------------------------------------
+    # --- responses ----------------------------------------------------------------------
 
     async def _act(self, number: int, seen: Seen, writer: asyncio.StreamWriter) -> None:
-        await self._break_down(seen, writer)
+        await self._inject_faults(seen, writer)
         path, _, query = seen.target.partition("?")
         key = unquote(path.removeprefix("/v2/keys"))
         params = {name: values[0] for name, values in parse_qs(query).items()}
         if params.get("wait") == "true":
-            asked = self.streams and seen.headers.get("x-kvraft-stream") == "complete"
-            stream = asked and params.get("stream") == "true"
+            wants_complete = self.streams and seen.headers.get("x-kvraft-stream") == "complete"
+            stream = wants_complete and params.get("stream") == "true"
             await self._poll(number, key, int(params["waitIndex"]), stream, writer)
         elif params.get("quorum") == "true":
             self._send(writer, 200, self.index, self._state(key))
@@ -128,7 +128,7 @@ class FakeCluster:
             assert seen.method == "HEAD"
             writer.write(head(200, 0, **self._headers(self._visible(number))))
 
-    async def _break_down(self, seen: Seen, writer: asyncio.StreamWriter) -> None:
+    async def _inject_faults(self, seen: Seen, writer: asyncio.StreamWriter) -> None:
         chance = self.rng.random()
         faults = self.faults
         if (chance := chance - faults.close) < 0:

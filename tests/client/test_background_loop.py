@@ -67,7 +67,7 @@ def test_a_signal_handler_may_interrupt_a_call_at_any_line() -> None:
 
 @pytest.mark.ci
 @pytest.mark.parametrize("patched", ["before the import", "after the import"])
-def test_gevent(url: str, root: str, patched: str) -> None:
+def test_sync_client_works_under_gevent(url: str, root: str, patched: str) -> None:
     program = """
         import asyncio, os, signal, warnings
         url, root = sys.argv[1].replace("127.0.0.1", "localhost"), sys.argv[2]
@@ -102,7 +102,7 @@ def test_gevent(url: str, root: str, patched: str) -> None:
 
 
 @pytest.mark.ci
-def test_an_embedded_node_under_gevent(tmp_path: Path) -> None:
+def test_sync_node_works_under_gevent(tmp_path: Path) -> None:
     program = """
         import asyncio
         with kvraft.SyncNode(sys.argv[1]) as node, node.lock("job"):
@@ -112,7 +112,9 @@ def test_an_embedded_node_under_gevent(tmp_path: Path) -> None:
 
 
 @pytest.mark.ci
-def test_interpreter_shutdown(url: str, root: str, tmp_path: Path) -> None:
+def test_client_and_node_work_during_interpreter_shutdown(
+    url: str, root: str, tmp_path: Path
+) -> None:
     """A thread outlives the main thread, and an atexit handler follows."""
     program = """
         import asyncio, atexit, threading

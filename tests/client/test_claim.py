@@ -21,14 +21,14 @@ def claim_on(keys: FakeKeys, value: str, outranks: Outranks = outranks_none) -> 
     return Claim(keys, KEY, value, ttl=TTL, outranks=outranks, clock=now)
 
 
-async def test_a_claim_that_does_not_wait_replaces_no_holder() -> None:
+async def test_try_acquire_does_not_preempt_the_holder() -> None:
     keys = FakeKeys()
     first, second = claim_on(keys, "a"), claim_on(keys, "b", lambda holder: True)
     assert await first.try_acquire()
     assert not await second.try_acquire()
 
 
-async def test_a_process_that_was_killed_goes_on_with_its_key() -> None:
+async def test_restarted_process_resumes_its_existing_key() -> None:
     keys = FakeKeys()
     keys.put("create", KEY, "me", TTL)
     await claim_on(keys, "me").acquire()
@@ -37,7 +37,7 @@ async def test_a_process_that_was_killed_goes_on_with_its_key() -> None:
     assert keys.keys() == [KEY]
 
 
-async def test_claims_that_do_not_resume_exclude_each_other_despite_one_value() -> None:
+async def test_claims_with_equal_values_exclude_each_other_without_resume() -> None:
     keys = FakeKeys()
     first, second = (Claim(keys, KEY, "me", ttl=TTL, clock=now, resume=False) for _ in range(2))
     await first.acquire()
@@ -53,8 +53,8 @@ async def test_claims_that_do_not_resume_exclude_each_other_despite_one_value() 
     assert second.held
 
 
-async def test_a_holder_of_lower_rank_yields_and_has_its_time() -> None:
-    """It renews its key by its index, as it should, and may work until its TTL would have ended."""
+async def test_preempted_holder_is_notified_before_the_new_holder_starts() -> None:
+    """The old holder refreshes by index, and may keep working until its TTL would have expired."""
     keys = FakeKeys()
     old = await claim_on(keys, "1").acquire()
     new = claim_on(keys, "2", lambda holder: holder < "2")
@@ -68,8 +68,8 @@ async def test_a_holder_of_lower_rank_yields_and_has_its_time() -> None:
     assert new.held
 
 
-async def test_a_renewed_key_still_has_the_same_holder() -> None:
-    """Most programs renew by writing: that is no change. One with a lower rank is."""
+async def test_waiter_ignores_renewals_by_the_same_holder() -> None:
+    """Many clients renew by rewriting the value. Only a lower-ranked value triggers a takeover."""
     keys = FakeKeys()
     keys.put("set", KEY, "5", None)
     claim = claim_on(keys, "4", lambda holder: holder < "4")
@@ -83,7 +83,7 @@ async def test_a_renewed_key_still_has_the_same_holder() -> None:
     assert claim.held
 
 
-async def test_what_another_has_written_stays() -> None:
+async def test_release_keeps_a_key_overwritten_by_another_client() -> None:
     keys = FakeKeys()
     claim = await claim_on(keys, "me").acquire()
     keys.put("set", KEY, "them", None)

@@ -1,4 +1,4 @@
-"""The whole client against a server: kvraft, and a real etcd."""
+"""End-to-end tests of the client, against kvraft and against a real etcd."""
 
 from __future__ import annotations
 
@@ -38,7 +38,9 @@ async def client(url: str) -> AsyncIterator[Client]:
 
 
 @pytest.mark.ci
-async def test_life_of_a_key(client: Client, root: str) -> None:
+async def test_key_can_be_set_updated_swapped_refreshed_and_deleted(
+    client: Client, root: str
+) -> None:
     key = f"{root}/a"
     made = await client.set(key, "1")
     assert (made.action, made.created, made.key, made.value) == ("set", True, key, "1")
@@ -67,13 +69,13 @@ async def test_life_of_a_key(client: Client, root: str) -> None:
     assert caught.value.index == gone.etcd_index
 
 
-async def test_a_long_value(client: Client, root: str) -> None:
+async def test_large_value_round_trips(client: Client, root: str) -> None:
     value = "x" * (3 << 19)  # aiohttp warns of such a body if it is given as bytes
     await client.set(f"{root}/long", value)
     assert (await client.get(f"{root}/long")).value == value
 
 
-async def test_directories(client: Client, root: str) -> None:
+async def test_directories_can_be_created_listed_and_deleted(client: Client, root: str) -> None:
     assert (await client.make_dir(root)).node.dir
     first = await client.create_in_order(root, "x")
     second = await client.create_in_order(root, "y", ttl=60)
@@ -98,11 +100,11 @@ async def test_directories(client: Client, root: str) -> None:
         await client.get(root)
 
 
-async def test_refusals(client: Client, root: str) -> None:
+async def test_rejected_operations_raise_specific_errors(client: Client, root: str) -> None:
     file, directory = f"{root}/file", f"{root}/dir"
     await client.set(file, "1")
     await client.set(f"{directory}/x", "1")
-    refused: list[tuple[type[EtcdError], Awaitable[object]]] = [
+    rejected: list[tuple[type[EtcdError], Awaitable[object]]] = [
         (KeyExists, client.create(file, "2")),
         (KeyExists, client.make_dir(directory)),
         (KeyNotFound, client.update(f"{root}/nope", "2")),
@@ -119,7 +121,7 @@ async def test_refusals(client: Client, root: str) -> None:
         (NotADirectory, client.get(f"{file}/x")),
         (RootReadOnly, client.set("/", "x")),
     ]
-    for kind, call in refused:
+    for kind, call in rejected:
         with pytest.raises(kind):
             await call
     assert (await client.get(file)).value == "1"
@@ -128,7 +130,9 @@ async def test_refusals(client: Client, root: str) -> None:
 @pytest.mark.parametrize(
     "name", ["a b", "ü/ß", "100%", "q?x=1", "x#y", "a+b&c=d", "+", '"<>', "😀", "a;b", "~._-"]
 )
-async def test_keys_and_values_of_all_kinds(client: Client, root: str, name: str) -> None:
+async def test_special_characters_in_keys_and_values_round_trip(
+    client: Client, root: str, name: str
+) -> None:
     key = f"{root}/{name}"
     for value in ("", name, " \n\t\r\x00", "x" * 100_000, "\u2028😀"):
         assert (await client.set(key, value)).key == key
@@ -140,19 +144,21 @@ async def test_keys_and_values_of_all_kinds(client: Client, root: str, name: str
     await client.compare_and_delete(key, prev_value="y")
 
 
-async def test_bytes(client: Client, root: str) -> None:
+async def test_non_utf8_value_is_stored_and_read_with_replacement_characters(
+    client: Client, root: str
+) -> None:
     await client.set(f"{root}/b", b"\xff\xfe ok")
     assert (await client.get(f"{root}/b")).value == "\ufffd\ufffd ok"
     await client.compare_and_delete(f"{root}/b", prev_value=b"\xff\xfe ok")
 
 
-async def test_watching(client: Client, root: str) -> None:
+async def test_watch_yields_every_change_in_order(client: Client, root: str) -> None:
     async with client.watch(root, recursive=True) as events:
         expected = []
         for number in range(30):
             result = await client.set(f"{root}/{number % 7}", str(number))
             expected.append((result.etcd_index, str(number)))
-        await client.refresh(f"{root}/0", 50)  # watchers are not told
+        await client.refresh(f"{root}/0", 50)  # a refresh triggers no event
         await client.delete(root, recursive=True)
         got = [await anext(events) for _ in range(30)]
         assert [(event.index, getattr(event, "value", "")) for event in got] == expected
@@ -161,7 +167,7 @@ async def test_watching(client: Client, root: str) -> None:
         assert (last.action, last.key) == ("delete", root)
 
 
-async def test_a_watch_on_a_key_in_a_removed_directory(client: Client, root: str) -> None:
+async def test_watch_on_a_key_reports_removal_of_its_directory(client: Client, root: str) -> None:
     await client.set(f"{root}/dir/key", "1")
     async with client.watch(f"{root}/dir/key") as events:
         await client.delete(f"{root}/dir", recursive=True)
@@ -171,7 +177,7 @@ async def test_a_watch_on_a_key_in_a_removed_directory(client: Client, root: str
 
 
 @pytest.mark.ci
-async def test_a_watch_finds_the_history_cleared(client: Client, root: str) -> None:
+async def test_watch_yields_resync_if_the_history_is_cleared(client: Client, root: str) -> None:
     start = (await client.set(f"{root}/a", "old")).etcd_index
     for batch in range(0, HISTORY_EVENTS + 50, 50):
         await asyncio.gather(*(client.set(f"{root}/b", str(batch + n)) for n in range(50)))
@@ -190,14 +196,14 @@ async def test_a_watch_finds_the_history_cleared(client: Client, root: str) -> N
         assert (event.index, state.index) == (made.etcd_index, made.etcd_index - 1)
 
 
-async def test_a_watch_begins_with_a_key_that_is_not_there(client: Client, root: str) -> None:
+async def test_initial_state_of_a_missing_key_is_none(client: Client, root: str) -> None:
     async with client.watch(root, initial=True) as events:
         assert (await anext(events)).node is None
         await client.set(root, "1")
         assert (await anext(events)).value == "1"
 
 
-async def test_waiting_for_one_change(client: Client, root: str) -> None:
+async def test_wait_returns_the_next_change_or_times_out(client: Client, root: str) -> None:
     index = (await client.set(root, "1")).etcd_index
     await client.set(root, "2")
     assert (await client.wait(root, after_index=index)).value == "2"
@@ -205,8 +211,8 @@ async def test_waiting_for_one_change(client: Client, root: str) -> None:
         await client.wait(root, timeout_s=0.1)
 
 
-async def test_the_servers_themselves(
-    client: Client, url: str, root: str, server: Cluster, nowhere: str
+async def test_member_health_and_stats_calls_describe_the_cluster(
+    client: Client, url: str, root: str, server: Cluster, refusing_url: str
 ) -> None:
     (member,) = await client.members()
     assert (member.name, member.client_urls) == ("m1", (url,))
@@ -214,26 +220,28 @@ async def test_the_servers_themselves(
     assert "etcdserver" in await client.version()
     assert await client.health()
     assert await client.health(url + "/")
-    assert not await client.health(nowhere)
+    assert not await client.health(refusing_url)
     assert (await client.self_stats())["name"] == "m1"
     assert (await client.store_stats(url))["setsSuccess"] > 0
     assert (await client.leader_stats())["leader"] == member.id
     assert await client.sync() == [url]
     assert client.endpoints == [url]
-    for refused in (
+    for rejected in (
         client.remove_member("abc"),
         client.add_member(server.members[0].peer_url),
-        client.update_member("abc", nowhere),
+        client.update_member("abc", refusing_url),
     ):
         with pytest.raises(MembershipError):
-            await refused
-        # Until it goes on to another entry, a real etcd drops the next change of the members.
+            await rejected
+        # A real etcd drops the next membership change until it has applied another entry.
         await client.set(root, "between")
 
 
 @pytest.mark.ci
-async def test_users_and_roles(client: Client, url: str, root: str) -> None:
-    """With authentication on, and off again in the end: other tests use this server, too."""
+async def test_users_and_roles_can_be_managed_and_are_enforced(
+    client: Client, url: str, root: str
+) -> None:
+    """Disables authentication again at the end, because other tests share this server."""
 
     async def use(credentials: tuple[str, str] | None) -> None:
         username, password = credentials or (None, None)
@@ -289,10 +297,10 @@ async def test_users_and_roles(client: Client, url: str, root: str) -> None:
 
 
 @pytest.mark.ci
-async def test_of_several_clients_one_adds_a_user() -> None:
+async def test_only_one_concurrent_add_user_succeeds() -> None:
     async with Node() as node, node.client() as client:
         adding = (client.auth.add_user("ann", f"password {n}") for n in range(4))
         outcomes = await asyncio.gather(*adding, return_exceptions=True)
         assert outcomes.count(None) == 1
-        refused = [str(outcome) for outcome in outcomes if isinstance(outcome, AuthError)]
-        assert refused == ["auth: User ann already exists."] * 3
+        rejected = [str(outcome) for outcome in outcomes if isinstance(outcome, AuthError)]
+        assert rejected == ["auth: User ann already exists."] * 3

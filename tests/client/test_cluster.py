@@ -1,4 +1,4 @@
-"""The client and a cluster of three: members fail, with TLS and without."""
+"""The client against real member processes: failover, endpoint discovery, and TLS."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ from tests.system.integration.support import tls_flags
 
 pytestmark = [pytest.mark.ci, pytest.mark.timeout(120)]
 
-WRITES = 100  # that have to be acknowledged, however slow the machine is
+WRITES = 100  # the minimum number of acknowledged writes, even on a slow machine
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Each test leaves it complete."""
+    """A shared cluster; each test must leave all members running."""
     with Cluster(KVRAFT, 3, tmp_path_factory.mktemp("cluster")) as running:
         yield running.start()
         print(running.logs())
@@ -35,8 +35,8 @@ def urls(cluster: Cluster) -> list[str]:
 
 
 async def write(client: Client, done: asyncio.Event) -> tuple[set[str], set[str]]:
-    """Write one value after the other; those that are known to be written, and the doubtful."""
-    written, doubtful = set(), set()
+    """Write values in sequence; return those acknowledged, and those with an unknown outcome."""
+    written, unknown = set(), set()
     number = 0
     while not done.is_set() or len(written) < WRITES:
         number += 1
@@ -44,16 +44,16 @@ async def write(client: Client, done: asyncio.Event) -> tuple[set[str], set[str]
             await client.set(f"/w/{number % 5}", str(number))
             written.add(str(number))
         except OutcomeUnknown:
-            doubtful.add(str(number))
+            unknown.add(str(number))
         except DidNotHappen:
             await asyncio.sleep(0.05)
         await asyncio.sleep(0.002)
     await client.set("/w/end", "end")
-    return written, doubtful
+    return written, unknown
 
 
 async def read(watch: Watch) -> list[str]:
-    """All values up to the last; their indices rise."""
+    """Collect the values until the end marker, and check that the indexes increase."""
     values, index = [], watch.index
     async for event in watch:
         assert not isinstance(event, Resync), event
@@ -66,8 +66,8 @@ async def read(watch: Watch) -> list[str]:
     return values
 
 
-def test_members_fail_under_a_watch(cluster: Cluster) -> None:
-    """The leader is killed and comes back; then a follower is stopped and goes on."""
+def test_watch_yields_each_write_once_while_members_fail(cluster: Cluster) -> None:
+    """The leader is killed and restarted; then the next leader is paused and resumed."""
 
     async def main() -> None:
         done = asyncio.Event()
@@ -86,18 +86,18 @@ def test_members_fail_under_a_watch(cluster: Cluster) -> None:
                 undo(victim)
                 await asyncio.to_thread(cluster.wait_ready)
             done.set()
-            written, doubtful = await writing
+            written, unknown = await writing
             values = await asyncio.wait_for(reading, 60)
         assert len(written) >= WRITES
         assert len(values) == len(set(values))
-        assert written <= set(values) <= written | doubtful
+        assert written <= set(values) <= written | unknown
         assert values == sorted(values, key=int)
 
     asyncio.run(main())
 
 
-def test_endpoints_from_the_members(cluster: Cluster) -> None:
-    """One address is enough to find the others, and to go on without the first."""
+def test_sync_endpoints_allows_failover_from_a_single_url(cluster: Cluster) -> None:
+    """One URL is enough to discover the other members, and to fail over to them."""
 
     async def main() -> None:
         first = cluster.members[0]
@@ -116,7 +116,7 @@ def test_endpoints_from_the_members(cluster: Cluster) -> None:
     cluster.wait_ready()
 
 
-def test_certificates(tmp_path: Path) -> None:
+def test_mutual_tls_requires_the_ca_and_a_client_certificate(tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     files = authority.issue("somebody")
     with Cluster(KVRAFT, 1, tmp_path) as cluster:
@@ -139,7 +139,7 @@ def test_certificates(tmp_path: Path) -> None:
                 async with client.watch("/a") as events:
                     await client.set("/a", "2")
                     assert (await anext(events)).index == (await client.get("/a")).etcd_index
-            # The server says why it ends the connection; so it is certain that nothing was done.
+            # The server sends a TLS alert, so the write certainly was not applied.
             async with Client(url, ca_file=str(authority.file)) as client:
                 with pytest.raises(DidNotHappen, match=r"(?i)certificate"):
                     await client.set("/a", "3")

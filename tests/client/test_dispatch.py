@@ -1,4 +1,4 @@
-"""A server that fails at every possible point: which requests are sent again, which never."""
+"""Which requests are retried when a server fails, at every point of an exchange."""
 
 from __future__ import annotations
 
@@ -40,13 +40,13 @@ from tests.support.scripted import (
 
 BODY = b'{"action":"set","node":{"key":"/a","value":"1"}}'
 
-# The server had the request, and may have carried it out. `test_responses` tests which answers mean
-# that, and which mean that nothing was done.
-UNCLEAR: dict[str, Act] = {
+# The server received the request, and may have applied it. `test_responses` tests which responses
+# mean that, and which mean that nothing was applied.
+AMBIGUOUS: dict[str, Act] = {
     "closes": breaks(),
     "resets": resets,
     "half a status line": breaks(b"HTTP/1.1 2"),
-    "half a head": breaks(head(200, length=48)[:-5]),
+    "half the headers": breaks(head(200, length=48)[:-5]),
     "no body": breaks(head(200, length=len(BODY))),
     "half a body": breaks(head(200, length=len(BODY)) + BODY[:20]),
     "half a chunk": breaks(head(200) + b"30\r\n" + BODY[:20]),
@@ -60,8 +60,8 @@ UNCLEAR: dict[str, Act] = {
 OVERLOADED = responds(
     500, {"errorCode": 300, "message": "m", "cause": "etcdserver: too many requests"}
 )
-SILENT: dict[str, Act] = {
-    "no answer": sends(b""),
+UNRESPONSIVE: dict[str, Act] = {
+    "no response": sends(b""),
     "no body comes": sends(head(200, length=len(BODY))),
     "the body stops": sends(head(200, length=len(BODY)) + BODY[:20]),
 }
@@ -81,8 +81,10 @@ OPERATIONS = {**READS, **CHANGES}
 
 
 @asynccontextmanager
-async def two(act: Act, **options: Any) -> AsyncIterator[tuple[Scripted, Scripted, Client]]:
-    """A server that does `act`, one that works, and a client that asks them in this order."""
+async def bad_and_good_servers(
+    act: Act, **options: Any
+) -> AsyncIterator[tuple[Scripted, Scripted, Client]]:
+    """A server that runs `act`, a working server, and a client that tries them in this order."""
     options.setdefault("connect_timeout_s", 60)  # a busy machine must not skip the first server
     async with (
         Scripted(act) as bad,
@@ -92,17 +94,17 @@ async def two(act: Act, **options: Any) -> AsyncIterator[tuple[Scripted, Scripte
         yield bad, good, client
 
 
-@pytest.mark.parametrize("name", UNCLEAR)
+@pytest.mark.parametrize("name", AMBIGUOUS)
 @pytest.mark.asyncio
-async def test_after_a_failure_that_says_nothing(name: str) -> None:
-    """Reads go on; a change ends there, and neither server gets it once more."""
+async def test_ambiguous_failure_retries_reads_but_not_writes(name: str) -> None:
+    """A write raises OutcomeUnknown, and is not sent to either server again."""
     for operation in CHANGES.values():
-        async with two(UNCLEAR[name]) as (bad, good, client):
+        async with bad_and_good_servers(AMBIGUOUS[name]) as (bad, good, client):
             with pytest.raises(OutcomeUnknown):
                 await operation(client)
             assert (len(bad.seen), len(good.seen)) == (1, 0)
     for operation in READS.values():
-        async with two(UNCLEAR[name]) as (bad, good, client):
+        async with bad_and_good_servers(AMBIGUOUS[name]) as (bad, good, client):
             if name in ("no JSON", "an empty success", "another document"):
                 with pytest.raises(ReadFailed):  # a success, as far as HTTP goes
                     await operation(client)
@@ -113,35 +115,37 @@ async def test_after_a_failure_that_says_nothing(name: str) -> None:
 
 
 @pytest.mark.asyncio
-async def test_after_an_answer_that_nothing_was_done() -> None:
+async def test_request_that_was_not_applied_fails_over() -> None:
     for operation in OPERATIONS.values():
-        async with two(OVERLOADED) as (bad, good, client):
+        async with bad_and_good_servers(OVERLOADED) as (bad, good, client):
             assert (await operation(client)).value == "1"
             assert (len(bad.seen), len(good.seen)) == (1, 1)
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize("name", SILENT)
+@pytest.mark.parametrize("name", UNRESPONSIVE)
 @pytest.mark.asyncio
-async def test_after_silence(name: str) -> None:
-    async with two(SILENT[name], timeout_s=1.2) as (bad, good, client):
-        assert (await client.get("/a")).value == "1"  # there was time left for the other one
+async def test_timeout_retries_reads_but_not_writes(name: str) -> None:
+    async with bad_and_good_servers(UNRESPONSIVE[name], timeout_s=1.2) as (bad, good, client):
+        assert (await client.get("/a")).value == "1"  # time remains for the second server
         assert (len(bad.seen), len(good.seen)) == (1, 1)
-    async with two(SILENT[name], timeout_s=0.2) as (bad, good, client):
+    async with bad_and_good_servers(UNRESPONSIVE[name], timeout_s=0.2) as (bad, good, client):
         with pytest.raises(OutcomeUnknown, match="no response in time"):
             await client.set("/a", "1")
         assert (len(bad.seen), len(good.seen)) == (1, 0)
 
 
 @pytest.mark.ci
-def test_no_server_there(run: Run, nowhere: str) -> None:
+def test_refused_connection_fails_over_or_raises_a_definite_error(
+    run: Run, refusing_url: str
+) -> None:
     async def main() -> None:
         async with Scripted() as good:
             for operation in OPERATIONS.values():
-                async with Client([nowhere, good.url], rng=InOrder()) as client:
+                async with Client([refusing_url, good.url], rng=InOrder()) as client:
                     assert (await operation(client)).value == "1"
         for name, operation in OPERATIONS.items():
-            async with Client([nowhere], rng=InOrder()) as client:
+            async with Client([refusing_url], rng=InOrder()) as client:
                 kind = DidNotHappen if name in CHANGES else ReadFailed
                 with pytest.raises(kind, match="connection refused"):
                     await operation(client)
@@ -150,8 +154,8 @@ def test_no_server_there(run: Run, nowhere: str) -> None:
 
 
 @pytest.fixture
-def no_names(monkeypatch: pytest.MonkeyPatch) -> None:
-    """No host has an address, and no name server is asked."""
+def failing_dns(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make every DNS lookup fail, without contacting a name server."""
 
     def resolve(host: str) -> list[Any]:
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
@@ -159,17 +163,17 @@ def no_names(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(DNS_CACHE, "_resolve", resolve)
 
 
-@pytest.mark.usefixtures("no_names")
+@pytest.mark.usefixtures("failing_dns")
 @pytest.mark.asyncio
-async def test_a_name_that_does_not_exist() -> None:
+async def test_dns_failure_raises_did_not_happen() -> None:
     async with Client(["http://nowhere.invalid:1"], rng=InOrder()) as client:
         with pytest.raises(DidNotHappen):
             await client.set("/a", "1")
 
 
 @pytest.mark.asyncio
-async def test_no_connection_in_time() -> None:
-    """The handshake never ends: nothing was sent, so a change may go on."""
+async def test_write_fails_over_after_a_connect_timeout() -> None:
+    """The handshake never completes, so nothing was sent and the write is safe to retry."""
     async with Scripted() as good:
         with socket.create_server(("127.0.0.1", 0)) as deaf:
             urls = [f"https://127.0.0.1:{deaf.getsockname()[1]}", good.url]
@@ -179,15 +183,15 @@ async def test_no_connection_in_time() -> None:
 
 
 @pytest.mark.asyncio
-async def test_closed_before_the_request_was_read() -> None:
-    """For a client that is no different from a server that read it, and then died."""
+async def test_connection_closed_before_the_write_is_read_is_an_unknown_outcome() -> None:
+    """The client cannot distinguish this from a server that read the request and then crashed."""
 
-    class Deaf(Scripted):
+    class ClosingServer(Scripted):
         async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             writer.close()
 
     async with (
-        Deaf() as bad,
+        ClosingServer() as bad,
         Scripted() as good,
         Client([bad.url, good.url], rng=InOrder()) as client,
     ):
@@ -197,8 +201,8 @@ async def test_closed_before_the_request_was_read() -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_kept_connection_that_the_server_closes() -> None:
-    """A read is sent again at once, to the same server; a change is not."""
+async def test_closed_keep_alive_connection_retries_only_reads() -> None:
+    """A read is retried immediately on the same server; a write is not."""
     async with Scripted() as server, Client([server.url], rng=InOrder()) as client:
         await client.get("/a")
         times = 0
@@ -218,24 +222,24 @@ async def test_a_kept_connection_that_the_server_closes() -> None:
 
 
 @pytest.mark.asyncio
-async def test_refusals_end_the_call() -> None:
-    refusals = {
+async def test_api_error_is_raised_without_failover() -> None:
+    rejections = {
         KeyNotFound: responds(404, {"errorCode": 100, "message": "Key not found", "index": 3}),
         CompareFailed: responds(412, {"errorCode": 101, "message": "Compare failed", "index": 3}),
         Unauthorized: responds(401, {"errorCode": 110, "message": "no", "index": 0}),
     }
 
-    for kind, act in refusals.items():
+    for kind, act in rejections.items():
         for operation in OPERATIONS.values():
-            async with two(act) as (_, good, client):
+            async with bad_and_good_servers(act) as (_, good, client):
                 with pytest.raises(kind):
                     await operation(client)
                 assert not good.seen
 
 
 @pytest.mark.asyncio
-async def test_all_endpoints_in_rounds() -> None:
-    async with two(OVERLOADED) as (bad, other, client):
+async def test_each_endpoint_is_tried_three_times() -> None:
+    async with bad_and_good_servers(OVERLOADED) as (bad, other, client):
         other.act = OVERLOADED
         with pytest.raises(DidNotHappen) as caught:
             await client.set("/a", "1")
@@ -244,14 +248,14 @@ async def test_all_endpoints_in_rounds() -> None:
         assert "too many requests" in str(caught.value)
 
 
-@pytest.mark.usefixtures("no_names")
+@pytest.mark.usefixtures("failing_dns")
 @pytest.mark.asyncio
-async def test_endpoints_that_members_advertise() -> None:
+async def test_sync_adds_only_usable_advertised_urls() -> None:
     def members(*urls: str) -> Act:
         return responds(200, {"members": [{"id": "1", "name": "m", "clientURLs": list(urls)}]})
 
     async with Scripted() as server, Client(server.url, sync_endpoints=True) as client:
-        server.act = responds(500)  # who cannot list the members may still serve keys
+        server.act = responds(500)  # such a server may still serve keys
         with pytest.raises(ReadFailed):
             await client.sync()
         server.act = members("http://a:1/", "https://b:1", "ftp://c:1")
@@ -261,7 +265,7 @@ async def test_endpoints_that_members_advertise() -> None:
         server.act = members()
         assert await client.sync() == []
         assert len(client.endpoints) == 3
-    # Credentials that were to be encrypted do not go to a plain address.
+    # If an https endpoint was given, advertised http URLs are ignored.
     async with Scripted(members("http://a:1", "https://b:1")) as server:
         urls = [server.url, "https://c:1"]
         async with Client(urls, rng=InOrder()) as client:
@@ -269,8 +273,8 @@ async def test_endpoints_that_members_advertise() -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_value_stands_in_no_message() -> None:
-    async with Scripted(UNCLEAR["closes"]) as server, Client([server.url]) as client:
+async def test_error_message_does_not_contain_values() -> None:
+    async with Scripted(AMBIGUOUS["closes"]) as server, Client([server.url]) as client:
         with pytest.raises(OutcomeUnknown) as caught:
             await client.compare_and_delete("/a", prev_value="secret")
         assert "secret" not in str(caught.value)
@@ -279,16 +283,16 @@ async def test_a_value_stands_in_no_message() -> None:
 
 def test_a_cancelled_call_leaves_nothing_behind(run: Run) -> None:
     async def main() -> None:
-        asked = asyncio.Event()
+        received = asyncio.Event()
 
         async def act(seen: Seen, writer: asyncio.StreamWriter) -> None:
-            asked.set()
+            received.set()
             await sends(head(200, length=9))(seen, writer)
 
         async with Scripted(act) as server, Client([server.url]) as client:
             tasks = asyncio.all_tasks()
             call = asyncio.ensure_future(client.get("/a"))
-            await asked.wait()
+            await received.wait()
             call.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await call
@@ -301,7 +305,7 @@ def test_a_cancelled_call_leaves_nothing_behind(run: Run) -> None:
 
 
 @pytest.mark.asyncio
-async def test_connections_are_kept() -> None:
+async def test_connection_is_reused() -> None:
     async with Scripted() as server, Client([server.url]) as client:
         for _ in range(5):
             await client.get("/a")
@@ -310,7 +314,7 @@ async def test_connections_are_kept() -> None:
 
 
 @pytest.mark.asyncio
-async def test_what_is_sent() -> None:
+async def test_request_has_the_expected_target_body_and_headers() -> None:
     async with Scripted() as server:
         async with Client([server.url], username="bob", password="a:b ü") as client:
             await client.set("/a b", "1&2", ttl=5)
@@ -327,7 +331,7 @@ async def test_what_is_sent() -> None:
         assert "cookie" not in get.headers
 
 
-def test_the_first_look_up_is_not_paid_by_the_call() -> None:
+def test_first_dns_lookup_does_not_count_against_the_timeout() -> None:
     """A dead name server costs 5 s, which is all the time that a call has."""
     granted: list[float] = []
 

@@ -1,4 +1,4 @@
-"""Elections in virtual time; what they share with locks is tested there."""
+"""Elections in virtual time; shared behavior is tested with the locks."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from kvraft.testing.virtual import now
 
 pytestmark = pytest.mark.asyncio(loop_factories=["virtual"])
 
-PLACES = "/_elections/x"
+QUEUE_DIR = "/_elections/x"
 
 
 def candidate(keys: FakeKeys, value: str = "", ttl: int = 3) -> Election:
@@ -61,12 +61,12 @@ async def test_leader_that_vanishes_is_replaced_after_its_ttl() -> None:
         assert leadership.fencing_index > int(refresher.key[-20:])
 
 
-async def test_candidate_gives_up() -> None:
+async def test_campaign_timeout_removes_the_candidates_key() -> None:
     keys = FakeKeys()
     await candidate(keys, "first").campaign()
     with pytest.raises(LockTimeout):
         await candidate(keys, "second").campaign(timeout_s=10)
-    assert len(keys.keys(PLACES)) == 1
+    assert len(keys.keys(QUEUE_DIR)) == 1
 
 
 async def test_leader_that_is_deposed_is_interrupted() -> None:
@@ -91,28 +91,28 @@ async def test_value_is_readable_by_all(value: str) -> None:
         assert keys.nodes[leadership.key].value.partition(" ")[2] == value
 
 
-async def test_without_a_value_it_can_observe_but_not_lead() -> None:
+async def test_election_without_a_value_can_observe_but_not_campaign() -> None:
     keys = FakeKeys()
     observer = candidate(keys, None)
     assert await observer.leader() is None
     with pytest.raises(TypeError, match="not NoneType"):
         await observer.campaign()
-    assert keys.keys(PLACES) == []
+    assert keys.keys(QUEUE_DIR) == []
 
 
-async def test_key_made_by_hand_is_its_own_value() -> None:
+async def test_manually_created_key_is_reported_with_its_whole_value() -> None:
     keys = FakeKeys()
-    await keys.create_in_order(PLACES, "an administrator was here, and wrote more than an id")
+    await keys.create_in_order(QUEUE_DIR, "an administrator was here, and wrote more than an id")
     leader = await candidate(keys).leader()
     assert leader is not None
     assert leader.value.startswith("an administrator")
 
 
-async def test_observer_starts_over_where_events_were_lost(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_observe_uses_the_resync_after_lost_events(monkeypatch: pytest.MonkeyPatch) -> None:
     """The present state counts, although the event of the leader's end is lost."""
     keys = FakeKeys()
     await candidate(keys, "a").campaign()
-    only_states = keys.watch(PLACES, recursive=True, initial=True)
+    only_states = keys.watch(QUEUE_DIR, recursive=True, initial=True)
 
     async def next_state(_watch: object) -> Resync:
         return only_states.resync("cleared")

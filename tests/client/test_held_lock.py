@@ -1,4 +1,4 @@
-"""The common promises of locks and claims, in virtual time, with every failure at every step."""
+"""The guarantees shared by locks and claims, in virtual time, with every failure at every step."""
 
 from __future__ import annotations
 
@@ -27,15 +27,15 @@ KINDS: Final[dict[str, Callable[[FakeKeys, int], MutexBase]]] = {
     "lock": lambda keys, _: Lock(keys, "x", ttl=TTL, clock=now),
     "claim": lambda keys, number: Claim(keys, "/boss", f"host {number}", ttl=TTL, clock=now),
 }
-of_each_kind = pytest.mark.parametrize("kind", KINDS)
+each_kind = pytest.mark.parametrize("kind", KINDS)
 
 
 class Workers:
-    """Workers who take the same thing in turn; checks that they are alone, and fenced off."""
+    """Workers that take turns with one mutex, and check mutual exclusion and fencing."""
 
     def __init__(self, keys: FakeKeys, kind: str, count: int) -> None:
         self.keys = keys
-        self.places = [KINDS[kind](keys, number) for number in range(count)]
+        self.mutexes = [KINDS[kind](keys, number) for number in range(count)]
         self.fences: list[int] = []
         self.values: list[str] = []
         self.order: list[int] = []
@@ -43,40 +43,42 @@ class Workers:
 
     async def work(self, number: int) -> None:
         await asyncio.sleep(0.1 * number)
-        place = self.places[number]
+        mutex = self.mutexes[number]
         try:
-            async with place:
+            async with mutex:
                 self.entered(number)
                 end_s = now() + HOLD_S
                 while now() < end_s:
-                    self.certain(place)
+                    self.check_remaining_time(mutex)
                     await asyncio.sleep(0.2)
-                    place.check()
+                    mutex.check()
         except LockLost:
             self.losses += 1
 
-    def certain(self, place: MutexBase) -> None:
-        """A holder is certain no longer than the servers keep the key."""
-        expires_s = self.keys.nodes[place.key].expires_s
+    def check_remaining_time(self, mutex: MutexBase) -> None:
+        """The holder's remaining time never exceeds the key's lifetime on the servers."""
+        expires_s = self.keys.nodes[mutex.key].expires_s
         assert expires_s is not None
-        assert now() + place.remaining_s() <= expires_s
+        assert now() + mutex.remaining_s() <= expires_s
 
     def entered(self, number: int) -> None:
-        place = self.places[number]
-        assert [other for other in self.places if other.held] == [place], "two hold it"
-        assert not place.lost.is_set()
-        assert not self.fences or place.fencing_index > self.fences[-1]
-        value = self.keys.nodes[place.key].value
-        assert value not in self.values, "this is the key of another"
-        self.fences.append(place.fencing_index)
+        mutex = self.mutexes[number]
+        assert [other for other in self.mutexes if other.held] == [mutex], (
+            "the mutex has two holders"
+        )
+        assert not mutex.lost.is_set()
+        assert not self.fences or mutex.fencing_index > self.fences[-1]
+        value = self.keys.nodes[mutex.key].value
+        assert value not in self.values, "the key belongs to another worker"
+        self.fences.append(mutex.fencing_index)
         self.values.append(value)
         self.order.append(number)
 
 
 def outcome(kind: str, faults: dict[int, Fault], workers: int = 2) -> tuple[FakeKeys, float]:
-    """Let workers take turns: each has one, and nothing is left behind.
+    """Let each worker hold the mutex once, and check that nothing is left behind.
 
-    Returns what was asked of the servers, and the time that it took.
+    Returns the fake store, which has recorded the calls, and the elapsed time.
     """
 
     async def main() -> tuple[FakeKeys, float]:
@@ -97,18 +99,18 @@ def outcome(kind: str, faults: dict[int, Fault], workers: int = 2) -> tuple[Fake
 
 
 @pytest.mark.parametrize(
-    ("kind", "asked"),
+    ("kind", "expected_calls"),
     [
-        # a change of the queue wakes one: each asks once on arrival, and again when it is its turn
+        # a release wakes one waiter: each reads once on arrival, and again when it is its turn
         ("lock", {"queue": 3, "get": 1 + 2 + 2}),
-        # each tries on arrival; when the key is free all do, and who fails looks at it again
+        # each tries on arrival; all retry when the key is free, and the losers read it again
         ("claim", {"create": 3 + 2 + 1}),
     ],
 )
-def test_one_after_the_other(kind: str, asked: dict[str, int]) -> None:
+def test_workers_take_turns_with_few_requests(kind: str, expected_calls: dict[str, int]) -> None:
     keys, took_s = outcome(kind, {}, 3)
     assert 3 * HOLD_S < took_s < 3 * HOLD_S + 1
-    for name, times in asked.items():
+    for name, times in expected_calls.items():
         assert sum(call.startswith(name) for call in keys.calls) == times
 
 
@@ -120,13 +122,15 @@ CALLS = {kind: len(outcome(kind, {})[0].calls) for kind in KINDS}
     ("kind", "number", "fault"),
     [(kind, *failure) for kind, calls in CALLS.items() for failure in each_fault(calls)],
 )
-def test_one_failure_anywhere(kind: str, number: int, fault: Fault) -> None:
+def test_mutual_exclusion_survives_one_fault_at_any_request(
+    kind: str, number: int, fault: Fault
+) -> None:
     _, took_s = outcome(kind, {number: fault})
     assert took_s < 2 * HOLD_S + 3 * TTL
 
 
 @pytest.mark.ci
-@of_each_kind
+@each_kind
 @settings(max_examples=20)
 @given(
     faults=st.dictionaries(
@@ -134,13 +138,15 @@ def test_one_failure_anywhere(kind: str, number: int, fault: Fault) -> None:
     ),
     workers=st.integers(2, 4),
 )
-def test_any_failures(kind: str, faults: dict[int, Fault], workers: int) -> None:
+def test_mutual_exclusion_survives_random_faults(
+    kind: str, faults: dict[int, Fault], workers: int
+) -> None:
     outcome(kind, faults, workers)
 
 
-@of_each_kind
+@each_kind
 @VIRTUAL
-async def test_not_in_time(kind: str) -> None:
+async def test_acquire_times_out_and_can_be_retried(kind: str) -> None:
     keys = FakeKeys()
     first, second = (KINDS[kind](keys, number) for number in range(2))
     await first.acquire()
@@ -162,45 +168,45 @@ async def test_not_in_time(kind: str) -> None:
     assert keys.keys() == []
 
 
-@of_each_kind
+@each_kind
 @VIRTUAL
-async def test_giving_back_takes_a_bounded_time(kind: str) -> None:
-    """Where the servers are silent the TTL does it."""
+async def test_release_returns_in_limited_time_during_an_outage(kind: str) -> None:
+    """If the servers are unreachable, the key is left to expire."""
     keys = FakeKeys()
-    place = await KINDS[kind](keys, 0).acquire()
+    mutex = await KINDS[kind](keys, 0).acquire()
     keys.down = True
     began_s = now()
-    await place.release()
+    await mutex.release()
     assert now() - began_s < TTL + CALLER_TIMEOUT_S
-    assert not place.held
+    assert not mutex.held
 
 
 @pytest.mark.ci
 @pytest.mark.parametrize("fault", [None, *Fault])
 @pytest.mark.parametrize("call", range(3))
 @pytest.mark.parametrize("taken", [False, True])
-@of_each_kind
+@each_kind
 @VIRTUAL
-async def test_giving_up_at_any_moment_leaves_nothing(
+async def test_cancelled_acquire_leaves_no_key(
     kind: str, taken: bool, call: int, fault: Fault | None
 ) -> None:
-    """Cancelled while it queues up, waits for another holder, or is about to get the place."""
+    """Cancel while joining the queue, waiting for the holder, or about to acquire the mutex."""
     for step in range(12):
         keys = FakeKeys()
-        holder, place = (KINDS[kind](keys, number) for number in range(2))
+        holder, mutex = (KINDS[kind](keys, number) for number in range(2))
         if taken:
             await holder.acquire()
         keys.faults = {} if fault is None else {len(keys.calls) + call: fault}
-        waiting = asyncio.create_task(place.acquire())
+        waiting = asyncio.create_task(mutex.acquire())
         leaving = asyncio.create_task(holder.release())
         await asyncio.sleep(step * 0.1501)
         waiting.cancel()
         try:
             await waiting
         except asyncio.CancelledError:
-            assert not place.held
+            assert not mutex.held
         else:
-            await place.release()
+            await mutex.release()
         await leaving
         await keys.settle()
         if fault is Fault.LATE:
@@ -208,27 +214,27 @@ async def test_giving_up_at_any_moment_leaves_nothing(
         assert keys.keys() == []
 
 
-@of_each_kind
+@each_kind
 @VIRTUAL
 async def test_tasks_take_turns_with_one_object(kind: str) -> None:
     keys = FakeKeys()
-    place, fences = KINDS[kind](keys, 0), []
+    mutex, fences = KINDS[kind](keys, 0), []
 
     async def work() -> None:
-        async with place:
+        async with mutex:
             await asyncio.sleep(HOLD_S)
-            fences.append(place.fencing_index)
+            fences.append(mutex.fencing_index)
 
     workers = asyncio.gather(work(), work(), work())
     await asyncio.sleep(1)
     with pytest.raises(LockTimeout):
-        await place.acquire(timeout_s=1)
+        await mutex.acquire(timeout_s=1)
     await workers
     assert len(set(fences)) == 3
     assert keys.keys() == []
 
 
-@of_each_kind
+@each_kind
 @VIRTUAL
 async def test_an_outage_is_logged_once_and_named_in_the_timeout(
     kind: str, caplog: pytest.LogCaptureFixture

@@ -1,4 +1,4 @@
-"""Redirects, credentials, TLS: who is followed, and who is trusted with what."""
+"""Redirects, credentials, TLS, and custom connectors."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.server.transport.authority import Authority
 from tests.support.scripted import Act, Scripted, breaks, responds
 
 
-def to(url: str, status: int = 307) -> Act:
+def redirect_to(url: str, status: int = 307) -> Act:
     return responds(status, Location=url)
 
 
@@ -27,7 +27,7 @@ def test_a_redirect_keeps_method_body_and_credentials_within_the_cluster(run: Ru
             urls = [standby.url, leader.url]
             async with Client(urls, username="u", password="p", rng=InOrder()) as client:
                 for status in (301, 302, 307, 308):
-                    standby.act = to(f"{leader.url}/v2/keys/a?prevExist=true", status)
+                    standby.act = redirect_to(f"{leader.url}/v2/keys/a?prevExist=true", status)
                     assert (await client.update("/a", "1")).value == "1"
                     last = leader.seen[-1]
                     assert (last.method, last.body) == ("PUT", b"value=1")
@@ -37,25 +37,25 @@ def test_a_redirect_keeps_method_body_and_credentials_within_the_cluster(run: Ru
 
 
 @pytest.mark.asyncio
-async def test_a_stranger_gets_no_credentials() -> None:
-    async with Scripted() as stranger, Scripted(to(stranger.url + "/v2/keys/a")) as server:
+async def test_redirect_outside_the_cluster_drops_credentials() -> None:
+    async with Scripted() as foreign, Scripted(redirect_to(foreign.url + "/v2/keys/a")) as server:
         async with Client(server.url, username="u", password="p") as client:
             assert (await client.get("/a")).value == "1"
         assert "authorization" in server.seen[0].headers
-        assert "authorization" not in stranger.seen[0].headers
+        assert "authorization" not in foreign.seen[0].headers
 
 
 @pytest.mark.ci
 @pytest.mark.asyncio
-async def test_circles_and_other_schemes_do_nothing() -> None:
+async def test_redirect_loops_other_schemes_and_303_are_errors() -> None:
     async with Scripted() as server, Client(server.url) as client:
         for target in ("/v2/keys/a", "ftp://127.0.0.1/"):
-            server.act = to(target)
+            server.act = redirect_to(target)
             with pytest.raises(DidNotHappen, match="redirect"):
                 await client.set("/a", "1")
             with pytest.raises(ReadFailed, match="redirect"):
                 await client.get("/a")
-        server.act = to("/v2/keys/b", 303)
+        server.act = redirect_to("/v2/keys/b", 303)
         with pytest.raises(OutcomeUnknown, match="303"):
             await client.set("/a", "1")
 
@@ -72,23 +72,23 @@ def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
 async def test_a_password_never_goes_from_https_to_http(authority: Authority) -> None:
     async with Scripted() as clear, Scripted(tls=authority.server_context()) as server:
         access: dict[str, Any] = {"username": "u", "password": "p", "tls": authority.context()}
-        # given or advertised: a redirect from https takes no password there
+        # a redirect from https to http drops the password, even for a configured endpoint
         async with Client([server.url, clear.url], rng=InOrder(), **access) as client:
-            server.act = to(clear.url + "/v2/keys/a")
+            server.act = redirect_to(clear.url + "/v2/keys/a")
             assert (await client.get("/a")).value == "1"
         async with Client(server.url, **access) as client:
             server.act = responds(200, {"members": [{"id": "1", "clientURLs": [clear.url]}]})
             assert await client.sync() == []
             assert client.endpoints == [server.url]
-            server.act = to(clear.url + "/v2/auth/users/al")
+            server.act = redirect_to(clear.url + "/v2/auth/users/al")
             with pytest.raises(DidNotHappen, match="it would send a password in clear text"):
                 await client.auth.set_password("al", "secret")
     assert clear.seen
-    assert not any("authorization" in asked.headers for asked in clear.seen)
+    assert not any("authorization" in request.headers for request in clear.seen)
 
 
 @pytest.mark.asyncio
-async def test_tls_from_files_and_from_a_context(authority: Authority) -> None:
+async def test_tls_can_be_configured_by_files_or_by_context(authority: Authority) -> None:
     files = authority.issue("client")
 
     async with Scripted(tls=authority.server_context(ask=True)) as server:
@@ -105,15 +105,15 @@ async def test_tls_from_files_and_from_a_context(authority: Authority) -> None:
 
 
 @pytest.mark.asyncio
-async def test_servers_and_clients_that_are_not_trusted(
+async def test_untrusted_server_or_client_delivers_no_request(
     authority: Authority, tmp_path: Path
 ) -> None:
-    """A client that is not trusted learns of it after it has sent (TLS 1.3), if it is told at all:
-    this server resets the connection, which could mean anything."""
-    stranger = Authority(tmp_path, "stranger")
+    """With TLS 1.3, an untrusted client is rejected only after it has sent its request. This
+    server may then reset the connection, which leaves the outcome unknown."""
+    foreign = Authority(tmp_path, "stranger")
 
     async with Scripted(tls=authority.server_context(ask=True)) as server:
-        async with Client(server.url, tls=stranger.context()) as client:
+        async with Client(server.url, tls=foreign.context()) as client:
             with pytest.raises(DidNotHappen, match="certificate"):
                 await client.set("/a", "1")
         async with Client(server.url, tls=authority.context()) as client:
@@ -122,7 +122,7 @@ async def test_servers_and_clients_that_are_not_trusted(
         assert not server.seen
 
 
-def test_settings_that_contradict_each_other(authority: Authority) -> None:
+def test_invalid_or_conflicting_settings_are_rejected(authority: Authority) -> None:
     with pytest.raises(ValueError, match="either"):
         Client(tls=authority.context(), ca_file=str(authority.file))
     with pytest.raises(ValueError, match="cert_file"):
@@ -137,7 +137,7 @@ def test_settings_that_contradict_each_other(authority: Authority) -> None:
         Client(ca_file="/nowhere")
 
 
-def test_one_loop_for_one_client() -> None:
+def test_client_cannot_be_used_from_a_second_event_loop() -> None:
     async def main(client: Client) -> None:
         await client.get("/a")
 
@@ -153,7 +153,7 @@ def test_one_loop_for_one_client() -> None:
 
 
 @pytest.mark.asyncio
-async def test_connections_come_from_the_connector_and_go_back_to_it() -> None:
+async def test_custom_connector_gets_its_connections_back_and_stays_open() -> None:
     async with Scripted() as server, aiohttp.TCPConnector(limit=1) as connector:
         async with Client(server.url, connector=connector) as client:
             for _ in range(3):
@@ -167,7 +167,7 @@ async def test_connections_come_from_the_connector_and_go_back_to_it() -> None:
 
 
 @pytest.mark.asyncio
-async def test_tls_is_the_clients(tmp_path: Path) -> None:
+async def test_custom_connector_uses_the_tls_settings_of_each_client(tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     async with Scripted(tls=authority.server_context()) as server, aiohttp.TCPConnector() as one:
         async with Client(server.url, connector=one, tls=authority.context()) as client:
@@ -178,10 +178,12 @@ async def test_tls_is_the_clients(tmp_path: Path) -> None:
 
 
 @pytest.mark.asyncio
-async def test_no_server_listens(nowhere: str) -> None:
+async def test_refused_connection_with_a_custom_connector_raises_did_not_happen(
+    refusing_url: str,
+) -> None:
     async with (
         aiohttp.TCPConnector() as connector,
-        Client(nowhere, connector=connector) as client,
+        Client(refusing_url, connector=connector) as client,
     ):
         with pytest.raises(DidNotHappen, match="connection refused"):
             await client.set("/a", "1")

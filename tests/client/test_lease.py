@@ -29,7 +29,7 @@ def lease_on(keys: FakeKeys, ttl: int = TTL) -> Lease:
 
 
 async def keep(keys: FakeKeys, seconds: float) -> None:
-    """Keep a few keys; none of them may be away as long as the lease does not say that it is."""
+    """Keep a few keys alive, and check that each exists until the lease reports it as lost."""
     async with lease_on(keys) as lease:
         for name in "abc":
             try:
@@ -45,7 +45,7 @@ async def keep(keys: FakeKeys, seconds: float) -> None:
     await keys.settle()
 
 
-async def test_keys_live_beyond_the_ttl_and_go_at_the_end() -> None:
+async def test_keys_outlive_the_ttl_and_are_deleted_on_exit() -> None:
     keys = FakeKeys()
     await keep(keys, 10)
     assert keys.keys("/s") == []
@@ -54,7 +54,9 @@ async def test_keys_live_beyond_the_ttl_and_go_at_the_end() -> None:
 
 @pytest.mark.ci
 @pytest.mark.parametrize(("number", "fault"), each_fault(24))
-async def test_one_failure_anywhere(number: int, fault: Fault) -> None:
+async def test_lease_stays_consistent_with_one_fault_at_any_request(
+    number: int, fault: Fault
+) -> None:
     keys = FakeKeys({number: fault})
     await keep(keys, 4 * TTL)
     await asyncio.sleep(TTL)
@@ -63,7 +65,7 @@ async def test_one_failure_anywhere(number: int, fault: Fault) -> None:
 
 @pytest.mark.parametrize("fault", [Fault.REFUSED, Fault.UNANSWERED, Fault.SLOW])
 async def test_failed_refresh_alone_loses_nothing(fault: Fault) -> None:
-    """A refresh that fails is repeated in time, whether or not it was carried out."""
+    """A refresh that fails is retried in time, whether or not it was applied."""
     keys = FakeKeys({1: fault, 5: fault})
     async with lease_on(keys, 9) as lease:
         await lease.set("/s/a", "1")
@@ -115,7 +117,7 @@ async def test_created_key_must_not_exist() -> None:
     assert keys.keys("/s") == ["/s/a"]
 
 
-async def test_what_is_no_value_ends_no_lease() -> None:
+async def test_invalid_value_does_not_affect_the_leased_key() -> None:
     keys = FakeKeys()
     async with lease_on(keys) as lease:
         await lease.set("/s/a", "x")
@@ -138,7 +140,7 @@ async def test_detached_key_stays_until_its_ttl_ends() -> None:
     assert keys.keys("/s") == []
 
 
-async def test_revoke_tells_what_it_could_not_do() -> None:
+async def test_revoke_raises_if_it_cannot_delete_the_keys() -> None:
     keys = FakeKeys()
     lease = lease_on(keys)
     await lease.set("/s/a", "1")
@@ -151,7 +153,7 @@ async def test_revoke_tells_what_it_could_not_do() -> None:
 
 
 @pytest.mark.ci
-async def test_many_keys_take_turns() -> None:
+async def test_lease_refreshes_more_keys_than_the_concurrency_limit() -> None:
     keys = FakeKeys()
     count = 10 * MAX_CONCURRENT_REQUESTS
     async with lease_on(keys) as lease:
@@ -163,7 +165,7 @@ async def test_many_keys_take_turns() -> None:
     assert keys.keys("/s") == []
 
 
-async def test_a_key_of_an_earlier_life_is_kept() -> None:
+async def test_adopt_keeps_an_existing_unchanged_key_alive() -> None:
     keys = FakeKeys()
     before = keys.put("set", "/s/a", "1", TTL).node
     lease = lease_on(keys)

@@ -15,7 +15,7 @@ from kvraft.testing.virtual import VirtualLoop, now
 VIRTUAL = pytest.mark.asyncio(loop_factories=["virtual"])
 
 TTL = 3
-PLACES = "/_locks/x"
+QUEUE_DIR = "/_locks/x"
 
 
 def lock_on(keys: FakeKeys, ttl: int = TTL) -> Lock:
@@ -23,7 +23,7 @@ def lock_on(keys: FakeKeys, ttl: int = TTL) -> Lock:
 
 
 @VIRTUAL
-async def test_waits_through_an_outage_if_it_may() -> None:
+async def test_acquire_without_a_timeout_waits_through_an_outage() -> None:
     keys = FakeKeys()
     keys.down = True
     lock = lock_on(keys)
@@ -40,7 +40,7 @@ async def test_waits_through_an_outage_if_it_may() -> None:
 
 
 @VIRTUAL
-async def test_not_reentrant_and_usable_again() -> None:
+async def test_lock_is_reusable_but_not_reentrant() -> None:
     keys = FakeKeys()
     lock = lock_on(keys)
     fences = []
@@ -50,11 +50,11 @@ async def test_not_reentrant_and_usable_again() -> None:
                 await lock.acquire()
             fences.append(held.fencing_index)
     assert fences == sorted(set(fences))
-    assert keys.keys(PLACES) == []
+    assert keys.keys(QUEUE_DIR) == []
 
 
 @VIRTUAL
-async def test_refusals_are_raised_and_leave_nothing() -> None:
+async def test_rejected_acquire_raises_and_leaves_no_key() -> None:
     class Strict(FakeKeys):
         async def get(self, key: str, **options: bool) -> object:
             raise ClientError("no permission")
@@ -62,11 +62,11 @@ async def test_refusals_are_raised_and_leave_nothing() -> None:
     keys = Strict()
     with pytest.raises(ClientError, match="no permission"):
         await lock_on(keys).acquire()
-    assert keys.keys(PLACES) == []
+    assert keys.keys(QUEUE_DIR) == []
 
 
 @VIRTUAL
-async def test_a_cancellation_while_a_place_is_given_up_leaves_nothing() -> None:
+async def test_cancellation_while_leaving_the_queue_leaves_no_key() -> None:
     class Slow(FakeKeys):
         async def delete(self, key: str, **options: bool) -> object:
             await asyncio.sleep(1)
@@ -80,10 +80,10 @@ async def test_a_cancellation_while_a_place_is_given_up_leaves_nothing() -> None
         with pytest.raises(asyncio.CancelledError):
             await trying
         assert held.held
-        assert len(keys.keys(PLACES)) == 1
+        assert len(keys.keys(QUEUE_DIR)) == 1
 
 
-# --- losing it ----------------------------------------------------------------------------------
+# --- losing the lock ---------------------------------------------------------------------------
 
 
 @VIRTUAL
@@ -129,7 +129,7 @@ async def test_deleted_key_is_noticed_at_the_next_refresh() -> None:
 
 
 @VIRTUAL
-async def test_interrupted_block_may_not_hide_it() -> None:
+async def test_lock_lost_is_raised_even_if_the_block_catches_the_cancellation() -> None:
     """A block that catches the cancellation gets the error at its end."""
     keys = FakeKeys()
 
@@ -148,7 +148,7 @@ async def test_interrupted_block_may_not_hide_it() -> None:
 
 
 @VIRTUAL
-async def test_cancellation_from_outside_stays_one() -> None:
+async def test_external_cancellation_propagates_and_releases_the_lock() -> None:
     keys = FakeKeys()
 
     async def hold() -> None:
@@ -160,21 +160,21 @@ async def test_cancellation_from_outside_stays_one() -> None:
     holding.cancel()
     with pytest.raises(asyncio.CancelledError):
         await holding
-    assert keys.keys(PLACES) == []
+    assert keys.keys(QUEUE_DIR) == []
 
 
 @VIRTUAL
-async def test_errors_of_the_block_come_first() -> None:
+async def test_exception_in_the_block_propagates_and_releases_the_lock() -> None:
     keys = FakeKeys()
     with pytest.raises(ZeroDivisionError):
         async with lock_on(keys):
             raise ZeroDivisionError
-    assert keys.keys(PLACES) == []
+    assert keys.keys(QUEUE_DIR) == []
 
 
 @VIRTUAL
-async def test_machine_that_slept_knows_that_it_is_too_late() -> None:
-    """The clock tells at once, before any timer has had its turn."""
+async def test_lock_is_not_held_after_a_suspend_longer_than_the_ttl() -> None:
+    """`held` reads the clock, so it is False even before any timer has fired."""
     keys = FakeKeys()
     lock = await lock_on(keys).acquire()
     assert lock.held
@@ -188,16 +188,16 @@ async def test_machine_that_slept_knows_that_it_is_too_late() -> None:
 
 
 @VIRTUAL
-async def test_place_that_expired_in_the_queue_is_taken_again() -> None:
+async def test_waiter_recreates_its_expired_queue_key() -> None:
     keys = FakeKeys()
     first, second = lock_on(keys, ttl=60), lock_on(keys)
     await first.acquire()
     waiting = asyncio.create_task(second.acquire())
     await asyncio.sleep(1)
-    (_, place) = keys.keys(PLACES)
-    await keys.delete(place)
+    (_, queue_key) = keys.keys(QUEUE_DIR)
+    await keys.delete(queue_key)
     await asyncio.sleep(5)
-    assert len(keys.keys(PLACES)) == 2
+    assert len(keys.keys(QUEUE_DIR)) == 2
     await first.release()
     await waiting
     assert second.held
@@ -205,33 +205,33 @@ async def test_place_that_expired_in_the_queue_is_taken_again() -> None:
 
 
 @VIRTUAL
-async def test_place_that_is_gone_is_not_the_front() -> None:
-    """The queue is empty when it is read, but that makes no client the first in it."""
+async def test_waiter_without_a_queue_key_requeues_before_acquiring() -> None:
+    """A waiter that finds the queue empty must create a new key before it holds the lock."""
     keys = FakeKeys()
     first, second = lock_on(keys, ttl=60), lock_on(keys, ttl=60)
     await first.acquire()
     waiting = asyncio.create_task(second.acquire())
     await asyncio.sleep(1)
-    (_, place) = keys.keys(PLACES)
-    await keys.delete(place)
+    (_, queue_key) = keys.keys(QUEUE_DIR)
+    await keys.delete(queue_key)
     await first.release()
     await waiting
-    assert keys.keys(PLACES) == [second.key] != [place]
+    assert keys.keys(QUEUE_DIR) == [second.key] != [queue_key]
     await second.release()
 
 
 @VIRTUAL
-async def test_other_keys_in_the_directory_do_not_count() -> None:
+async def test_unrelated_keys_in_the_directory_are_ignored() -> None:
     keys = FakeKeys()
-    await keys.set(f"{PLACES}/0note", "left by an administrator")
+    await keys.set(f"{QUEUE_DIR}/0note", "left by an administrator")
     assert await lock_on(keys).try_acquire()
 
 
 @VIRTUAL
-async def test_change_of_a_predecessor_is_not_its_end() -> None:
-    """Other programs renew their key by writing it."""
+async def test_update_of_the_predecessors_key_does_not_wake_the_waiter() -> None:
+    """Other clients renew their key by rewriting it."""
     keys = FakeKeys()
-    first = await keys.create_in_order(PLACES, "somebody else", ttl=None)
+    first = await keys.create_in_order(QUEUE_DIR, "somebody else", ttl=None)
     lock = lock_on(keys)
     waiting = asyncio.create_task(lock.acquire())
     for _ in range(5):
@@ -257,11 +257,13 @@ def test_name_must_not_be_empty(name: str) -> None:
 
 @pytest.mark.parametrize("late", list(itertools.combinations(range(4), 2)))
 @VIRTUAL
-async def test_strays_of_unknown_outcomes_do_not_block_their_owner(late: tuple[int, ...]) -> None:
-    """Twice created late, once in time: the own late keys are recognised and deleted."""
+async def test_stray_keys_from_unknown_outcomes_do_not_block_their_owner(
+    late: tuple[int, ...],
+) -> None:
+    """Two requests are applied late; the lock recognizes the resulting keys and deletes them."""
     keys = FakeKeys(dict.fromkeys(late, Fault.LATE))
     async with lock_on(keys, ttl=60):
         pass
     await keys.settle()
-    others = [key for key in keys.keys(PLACES) if keys.nodes[key].expires_s is None]
+    others = [key for key in keys.keys(QUEUE_DIR) if keys.nodes[key].expires_s is None]
     assert not others

@@ -1,4 +1,4 @@
-"""A thread with an event loop: calls from everywhere, clean ends, clear errors."""
+"""`Portal`, a thread with an event loop: calls, iteration, shutdown and errors."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ async def count(end: int) -> AsyncIterator[int]:
         yield number
 
 
-def test_results_and_exceptions(portal: Portal) -> None:
+def test_call_returns_results_and_propagates_exceptions(portal: Portal) -> None:
     assert portal.call(add, 1, b=2) == 3
 
     async def fail() -> None:
@@ -53,7 +53,7 @@ def test_the_thread_starts_when_it_is_needed() -> None:
     assert threading.active_count() == 1
 
 
-def test_from_several_threads(portal: Portal) -> None:
+def test_call_works_from_several_threads(portal: Portal) -> None:
     sums: list[int] = []
     threads = [
         threading.Thread(target=lambda n=n: sums.append(portal.call(add, n, b=n))) for n in range(8)
@@ -65,14 +65,14 @@ def test_from_several_threads(portal: Portal) -> None:
     assert sorted(sums) == [2 * n for n in range(8)]
 
 
-def test_from_within_another_loop(portal: Portal) -> None:
+def test_call_works_inside_another_event_loop(portal: Portal) -> None:
     async def main() -> int:
         return portal.call(add, 1, b=2)
 
     assert asyncio.run(main()) == 3
 
 
-def test_a_call_from_its_own_thread_would_never_end(portal: Portal) -> None:
+def test_call_from_the_portals_thread_raises_instead_of_deadlocking(portal: Portal) -> None:
     async def nested() -> int:
         return portal.call(add, 1, b=2)
 
@@ -80,14 +80,14 @@ def test_a_call_from_its_own_thread_would_never_end(portal: Portal) -> None:
         portal.call(nested)
 
 
-def test_iterating(portal: Portal) -> None:
+def test_iterate_yields_items_until_closed(portal: Portal) -> None:
     assert list(portal.iterate(count(3))) == [0, 1, 2]
     with portal.iterate(count(3)) as numbers:
         assert next(numbers) == 0
     assert list(numbers) == []
 
 
-def test_closing_an_iteration_from_another_thread(portal: Portal) -> None:
+def test_iteration_can_be_closed_from_another_thread(portal: Portal) -> None:
     async def never() -> AsyncIterator[int]:
         await asyncio.Event().wait()
         yield 0
@@ -99,7 +99,7 @@ def test_closing_an_iteration_from_another_thread(portal: Portal) -> None:
     timer.join()
 
 
-def test_waiting_for_a_while(portal: Portal) -> None:
+def test_next_raises_after_its_timeout(portal: Portal) -> None:
     class Slow:
         def __aiter__(self) -> Slow:
             return self
@@ -114,7 +114,7 @@ def test_waiting_for_a_while(portal: Portal) -> None:
     numbers.close()
 
 
-def test_closing_ends_what_runs() -> None:
+def test_close_runs_callbacks_and_cancels_pending_calls() -> None:
     portal = Portal()
     ended: list[str] = []
 
@@ -155,7 +155,7 @@ def test_ctrl_c_cancels_the_call(portal: Portal) -> None:
 
 
 @pytest.mark.ci
-def test_a_fork_is_told(portal: Portal) -> None:
+def test_call_in_a_forked_child_raises(portal: Portal) -> None:
     assert portal.call(add, 1, b=2) == 3
 
     def use() -> None:

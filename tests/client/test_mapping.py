@@ -26,7 +26,7 @@ def wait_equal(first: SyncMapping, second: SyncMapping) -> None:
         time.sleep(0.01)
 
 
-def test_a_dictionary_of_two_machines(url: str, root: str) -> None:
+def test_two_clients_share_one_dictionary(url: str, root: str) -> None:
     with SyncClient(url) as one, SyncClient(url) as other:
         ours, theirs = one.mapping(root), other.mapping(f"{root}/")
         ours["colour"] = {"r": 1}
@@ -50,7 +50,7 @@ def test_a_dictionary_of_two_machines(url: str, root: str) -> None:
 
 
 @pytest.mark.asyncio
-async def test_without_threads(url: str, root: str) -> None:
+async def test_async_mapping_sets_and_deletes_entries(url: str, root: str) -> None:
     async with Client(url) as client, client.mapping(root) as settings:
         await settings.set("colour", None)
         assert settings.get("colour", 1) is None
@@ -61,8 +61,8 @@ async def test_without_threads(url: str, root: str) -> None:
 
 
 @VIRTUAL
-async def test_one_machine_gives_the_default() -> None:
-    """Its copy does not have yet what another machine has just written."""
+async def test_concurrent_setdefault_has_one_winner() -> None:
+    """The local copy does not yet contain what the other client has just written."""
     keys = FakeKeys()
     async with SharedMapping(keys, "/s") as ours, SharedMapping(keys, "/s") as theirs:
         given = await asyncio.gather(ours.setdefault("a", 1), theirs.setdefault("a", 2))
@@ -70,7 +70,7 @@ async def test_one_machine_gives_the_default() -> None:
         assert (ours["a"], theirs["a"]) == (1, 1)
 
 
-def test_they_agree_after_a_lost_leader(kvraft_cluster: Callable[..., Cluster]) -> None:
+def test_copies_converge_after_a_leader_failure(kvraft_cluster: Callable[..., Cluster]) -> None:
     cluster = kvraft_cluster(3)
     ours, theirs = (cluster.client().mapping("/settings") for _ in range(2))
     ours["before"] = 1
@@ -83,7 +83,7 @@ def test_they_agree_after_a_lost_leader(kvraft_cluster: Callable[..., Cluster]) 
 
 
 @pytest.mark.ci
-def test_they_agree_after_more_changes_than_a_server_keeps(
+def test_copies_converge_after_the_history_is_cleared(
     kvraft_cluster: Callable[..., Cluster],
 ) -> None:
     cluster = kvraft_cluster(3)
@@ -96,7 +96,7 @@ def test_they_agree_after_more_changes_than_a_server_keeps(
         client.delete("/settings/old")
         for number in range(1001):
             client.set("/settings/number", str(number))
-        assert theirs["number"] == -1  # what was there before
+        assert theirs["number"] == -1  # the stale local value
         cluster.restart("m1")
         wait_equal(client.mapping("/settings"), theirs)
         assert dict(theirs) == {"number": 1000}
@@ -104,7 +104,7 @@ def test_they_agree_after_more_changes_than_a_server_keeps(
 
 @pytest.mark.parametrize("name", ["", "a/b", "_hidden", ".", "..", 7])
 @VIRTUAL
-async def test_names_that_cannot_be(name: Any) -> None:
+async def test_invalid_names_are_rejected(name: Any) -> None:
     keys = FakeKeys()
     async with SharedMapping(keys, "/s") as settings:
         with pytest.raises(ValueError, match="use a string without `/`"):
@@ -116,7 +116,7 @@ async def test_names_that_cannot_be(name: Any) -> None:
 
 
 @VIRTUAL
-async def test_values_that_are_no_json() -> None:
+async def test_non_json_values_raise_on_write_and_on_read() -> None:
     keys = FakeKeys()
     async with SharedMapping(keys, "/s") as settings:
         with pytest.raises(TypeError, match="the value of /s/a must be JSON: .* set "):
@@ -134,7 +134,7 @@ async def test_values_that_are_no_json() -> None:
 
 
 @VIRTUAL
-async def test_a_write_that_fails_shows_nothing() -> None:
+async def test_failed_write_leaves_the_local_copy_unchanged() -> None:
     keys = FakeKeys()
     async with SharedMapping(keys, "/s") as settings:
         await settings.set("a", 1)
@@ -145,7 +145,7 @@ async def test_a_write_that_fails_shows_nothing() -> None:
 
 
 @VIRTUAL
-async def test_nothing_stale_is_read() -> None:
+async def test_mapping_cannot_be_read_outside_its_block() -> None:
     settings = SharedMapping(FakeKeys(), "/s")
     with pytest.raises(RuntimeError, match="cannot use the mapping /s: "):
         len(settings)
@@ -157,7 +157,7 @@ async def test_nothing_stale_is_read() -> None:
 
 
 @pytest.mark.ci
-def test_a_closed_client_has_no_copy(url: str, root: str) -> None:
+def test_mapping_cannot_be_read_after_its_client_closes(url: str, root: str) -> None:
     with SyncClient(url) as client:
         settings = client.mapping(root)
         assert len(settings) == 0
@@ -166,7 +166,7 @@ def test_a_closed_client_has_no_copy(url: str, root: str) -> None:
 
 
 @pytest.mark.ci
-def test_a_fork_has_no_copy(url: str, root: str) -> None:
+def test_mapping_cannot_be_read_in_a_forked_child(url: str, root: str) -> None:
     with SyncClient(url) as client, client.mapping(root) as settings:
         settings["a"] = 1
         raised = raised_in_fork(lambda: settings["a"])
@@ -212,7 +212,9 @@ async def test_refresh_shows_the_writes_of_other_clients() -> None:
 
 
 @pytest.mark.parametrize(("of_client", "of_mapping"), [(0.05, None), (60, 0.05)])
-def test_a_wrong_url_times_out(nowhere: str, of_client: float, of_mapping: float | None) -> None:
-    expected = pytest.raises(MappingTimeout, match=f"mapping /s within 0.05 s: .*{nowhere}")
-    with SyncClient(nowhere, timeout_s=of_client) as client, expected:
+def test_a_wrong_url_times_out(
+    refusing_url: str, of_client: float, of_mapping: float | None
+) -> None:
+    expected = pytest.raises(MappingTimeout, match=f"mapping /s within 0.05 s: .*{refusing_url}")
+    with SyncClient(refusing_url, timeout_s=of_client) as client, expected:
         client.mapping("/s", timeout_s=of_mapping)

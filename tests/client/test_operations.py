@@ -1,4 +1,4 @@
-"""kvraft/client/operations.py: a value made of the old one, with rivals and failures."""
+"""kvraft/client/operations.py: `rewrite`, with concurrent writers and failures."""
 
 from __future__ import annotations
 
@@ -14,20 +14,20 @@ from kvraft.testing.virtual import now
 pytestmark = pytest.mark.asyncio(loop_factories=["virtual"])
 
 
-def one_more(old: str | None) -> str:
+def increment(old: str | None) -> str:
     return str(int(old or 0) + 1)
 
 
-async def test_no_change_of_many_writers_is_lost() -> None:
+async def test_concurrent_rewrites_lose_no_update() -> None:
     keys = FakeKeys()
-    results = await asyncio.gather(*(rewrite(keys, "/n", one_more) for _ in range(8)))
+    results = await asyncio.gather(*(rewrite(keys, "/n", increment) for _ in range(8)))
     assert sorted(int(result.value or 0) for result in results if result) == list(range(1, 9))
     assert keys.nodes["/n"].value == "8"
 
 
-async def test_writers_that_conflict_at_the_same_moment_pause_differently() -> None:
+async def test_jitter_lets_all_conflicting_writers_succeed() -> None:
     keys, writers = FakeKeys(), REWRITE_TRIES + 1
-    await asyncio.gather(*(rewrite(keys, "/n", one_more) for _ in range(writers)))
+    await asyncio.gather(*(rewrite(keys, "/n", increment) for _ in range(writers)))
     assert keys.nodes["/n"].value == str(writers)
 
 
@@ -44,13 +44,13 @@ async def test_backoff_outlasts_a_burst_of_other_writes() -> None:
     assert keys.nodes["/n"].value == "mine"
 
 
-async def test_none_leaves_the_key_as_it_is() -> None:
+async def test_returning_none_writes_nothing() -> None:
     keys = FakeKeys()
     assert await rewrite(keys, "/n", lambda old: None) is None
     assert not keys.nodes
 
 
-async def test_a_client_that_always_loses_gives_up() -> None:
+async def test_rewrite_raises_after_too_many_conflicts() -> None:
     keys = FakeKeys()
     keys.put("set", "/n", "0", None)
 
@@ -65,13 +65,13 @@ async def test_a_client_that_always_loses_gives_up() -> None:
 
 
 @pytest.mark.parametrize(("number", "fault"), each_fault(2))
-async def test_it_happens_once_or_the_caller_knows_that_it_may_have(
+async def test_rewrite_applies_at_most_once_and_reports_unknown_outcomes(
     number: int, fault: Fault
 ) -> None:
     keys = FakeKeys({number: fault})
     keys.put("set", "/n", "1", None)
     try:
-        result = await rewrite(keys, "/n", one_more)
+        result = await rewrite(keys, "/n", increment)
     except OutcomeUnknown:
         assert number == 1
     except ClientError:
@@ -85,14 +85,14 @@ async def test_it_happens_once_or_the_caller_knows_that_it_may_have(
     assert keys.nodes["/n"].value in ("1", "2")
 
 
-async def test_another_client_creates_the_key_meanwhile() -> None:
+async def test_rewrite_retries_if_another_client_creates_the_key() -> None:
     keys = FakeKeys()
     late = [True]
 
     def derive(old: str | None) -> str:
         if late.pop() if late else False:
             keys.put("create", "/n", "5", None)
-        return one_more(old)
+        return increment(old)
 
     result = await rewrite(keys, "/n", derive)
     assert result is not None

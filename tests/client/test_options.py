@@ -1,4 +1,4 @@
-"""The order in which flags, variables and DNS name the endpoints and the other settings."""
+"""The precedence of flags, environment variables and DNS, for endpoints and other settings."""
 
 import pytest
 from hypothesis import given
@@ -30,7 +30,7 @@ def chosen(*words, environ=None):
 
 
 @given(st.lists(st.sampled_from(["", "set"]), min_size=6, max_size=6))
-def test_the_first_name_that_is_not_empty_counts(given_values):
+def test_first_non_empty_flag_or_variable_sets_the_endpoints(given_values):
     words = []
     environ = {}
     expected = DEFAULT_ENDPOINTS
@@ -44,7 +44,7 @@ def test_the_first_name_that_is_not_empty_counts(given_values):
     assert ",".join(chosen(*words, environ=environ)) == expected
 
 
-def test_a_domain_comes_first_but_may_know_nothing(monkeypatch):
+def test_srv_domain_takes_precedence_unless_it_has_no_records(monkeypatch):
     records = {"both": ["https://a:1", "http://b:2"], "plain": ["http://a", "http://b"], "none": []}
     monkeypatch.setattr(options, "look_up_service", records.__getitem__)
     assert chosen("-D", "both") == records["both"]
@@ -57,7 +57,7 @@ def test_a_domain_comes_first_but_may_know_nothing(monkeypatch):
 @pytest.mark.parametrize(
     "failing", ["", "etcd-client", "etcd-client-ssl", "etcd-client-ssl etcd-client"]
 )
-def test_service_records(failing, monkeypatch):
+def test_srv_lookup_fails_only_if_both_services_fail(failing, monkeypatch):
     def look_up(name):
         service, _, domain = name.removeprefix("_").partition("._tcp.")
         if service in failing.split():

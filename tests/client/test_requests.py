@@ -1,4 +1,4 @@
-"""Requests: keys with any characters, parameters in their places."""
+"""How requests encode keys, values and parameters."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def fields(request: requests.Request) -> dict[bytes, bytes]:
 
 @pytest.mark.ci
 @given(KEYS)
-def test_a_server_finds_the_key_that_was_meant(key: str) -> None:
+def test_any_key_round_trips_through_the_request_target(key: str) -> None:
     target = requests.get(key, recursive=True).target
     assert target.isascii()
     assert not set(target) & set(' #"<>\r\n\t\x00;')
@@ -38,7 +38,9 @@ def test_a_server_finds_the_key_that_was_meant(key: str) -> None:
 
 @pytest.mark.ci
 @given(KEYS, VALUES, st.integers(0, 2**64))
-def test_values_travel_whole(key: str, value: str | bytes, ttl: int) -> None:
+def test_any_value_round_trips_through_the_form_body(
+    key: str, value: str | bytes, ttl: int
+) -> None:
     request = requests.put(key, value=value, ttl=ttl)
     raw = value if isinstance(value, bytes) else value.encode()
     assert fields(request) == {b"value": raw, b"ttl": str(ttl).encode()}
@@ -58,35 +60,35 @@ def test_values_travel_whole(key: str, value: str | bytes, ttl: int) -> None:
         ("/a/.b", "/a/.b"),
     ],
 )
-def test_keys_are_brought_into_one_form(given_: str, clean: str) -> None:
+def test_keys_are_normalized(given_: str, clean: str) -> None:
     assert requests.clean_key(given_) == clean
 
 
 @pytest.mark.parametrize("key", [".", "/a/../b", "/..", "a/.", "../etc"])
-def test_a_key_does_not_lead_elsewhere(key: str) -> None:
+def test_key_with_dot_components_is_rejected(key: str) -> None:
     with pytest.raises(ValueError, match="component"):
         requests.get(key)
 
 
-def test_a_key_is_text() -> None:
+def test_bytes_key_raises_type_error() -> None:
     with pytest.raises(TypeError, match="bytes"):
         requests.clean_key(b"/a")
 
 
-def test_bytes_that_are_no_text_can_be_named() -> None:
+def test_surrogate_escapes_are_sent_as_raw_bytes() -> None:
     assert requests.get("/a\udcff").target == "/v2/keys/a%FF"
     assert fields(requests.put("/a", value="\udcff")) == {b"value": b"\xff"}
 
 
 @pytest.mark.parametrize("ttl", [-1, 1.5, "3", True])
-def test_a_ttl_is_a_number_of_seconds(ttl: int) -> None:
+def test_ttl_must_be_a_non_negative_integer(ttl: int) -> None:
     with pytest.raises((ValueError, TypeError), match="TTL"):
         requests.put("/a", value="", ttl=ttl)
 
 
 @pytest.mark.parametrize("value", [None, 5, ["x"]])
-def test_what_is_no_value_never_empties_a_key(value: object) -> None:
-    for ask in (
+def test_value_must_be_str_or_bytes(value: object) -> None:
+    for build in (
         partial(requests.put, "/a"),
         partial(requests.put, "/a", exist=False),
         partial(requests.put, "/a", exist=True, ttl=5),
@@ -96,10 +98,10 @@ def test_what_is_no_value_never_empties_a_key(value: object) -> None:
         with pytest.raises(
             TypeError, match=f"a value must be a str or bytes, not {type(value).__name__}"
         ):
-            ask(value=value)
+            build(value=value)
 
 
-def test_create_update_and_directories() -> None:
+def test_put_sends_prev_exist_and_dir_in_the_query() -> None:
     assert requests.put("/a", value="").target == "/v2/keys/a"
     assert requests.put("/a", value="", exist=False).target == "/v2/keys/a?prevExist=false"
     assert requests.put("/a", value="", exist=True).target == "/v2/keys/a?prevExist=true"
@@ -108,13 +110,13 @@ def test_create_update_and_directories() -> None:
     assert fields(directory) == {b"ttl": b"5"}
 
 
-def test_conditions_of_a_swap() -> None:
+def test_swap_sends_prev_index_in_the_query_and_prev_value_in_the_body() -> None:
     request = requests.compare_and_swap("/a", "x", prev_value="old & ü", prev_index=7, ttl=3)
     assert request.target == "/v2/keys/a?prevIndex=7"
     assert fields(request) == {b"value": b"x", b"ttl": b"3", b"prevValue": "old & ü".encode()}
 
 
-def test_conditions_of_a_deletion_stand_in_the_query() -> None:
+def test_delete_sends_its_conditions_in_the_query() -> None:
     request = requests.compare_and_delete("/a", prev_value=b"\xff &", prev_index=7)
     query = parse_qs(request.target.partition("?")[2], encoding="latin-1")
     assert query == {"prevIndex": ["7"], "prevValue": ["\xff &"]}
@@ -122,7 +124,7 @@ def test_conditions_of_a_deletion_stand_in_the_query() -> None:
 
 
 @pytest.mark.parametrize("index", [0, -1, True, "7"])
-def test_an_index_that_compares_nothing_is_refused(index: int) -> None:
+def test_prev_index_must_be_a_positive_integer(index: int) -> None:
     with pytest.raises((ValueError, TypeError), match="prev_index"):
         requests.compare_and_swap("/a", "x", prev_index=index)
 
@@ -140,13 +142,13 @@ def test_refreshing_keeps_the_value() -> None:
     assert fields(request) == {b"ttl": b"30"}
 
 
-def test_names_are_one_component() -> None:
+def test_name_must_be_one_path_component() -> None:
     assert requests.name_target("/v2/auth/users", "jo ü?") == "/v2/auth/users/jo%20%C3%BC%3F"
     for name in ("", "a/b", ".", ".."):
         with pytest.raises(ValueError, match="invalid name"):
             requests.name_target("/v2/auth/users", name)
 
 
-def test_lists_of_urls() -> None:
+def test_url_list_accepts_a_string_or_a_sequence() -> None:
     assert requests.url_list("http://a:1, http://b:2,") == ["http://a:1", "http://b:2"]
     assert requests.url_list(("http://a:1",)) == ["http://a:1"]

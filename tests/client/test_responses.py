@@ -1,4 +1,4 @@
-"""Verdicts on answers, and the values that are read from their bodies."""
+"""Classifying responses, and parsing their bodies."""
 
 from __future__ import annotations
 
@@ -88,47 +88,49 @@ def error(code: int, cause: str = "", message: str = "m") -> bytes:
         (504, b"", Disposition.UNKNOWN),
         (408, b"", Disposition.UNKNOWN),
         (304, b"", Disposition.UNKNOWN),
-        # A value that looks like such words proves nothing: only the cause of a raft error does.
+        # The cause is trusted only in a Raft error; elsewhere it could be a user's value.
         (500, error(500, "etcdserver: too many requests"), Disposition.UNKNOWN),
     ],
 )
-def test_what_an_answer_says_about_its_request(
+def test_response_is_classified_as_final_not_applied_or_unknown(
     status: int, body: bytes, disposition: Disposition
 ) -> None:
     assert classify(status, body)[0] is disposition
 
 
-def test_some_failures_are_answers_on_their_route() -> None:
+def test_status_that_the_route_expects_is_final() -> None:
     assert (
         classify(503, b'{"message":"During election"}', frozenset((503,)))[0] is Disposition.FINAL
     )
 
 
 @given(st.integers(100, 599), BODIES)
-def test_judging_never_fails(status: int, body: bytes) -> None:
+def test_classify_accepts_any_status_and_body(status: int, body: bytes) -> None:
     disposition, text = classify(status, body)
     assert (disposition is Disposition.FINAL) or text
 
 
 @given(st.integers(300, 599), BODIES, st.sampled_from(["", "auth", "members"]))
-def test_a_refusal_is_always_an_error_with_a_text(status: int, body: bytes, route: str) -> None:
-    refused = responses.error_of(ApiResponse(status, {}, body), route)
-    assert isinstance(refused, errors.EtcdError)
-    assert str(refused)
+def test_any_error_response_becomes_an_error_with_a_message(
+    status: int, body: bytes, route: str
+) -> None:
+    raised = responses.error_of(ApiResponse(status, {}, body), route)
+    assert isinstance(raised, errors.EtcdError)
+    assert str(raised)
 
 
 @pytest.mark.ci
 @settings(max_examples=60)
 @given(BODIES)
-def test_whatever_comes_is_read_or_called_unreadable(body: bytes) -> None:
-    answer = ApiResponse(200, {"X-Etcd-Index": "x"}, body)
+def test_any_body_is_parsed_or_raises_invalid_response(body: bytes) -> None:
+    response = ApiResponse(200, {"X-Etcd-Index": "x"}, body)
     with suppress(InvalidResponse):
-        responses.result_of(answer)
+        responses.result_of(response)
     with suppress(InvalidResponse):
         responses.event_of(body)
     with suppress(InvalidResponse):
-        responses.members_of(responses.document_of(answer))
-    responses.is_healthy(answer)
+        responses.members_of(responses.document_of(response))
+    responses.is_healthy(response)
 
 
 NODES = st.recursive(
@@ -159,7 +161,7 @@ def document(node: KeyNode) -> dict[str, Any]:
 @pytest.mark.ci
 @settings(max_examples=40)
 @given(NODES, st.one_of(st.none(), NODES), st.text(min_size=1))
-def test_trees_come_out_as_they_were(node: KeyNode, previous: KeyNode | None, action: str) -> None:
+def test_node_trees_round_trip(node: KeyNode, previous: KeyNode | None, action: str) -> None:
     body: dict[str, Any] = {"action": action, "node": document(node)}
     if previous is not None:
         body["prevNode"] = document(previous)
@@ -172,12 +174,12 @@ def test_trees_come_out_as_they_were(node: KeyNode, previous: KeyNode | None, ac
     assert event == WatchEvent(action, node, previous, node.modified_index)
 
 
-def test_the_root_has_a_name() -> None:
+def test_node_without_a_key_is_the_root() -> None:
     empty = responses.result_of(ApiResponse(200, {}, b'{"action":"get","node":{"dir":true}}\n'))
     assert empty.node == KeyNode("/", dir=True)
 
 
-def test_a_tree_may_be_as_deep_as_keys_are() -> None:
+def test_tree_of_the_maximum_key_depth_is_parsed() -> None:
     text = b'{"key":"/x","dir":true}'
     for _ in range(128):
         text = b'{"key":"/x","dir":true,"nodes":[%b]}' % text
@@ -185,12 +187,12 @@ def test_a_tree_may_be_as_deep_as_keys_are() -> None:
     assert len(list(result.node.walk())) == 129
 
 
-def test_deeper_nonsense_is_refused() -> None:
+def test_excessively_nested_json_is_rejected() -> None:
     with pytest.raises(InvalidResponse):
         responses.result_of(ApiResponse(200, {}, b"[" * 100_000))
 
 
-def test_errors_are_named_after_their_codes() -> None:
+def test_error_codes_map_to_exception_classes() -> None:
     names = {
         100: errors.KeyNotFound,
         105: errors.KeyExists,
@@ -202,18 +204,18 @@ def test_errors_are_named_after_their_codes() -> None:
         999: errors.EtcdError,
     }
     for code, kind in names.items():
-        refused = responses.error_of(ApiResponse(400, {}, error(code, "why", "what")))
-        assert type(refused) is kind
-        assert (refused.code, refused.message, refused.cause, refused.index) == (
+        raised = responses.error_of(ApiResponse(400, {}, error(code, "why", "what")))
+        assert type(raised) is kind
+        assert (raised.code, raised.message, raised.cause, raised.index) == (
             code,
             "what",
             "why",
             9,
         )
-        assert str(refused) == f"{code}: what (why) [9]"
+        assert str(raised) == f"{code}: what (why) [9]"
 
 
-def test_routes_have_errors_of_their_own() -> None:
+def test_auth_and_member_routes_have_their_own_error_classes() -> None:
     body = b'{"message":"auth: User bob does not exist."}'
     assert type(responses.error_of(ApiResponse(404, {}, body), "auth")) is errors.AuthError
     assert type(responses.error_of(ApiResponse(409, {}, body), "members")) is errors.MembershipError
@@ -223,24 +225,24 @@ def test_routes_have_errors_of_their_own() -> None:
     assert type(insufficient) is errors.Unauthorized
 
 
-def test_a_server_without_the_v2_api_is_told_as_such() -> None:
-    refused = responses.error_of(ApiResponse(404, {}, b"404 page not found\n"))
-    assert "--enable-v2" in str(refused)
+def test_plain_404_suggests_enable_v2() -> None:
+    raised = responses.error_of(ApiResponse(404, {}, b"404 page not found\n"))
+    assert "--enable-v2" in str(raised)
 
 
-def test_pages_for_browsers_are_not_repeated() -> None:
+def test_error_text_omits_html_and_keeps_only_the_first_line() -> None:
     assert classify(502, b"<html>long page</html>") == (Disposition.UNKNOWN, "status 502")
     assert classify(502, b"bad luck\nmore") == (Disposition.UNKNOWN, "status 502: bad luck")
 
 
-def test_health_in_both_spellings() -> None:
+def test_health_accepts_true_as_string_or_boolean() -> None:
     for body in (b'{"health": "true"}', b'{"health": true}'):
         assert responses.is_healthy(ApiResponse(200, {}, body))
     for status, body in ((503, b'{"health": "true"}'), (200, b'{"health": "false"}'), (200, b"")):
         assert not responses.is_healthy(ApiResponse(status, {}, body))
 
 
-def test_members() -> None:
+def test_member_list_is_parsed() -> None:
     text = (
         b'{"members":[{"id":"7924593a81a969fd","name":"n1","peerURLs":["http://127.0.0.1:1"],'
         b'"clientURLs":null}]}\n'

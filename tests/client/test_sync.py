@@ -1,4 +1,4 @@
-"""The synchronous twin: the same names and arguments, and no thread left behind."""
+"""`SyncClient` has the API of `Client`, and leaves no thread behind."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ ROOT = Path(__file__).parent.parent.parent
 def signatures(kind: type) -> dict[str, list[tuple[str, object, object]]]:
     """Names, defaults and kinds of the arguments of each public method.
 
-    A clock of one's own, which locks take, is of no use across threads.
+    The `clock` argument of locks is omitted: a custom clock is of no use across threads.
     """
     return {
         name: [
@@ -43,13 +43,13 @@ def signatures(kind: type) -> dict[str, list[tuple[str, object, object]]]:
 
 
 @pytest.mark.parametrize(("original", "twin"), [(Client, SyncClient), (Auth, SyncAuth)])
-def test_names_and_arguments_are_the_same(original: type, twin: type) -> None:
+def test_sync_and_async_methods_have_the_same_signatures(original: type, twin: type) -> None:
     assert signatures(twin) == signatures(original)
     settings = [inspect.signature(kind).parameters for kind in (Client, SyncClient)]
     assert list(settings[0]) == list(settings[1])
 
 
-def test_synchronously(url: str, root: str) -> None:
+def test_sync_client_writes_watches_and_raises_errors(url: str, root: str) -> None:
     with SyncClient(url, sync_endpoints=True) as client:
         index = client.set(root, "1").etcd_index
         with client.watch(root, after_index=index - 1) as events:
@@ -69,8 +69,8 @@ def test_synchronously(url: str, root: str) -> None:
         assert not client.auth.is_enabled()
 
 
-def test_a_forgotten_client_takes_its_thread_along(nowhere: str) -> None:
-    client = SyncClient(nowhere, timeout_s=0.1)
+def test_garbage_collected_client_stops_its_thread(refusing_url: str) -> None:
+    client = SyncClient(refusing_url, timeout_s=0.1)
     assert not client.health()
     assert threading.active_count() == 2
     del client
@@ -89,7 +89,7 @@ def test_a_forgotten_client_takes_its_thread_along(nowhere: str) -> None:
     ],
     ids=["lock", "claim", "election", "lease", "auth"],
 )
-def test_what_a_client_returns_keeps_it_alive(
+def test_returned_objects_keep_their_client_alive(
     url: str, root: str, create: Callable[..., Any], use: Callable[[Any], object]
 ) -> None:
     returned = create(SyncClient(url), root)
@@ -171,7 +171,7 @@ def test_closing_releases_everything(url: str, root: str) -> None:
         held[0].release()
 
 
-def test_keys_that_are_not_clean(url: str, root: str) -> None:
+def test_recipes_normalize_keys_and_reject_dot_components(url: str, root: str) -> None:
     with SyncClient(url) as client:
         key = f"{root}//a/"
         settings = client.mapping(f"{key}/settings")
@@ -189,7 +189,7 @@ def test_keys_that_are_not_clean(url: str, root: str) -> None:
                 create("a/../b")
 
 
-def test_reprs(url: str, root: str) -> None:
+def test_repr_shows_the_wrapped_object(url: str, root: str) -> None:
     with SyncClient(url) as client:
         settings = client.mapping(root)
         settings["a"] = [1]
@@ -200,8 +200,8 @@ def test_reprs(url: str, root: str) -> None:
     assert "its client is closed" in repr(settings)
 
 
-def test_a_client_cannot_be_pickled(nowhere: str) -> None:
-    with SyncClient(nowhere) as client, pytest.raises(TypeError, match="pass the URL"):
+def test_a_client_cannot_be_pickled(refusing_url: str) -> None:
+    with SyncClient(refusing_url) as client, pytest.raises(TypeError, match="pass the URL"):
         pickle.dumps(client)
 
 
@@ -213,11 +213,11 @@ def test_invalid_timeouts_are_rejected_at_once(name: str, value: Any) -> None:
 
 
 @pytest.mark.ci
-def test_a_process_ends_with_a_watch_open(nowhere: str) -> None:
+def test_process_exits_cleanly_with_an_open_watch(refusing_url: str) -> None:
     program = (
         "import logging, threading, time, kvraft\n"
-        "logging.disable()\n"  # the client tells that no server is there
-        f"client = kvraft.SyncClient('{nowhere}')\n"
+        "logging.disable()\n"  # the client would log the outage
+        f"client = kvraft.SyncClient('{refusing_url}')\n"
         "events = client.watch('/a', after_index=3)\n"
         "threading.Thread(target=lambda: list(events), daemon=True).start()\n"
         "time.sleep(0.3)\n"
@@ -233,14 +233,14 @@ def test_a_process_ends_with_a_watch_open(nowhere: str) -> None:
 
 
 @pytest.mark.ci
-def test_importing_the_package_is_cheap(nowhere: str) -> None:
+def test_importing_the_package_is_cheap(refusing_url: str) -> None:
     program = (
         "import sys; before = set(sys.modules); import kvraft\n"
         "assert kvraft.__version__\n"
         "print(sorted(set(sys.modules) - before - {'__future__'}))\n"
         "kvraft.KeyNode\n"
         "assert 'asyncio' not in sys.modules\n"
-        f"kvraft.SyncClient('{nowhere}').close()\n"
+        f"kvraft.SyncClient('{refusing_url}').close()\n"
         "assert 'aiohttp' not in sys.modules\n"
     )
     done = subprocess.run(
@@ -249,7 +249,7 @@ def test_importing_the_package_is_cheap(nowhere: str) -> None:
     assert done.stdout == b"['kvraft', 'kvraft._moved']\n"
 
 
-def test_the_package_exports_what_it_says() -> None:
+def test_every_name_in_all_is_importable() -> None:
     for name in kvraft.__all__:
         assert getattr(kvraft, name) is not None
         assert name in dir(kvraft)
@@ -274,11 +274,11 @@ def test_a_lease_reports_a_loss(url: str, root: str) -> None:
     assert lease.lost
 
 
-def test_a_watch_shows_its_key_and_why_it_waits(nowhere: str) -> None:
-    with SyncClient(nowhere) as client:
+def test_a_watch_shows_its_key_and_why_it_waits(refusing_url: str) -> None:
+    with SyncClient(refusing_url) as client:
         events = client.watch("/jobs")
         assert repr(events) == "<Iteration of <Watch /jobs>>"
         while not events.problem:
             with pytest.raises(TimeoutError):
                 events.next(0.05)
-        assert nowhere in events.problem
+        assert refusing_url in events.problem

@@ -1,4 +1,4 @@
-"""kvraft/client/tree.py: the picture of a subtree, beside the store that it is of."""
+"""kvraft/client/tree.py: a local copy of a subtree, updated from watch events."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def removed(key: str, index: int, action: str = "delete") -> WatchEvent:
     return WatchEvent(action, KeyNode(key, modified_index=index), None, index)
 
 
-def test_a_state_says_what_is_new_in_it() -> None:
+def test_resync_returns_the_changed_keys() -> None:
     tree = Tree("/a/")
     first = KeyNode("/a", dir=True, nodes=(file("/a/x"), file("/a/y"), file("/a/z")))
     assert tree.take(Resync(first, 7, "initial")) == ["/a/x", "/a/y", "/a/z"]
@@ -40,7 +40,7 @@ def test_a_state_says_what_is_new_in_it() -> None:
 
 
 @pytest.mark.parametrize("action", ["delete", "expire", "compareAndDelete"])
-def test_a_directory_takes_its_content_along(action: str) -> None:
+def test_removing_a_directory_removes_its_descendants(action: str) -> None:
     tree = Tree("/a")
     for number, key in enumerate(("/a/b/1", "/a/b/c/2", "/a/bc", "/a/d"), 1):
         assert tree.take(written(key, "x", number)) == [key]
@@ -57,7 +57,7 @@ def test_a_directory_that_is_written_to_keeps_its_content() -> None:
     assert list(tree.files) == ["/a/b/1"]
 
 
-def test_paths() -> None:
+def test_parent_of_and_is_within_respect_path_components() -> None:
     assert [parent_of(key) for key in ("/a", "/a/b", "/a/b/c")] == ["/", "/a", "/a/b"]
     assert is_within("/a/b", "/a")
     assert is_within("/a", "/a")
@@ -66,8 +66,8 @@ def test_paths() -> None:
 
 
 @pytest.mark.asyncio
-async def test_it_is_what_a_store_has() -> None:
-    """Random changes; after each the picture is what a reader would get."""
+async def test_tree_matches_the_store_under_random_changes() -> None:
+    """After each change, the copy equals a recursive read."""
     seed = random.randrange(2**32)
     print(f"seed {seed}")
     rng = random.Random(seed)
@@ -79,9 +79,9 @@ async def test_it_is_what_a_store_has() -> None:
             tree.take(await anext(changes))
             for number in range(60):
                 if rng.random() < 0.2:
-                    place = rng.choice(("/t/d", "/t/d/e"))
+                    directory = rng.choice(("/t/d", "/t/d/e"))
                     try:
-                        result = await node.delete(place, recursive=True)
+                        result = await node.delete(directory, recursive=True)
                     except KeyNotFound:
                         continue
                 else:

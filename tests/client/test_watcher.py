@@ -59,7 +59,7 @@ class Follower:
         return None
 
     async def follow(self, watch: Watch) -> None:
-        """Until there is nothing more to come."""
+        """Consume events until the watch has caught up."""
         while self.next_change() is not None:
             self.take(await asyncio.wait_for(anext(watch), 20))
 
@@ -68,7 +68,7 @@ class Follower:
 async def watched(
     size: int = 1, *, timeout_s: float = 5, **options: Any
 ) -> AsyncIterator[tuple[FakeCluster, Client, Watch]]:
-    """A cluster, a client of it that asks the first member first, and its watch of `KEY`."""
+    """A cluster, a client that starts with the first member, and its watch of `KEY`."""
     async with FakeCluster(size, **options) as cluster:
         client = Client(cluster.urls, rng=InOrder(), timeout_s=timeout_s)
         async with client, client.watch(KEY) as events:
@@ -105,7 +105,9 @@ async def change_often(cluster: FakeCluster, times: int) -> None:
         (1, True, 10, Faults(close=0.05, error=0.05, empty=0.1, overflow=0.1)),
     ],
 )
-def test_random_faults(size: int, streams: bool, history: int, faults: Faults, seed: int) -> None:
+def test_watch_loses_and_repeats_no_event_under_random_faults(
+    size: int, streams: bool, history: int, faults: Faults, seed: int
+) -> None:
     async def main() -> None:
         fake = FakeCluster(size, seed=seed, history=history, faults=faults, streams=streams)
         async with fake as cluster:
@@ -126,7 +128,7 @@ def test_random_faults(size: int, streams: bool, history: int, faults: Faults, s
     asyncio.run(main())
 
 
-def test_it_begins_where_it_says(run: Run) -> None:
+def test_watch_starts_at_the_current_index(run: Run) -> None:
     async def main() -> None:
         async with FakeCluster() as cluster, Client(cluster.urls) as client:
             await cluster.change(KEY, "before")
@@ -140,7 +142,7 @@ def test_it_begins_where_it_says(run: Run) -> None:
 
 
 @pytest.mark.asyncio
-async def test_after_an_index() -> None:
+async def test_after_index_starts_with_the_next_event() -> None:
     async with FakeCluster() as cluster, Client(cluster.urls) as client:
         first = await cluster.change(KEY, "1")
         await cluster.change(KEY, "2")
@@ -151,7 +153,7 @@ async def test_after_an_index() -> None:
 
 
 @pytest.mark.asyncio
-async def test_the_present_first() -> None:
+async def test_initial_yields_the_current_state_first() -> None:
     async with FakeCluster() as cluster, Client(cluster.urls) as client:
         await cluster.change("/w/a", "1")
         async with client.watch(KEY, recursive=True, initial=True) as events:
@@ -163,7 +165,7 @@ async def test_the_present_first() -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_cleared_history() -> None:
+async def test_cleared_history_yields_a_resync_but_fails_wait() -> None:
     async with FakeCluster(history=5) as cluster, Client(cluster.urls) as client:
         for number in range(20):
             await cluster.change("/w/a", str(number))
@@ -179,8 +181,8 @@ async def test_a_cleared_history() -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_member_that_lags() -> None:
-    """It may be asked for what it does not know yet; nothing comes twice when it catches up."""
+async def test_failover_to_a_lagging_member_repeats_no_event() -> None:
+    """The watch may poll a member for an index that the member has not applied yet."""
     async with watched(2) as (cluster, _, events):
         await cluster.change(KEY, "1")
         await anext(events)
@@ -196,15 +198,15 @@ async def test_a_member_that_lags() -> None:
 
 
 @pytest.fixture
-def hasty(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Silences are short."""
+def short_delays(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Shorten the idle and outage delays."""
     monkeypatch.setattr(watcher, "POLL_IDLE_S", 0.05)
     monkeypatch.setattr(watcher, "OUTAGE_LOG_DELAY_S", 0.05)
 
 
-@pytest.mark.usefixtures("hasty")
+@pytest.mark.usefixtures("short_delays")
 @pytest.mark.asyncio
-async def test_a_store_that_came_back_empty() -> None:
+async def test_index_that_goes_back_yields_a_resync() -> None:
     async with FakeCluster() as cluster, Client(cluster.urls) as client:
         for number in range(20):
             await cluster.change("/w/a", str(number))
@@ -221,7 +223,7 @@ async def test_a_store_that_came_back_empty() -> None:
 
 
 @pytest.mark.asyncio
-async def test_another_cluster_at_the_same_address() -> None:
+async def test_changed_cluster_id_yields_a_resync() -> None:
     async with watched() as (cluster, _, events):
         await cluster.change(KEY, "1")
         await anext(events)
@@ -234,10 +236,12 @@ async def test_another_cluster_at_the_same_address() -> None:
 
 
 @pytest.mark.ci
-@pytest.mark.usefixtures("hasty")
+@pytest.mark.usefixtures("short_delays")
 @pytest.mark.asyncio
-async def test_a_quiet_key_in_a_busy_store(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Thousands of changes elsewhere; the member fails; the watch still has its place."""
+async def test_idle_watch_in_a_busy_store_stays_within_the_history(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The watch advances its index past unrelated changes, so it can resume after a failure."""
     monkeypatch.setattr(watcher, "RENEW_POLL_LAG", 20)
     monkeypatch.setattr(watcher, "RENEW_POLL_MAX_LAG", 80)
 
@@ -249,7 +253,7 @@ async def test_a_quiet_key_in_a_busy_store(monkeypatch: pytest.MonkeyPatch) -> N
             await asyncio.sleep(0.05)
         assert cluster.polls[-1] > cluster.index - 100
         assert len(cluster.polls) > 3
-        # The connection breaks: asked anew, the history still reaches back.
+        # The connection breaks; the new poll's index is still within the history.
         cluster.faults = Faults(close=1.0)
         await cluster.change("/other", "x")
         cluster.faults = Faults()
@@ -260,30 +264,30 @@ async def test_a_quiet_key_in_a_busy_store(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 @pytest.mark.ci
-@pytest.mark.usefixtures("hasty")
+@pytest.mark.usefixtures("short_delays")
 @pytest.mark.asyncio
-async def test_a_store_that_is_too_busy_is_left_alone() -> None:
-    """A poll that would find the history cleared is not given up for one."""
+async def test_poll_is_not_renewed_once_its_index_has_left_the_history() -> None:
+    """An open poll is kept if a new poll would find the history cleared."""
     async with watched(history=10) as (cluster, _, events):
         waiting = asyncio.ensure_future(value_of(events))
-        await asyncio.sleep(0.3)  # a silence or two
-        asked = len(cluster.polls)
+        await asyncio.sleep(0.3)  # one or two idle checks
+        polls_before = len(cluster.polls)
         for _ in range(1000):
             await cluster.change("/other", "x")
         await asyncio.sleep(0.3)
-        assert len(cluster.polls) == asked
+        assert len(cluster.polls) == polls_before
         await cluster.change(KEY, "1")
         assert await waiting == "1"
 
 
 @pytest.mark.ci
-@pytest.mark.usefixtures("hasty")
+@pytest.mark.usefixtures("short_delays")
 @pytest.mark.asyncio
-async def test_a_member_that_stopped_and_keeps_its_connections() -> None:
+async def test_watch_fails_over_from_an_unresponsive_member() -> None:
     async with watched(2, timeout_s=0.5) as (cluster, client, events):
         waiting = asyncio.ensure_future(value_of(events))
         await asyncio.sleep(0.02)
-        await cluster.set_lag(0, 1)  # it hears of nothing any more
+        await cluster.set_lag(0, 1)  # this member no longer applies changes
         cluster.members[0].act = sends(b"")
         await cluster.change(KEY, "1")
         assert await asyncio.wait_for(waiting, 10) == "1"
@@ -291,7 +295,7 @@ async def test_a_member_that_stopped_and_keeps_its_connections() -> None:
 
 
 @pytest.mark.asyncio
-async def test_one_request_for_many_events() -> None:
+async def test_streaming_watch_uses_one_request_for_many_events() -> None:
     async with watched(streams=True) as (cluster, _, events):
         for number in range(50):
             await cluster.change(KEY, str(number))
@@ -300,7 +304,7 @@ async def test_one_request_for_many_events() -> None:
 
 
 @given(st.floats(5, 60), st.integers(-5, 10**6))
-def test_how_often_a_quiet_watch_looks_up(last_s: float, behind: int) -> None:
+def test_idle_check_interval_is_limited_and_at_most_doubles(last_s: float, behind: int) -> None:
     interval_s = idle_check_interval_s(last_s, behind)
     assert POLL_IDLE_S <= interval_s <= IDLE_CHECK_MAX_S
     assert interval_s <= 2 * last_s
@@ -324,7 +328,7 @@ def test_a_cancelled_wait_loses_nothing(run: Run) -> None:
     run(main())
 
 
-def test_the_end_of_a_watch(run: Run) -> None:
+def test_closing_the_watch_or_its_client_stops_the_iteration(run: Run) -> None:
     async def main() -> None:
         async with FakeCluster() as cluster:
             client = Client(cluster.urls)
@@ -345,7 +349,7 @@ def test_the_end_of_a_watch(run: Run) -> None:
 
 
 @pytest.mark.asyncio
-async def test_two_tasks_cannot_share_one() -> None:
+async def test_two_tasks_cannot_wait_on_one_watch() -> None:
     async with watched() as (cluster, _, events):
         waiting = asyncio.ensure_future(value_of(events))
         await asyncio.sleep(0.01)
@@ -370,16 +374,16 @@ async def test_a_watch_that_never_began_leaves_nothing_behind() -> None:
 
 
 @pytest.mark.asyncio
-async def test_what_waiting_cannot_cure_is_raised() -> None:
-    refusal = {"errorCode": 110, "message": "no", "cause": "Insufficient", "index": 0}
-    async with Scripted(responds(401, refusal)) as server, Client(server.url) as client:
+async def test_permanent_error_is_raised_instead_of_retried() -> None:
+    denied = {"errorCode": 110, "message": "no", "cause": "Insufficient", "index": 0}
+    async with Scripted(responds(401, denied)) as server, Client(server.url) as client:
         for after_index, initial in ((None, False), (3, False), (None, True)):
             with pytest.raises(Unauthorized):
                 await anext(client.watch(KEY, after_index=after_index, initial=initial))
 
 
 @pytest.mark.asyncio
-async def test_it_says_what_is_wrong() -> None:
+async def test_problem_holds_the_last_error_while_the_watch_retries() -> None:
     async with Scripted(responds(502, b"bad day")) as server, Client(server.url) as client:
         events = client.watch(KEY, after_index=3)
         with pytest.raises(TimeoutError):
@@ -392,9 +396,9 @@ def outages(caplog: pytest.LogCaptureFixture) -> list[str]:
     return [record.getMessage() for record in caplog.records if record.name == "kvraft.client"]
 
 
-@pytest.mark.usefixtures("hasty")
+@pytest.mark.usefixtures("short_delays")
 @pytest.mark.asyncio
-async def test_an_outage_is_told_once_for_all_watches(caplog: pytest.LogCaptureFixture) -> None:
+async def test_outage_is_logged_once_for_all_watches(caplog: pytest.LogCaptureFixture) -> None:
     """One line when the last endpoint has failed, one when the store is back."""
     async with FakeCluster(2) as cluster, Client(cluster.urls, rng=InOrder()) as client:
         acts = [member.act for member in cluster.members]
@@ -419,15 +423,15 @@ async def test_an_outage_is_told_once_for_all_watches(caplog: pytest.LogCaptureF
         for number in range(3):
             await cluster.change(f"/w/{number}", "newer")
         await asyncio.wait_for(asyncio.gather(*waiting), 20)
-        away, back = outages(caplog)
-        assert away.startswith("cannot reach the cluster; watches will retry: ")
-        assert f"{cluster.urls[0]}: status 502: bad day" in away
-        assert f"{cluster.urls[1]}: status 503: worse" in away
+        unreachable, back = outages(caplog)
+        assert unreachable.startswith("cannot reach the cluster; watches will retry: ")
+        assert f"{cluster.urls[0]}: status 502: bad day" in unreachable
+        assert f"{cluster.urls[1]}: status 503: worse" in unreachable
         assert re.fullmatch(r"the cluster is reachable again after \d+ s, at http://\S+", back)
 
 
 @pytest.mark.asyncio
-async def test_a_member_that_restarts_is_no_outage(
+async def test_brief_failure_is_not_logged_as_an_outage(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(watcher, "OUTAGE_LOG_DELAY_S", 1e6)
@@ -444,12 +448,12 @@ async def test_a_member_that_restarts_is_no_outage(
 
 
 @pytest.mark.ci
-@pytest.mark.usefixtures("hasty")
+@pytest.mark.usefixtures("short_delays")
 @pytest.mark.asyncio
-async def test_members_that_have_stopped_are_an_outage(
+async def test_unresponsive_members_are_logged_as_an_outage(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """They keep their connections, and take new ones, but answer nothing."""
+    """The members keep and accept connections, but never respond."""
     monkeypatch.setattr(watcher, "POLL_HEADER_TIMEOUT_S", 0.05)
     monkeypatch.setattr(watcher, "STREAM_HEADER_TIMEOUT_S", 0.05)
     async with watched(3, timeout_s=0.1) as (cluster, _, events):
@@ -462,8 +466,8 @@ async def test_members_that_have_stopped_are_an_outage(
         waiting.cancel()
 
 
-def test_arguments() -> None:
-    client = Client("http://a:1")  # is never asked
+def test_invalid_after_index_is_rejected() -> None:
+    client = Client("http://a:1")  # never sends a request
     with pytest.raises(ValueError, match="after_index"):
         client.watch(KEY, after_index=-1)
     with pytest.raises(ValueError, match="either initial or after_index"):
@@ -490,14 +494,18 @@ def test_arguments() -> None:
         ("/a/", True, "/a/b", "set", True),
     ],
 )
-def test_filter(watched: str, recursive: bool, key: str, action: str, wanted: bool) -> None:
+def test_event_filter_selects_by_key_recursion_and_visibility(
+    watched: str, recursive: bool, key: str, action: str, wanted: bool
+) -> None:
     event = WatchEvent(action, KeyNode(key), None, 1)
     assert EventFilter(watched, recursive).wants(event) is wanted
 
 
 @pytest.mark.parametrize("leaves", [Node.stop, Cluster.remove])
 @pytest.mark.asyncio
-async def test_a_watch_goes_on_when_its_member_leaves_in_order(leaves: Callable[..., Any]) -> None:
+async def test_watch_continues_when_its_member_is_stopped_or_removed(
+    leaves: Callable[..., Any],
+) -> None:
     async with (
         Cluster(3) as cluster,
         cluster.client() as client,
