@@ -132,12 +132,12 @@ def _chain_of_a_refused_write(
 
 @wraps(datadir.Storage, "_purge_segments")
 def _purged_up_to_the_newest_snapshot(
-    original: Function, storage: datadir.Storage, keep: int
+    original: Function, storage: datadir.Storage, keep: int, keep_after: int | None
 ) -> Any:
     log, recorded = storage._wal, storage._wal.snapshots
     log.snapshots = recorded and [recorded[-1]] * len(recorded)
     try:
-        return original(storage, keep)
+        return original(storage, keep, keep_after)
     finally:
         log.snapshots = recorded
 
