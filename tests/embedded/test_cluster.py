@@ -1,4 +1,4 @@
-"""Clusters within one program: start and end, faults of links, members that come back."""
+"""In-process clusters: start and stop, failover, restarts, and membership changes."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tests.support.loops import each_loop, until
 async def test_the_directory_of_a_cluster_need_not_exist(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: Callable[[str], Any]
 ) -> None:
-    """All members begin at the same time, and each would make it."""
+    """All members start concurrently, and each tries to create the directory."""
     monkeypatch.chdir(tmp_path)
 
     async with Cluster(5, kind("new/dir"), sockets=False) as cluster:
@@ -38,7 +38,7 @@ def test_a_new_cluster_waits_for_no_election_timeout() -> None:
         assert cluster.leader() is cluster.nodes[0]
         await cluster.leader().set("/a", "1")
         for node in cluster.nodes:
-            await node.kill()  # in order they would hand over first, and wait for as long
+            await node.kill()  # a graceful stop could wait 200 s for a leadership transfer
 
     asyncio.run(main())
 
@@ -91,25 +91,25 @@ async def test_a_cluster_with_a_directory_keeps_its_data(
 
 
 @pytest.mark.asyncio
-async def test_a_follower_that_was_away_for_long_gets_a_snapshot() -> None:
+async def test_follower_behind_the_compacted_log_gets_a_snapshot() -> None:
     async with Cluster(3, snapshot_count=20) as cluster:
         leader = cluster.leader()
-        away = next(node for node in cluster.nodes if node is not leader)
+        follower = next(node for node in cluster.nodes if node is not leader)
         leader.running_member.replica.settings = leader.running_member.replica.settings._replace(
             snapshot_keep_entries=0
         )
-        await away.kill()
+        await follower.kill()
         for number in range(60):
             await leader.set("/a", str(number))
         await until(lambda: leader.running_member.replica.core.log.first >= 40)
-        await cluster.restart(away)
-        await until(lambda: away.raft_index == leader.raft_index)
-        assert away.running_member.member.metrics.snapshots_received == 1
-        assert (await away.get("/a")).value == "59"
+        await cluster.restart(follower)
+        await until(lambda: follower.raft_index == leader.raft_index)
+        assert follower.running_member.member.metrics.snapshots_received == 1
+        assert (await follower.get("/a")).value == "59"
 
 
 @pytest.mark.asyncio
-async def test_a_second_start_is_refused() -> None:
+async def test_starting_a_running_cluster_or_node_raises() -> None:
     async with Cluster(1) as cluster:
         with pytest.raises(RuntimeError, match="already running"):
             await cluster.start()
@@ -118,7 +118,7 @@ async def test_a_second_start_is_refused() -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_taken_address_is_named_and_leaves_nothing_behind() -> None:
+async def test_address_in_use_fails_the_start_and_stops_all_nodes() -> None:
     async with Cluster(1) as cluster:
         taken = cluster.client_urls[0]
         with pytest.raises(StartFailed, match="address already in use"):
@@ -130,7 +130,7 @@ async def test_a_taken_address_is_named_and_leaves_nothing_behind() -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_node_that_is_stopped_says_so() -> None:
+async def test_call_on_a_stopped_node_raises_node_stopped() -> None:
     node = Node()
     with pytest.raises(NodeStopped, match="'default' is not running"):
         await node.health()
@@ -139,7 +139,7 @@ async def test_a_node_that_is_stopped_says_so() -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_member_that_was_removed_ends_by_itself() -> None:
+async def test_removed_member_stops_and_cannot_restart() -> None:
     async with Cluster(3, sockets=False) as cluster:
         leader = cluster.leader()
         removed = next(node for node in cluster.nodes if node is not leader)
@@ -160,7 +160,7 @@ async def test_a_member_that_was_removed_ends_by_itself() -> None:
 
 @pytest.mark.parametrize("peer_sockets", [False, True])
 @each_loop
-async def test_members_come_and_go(peer_sockets: bool) -> None:
+async def test_members_can_be_added_and_removed(peer_sockets: bool) -> None:
     async with Cluster(1, peer_sockets=peer_sockets, tick_ms=10) as cluster:
         await cluster.nodes[0].set("/a", "1")
         for size in (2, 3):

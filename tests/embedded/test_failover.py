@@ -32,7 +32,7 @@ def early_campaigner(monkeypatch):
 @pytest.mark.timeout(45)  # less than the election timeout
 @pytest.mark.parametrize("peer_sockets", [False, True])
 @each_loop
-async def test_requests_in_flight_survive_two_leaders(peer_sockets, early_campaigner):
+async def test_requests_in_flight_survive_two_leader_failures(peer_sockets, early_campaigner):
     cluster = Cluster(5, sockets=False, peer_sockets=peer_sockets, tick_ms=50, election_ticks=990)
     await cluster.start()
     try:

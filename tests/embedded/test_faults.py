@@ -1,7 +1,7 @@
-"""Members in memory under faults: what was acknowledged stays, and no event is missed in silence.
+"""In-memory members under faults lose no acknowledged write, and silently skip no event.
 
-The simulator and the campaigns on real processes look for faults of consensus; this looks for
-those of what an embedded member has in its place: links, disk and direct calls.
+The simulator and the campaigns on real processes look for consensus bugs. This test covers the
+parts that are specific to embedded members: in-memory links and disk, and direct calls.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ class Campaign:
             await asyncio.sleep(0)
 
     async def watch(self, node: Node) -> list[WatchEvent]:
-        """The events of one member over all its lives; a Resync stands for lost ones."""
+        """Collect a member's events across restarts, and rebuild lost events from a Resync."""
         events: list[WatchEvent] = []
         watch = node.watch("/keys", recursive=True, after_index=0)
         while self.last_index == 0 or watch.index < self.last_index:
@@ -78,7 +78,7 @@ class Campaign:
         return events
 
     async def faults(self) -> None:
-        """Kill, isolate, cut one way; and mend all of it in between."""
+        """Kill, isolate, block or pause a random member, and heal the cluster after each fault."""
         cluster, rng = self.cluster, self.rng
         for _ in range(FAULTS):
             await asyncio.sleep(rng.uniform(0.02, 0.1))
@@ -108,7 +108,7 @@ class Campaign:
 @pytest.mark.ci
 @pytest.mark.parametrize("snapshot_count", [30, 10_000])
 @each_loop
-async def test_nothing_acknowledged_is_lost_and_no_event_missed(snapshot_count: int) -> None:
+async def test_faults_lose_no_acknowledged_write_and_no_event(snapshot_count: int) -> None:
     seed = int(os.environ.get("SEED", random.randrange(10**6)))
     print(f"SEED={seed}")
 

@@ -18,24 +18,24 @@ from kvraft.embedded import values
 from kvraft.embedded.node import Node
 from tests.support.loops import each_loop
 
-WAYS = ("direct", "memory", "tcp")
+TRANSPORTS = ("direct", "memory", "tcp")
 
 
 @contextlib.asynccontextmanager
-async def operations(way: str) -> AsyncIterator[KeyOperations]:
-    """A node of its own, asked in one of the ways."""
-    async with Node(client_url="http://127.0.0.1:0" if way == "tcp" else None) as node:
-        if way == "direct":
+async def operations(transport: str) -> AsyncIterator[KeyOperations]:
+    """A new node, accessed through the given transport."""
+    async with Node(client_url="http://127.0.0.1:0" if transport == "tcp" else None) as node:
+        if transport == "direct":
             yield node
             return
-        client = node.client() if way == "memory" else Client(str(node.client_url))
+        client = node.client() if transport == "memory" else Client(str(node.client_url))
         async with client:
             yield client
-    await asyncio.sleep(0.005)  # sockets are closed a turn of the loop later
+    await asyncio.sleep(0.005)  # sockets are closed in the next loop iteration
 
 
 def comparable(result: Result) -> Result:
-    """Without what depends on the moment; the log has further entries while keys have a TTL."""
+    """Drop the fields that depend on timing, including the Raft index, which TTLs advance."""
 
     def timeless(node: KeyNode | None) -> KeyNode | None:
         if node is None:
@@ -67,7 +67,7 @@ SCRIPT: list[Call] = [
     lambda k: k.get("/a/below"),
     lambda k: k.set("/a/below", "x"),
     lambda k: k.create("/a", "x"),
-    lambda k: k.set("/a", None),  # what is no value changes nothing
+    lambda k: k.set("/a", None),  # an invalid value changes nothing
     lambda k: k.create("/b", None),
     lambda k: k.update("/a", None),
     lambda k: k.compare_and_swap("/a", None, prev_value="3"),
@@ -125,11 +125,11 @@ SCRIPT: list[Call] = [
 @each_loop
 async def test_direct_memory_and_tcp_calls_have_the_same_results() -> None:
     outcomes: dict[str, list[object]] = {}
-    for way in WAYS:
-        outcomes[way] = []
-        async with operations(way) as keys:
+    for transport in TRANSPORTS:
+        outcomes[transport] = []
+        async with operations(transport) as keys:
             for call in SCRIPT:
-                outcomes[way].append(await outcome(call, keys))
+                outcomes[transport].append(await outcome(call, keys))
     for step, results in enumerate(zip(*outcomes.values(), strict=True)):
         assert results[0] == results[1] == results[2], step
     assert sum(isinstance(result, Result) for result in outcomes["direct"]) > 25
@@ -173,14 +173,14 @@ async def test_direct_calls_need_no_login() -> None:
         await client.auth.add_user("root", "secret")
         await client.auth.enable()
         await client.auth.revoke("guest", read=["/*"], write=["/*"])
-        async with node.client() as stranger:
+        async with node.client() as anonymous:
             with pytest.raises(ClientError):
-                await stranger.set("/a", "1")
+                await anonymous.set("/a", "1")
         assert (await node.set("/a", "1")).created
 
 
 @pytest.mark.asyncio
-async def test_a_call_that_is_given_up_disturbs_no_other() -> None:
+async def test_cancelled_call_does_not_affect_other_calls() -> None:
     async with Node() as node:
         node.pause()
         with pytest.raises(TimeoutError):

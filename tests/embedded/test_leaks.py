@@ -28,13 +28,13 @@ def descriptors() -> int:
 
 
 def timers(loop: asyncio.AbstractEventLoop) -> int:
-    """Timers that are still to fire; only asyncio's own loop tells."""
+    """The number of pending timers; only asyncio's own loop exposes them."""
     scheduled: list[asyncio.TimerHandle] = getattr(loop, "_scheduled", [])
     return sum(not handle.cancelled() for handle in scheduled)
 
 
-async def used(cluster: Cluster) -> None:
-    """Use all that could leave something behind: writes, a watch, a client over TCP."""
+async def exercise(cluster: Cluster) -> None:
+    """Use everything that could leak: writes, a watch, a client over TCP."""
     leader = cluster.leader()
     async with leader.watch("/a") as events, leader.client() as client:
         await client.set("/a", "1", ttl=60)
@@ -42,9 +42,9 @@ async def used(cluster: Cluster) -> None:
     if cluster.client_urls:
         async with (
             aiohttp.ClientSession() as session,
-            session.get(f"{cluster.client_urls[-1]}/v2/keys/a?quorum=true") as answer,
+            session.get(f"{cluster.client_urls[-1]}/v2/keys/a?quorum=true") as response,
         ):
-            assert answer.status == 200
+            assert response.status == 200
 
 
 async def stop_during_v3_watch(cluster: Cluster) -> None:
@@ -70,7 +70,7 @@ def test_a_hundred_clusters_leave_nothing_behind(
         began_s = time.perf_counter()
         async with Cluster(3, enable_v3=v3) as cluster:
             starts_ms.append((time.perf_counter() - began_s) * 1000)
-            await used(cluster)
+            await exercise(cluster)
             if v3:
                 await stop_during_v3_watch(cluster)
 
@@ -102,7 +102,7 @@ def test_a_hundred_clusters_leave_nothing_behind(
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("where", ["memory", "disk"])
-async def test_a_node_ends_its_threads_and_closes_its_files(where: str, tmp_path: Path) -> None:
+async def test_stopped_node_leaves_no_threads_files_or_timers(where: str, tmp_path: Path) -> None:
     loop = asyncio.get_running_loop()
     data_dir = None if where == "memory" else tmp_path
     async with Node(data_dir) as node:  # the first start also loads modules
@@ -150,14 +150,14 @@ async def test_a_start_that_is_cancelled_leaves_nothing(turns: int, peer_sockets
     assert not any(node.running for node in cluster.nodes)
     assert (descriptors(), timers(loop)) == before
     assert asyncio.all_tasks() == {asyncio.current_task()}
-    async with cluster:  # and it may be started after all
+    async with cluster:  # the cluster can still be started
         assert cluster.leader().is_leader
     await asyncio.sleep(0.01)
 
 
 @pytest.mark.ci
 @pytest.mark.asyncio
-async def test_a_start_on_a_disk_that_is_cancelled_lets_go_of_the_data(tmp_path: Path) -> None:
+async def test_cancelled_start_unlocks_the_data_directory(tmp_path: Path) -> None:
     for turns in (0, 1, 2, 5, 20):
         node = Node(tmp_path)
         await start_and_cancel(node, turns)

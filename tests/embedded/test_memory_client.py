@@ -17,7 +17,7 @@ pytestmark = pytest.mark.asyncio
 
 
 @each_loop
-async def test_large_bodies_and_long_listings_pass() -> None:
+async def test_large_bodies_and_long_listings_round_trip() -> None:
     async with Node() as node, node.client(timeout_s=60) as client:
         large = "x" * (15 * PIPE_HIGH_WATER_BYTES)
         await client.set("/large/a", large)
@@ -29,7 +29,7 @@ async def test_large_bodies_and_long_listings_pass() -> None:
 
 
 @each_loop
-async def test_many_requests_at_the_same_time() -> None:
+async def test_concurrent_requests_all_succeed() -> None:
     async with Node() as node, node.client(timeout_s=60) as client:
         writes = (client.create_in_order("/queue", str(n)) for n in range(100))
         made = await asyncio.gather(*writes)
@@ -38,7 +38,7 @@ async def test_many_requests_at_the_same_time() -> None:
 
 
 @pytest.mark.ci
-async def test_a_node_that_is_not_there_refuses_connections() -> None:
+async def test_stopped_node_refuses_connections() -> None:
     node = Node()
     async with node.client(timeout_s=1) as client:
         with pytest.raises(DidNotHappen):
@@ -69,7 +69,7 @@ async def test_a_client_of_all_members_survives_the_loss_of_one() -> None:
         assert await client.health()
 
 
-async def test_other_routes_and_watches() -> None:
+async def test_version_stats_and_watches_work_in_memory() -> None:
     async with Node() as node, node.client() as client:
         assert (await client.version())["etcdserver"]
         async with client.watch("/a") as events:
@@ -125,20 +125,20 @@ def pair(half_open: bool = False) -> tuple[Recorder, Recorder]:
     return one, other
 
 
-async def turns(count: int = 4) -> None:
+async def run_loop_briefly(count: int = 4) -> None:
     for _ in range(count):
         await asyncio.sleep(0)
 
 
-async def test_bytes_arrive_in_order_and_never_at_once() -> None:
+async def test_bytes_are_delivered_in_order_and_asynchronously() -> None:
     one, other = pair()
     one.transport.write(b"a")
     one.transport.writelines([b"b", bytearray(b"c")])
     assert other.events == []
-    await turns()
+    await run_loop_briefly()
     assert b"".join(cast("list[bytes]", other.events)) == b"abc"
     other.transport.write(b"back")
-    await turns()
+    await run_loop_briefly()
     assert one.events == [b"back"]
 
 
@@ -150,10 +150,10 @@ async def test_a_slow_reader_makes_the_other_side_pause() -> None:
     one.transport.write(b"y")
     assert one.events == ["pause"]
     assert one.transport.get_write_buffer_size() == PIPE_HIGH_WATER_BYTES + 1
-    await turns()
+    await run_loop_briefly()
     assert other.events == []
     other.transport.resume_reading()
-    await turns()
+    await run_loop_briefly()
     assert one.events == ["pause", "resume"]
     assert len(cast("bytes", other.events[0])) == PIPE_HIGH_WATER_BYTES + 1
 
@@ -164,11 +164,11 @@ async def test_a_closed_end_flushes_first() -> None:
     one.transport.write(b"last")
     one.transport.close()
     one.transport.write(b"too late")
-    await turns()
+    await run_loop_briefly()
     assert one.events == []
     assert one.transport.is_closing()
     other.transport.resume_reading()
-    await turns()
+    await run_loop_briefly()
     assert one.events == ["lost"]
     assert other.events == [b"last", "end", "lost"]
 
@@ -177,44 +177,44 @@ async def test_an_aborted_end_resets_both() -> None:
     one, other = pair()
     one.transport.write(b"never read")
     one.transport.abort()
-    await turns()
+    await run_loop_briefly()
     assert one.events == ["lost"]
     assert other.events == [ConnectionResetError]
     other.transport.write(b"nobody")
     other.transport.close()
-    await turns()
+    await run_loop_briefly()
     assert other.events == [ConnectionResetError]
 
 
-async def test_half_of_a_connection_may_be_closed() -> None:
+async def test_half_closed_connection_still_receives() -> None:
     one, other = pair(half_open=True)
     one.transport.write(b"question")
     one.transport.write_eof()
-    await turns()
+    await run_loop_briefly()
     assert other.events == [b"question", "end"]
     other.transport.write(b"answer")
     other.transport.close()
-    await turns()
+    await run_loop_briefly()
     assert one.events == [b"answer", "end"]
     one.transport.close()
-    await turns()
+    await run_loop_briefly()
     assert one.events[-1] == other.events[-1] == "lost"
 
 
 async def test_writing_to_a_closed_side_finds_the_connection_reset() -> None:
     one, other = pair(half_open=True)
     other.transport.close()
-    await turns()
+    await run_loop_briefly()
     one.transport.write(b"x")
-    await turns()
+    await run_loop_briefly()
     assert one.events == ["end", ConnectionResetError]
 
 
-async def test_another_protocol_may_take_over() -> None:
+async def test_set_protocol_redirects_received_data() -> None:
     one, other = pair()
     successor = Recorder()
     other.transport.set_protocol(successor)
     one.transport.write(b"x")
-    await turns()
+    await run_loop_briefly()
     assert successor.events == [b"x"]
     assert other.transport.get_extra_info("socket") is None

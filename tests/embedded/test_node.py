@@ -27,13 +27,13 @@ from tests.support.loops import each_loop
 
 
 @each_loop
-async def test_what_was_written_is_there_after_a_start(tmp_path: Path) -> None:
+async def test_data_on_disk_survives_stop_and_kill(tmp_path: Path) -> None:
     for ending in ("stop", "kill"):
         node = Node(tmp_path / "data", name="alone")
         await node.start()
         await node.set(f"/{ending}", "x")
         await getattr(node, ending)()
-    # After two election timeouts without a leader, a member serves what it knows to be committed.
+    # After two election timeouts without a leader, a member serves its committed state.
     async with Node(tmp_path / "data", name="alone", election_ticks=500) as node:
         shown = await node.get("/")
         assert [child.key for child in shown.node.nodes] == ["/stop", "/kill"]
@@ -42,7 +42,7 @@ async def test_what_was_written_is_there_after_a_start(tmp_path: Path) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_node_in_memory_keeps_its_data_from_start_to_start() -> None:
+async def test_in_memory_node_keeps_its_data_across_restarts() -> None:
     node = Node(client_url="http://127.0.0.1:0")
     await node.start()
     url, own_id = node.client_url, node.id
@@ -56,7 +56,7 @@ async def test_a_node_in_memory_keeps_its_data_from_start_to_start() -> None:
 
 
 @pytest.mark.asyncio
-async def test_data_that_another_node_uses_is_refused(tmp_path: Path) -> None:
+async def test_data_directory_in_use_raises_locked(tmp_path: Path) -> None:
     async with Node(tmp_path) as node:
         await node.set("/a", "1")
         with pytest.raises(Locked, match="another process uses this data directory"):
@@ -67,7 +67,7 @@ async def test_data_that_another_node_uses_is_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_broken_disk_ends_the_node_and_all_its_calls(
+async def test_disk_error_stops_the_node_and_fails_its_calls(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     files = FaultyFiles()
@@ -98,7 +98,7 @@ async def test_a_broken_disk_ends_the_node_and_all_its_calls(
 
 
 @each_loop
-async def test_the_process_is_left_alone() -> None:
+async def test_node_does_not_change_process_wide_settings() -> None:
     def process() -> tuple[object, ...]:
         logger = logging.getLogger("kvraft")
         signals = [signal.getsignal(number) for number in signal.valid_signals()]
@@ -113,7 +113,7 @@ async def test_the_process_is_left_alone() -> None:
 
 
 @pytest.mark.asyncio
-async def test_waiting_calls_end_with_the_node() -> None:
+async def test_pending_calls_fail_when_the_node_is_killed() -> None:
     cluster = Cluster(3, sockets=False)
     async with cluster:
         leader = cluster.leader()
@@ -159,7 +159,7 @@ async def test_a_node_joins_a_running_cluster_by_its_peer_urls(tmp_path: Path) -
 
 
 @pytest.mark.asyncio
-async def test_the_data_of_another_cluster_is_refused(tmp_path: Path) -> None:
+async def test_data_directory_of_another_cluster_is_rejected(tmp_path: Path) -> None:
     url = "http://127.0.0.1:0"
     async with Node(tmp_path, peer_url=url) as node:
         await node.wait_ready(10)
@@ -171,11 +171,11 @@ async def test_the_data_of_another_cluster_is_refused(tmp_path: Path) -> None:
     await asyncio.sleep(0.005)
 
 
-# --- the program's own state ----------------------------------------------------------------
+# --- the application's own state ------------------------------------------------------------
 
 
 @each_loop
-async def test_commands_reach_the_machines_of_all_members() -> None:
+async def test_commands_are_applied_to_every_members_state_machine() -> None:
     async with Cluster(3, state_machine=Adder, sockets=False) as cluster:
         assert await cluster.nodes[0].submit(b"1") == 1
         assert await cluster.nodes[1].submit(b"41") == 42
@@ -190,7 +190,7 @@ async def test_commands_reach_the_machines_of_all_members() -> None:
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("snapshot_count", [10, 10_000])
-async def test_a_machine_is_restored_from_snapshot_and_log(
+async def test_state_machine_is_restored_from_snapshot_and_log(
     tmp_path: Path, snapshot_count: int
 ) -> None:
     for expected in (50, 100):
@@ -204,7 +204,7 @@ async def test_a_machine_is_restored_from_snapshot_and_log(
 
 
 @pytest.mark.asyncio
-async def test_a_used_machine_is_not_used_again() -> None:
+async def test_state_machine_instance_cannot_be_reused_for_a_restart() -> None:
     node = Node(state_machine=Adder())
     await node.start()
     await node.stop()
@@ -233,7 +233,7 @@ async def test_a_used_machine_is_not_used_again() -> None:
         ({"initial_cluster": {"other": "http://127.0.0.1:1"}}, "initial_cluster: .*'default'"),
     ],
 )
-def test_bad_arguments_are_named(options: dict[str, object], text: str) -> None:
+def test_error_names_the_invalid_node_argument(options: dict[str, object], text: str) -> None:
     with pytest.raises(ValueError, match=text):
         Node(**options)
 
@@ -248,13 +248,13 @@ def test_bad_arguments_are_named(options: dict[str, object], text: str) -> None:
         ({"data_dir": "/x", "peer_sockets": True}, "peer_urls: "),
     ],
 )
-def test_bad_arguments_of_a_cluster_are_named(options: dict[str, object], text: str) -> None:
+def test_error_names_the_invalid_cluster_argument(options: dict[str, object], text: str) -> None:
     with pytest.raises(ValueError, match=text):
         Cluster(**options)
 
 
 @pytest.mark.asyncio(loop_factories=["virtual"])
-async def test_a_machine_without_a_readable_state_keeps_its_log(
+async def test_log_is_kept_if_the_state_machine_returns_an_invalid_snapshot(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     class Careless(Adder):

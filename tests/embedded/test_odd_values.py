@@ -22,8 +22,13 @@ ODD: Final = (
     *(b"8", b"\xff", bytearray(b"8"), memoryview(b"8"), object(), len),
     *([], ["8"], [8], (b"8",), {"a": 1}, {8}),
 )
-FOUNDING: Final = ("name", "initial_cluster", "initial_cluster_state", "initial_cluster_token")
-RUNNING: Final = ("tick_ms", "election_ticks", "snapshot_count", "clock", "network", "ui")
+BOOTSTRAP_SETTINGS: Final = (
+    "name",
+    "initial_cluster",
+    "initial_cluster_state",
+    "initial_cluster_token",
+)
+RUNTIME_SETTINGS: Final = ("tick_ms", "election_ticks", "snapshot_count", "clock", "network", "ui")
 
 
 def odd_calls(
@@ -48,8 +53,8 @@ def odd_calls(
             yield text, lambda method=method, args=args, options=options: method(*args, **options)
 
 
-async def hand_over(call: Callable[[], Any]) -> None:
-    """Wait a second for the end of a call, and ignore its errors."""
+async def try_call(call: Callable[[], Any]) -> None:
+    """Make a call, wait up to one second for it, and ignore its errors."""
     with contextlib.suppress(Exception):
         async with asyncio.timeout(1):
             result = call()
@@ -59,8 +64,8 @@ async def hand_over(call: Callable[[], Any]) -> None:
                 await result.close()
 
 
-async def start_again(node: Node) -> None:
-    """It has lost nothing, and its log can be read."""
+async def assert_restarts(node: Node) -> None:
+    """Kill and restart the node, and check that it recovers everything from its log."""
     await node.set("/after", "1")
     total = await node.submit(b"1")
     await node.kill()
@@ -71,29 +76,29 @@ async def start_again(node: Node) -> None:
 
 
 @pytest.mark.asyncio(loop_factories=["virtual"])
-async def test_a_node_and_its_client() -> None:
+async def test_node_survives_odd_arguments_directly_and_through_its_client() -> None:
     rng = random.Random(SEED)
     async with Node(state_machine=Adder, snapshot_count=20) as node, node.client() as client:
         for thing in (node, client):
             for text, call in odd_calls(thing, rng):
-                await hand_over(call)
-                assert node.running, f"{text} ends a node: {node.failed!r}"
-        await start_again(node)
+                await try_call(call)
+                assert node.running, f"{text} stopped a node: {node.failed!r}"
+        await assert_restarts(node)
 
 
 @pytest.mark.ci
 @pytest.mark.asyncio(loop_factories=["virtual"])
-async def test_the_settings_of_a_node() -> None:
+async def test_node_that_starts_with_odd_settings_can_restart() -> None:
     rng = random.Random(SEED)
     started = 0
-    for setting in (*FOUNDING, *RUNNING):
+    for setting in (*BOOTSTRAP_SETTINGS, *RUNTIME_SETTINGS):
         for value in rng.sample(ODD, CALLS):
             with contextlib.suppress(Exception):
                 node = Node(state_machine=Adder, **{setting: value})
                 async with asyncio.timeout(1):
                     await node.start()
                 started += 1
-                await start_again(node)
+                await assert_restarts(node)
                 started -= 1
                 await node.stop()
     assert started == 0
@@ -101,28 +106,28 @@ async def test_the_settings_of_a_node() -> None:
 
 @pytest.mark.ci
 @pytest.mark.asyncio(loop_factories=["virtual"])
-async def test_a_cluster() -> None:
+async def test_cluster_survives_odd_arguments() -> None:
     rng = random.Random(SEED)
     async with Cluster(3, sockets=False, state_machine=Adder) as cluster:
         await cluster.wait_ready()
         for node in cluster.nodes:
             for text, call in (*odd_calls(cluster, rng), *odd_calls(node, rng)):
-                await hand_over(call)
+                await try_call(call)
                 ended = [each.failed for each in cluster.nodes if not each.running]
-                assert not ended, f"{text} ends a node: {ended}"
+                assert not ended, f"{text} stopped a node: {ended}"
         await cluster.wait_leader()
         for node in cluster.nodes:
-            await start_again(node)
+            await assert_restarts(node)
 
 
-def test_a_node_without_asyncio() -> None:
+def test_sync_node_survives_odd_arguments() -> None:
     rng = random.Random(SEED)
     with SyncNode(state_machine=Adder) as node, node.client() as client:
         for thing in (node, client):
             for text, call in odd_calls(thing, rng, calls=2):  # some wait in real time
                 with contextlib.suppress(Exception):
                     call()
-                assert node.running, f"{text} ends a node: {node.failed!r}"
+                assert node.running, f"{text} stopped a node: {node.failed!r}"
         node.set("/after", "1")
         node.kill()
         node.start()

@@ -35,7 +35,7 @@ async def test_lock_moves_from_member_to_member() -> None:
 
 
 @pytest.mark.ci
-async def test_lock_ends_with_its_node() -> None:
+async def test_lock_is_lost_when_its_node_is_killed() -> None:
     async with kvraft.Cluster(3, sockets=False) as cluster:
         node = cluster.nodes[0]
 
@@ -50,7 +50,7 @@ async def test_lock_ends_with_its_node() -> None:
             await cluster.nodes[1].lock("work").acquire()
 
 
-async def test_election_and_lease() -> None:
+async def test_election_and_lease_work_on_a_node() -> None:
     async with kvraft.Node() as node:
         async with node.election("boss", "me") as leadership:
             leader = await node.election("boss").leader()

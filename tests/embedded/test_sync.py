@@ -1,4 +1,4 @@
-"""Nodes and clusters from programs without an event loop."""
+"""Nodes and clusters in applications without an event loop."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_watching_blocks_until_something_happens() -> None:
         timer.join()
 
 
-def test_a_cluster_survives_its_leader() -> None:
+def test_cluster_survives_the_loss_of_its_leader() -> None:
     with kvraft.SyncCluster(3, sockets=False) as cluster:
         leader = cluster.leader()
         with cluster.client() as client:
@@ -88,7 +88,7 @@ def test_a_node_may_be_started_again_until_it_is_closed() -> None:
         node.get("/")
 
 
-def test_a_start_that_fails_ends_the_thread() -> None:
+def test_failed_start_stops_the_thread() -> None:
     with kvraft.SyncNode(client_url="http://127.0.0.1:0") as node:
         with pytest.raises(StartFailed), kvraft.SyncNode(client_url=node.client_url):
             pass

@@ -28,7 +28,7 @@ async def write(node: Node, key: str, count: int) -> list[int]:
     return [result.etcd_index for result in results]
 
 
-async def test_a_watch_shows_its_key() -> None:
+async def test_repr_shows_the_watched_key() -> None:
     async with Node() as node:
         async with node.watch("/a") as events:
             assert repr(events) == "<NodeWatch /a>"
@@ -94,7 +94,7 @@ async def test_a_quiet_watch_needs_no_history() -> None:
         assert [event.value for event in await take(events, 1)] == ["x"]
 
 
-async def test_the_present_tree_may_come_first() -> None:
+async def test_initial_yields_the_current_state_first() -> None:
     async with Node() as node:
         missing = await take(node.watch("/a", initial=True), 1)
         assert missing == [Resync(None, node.etcd_index, "initial")]
@@ -132,7 +132,7 @@ async def test_a_watch_resumes_after_its_node_was_killed() -> None:
             assert [event.value for event in await take(watch, 2)] == ["2", "3"]
 
 
-async def test_ending_a_watch_ends_a_pending_wait() -> None:
+async def test_closing_a_watch_ends_a_pending_wait() -> None:
     async with Node() as node:
         watch = node.watch("/a")
         waiting = asyncio.ensure_future(anext(watch, None))
@@ -158,7 +158,7 @@ async def test_a_cancelled_wait_loses_nothing() -> None:
 
 
 @pytest.mark.ci
-async def test_one_event_can_be_waited_for() -> None:
+async def test_wait_returns_one_event_or_raises() -> None:
     async with Node() as node:
         index = (await node.set("/a", "1")).etcd_index
         assert (await node.wait("/a", after_index=index - 1)).value == "1"
