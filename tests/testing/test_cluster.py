@@ -1,4 +1,4 @@
-"""A cluster in a background thread: blocking and awaitable calls, foreign clients, no remains."""
+"""A cluster in a background thread: blocking and awaitable calls, third-party clients, cleanup."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ def cluster() -> Iterator[Cluster]:
 
 
 def get(url: str, key: str) -> Any:
-    with urllib.request.urlopen(f"{url}/v2/keys{key}", timeout=10) as answer:
-        return json.load(answer)["node"]
+    with urllib.request.urlopen(f"{url}/v2/keys{key}", timeout=10) as response:
+        return json.load(response)["node"]
 
 
-@pytest.mark.parametrize("way", ["blocking", "awaited"])
-def test_every_operation(cluster: Cluster, way: str) -> None:
+@pytest.mark.parametrize("style", ["blocking", "awaited"])
+def test_every_operation_works_blocking_and_awaited(cluster: Cluster, style: str) -> None:
     def do(name: str, *args: object) -> Any:
-        if way == "blocking":
+        if style == "blocking":
             return getattr(cluster, name)(*args)
         return asyncio.run(getattr(cluster.aio, name)(*args))
 
@@ -95,7 +95,7 @@ def test_a_failing_start_leaves_nothing() -> None:
     assert set(threading.enumerate()) <= threads
 
 
-def test_a_forgotten_cluster_ends_itself() -> None:
+def test_garbage_collected_cluster_stops_its_threads() -> None:
     threads = set(threading.enumerate())
     cluster = Cluster(1)
     cluster.shared_client.set("/a", "1")
@@ -104,7 +104,7 @@ def test_a_forgotten_cluster_ends_itself() -> None:
     assert set(threading.enumerate()) <= threads
 
 
-def test_closing_twice_and_calls_afterwards() -> None:
+def test_close_is_idempotent_and_later_calls_raise() -> None:
     cluster = Cluster(1)
     cluster.close()
     cluster.close()
@@ -112,7 +112,7 @@ def test_closing_twice_and_calls_afterwards() -> None:
         cluster.wait_leader()
 
 
-def test_one_server() -> None:
+def test_server_can_be_killed_paused_and_advanced() -> None:
     with Server() as server:
         assert server.url == f"http://{server.host}:{server.port}"
         server.shared_client.set("/a", "1", ttl=30)
@@ -133,7 +133,7 @@ def test_one_server() -> None:
         assert server.shared_client.get("/b").value == "2"
 
 
-def test_data_in_a_directory(tmp_path: Path) -> None:
+def test_server_with_a_data_directory_keeps_its_data(tmp_path: Path) -> None:
     with Server(data_dir=str(tmp_path)) as server:
         server.shared_client.set("/a", "1")
         port = server.port
@@ -141,16 +141,16 @@ def test_data_in_a_directory(tmp_path: Path) -> None:
         assert server.shared_client.get("/a").value == "1"
 
 
-# --- clients of others --------------------------------------------------------------------
+# --- third-party clients ------------------------------------------------------------------
 
 
-def test_python_etcd(cluster: Cluster) -> None:
+def test_python_etcd_client_survives_a_leader_failure(cluster: Cluster) -> None:
     hosts = tuple(("127.0.0.1", int(url.rpartition(":")[2])) for url in cluster.urls)
     client = etcd.Client(host=hosts, allow_reconnect=True, read_timeout=10)
     client.write("/a", "1", ttl=30)
 
     def urls() -> set[str]:
-        """Of a member that has just begun there may be none yet."""
+        """A member that has just started may not have published its URLs yet."""
         return {url for member in client.members.values() for url in member["clientURLs"]}
 
     wait_until("all are published", lambda: urls() == set(cluster.urls))

@@ -52,7 +52,7 @@ async def until_holds(cluster: AsyncCluster, name: str, key: str, value: str | N
             await asyncio.sleep(0.002)
 
 
-async def test_it_serves_at_real_urls() -> None:
+async def test_cluster_serves_at_real_urls() -> None:
     async with running() as (cluster, client):
         assert cluster.members == ("m1", "m2", "m3")
         assert len(set(cluster.urls)) == 3
@@ -68,15 +68,15 @@ async def test_it_serves_at_real_urls() -> None:
         assert await client.health()
 
 
-async def test_the_leader_is_killed_and_comes_back_with_what_it_had() -> None:
+async def test_killed_leader_restarts_with_its_data_and_catches_up() -> None:
     async with running() as (cluster, client):
         await client.set("/a", "1")
         killed = await cluster.kill_leader()
         assert cluster.status(killed) == (killed, cluster.url(killed), "stopped", 0, 0)
         assert not cluster.status(killed).running
-        async with client_of(cluster, killed, timeout_s=0.1) as client_of_nobody:
+        async with client_of(cluster, killed, timeout_s=0.1) as killed_client:
             with pytest.raises(ClientError):
-                await client_of_nobody.get("/a")
+                await killed_client.get("/a")
         assert await cluster.wait_leader() != killed
         await client.set("/b", "2")
         await cluster.restart(killed)
@@ -84,7 +84,7 @@ async def test_the_leader_is_killed_and_comes_back_with_what_it_had() -> None:
         await until_holds(cluster, killed, "/b", "2")
 
 
-async def test_all_members_are_killed_and_nothing_is_lost() -> None:
+async def test_data_survives_killing_all_members() -> None:
     async with running() as (cluster, client):
         await client.set("/a", "1")
         for name in cluster.members:
@@ -123,18 +123,18 @@ async def test_an_isolated_leader_is_replaced_and_serves_old_data_until_it_is_he
         assert await cluster.partition() == ((old,), rest)
         new = await cluster.wait_leader()
         assert new != old
-        async with client_of(cluster, new) as of_the_rest:
-            await of_the_rest.set("/a", "2")
+        async with client_of(cluster, new) as majority_client:
+            await majority_client.set("/a", "2")
         assert await holds(cluster, old, "/a", "1")
-        async with client_of(cluster, old, timeout_s=0.1) as of_the_old:
+        async with client_of(cluster, old, timeout_s=0.1) as isolated_client:
             with pytest.raises(ClientError):
-                await of_the_old.get("/a", quorum=True)
+                await isolated_client.get("/a", quorum=True)
         await cluster.heal()
         await until_holds(cluster, old, "/a", "2")
 
 
 @pytest.mark.ci
-async def test_partitions_into_groups() -> None:
+async def test_only_a_majority_partition_elects_a_leader() -> None:
     async with running(5) as (cluster, client):
         assert await cluster.partition(["m1", "m2"]) == (("m1", "m2"), ("m3", "m4", "m5"))
         assert await cluster.wait_leader() in ("m3", "m4", "m5")
@@ -220,7 +220,7 @@ async def test_time_advances_and_keys_expire_on_all_members() -> None:
 
 
 @pytest.mark.ci
-async def test_a_jump_ends_no_request_and_no_leadership() -> None:
+async def test_advance_causes_no_request_timeout_and_no_election() -> None:
     async with running() as (cluster, client):
         leader = await cluster.wait_leader()
         term = cluster.status(leader).term
@@ -237,21 +237,21 @@ async def test_time_advances_for_absent_members_too() -> None:
         await client.set("/a", "1", ttl=30)
         for name in cluster.members:
             await until_holds(cluster, name, "/a", "1")
-        away = others(cluster, await cluster.wait_leader())
-        await cluster.kill(away[0])
+        followers = others(cluster, await cluster.wait_leader())
+        await cluster.kill(followers[0])
         await cluster.advance(31)
-        await cluster.restart(away[0])
-        await until_holds(cluster, away[0], "/a", None)
+        await cluster.restart(followers[0])
+        await until_holds(cluster, followers[0], "/a", None)
         await client.set("/b", "1", ttl=30)
         await cluster.kill_leader()
-        await cluster.advance(20)  # the next leader counts on from there
+        await cluster.advance(20)  # the next leader continues from this time
         assert (await client.get("/b", quorum=True)).value == "1"
         await cluster.advance(20)
         with pytest.raises(KeyNotFound):
             await client.get("/b", quorum=True)
 
 
-async def test_without_a_majority_nothing_expires_before_there_is_one() -> None:
+async def test_keys_do_not_expire_until_the_quorum_is_restored() -> None:
     async with running() as (cluster, client):
         await client.set("/a", "1", ttl=30)
         for name in cluster.members:
@@ -265,7 +265,7 @@ async def test_without_a_majority_nothing_expires_before_there_is_one() -> None:
         await until_holds(cluster, "m3", "/a", None)
 
 
-async def test_many_keys_expire_in_one_go(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_advance_expires_more_keys_than_one_batch(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kvraft.core.store.store.EXPIRE_BATCH", 10)
     async with running() as (cluster, client):
         await asyncio.gather(*(client.set(f"/a/{n}", "1", ttl=5) for n in range(35)))
@@ -273,7 +273,7 @@ async def test_many_keys_expire_in_one_go(monkeypatch: pytest.MonkeyPatch) -> No
         assert (await client.get("/a")).node.nodes == ()
 
 
-async def test_time_advances_for_one_that_has_not_heard_of_the_leader_yet() -> None:
+async def test_advance_waits_for_a_follower_without_a_known_leader() -> None:
     async with running() as (cluster, client):
         await client.set("/a", "1", ttl=5)
         leader = await cluster.wait_leader()
@@ -292,7 +292,7 @@ async def test_time_advances_for_one_that_has_not_heard_of_the_leader_yet() -> N
 
 
 async def test_a_removed_member_stays_out_and_the_others_continue(tmp_path: Path) -> None:
-    # m2 is asked: a request on a connection to one that has just ended would have no answer.
+    # Use m2: a request on a connection to a member that has just stopped would get no response.
     async with (
         AsyncCluster(3, data_dir=tmp_path) as cluster,
         Client(cluster.url("m2")) as client,
@@ -334,7 +334,7 @@ async def test_invalid_operations_are_rejected() -> None:
                 await cluster.advance(seconds)
 
 
-async def test_chosen_ports_and_one_that_is_taken() -> None:
+async def test_given_ports_are_used_and_a_port_in_use_is_an_error() -> None:
     (port,) = free_ports(1)
     async with AsyncCluster(1, ports=[port]) as cluster:
         assert cluster.urls == (f"http://127.0.0.1:{port}",)
@@ -346,8 +346,8 @@ async def test_chosen_ports_and_one_that_is_taken() -> None:
         assert await cluster.wait_leader() == "m1"
 
 
-async def test_a_port_that_is_lost_at_the_last_moment(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Another program has it too, and listens before the member does."""
+async def test_port_taken_just_before_listen_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Another socket is bound to the same port, and listens before the member does."""
     with closing(socket.socket()) as rival:
         rival.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         rival.bind(("127.0.0.1", 0))

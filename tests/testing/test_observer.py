@@ -31,7 +31,7 @@ async def observed(size: int = 3) -> AsyncIterator[tuple[AsyncCluster, Client, C
             yield cluster, members, client
 
 
-async def test_it_shows_what_was_written_before_it_came() -> None:
+async def test_new_observer_serves_existing_data() -> None:
     async with observed() as (cluster, _, client):
         assert (await client.get("/a")).value == "1"
         assert cluster.observers == ("o1",)
@@ -46,7 +46,7 @@ async def test_it_shows_what_was_written_before_it_came() -> None:
         assert cluster.status("o1").applied > status.applied
 
 
-async def test_its_first_response_has_the_cluster_id(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_first_response_has_the_cluster_id(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ClientPort, "start", lambda port: None)  # no periodic refresh
     async with observed(1) as (cluster, _, _):
         ours, theirs = [
@@ -57,7 +57,7 @@ async def test_its_first_response_has_the_cluster_id(monkeypatch: pytest.MonkeyP
 
 
 @pytest.mark.ci
-async def test_it_frees_removed_directories_and_old_entries() -> None:
+async def test_observer_frees_removed_directories_and_old_entries() -> None:
     async with observed(1) as (cluster, members, _):
         replica = cluster._observers["o1"]._running_server().state.replica
         nodes = replica.store.count_nodes()
@@ -71,17 +71,17 @@ async def test_it_frees_removed_directories_and_old_entries() -> None:
 
 
 @pytest.mark.ci
-async def test_it_reads_on_while_it_is_cut_off_and_catches_up() -> None:
+async def test_isolated_observer_serves_stale_reads_and_then_catches_up() -> None:
     async with observed() as (cluster, members, client):
         assert await cluster.partition("o1") == (("o1",), ("m1", "m2", "m3"))
         assert cluster.source("o1") is None
         await members.set("/a", "2")
-        await cluster.wait_observers()  # for those that can hear of it
+        await cluster.wait_observers()  # waits only for connected observers
         assert (await client.get("/a")).value == "1"
-        refused = await asyncio.to_thread(
+        rejected = await asyncio.to_thread(
             call, cluster.url("o1"), "PUT", "/v2/keys/a", {"value": "3"}
         )
-        assert refused.status == 503
+        assert rejected.status == 503
         await cluster.heal()
         await cluster.wait_observers()
         assert (await client.get("/a")).value == "2"
@@ -89,7 +89,7 @@ async def test_it_reads_on_while_it_is_cut_off_and_catches_up() -> None:
 
 
 @pytest.mark.ci
-async def test_it_follows_members_of_its_own_side() -> None:
+async def test_observer_follows_a_member_in_its_own_partition() -> None:
     async with observed() as (cluster, members, client):
         old = await cluster.wait_leader()
         await cluster.partition([old, "o1"])
@@ -117,7 +117,7 @@ async def test_a_watch_misses_nothing_when_sources_die() -> None:
 
 
 @pytest.mark.ci
-async def test_it_is_ended_and_comes_back_at_its_url() -> None:
+async def test_observer_restarts_at_the_same_url() -> None:
     async with observed() as (cluster, members, client):
         for number, end in enumerate((cluster.kill, cluster.stop, cluster.restart)):
             await end("o1")
@@ -127,15 +127,15 @@ async def test_it_is_ended_and_comes_back_at_its_url() -> None:
             assert (await client.get("/a")).value == str(number)
 
 
-async def test_it_is_paused_and_resumed() -> None:
+async def test_observer_can_be_paused_and_resumed() -> None:
     async with observed() as (cluster, members, client):
         assert await cluster.pause("o1") == "o1"
         assert cluster.status("o1").state == "paused"
         await members.set("/a", "2")
         await cluster.heal()  # does not resume it
-        async with Client(cluster.url("o1"), timeout_s=0.1) as hasty:
+        async with Client(cluster.url("o1"), timeout_s=0.1) as impatient:
             with pytest.raises(ClientError):
-                await hasty.get("/a")
+                await impatient.get("/a")
         assert await cluster.resume() == ("o1",)
         await cluster.wait_observers()
         assert (await client.get("/a")).value == "2"
@@ -155,7 +155,7 @@ async def test_time_advances_for_observers() -> None:
             await client.get("/short")
 
 
-async def test_all_members_are_restarted() -> None:
+async def test_observer_survives_a_restart_of_all_members() -> None:
     async with observed() as (cluster, _, client):
         for name in cluster.members:
             await cluster.kill(name)
@@ -167,8 +167,10 @@ async def test_all_members_are_restarted() -> None:
         assert (await client.get("/a")).value == "2"
 
 
-async def test_a_late_observer_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(follower, "SOURCE_SILENCE_S", 600)  # it waits for a silent source
+async def test_wait_observers_timeout_names_the_lagging_observer(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(follower, "SOURCE_SILENCE_S", 600)  # keep waiting for a paused source
     async with observed() as (cluster, _, _):
         source = cluster.source("o1")
         await cluster.pause(source)
@@ -179,7 +181,7 @@ async def test_a_late_observer_is_named(monkeypatch: pytest.MonkeyPatch) -> None
             await cluster.wait_observers(timeout_s=0.01)
 
 
-async def test_one_that_fails_says_why_and_can_be_started_again() -> None:
+async def test_failed_observer_reports_the_cause_and_can_restart() -> None:
     async with observed(1) as (cluster, _, client):
         cluster._observers["o1"]._fail(RuntimeError("a defect"))
         assert cluster.failure("o1") == "a defect"

@@ -1,4 +1,4 @@
-"""The plugin in runs of pytest of its own, as a project would use it."""
+"""The pytest plugin, tested in separate pytest runs as a project would use it."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ import kvraft
 
 def put(url, key, value):
     request = urllib.request.Request(f"{url}/v2/keys{key}", f"value={value}".encode(), method="PUT")
-    with urllib.request.urlopen(request, timeout=10) as answer:
-        return json.load(answer)["node"]["value"]
+    with urllib.request.urlopen(request, timeout=10) as response:
+        return json.load(response)["node"]["value"]
 
 
 def test_plain(kvraft_server):
@@ -31,7 +31,7 @@ def test_plain(kvraft_server):
     assert kvraft_server.client().get("/a").value == "1"
 
 
-def test_each_has_its_own(kvraft_server):
+def test_each_test_gets_its_own_server(kvraft_server):
     with pytest.raises(kvraft.client.errors.KeyNotFound):
         kvraft_server.client().get("/a")
     kvraft_server.client().set("/a", "1", ttl=30)
@@ -143,7 +143,7 @@ def project(pytester: pytest.Pytester) -> None:
     pytester.makeconftest(MARK_AS_INSTALLED)
 
 
-def test_tests_of_all_styles_in_several_processes(pytester: pytest.Pytester) -> None:
+def test_fixtures_work_in_all_test_styles_under_xdist(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(STYLES)
     done = pytester.runpytest_subprocess("-W", "error", "-n", "2")
     done.assert_outcomes(passed=TESTS)
@@ -164,7 +164,7 @@ def connect(address):
 
 
 @pytest.mark.parametrize("number", range(2))
-def test_each_has_its_own(kvraft_v3_server, number):
+def test_each_test_gets_its_own_server(kvraft_v3_server, number):
     server = kvraft_v3_server
     assert server.url == f"http://{server.address}" == f"http://{server.host}:{server.port}"
     with connect(server.address) as channel:
@@ -195,7 +195,7 @@ def test_the_factory(kvraft_cluster):
 """
 
 
-def test_a_grpc_client(pytester: pytest.Pytester) -> None:
+def test_v3_fixtures_work_with_a_grpc_client(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(GRPC)
     pytester.runpytest_subprocess("-W", "error").assert_outcomes(passed=3)
 
@@ -225,16 +225,18 @@ def test_uses_it(database, number):
 
 
 @pytest.mark.parametrize("options", [("-n", "3"), ("-p", "no:xdist")])
-def test_once_for_all_workers(pytester: pytest.Pytester, options: tuple[str, ...]) -> None:
+def test_kvraft_once_runs_once_across_workers(
+    pytester: pytest.Pytester, options: tuple[str, ...]
+) -> None:
     pytester.makepyfile(ONCE)
     log = pytester.path / "migrations"
-    for run in range(2):  # the next run begins anew
+    for run in range(2):  # the next run calls the function again
         pytester.runpytest_subprocess("-W", "error", *options).assert_outcomes(passed=8)
         assert log.read_text() == "migrated\n", run
         log.unlink()
 
 
-def test_once_for_remote_and_local_workers(
+def test_kvraft_once_runs_once_across_remote_and_local_workers(
     pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A worker behind a socket gets no directory from the controller, as on another machine."""
@@ -258,7 +260,7 @@ def test_failure(kvraft_once, worker_id):
         log.unlink()
 
 
-def test_once_for_threads_and_any_names(pytester: pytest.Pytester) -> None:
+def test_kvraft_once_is_thread_safe_and_accepts_any_name(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(
         """
         import threading
@@ -286,7 +288,7 @@ def test_once_for_threads_and_any_names(pytester: pytest.Pytester) -> None:
     pytester.runpytest_subprocess("-W", "error").assert_outcomes(passed=2)
 
 
-def test_once_more_if_it_fails(pytester: pytest.Pytester) -> None:
+def test_kvraft_once_runs_again_after_a_failure(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(
         """
         import pytest
@@ -304,7 +306,7 @@ def test_once_more_if_it_fails(pytester: pytest.Pytester) -> None:
     pytester.runpytest_subprocess("-W", "error").assert_outcomes(passed=1)
 
 
-def test_failing_tests_leave_nothing(pytester: pytest.Pytester) -> None:
+def test_failing_tests_leak_no_threads_or_descriptors(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(REMAINS)
     done = pytester.runpytest_subprocess("-W", "error")
     done.assert_outcomes(passed=3, failed=5)
@@ -362,7 +364,7 @@ def test_a_program_that_imports_kvraft_first_gets_no_warning(pytester: pytest.Py
     done.assert_outcomes(passed=1)
 
 
-def test_the_fixtures_describe_themselves(pytester: pytest.Pytester) -> None:
+def test_every_fixture_has_a_description(pytester: pytest.Pytester) -> None:
     done = pytester.runpytest_inprocess("--fixtures")
     for fixture in (
         *("kvraft_server", "kvraft_cluster", "kvraft_session_server", "kvraft_directory"),
@@ -371,7 +373,7 @@ def test_the_fixtures_describe_themselves(pytester: pytest.Pytester) -> None:
         done.stdout.fnmatch_lines([f"{fixture} *kvraft*plugin.py:*", "    [A-Z]*."])
 
 
-def test_coverage_sees_what_it_saw_before(pytester: pytest.Pytester) -> None:
+def test_fixtures_do_not_disturb_coverage_measurement(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(
         doubling="""
         def double(number):
