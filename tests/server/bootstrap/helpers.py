@@ -1,4 +1,4 @@
-"""Settings, refused starts and log lines, for the tests of a member's startup."""
+"""Helpers for the startup tests: parsed settings, startup errors and log lines."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""kvraft/server/bootstrap/addresses.py: which sockets a URL, or several, stand for."""
+"""kvraft/server/bootstrap/addresses.py: the sockets that are bound for listen URLs."""
 
 import asyncio
 import errno
@@ -11,11 +11,11 @@ from jepsen_like.cluster.members import free_ports
 from kvraft.server.bootstrap import addresses
 from kvraft.server.bootstrap.addresses import ListenGroup
 
-ELSEWHERE = "192.0.2.7"  # an address of the documentation, which no machine has
+NONLOCAL_IP = "192.0.2.7"  # reserved for documentation, so no machine has it
 
 
-def taken(*groups):
-    """For each URL of each group the hosts of its sockets; all are closed again."""
+def bound_hosts(*groups):
+    """Bind the groups, close the sockets, and return their hosts by group and URL."""
     found = asyncio.run(addresses.bind_all(*groups))
     hosts = [[[s.getsockname()[0] for s in bound] for bound in urls.values()] for urls in found]
     addresses.close(*found)
@@ -23,7 +23,7 @@ def taken(*groups):
 
 
 def hosts_of(*urls):
-    return taken(ListenGroup(urls))[0]
+    return bound_hosts(ListenGroup(urls))[0]
 
 
 @pytest.fixture
@@ -33,7 +33,7 @@ def port():
 
 @pytest.fixture
 def names(monkeypatch):
-    """Host names that the machine knows, beside its own."""
+    """Extra host names for the resolver, each with a list of addresses."""
     known = {}
     look_up = socket.getaddrinfo
 
@@ -49,7 +49,7 @@ def names(monkeypatch):
 
 
 @contextmanager
-def somebody_at(host, number):
+def listener_at(host, number):
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     with closing(socket.create_server((host, number), family=family)):
         yield
@@ -60,15 +60,15 @@ def test_a_wildcard_serves_both_families(host, port):
     assert sorted(hosts_of(f"http://{host}:{port}")[0]) == ["0.0.0.0", "::"]
 
 
-def test_a_wildcard_leaves_the_other_family_to_a_url_that_names_it(port):
+def test_wildcard_skips_the_family_that_another_url_binds(port):
     any6, any4 = f"http://[::]:{port}", f"http://0.0.0.0:{port}"
     assert hosts_of(any6, any4) == [["::"], ["0.0.0.0"]]
     assert hosts_of(any6, f"http://127.0.0.1:{port}") == [["::"], ["127.0.0.1"]]
     assert hosts_of(any4, f"https://[::1]:{port}") == [["0.0.0.0"], ["::1"]]
-    assert taken(ListenGroup([any6]), ListenGroup([any4])) == [[["::"]], [["0.0.0.0"]]]
+    assert bound_hosts(ListenGroup([any6]), ListenGroup([any4])) == [[["::"]], [["0.0.0.0"]]]
 
 
-def test_a_repeated_address_counts_once(port, names):
+def test_repeated_address_is_bound_once(port, names):
     names |= {"a": ["127.0.0.1", "127.0.0.1"], "b": ["127.0.0.1", "127.0.0.2"]}
     number = f"http://127.0.0.1:{port}"
     assert hosts_of(number, number) == [["127.0.0.1"]]
@@ -87,7 +87,7 @@ def test_a_repeated_address_counts_once(port, names):
         ("http://[::]", "http://[::1]"),
     ],
 )
-def test_two_urls_that_cannot_both_be_served(one, other, port):
+def test_overlapping_urls_raise_address_in_use(one, other, port):
     with pytest.raises(OSError, match=f":{port}: bind: address already in use") as caught:
         hosts_of(f"{one}:{port}", f"{other}:{port}")
     assert caught.value.errno == errno.EADDRINUSE
@@ -96,30 +96,32 @@ def test_two_urls_that_cannot_both_be_served(one, other, port):
 def test_two_services_do_not_share_an_address(port):
     url = f"http://127.0.0.1:{port}"
     with pytest.raises(OSError, match="in use"):
-        taken(ListenGroup([url]), ListenGroup([url]))
+        bound_hosts(ListenGroup([url]), ListenGroup([url]))
     outcomes = asyncio.run(addresses.try_bind(ListenGroup([url]), ListenGroup([url])))
     assert isinstance(outcomes[1][url], OSError)
     sockets = outcomes[0][url]
     addresses.close({url: sockets})
 
 
-def test_a_name_stands_for_its_addresses_that_exist(port, names):
-    names |= {"both": [ELSEWHERE, "127.0.0.1"], "elsewhere": [ELSEWHERE]}
+def test_host_name_binds_only_its_local_addresses(port, names):
+    names |= {"both": [NONLOCAL_IP, "127.0.0.1"], "elsewhere": [NONLOCAL_IP]}
     assert hosts_of(f"http://both:{port}") == [["127.0.0.1"]]
     assert hosts_of(f"http://127.0.0.1:{port}", f"http://both:{port}") == [["127.0.0.1"], []]
-    with pytest.raises(OSError, match=f"{ELSEWHERE}:{port}: bind: cannot assign requested address"):
+    with pytest.raises(
+        OSError, match=f"{NONLOCAL_IP}:{port}: bind: cannot assign requested address"
+    ):
         hosts_of(f"http://elsewhere:{port}")
 
 
 @pytest.mark.parametrize("busy", ["127.0.0.1", "::1"])
-def test_an_address_in_use_is_named(busy, port, names):
+def test_bind_fails_if_any_address_of_the_host_is_in_use(busy, port, names):
     names["both"] = ["127.0.0.1", "::1"]
-    with somebody_at(busy, port):
+    with listener_at(busy, port):
         for host in ("both", "", "0.0.0.0", "[::]"):
             with pytest.raises(OSError, match="in use") as caught:
                 hosts_of(f"http://{host}:{port}")
             assert caught.value.errno == errno.EADDRINUSE
-    assert len(hosts_of(f"http://both:{port}")[0]) == 2, "nothing was left behind"
+    assert len(hosts_of(f"http://both:{port}")[0]) == 2, "the failed binds left no socket open"
 
 
 def test_port_0_is_one_port_for_all_addresses(names):
@@ -147,7 +149,7 @@ def test_port_0_avoids_ports_that_are_taken_at_one_address(monkeypatch, names):
     assert len(refused) == 3
 
 
-def test_a_machine_without_one_family(monkeypatch, port):
+def test_wildcard_binds_only_ipv4_if_ipv6_is_unavailable(monkeypatch, port):
     class Inet4Only(socket.socket):
         def __init__(self, family=-1, *args, **kwargs):
             if family == socket.AF_INET6:
@@ -165,7 +167,7 @@ def test_a_machine_without_one_family(monkeypatch, port):
             hosts_of(f"http://[::1]:{port}")
 
 
-def test_unknown_hosts_and_impossible_ports(names):
+def test_unknown_host_and_invalid_port_are_rejected(names):
     names["unknown"] = ["no.such.host.invalid"]
     with pytest.raises(OSError, match="listen tcp: lookup unknown: "):
         hosts_of("http://unknown:1")
@@ -173,7 +175,7 @@ def test_unknown_hosts_and_impossible_ports(names):
         hosts_of("http://127.0.0.1:99999")
 
 
-def test_the_zone_reaches_bind(port):
+def test_ipv6_zone_is_passed_to_bind(port):
     with pytest.raises(OSError, match="lo") as caught:
         hosts_of(f"http://[fe80::1%25lo]:{port}")  # lo has no such address, but it is a zone
     assert caught.value.strerror == (

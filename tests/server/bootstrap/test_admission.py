@@ -19,25 +19,25 @@ from tests.support.scripted import Scripted, http_response, sends
 
 CLUSTER = 0xC1
 OWN_URL = closed_url()
-LOST = {"id": 7, "name": "own", "peerURLs": [OWN_URL], "clientURLs": ["http://own:2"]}
-"""What this member was before it lost its disk."""
+PREVIOUS_MEMBER = {"id": 7, "name": "own", "peerURLs": [OWN_URL], "clientURLs": ["http://own:2"]}
+"""This member's record from before it lost its disk."""
 ADDED_ONLY = {"id": 7, "peerURLs": [OWN_URL]}
-"""What is left of an earlier start that ended too soon."""
+"""The record left by an earlier start that was interrupted."""
 
 pytestmark = pytest.mark.asyncio
 
 
 class FakeCluster(Scripted):
-    """Both ports of a leader. `intercept` sees each change before it is made, and may answer it."""
+    """Both ports of a leader. `intercept` runs before each change, and may return a response."""
 
     def __init__(self, *others):
-        super().__init__(sends(self.answer))
+        super().__init__(sends(self.respond))
         self.others = others
         self.members = []
         self.intercept = lambda method: None
         self.has_leader = True
         self.reserved_by = None  # the value of the key that reserves the name
-        self.cut_off = 0  # so many changes are made without an answer
+        self.responses_to_drop = 0  # the number of changes to apply without responding
         self.documents = {
             "/version": {"etcdcluster": "2.3.0"},
             CALLERS_PATH: {"callers": []},
@@ -48,7 +48,7 @@ class FakeCluster(Scripted):
         urls = {"peerURLs": [self.url], "clientURLs": [self.url]}
         self.members = [{"id": 5, "name": "leader", **urls}, *self.others]
 
-    def answer(self, seen):
+    def respond(self, seen):
         if seen.target == "/members":
             return http_response(200, self.members, X_Etcd_Cluster_Id="c1")
         if seen.target == "/v2/members/leader":
@@ -65,11 +65,11 @@ class FakeCluster(Scripted):
             return http_response(404)
         if seen.target.startswith("/v2/keys/"):
             return self.reserve(seen)
-        if (refusal := self.intercept(seen.method)) is not None:
-            return refusal
+        if (error := self.intercept(seen.method)) is not None:
+            return error
         reply = self.change(seen)
-        if self.cut_off:
-            self.cut_off -= 1
+        if self.responses_to_drop:
+            self.responses_to_drop -= 1
             return None
         return reply
 
@@ -113,31 +113,33 @@ def _no_pauses(monkeypatch):
     monkeypatch.setattr(limits, "ADMISSION_PAUSE_S", 0)
 
 
-@pytest.mark.parametrize("before", [None, LOST, ADDED_ONLY], ids=["new", "lost", "half added"])
-async def test_a_member_replaces_its_former_self(before):
+@pytest.mark.parametrize(
+    "before", [None, PREVIOUS_MEMBER, ADDED_ONLY], ids=["new", "lost", "half added"]
+)
+async def test_join_replaces_a_stale_record_of_the_member(before):
     async with FakeCluster(*([before] if before else [])) as cluster:
         joined = await _admit(cluster.url)
         leader, own = cluster.members
     assert own["peerURLs"] == [OWN_URL]
     assert joined.identity == (own["id"], CLUSTER)
-    assert own["id"] != 7, "the cluster may count on what that one has promised"
+    assert own["id"] != 7, "the cluster may rely on the old member's votes and log"
     assert [one.id for one in joined.members] == [leader["id"]]
 
 
 @pytest.mark.parametrize("lost", [1, 2, 3])
 async def test_a_lost_response_does_not_add_a_member_twice(lost):
-    async with FakeCluster(LOST) as cluster:
-        cluster.cut_off = lost
+    async with FakeCluster(PREVIOUS_MEMBER) as cluster:
+        cluster.responses_to_drop = lost
         joined = await _admit(cluster.url)
         assert [one["id"] for one in cluster.members] == [5, joined.identity.member_id]
 
 
-async def test_it_waits_while_others_join(caplog):
+async def test_join_retries_while_other_members_are_joining(caplog):
     caplog.set_level("INFO")
     async with FakeCluster() as cluster:
         count = 2 * ADMISSION_ATTEMPTS
-        refusals = [http_response(500, {"message": "Internal Server Error"})] * count
-        cluster.intercept = lambda _: refusals.pop() if refusals else None
+        errors = [http_response(500, {"message": "Internal Server Error"})] * count
+        cluster.intercept = lambda _: errors.pop() if errors else None
         await _admit(cluster.url)
         assert cluster.changes() == ["POST"] * (count + 1)
     (line,) = [text for text in caplog.messages if "waiting to be added" in text]
@@ -145,28 +147,28 @@ async def test_it_waits_while_others_join(caplog):
 
 
 @pytest.fixture
-def _one_round(monkeypatch):
-    """The time is up as soon as the first failure has been logged."""
+def _one_attempt(monkeypatch):
+    """Expire the admission timeout as soon as the first failure has been logged."""
     timeout, timers = asyncio.timeout, []
 
-    def noted(limit_s):
+    def recording_timeout(limit_s):
         timer = timeout(limit_s)
         if limit_s == ADMISSION_TIMEOUT_S:
             timers.append(timer)
         return timer
 
-    monkeypatch.setattr(asyncio, "timeout", noted)
+    monkeypatch.setattr(asyncio, "timeout", recording_timeout)
     monkeypatch.setattr(admission._log, "info", lambda *_: timers[0].reschedule(0))
 
 
-async def test_with_an_initial_cluster_the_wait_has_no_limit(monkeypatch):
+async def test_join_has_no_timeout_with_an_initial_cluster(monkeypatch):
     monkeypatch.setattr(admission, "ADMISSION_TIMEOUT_S", 0)
     flags = (f"--initial-cluster=own={OWN_URL}", "--initial-cluster-state=existing")
     async with FakeCluster() as cluster:
         assert (await _admit(cluster.url, flags=flags)).identity.cluster_id == CLUSTER
 
 
-@pytest.mark.usefixtures("_one_round")
+@pytest.mark.usefixtures("_one_attempt")
 async def test_joining_a_cluster_that_adds_no_member_fails():
     async with FakeCluster() as cluster:
         cluster.intercept = lambda _: http_response(500, {"message": "Internal Server Error"})
@@ -176,16 +178,16 @@ async def test_joining_a_cluster_that_adds_no_member_fails():
             await _admit(cluster.url)
 
 
-@pytest.mark.usefixtures("_one_round")
+@pytest.mark.usefixtures("_one_attempt")
 async def test_a_cluster_without_a_leader_is_not_changed():
-    async with FakeCluster(LOST) as cluster:
+    async with FakeCluster(PREVIOUS_MEMBER) as cluster:
         cluster.has_leader = False
         with pytest.raises(JoinError, match="the cluster has no leader"):
             await _admit(cluster.url)
         assert not cluster.changes()
 
 
-async def test_a_member_of_that_name_that_runs_elsewhere_is_left_alone():
+async def test_join_fails_if_a_running_member_has_the_same_name():
     async with FakeCluster() as cluster:
         cluster.members[0]["name"] = "own"
         with pytest.raises(JoinError, match=r"member 5 \(name own, .*choose another --name"):
@@ -193,7 +195,7 @@ async def test_a_member_of_that_name_that_runs_elsewhere_is_left_alone():
         assert not cluster.changes()
 
 
-async def test_a_cluster_of_etcd_is_left_alone():
+async def test_joining_an_etcd_cluster_fails_without_changing_it():
     async with FakeCluster() as cluster:
         del cluster.documents[CALLERS_PATH]
         with pytest.raises(JoinError, match="cannot be added to a cluster of etcd members"):
@@ -232,7 +234,7 @@ async def test_the_password_comes_from_a_url_or_a_file(tmp_path):
             assert (await _admit(url, flags=flags)).identity.cluster_id == CLUSTER
 
 
-async def test_the_own_port_is_not_contacted():
+async def test_join_skips_the_members_own_client_url():
     """The same list may be given to all members."""
     async with FakeCluster() as cluster:
         await _admit("http://localhost:2379", cluster.url)
@@ -240,8 +242,8 @@ async def test_the_own_port_is_not_contacted():
         await _admit("http://localhost:2379")
 
 
-async def test_a_member_without_a_log_finds_the_others_again(tmp_path):
-    """If it was removed meanwhile, only they can tell it."""
+async def test_restart_without_a_log_fetches_the_members_without_rejoining(tmp_path):
+    """If the member was removed meanwhile, only its peers can report that."""
     async with FakeCluster() as cluster:
         settings = _settings(cluster.url)._replace(data_dir=str(tmp_path / "data"))
         first = await open_member(settings, no_context)
@@ -254,28 +256,28 @@ async def test_a_member_without_a_log_finds_the_others_again(tmp_path):
         assert cluster.changes() == ["POST"]
 
 
-async def test_it_waits_for_the_first_member(monkeypatch):
+async def test_join_waits_until_the_first_member_is_up(monkeypatch):
     async with FakeCluster() as cluster:
         cluster.act = sends(None)
         # The member comes up once the failure has been logged.
-        up = sends(cluster.answer)
+        up = sends(cluster.respond)
         monkeypatch.setattr(admission._log, "info", lambda *_: setattr(cluster, "act", up))
         assert (await _admit(cluster.url)).identity.cluster_id == CLUSTER
 
 
-async def test_an_unreachable_cluster_is_no_reason_to_give_up():
+async def test_check_admission_reports_an_unreachable_cluster_without_raising():
     assert "connection refused" in await admission.check_admission(
         _settings(closed_url()), no_context
     )
 
 
-async def test_a_balancer_may_send_every_other_request_to_the_joining_member():
-    async with FakeCluster(LOST) as cluster:
+async def test_join_succeeds_if_a_load_balancer_fails_every_other_request():
+    async with FakeCluster(PREVIOUS_MEMBER) as cluster:
         turns = itertools.cycle((False, True))
 
         def balanced(seen):
             dead = seen.target.startswith("/v2/") and next(turns)
-            return http_response(502) if dead else cluster.answer(seen)
+            return http_response(502) if dead else cluster.respond(seen)
 
         cluster.act = sends(balanced)
         joined = await _admit(cluster.url)
@@ -285,7 +287,7 @@ async def test_a_balancer_may_send_every_other_request_to_the_joining_member():
 async def test_the_url_may_have_the_path_of_a_reverse_proxy():
     async with FakeCluster() as cluster:
         cluster.act = sends(
-            lambda seen: cluster.answer(seen._replace(target=seen.target.removeprefix("/etcd")))
+            lambda seen: cluster.respond(seen._replace(target=seen.target.removeprefix("/etcd")))
         )
         assert (await _admit(f"{cluster.url}/etcd/")).identity.cluster_id == CLUSTER
         assert "POST /etcd/v2/members" in map(str, cluster.seen)
@@ -295,7 +297,7 @@ async def test_a_name_that_another_process_has_reserved_is_not_added():
     async with FakeCluster() as cluster:
 
         def other_starts(seen):
-            reply = cluster.answer(seen)
+            reply = cluster.respond(seen)
             if "prevValue" in f"{seen.target}{seen.body}":
                 cluster.members[0]["name"], cluster.reserved_by = "own", None
             return reply

@@ -1,4 +1,4 @@
-"""A member's side: the order of its requests, the outcomes with their texts, and noise."""
+"""The discovery client: its requests, its errors, retries, and concurrent changes to a token."""
 
 import asyncio
 import contextlib
@@ -38,7 +38,7 @@ TOKEN_PATH = "/fd7b48053b2e6c963956eb38abaa4b58"
 
 
 class Sleeps:
-    """Time that passes at once; `during` is what happens meanwhile."""
+    """A fake sleep that records its duration, awaits `during`, and returns at once."""
 
     def __init__(self, during=None):
         self.slept_s = []
@@ -76,7 +76,7 @@ async def forwarded(world, request):
 
 
 def intercepting(world, fault):
-    """A front for the service that responds with `fault(request)`, unless that is FORWARD."""
+    """A proxy for the service that responds with `fault(request)`, unless that is FORWARD."""
 
     async def script(request):
         response = fault(request)
@@ -120,7 +120,7 @@ def failed(url, text):
 
 
 async def registered(world, path, count):
-    """Wait until so many members have registered."""
+    """Wait until `count` members have registered."""
     async with asyncio.timeout(10):
         while True:
             nodes = (await world.request("GET", path)).document["node"].get("nodes", [])
@@ -129,7 +129,7 @@ async def registered(world, path, count):
             await asyncio.sleep(0.01)
 
 
-# --- the usual way ---------------------------------------------------------------------
+# --- successful discovery --------------------------------------------------------------
 
 
 async def test_three_members_find_each_other(world, logged):
@@ -154,11 +154,11 @@ async def test_three_members_find_each_other(world, logged):
     assert lines.count("N | discovery: found 3 needed peer(s)") == 4
 
 
-async def test_the_requests_are_those_of_etcd(world):
-    """Act like etcd 2.3's members: three members, one after the other."""
+async def test_requests_match_those_of_etcd(world):
+    """Three members join in turn, and send the same requests as members of etcd 2.3."""
     path = await world.new(3)
     traces = {0: [], 1: [], 2: []}
-    heads = []
+    request_headers = []
     bodies = []
 
     async with asyncio.TaskGroup() as group:
@@ -166,14 +166,14 @@ async def test_the_requests_are_those_of_etcd(world):
 
             async def script(request, number=number):
                 traces[number].append(str(request))
-                heads.append(request.headers)
+                request_headers.append(request.headers)
                 if request.body:
                     bodies.append(request.body.decode())
                 return await forwarded(world, request)
 
             async def run(number=number):
                 async with scripted(script) as url:
-                    # the ids have to differ between members only, not to be those of one token
+                    # each member has its own URL here, which is fine: the IDs only have to differ
                     await join(url + path, number)
 
             group.create_task(run())
@@ -184,7 +184,7 @@ async def test_the_requests_are_those_of_etcd(world):
     for number, trace in traces.items():
         put, confirm = trace[2:4]
         own = put.split("?")[0].rpartition("/")[2]
-        index = 5 + number  # of the fourth write to a store with three records of its own
+        index = 5 + number  # the store's own three records and the token come first
         assert trace[:2] == trace[4:6] == check
         assert put == f"PUT {path}/{own}?prevExist=false"
         assert confirm == f"GET {path}/{own}?recursive=false&wait=true&waitIndex={index}"
@@ -195,8 +195,8 @@ async def test_the_requests_are_those_of_etcd(world):
     assert sorted(bodies) == [
         f"value=m{n}%3Dhttp%3A%2F%2F127.0.0.1%3A{36202 + 10 * n}" for n in range(3)
     ]
-    for head in heads:
-        fields = dict(head)
+    for headers in request_headers:
+        fields = dict(headers)
         assert fields.pop("Host").startswith("127.0.0.1:")
         assert fields.pop("User-Agent") == "Go-http-client/1.1"
         assert fields.pop("Accept-Encoding") == "gzip"
@@ -205,18 +205,18 @@ async def test_the_requests_are_those_of_etcd(world):
         assert fields in ({}, {"Content-Length": "41"})
 
 
-async def test_a_proxy_only_looks(world):
+async def test_proxy_reads_discovery_without_registering(world):
     path = await world.new(2)
     url = world.url + path
-    looking = asyncio.create_task(get_cluster(url, ""))
+    reading = asyncio.create_task(get_cluster(url, ""))
     members = [join(url, 0), join(url, 1)]
     await asyncio.gather(*members)
-    assert await looking == f"m0={peer(0)},m1={peer(1)}"
+    assert await reading == f"m0={peer(0)},m1={peer(1)}"
     nodes = (await world.request("GET", path)).document["node"]["nodes"]
     assert len(nodes) == 2
 
 
-async def test_a_member_with_several_urls(world):
+async def test_member_registers_all_its_peer_urls(world):
     path = await world.new(1)
     urls = ("http://127.0.0.1:36703", "http://127.0.0.1:36702")
     found = await join(world.url + path, 0, "multi", peers=urls)
@@ -225,19 +225,19 @@ async def test_a_member_with_several_urls(world):
     assert node["value"] == found
 
 
-async def test_a_trailing_slash_is_harmless_if_all_have_it(world):
+async def test_discovery_url_may_end_with_a_slash(world):
     path = await world.new(1)
     assert await join(f"{world.url}{path}/", 0) == f"m0={peer(0)}"
 
 
-async def test_another_spelling_of_the_url_is_pointed_out(world, logged):
+async def test_different_spellings_of_the_discovery_url_are_logged(world, logged):
     path = await world.new(2)
     both = [join(world.url + path, 0), join(f"{world.url}{path}/", 1)]
     await asyncio.gather(*both)
     assert sum("a different spelling of the discovery URL" in line for line in logged()) == 2
 
 
-async def test_the_vector_of_the_reference():
+async def test_member_and_cluster_ids_match_known_values():
     url = f"http://127.0.0.1:36104{TOKEN_PATH}"
     members = [ids.member_id([peer(number)], url) for number in range(3)]
     assert [ids.format_id(member) for member in members] == [
@@ -248,10 +248,10 @@ async def test_the_vector_of_the_reference():
     assert ids.format_id(ids.cluster_id(members)) == "6296fdf6b1c29fbf"
 
 
-# --- outcomes --------------------------------------------------------------------------
+# --- errors ----------------------------------------------------------------------------
 
 
-async def test_full(world):
+async def test_member_does_not_register_in_a_full_cluster(world):
     path = await world.new(1)
     url = world.url + path
     await join(url, 0)
@@ -262,7 +262,7 @@ async def test_full(world):
     assert world.store.store.index == before, "the late member must not register"
 
 
-async def test_four_members_race_for_two_places(world):
+async def test_only_two_of_four_concurrent_members_join_a_cluster_of_two(world):
     path = await world.new(2)
     outcomes = await asyncio.gather(
         *(join(world.url + path, number) for number in range(4)), return_exceptions=True
@@ -272,7 +272,7 @@ async def test_four_members_race_for_two_places(world):
     assert sum(isinstance(outcome, ClusterFull) for outcome in outcomes) == 2
 
 
-async def test_registered_before(world):
+async def test_second_registration_raises_duplicate_id(world):
     path = await world.new(2)
     url = world.url + path
     first = join(url, 2, "x2")
@@ -295,14 +295,14 @@ async def test_registered_before(world):
     await first
 
 
-async def test_registered_before_and_complete(world):
-    """Also when the cluster has formed: the id is among the first, but not of this data."""
+async def test_second_registration_in_a_complete_cluster_raises_duplicate_id(world):
+    """The ID is that of an initial member, but this process does not have its data."""
     path = await world.new(1)
     await join(world.url + path, 0)
     assert isinstance(await error_of(join(world.url + path, 0)), DuplicateId)
 
 
-async def test_two_members_of_one_name(world):
+async def test_duplicate_member_name_is_rejected(world):
     path = await world.new(2)
     url = world.url + path
     errors = await asyncio.gather(error_of(join(url, 0, "x")), error_of(join(url, 1, "x")))
@@ -323,7 +323,7 @@ async def test_two_members_of_one_name(world):
     ]
 
 
-async def test_one_url_under_two_names(world):
+async def test_duplicate_peer_url_is_rejected(world):
     path = await world.new(2)
     world.put(f"{path}/other", "other=http://h:1")
     error = await error_of(join(world.url + path, 0, "x12", peers=("http://h:1",)))
@@ -332,7 +332,7 @@ async def test_one_url_under_two_names(world):
     ]
 
 
-async def test_a_value_that_is_no_url(world):
+async def test_registration_with_an_invalid_url_fails_discovery(world):
     path = await world.new(2)
     world.put(f"{path}/other", "nonsense")
     url = world.url + path
@@ -341,14 +341,14 @@ async def test_a_value_that_is_no_url(world):
 
 
 @pytest.mark.parametrize("size", ["x", "", "0", "-1", "3.5"])
-async def test_sizes_of_no_use(world, size):
+async def test_invalid_cluster_size_fails_before_registering(world, size):
     world.put(f"{TOKEN_PATH}/_config/size", size)
     url = world.url + TOKEN_PATH
     assert shown(await error_of(join(url, 0))) == failed(url, "discovery: size key is bad")
     assert (await world.request("GET", TOKEN_PATH)).document["node"].get("nodes") is None
 
 
-async def test_a_token_that_is_none(world):
+async def test_unknown_token_fails_with_key_not_found(world):
     url = world.url + TOKEN_PATH
     text = "100: Key not found (/_etcd) [3]"
     assert shown(await error_of(join(url, 0))) == failed(url, text)
@@ -356,7 +356,7 @@ async def test_a_token_that_is_none(world):
 
 
 @pytest.mark.parametrize("path", ["", "/", "/nothing", "/robots.txt", "/v2/keys"])
-async def test_no_discovery_service(world, path):
+async def test_url_without_a_token_is_a_bad_endpoint(world, path):
     url = world.url + path
     text = "discovery: bad discovery endpoint"
     assert shown(await error_of(join(url, 0))) == failed(url, text)
@@ -377,7 +377,7 @@ async def test_no_discovery_service(world, path):
         b'{"node":{"value":"1","nodes":[]}}',
     ],
 )
-async def test_unusable_responses(body):
+async def test_malformed_response_fails_discovery(body):
     async with Scripted(sends(etcd_response(200, body))) as server:
         url = server.url
         lines = shown(await error_of(join(url, 0)))
@@ -385,7 +385,7 @@ async def test_unusable_responses(body):
     assert lines in (failed(url, "discovery: bad discovery endpoint"), failed(url, bad_size))
 
 
-async def test_an_oversized_response():
+async def test_oversized_response_fails_discovery():
     async with Scripted(
         sends(etcd_response(200, b"x" * (start_limits.DISCOVERY_MAX_RESPONSE_BYTES + 1)))
     ) as server:
@@ -405,7 +405,7 @@ async def test_a_request_times_out():
 
 
 @pytest.mark.parametrize(
-    "answer",
+    "response",
     [
         etcd_response(500, {"errorCode": 300, "message": "Raft Internal Error"}),
         etcd_response(503),
@@ -414,12 +414,12 @@ async def test_a_request_times_out():
         None,
     ],
 )
-async def test_a_registration_is_tried_once(world, answer):
+async def test_a_registration_is_tried_once(world, response):
     path = await world.new(1)
     puts = []
 
     def fail_put(request):
-        return (puts.append(request) or answer) if request.method == "PUT" else FORWARD
+        return (puts.append(request) or response) if request.method == "PUT" else FORWARD
 
     async with intercepting(world, fail_put) as base:
         url = base + path
@@ -449,13 +449,13 @@ async def test_a_get_may_be_redirected(world):
         ("http:///t", 'unsupported protocol scheme "http"'),
     ],
 )
-async def test_urls_of_no_use(url, text):
+async def test_invalid_discovery_url_is_rejected(url, text):
     error = await error_of(join(url, 0))
     assert isinstance(error, DiscoveryFailed)
     assert shown(error) == failed(url, text)
 
 
-# --- trouble on the way ----------------------------------------------------------------
+# --- retries and concurrent changes ----------------------------------------------------
 
 
 async def test_a_service_that_is_down_is_retried(world, logged):
@@ -476,17 +476,17 @@ async def test_a_service_that_is_down_is_retried(world, logged):
     assert f"{retrying} 1m4s" in lines
 
 
-async def test_nobody_listens(logged, unused_tcp_port):
-    class Enough(Exception):
+async def test_refused_connection_is_retried_with_backoff(logged, unused_tcp_port):
+    class StopRetrying(Exception):
         pass
 
     async def stop():
         if len(sleeps.slept_s) == 3:
-            raise Enough
+            raise StopRetrying
 
     base = f"http://127.0.0.1:{unused_tcp_port}"
     sleeps = Sleeps(stop)
-    with pytest.raises(Enough):
+    with pytest.raises(StopRetrying):
         await join(base + TOKEN_PATH, 0, timing=sleeps.timing)
     assert sleeps.slept_s == [2, 4, 8]
     refused = f"dial tcp 127.0.0.1:{unused_tcp_port}: connect: connection refused"
@@ -496,17 +496,17 @@ async def test_nobody_listens(logged, unused_tcp_port):
     ]
 
 
-async def test_a_service_that_is_cut_off_while_waiting(world, logged):
+async def test_watch_is_retried_after_a_dropped_connection(world, logged):
     path = await world.new(2)
     cuts = iter([None, None])  # the pool itself repeats a read once on a reused connection
 
     def cut_once(request):
         return next(cuts, FORWARD) if "recursive=true&wait=true" in request.target else FORWARD
 
-    async def second_member_comes():
+    async def register_second_member():
         world.put(f"{path}/other", "other=http://h:1")
 
-    sleeps = Sleeps(second_member_comes)
+    sleeps = Sleeps(register_second_member)
     async with intercepting(world, cut_once) as base:
         found = await join(base + path, 0, timing=sleeps.timing)
     assert found == f"m0={peer(0)},other=http://h:1"
@@ -515,7 +515,7 @@ async def test_a_service_that_is_cut_off_while_waiting(world, logged):
     assert f"I | discovery: {retry}" in logged()
 
 
-async def test_noise_under_the_token(world):
+async def test_repeated_nested_and_hidden_keys_do_not_count_as_members(world):
     path = await world.new(3)
     url = world.url + path
     joining = join(url, 0)
@@ -532,7 +532,7 @@ async def test_noise_under_the_token(world):
     assert await joining == f"a=http://a:2,c=http://c:1,m0={peer(0)}"
 
 
-async def test_a_registration_that_goes_while_others_wait(world):
+async def test_deleted_registration_no_longer_counts(world):
     path = await world.new(3)
     joining = join(world.url + path, 0)
     await registered(world, path, 1)
@@ -547,7 +547,7 @@ async def test_a_registration_that_goes_while_others_wait(world):
     assert await joining == f"c=http://c:1,d=http://d:1,m0={peer(0)}"
 
 
-async def test_the_own_registration_goes(world):
+async def test_member_whose_registration_is_deleted_finds_the_cluster_full(world):
     path = await world.new(2)
     url = world.url + path
     joining = join(url, 0)
@@ -559,7 +559,7 @@ async def test_the_own_registration_goes(world):
     assert isinstance(await error_of(joining), ClusterFull)
 
 
-async def test_the_token_goes(world):
+async def test_deleting_the_token_fails_a_waiting_member(world):
     path = await world.new(2)
     joining = join(world.url + path, 0)
     await registered(world, path, 1)
@@ -569,8 +569,8 @@ async def test_the_token_goes(world):
     assert error.text.startswith("100: Key not found (/_etcd/registry/")
 
 
-async def test_an_index_that_is_too_old(world):
-    """The history has been overrun between two waits: the directory is read again."""
+async def test_cleared_watch_index_causes_a_new_listing(world):
+    """The history overflows between two watches."""
     path = await world.new(2)
     late = {"done": False}
 
@@ -589,21 +589,21 @@ async def test_an_index_that_is_too_old(world):
     assert sleeps.slept_s == []
 
 
-async def test_waits_that_end_without_an_event(world, monkeypatch):
+async def test_watch_that_ends_without_an_event_is_repeated_after_a_pause(world, monkeypatch):
     monkeypatch.setattr(discovery_limits, "WATCH_TIMEOUT_S", 0.01)
     path = await world.new(2)
 
-    async def second_member_comes():
+    async def register_second_member():
         if len(sleeps.slept_s) == 3:
             world.put(f"{path}/other", "other=http://h:1")
 
-    sleeps = Sleeps(second_member_comes)
+    sleeps = Sleeps(register_second_member)
     found = await join(world.url + path, 0, timing=sleeps.timing)
     assert found == f"m0={peer(0)},other=http://h:1"
     assert set(sleeps.slept_s) == {DISCOVERY_EMPTY_WAIT_PAUSE_S}
 
 
-async def test_a_registration_that_cannot_be_confirmed(world):
+async def test_join_succeeds_if_the_confirming_watch_fails(world):
     path, wait = await world.new(1), "recursive=false&wait=true"
     async with intercepting(world, lambda seen: None if wait in seen.target else FORWARD) as base:
         assert await join(base + path, 0) == f"m0={peer(0)}"
@@ -612,7 +612,7 @@ async def test_a_registration_that_cannot_be_confirmed(world):
 # --- a forward proxy -------------------------------------------------------------------
 
 
-async def test_through_a_forward_proxy(world, logged):
+async def test_discovery_uses_the_forward_proxy(world, logged):
     path = await world.new(1)
     seen = []
 
@@ -629,17 +629,15 @@ async def test_through_a_forward_proxy(world, logged):
     assert logged()[0] == f'I | discovery: using proxy "{base}"'
 
 
-async def test_through_a_forward_proxy_to_a_service_with_tls(world, tmp_path, monkeypatch):
+async def test_https_discovery_tunnels_through_the_forward_proxy(world, tmp_path, monkeypatch):
     path = await world.new(1)
-    authority = Authority(tmp_path)
-    monkeypatch.setattr(
-        "kvraft.server.bootstrap.discovery_client.default_context", authority.context
-    )
+    ca = Authority(tmp_path)
+    monkeypatch.setattr("kvraft.server.bootstrap.discovery_client.default_context", ca.context)
 
     async def script(request, writer):
         writer.write(await forwarded(world, request) or b"")
 
-    async with Scripted(script, tls=authority.server_context()) as service:
+    async with Scripted(script, tls=ca.server_context()) as service:
         request = []
 
         async def relay(reader, writer):
@@ -663,7 +661,7 @@ async def test_through_a_forward_proxy_to_a_service_with_tls(world, tmp_path, mo
 
 
 @pytest.mark.parametrize("proxy", ["http://", "host:port", "http://[::1"])
-async def test_proxies_of_no_use(proxy):
+async def test_invalid_proxy_address_is_rejected(proxy):
     with pytest.raises(RequestFailed, match="invalid proxy address"):
         proxy_url(proxy)
 

@@ -76,7 +76,7 @@ def config(tmp_path):
 
 
 @pytest.mark.parametrize(("encoding", "end"), [("utf-8", "\n"), ("utf-16", " \r\n")])
-def test_the_file_replaces_flags_and_variables(config, encoding, end):
+def test_config_file_replaces_flags_and_variables(config, encoding, end):
     flag = config(SAMPLE.replace("\n", end), encoding)
     environ = {"ETCD_FORCE_NEW_CLUSTER": "true", "ETCD_CONFIG_FILE": flag.partition("=")[2]}
     found = parsed("--name=two", "--enable-v3", "--check", environ=environ)
@@ -111,7 +111,7 @@ def test_the_file_replaces_flags_and_variables(config, encoding, end):
         pytest.param("#" * (2 << 20), "larger than", id="large"),
     ],
 )
-def test_invalid_files(config, text, error):
+def test_invalid_config_file_is_rejected(config, text, error):
     assert re.search(error, rejection(config(text)))
 
 
@@ -148,8 +148,8 @@ def variables_of(given):
         ("auto-compaction-retention=soon enable-v3=true", "must be hours", None),
     ],
 )
-def test_an_unusable_variable_fails_the_start_only_if_it_protects(given, error, needed_with):
-    """`needed_with`: the settings with which it does. A flag always fails the start."""
+def test_unusable_variable_fails_startup_only_if_ignoring_it_is_unsafe(given, error, needed_with):
+    """`needed_with` has the settings that make it unsafe. An unusable flag always fails."""
     texts = [rejection(*(f"--{word}" for word in given.split()))]
     if needed_with is not None:
         texts.append(rejection(environ=variables_of(f"{given} {needed_with}")))
@@ -244,7 +244,7 @@ def test_an_empty_flag_is_unset():
     assert "invalid boolean value" in rejection("--client-cert-auth=")
 
 
-def test_the_version_is_that_of_the_api(config):
+def test_version_flag_prints_the_version_of_the_enabled_api(config):
     for words, environ, version in [
         ([], {}, "2.3.8"),
         (["--enable-v3"], {}, V3_SERVER_VERSION),
@@ -255,7 +255,7 @@ def test_the_version_is_that_of_the_api(config):
         assert text.startswith(f"etcd Version: {version}\n")
 
 
-def test_tuning_flags_share_one_line_and_defaults_are_accepted():
+def test_ignored_tuning_flags_share_one_log_line_and_defaults_are_accepted():
     words = """--data-dir=d --enable-v3 --auto-tls=false --auth-token simple --bcrypt-cost=8
         --peer-crl-file= --experimental-initial-corrupt-check --quota-backend-bytes -1
         --feature-gates=InitialCorruptCheck=true --experimental-corrupt-check-time=4m""".split()
@@ -334,10 +334,10 @@ def handshake(server, client):
     ],
 )
 def test_tls_restrictions_apply_in_both_directions(tmp_path, words, client_max, expected):
-    authority = Authority(tmp_path)
-    files = authority.issue("own", auth=False)
+    ca = Authority(tmp_path)
+    files = ca.issue("own", auth=False)
     tls = Tls.load(files._make(files[:4] + parsed(*words.split()).peer_tls[4:]), peer=True)
-    client, server = authority.context(), authority.server_context()
+    client, server = ca.context(), ca.server_context()
     client.maximum_version = server.maximum_version = client_max
     for pair in ((tls.server_context(), client), (server, tls.client_context())):
         if expected:

@@ -1,4 +1,4 @@
-"""A member of a lost cluster becomes its only member, with all it holds."""
+"""`--force-new-cluster` makes a member the only one in its cluster, and keeps its data."""
 
 import asyncio
 
@@ -47,7 +47,7 @@ def put(key):
 
 
 def log(count, payloads, *, commit=None, own_id=1):
-    """A log of so many founders, then the payloads in term 2."""
+    """A log that adds `count` initial members, followed by the payloads in term 2."""
     entries, _ = replica_builder.initial_entries(infos(count))
     for index, data in enumerate(payloads, count + 1):
         is_put = data == b"" or data[0] == 0x99
@@ -57,7 +57,7 @@ def log(count, payloads, *, commit=None, own_id=1):
     return Recovered(Identity(own_id, 9), state, None, entries, [])
 
 
-def outcome(recovered, store=None):
+def forced_replica(recovered, store=None):
     """The member as it starts from a forced log."""
     forced = forced_log(recovered, Store() if store is None else store, FALLBACK)
     assert forced.entries[: len(recovered.entries)] == recovered.entries
@@ -75,9 +75,9 @@ def has(store, key):
 
 
 @pytest.mark.parametrize("own_id", [1, 2, 3])
-def test_the_others_are_removed_for_good(own_id):
+def test_other_members_are_removed_permanently(own_id):
     recovered = log(3, [b"", put("a")], own_id=own_id)
-    replica = outcome(recovered)
+    replica = forced_replica(recovered)
     assert list(replica.members) == [own_id]
     assert replica.members[own_id] == infos(3)[own_id - 1]
     assert replica.core.membership == ((own_id,), ())
@@ -88,7 +88,7 @@ def test_the_others_are_removed_for_good(own_id):
 
 
 def test_entries_that_may_have_been_acknowledged_are_kept():
-    replica = outcome(log(3, [b"", put("a"), put("b")], commit=5))
+    replica = forced_replica(log(3, [b"", put("a"), put("b")], commit=5))
     assert has(replica.store, "a")
     assert has(replica.store, "b")
 
@@ -100,23 +100,23 @@ def test_a_lone_member_only_starts_a_new_term():
     assert forced.hard_state == HardState(3, 1, 3)
 
 
-def test_changes_of_the_members_that_were_under_way_are_undone():
+def test_pending_membership_changes_are_undone():
     payloads = [
         b"",
         conf(ConfChangeKind.ADD_LEARNER, 4, ["http://four:1"]),
         conf(ConfChangeKind.REMOVE, 1),
     ]
-    replica = outcome(log(3, payloads, commit=4))
+    replica = forced_replica(log(3, payloads, commit=4))
     assert list(replica.members) == [1]
     assert not replica.is_removed(1)
-    assert replica.removals.own_removal_ns is None, "else it ends as if it were removed"
-    assert replica.members[1].peer_urls == FALLBACK  # its own were removed with it
+    assert replica.removals.own_removal_ns is None, "otherwise it exits as a removed member"
+    assert replica.members[1].peer_urls == FALLBACK  # the removal deleted its own URLs
     assert all(map(replica.is_removed, (2, 3, 4)))
 
 
 def test_a_member_that_is_not_in_the_cluster_is_added():
     """As with a backup directory, whose ids are new."""
-    replica = outcome(log(3, [b"", put("a")], own_id=77))
+    replica = forced_replica(log(3, [b"", put("a")], own_id=77))
     assert list(replica.members) == [77]
     assert replica.members[77].peer_urls == FALLBACK
     assert replica.core.membership == ((77,), ())
@@ -133,7 +133,7 @@ def test_an_address_may_be_taken_over_from_a_removed_member():
 
 def test_a_learner_is_promoted():
     payloads = [b"", conf(ConfChangeKind.ADD_LEARNER, 5, ["http://five:1"])]
-    replica = outcome(log(3, payloads, own_id=5))
+    replica = forced_replica(log(3, payloads, own_id=5))
     assert list(replica.members) == [5]
     assert replica.core.membership == ((5,), ())
     assert replica.members[5].peer_urls == ("http://five:1",)
@@ -158,7 +158,7 @@ def test_the_log_of_a_lone_voter_is_committed():
     assert committed_index(log(1, [b"", learner, put("a")], commit=1), Store()) == 3
 
 
-# --- durable, and only if the others are gone ----------------------------------------------
+# --- durability, and probing for a live cluster ---------------------------------------------
 
 
 def opened(path):
@@ -191,7 +191,7 @@ async def test_a_forced_log_is_durable(tmp_path, caplog):
 
 
 @pytest.mark.asyncio
-async def test_a_living_cluster_is_not_parted_in_two(tmp_path):
+async def test_forcing_fails_while_the_cluster_has_a_leader(tmp_path):
     storage, recovered = opened(tmp_path / "a")
     probe = probe_finding(ActiveMember(2, "http://two:1", 3))
     with pytest.raises(ClusterNotLost, match=r"leader 3 and members 2 \(http://two:1\)"):
@@ -203,7 +203,7 @@ async def test_a_living_cluster_is_not_parted_in_two(tmp_path):
 
 
 @pytest.mark.asyncio
-async def test_the_probe_hears_members_that_follow_a_leader(tmp_path):
+async def test_probe_finds_members_that_have_a_leader(tmp_path):
     async with running(3, tmp_path) as cluster:
         await cluster.leader()
         await cluster.settled()
@@ -215,7 +215,7 @@ async def test_the_probe_hears_members_that_follow_a_leader(tmp_path):
 
 
 @pytest.mark.asyncio
-async def test_a_member_without_a_leader_does_not_count(tmp_path):
+async def test_probe_ignores_a_member_without_a_leader(tmp_path):
     cluster = Cluster(3, tmp_path)
     only = cluster.members[0]
     await only.start()

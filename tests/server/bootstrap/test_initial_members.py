@@ -36,13 +36,13 @@ class FakeCall:
         return self.outcome
 
 
-async def test_the_flags_list_all_members():
+async def test_initial_cluster_flag_is_used_unchanged():
     given = _settings("--initial-cluster", "a=http://a:1,b=http://b:1")
     assert await with_initial_members(given) is given
     assert await initial_peer_urls(given) == ("http://a:1", "http://b:1")
 
 
-async def test_discovery(monkeypatch):
+async def test_discovery_provides_the_initial_cluster_and_token(monkeypatch):
     call = FakeCall("b=http://b:1,a=http://a:1")
     monkeypatch.setattr(client, "join_cluster", call)
     found = await with_initial_members(_settings("--discovery", URL, "--discovery-proxy", "p:1"))
@@ -52,7 +52,7 @@ async def test_discovery(monkeypatch):
     assert call.arguments == ((URL, "p:1", "a", own_id, ("http://a:1",)), {"data_dir": "/d"})
 
 
-async def test_discovery_fails(monkeypatch):
+async def test_discovery_errors_fail_startup(monkeypatch):
     monkeypatch.setattr(client, "join_cluster", FakeCall(DiscoveryFailed("x", LINES)))
     with pytest.raises(StartRefused) as caught:
         await with_initial_members(_settings("--discovery", URL))
@@ -62,7 +62,7 @@ async def test_discovery_fails(monkeypatch):
         await with_initial_members(_settings("--discovery", URL))
 
 
-async def test_discovery_for_a_proxy(monkeypatch):
+async def test_proxy_gets_peer_urls_from_discovery(monkeypatch):
     monkeypatch.setattr(client, "get_cluster", FakeCall("b=http://b:1,c=http://a:1"))
     given = _settings("--discovery", URL, "--proxy", "on")
     assert await initial_peer_urls(given) == ("http://a:1", "http://b:1")
@@ -72,7 +72,7 @@ async def test_discovery_for_a_proxy(monkeypatch):
 
 
 @pytest.mark.parametrize("proxy", [False, True])
-async def test_dns(monkeypatch, proxy):
+async def test_srv_records_provide_the_initial_members(monkeypatch, proxy):
     call = FakeCall("a=http://a:1,0=http://b:1")
     monkeypatch.setattr(srv, "srv_cluster", call)
     given = _settings("--discovery-srv", "e.com", "--initial-cluster-token", "t")

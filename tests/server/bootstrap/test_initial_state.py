@@ -30,13 +30,13 @@ async def _open(given):
     return opened
 
 
-async def _refusal(given):
+async def _startup_errors(given):
     with pytest.raises(StartRefused) as caught:
         await _open(given)
     return [line.text for line in caught.value.lines]
 
 
-async def test_a_founder_and_its_restart(tmp_path, caplog):
+async def test_restart_keeps_the_identity_of_a_bootstrapped_member(tmp_path, caplog):
     caplog.set_level(logging.INFO)
     first = await _open(_settings(tmp_path))
     assert first.initial_member_ids == (first.recovered.identity.member_id,)
@@ -51,7 +51,7 @@ async def test_a_founder_and_its_restart(tmp_path, caplog):
     assert not any(text.startswith("initial cluster =") for text in texts)
 
 
-async def test_a_directory_that_lets_others_in_is_warned_of(tmp_path, caplog):
+async def test_data_directory_accessible_to_other_users_logs_a_warning(tmp_path, caplog):
     (tmp_path / "data").mkdir()
     (tmp_path / "data").chmod(0o755)
     await _open(_settings(tmp_path))
@@ -59,7 +59,7 @@ async def test_a_directory_that_lets_others_in_is_warned_of(tmp_path, caplog):
     assert "mode 0755" in warning
 
 
-async def test_discovery_is_over_once_there_is_a_log(tmp_path, caplog):
+async def test_discovery_token_is_ignored_if_a_wal_exists(tmp_path, caplog):
     await _open(_settings(tmp_path))
     await _open(_settings(tmp_path, "--discovery", "http://127.0.0.1:1/token"))
     wal = f"{tmp_path}/data/member/wal"
@@ -69,14 +69,14 @@ async def test_discovery_is_over_once_there_is_a_log(tmp_path, caplog):
     ) in caplog.messages
 
 
-async def test_mistakes_are_reported_before_anything_is_created(tmp_path):
+async def test_invalid_settings_are_reported_before_any_file_is_created(tmp_path):
     given = _settings(tmp_path, "--name", "x")
-    (text,) = await _refusal(given)
+    (text,) = await _startup_errors(given)
     assert text == 'couldn\'t find local name "x" in the initial cluster configuration'
     joining = _settings(tmp_path, "--initial-cluster-state", "existing", "--name", "x")
-    assert await _refusal(joining) == [text]
+    assert await _startup_errors(joining) == [text]
     words = ("--discovery", "http://127.0.0.1:1/token", "--initial-cluster-state", "existing")
-    (text,) = await _refusal(_settings(tmp_path, *words))
+    (text,) = await _startup_errors(_settings(tmp_path, *words))
     assert text == "discovery URL should not be set when joining existing initial cluster"
     assert list((tmp_path / "data").iterdir()) == []
 
@@ -93,14 +93,14 @@ async def test_mistakes_are_reported_before_anything_is_created(tmp_path):
     ],
     ids=" ".join,
 )
-async def test_a_member_that_exists_starts_with_any_flags_about_founding(tmp_path, words):
+async def test_existing_member_ignores_bootstrap_flags(tmp_path, words):
     first = await _open(_settings(tmp_path))
     again = await _open(_settings(tmp_path, *words))
     assert again.recovered.identity == first.recovered.identity
 
 
-async def test_flags_that_describe_another_cluster_are_warned_of(tmp_path, caplog):
-    """A discovery service, say, has founded this one, so that its ids follow from a URL."""
+async def test_flags_of_another_cluster_log_a_warning(tmp_path, caplog):
+    """For example, the cluster was bootstrapped by discovery, so its IDs derive from a URL."""
     await _open(_settings(tmp_path, "--initial-cluster-token", "http://127.0.0.1:1/token"))
     await _open(_settings(tmp_path, "--initial-cluster-token", "other"))
     (text,) = [text for text in caplog.messages if "which does not match" in text]
@@ -122,21 +122,21 @@ async def test_a_start_on_a_full_disk_waits_for_space(tmp_path, monkeypatch, cap
     assert len([text for text in caplog.messages if "once there is space" in text]) == 1
 
 
-async def test_data_in_use(tmp_path):
+async def test_locked_data_directory_fails_startup(tmp_path):
     await _open(_settings(tmp_path))
     files = PosixFiles()
     lock = files.lock(f"{tmp_path}/data/member/lock")
-    first, second = await _refusal(_settings(tmp_path))
+    first, second = await _startup_errors(_settings(tmp_path))
     files.close(lock)
     assert first == "open wal error: file already locked"
     assert f"{tmp_path}/data/member/lock" in second
 
 
-async def test_a_refused_start_lets_the_data_go(tmp_path):
+async def test_failed_startup_releases_the_data_directory_lock(tmp_path):
     await _open(_settings(tmp_path))
     starts = tmp_path / "data" / "member" / "starts"
     starts.write_text("many")
-    (text,) = await _refusal(_settings(tmp_path))
+    (text,) = await _startup_errors(_settings(tmp_path))
     assert "not a number" in text
     starts.unlink()
     await _open(_settings(tmp_path))

@@ -1,4 +1,4 @@
-"""The listen URLs that a process does without."""
+"""Listen URLs that are dropped if they cannot be bound."""
 
 import asyncio
 import errno
@@ -53,7 +53,7 @@ def test_with_v3_the_ports_of_etcd_2_are_used_only_if_they_are_free(taken):
         "--listen-metrics-urls=http://localhost:7001",
     ],
 )
-def test_a_port_that_a_flag_names_is_required(taken, words):
+def test_port_set_by_a_flag_is_never_dropped(taken, words):
     taken.add(7001)
     settings = parsed(*words.split())
     assert adjusted(settings) == (settings, [])

@@ -44,18 +44,18 @@ def _make(directory, *names):
         (["proxy"], ProcessKind.PROXY, "proxy"),
     ],
 )
-def test_the_data_directory_decides(tmp_path, names, mode, word):
+def test_process_kind_is_detected_from_the_data_directory(tmp_path, names, mode, word):
     found, lines = detect_kind(PosixFiles(), _make(tmp_path, *names))
     assert found is mode
     text = f"the server is already initialized as {word} before, starting as etcd {word}..."
     assert lines == ([LogLine(NOTICE, "etcdmain", text)] if word else [])
 
 
-def test_nothing_is_there(tmp_path):
+def test_missing_data_directory_counts_as_empty(tmp_path):
     assert detect_kind(PosixFiles(), str(tmp_path / "no")) == (ProcessKind.EMPTY, [])
 
 
-def test_other_names_are_junk(tmp_path):
+def test_unexpected_entries_log_a_warning(tmp_path):
     _found, lines = detect_kind(PosixFiles(), _make(tmp_path, "wal", "a", "member"))
     texts = [line.text for line in lines if line.level == logging.WARNING]
     assert texts == [
@@ -65,7 +65,7 @@ def test_other_names_are_junk(tmp_path):
     ]
 
 
-def test_both_kinds_are_refused(tmp_path):
+def test_member_and_proxy_directories_together_fail_startup(tmp_path):
     refused = refusal(detect_kind, PosixFiles(), _make(tmp_path, "member", "proxy", "junk"))
     junk, both = refused.lines
     assert "junk" in junk.text
@@ -95,14 +95,14 @@ def test_the_directory_is_made_with_its_parents(tmp_path):
         (make_wal_dir, "make_dir", "cannot write to WAL directory: mkdir {}: permission denied"),
     ],
 )
-def test_a_directory_that_cannot_be_used(tmp_path, action, call, text):
+def test_inaccessible_directory_fails_startup(tmp_path, action, call, text):
     path = str(tmp_path / "new" if call == "make_dir" else tmp_path)
     assert shown(refusal(action, broken(call), path)) == [f"C | etcdmain: {text.format(path)}"]
     action(PosixFiles(), path)
     assert os.path.isdir(path)
 
 
-def test_a_file_in_the_place_of_a_directory(tmp_path):
+def test_file_instead_of_a_data_directory_fails_startup(tmp_path):
     (tmp_path / "file").touch()
     (line,) = refusal(make_data_dir, PosixFiles(), f"{tmp_path}/file").lines
     assert line.text.endswith("/file/.touch: not a directory")
@@ -116,7 +116,7 @@ def test_a_file_in_the_place_of_a_directory(tmp_path):
         ("", ""),
     ],
 )
-def test_the_directories_of_a_member(tmp_path, missing, message):
+def test_check_writable_requires_the_member_and_wal_directories(tmp_path, missing, message):
     if missing != "member":
         _make(tmp_path, "member")
     if not missing:

@@ -1,4 +1,4 @@
-"""The file that a proxy keeps."""
+"""The file in which a proxy saves the peer URLs of its cluster."""
 
 import os
 
@@ -22,7 +22,7 @@ def test_saved_urls_are_loaded(tmp_path):
     assert proxy_state.load(data_dir) == URLS[:1]
 
 
-def test_the_file_is_that_of_etcd(tmp_path):
+def test_file_format_and_permissions_match_etcd(tmp_path):
     proxy_state.prepare(str(tmp_path))
     proxy_state.save(str(tmp_path), URLS)
     file = tmp_path / "proxy" / "cluster"
@@ -32,7 +32,7 @@ def test_the_file_is_that_of_etcd(tmp_path):
     assert os.listdir(file.parent) == ["cluster"]
 
 
-def test_a_relative_directory(tmp_path, monkeypatch):
+def test_data_directory_may_be_relative(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     proxy_state.prepare("p.etcd")
     proxy_state.save("p.etcd", URLS)
@@ -44,7 +44,7 @@ def test_a_relative_directory(tmp_path, monkeypatch):
     ["", "{", "[]", "{}", '{"PeerURLs":[]}', '{"PeerURLs":"x"}', '{"PeerURLs":[1]}', "null",
      '{"PeerURLs":["ftp://x:1"]}', '{"PeerURLs":null}', "[" * 100_000],
 )  # fmt: skip
-def test_a_damaged_file_is_refused_with_advice(tmp_path, text):
+def test_corrupt_file_is_rejected_with_advice(tmp_path, text):
     proxy_state.prepare(str(tmp_path))
     (tmp_path / "proxy" / "cluster").write_text(text)
     with pytest.raises(Corrupt, match="remove the file"):
@@ -52,32 +52,32 @@ def test_a_damaged_file_is_refused_with_advice(tmp_path, text):
 
 
 class RecordingFiles(PosixFiles):
-    """Notes the calls whose order decides what a crash leaves; fails at one of them on demand."""
+    """Records the calls whose order matters for crash safety, and can fail one of them."""
 
     def __init__(self, fails_at=""):
         self.calls = []
         self._fails_at = fails_at
         self.sync = self._sync
 
-    def _note(self, call):
+    def _record(self, call):
         self.calls.append(call)
         if call == self._fails_at:
             raise OSError(5, "Input/output error")
 
     def create(self, path):
-        self._note("create " + os.path.basename(path))
+        self._record("create " + os.path.basename(path))
         return super().create(path)
 
     def _sync(self, handle):
-        self._note("sync")
+        self._record("sync")
         os.fsync(handle)
 
     def rename(self, old, new):
-        self._note("rename")
+        self._record("rename")
         super().rename(old, new)
 
     def sync_dir(self, path):
-        self._note("sync_dir")
+        self._record("sync_dir")
         super().sync_dir(path)
 
 
@@ -97,7 +97,7 @@ def test_a_failed_save_leaves_the_old_file(tmp_path, call):
     assert proxy_state.load(str(tmp_path)) == URLS
 
 
-def test_a_directory_that_cannot_be_made(tmp_path):
+def test_prepare_fails_if_the_directory_cannot_be_created(tmp_path):
     (tmp_path / "file").write_text("")
     with pytest.raises(DiskFailed):
         proxy_state.prepare(str(tmp_path / "file" / "p.etcd"))

@@ -30,15 +30,15 @@ CLUSTER = {
 }
 
 
-def test_founders_agree_without_talking():
-    foundings = [replica_builder.new_cluster(CLUSTER, "token", name) for name in "abc"]
-    assert len({founding.identity.cluster_id for founding in foundings}) == 1
-    assert len({founding.members for founding in foundings}) == 1
-    assert len({founding.identity.member_id for founding in foundings}) == 3
-    logs = [replica_builder.initial_entries(founding.members) for founding in foundings]
+def test_initial_members_compute_the_same_cluster_independently():
+    bootstraps = [replica_builder.new_cluster(CLUSTER, "token", name) for name in "abc"]
+    assert len({bootstrap.identity.cluster_id for bootstrap in bootstraps}) == 1
+    assert len({bootstrap.members for bootstrap in bootstraps}) == 1
+    assert len({bootstrap.identity.member_id for bootstrap in bootstraps}) == 3
+    logs = [replica_builder.initial_entries(bootstrap.members) for bootstrap in bootstraps]
     assert logs[0] == logs[1] == logs[2]
-    for name, founding in zip("abc", foundings, strict=True):
-        own = next(m for m in founding.members if m.id == founding.identity.member_id)
+    for name, bootstrap in zip("abc", bootstraps, strict=True):
+        own = next(m for m in bootstrap.members if m.id == bootstrap.identity.member_id)
         assert (own.name, own.peer_urls) == (name, CLUSTER[name])
         assert own.id == ids.member_id(CLUSTER[name], "token")
 
@@ -73,7 +73,7 @@ def restarted(recovered, store, clock=None):
 
 
 def recovered_log(values, commit):
-    """Founded by one member, led by it, with so many writes."""
+    """The log of a single-member cluster with `values` writes."""
     entries, _ = replica_builder.initial_entries(infos(1))
     entries.append(Entry(2, 2, EntryKind.NORMAL, b""))
     for number in range(values):
@@ -82,7 +82,7 @@ def recovered_log(values, commit):
     return Recovered(Identity(1, 9), HardState(2, 1, commit), None, entries, [])
 
 
-def work_off(replica):
+def drain_work(replica):
     while (work := replica.take_work()) is not None:
         if work.persist is not None:
             replica.persisted(work.persist)
@@ -92,7 +92,7 @@ def work_off(replica):
 def test_a_restarted_member_applies_its_committed_entries():
     replica = restarted(recovered_log(5, commit=7), Store())
     assert not replica.readiness.accepting()
-    work_off(replica)
+    drain_work(replica)
     assert replica.applied_index == 7
     assert replica.core.role is Role.FOLLOWER
     assert replica.readiness.accepting()
@@ -100,10 +100,10 @@ def test_a_restarted_member_applies_its_committed_entries():
     assert list(replica.members) == [1]
 
 
-def test_what_may_have_been_committed_is_waited_for_but_not_for_ever():
+def test_readiness_waits_two_election_timeouts_for_uncommitted_entries():
     clock = ManualClock()
     replica = restarted(recovered_log(5, commit=4), Store(), clock)
-    work_off(replica)
+    drain_work(replica)
     assert replica.applied_index == 4
     clock.advance((2 * ELECTION_TICKS * TICK_MS - 1) * MS)
     assert not replica.readiness.accepting()
@@ -111,11 +111,11 @@ def test_what_may_have_been_committed_is_waited_for_but_not_for_ever():
     assert replica.readiness.accepting()
 
 
-def test_the_tail_is_there_once_a_leader_has_committed_it():
+def test_member_is_ready_once_the_log_tail_is_committed():
     replica = restarted(recovered_log(5, commit=4), Store())
-    work_off(replica)
+    drain_work(replica)
     replica.core.campaign()
-    work_off(replica)
+    drain_work(replica)
     assert replica.applied_index >= 7
     assert replica.readiness.accepting()
 
@@ -136,15 +136,17 @@ def test_a_member_resumes_after_its_snapshot():
     assert replica.members == leader.members
     assert replica.core.membership.voters == (1,)
     replica.core.campaign()
-    work_off(replica)
+    drain_work(replica)
     assert replica.applied_index > after.index
 
 
-@pytest.mark.parametrize("other", [(1, 101), (0x10001, 100)], ids=["next life", "similar id"])
-def test_every_life_of_every_member_has_request_ids_of_its_own(other):
+@pytest.mark.parametrize(
+    "other", [(1, 101), (0x10001, 100)], ids=["next incarnation", "similar id"]
+)
+def test_request_ids_differ_between_members_and_incarnations(other):
     first = ids.first_request_id(1, 100)
     apart = (ids.first_request_id(*other) - first) % (1 << 64)
-    assert 1 << 40 < apart < (1 << 64) - (1 << 40), "further than a life gets"
+    assert 1 << 40 < apart < (1 << 64) - (1 << 40), "more than one incarnation can use"
 
 
 def test_peer_urls_are_found_in_the_log_and_in_the_records():
@@ -160,7 +162,7 @@ def test_peer_urls_are_found_in_the_log_and_in_the_records():
     assert replica_builder.stored_peer_urls(empty, Store()) == ()
 
 
-def test_a_damaged_snapshot_is_reported_as_corrupt():
+def test_invalid_snapshot_raises_corrupt_snapshot():
     for chunks in ([b"\xc1"], [], [b"not a chunk", b""]):
         with pytest.raises(CorruptSnapshot):
             Store.restore(chunks)

@@ -33,15 +33,15 @@ OWN_URL = "http://127.0.0.1:1"
 
 
 class FakePeer(Scripted):
-    """A peer port that says what it is told to say."""
+    """A peer port whose responses are set by the test."""
 
     def __init__(self):
-        super().__init__(sends(self.answer))
+        super().__init__(sends(self.respond))
         self.members = []
         self.version = "2.3.0"
         self.stream = UPGRADE_RESPONSE
         self.callers = []
-        self.silent = False
+        self.unresponsive = False
         self.is_kvraft = True
         self.raw = None
 
@@ -52,8 +52,8 @@ class FakePeer(Scripted):
             {"id": 2**63, "peerURLs": [OWN_URL]},
         ]
 
-    def answer(self, seen):
-        if self.silent:
+    def respond(self, seen):
+        if self.unresponsive:
             return b""
         if seen.target == CALLERS_PATH and not self.is_kvraft:
             return http_response(404)
@@ -79,7 +79,7 @@ def flags(url):
     return {"a": (url,), "own": (OWN_URL,)}
 
 
-async def test_a_member_takes_its_id_from_the_others(peer):
+async def test_joining_member_gets_its_id_from_its_peers(peer):
     (down,) = free_ports(1)
     peer.members.append({"id": 7, "peerURLs": [f"http://127.0.0.1:{down}"]})
     cluster = {**flags(peer.url), "b": (f"http://127.0.0.1:{down}",)}
@@ -115,19 +115,19 @@ async def test_a_member_takes_its_id_from_the_others(peer):
         (lambda peer: setattr(peer, "raw", b"[" * 10_000), "could not retrieve cluster"),
     ],
 )
-async def test_why_not(peer, change, text):
+async def test_join_error_names_the_cause(peer, change, text):
     change(peer)
     with pytest.raises(JoinError, match=text):
         await running_cluster.join(flags(peer.url), "own", None)
 
 
-async def test_a_removed_member_learns_of_its_removal(peer):
+async def test_join_of_a_removed_member_raises_removed_error(peer):
     peer.stream = b"HTTP/1.1 410 Gone\r\nContent-Length: 0\r\n\r\n"
     with pytest.raises(RemovedError):
         await running_cluster.join(flags(peer.url), "own", None)
 
 
-async def test_of_two_peers_the_one_that_knows_of_it_counts():
+async def test_join_uses_the_peer_that_lists_the_new_member():
     async with FakePeer() as first, FakePeer() as second:
         one, two = first.url, second.url
         known = [{"id": 5, "peerURLs": [one]}, {"id": 6, "peerURLs": [two]}]
@@ -139,14 +139,14 @@ async def test_of_two_peers_the_one_that_knows_of_it_counts():
 
 
 async def test_a_member_without_a_log_fetches_the_members_again(peer):
-    del peer.members[1]  # it has been removed, and can only be told if it calls
+    del peer.members[1]  # it was removed, which it detects only by connecting to a peer
     found = await members_to_dial(flags(peer.url), "own", CLUSTER, None)
     assert found == (MemberInfo(5, "a", (peer.url,), ("http://a:2",)),)
     assert await members_to_dial(flags(peer.url), "own", CLUSTER + 1, None) == ()
     assert await members_to_dial({"own": (OWN_URL,)}, "own", CLUSTER, None) == ()
 
 
-async def test_the_refusal_shows_what_the_cluster_looks_like():
+async def test_member_mismatch_error_lists_the_cluster_members():
     members = (
         MemberInfo(0xAB, "a", ("http://a:1", "http://a:3"), ("http://a:2",)),
         MemberInfo(0xCD, "", ("http://b:1",), ()),
@@ -162,7 +162,7 @@ async def test_the_refusal_shows_what_the_cluster_looks_like():
     )
 
 
-async def test_the_probe_of_a_founder(peer):
+async def test_already_bootstrapped_is_true_only_for_a_started_member(peer):
     (down,) = free_ports(1)
     urls = [f"http://127.0.0.1:{down}", peer.url]
     assert await already_bootstrapped(5, urls, 5, None)
@@ -170,27 +170,27 @@ async def test_the_probe_of_a_founder(peer):
     assert not await already_bootstrapped(99, urls, 5, None)
 
 
-async def test_one_peer_that_has_seen_the_founder_is_enough(peer):
-    """Its record may not say so yet, and another peer may not have heard of it."""
+async def test_already_bootstrapped_is_true_if_the_member_connected_to_any_peer(peer):
+    """The member's record may not show the start yet, and another peer may have missed it."""
 
     async with FakePeer() as behind:
         peer.callers = [f"{2**63:x}"]
         assert await already_bootstrapped(2**63, [peer.url, behind.url], 5, None)
-        peer.callers = ["63"]  # 99 in figures of 16, who is no member
+        peer.callers = ["63"]  # 99 in hexadecimal, which is not a member
         assert not await already_bootstrapped(99, [peer.url, behind.url], 5, None)
 
 
-async def test_peers_that_are_down_cost_nothing():
+async def test_peers_that_are_down_do_not_delay_the_bootstrap_check():
     urls = [f"http://127.0.0.1:{port}" for port in free_ports(4)]
     began = time.monotonic()
     assert not await already_bootstrapped(5, urls, 60, None)
     assert time.monotonic() - began < 5
 
 
-async def test_silent_peers_cost_no_more_than_allowed(peer, monkeypatch):
+async def test_requests_to_unresponsive_peers_time_out(peer, monkeypatch):
     monkeypatch.setattr("kvraft.server.bootstrap.running_cluster.MEMBERS_RESPONSE_S", 0.05)
 
-    peer.silent = True
+    peer.unresponsive = True
     assert not await already_bootstrapped(5, [peer.url], 0.05, None)
     with pytest.raises(JoinError):
         await running_cluster.fetch_members([peer.url], 0.05, None)
@@ -212,7 +212,7 @@ async def test_silent_peers_cost_no_more_than_allowed(peer, monkeypatch):
         [{"id": 5, "clientURLs": [1]}],
     ],
 )
-async def test_lists_that_are_none(document):
+async def test_invalid_member_list_is_rejected(document):
     with pytest.raises(ValueError, match=r"."):
         running_cluster.read_members(json.dumps(document).encode())
 
@@ -226,7 +226,7 @@ async def test_lists_that_are_none(document):
         ({}, None),
     ],
 )
-async def test_versions(document, version):
+async def test_read_version_returns_the_cluster_version_or_none(document, version):
     assert running_cluster.read_version(json.dumps(document).encode()) == version
 
 
@@ -234,7 +234,7 @@ MAX_BYTES = 20
 BODY = b"x" * MAX_BYTES
 
 
-async def test_documents_in_every_form():
+async def test_fetch_reads_sized_chunked_and_close_delimited_bodies():
     chunks = b"5\r\nxxxxx\r\nf\r\n" + BODY[5:] + b"\r\n0\r\n\r\n"
     async with Scripted() as peer:
         for act in (
@@ -248,7 +248,7 @@ async def test_documents_in_every_form():
     assert peer.seen[0].headers["host"] == peer.host
 
 
-async def test_malformed_documents_are_refused():
+async def test_fetch_rejects_malformed_responses():
     too_long = b"x" * (MAX_BYTES + MAX_HEADER_BYTES)
     async with Scripted() as peer:
         for act in (

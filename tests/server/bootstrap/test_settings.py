@@ -66,7 +66,7 @@ def test_defaults():
     ]
 
 
-def test_everything_given():
+def test_member_and_cluster_flags_are_parsed():
     found = _good(
         [
             *("--name", "a", "--data-dir", "/d", "--wal-dir", "/w", "--snapshot-count", "0x10"),
@@ -115,7 +115,7 @@ def test_everything_given():
         ("--debug=maybe", 'invalid boolean value "maybe" for -debug: parse error'),
     ],
 )
-def test_flags_that_cannot_be_read(word, line):
+def test_invalid_flag_prints_usage(word, line):
     assert _bad([word]) == Exit(2, stderr=f"{line}\n{server_flags.USAGE}")
 
 
@@ -137,7 +137,7 @@ def test_flags_that_cannot_be_read(word, line):
         ("addr", "127.0.0.1", "address {}: missing port in address"),
     ],
 )
-def test_values_that_cannot_be_read(flag, value, reason):
+def test_invalid_flag_value_prints_usage(flag, value, reason):
     line = f'invalid value "{value}" for flag -{flag}: {reason.format(value)}'
     assert _bad([f"--{flag}", value]) == Exit(2, stderr=f"{line}\n{server_flags.USAGE}")
 
@@ -177,7 +177,7 @@ def test_values_that_cannot_be_read(flag, value, reason):
         ("--heartbeat-interval 0", "-heartbeat-interval[0ms] should be greater than 0ms."),
     ],
 )
-def test_settings_that_make_no_sense(line, reason):
+def test_inconsistent_flags_fail_verification(line, reason):
     outcome = _bad(line.split())
     assert (outcome.code, outcome.stdout, outcome.stderr) == (1, "", "")
     wanted = [f"E | etcdmain: error verifying flags, {reason}{HINT}"]
@@ -189,7 +189,7 @@ def test_settings_that_make_no_sense(line, reason):
     assert shown(outcome) == wanted
 
 
-def test_the_longest_election_timeout():
+def test_election_timeout_of_50_seconds_is_accepted():
     assert _good(["--election-timeout", "50000"]).election_ms == 50000
 
 
@@ -205,13 +205,13 @@ def test_the_longest_election_timeout():
         ),
     ],
 )
-def test_fatal_settings(argv, reason):
+def test_unusable_settings_log_a_critical_error(argv, reason):
     outcome = _bad(argv)
     assert outcome.code == 1
     assert shown(outcome)[-1].startswith(f"C | etcdmain: {reason}")
 
 
-def test_every_further_setting():
+def test_tls_proxy_discovery_and_logging_flags_are_parsed():
     found = _good(
         [
             *("--cert-file", "/c", "--key-file", "/k", "--trusted-ca-file", "/t"),
@@ -240,12 +240,12 @@ def test_every_further_setting():
 
 
 @pytest.mark.parametrize("flag", [["--discovery", "http://d:1/x"], ["--discovery-srv", "e.com"]])
-def test_the_initial_cluster_is_found_by_others(flag):
+def test_initial_cluster_is_empty_with_discovery(flag):
     assert _good([*flag, "--name", "a"]).initial_cluster == {}
 
 
 @pytest.mark.parametrize("prefix", ["", "peer-"])
-def test_the_old_flag_for_a_ca_requires_certificates_too(prefix):
+def test_ca_file_flag_also_requires_client_certificates(prefix):
     found = _good([f"--{prefix}ca-file", "/ca"])
     assert (found.peer_tls if prefix else found.client_tls) == TlsFiles("", "", True, "/ca")
     both = [f"--{prefix}ca-file", "/a", f"--{prefix}trusted-ca-file"]
@@ -254,7 +254,7 @@ def test_the_old_flag_for_a_ca_requires_certificates_too(prefix):
     assert f"Set only one of flags -{prefix}trusted-ca-file and -{prefix}ca-file." in line.text
 
 
-def test_environment():
+def test_variables_apply_unless_shadowed_by_a_flag():
     found = _good(["--name", "x"], {"ETCD_NAME": "y", "ETCD_DATA_DIR": "/d", "ETCD_FOO": "1"})
     assert (found.name, found.data_dir) == ("x", "/d")
     assert shown(found) == [
@@ -267,7 +267,7 @@ def test_environment():
     ]
 
 
-def test_bad_value_in_the_environment():
+def test_invalid_variable_value_fails_startup():
     outcome = _bad([], {"ETCD_SNAPSHOT_COUNT": "x"})
     assert (outcome.code, outcome.stderr) == (1, "")
     assert shown(outcome) == [
@@ -276,20 +276,20 @@ def test_bad_value_in_the_environment():
     ]
 
 
-def test_bootstrap_flags_from_both_places_conflict():
+def test_bootstrap_flag_conflicts_with_bootstrap_variable():
     outcome = _bad(["--initial-cluster", "a=http://a:1"], {"ETCD_DISCOVERY": "http://d:1"})
     assert shown(outcome)[-1] == f"E | etcdmain: error verifying flags, {MULTIPLE}{HINT}"
 
 
-@pytest.mark.parametrize("order", ["VERSION", "CHECK", "HELP"])
+@pytest.mark.parametrize("action", ["VERSION", "CHECK", "HELP"])
 @pytest.mark.parametrize("text", ["true", "2.2.4"])
-def test_orders_count_on_the_command_line_only(order, text):
-    found = _good([], {f"ETCD_{order}": text})
+def test_version_check_and_help_are_not_read_from_the_environment(action, text):
+    found = _good([], {f"ETCD_{action}": text})
     assert not found.check
-    assert f"W | flags: unrecognized environment variable ETCD_{order}" in shown(found)
+    assert f"W | flags: unrecognized environment variable ETCD_{action}" in shown(found)
 
 
-def test_a_refusal_keeps_the_form_of_the_log():
+def test_settings_error_uses_the_requested_log_format():
     assert _bad(["--log-format", "json", "--election-timeout", "1"]).log_format == "json"
     assert _bad(["--nope"]).log_format == "text"
 
@@ -328,7 +328,7 @@ def test_every_flag_is_in_the_help():
         ),
     ],
 )
-def test_the_addresses_of_etcd_0_4(argv, listen, advertise):
+def test_etcd_0_4_addr_flags_set_the_client_urls(argv, listen, advertise):
     found = _good(argv)
     assert found.listen_client_urls == (listen,)
     assert found.advertise_client_urls == (advertise,)
@@ -339,7 +339,7 @@ def test_proxies_need_not_advertise(proxy):
     _good([*proxy, "--listen-client-urls", "http://127.0.0.1:1"])
 
 
-def test_a_member_that_discovers_without_fallback_has_to_advertise():
+def test_discovery_without_proxy_fallback_requires_advertise_client_urls():
     words = ["--discovery", "http://d:1/x", "--discovery-fallback", "exit"]
     outcome = _bad([*words, "--listen-client-urls", "http://127.0.0.1:1"])
     assert MUST_ADVERTISE in outcome.lines[-2].text
@@ -367,13 +367,13 @@ def test_help(word):
         assert re.search(rf"(^|\s){name}\b", outcome.stdout)
 
 
-def test_the_examples_of_the_help_are_right():
+def test_help_examples_are_valid():
     for example in re.findall(r"^ {6}kvraft((?:.*\\\n)*.*)", server_flags.EXAMPLES, re.MULTILINE):
         found = _good(example.replace("\\\n", " ").split())
         settings.check_new_cluster(found, _no_lookup)
 
 
-def test_ignored_flags():
+def test_obsolete_flags_are_ignored_with_a_warning():
     found = _good(["-v", "-vv", "-snapshot", "--cluster-active-size=9", "--data-dir", "d"])
     assert shown(found) == [
         f'W | flags: flag "-{name}" is no longer supported - ignoring.'
@@ -403,13 +403,13 @@ def test_bad_log_levels_only_warn(text, reason):
     ]
 
 
-def test_the_peer_address_of_etcd_0_4():
+def test_etcd_0_4_peer_addr_flag_sets_the_peer_urls():
     found = _good(["--peer-addr", "10.0.0.1:7001"])
     assert found.listen_peer_urls == ("http://[::]:7001",)
     assert found.initial_advertise_peer_urls == ("http://10.0.0.1:7001",)
 
 
-def test_another_name_changes_the_default_cluster():
+def test_name_sets_the_default_cluster_and_data_directory():
     found = _good(["--name", "x"])
     assert found.initial_cluster == {"x": DEFAULT_PEER_URLS}
     assert found.data_dir == "x.etcd"
@@ -430,7 +430,7 @@ def test_another_name_changes_the_default_cluster():
         ),
     ],
 )
-def test_the_cluster_has_the_own_name_and_no_url_twice(check, cluster, text):
+def test_initial_cluster_needs_the_local_name_and_unique_urls(check, cluster, text):
     words = ["--name=a", "--initial-advertise-peer-urls=http://a:1", "--initial-cluster", cluster]
     refused = refusal(check, _good(words))
     assert (refused.code, shown(refused)) == (1, [f"C | etcdmain: {text}"])
@@ -457,15 +457,15 @@ def test_own_urls_must_be_in_the_cluster():
     settings.check_joining(found)
 
 
-def test_own_urls_may_be_other_names_of_the_same_place():
+def test_own_urls_match_the_initial_cluster_by_resolved_address():
     found = parsed(
         "--initial-advertise-peer-urls=http://one:1", "--initial-cluster=default=http://10.0.0.1:1"
     )
-    places = {"one": "10.0.0.1", "10.0.0.1": "10.0.0.1"}
-    settings.check_new_cluster(found, places.__getitem__)
+    resolved = {"one": "10.0.0.1", "10.0.0.1": "10.0.0.1"}
+    settings.check_new_cluster(found, resolved.__getitem__)
 
 
-def test_a_report_has_lines_before_text():
+def test_report_prints_log_lines_before_the_error_text():
     stdout, stderr = io.StringIO(), io.StringIO()
     outcome = _bad(["-v", "--nope"])
     assert settings.report(outcome, stdout, stderr) == 2
@@ -475,7 +475,7 @@ def test_a_report_has_lines_before_text():
     assert rest == outcome.stderr
 
 
-def test_describe():
+def test_describe_lists_initial_settings_only_when_bootstrapping():
     found = _good(["--name", "x", "--wal-dir", "/w"])
     texts = [line.text for line in settings.describe(found, bootstrapping=True)]
     assert texts == [

@@ -1,4 +1,4 @@
-"""Clusters out of DNS: names, errors and their lines; the system's resolver on a fake server."""
+"""DNS SRV discovery: member names, errors, log lines, and the system resolver."""
 
 import pytest
 
@@ -21,8 +21,8 @@ SSL = "_etcd-server-ssl._tcp.example.com"
 PLAIN = "_etcd-server._tcp.example.com"
 
 
-class Names:
-    """A resolver that knows what a test tells it."""
+class FakeResolver:
+    """A resolver with the records that a test provides."""
 
     def __init__(self, services, hosts):
         self._services = services
@@ -41,20 +41,22 @@ class Names:
         return self._hosts[host]
 
 
-def three(scheme=PLAIN):
+def three_members(scheme=PLAIN):
     targets = [SrvTarget(f"infra{number}.example.com", 2380) for number in (1, 2, 0)]
     hosts = {f"infra{number}.example.com": f"10.0.0.{number}" for number in range(3)}
-    return Names({scheme: targets}, hosts | {"10.0.0.0": "10.0.0.0", "me.local": "10.0.0.2"})
+    return FakeResolver({scheme: targets}, hosts | {"10.0.0.0": "10.0.0.0", "me.local": "10.0.0.2"})
 
 
-async def test_three_members(logged):
-    names = three()
-    cluster = await srv_cluster("example.com", "infra0", ["http://infra0.example.com:2380"], names)
+async def test_srv_records_become_the_initial_cluster(logged):
+    resolver = three_members()
+    cluster = await srv_cluster(
+        "example.com", "infra0", ["http://infra0.example.com:2380"], resolver
+    )
     assert cluster == (
         "0=http://infra1.example.com:2380,1=http://infra2.example.com:2380,"
         "infra0=http://infra0.example.com:2380"
     )
-    assert names.queried == [SSL, PLAIN]
+    assert resolver.queried == [SSL, PLAIN]
     got = "N | discovery: got bootstrap from DNS for etcd-server at"
     assert logged() == [
         (
@@ -65,11 +67,11 @@ async def test_three_members(logged):
     ]
 
 
-async def test_names_differ_and_ids_do_not():
+async def test_member_ids_do_not_depend_on_the_local_name():
     clusters = []
     for number in range(3):
         text = await srv_cluster(
-            "example.com", f"m{number}", [f"http://infra{number}.example.com:2380"], three()
+            "example.com", f"m{number}", [f"http://infra{number}.example.com:2380"], three_members()
         )
         members = parse_cluster(text)
         assert f"m{number}" in members
@@ -78,45 +80,47 @@ async def test_names_differ_and_ids_do_not():
 
 
 async def test_members_match_by_address_and_dns_takes_precedence():
-    cluster = await srv_cluster("example.com", "x", ["http://me.local:2380"], three())
+    cluster = await srv_cluster("example.com", "x", ["http://me.local:2380"], three_members())
     assert "x=http://infra2.example.com:2380" in cluster
-    cluster = await srv_cluster("example.com", "x", ["http://10.0.0.0:2380"], three(SSL))
+    cluster = await srv_cluster("example.com", "x", ["http://10.0.0.0:2380"], three_members(SSL))
     assert "x=https://infra0.example.com:2380" in cluster
 
 
-async def test_a_name_that_is_a_number_stays_ones_own():
-    cluster = await srv_cluster("example.com", "0", ["http://me.local:2380"], three())
+async def test_generated_names_skip_a_numeric_local_name():
+    cluster = await srv_cluster("example.com", "0", ["http://me.local:2380"], three_members())
     assert sorted(part.partition("=")[0] for part in cluster.split(",")) == ["0", "1", "2"]
     assert "0=http://infra2.example.com:2380" in cluster
 
 
-async def test_both_services_count():
-    names = Names(
+async def test_tls_and_plain_records_are_combined():
+    resolver = FakeResolver(
         {SSL: [SrvTarget("a", 1)], PLAIN: [SrvTarget("b", 2), SrvTarget("::1", 3)]},
         {"a": "10.0.0.1", "b": "10.0.0.2", "::1": "::1"},
     )
-    cluster = await srv_cluster("example.com", "x", ["http://b:2"], names)
+    cluster = await srv_cluster("example.com", "x", ["http://b:2"], resolver)
     assert cluster == "0=https://a:1,x=http://b:2,1=http://[::1]:3"
 
 
-async def test_a_target_without_an_address_is_passed_over(logged):
-    names = Names({PLAIN: [SrvTarget("gone", 1), SrvTarget("b", 2)]}, {"b": "10.0.0.2"})
-    assert await srv_cluster("example.com", "x", ["http://b:2"], names) == "x=http://b:2"
+async def test_unresolvable_target_is_skipped(logged):
+    resolver = FakeResolver({PLAIN: [SrvTarget("gone", 1), SrvTarget("b", 2)]}, {"b": "10.0.0.2"})
+    assert await srv_cluster("example.com", "x", ["http://b:2"], resolver) == "x=http://b:2"
     assert "W | discovery: couldn't resolve host gone:1 during SRV discovery" in logged()
 
 
-async def test_not_listed():
+async def test_local_member_must_be_listed_unless_it_is_a_proxy():
     with pytest.raises(SrvFailed) as raised:
-        await srv_cluster("example.com", "x", ["http://10.0.0.0:9"], three())
+        await srv_cluster("example.com", "x", ["http://10.0.0.0:9"], three_members())
     text = 'cannot find local etcd member "x" in SRV records'
     assert shown(raised.value) == [f"C | etcdmain: error setting up initial cluster: {text}"]
-    cluster = await srv_cluster("example.com", "x", ["http://nowhere:9"], three(), proxy=True)
+    cluster = await srv_cluster(
+        "example.com", "x", ["http://nowhere:9"], three_members(), proxy=True
+    )
     assert cluster.startswith("0=http://infra1.example.com:2380,1=")
 
 
-async def test_no_records(logged):
+async def test_missing_records_fail_discovery(logged):
     with pytest.raises(SrvFailed) as raised:
-        await srv_cluster("nosuch.com", "x", ["http://b:2"], Names({}, {"b": "10.0.0.2"}))
+        await srv_cluster("nosuch.com", "x", ["http://b:2"], FakeResolver({}, {"b": "10.0.0.2"}))
     where = "_tcp.nosuch.com on 127.0.0.1:53: no such host"
     assert logged() == [
         f"W | discovery: error querying DNS SRV records for {service} lookup {service}.{where}"
@@ -128,9 +132,9 @@ async def test_no_records(logged):
     ]
 
 
-async def test_the_own_host_has_no_address():
+async def test_unresolvable_local_host_fails_discovery():
     with pytest.raises(SrvFailed) as raised:
-        await srv_cluster("example.com", "x", ["http://zzz.example.com:2380"], three())
+        await srv_cluster("example.com", "x", ["http://zzz.example.com:2380"], three_members())
     text = "lookup zzz.example.com: no such host"
     assert shown(raised.value) == [
         "E | discovery: couldn't resolve host zzz.example.com:2380 during SRV discovery",
@@ -141,7 +145,7 @@ async def test_the_own_host_has_no_address():
 # --- the system's resolver -------------------------------------------------------------
 
 
-async def test_the_records_of_the_system(monkeypatch):
+async def test_system_resolver_limits_records_and_reports_lookup_errors(monkeypatch):
     async def find(name):
         if name != PLAIN:
             raise SrvLookupError(f"lookup {name}: connection refused")
@@ -154,7 +158,7 @@ async def test_the_records_of_the_system(monkeypatch):
         await SystemResolver().services(SSL)
 
 
-async def test_addresses():
+async def test_system_resolver_resolves_host_addresses():
     assert await SystemResolver().address("127.0.0.1") == "127.0.0.1"
     assert await SystemResolver().address("localhost") == "127.0.0.1"
     with pytest.raises(LookupFailed, match=r"lookup a\.invalid: no such host"):
