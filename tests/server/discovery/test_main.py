@@ -1,4 +1,4 @@
-"""The service's process with several settings."""
+"""The entry point of the discovery service, and the settings of its embedded member."""
 
 import re
 
@@ -14,7 +14,7 @@ def settings(*words):
     return outcome
 
 
-def test_the_embedded_member_is_alone_and_quiet():
+def test_embedded_member_has_no_peers_and_no_listeners_by_default():
     config = embedded_member_settings(settings("--embedded", "d"))
     assert (config.data_dir, config.listen_peer_urls, config.listen_client_urls) == ("d", (), ())
     assert list(config.initial_cluster) == [config.name]
@@ -25,7 +25,7 @@ def test_the_embedded_member_is_alone_and_quiet():
     assert again.listen_client_urls == again.advertise_client_urls == ("http://127.0.0.1:1",)
 
 
-def test_the_own_address():
+def test_own_url_is_derived_from_the_listen_address():
     assert own_url("127.0.0.1", 80) == "http://127.0.0.1:80"
     assert own_url("::1", 80) == "http://[::1]:80"
     for host in ("", "0.0.0.0", "::"):
@@ -40,8 +40,8 @@ def test_the_own_address():
         (["--nope"], 2, "err", "unknown flag: --nope\nUsage of kvraft-discovery:\n"),
     ],
 )
-def test_what_needs_no_service(words, status, stream, text, capsys):
-    with pytest.raises(SystemExit) as ended:
+def test_help_version_and_usage_errors_exit_without_serving(words, status, stream, text, capsys):
+    with pytest.raises(SystemExit) as exited:
         main(words)
-    assert ended.value.code == status
+    assert exited.value.code == status
     assert text in getattr(capsys.readouterr(), stream)

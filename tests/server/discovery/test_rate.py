@@ -11,7 +11,7 @@ class Clock:
         return self.now_s
 
 
-def test_a_burst_then_the_rate():
+def test_limit_allows_a_burst_and_then_refills_at_the_rate():
     clock = Clock()
     rate = RateLimit(6, clock)
     assert [rate.try_acquire("10.0.0.1") for _ in range(7)] == [True] * 6 + [False]
@@ -24,7 +24,7 @@ def test_a_burst_then_the_rate():
     assert [rate.try_acquire("10.0.0.1") for _ in range(7)] == [True] * 6 + [False]
 
 
-def test_a_customers_addresses_count_as_one():
+def test_ipv6_prefix_and_mapped_ipv4_address_share_a_limit():
     rate = RateLimit(1, Clock())
     assert rate.try_acquire("2001:db8::1")
     assert not rate.try_acquire("2001:db8::ffff:2")
@@ -35,7 +35,7 @@ def test_a_customers_addresses_count_as_one():
     assert rate.try_acquire("")
 
 
-def test_the_memory_is_bounded(monkeypatch):
+def test_number_of_tracked_addresses_is_limited(monkeypatch):
     monkeypatch.setattr("kvraft.server.discovery.service.MAX_ADDRESSES", 2)
     rate = RateLimit(1, Clock())
     assert rate.try_acquire("10.0.0.1")

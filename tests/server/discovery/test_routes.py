@@ -1,4 +1,4 @@
-"""The pages of paths and the sizes of clusters: the tables of the reference, row by row."""
+"""Routing of paths, and parsing of form fields and cluster sizes."""
 
 import pytest
 
@@ -54,7 +54,7 @@ KEY = f"/_etcd/registry/{TOKEN}"
         ("/%4", Route(Page.MALFORMED)),
     ],
 )
-def test_paths(path, expected):
+def test_path_maps_to_its_route(path, expected):
     assert match_route(path) == expected
 
 
@@ -73,7 +73,7 @@ def test_paths(path, expected):
         ("s%69ze=4", "4"),
     ],
 )
-def test_the_first_readable_field_counts(form, value):
+def test_form_value_returns_the_first_valid_field(form, value):
     assert form_value(form, "size") == value
 
 
@@ -90,7 +90,7 @@ def test_the_first_readable_field_counts(form, value):
         ("0" * 30 + "1", 1),
     ],
 )
-def test_sizes(text, size):
+def test_valid_size_is_parsed(text, size):
     assert parse_size(text) == size
 
 
@@ -109,7 +109,7 @@ def test_sizes(text, size):
         ("-1", "size must be at least 1, got -1"),
     ],
 )
-def test_no_sizes(text, problem):
+def test_invalid_size_is_rejected(text, problem):
     with pytest.raises(ValueError, match=r".") as raised:
         parse_size(text)
     assert str(raised.value) == problem

@@ -1,4 +1,4 @@
-"""The service's pages: the tables of the reference row by row, and what a hardened one refuses."""
+"""The endpoints of the discovery service, its limits, and failures of its backend."""
 
 import asyncio
 import re
@@ -36,7 +36,7 @@ async def token(world):
 
 
 @pytest.mark.parametrize(("query", "stored"), [("", "3"), ("?size=5", "5"), ("?size=%2B5", "5")])
-async def test_new_tokens(world, query, stored):
+async def test_new_creates_a_token_with_the_requested_size(world, query, stored):
     response = await world.request("GET", f"/new{query}")
     assert response.status == 200
     assert response.header("Content-Type") == "text/plain; charset=utf-8"
@@ -52,7 +52,7 @@ async def test_new_tokens(world, query, stored):
         ("size=0", "size must be at least 1, got 0\n"),
     ],
 )
-async def test_sizes_that_are_none(world, query, problem):
+async def test_new_rejects_an_invalid_size(world, query, problem):
     before = world.store.store.index
     response = await world.request("GET", f"/new?{query}")
     assert (response.status, response.text) == (400, problem)
@@ -64,12 +64,12 @@ async def test_sizes_that_are_none(world, query, problem):
     ("method", "stored"),
     [("PUT", "9"), ("POST", "9"), ("PATCH", "9"), ("GET", "4"), ("DELETE", "4"), ("QUERY", "4")],
 )
-async def test_any_method_will_do_and_some_have_forms(world, method, stored):
+async def test_new_accepts_any_method_and_reads_forms_of_put_post_and_patch(world, method, stored):
     response = await world.request(method, "/new?size=4", "size=9")
     assert world.value(f"/{response.text[-32:]}/_config/size") == stored
 
 
-async def test_multipart_and_other_bodies(world):
+async def test_new_reads_multipart_forms_and_ignores_other_bodies(world):
     multipart = {"Content-Type": "multipart/form-data; boundary=x"}
     form = '--x\r\nContent-Disposition: form-data; name="size"\r\n\r\n9\r\n--x--\r\n'
     for query, stored in (("", "9"), ("?size=4", "4")):
@@ -85,7 +85,7 @@ async def test_multipart_and_other_bodies(world):
     assert head.header("Content-Length") == str(len(world.url) + 33)
 
 
-async def test_tokens_that_are_forgotten():
+async def test_token_gets_the_configured_ttl():
     async with World(token_ttl_s=60) as world:
         token = await world.new()
         document = (await world.request("GET", token)).document
@@ -107,7 +107,7 @@ async def test_an_address_is_rate_limited():
 
 
 @pytest.mark.parametrize("method", ["GET", "POST", "PUT", "DELETE", "OPTIONS", "HEAD"])
-async def test_pages_for_any_method(world, method):
+async def test_fixed_endpoints_accept_any_method(world, method):
     head = method == "HEAD"
     robots = await world.request(method, "/robots.txt")
     assert robots.header("Content-Type") == "text/plain; charset=utf-8"
@@ -122,7 +122,7 @@ async def test_pages_for_any_method(world, method):
     assert (await world.request(method, "/metrics")).status == 200
 
 
-async def test_unknown_pages(world):
+async def test_unknown_path_returns_404(world):
     response = await world.request("GET", "/v2/keys")
     assert (response.status, response.text) == (404, "404 page not found\n")
     assert response.header("X-Content-Type-Options") == "nosniff"
@@ -146,7 +146,7 @@ async def test_paths_are_cleaned(world):
         ("/_config", "HEAD POST PATCH"),
     ],
 )
-async def test_methods_that_are_not_allowed(world, token, path, methods):
+async def test_unsupported_method_returns_405(world, token, path, methods):
     before = world.store.store.index
     for method in methods.split():
         for query in ("", "?recursive=true"):
@@ -205,7 +205,7 @@ async def test_the_access_log_is_in_the_common_format(world, token):
 # --- tokens ----------------------------------------------------------------------------
 
 
-async def test_a_member_sees_the_store(world, token):
+async def test_token_paths_behave_like_the_keys_api(world, token):
     listing = await world.request("GET", f"{token}/?quorum=false&recursive=false&sorted=false")
     assert listing.document == {
         "action": "get",
@@ -240,23 +240,23 @@ async def watch(world, target):
     return client, response
 
 
-async def test_the_headers_of_a_watch_come_at_once(world, token):
+async def test_watch_headers_are_sent_before_the_first_event(world, token):
     index = world.store.store.index
     client, response = await watch(world, f"{token}?recursive=true&wait=true&waitIndex={index + 1}")
     assert response.header("X-Etcd-Index") == str(index)
     assert response.header("Transfer-Encoding") == "chunked"
-    world.put(f"{token}/_hidden", "not for those who watch from above")
+    world.put(f"{token}/_hidden", "hidden from watches on the parent")
     world.put(f"{token}/m", "a=b")
     assert b'"value":"a=b"' in await client.chunk()
     assert await client.chunk() == b""
 
 
-async def test_a_stream_is_passed_on_event_by_event(world, token):
+async def test_stream_is_forwarded_event_by_event(world, token):
     client, _ = await watch(world, f"{token}?recursive=true&wait=true&stream=true")
     for number in range(3):
         world.put(f"{token}/m", str(number))
         assert b'"value":"%d"' % number in await client.chunk()
-    for _ in range(store_limits.WATCH_QUEUE + 1):  # more than may wait for a slow client
+    for _ in range(store_limits.WATCH_QUEUE + 1):  # overflow the watcher's queue
         world.put(f"{token}/m", "x")
     events = 0
     while chunk := await client.chunk():
@@ -264,33 +264,33 @@ async def test_a_stream_is_passed_on_event_by_event(world, token):
     assert events == store_limits.WATCH_QUEUE
 
 
-async def test_a_client_that_leaves_takes_its_wait_along(world, token):
+async def test_disconnect_removes_the_watcher(world, token):
     client, _ = await watch(world, f"{token}?wait=true")
     assert len(list(world.store.store.hub.watchers())) == 1
     await client.close()
     await until(lambda: not list(world.store.store.hub.watchers()))
 
 
-async def test_a_wait_ends_some_time(world, token, monkeypatch):
+async def test_watch_times_out_with_an_empty_body(world, token, monkeypatch):
     monkeypatch.setattr(discovery_limits, "WATCH_TIMEOUT_S", 0.05)
     response = await world.request("GET", f"{token}?wait=true")
     assert (response.status, response.body) == (200, b"")
 
 
-async def test_a_stop_ends_waits_properly(world, token):
+async def test_shutdown_ends_watches_cleanly(world, token):
     client, _ = await watch(world, f"{token}?wait=true")
     await world.server.stop()
     assert await client.chunk() == b""
 
 
-async def test_long_listings(world, token):
+async def test_long_listing_is_complete(world, token):
     count = store_limits.GET_INLINE_NODES + 10
     for number in range(count):
         world.put(f"{token}/{number}", "x")
     assert len((await world.request("GET", token)).document["node"]["nodes"]) == count
 
 
-async def test_only_new_makes_tokens(world):
+async def test_put_does_not_create_a_token(world):
     before = world.store.store.index
     cause = f'"cause":"/_etcd/registry/{TOKEN}"'
     for path in (f"/{TOKEN}", f"/{TOKEN}/m"):
@@ -312,7 +312,7 @@ async def test_only_new_makes_tokens(world):
         ("DELETE", "/%5Fconfig?recursive=true"),
     ],
 )
-async def test_a_token_cannot_be_changed_itself(world, token, method, path):
+async def test_token_directory_and_config_are_read_only(world, token, method, path):
     before = world.store.store.index
     response = await world.request(method, f"{token}{path}", "value=x" if method == "PUT" else None)
     assert response.status == 403
@@ -331,7 +331,7 @@ async def test_a_health_check_leaves_no_token(world):
     assert world.store.store.index == before + 2
 
 
-# --- bounds and failures ---------------------------------------------------------------
+# --- limits and failures ---------------------------------------------------------------
 
 
 @asynccontextmanager
@@ -342,7 +342,7 @@ async def backend_at(server):
     await backend.stop()
 
 
-async def test_bodies_have_a_bound(world, token):
+async def test_oversized_body_returns_413(world, token):
     response = await world.request(
         "PUT", f"{token}/m", "value=" + "x" * discovery_limits.MAX_BODY_BYTES
     )
@@ -351,7 +351,7 @@ async def test_bodies_have_a_bound(world, token):
     assert response.status == 413
 
 
-async def test_a_body_has_to_come(world, token, monkeypatch):
+async def test_incomplete_body_returns_408(world, token, monkeypatch):
     monkeypatch.setattr(discovery_limits, "BODY_TIMEOUT_S", 0.05)
     client = await world.connect()
     client.send("PUT", f"{token}/m", "Content-Length: 9")
@@ -359,8 +359,8 @@ async def test_a_body_has_to_come(world, token, monkeypatch):
     assert (await client.head()).status == 408
 
 
-async def test_clients_that_wait_before_they_send_their_body(world, token):
-    """As curl does with a longer one; who speaks HTTP/1.0 does not know the answer."""
+async def test_expect_100_continue_is_honored_only_for_http_1_1(world, token):
+    """curl sends this header with long bodies. HTTP/1.0 has no interim responses."""
     data = request(b"PUT", f"{token}/m".encode(), b"value=1", b"Expect: 100-continue")
     for version, status in ((b"HTTP/1.1", 201), (b"HTTP/1.0", 200)):
         client = await world.connect()
@@ -371,13 +371,13 @@ async def test_clients_that_wait_before_they_send_their_body(world, token):
         assert (await client.head()).status == status
 
 
-async def test_a_request_typed_by_hand(world):
+async def test_request_with_bare_line_feeds_is_accepted(world):
     client = await world.connect()
     client.writer.write(b"GET /health HTTP/1.1\nHost: x\n\n")
     assert (await client.head()).status == 200
 
 
-async def test_pages_of_others_spoil_no_token(world, token):
+async def test_browser_request_with_a_foreign_host_or_origin_returns_403(world, token):
     browser = {"User-Agent": "Mozilla/5.0"}
     response = await world.request("GET", "/new", **browser, Host="evil.example")
     assert (response.status, "--host http://NAME:PORT" in response.text) == (403, True)
@@ -389,14 +389,14 @@ async def test_pages_of_others_spoil_no_token(world, token):
     assert (await world.request("GET", "/health", **browser, Host="HOST:80")).status == 200
 
 
-async def test_too_many_connections_are_turned_away():
+async def test_connection_over_the_limit_gets_503():
     async with World(max_connections=1) as world:
         await world.new()  # its connection stays open
         other = await (await world.connect()).response()
         assert (other.status, other.text) == (503, "too many connections\n")
 
 
-class Down:
+class UnreachableBackend:
     """A backend that does not respond."""
 
     def __init__(self, _service): ...
@@ -405,8 +405,8 @@ class Down:
         raise BackendDown("connection refused")
 
 
-async def test_without_a_store():
-    async with World(Down) as world:
+async def test_unreachable_backend_causes_error_responses():
+    async with World(UnreachableBackend) as world:
         response = await world.request("GET", "/new")
         assert (response.status, response.text) == (400, "Unable to generate token\n")
         response = await world.request("GET", "/health")
@@ -416,7 +416,7 @@ async def test_without_a_store():
             assert (response.status, response.body) == (500, b"")
 
 
-async def test_a_store_that_forgets_how_to_delete():
+async def test_health_check_fails_if_the_backend_cannot_delete():
     script = sends(lambda seen: http_response(201 if seen.method == "PUT" else 500, {}))
     async with (
         Scripted(script) as server,
@@ -427,7 +427,7 @@ async def test_a_store_that_forgets_how_to_delete():
         assert (response.status, response.text) == (400, "health failed to deleteToken\n")
 
 
-async def test_a_defect_is_a_clean_error(world, monkeypatch):
+async def test_unexpected_exception_returns_500(world, monkeypatch):
     def broken(*_):
         raise RuntimeError("for the test")
 
@@ -435,8 +435,8 @@ async def test_a_defect_is_a_clean_error(world, monkeypatch):
     assert (await world.request("GET", f"/{TOKEN}")).status == 500
 
 
-async def test_a_store_that_redirects_is_followed():
-    """Members cannot follow it: their registration would have lost its body."""
+async def test_backend_redirect_is_followed_with_the_body():
+    """Members cannot follow the redirect themselves: their registration would lose its body."""
 
     def script(seen):
         if "moved" not in seen.target:
@@ -452,7 +452,7 @@ async def test_a_store_that_redirects_is_followed():
     assert [seen.body for seen in server.seen] == [b"value=y"] * 2
 
 
-async def test_only_end_to_end_headers_are_passed_on():
+async def test_only_end_to_end_headers_are_forwarded():
     async with Scripted(sends(http_response(200, "x", Connection="keep-alive", X_A=1))) as server:
         backend = HttpBackend(server.url + "/")
         await backend.start()
@@ -472,7 +472,7 @@ async def test_only_end_to_end_headers_are_passed_on():
     assert server.seen[0].headers.keys() == {"Host", "User-Agent", "Authorization"}
 
 
-async def test_a_store_that_breaks_off():
+async def test_truncated_backend_response_closes_the_client_connection():
     async with (
         Scripted(breaks(head(200, length=1 << 20) + b"x")) as server,
         backend_at(server) as backend,
@@ -482,7 +482,7 @@ async def test_a_store_that_breaks_off():
             await world.request("GET", f"/{TOKEN}")
 
 
-async def test_a_write_asks_the_store_whether_there_is_such_a_token():
+async def test_write_checks_the_token_with_a_quorum_read():
     sent = []
 
     class Recording(MemberBackend):

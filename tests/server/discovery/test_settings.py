@@ -25,7 +25,7 @@ def test_the_defaults():
     )
 
 
-def test_letters_long_names_and_the_environment():
+def test_short_flags_long_flags_and_variables_are_equivalent():
     assert settings("-a", ":1", "-e", "http://a:2", "-h", "http://b") == settings(
         "--addr=:1", "--etcd=http://a:2/", "--host", "http://b/"
     )
@@ -38,7 +38,7 @@ def test_letters_long_names_and_the_environment():
     assert settings(DISC_ADDR="") == settings()
 
 
-def test_a_member_of_its_own():
+def test_embedded_flag_clears_the_etcd_and_host_defaults():
     given = settings("--embedded", "d", "--client-url", "http://127.0.0.1:1", "-a", "[::1]:5")
     assert (given.etcd, given.host, given.embedded_dir) == ("", "", "d")
     assert (given.client_url, given.listen_host) == ("http://127.0.0.1:1", "::1")

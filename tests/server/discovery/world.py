@@ -21,7 +21,7 @@ TOKEN = "0123456789abcdef0123456789abcdef"
 
 
 class World:
-    """A service with its store; `backend` stands between them if it is given."""
+    """A discovery service and its store, connected by `backend`."""
 
     def __init__(
         self,
@@ -61,12 +61,12 @@ class World:
         return await client.request(method, target, *lines, body=(body or "").encode())
 
     async def new(self, size: int = 3) -> str:
-        """A new token; its path on the service."""
+        """Create a token and return its path."""
         reply = await self.request("GET", f"/new?size={size}")
         assert reply.status == 200, reply
         return reply.text.removeprefix(self.url)
 
-    # --- what others do behind the service's back ---------------------------------------
+    # --- direct access to the store, bypassing the service ------------------------------
 
     def put(self, path: str, value: str, ttl_s: int | None = None) -> None:
         key = f"{REGISTRY}{path}".encode()
