@@ -10,23 +10,23 @@ from tests.server.proxy.fakes import TIMEOUT_S, FakeMember, proxying
 
 
 @pytest.fixture(autouse=True)
-def _patient(monkeypatch):
-    """No fake counts as silent because the machine is busy: those that are to say so."""
+def _long_probe_timeout(monkeypatch):
+    """Keep a busy machine from timing out probes; an unresponsive fake fails them explicitly."""
     monkeypatch.setattr("kvraft.server.proxy.main.PROBE_TIMEOUT_S", TIMEOUT_S)
 
 
 @pytest.fixture
 def lines():
-    """The proxy's log as it comes."""
+    """The proxy's log lines, appended as they are logged."""
     texts = []
 
-    class Keep(logging.Handler):
+    class Recorder(logging.Handler):
         def emit(self, record):
             texts.append(f"{record.name.rpartition('.')[2]}: {record.getMessage()}")
 
     root = logging.getLogger(logs.ROOT)
     root.setLevel(logging.INFO)
-    handler = Keep()
+    handler = Recorder()
     root.addHandler(handler)
     yield texts
     root.removeHandler(handler)

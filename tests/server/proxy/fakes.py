@@ -1,4 +1,4 @@
-"""A member made of a script, and a proxy in front of it, both on free ports of this machine."""
+"""A scripted member and a proxy in front of it, both on free ports of this machine."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class FakeMember(Scripted):
     def __init__(self, act: Act = respond_ok, tls: ssl.SSLContext | None = None) -> None:
         super().__init__(act, tls=tls)
         self.lister: Act = sends(self._list)
-        self.on_probe: Act = respond_ok  # to the proxy's own question whether it is there
+        self.on_probe: Act = respond_ok  # handles the proxy's health probes
         self.checks = 0
         self.list_requests = 0
         self.client_urls: list[str] | None = None  # in the member list; its own by default

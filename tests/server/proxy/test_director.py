@@ -77,7 +77,7 @@ def test_a_second_failure_does_not_prolong_the_wait():
     assert director.mark_failed(A)
 
 
-def test_a_refresh_resets_the_marks():
+def test_refresh_makes_failed_endpoints_available():
     director = Fixture().director
     director.refresh([A])
     director.mark_failed(A)
@@ -86,7 +86,7 @@ def test_a_refresh_resets_the_marks():
     assert director.release_expired() == []
 
 
-def test_the_failure_of_an_endpoint_that_is_gone_means_nothing():
+def test_failure_of_an_unknown_endpoint_is_ignored():
     director = Fixture().director
     director.refresh([A])
     assert not director.mark_failed(B)
@@ -103,7 +103,7 @@ def test_without_failure_wait_nothing_is_left_out():
     ("interval_ms", "without_ms"),
     [(30_000, 1000), (60_000, 1000), (29_999, 29_999), (500, 500), (0, 100)],
 )
-def test_without_endpoints_a_long_interval_becomes_a_second(interval_ms, without_ms):
+def test_long_refresh_interval_drops_to_one_second_without_endpoints(interval_ms, without_ms):
     fixture = Fixture(refresh_ms=interval_ms)
     director = fixture.director
     assert director.refresh_after_ms() == without_ms
@@ -134,18 +134,18 @@ def test_without_endpoints_a_long_interval_becomes_a_second(interval_ms, without
         ("http://:2379", "", "no url", False),
     ],
 )
-def test_own_addresses(listening, advertised, url, own):
+def test_own_addresses_are_recognized(listening, advertised, url, own):
     is_own = own_address_predicate([listening], [advertised] if advertised else [], ["box"])
     assert is_own(url) == own
 
 
-def test_own_addresses_are_no_endpoints():
+def test_own_addresses_are_excluded_from_the_endpoints():
     director = Director(ManualClock(), 1, 1, lambda urls: None, lambda url: url == B)
     director.refresh([A, B])
     assert director.available() == [A]
 
 
-def test_a_silent_endpoint_becomes_the_last():
+def test_unresponsive_endpoint_moves_to_the_end():
     director = Fixture().director
     director.refresh([A, B, C])
     assert director.mark_unresponsive(C)
@@ -154,7 +154,7 @@ def test_a_silent_endpoint_becomes_the_last():
     assert not director.mark_unresponsive("http://gone:1")
 
 
-def test_a_refresh_keeps_silent_endpoints_behind_new_ones():
+def test_refresh_keeps_unresponsive_endpoints_after_new_ones():
     director = Fixture().director
     director.refresh([A, B])
     director.mark_unresponsive(B)
@@ -162,7 +162,7 @@ def test_a_refresh_keeps_silent_endpoints_behind_new_ones():
     assert director.available() == [A, C, B]
 
 
-def test_an_endpoint_that_responds_again_keeps_its_place_but_is_used():
+def test_recovered_endpoint_moves_ahead_of_unresponsive_ones():
     director = Fixture().director
     director.refresh([A, B, C])
     assert not director.mark_responsive(C)

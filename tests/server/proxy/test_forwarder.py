@@ -1,77 +1,80 @@
-"""Changes of headers on their way through a proxy."""
+"""How a proxy rewrites request and response headers."""
 
 from kvraft.lib.http.message import encode_end_to_end_headers
 from kvraft.server.proxy.forwarder import build_upstream_headers, is_forwarding_loop, remove_headers
 
 Fields = list[tuple[bytes, bytes]]
 
-MARK = b"kvraft-1"
-LAST = [b"X-Forwarded-For: 10.0.0.9", b"Via: 1.1 kvraft-1"]
+PROXY_NAME = b"kvraft-1"
+ADDED = [b"X-Forwarded-For: 10.0.0.9", b"Via: 1.1 kvraft-1"]
 
 
-def up(fields, judged=b""):
+def request_lines(fields, accepted_origin=b""):
     headers = build_upstream_headers(
-        fields, client=b"10.0.0.9", proxy_name=MARK, is_accepted=lambda origin, _: origin == judged
+        fields,
+        client=b"10.0.0.9",
+        proxy_name=PROXY_NAME,
+        is_accepted=lambda origin, _: origin == accepted_origin,
     )
     assert headers.endswith(b"\r\n")
     return headers.split(b"\r\n")[:-1]
 
 
-def down(fields):
+def response_lines(fields):
     return encode_end_to_end_headers(fields).split(b"\r\n")[:-1]
 
 
-def test_end_to_end_headers_go_along_as_they_are():
+def test_end_to_end_headers_are_forwarded_unchanged():
     fields = [(b"Host", b"proxy:2379"), (b"accept", b"*/*"), (b"Authorization", b"Basic eDp5")]
     usual = [b"accept: */*", b"Authorization: Basic eDp5"]
-    assert up(fields) == [*usual, *LAST]
+    assert request_lines(fields) == [*usual, *ADDED]
     fields += [(b"X-A", b"1"), (b"X-A", b"a\xffb")]
-    assert up(fields) == [*usual, b"X-A: 1", b"X-A: a\xffb", *LAST]
+    assert request_lines(fields) == [*usual, b"X-A: 1", b"X-A: a\xffb", *ADDED]
 
 
-def test_hop_by_hop_headers_stay_behind():
+def test_hop_by_hop_headers_are_dropped():
     names = "connection keep-alive proxy-authenticate proxy-authorization proxy-connection te "
     names += "trailer trailers transfer-encoding upgrade Content-Length Expect Host"
-    assert up([(name.encode(), b"x") for name in names.split()]) == LAST
+    assert request_lines([(name.encode(), b"x") for name in names.split()]) == ADDED
 
 
 def test_headers_named_by_connection_are_dropped():
     fields = [(b"Connection", b"close, X-Mine"), (b"x-mine", b"1"), (b"x-yours", b"2")]
-    assert up(fields) == [b"x-yours: 2", *LAST]
+    assert request_lines(fields) == [b"x-yours: 2", *ADDED]
 
 
-def test_the_client_is_appended_to_those_it_stands_for():
+def test_x_forwarded_for_and_via_are_appended_to():
     fields = [(b"X-Forwarded-For", b"1.1.1.1"), (b"x-forwarded-for", b"2.2.2.2, 3.3.3.3")]
     fields += [(b"via", b"1.0 other")]
-    assert up(fields) == [
+    assert request_lines(fields) == [
         b"X-Forwarded-For: 1.1.1.1, 2.2.2.2, 3.3.3.3, 10.0.0.9",
         b"Via: 1.0 other, 1.1 kvraft-1",
     ]
 
 
-def test_an_accepted_origin_stays_behind():
+def test_accepted_origin_is_not_forwarded():
     fields = [(b"Origin", b"http://x")]
-    assert up(fields) == [b"Origin: http://x", *LAST]
-    assert up(fields, judged=b"http://x") == LAST
+    assert request_lines(fields) == [b"Origin: http://x", *ADDED]
+    assert request_lines(fields, accepted_origin=b"http://x") == ADDED
 
 
-def test_the_mark_is_found_among_others():
-    assert not is_forwarding_loop([(b"via", b"1.0 other, 1.1 kvraft-1 (comment)")], MARK)
-    assert is_forwarding_loop([(b"via", b"1.0 other, 1.1 kvraft-1")], MARK)
-    assert is_forwarding_loop([(b"Via", b"1.1 kvraft-1"), (b"Via", b"1.1 x")], MARK)
-    assert not is_forwarding_loop([(b"Via", b"1.1 kvraft-12"), (b"X", b"1.1 kvraft-1")], MARK)
-    assert not is_forwarding_loop([(b"Via", b",, ,")], MARK)
+def test_own_name_in_via_is_detected_as_a_loop():
+    assert not is_forwarding_loop([(b"via", b"1.0 other, 1.1 kvraft-1 (comment)")], PROXY_NAME)
+    assert is_forwarding_loop([(b"via", b"1.0 other, 1.1 kvraft-1")], PROXY_NAME)
+    assert is_forwarding_loop([(b"Via", b"1.1 kvraft-1"), (b"Via", b"1.1 x")], PROXY_NAME)
+    assert not is_forwarding_loop([(b"Via", b"1.1 kvraft-12"), (b"X", b"1.1 kvraft-1")], PROXY_NAME)
+    assert not is_forwarding_loop([(b"Via", b",, ,")], PROXY_NAME)
 
 
-def test_responses_are_sorted_by_name():
+def test_response_headers_are_sorted_by_name():
     fields = [(b"X-Etcd-Index", b"5"), (b"Date", b"now"), (b"vary", b"b"), (b"Vary", b"a")]
-    assert down(fields) == [b"Date: now", b"vary: b", b"Vary: a", b"X-Etcd-Index: 5"]
+    assert response_lines(fields) == [b"Date: now", b"vary: b", b"Vary: a", b"X-Etcd-Index: 5"]
 
 
-def test_responses_lose_headers_of_the_connection():
+def test_hop_by_hop_response_headers_are_dropped():
     fields = [(b"X-Etcd-Index", b"5"), (b"Content-Length", b"3"), (b"Connection", b"close, Foo")]
     fields += [(b"Transfer-Encoding", b"chunked"), (b"Foo", b"1"), (b"Date", b"now")]
-    assert down(fields) == [b"Content-Length: 3", b"Date: now", b"X-Etcd-Index: 5"]
+    assert response_lines(fields) == [b"Content-Length: 3", b"Date: now", b"X-Etcd-Index: 5"]
 
 
 def test_responses_lose_headers_that_the_proxy_sets():

@@ -15,11 +15,11 @@ class Fixture:
     def __init__(self):
         self.clock = ManualClock()
         self.waits = PendingResponses(self.clock)
-        self.gave_up = []
+        self.timed_out = []
 
-    def enter(self, name, endpoint=A, **how):
-        how = {"retryable": False, **how}
-        return self.waits.enter(endpoint, lambda: self.gave_up.append(name), **how)
+    def enter(self, name, endpoint=A, **options):
+        options = {"retryable": False, **options}
+        return self.waits.enter(endpoint, lambda: self.timed_out.append(name), **options)
 
     def wait_ms(self, ms):
         self.clock.advance(ms * 1_000_000)
@@ -37,7 +37,7 @@ def test_endpoints_are_checked_only_for_long_waits():
     assert fixture.waits.due_endpoints() == []
 
 
-def test_many_short_requests_are_no_reason_to_probe():
+def test_short_requests_trigger_no_probe():
     fixture = Fixture()
     for _ in range(10):
         wait = fixture.enter("a")
@@ -46,7 +46,7 @@ def test_many_short_requests_are_no_reason_to_probe():
     assert fixture.waits.due_endpoints() == []
 
 
-def test_a_watch_waits_for_ever_at_a_member_that_responds():
+def test_watch_never_times_out_while_probes_succeed():
     fixture = Fixture()
     fixture.enter("watch", has_headers=True)
     for _ in range(100):
@@ -55,37 +55,37 @@ def test_a_watch_waits_for_ever_at_a_member_that_responds():
         fixture.wait_ms(1)
         assert fixture.waits.due_endpoints() == [A]
         fixture.waits.record_probe(A, True)
-    assert fixture.gave_up == []
+    assert fixture.timed_out == []
 
 
-def test_movable_requests_give_up_first():
+def test_retryable_requests_time_out_first():
     fixture = Fixture()
     fixture.enter("read", retryable=True)
     fixture.enter("write")
     fixture.enter("watch", has_headers=True)
     fixture.enter("elsewhere", B, retryable=True)
     fixture.waits.record_probe(A, False)
-    assert fixture.gave_up == ["read"]
+    assert fixture.timed_out == ["read"]
     for _ in range(MAX_FAILED_PROBES - 2):
         fixture.waits.record_probe(A, False)
-    assert fixture.gave_up == ["read"]
+    assert fixture.timed_out == ["read"]
     fixture.waits.record_probe(A, False)
-    assert fixture.gave_up == ["read", "write", "watch"]
+    assert fixture.timed_out == ["read", "write", "watch"]
     fixture.waits.record_probe(A, False)
-    assert fixture.gave_up == ["read", "write", "watch"]
+    assert fixture.timed_out == ["read", "write", "watch"]
 
 
-def test_one_response_begins_a_new_count():
+def test_successful_probe_resets_the_failure_count():
     fixture = Fixture()
     fixture.enter("write")
     for _ in range(3):
         for _ in range(MAX_FAILED_PROBES - 1):
             fixture.waits.record_probe(A, False)
         fixture.waits.record_probe(A, True)
-    assert fixture.gave_up == []
+    assert fixture.timed_out == []
 
 
-def test_a_silent_member_is_probed_more_often_than_a_quiet_one():
+def test_failed_probe_shortens_the_probe_interval_of_a_watch():
     fixture = Fixture()
     fixture.enter("watch", has_headers=True)
     fixture.waits.record_probe(A, False)

@@ -1,4 +1,4 @@
-"""A whole proxy: how it finds members, what it keeps, how it ends."""
+"""A running proxy: finding members, saving their URLs, shutdown and TLS."""
 
 import asyncio
 import ssl
@@ -38,7 +38,7 @@ async def test_members_are_found_through_the_first_peer_that_responds(member, tm
         await until(lambda: saved(tmp_path) == (member.url,))
 
 
-async def test_the_list_is_refreshed_and_kept(member, tmp_path, lines):
+async def test_member_list_is_refreshed_and_saved(member, tmp_path, lines):
     async with proxying(tmp_path, member, flags=FAST) as (proxy, _):
         found = [*proxy._director.available()]
         member.client_urls = ["http://127.0.0.1:1", "http://127.0.0.1:2"]
@@ -62,15 +62,15 @@ async def test_a_malformed_member_list_counts_as_no_response(member, tmp_path, t
 async def test_endpoints_stay_while_no_peer_responds(member, tmp_path, lines):
     async with proxying(tmp_path, member, flags=FAST) as (proxy, _):
         member.members_text = b"nonsense"
-        asked = member.list_requests
-        await until(lambda: member.list_requests >= asked + 3)
+        before = member.list_requests
+        await until(lambda: member.list_requests >= before + 3)
         assert proxy._director.available() == [member.url]
-        complaint = "could not retrieve cluster information from the given urls"
-        assert [line for line in lines if complaint in line] == [f"etcdmain: proxy: {complaint}"]
+        message = "could not retrieve cluster information from the given urls"
+        assert [line for line in lines if message in line] == [f"etcdmain: proxy: {message}"]
 
 
 @pytest.mark.ci
-async def test_without_endpoints_it_listens_and_looks_every_second(member, tmp_path):
+async def test_proxy_without_endpoints_returns_503_until_it_finds_a_member(member, tmp_path):
     member.cut()
     async with proxying(tmp_path, member) as (proxy, connect):
         client = await connect()
@@ -81,7 +81,7 @@ async def test_without_endpoints_it_listens_and_looks_every_second(member, tmp_p
         assert (await client.request("GET", "/v2/keys/a")).status == 200
 
 
-async def test_a_silent_peer_does_not_keep_it_from_listening(member, tmp_path, monkeypatch):
+async def test_unresponsive_peer_does_not_block_startup(member, tmp_path, monkeypatch):
     monkeypatch.setattr("kvraft.server.proxy.main.FIRST_REFRESH_S", 0.05)
     member.lister = never_respond
     async with proxying(tmp_path, member) as (_, connect):
@@ -89,7 +89,7 @@ async def test_a_silent_peer_does_not_keep_it_from_listening(member, tmp_path, m
 
 
 @pytest.mark.ci
-async def test_available_again_after_the_failure_wait(tmp_path, lines):
+async def test_endpoint_is_available_again_after_the_failure_wait(tmp_path, lines):
     clock = ManualClock()
     async with (
         FakeMember() as member,
@@ -110,7 +110,7 @@ async def test_available_again_after_the_failure_wait(tmp_path, lines):
         await until(lambda: text in lines)
 
 
-async def test_silent_members_are_tried_last(member, tmp_path):
+async def test_unresponsive_members_are_tried_last(member, tmp_path):
     async with FakeMember() as stuck:
         stuck.on_probe = breaks()
         member.client_urls = [stuck.url, member.url]
@@ -119,7 +119,7 @@ async def test_silent_members_are_tried_last(member, tmp_path):
             assert stuck.checks
 
 
-async def test_own_address_is_no_endpoint(member, tmp_path):
+async def test_own_address_is_excluded_from_the_endpoints(member, tmp_path):
     reserved = await asyncio.start_server(lambda _reader, _writer: None, "127.0.0.1", 0)
     port = reserved.sockets[0].getsockname()[1]
     reserved.close()
@@ -133,7 +133,7 @@ async def test_own_address_is_no_endpoint(member, tmp_path):
         assert proxy._director.available() == [member.url]
 
 
-async def test_a_full_disk_does_not_stop_it(member, tmp_path, monkeypatch, lines):
+async def test_full_disk_does_not_stop_the_proxy(member, tmp_path, monkeypatch, lines):
     def full(*_args):
         raise DiskFull("cluster: No space left on device")
 
@@ -143,7 +143,7 @@ async def test_a_full_disk_does_not_stop_it(member, tmp_path, monkeypatch, lines
         assert any("No space left" in line for line in lines)
 
 
-async def test_an_address_in_use(member, tmp_path):
+async def test_address_in_use_fails_startup_without_leaking_tasks(member, tmp_path):
     flags = ("--listen-client-urls", member.url)
     proxy = ProxyServer(settings(tmp_path, *flags), [member.url], no_fatal)
     with pytest.raises(OSError, match="in use"):
@@ -152,7 +152,7 @@ async def test_an_address_in_use(member, tmp_path):
 
 
 @pytest.mark.ci
-async def test_stopping_cuts_watches(member, tmp_path, lines):
+async def test_shutdown_closes_watches(member, tmp_path, lines):
     member.act = never_respond
     async with proxying(tmp_path, member) as (proxy, connect):
         client = await connect()
@@ -169,25 +169,25 @@ async def test_stopping_cuts_watches(member, tmp_path, lines):
 
 async def test_a_bug_in_the_refresh_is_fatal(member, tmp_path, monkeypatch):
     failure = ZeroDivisionError()
-    heard = []
-    proxy = ProxyServer(settings(tmp_path, *FAST), [member.url], heard.append)
+    errors = []
+    proxy = ProxyServer(settings(tmp_path, *FAST), [member.url], errors.append)
     await proxy.start()
 
     def fail(_text):
         raise failure
 
     monkeypatch.setattr("kvraft.server.proxy.main.parse_member_urls", fail)
-    await until(lambda: heard == [failure])
+    await until(lambda: errors == [failure])
     await proxy.stop()
 
 
 # --- TLS -------------------------------------------------------------------------------
 
 
-async def test_tls_on_both_sides(tmp_path, lines):
-    """The proxy shows the members its peer certificate, and its clients the other one.
+async def test_proxy_uses_tls_with_clients_and_members(tmp_path, lines):
+    """The proxy presents its peer certificate to members, and its server certificate to clients.
 
-    As it asks its clients for none, everybody has the rights of its own: it says so.
+    Clients need no certificate here, so it warns that they all get the proxy's permissions.
     """
     authority = Authority(tmp_path)
     cert, key, *_ = authority.issue("both")
@@ -215,17 +215,17 @@ async def test_a_member_without_a_trusted_certificate_is_not_used(member, tmp_pa
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     trustme.CA().issue_cert("127.0.0.1").configure_cert(context)
     flags = ("--peer-trusted-ca-file", str(Authority(tmp_path).file))
-    async with FakeMember(tls=context) as strange:
-        member.client_urls = [strange.url]
+    async with FakeMember(tls=context) as untrusted:
+        member.client_urls = [untrusted.url]
         async with proxying(tmp_path / "p", member, flags=flags) as (_, connect):
             response = await (await connect()).request("PUT", "/v2/keys/a", body=b"value=1")
             assert response.status == 502
             assert b"may have been executed" not in response.body
             assert any("cannot verify the certificate of 127.0.0.1" in line for line in lines)
-            assert strange.seen == []
+            assert untrusted.seen == []
 
 
-async def test_https_without_certificate(tmp_path):
+async def test_https_without_a_certificate_is_rejected(tmp_path):
     config = settings(tmp_path, "--listen-client-urls", "https://127.0.0.1:0")
     with pytest.raises(TlsError, match="KeyFile and CertFile are not presented"):
         ProxyServer(config, [], no_fatal)

@@ -1,4 +1,4 @@
-"""Member lists from strangers."""
+"""Parsing of untrusted member lists."""
 
 import json
 
@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from kvraft.server.proxy.main import MemberUrls, parse_member_urls
 
 
-def test_urls_of_all_members():
+def test_urls_of_all_members_are_collected():
     text = (
         b'[{"id":8729200085569202685,"peerURLs":["http://b:2","http://a:2"],"name":"n1",'
         b'"clientURLs":["http://a:1"]},{"id":18446744073709551615,"peerURLs":["http://c:2"]}]\n'
@@ -38,7 +38,7 @@ def test_urls_of_all_members():
         (b'[{"id":1,"peerURLs":["http://a:1"],"clientURLs":["http://a:1/path"]}]', "path"),
     ],
 )
-def test_other_documents_are_rejected(text, reason):
+def test_invalid_member_list_is_rejected(text, reason):
     with pytest.raises(ValueError, match=reason):
         parse_member_urls(text)
 
@@ -55,7 +55,7 @@ VALUES = st.recursive(
 
 @pytest.mark.ci
 @given(VALUES)
-def test_nothing_else_is_raised(document):
+def test_arbitrary_json_raises_only_value_error(document):
     try:
         parse_member_urls(json.dumps(document).encode())
     except ValueError:

@@ -13,7 +13,7 @@ def test_metrics_without_a_value_are_left_out():
     assert "process_open_fds" in text
 
 
-def test_counters():
+def test_handled_and_dropped_requests_are_counted():
     metrics = ProxyMetrics()
     metrics.record_handled(b"GET", b"200", 0.1)
     metrics.record_handled(b"GET", b"200", 0.1)
@@ -27,7 +27,7 @@ def test_counters():
     assert not any("_created" in line for line in shown)
 
 
-def test_durations():
+def test_durations_are_recorded_in_a_histogram():
     metrics = ProxyMetrics()
     for seconds in (0.0005, 0.0006, 2.048, 3.0):
         metrics.record_handled(b"GET", b"200", seconds)
@@ -41,7 +41,7 @@ def test_durations():
     assert f'{name}_count{{method="GET"}} 4.0' in shown
 
 
-def test_methods_that_clients_make_up_share_one_label():
+def test_unknown_methods_share_one_label():
     metrics = ProxyMetrics()
     metrics.record_handled(b"BREW", b"405", 0.1)
     metrics.record_handled(b"WHEN", b"405", 0.1)

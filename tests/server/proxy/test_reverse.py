@@ -38,7 +38,7 @@ CHUNKED = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nTransfer-Encodi
     ],
 )
 async def test_the_target_arrives_as_it_was_sent(member, client, target):
-    for _ in range(2):  # the second one takes a shorter way, if it is a plain one
+    for _ in range(2):  # the second request takes the fast path if its target is simple
         response = await client.request("GET", target)
         assert (response.status, response.body) == (200, b"{}")
     assert [str(seen) for seen in member.seen] == 2 * [f"GET {target}"]
@@ -52,12 +52,12 @@ async def test_the_target_arrives_as_it_was_sent(member, client, target):
         ("http://127.0.0.1/version?a=1", "/version?a=1"),
     ],
 )
-async def test_targets_of_another_form_are_translated(member, client, target, arrives):
+async def test_unusual_targets_are_normalized(member, client, target, arrives):
     assert (await client.request("GET", target)).status == 200
     assert str(member.seen[0]) == f"GET {arrives}"
 
 
-async def test_a_request_typed_by_hand(member, client):
+async def test_request_with_bare_line_feeds_is_forwarded(member, client):
     client.writer.write(b"GET /version HTTP/1.1\nHost: 127.0.0.1\n\n")
     assert (await client.response()).status == 200
     assert str(member.seen[0]) == "GET /version"
@@ -73,7 +73,7 @@ async def test_method_headers_and_body_arrive(member, client):
     await client.request(
         "PUT", "/v2/keys/a", form, "Connection: x-hop", "X-Hop: 1", body=b"value=1"
     )
-    await client.request("PUT", "/v2/keys/a", form, body=b"value=1")  # by a shorter way
+    await client.request("PUT", "/v2/keys/a", form, body=b"value=1")  # takes the fast path
     for seen in member.seen:
         assert (str(seen), seen.body) == ("PUT /v2/keys/a", b"value=1")
         assert seen.headers.get("host") == f"127.0.0.1:{member.port}"
@@ -99,7 +99,7 @@ async def test_a_large_body_arrives(member, client):
     assert member.seen[0].body == body
 
 
-async def test_the_client_may_wait_for_permission_to_send(member, client):
+async def test_proxy_handles_expect_100_continue(member, client):
     client.send("PUT", "/v2/keys/a", "Expect: 100-continue", "Content-Length: 7")
     assert await client.head() == (100, [], b"")
     client.writer.write(b"value=1")
@@ -108,7 +108,7 @@ async def test_the_client_may_wait_for_permission_to_send(member, client):
     assert member.seen[0].headers.get("expect") is None
 
 
-async def test_the_response_is_passed_on_with_sorted_headers(member, client):
+async def test_response_is_forwarded_with_sorted_headers(member, client):
     raw = (
         b"HTTP/1.1 201 Created\r\nX-Etcd-Index: 7\r\nDate: Sat, 21 Nov 2026 15:32:23 GMT\r\n"
         b"Content-Type: application/json\r\nKeep-Alive: 5\r\nContent-Length: 3\r\n"
@@ -124,7 +124,7 @@ async def test_the_response_is_passed_on_with_sorted_headers(member, client):
         (b"Date", b"Sat, 21 Nov 2026 15:32:23 GMT"),
         (b"X-Etcd-Index", b"7"),
     ]
-    assert response.body == b"{}\n", "the body is not unpacked"
+    assert response.body == b"{}\n", "the body is not decompressed"
 
 
 @pytest.mark.parametrize(
@@ -134,7 +134,7 @@ async def test_the_response_is_passed_on_with_sorted_headers(member, client):
         b"HTTP/1.1 200 OK\r\nDate: x\r\nContent-Length: 0\r\n\r\n",
     ],
 )
-async def test_an_empty_response_gets_no_type(member, client, raw):
+async def test_empty_response_gets_no_content_type(member, client, raw):
     member.act = sends(raw)
     for _ in range(2):  # and the connections stay usable
         response = await client.request("PUT", "/v2/members/1")
@@ -150,7 +150,7 @@ async def test_a_response_without_a_date_gets_one(member, client):
     assert (await client.request("GET", "/v2/keys/a")).header("date") == "x"
 
 
-async def test_head(member, client):
+async def test_head_response_keeps_its_content_length(member, client):
     raw = b"HTTP/1.1 200 OK\r\nDate: x\r\nContent-Length: 84\r\n\r\n"
     member.act = sends(raw)
     for _ in range(2):
@@ -160,7 +160,7 @@ async def test_head(member, client):
 
 
 @pytest.mark.parametrize("status", [301, 307, 400, 404, 500, 503])
-async def test_errors_and_redirects_of_members_are_passed_on(tmp_path, status):
+async def test_member_errors_and_redirects_are_forwarded_without_retry(tmp_path, status):
     raw = b"HTTP/1.1 %d X\r\nLocation: /a\r\nContent-Length: 1\r\n\r\nx" % status
     async with (
         FakeMember(sends(raw)) as one,
@@ -189,7 +189,7 @@ async def test_an_http_1_0_client_gets_an_unframed_body(member, client):
 # --- streaming -------------------------------------------------------------------------
 
 
-async def test_head_and_events_of_a_stream_arrive_one_by_one(member, client):
+async def test_stream_headers_and_events_arrive_one_by_one(member, client):
     more = asyncio.Event()
 
     async def script(_seen, writer):
@@ -212,7 +212,7 @@ async def test_head_and_events_of_a_stream_arrive_one_by_one(member, client):
     assert (await client.request("GET", "/v2/config/local/proxy")).status == 200
 
 
-async def test_a_stream_that_breaks_off_does_not_end_in_order(member, client, lines):
+async def test_truncated_stream_gets_no_final_chunk(member, client, lines):
     member.act = sends(CHUNKED + b"2\r\n0\n\r\n")
     client.send("GET", "/v2/keys/a?wait=true&stream=true")
     await client.head()
@@ -224,7 +224,7 @@ async def test_a_stream_that_breaks_off_does_not_end_in_order(member, client, li
     assert not any("prematurely" in line for line in lines)
 
 
-async def test_a_response_of_known_length_that_breaks_off(member, client):
+async def test_truncated_sized_response_closes_the_connection(member, client):
     size = 2 * SMALL_RESPONSE_BYTES
     member.act = breaks(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\nabc" % size)
     client.send("GET", "/v2/keys/a")
@@ -234,7 +234,7 @@ async def test_a_response_of_known_length_that_breaks_off(member, client):
 
 @pytest.mark.ci
 @pytest.mark.parametrize("sized", [True, False])
-async def test_a_response_flows_as_fast_as_the_client_takes_it(tmp_path, sized):
+async def test_slow_client_applies_backpressure_to_the_member(tmp_path, sized):
     piece, pieces = bytes(1 << 20), 64  # more than all buffers on the way can hold
     written = 0
 
@@ -268,7 +268,7 @@ async def test_a_response_flows_as_fast_as_the_client_takes_it(tmp_path, sized):
             assert received == pieces * len(piece)
 
 
-async def test_requests_that_are_sent_at_once_are_served_in_order(member, client):
+async def test_pipelined_requests_are_served_in_order(member, client):
     member.act = sends(lambda seen: http_response(200, seen.target))
     for number in range(20):
         client.send(("GET", "PUT")[number % 2], f"/v2/keys/{number}")
@@ -277,7 +277,7 @@ async def test_requests_that_are_sent_at_once_are_served_in_order(member, client
     assert len(member.seen) == 20
 
 
-async def test_a_client_that_goes_away_takes_its_request_along(member, client, lines):
+async def test_client_disconnect_cancels_the_upstream_request(member, client, lines):
     member.act = never_respond
     client.send("GET", "/v2/keys/a?wait=true")
     await until(lambda: bool(member.seen))
@@ -288,7 +288,7 @@ async def test_a_client_that_goes_away_takes_its_request_along(member, client, l
     await until(lambda: f"proxy: client {host}:{port} closed request prematurely" in lines)
 
 
-async def test_a_client_that_goes_away_in_a_stream(member, client):
+async def test_client_disconnect_closes_the_upstream_stream(member, client):
     member.act = sends(CHUNKED)
     client.send("GET", "/v2/keys/a?wait=true")
     await client.head()
@@ -298,27 +298,27 @@ async def test_a_client_that_goes_away_in_a_stream(member, client):
 
 
 async def test_a_half_closed_client_gets_the_rest_unless_it_is_a_watch(tmp_path, member):
-    goes_on = asyncio.Event()
+    resume = asyncio.Event()
 
     async def in_two_pieces(_seen, writer):
         writer.write(CHUNKED + b"1\r\na\r\n")
-        await goes_on.wait()
+        await resume.wait()
         writer.write(b"1\r\nb\r\n0\r\n\r\n")
 
     member.act = in_two_pieces
     async with proxying(tmp_path, member) as (proxy, connect):
         connections = proxy._port.connections
         for query, rest in (("recursive=true", [b"b", b""]), ("wait=true", [])):
-            goes_on.clear()
+            resume.clear()
             client = await connect()
             client.send("GET", f"/v2/keys/a?{query}")
             await client.head()
             assert await client.chunk() == b"a"
             client.writer.write_eof()
             await until(lambda: all(each._input_ended for each in connections))
-            goes_on.set()
+            resume.set()
             assert [await client.chunk() for _ in rest] == rest
-            assert await client.reader.read() == b"", "and then the end"
+            assert await client.reader.read() == b"", "the proxy then closes the connection"
 
 
 # --- failures --------------------------------------------------------------------------
@@ -326,7 +326,7 @@ async def test_a_half_closed_client_gets_the_rest_unless_it_is_a_watch(tmp_path,
 
 @asynccontextmanager
 async def in_order(tmp_path, act=respond_ok, clock=None):
-    """Two members, and a client of a proxy that asks the first of them first."""
+    """Two members, and a client of a proxy that tries them in that order."""
     async with (
         FakeMember(act) as first,
         FakeMember() as second,
@@ -342,10 +342,10 @@ async def endpoints(client):
     return list(json.loads(response.body)["endpoints"])
 
 
-async def test_the_next_endpoint_is_tried(tmp_path, lines):
+async def test_next_endpoint_is_tried_if_connecting_fails(tmp_path, lines):
     async with in_order(tmp_path) as (gone, member, client):
         gone.cut()
-        for method in ("PUT", "GET"):  # nothing was sent: this is for writes, too
+        for method in ("PUT", "GET"):  # nothing was sent, so writes are retried too
             assert (await client.request(method, "/v2/keys/a")).status == 200
         assert len([line for line in lines if "failed to direct request to" in line]) == 1
         assert f"proxy: marked endpoint {gone.url} unavailable" in lines
@@ -385,7 +385,7 @@ async def test_a_write_is_never_executed_twice(tmp_path, method):
 
 
 async def test_a_write_on_a_connection_that_dies_is_not_repeated(member, client):
-    """Connections are kept, and each of them may turn out to be dead with the next request."""
+    """A pooled connection may turn out to be dead only when the next request is sent."""
     member.act = sends(lambda seen: None if seen.method == "PUT" else OK)
     assert (await client.request("GET", "/v2/keys/a")).status == 200
     assert (await client.request("PUT", "/v2/keys/a", body=b"value=1")).status == 502
@@ -400,7 +400,7 @@ async def test_a_read_on_a_connection_that_dies_gets_a_new_one(member, client):
     assert await endpoints(client) == [member.url]
 
 
-async def test_no_endpoint_responds(member, client):
+async def test_unreachable_endpoints_cause_502_and_then_503(member, client):
     member.cut()
     response = await client.request("PUT", "/v2/keys/a", body=b"value=1")
     assert response.status == 502
@@ -420,7 +420,7 @@ async def test_no_endpoint_responds(member, client):
         assert f"etcd_proxy_dropped_total{labels} 1.0" in shown
 
 
-async def test_reads_time_out_where_that_is_wanted(tmp_path):
+async def test_read_timeout_returns_502(tmp_path):
     flags = ("--proxy-read-timeout", "50")
     async with (
         FakeMember(never_respond) as member,
@@ -429,12 +429,12 @@ async def test_reads_time_out_where_that_is_wanted(tmp_path):
         assert (await (await connect()).request("GET", "/v2/keys/a")).status == 502
 
 
-# --- members that take everything and say nothing --------------------------------------
+# --- unresponsive members --------------------------------------------------------------
 
 
 @asynccontextmanager
 async def stuck_first(tmp_path, script=never_respond):
-    """A proxy whose first endpoint no longer shows any sign of life, and whose clock runs."""
+    """A proxy with a fast clock, whose first endpoint fails all probes."""
     clock = ManualClock()
 
     async def run_clock():
@@ -452,19 +452,19 @@ async def stuck_first(tmp_path, script=never_respond):
 
 
 @pytest.mark.parametrize("target", ["/v2/keys/a", "/v2/keys/a?quorum=true", "/v2/keys/a?wait=true"])
-async def test_a_read_leaves_a_silent_member(tmp_path, target, lines):
+async def test_read_fails_over_from_an_unresponsive_member(tmp_path, target, lines):
     async with stuck_first(tmp_path) as (stuck, member, client):
         assert (await client.request("GET", target)).status == 200
         assert len(stuck.seen) == len(member.seen) == 1
         assert await endpoints(client) == [member.url, stuck.url]
         assert (await client.request("PUT", "/v2/keys/a", body=b"value=1")).status == 200
-        assert len(stuck.seen) == 1, "whoever comes later does not wait"
+        assert len(stuck.seen) == 1, "later requests skip the unresponsive member"
         text = f"proxy: endpoint {stuck.url} is unresponsive; trying the other endpoints first"
         assert lines.count(text) == 1
 
 
 @pytest.mark.ci
-async def test_a_write_at_a_silent_member_is_not_repeated(tmp_path):
+async def test_write_to_an_unresponsive_member_is_not_retried(tmp_path):
     async with stuck_first(tmp_path) as (_, member, client):
         response = await client.request("PUT", "/v2/keys/a", body=b"value=1")
         assert response.status == 502
@@ -473,7 +473,7 @@ async def test_a_write_at_a_silent_member_is_not_repeated(tmp_path):
 
 
 @pytest.mark.ci
-async def test_a_watch_is_cut_when_its_member_falls_silent(tmp_path):
+async def test_watch_is_closed_when_its_member_becomes_unresponsive(tmp_path):
     async with stuck_first(tmp_path, sends(CHUNKED)) as (_, _, client):
         client.send("GET", "/v2/keys/a?wait=true")
         assert (await client.head()).status == 200
@@ -482,8 +482,8 @@ async def test_a_watch_is_cut_when_its_member_falls_silent(tmp_path):
 
 
 @pytest.mark.ci
-async def test_late_responses_are_waited_for(tmp_path):
-    """A write without a leader, say: the member is there, and will say how it went."""
+async def test_proxy_waits_for_a_slow_member_that_passes_probes(tmp_path):
+    """For example, a write during an election: the member passes probes, and responds later."""
 
     async def script(_seen, writer):
         checks = slow.checks
@@ -497,7 +497,7 @@ async def test_late_responses_are_waited_for(tmp_path):
         assert (len(slow.seen), member.seen) == (2, [])
 
 
-async def test_a_body_that_is_no_body(member, client):
+async def test_malformed_chunked_body_is_rejected(member, client):
     client.send("PUT", "/v2/keys/a", "Transfer-Encoding: chunked")
     client.writer.write(b"zz\r\n")
     response = await client.response()
@@ -505,7 +505,7 @@ async def test_a_body_that_is_no_body(member, client):
     assert member.seen == []
 
 
-async def test_a_body_beyond_the_bound(tmp_path, monkeypatch):
+async def test_oversized_body_returns_413(tmp_path, monkeypatch):
     monkeypatch.setattr("kvraft.server.proxy.main.MAX_BODY_BYTES", 1000)
     async with FakeMember() as member, proxying(tmp_path, member) as (proxy, connect):
         response = await (await connect()).request("PUT", "/v2/keys/a", body=b"x" * 1001)
@@ -517,8 +517,8 @@ async def test_a_body_beyond_the_bound(tmp_path, monkeypatch):
         assert proxy._port.buffered_bytes == 0
 
 
-async def test_a_request_that_comes_back_is_rejected(tmp_path, lines):
-    """Two proxies that take each other for members, a thing that wrong addresses bring about."""
+async def test_forwarding_loop_returns_508(tmp_path, lines):
+    """With wrong addresses, two proxies can have each other as endpoints."""
     async with (
         FakeMember() as member,
         proxying(tmp_path / "a", member) as (one, connect),
@@ -534,7 +534,9 @@ async def test_a_request_that_comes_back_is_rejected(tmp_path, lines):
         assert member.seen == []
 
 
-async def test_a_head_that_is_too_long_is_rejected_without_a_trace(member, connect, lines):
+async def test_oversized_headers_and_non_http_are_rejected_without_a_traceback(
+    member, connect, lines
+):
     client = await connect()
     client.send("GET", "/version", "X-A: " + "x" * MAX_HEAD_BYTES)
     assert (await client.head()).status == 431
@@ -545,10 +547,10 @@ async def test_a_head_that_is_too_long_is_rejected_without_a_trace(member, conne
     assert member.seen == []
 
 
-# --- what is answered by the proxy -----------------------------------------------------
+# --- served by the proxy itself --------------------------------------------------------
 
 
-async def test_own_endpoints(member, client):
+async def test_config_path_lists_the_endpoints(member, client):
     response = await client.request("GET", "/v2/config/local/proxy")
     assert response.status == 200
     assert response.header("content-type") == "text/plain; charset=utf-8"
@@ -559,7 +561,7 @@ async def test_own_endpoints(member, client):
     assert member.seen == []
 
 
-async def test_own_metrics(member, client):
+async def test_proxy_serves_its_own_metrics(member, client):
     await client.request("GET", "/v2/keys/a")
     for method in ("GET", "POST"):
         response = await client.request(method, "/metrics")
@@ -572,7 +574,7 @@ async def test_own_metrics(member, client):
 @pytest.mark.parametrize(
     "target", ["/v2/keys/a", "/nowhere", "/metrics", "/v2/config/local/proxy", "*"]
 )
-async def test_options_is_served_here(member, client, target):
+async def test_options_is_not_forwarded(member, client, target):
     for _ in range(2):
         response = await client.request("OPTIONS", target)
         assert (response.status, response.body) == (200, b"")
@@ -584,11 +586,11 @@ async def test_options_is_served_here(member, client, target):
 @pytest.mark.parametrize("method", ["HEAD", "PUT", "POST", "DELETE", "OPTIONS", "PATCH"])
 @pytest.mark.parametrize("target", ["/v2/keys/a", "/v2/config/local/proxy", "/metrics"])
 @pytest.mark.parametrize("cors", [(), ("--cors", "*")])
-async def test_readonly_takes_get_only(tmp_path, method, target, cors):
+async def test_readonly_proxy_accepts_only_get(tmp_path, method, target, cors):
     flags = ("--proxy", "readonly", *cors)
     async with FakeMember() as member, proxying(tmp_path, member, flags=flags) as (_, connect):
         client = await connect()
-        # as Go has it, a head alone that stands for an empty body states no length
+        # as in Go, the response to HEAD has no Content-Length if the body would be empty
         expected = {"Date"} if method == "HEAD" else {"Date", "Content-Length"}
         for _ in range(2):
             response = await client.request(method, target)
@@ -617,7 +619,7 @@ async def test_malformed_requests_are_rejected(member, client, raw):
     assert member.seen == []
 
 
-# --- who may ask -----------------------------------------------------------------------
+# --- CORS and access checks ------------------------------------------------------------
 
 
 async def cors_of(client, target, *headers):
@@ -629,7 +631,7 @@ async def cors_of(client, target, *headers):
     return {name.removeprefix(prefix): value for name, value in found}
 
 
-async def test_cors(tmp_path):
+async def test_proxy_sets_cors_headers_for_its_listed_origins(tmp_path):
     raw = OK.replace(b"Content-Type", b"Access-Control-Allow-Origin: http://member\r\nContent-Type")
     flags = ("--cors", "http://a.example")
     ours = {
@@ -645,7 +647,7 @@ async def test_cors(tmp_path):
         listed = "Origin: http://a.example"
         for target in ("/v2/keys/a", "/v2/config/local/proxy", "//a"):
             assert await cors_of(client, target, listed) == ours
-        # A page that this proxy does not know may be known to the members.
+        # The members may allow an origin that the proxy does not list.
         other = "Origin: http://b.example"
         assert await cors_of(client, "/v2/keys/a", other) == {"Origin": "http://member"}
         assert [seen.headers.get("origin") for seen in member.seen] == [None, "http://b.example"]
@@ -655,7 +657,7 @@ async def test_cors(tmp_path):
             assert await cors_of(client, "/v2/keys/a", listed) == ours
 
 
-async def test_foreign_pages_change_nothing(member, client):
+async def test_write_from_a_foreign_origin_returns_403(member, client):
     response = await client.request("PUT", "/v2/keys/a", "Origin: http://evil.example", body=b"v=1")
     assert (response.status, response.body) == (403, FOREIGN_ORIGIN_TEXT)
     assert member.seen == []
@@ -664,7 +666,7 @@ async def test_foreign_pages_change_nothing(member, client):
     assert member.seen[0].headers.get("origin") is None
 
 
-async def test_the_members_web_page_may_only_read(member, client):
+async def test_web_ui_is_read_only_through_the_proxy(member, client):
     page = ("Origin: http://127.0.0.1", "Referer: http://127.0.0.1/ui/")
     response = await client.request("PUT", "/v2/keys/a", *page)
     assert (response.status, response.body) == (403, WEB_UI_READ_ONLY_TEXT)
@@ -672,7 +674,7 @@ async def test_the_members_web_page_may_only_read(member, client):
     assert (await client.request("GET", "/v2/keys/a", *page)).status == 200
 
 
-async def test_foreign_names_are_rejected_to_browsers(client):
+async def test_browser_request_with_a_foreign_host_returns_403(client):
     name = "Host: rebound.example"
     response = await client.request("GET", "/v2/keys/a", name, "User-Agent: Mozilla/5.0")
     assert response.status == 403
@@ -680,7 +682,7 @@ async def test_foreign_names_are_rejected_to_browsers(client):
     assert (await client.request("GET", "/v2/keys/a", name)).status == 200
 
 
-async def test_too_many_connections(tmp_path, monkeypatch):
+async def test_connection_over_the_limit_gets_503(tmp_path, monkeypatch):
     monkeypatch.setattr("kvraft.server.proxy.main.connection_cap", lambda: 2)
     more = asyncio.Event()
 
