@@ -12,7 +12,7 @@ from jepsen_like.cluster.link_faults import NOTHING, Due, FaultyLink, Rule, no_f
 from kvraft.core.raft.message import Heartbeat
 from kvraft.server.runtime.frames import FRAME_NUMBERS, frame_from_wire
 from kvraft.server.transport.codec import FrameDecoder, FrameEncoder, MalformedFrame
-from tests.server.transport.members import sealed
+from tests.server.transport.members import as_record
 
 FRAMES = [Heartbeat(2, 1, 7, commit, commit, commit) for commit in range(1, 401)]
 
@@ -166,7 +166,7 @@ def test_a_silent_link_drops_frames_and_records_that() -> None:
     assert not link.broken
 
 
-PIECES = [encoded(FRAMES[0]), sealed(bytes(100)), sealed(b"")]
+PIECES = [encoded(FRAMES[0]), as_record(bytes(100)), as_record(b"")]
 
 
 def test_frame_faults_only_delay_a_snapshot() -> None:

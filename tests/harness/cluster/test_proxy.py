@@ -23,9 +23,9 @@ from tests.server.transport.members import (
     CLUSTER,
     FakeMember,
     Port,
+    as_record,
     encoder,
     listening,
-    sealed,
 )
 from tests.support.loops import until
 
@@ -211,7 +211,7 @@ async def test_held_bytes_are_limited(proxies: Proxies, ports: list[Port]) -> No
     port = urlsplit(proxies.peer_url(1)).port
     _, writer = await asyncio.open_connection("127.0.0.1", port)
     writer.write(upgrade_request(STREAM_PATH, "one", hello(proxies, 0)))
-    frame = sealed(bytes(1 << 20))
+    frame = as_record(bytes(1 << 20))
 
     async def flood() -> None:
         while True:

@@ -38,7 +38,7 @@ class Authority:
         key_type: trustme.KeyType = trustme.KeyType.ECDSA,
         common_name: str | None = None,
     ) -> TlsFiles:
-        """A certificate and key as two files; `auth` says that others have to show one, too."""
+        """A certificate and key as two files; `auth` requires client certificates."""
         issued = self.ca.issue_cert(
             *(hosts or HOSTS),
             common_name=common_name,
@@ -54,14 +54,14 @@ class Authority:
         return TlsFiles(str(certificate), str(key), auth, str(self.file))
 
     def context(self, files: TlsFiles | None = None) -> ssl.SSLContext:
-        """For a client that trusts this authority, with a certificate if files are given."""
+        """For a client that trusts this CA, with a certificate if files are given."""
         context = ssl.create_default_context(cafile=str(self.file))
         if files is not None:
             context.load_cert_chain(files.cert_file, files.key_file)
         return context
 
     def server_context(self, ask: bool = False) -> ssl.SSLContext:
-        """For a server on this machine; `ask`: clients have to show a certificate."""
+        """For a server on this machine; `ask` requires client certificates."""
         files = self.issue("server")
         context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=str(self.file))
         context.load_cert_chain(files.cert_file, files.key_file)

@@ -1,4 +1,4 @@
-"""A member as its peer port sees it, and who calls there: a peer, or raw connections."""
+"""A fake member with a peer port, and two clients for it: a `Peer` and a raw connection."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ BEAT = Heartbeat(SELF, PEER, 7, 1, 1, 9)
 
 
 class FakeMember:
-    """Notes all that arrives; implements `PeerPort`."""
+    """Records everything that it receives; implements `PeerPort`."""
 
     def __init__(self, member_id: int = SELF) -> None:
         self.cluster_id = CLUSTER
@@ -52,11 +52,11 @@ class FakeMember:
         try:
             async for piece in read_records(reader):
                 self.snapshot.append(piece)
-        except Exception as error:  # the test looks at it
+        except Exception as error:  # for the test to inspect
             self.snapshot_error = error
             self.arrived.set()
             return
-        self.snapshot.append(None)  # it was whole
+        self.snapshot.append(None)  # marks a complete snapshot
         await acknowledge_snapshot(writer)
         self.arrived.set()
 
@@ -119,11 +119,11 @@ async def listening(
     finally:
         port.close()
         await until(lambda: not connections)
-        await asyncio.sleep(0.01)  # sockets are closed a turn of the loop later
+        await asyncio.sleep(0.01)  # sockets are closed one event loop iteration later
         port.close()
 
 
-class Dialler:
+class RecordingPeer:
     """A peer and what it has reported."""
 
     def __init__(self, urls: Sequence[str], context: ContextSource | None) -> None:
@@ -148,12 +148,12 @@ class Dialler:
 
 
 @contextlib.asynccontextmanager
-async def dialling(*urls: str, tls: Tls | None = None) -> AsyncIterator[Dialler]:
-    dialler = Dialler(urls, None if tls is None else tls.client_context)
+async def running_peer(*urls: str, tls: Tls | None = None) -> AsyncIterator[RecordingPeer]:
+    sender = RecordingPeer(urls, None if tls is None else tls.client_context)
     try:
-        yield dialler
+        yield sender
     finally:
-        await dialler.peer.close()
+        await sender.peer.close()
 
 
 def encoder() -> FrameEncoder:
@@ -169,8 +169,8 @@ async def stream(*chunks: bytes) -> AsyncIterator[bytes]:
         yield chunk
 
 
-def sealed(body: bytes) -> bytes:
-    """One piece as it travels."""
+def as_record(body: bytes) -> bytes:
+    """A record on the wire: its header and its body."""
     return record_header(body) + body
 
 
@@ -188,7 +188,7 @@ class Caller:
         return (await self.reader.readuntil(b"\r\n\r\n")).decode()
 
     async def rest(self) -> bytes:
-        """Everything until the other side ends the connection, however it does."""
+        """Read until the server closes or resets the connection."""
         try:
             return await self.reader.read()
         except ConnectionError:

@@ -1,4 +1,4 @@
-"""Frames as bytes: what we write we read, and nothing else gets through."""
+"""Encoding and decoding of peer frames, and rejection of malformed input."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from kvraft.core.replica.forwarder import Forward, ForwardReply, ForwardVerdict
 from kvraft.lib import limits
 from kvraft.server.runtime.frames import FRAME_NUMBERS, frame_from_wire
 from kvraft.server.transport.codec import FrameDecoder, MalformedFrame
-from tests.server.transport.members import encode, sealed
+from tests.server.transport.members import as_record, encode
 
 APPEND = Append(2, 1, 7, 10, 6, 9, [Entry(7, 11, 0, b"x" * 100), Entry(7, 12, 1, b"y")], 5)
 FRAMES: list[Any] = [
@@ -35,19 +35,19 @@ def decode(data: bytes, decoder: FrameDecoder | None = None) -> list[Any]:
 
 
 def plain(frame: Any) -> Any:
-    """Sequences compare as tuples, whichever they were."""
+    """Convert nested lists to tuples, for comparison."""
     return tuple(map(plain, frame)) if isinstance(frame, list | tuple) else frame
 
 
 @pytest.mark.parametrize("frame", FRAMES, ids=lambda frame: type(frame).__name__)
-def test_a_frame_comes_back_as_it_was(frame: Any) -> None:
+def test_frame_round_trips(frame: Any) -> None:
     [found] = decode(encode(frame))
     assert type(found) is type(frame)
     assert plain(found) == plain(frame)
 
 
 @given(st.integers(0, 2**32))
-def test_the_cut_of_the_stream_does_not_matter(seed: int) -> None:
+def test_decoding_does_not_depend_on_chunk_boundaries(seed: int) -> None:
     rng = random.Random(seed)
     frames = rng.choices(FRAMES, k=10)
     data = encode(*frames)
@@ -106,41 +106,44 @@ def test_frames_in_front_of_a_bad_one_are_not_lost() -> None:
     ],
     ids=repr,
 )
-def test_other_values_are_refused(value: Any) -> None:
+def test_invalid_frame_values_are_rejected(value: Any) -> None:
     with pytest.raises(MalformedFrame):
-        decode(sealed(msgpack.packb(value)))
+        decode(as_record(msgpack.packb(value)))
 
 
 @pytest.mark.parametrize(
     "body", [b"\x91" * 100_000, b"\x92\x01\xdd" + b"\xff" * 4], ids=["too deep", "too long"]
 )
-def test_oversized_arrays_are_refused_at_once(body: bytes) -> None:
+def test_oversized_arrays_are_rejected(body: bytes) -> None:
     with pytest.raises(MalformedFrame):
-        decode(sealed(body))
+        decode(as_record(body))
 
 
-def test_a_frame_that_is_too_long_is_refused_at_its_head() -> None:
+def test_oversized_frame_is_rejected_from_its_header() -> None:
     with pytest.raises(MalformedFrame, match="exceeds the limit"):
-        decode(sealed(bytes(limits.MAX_FRAME_BYTES + 1))[:12])
+        decode(as_record(bytes(limits.MAX_FRAME_BYTES + 1))[:12])
 
 
-def test_a_frame_of_the_allowed_length_is_waited_for() -> None:
-    assert decode(sealed(bytes(limits.MAX_FRAME_BYTES))[:-1]) == []
+def test_decoder_waits_for_the_rest_of_a_maximum_size_frame() -> None:
+    assert decode(as_record(bytes(limits.MAX_FRAME_BYTES))[:-1]) == []
 
 
 @given(st.binary(max_size=300), st.booleans())
-def test_any_bytes_are_frames_or_refused_and_nothing_else(data: bytes, seal: bool) -> None:
+def test_arbitrary_bytes_raise_only_malformed_frame(data: bytes, with_header: bool) -> None:
     try:
-        assert all(type(frame) in FRAME_NUMBERS for frame in decode(sealed(data) if seal else data))
+        assert all(
+            type(frame) in FRAME_NUMBERS
+            for frame in decode(as_record(data) if with_header else data)
+        )
     except MalformedFrame:
         pass
 
 
-def test_no_flipped_bit_gets_through() -> None:
-    """Wherever it is, the frame is refused, without waiting for what follows."""
+def test_every_flipped_bit_is_detected() -> None:
+    """The decoder rejects the frame without waiting for more bytes."""
     good = encode(APPEND)
     for bit in range(8 * len(good)):
-        damaged = bytearray(good)
-        damaged[bit // 8] ^= 1 << bit % 8
+        corrupted = bytearray(good)
+        corrupted[bit // 8] ^= 1 << bit % 8
         with pytest.raises(MalformedFrame):
-            decode(bytes(damaged))
+            decode(bytes(corrupted))

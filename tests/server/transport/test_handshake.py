@@ -1,4 +1,4 @@
-"""The beginning of connections between members, without sockets."""
+"""The upgrade handshake between members, without sockets."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ HELLO = Hello(0xFFFF_0000_1234_5678, 0xA, 0xB)
 
 
 class Request:
-    """A request head, as an HTTP parser reads it."""
+    """A request's URL and headers, as an HTTP parser reads it."""
 
     def __init__(self, data: bytes) -> None:
         self.url = b""
@@ -35,7 +35,7 @@ class Request:
         self.headers[name.lower()] = value
 
 
-def test_the_greeting_is_understood() -> None:
+def test_hello_round_trips_through_the_upgrade_request() -> None:
     request = Request(upgrade_request(STREAM_PATH, "10.0.0.1:2380", HELLO))
     assert request.url == STREAM_PATH.encode()
     assert request.headers[b"host"] == b"10.0.0.1:2380"
@@ -44,7 +44,7 @@ def test_the_greeting_is_understood() -> None:
 
 @pytest.mark.parametrize("name", ["X-Etcd-Cluster-ID", "X-Server-From", "X-Raft-To"])
 @pytest.mark.parametrize("value", [None, b"", b"xyz", b"1 2"])
-def test_a_greeting_without_numbers_is_none(name: str, value: bytes | None) -> None:
+def test_missing_or_invalid_id_header_yields_no_hello(name: str, value: bytes | None) -> None:
     headers = Request(upgrade_request(STREAM_PATH, "h:1", HELLO)).headers
     if value is None:
         del headers[name.lower().encode()]
@@ -53,14 +53,14 @@ def test_a_greeting_without_numbers_is_none(name: str, value: bytes | None) -> N
     assert hello_from_headers(headers) is None
 
 
-def test_an_acceptance_may_come_in_pieces_and_with_bytes_behind_it() -> None:
+def test_upgrade_response_may_be_split_and_followed_by_data() -> None:
     reader = HandshakeParser()
-    for place in range(len(UPGRADE_RESPONSE) - 1):
-        assert reader.feed(UPGRADE_RESPONSE[place : place + 1]) is None
+    for offset in range(len(UPGRADE_RESPONSE) - 1):
+        assert reader.feed(UPGRADE_RESPONSE[offset : offset + 1]) is None
     assert reader.feed(UPGRADE_RESPONSE[-1:] + b"rest") == b"rest"
 
 
-def test_a_refusal_carries_its_reason() -> None:
+def test_rejection_error_includes_the_response_body() -> None:
     body = b"request cluster ID mismatch"
     head = b"HTTP/1.1 412 Refused\r\nContent-Length: %d\r\n\r\n" % len(body)
     with pytest.raises(HandshakeError, match="412: request cluster ID mismatch"):
@@ -74,14 +74,14 @@ def test_a_lost_upgrade_is_reported_with_the_proxy_settings(status: int, advises
     assert ("proxy_set_header Upgrade $http_upgrade" in str(caught.value)) == advises
 
 
-def test_a_refusal_may_come_in_pieces() -> None:
+def test_rejection_may_arrive_in_pieces() -> None:
     reader = HandshakeParser()
     assert reader.feed(b"HTTP/1.1 410 Gone\r\nContent-Length: 4\r\n\r\nre") is None
     with pytest.raises(HandshakeError, match="410: reXY"):
         reader.feed(b"XY")
 
 
-def test_long_reasons_are_kept_short() -> None:
+def test_long_rejection_reason_is_truncated() -> None:
     head = b"HTTP/1.1 500 Error\r\nContent-Length: 100000\r\n\r\n"
     with pytest.raises(HandshakeError) as caught:
         HandshakeParser().feed(head + b"x" * 100_000)
@@ -89,6 +89,6 @@ def test_long_reasons_are_kept_short() -> None:
 
 
 @pytest.mark.parametrize("data", [b"SSH-2.0-OpenSSH\r\n", b"\x15\x03\x01\x00\x02\x02\x28"])
-def test_other_protocols_are_recognized(data: bytes) -> None:
+def test_non_http_response_is_rejected(data: bytes) -> None:
     with pytest.raises(HandshakeError, match="invalid HTTP response"):
         HandshakeParser().feed(data)

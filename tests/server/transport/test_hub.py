@@ -56,7 +56,7 @@ async def test_each_frame_goes_to_its_member(hub: PeerHub) -> None:
         await hub.close()
 
 
-async def test_members_that_left_are_hung_up_on(hub: PeerHub) -> None:
+async def test_removed_member_is_disconnected(hub: PeerHub) -> None:
     async with listening(FakeMember(1)) as one, listening(FakeMember(2)) as two:
         hub.update({1: [one.url], 2: [two.url]})
         await until(lambda: hub.connected() == {1, 2})
@@ -68,7 +68,7 @@ async def test_members_that_left_are_hung_up_on(hub: PeerHub) -> None:
         await hub.close()
 
 
-async def test_a_member_that_moved_is_dialled_at_its_new_address(hub: PeerHub) -> None:
+async def test_hub_reconnects_when_a_member_changes_its_url(hub: PeerHub) -> None:
     async with listening(FakeMember(1)) as old, listening(FakeMember(1)) as new:
         hub.update({1: [old.url]})
         await until(lambda: hub.connected() == {1})
@@ -78,7 +78,7 @@ async def test_a_member_that_moved_is_dialled_at_its_new_address(hub: PeerHub) -
         await hub.close()
 
 
-async def test_of_several_addresses_the_reachable_one_is_used(hub: PeerHub) -> None:
+async def test_hub_uses_the_reachable_one_of_several_urls(hub: PeerHub) -> None:
     async with listening(FakeMember(1)) as one:
         dead = "http://127.0.0.1:1"
         hub.update({1: [dead, one.url]})
@@ -88,7 +88,7 @@ async def test_of_several_addresses_the_reachable_one_is_used(hub: PeerHub) -> N
         await hub.close()
 
 
-async def test_an_update_without_news_disturbs_no_connection(hub: PeerHub) -> None:
+async def test_unchanged_membership_keeps_the_connections(hub: PeerHub) -> None:
     async with listening(FakeMember(1)) as one:
         hub.update({1: [one.url]})
         await until(lambda: hub.connected() == {1})
@@ -99,13 +99,13 @@ async def test_an_update_without_news_disturbs_no_connection(hub: PeerHub) -> No
         await hub.close()
 
 
-async def test_members_without_an_address_are_not_dialled(hub: PeerHub) -> None:
+async def test_member_without_urls_gets_no_connection(hub: PeerHub) -> None:
     hub.update({1: []})
     assert hub.connected() == set()
     hub.send([beat(1)])
 
 
-async def test_the_hub_introduces_itself(hub: PeerHub) -> None:
+async def test_hello_has_the_cluster_sender_and_recipient_ids(hub: PeerHub) -> None:
     assert hub.hello(5) == Hello(CLUSTER, OWN, 5)
 
 

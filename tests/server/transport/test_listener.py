@@ -1,4 +1,4 @@
-"""The peer port: who is let in, and what a malformed byte costs."""
+"""The peer port: handshakes, malformed frames, plain HTTP documents and connection limits."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ from tests.server.transport.members import (
     HELLO,
     PEER,
     Port,
+    as_record,
     calling,
     encode,
-    sealed,
 )
 from tests.support.loops import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(20)]
 
 
-async def refused(port: Port, path: str, hello: Hello) -> tuple[int, str]:
-    """Status and text of the answer to a greeting; the connection must have been closed."""
+async def rejection(port: Port, path: str, hello: Hello) -> tuple[int, str]:
+    """Send a handshake, and return the status and body once the connection is closed."""
     async with calling(port) as caller:
         caller.send(upgrade_request(path, "127.0.0.1", hello))
         head = await caller.head()
@@ -34,18 +34,20 @@ async def refused(port: Port, path: str, hello: Hello) -> tuple[int, str]:
 
 
 @pytest.mark.parametrize("path", [STREAM_PATH, SNAPSHOT_PATH])
-async def test_callers_are_refused_with_a_reason(port: Port, path: str) -> None:
+async def test_handshake_with_wrong_or_removed_ids_is_rejected_with_a_reason(
+    port: Port, path: str
+) -> None:
     mismatch = "request cluster ID mismatch (got bad want c1)"
-    assert await refused(port, path, HELLO._replace(cluster_id=0xBAD)) == (412, mismatch)
+    assert await rejection(port, path, HELLO._replace(cluster_id=0xBAD)) == (412, mismatch)
     mismatch = "to field mismatch (got 3 want 1)"
-    assert await refused(port, path, HELLO._replace(to=3)) == (412, mismatch)
+    assert await rejection(port, path, HELLO._replace(to=3)) == (412, mismatch)
     port.member.removed.add(PEER)
-    assert await refused(port, path, HELLO) == (410, "removed member")
+    assert await rejection(port, path, HELLO) == (410, "removed member")
     assert len(port.member.warnings) == 3
     assert port.member.frames == []
 
 
-async def test_a_greeting_without_names_is_refused(port: Port) -> None:
+async def test_handshake_without_a_recipient_id_returns_400(port: Port) -> None:
     async with calling(port) as caller:
         head = upgrade_request(STREAM_PATH, "127.0.0.1", HELLO)
         caller.send(head.replace(b"X-Raft-To", b"X-Raft-Two"))
@@ -53,12 +55,12 @@ async def test_a_greeting_without_names_is_refused(port: Port) -> None:
         assert await caller.rest()
 
 
-async def test_an_upgrade_elsewhere_is_not_found(port: Port) -> None:
-    status, _ = await refused(port, "/raft", HELLO)
+async def test_upgrade_on_an_unknown_path_returns_404(port: Port) -> None:
+    status, _ = await rejection(port, "/raft", HELLO)
     assert status == 404
 
 
-async def test_a_request_that_was_typed_by_hand(port: Port) -> None:
+async def test_request_with_bare_line_feeds_is_accepted(port: Port) -> None:
     async with calling(port) as caller:
         for _ in range(2):
             caller.send(b"GET /version HTTP/1.1\nHost: x\n\n")
@@ -76,7 +78,7 @@ async def test_frames_arrive_in_order_and_together(port: Port) -> None:
     assert port.member.batches < 100
 
 
-async def test_frames_may_follow_the_greeting_at_once(port: Port) -> None:
+async def test_frames_may_be_sent_together_with_the_handshake(port: Port) -> None:
     async with calling(port) as caller:
         caller.send(upgrade_request(STREAM_PATH, "127.0.0.1", HELLO) + encode(BEAT))
         await port.member.arrived.wait()
@@ -86,12 +88,12 @@ async def test_frames_may_follow_the_greeting_at_once(port: Port) -> None:
 @pytest.mark.parametrize(
     "bad",
     [
-        sealed(b"\xc1"),
-        sealed(b"\x00"),
+        as_record(b"\xc1"),
+        as_record(b"\x00"),
         b"GET / HTTP/1.1\r\n\r\n",
         bytes(12),
-        sealed(b"\xdd\xff\xff\xff\xff"),
-        sealed(bytes(shared_limits.MAX_FRAME_BYTES + 1))[:12],
+        as_record(b"\xdd\xff\xff\xff\xff"),
+        as_record(bytes(shared_limits.MAX_FRAME_BYTES + 1))[:12],
         encode(BEAT)[:-1] + b"\xc0",
         encode(BEAT._replace(to=3)),
         encode(BEAT._replace(sender=3)),
@@ -104,12 +106,12 @@ async def test_a_bad_frame_ends_the_connection_and_applies_nothing(port: Port, b
         await caller.upgrade()
         caller.send(encode(BEAT) + bad)
         assert await caller.rest() == b""
-    assert port.member.frames == [], "nor what came in one piece with it"
+    assert port.member.frames == [], "valid frames in the same read are dropped too"
     [warning] = port.member.warnings
     assert "closing the stream from member 2" in warning
 
 
-async def test_frames_before_a_bad_one_stay(port: Port) -> None:
+async def test_frames_delivered_before_a_bad_frame_are_kept(port: Port) -> None:
     async with calling(port) as caller:
         await caller.upgrade()
         caller.send(encode(BEAT))
@@ -119,7 +121,7 @@ async def test_frames_before_a_bad_one_stay(port: Port) -> None:
     assert port.member.frames == [BEAT]
 
 
-async def test_half_a_frame_is_nothing(port: Port) -> None:
+async def test_truncated_frame_is_discarded_without_a_warning(port: Port) -> None:
     async with calling(port) as caller:
         await caller.upgrade()
         caller.send(encode(BEAT)[:-1])
@@ -148,7 +150,7 @@ async def test_documents_are_served_and_the_connection_stays_open(port: Port) ->
 
 
 async def plain(port: Port, line: str, headers: str = "") -> tuple[str, str]:
-    """Head and body of the answer to one request, whose connection ends with it."""
+    """Send one request with `Connection: close`, and return the response's headers and body."""
     async with calling(port) as caller:
         caller.send(f"{line}\r\nHost: x\r\nConnection: close\r\n{headers}\r\n".encode())
         head = await caller.head()
@@ -179,7 +181,7 @@ async def test_other_methods_get_an_allow_header(port: Port, method: str) -> Non
 
 
 @pytest.mark.parametrize("target", ["/", "/members/", "/v2/keys", "/health", "/metrics", "/%FF"])
-async def test_anything_else_is_not_found(port: Port, target: str) -> None:
+async def test_unknown_path_returns_404(port: Port, target: str) -> None:
     head, body = await plain(port, f"GET {target} HTTP/1.1")
     assert head.startswith("HTTP/1.1 404 Not Found\r\n")
     assert "X-Content-Type-Options: nosniff\r\n" in head
@@ -189,12 +191,12 @@ async def test_anything_else_is_not_found(port: Port, target: str) -> None:
 
 
 @pytest.mark.parametrize("target", ["/members%", "/%zz", "*"])
-async def test_a_malformed_target_is_refused(port: Port, target: str) -> None:
+async def test_malformed_target_returns_400(port: Port, target: str) -> None:
     head, _ = await plain(port, f"GET {target} HTTP/1.1")
     assert head.startswith("HTTP/1.1 400 ")
 
 
-async def test_the_connection_of_an_old_client_ends_with_the_response(port: Port) -> None:
+async def test_http_1_0_connection_closes_after_the_response(port: Port) -> None:
     async with calling(port) as caller:
         caller.send(b"GET /members HTTP/1.0\r\n\r\n")
         await caller.head()
@@ -213,14 +215,14 @@ async def test_a_stream_may_begin_on_a_connection_that_was_used_before(port: Por
 
 
 @pytest.mark.parametrize("data", [b"hello\r\n\r\n", b"\x16\x03\x01\x02\x00\x01\x00\x01"])
-async def test_other_protocols_are_refused(port: Port, data: bytes) -> None:
+async def test_non_http_input_returns_400(port: Port, data: bytes) -> None:
     async with calling(port) as caller:
         caller.send(data)
         assert (await caller.head()).startswith("HTTP/1.1 400 ")
         await caller.rest()
 
 
-async def test_a_head_without_end_is_refused(port: Port) -> None:
+async def test_oversized_headers_return_431(port: Port) -> None:
     async with calling(port) as caller:
         caller.send(b"GET /version HTTP/1.1\r\n")
         caller.send(b"X-A: " + b"x" * transport_limits.MAX_PEER_HEADER_BYTES + b"\r\n")
@@ -228,7 +230,9 @@ async def test_a_head_without_end_is_refused(port: Port) -> None:
         await caller.rest()
 
 
-async def test_connections_are_bounded(port: Port, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_connection_over_the_limit_is_closed(
+    port: Port, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(transport_limits, "MAX_PEER_CONNECTIONS", 1)
     async with calling(port) as first:
         await first.upgrade()
@@ -243,14 +247,16 @@ async def test_connections_are_bounded(port: Port, monkeypatch: pytest.MonkeyPat
         await third.upgrade()
 
 
-async def test_a_silent_connection_makes_room(port: Port, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_idle_connection_is_evicted_at_the_limit(
+    port: Port, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(transport_limits, "MAX_PEER_CONNECTIONS", 2)
-    async with calling(port) as member, calling(port) as silent:
+    async with calling(port) as member, calling(port) as idle:
         await member.upgrade()
         await until(lambda: len(port.connections) == 2)
         async with calling(port) as second:
             await second.upgrade()
-            assert await silent.rest() == b""
+            assert await idle.rest() == b""
             member.send(encode(BEAT))
             await port.member.arrived.wait()
     assert port.member.warnings == []
@@ -259,7 +265,7 @@ async def test_a_silent_connection_makes_room(port: Port, monkeypatch: pytest.Mo
 @pytest.mark.parametrize(
     "request_bytes", [b"", b"GET /vers", b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n"]
 )
-async def test_connections_without_a_request_end(
+async def test_idle_connection_times_out_but_a_stream_does_not(
     port: Port, monkeypatch: pytest.MonkeyPatch, request_bytes: bytes
 ) -> None:
     async with calling(port) as member:
@@ -272,17 +278,17 @@ async def test_connections_without_a_request_end(
         await port.member.arrived.wait()
 
 
-async def test_connections_that_end_are_forgotten(port: Port) -> None:
+async def test_closed_connections_are_unregistered(port: Port) -> None:
     for path in (STREAM_PATH, SNAPSHOT_PATH):
         async with calling(port) as caller:
             await caller.upgrade(path)
         await until(lambda: not port.connections)
 
 
-async def test_a_snapshot_connection_hands_over_what_came_with_the_greeting(port: Port) -> None:
+async def test_snapshot_may_be_sent_together_with_the_handshake(port: Port) -> None:
     async with calling(port) as caller:
-        greeting = upgrade_request(SNAPSHOT_PATH, "127.0.0.1", HELLO)
-        caller.send(greeting + sealed(b"abc") + sealed(b""))
+        handshake = upgrade_request(SNAPSHOT_PATH, "127.0.0.1", HELLO)
+        caller.send(handshake + as_record(b"abc") + as_record(b""))
         await caller.head()
         assert await caller.reader.readexactly(1) == b"\x01"
         assert await caller.rest() == b""

@@ -1,4 +1,4 @@
-"""Frames between members of one process: in order, lost where a wire would lose them."""
+"""The in-memory network, which orders and drops frames as a real one does."""
 
 from __future__ import annotations
 
@@ -28,9 +28,9 @@ class FakeMember:
         self.unreachable: list[int] = []
         self.removed_by: list[int] = []
         self.parts: list[InstallSnapshot | bytes] = []
-        self.takes = True
+        self.accepts_snapshot = True
         self.stuck: asyncio.Event | None = None
-        self.taking: asyncio.Task[Any] | None = None
+        self.receive_task: asyncio.Task[Any] | None = None
         self.links: MemoryLinks = network.join(
             self, on_unreachable=self.unreachable.append, on_removed=self.removed_by.append
         )
@@ -45,12 +45,12 @@ class FakeMember:
         return member_id in self.removed
 
     async def receive_snapshot_parts(self, parts: AsyncIterator[InstallSnapshot | bytes]) -> bool:
-        self.taking = asyncio.current_task()
+        self.receive_task = asyncio.current_task()
         async for part in parts:
             self.parts.append(part)
             if self.stuck is not None:
                 await self.stuck.wait()
-        return self.takes
+        return self.accepts_snapshot
 
 
 def beat(to: int, sender: int, term: int = 1) -> Heartbeat:
@@ -62,7 +62,7 @@ async def members(count: int = 2) -> tuple[MemoryNetwork, list[FakeMember]]:
     return network, [FakeMember(network, number) for number in range(1, count + 1)]
 
 
-async def test_frames_arrive_in_order_in_a_later_turn() -> None:
+async def test_frames_arrive_in_order_in_a_later_loop_iteration() -> None:
     _, (one, two, three) = await members(3)
     frames = [beat(2, 1, 1), beat(3, 1, 2), beat(2, 1, 3)]
     one.links.send(frames)
@@ -86,7 +86,7 @@ async def test_frames_that_cannot_arrive_are_reported() -> None:
     assert (one.links.connected(), two.links.connected()) == (set(), {1})
     network.unblock(1, 2)
     one.links.send([beat(2, 1)])
-    network.block(1, 2)  # what is under way is lost, too
+    network.block(1, 2)  # frames in flight are lost too
     await asyncio.sleep(0)
     assert two.frames == []
     network.heal()
@@ -106,7 +106,7 @@ async def test_a_removed_member_is_notified_when_it_sends() -> None:
     assert (one.removed_by, two.frames) == ([2], [])
 
 
-async def test_a_removed_member_that_sends_nothing_is_turned_away() -> None:
+async def test_idle_removed_member_is_notified_unless_the_link_is_blocked() -> None:
     network, (one, two) = await members()
     network.notify_removed(one.member_id, [2, 3])
     assert two.removed_by == []
@@ -118,7 +118,7 @@ async def test_a_removed_member_that_sends_nothing_is_turned_away() -> None:
     assert two.removed_by == [1]
 
 
-async def test_too_much_under_way_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_frames_over_the_backlog_limit_are_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "MAX_PEER_BACKLOG_BYTES", 1000)
     _, (one, two) = await members()
     append = Append(2, 1, 1, 0, 0, 0, [Entry(1, 1, EntryKind.NORMAL, b"x" * 2000)], 0)
@@ -135,19 +135,19 @@ def snapshot() -> InstallSnapshot:
     return InstallSnapshot(2, 1, 1, SnapshotMeta(10, 1, Membership((1, 2), ())))
 
 
-async def test_a_snapshot_is_handed_over_in_pieces() -> None:
+async def test_snapshot_is_delivered_in_chunks() -> None:
     network, (one, two) = await members()
     message = snapshot()
     assert await one.links.send_snapshot(message, stream(b"a", b"b"))
     assert two.parts == [message, b"a", b"b"]
-    two.takes = False
+    two.accepts_snapshot = False
     with pytest.raises(HandshakeError):
         await one.links.send_snapshot(message, stream())
     network.block(1, 2)
     assert not await one.links.send_snapshot(message, stream())
 
 
-async def test_a_snapshot_breaks_off_with_the_link() -> None:
+async def test_blocking_the_link_aborts_a_snapshot() -> None:
     network, (one, two) = await members()
     two.stuck = asyncio.Event()
     sending = asyncio.ensure_future(one.links.send_snapshot(snapshot(), stream(b"a", b"b")))
@@ -160,14 +160,14 @@ async def test_a_snapshot_breaks_off_with_the_link() -> None:
 
 
 @pytest.mark.parametrize("error", [HandshakeError, asyncio.CancelledError])
-async def test_a_receiver_that_gives_up_cancels_no_sender_and_a_sender_leaves_no_task(
+async def test_cancelling_either_side_ends_a_snapshot_transfer_cleanly(
     error: type[BaseException],
 ) -> None:
     _, (one, two) = await members()
     two.stuck = asyncio.Event()
     sending = asyncio.ensure_future(one.links.send_snapshot(snapshot(), stream(b"a")))
-    await until(lambda: two.taking)
-    (two.taking if error is HandshakeError else sending).cancel()
+    await until(lambda: two.receive_task)
+    (two.receive_task if error is HandshakeError else sending).cancel()
     with pytest.raises(error):
         await sending
-    assert two.taking.done()
+    assert two.receive_task.done()

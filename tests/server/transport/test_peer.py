@@ -1,4 +1,4 @@
-"""The dialling side: it reconnects by itself, and drops frames rather than waits."""
+"""The connecting side of a peer stream: it reconnects, and drops frames instead of blocking."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from tests.server.transport.members import (
     SELF,
     FakeMember,
     Port,
-    dialling,
     listening,
+    running_peer,
 )
 from tests.support.loops import until
 
@@ -30,20 +30,20 @@ pytestmark = [
 
 
 async def test_frames_arrive_in_order(port: Port) -> None:
-    async with dialling(port.url) as dialler:
-        await until(lambda: dialler.peer.connected)
+    async with running_peer(port.url) as sender:
+        await until(lambda: sender.peer.connected)
         for number in range(50):
-            dialler.peer.send([BEAT._replace(read_round=number)] * 2)
+            sender.peer.send([BEAT._replace(read_round=number)] * 2)
         await until(lambda: len(port.member.frames) == 100)
         assert [frame.read_round for frame in port.member.frames[::2]] == list(range(50))
-        assert dialler.states == [(True, port.url)]
-        assert dialler.unreachable == 0
+        assert sender.states == [(True, port.url)]
+        assert sender.unreachable == 0
 
 
 async def test_closing_sends_what_was_written(port: Port) -> None:
-    async with dialling(port.url) as dialler:
-        await until(lambda: dialler.peer.connected)
-        dialler.peer.send([BEAT] * 1000)
+    async with running_peer(port.url) as sender:
+        await until(lambda: sender.peer.connected)
+        sender.peer.send([BEAT] * 1000)
     await until(lambda: len(port.member.frames) == 1000)
 
 
@@ -51,85 +51,85 @@ async def test_without_a_connection_frames_are_dropped_and_reported() -> None:
     async with listening(FakeMember()) as port:
         number = port.number
     member = FakeMember()
-    async with dialling(f"http://127.0.0.1:{number}") as dialler:
-        dialler.peer.send([BEAT])
-        assert dialler.unreachable == 1
-        await until(lambda: bool(dialler.states))
-        assert dialler.states[0][0] is False
+    async with running_peer(f"http://127.0.0.1:{number}") as sender:
+        sender.peer.send([BEAT])
+        assert sender.unreachable == 1
+        await until(lambda: bool(sender.states))
+        assert sender.states[0][0] is False
         await asyncio.sleep(0.02)
-        assert len(dialler.states) == 1, "one complaint, however often it is tried"
+        assert len(sender.states) == 1, "repeated failures are reported once"
         async with listening(member, number):
-            await until(lambda: dialler.peer.connected)
-            dialler.peer.send([BEAT])
+            await until(lambda: sender.peer.connected)
+            sender.peer.send([BEAT])
             await until(lambda: bool(member.frames))
-        await until(lambda: not dialler.peer.connected)
-        assert [connected for connected, _ in dialler.states][:2] == [False, True]
-    assert len(member.frames) == 1, "what was dropped stays dropped"
+        await until(lambda: not sender.peer.connected)
+        assert [connected for connected, _ in sender.states][:2] == [False, True]
+    assert len(member.frames) == 1, "dropped frames are not resent"
 
 
 async def test_a_connection_that_is_cut_is_opened_again(port: Port) -> None:
-    async with dialling(port.url) as dialler:
+    async with running_peer(port.url) as sender:
         for round_ in range(1, 4):
-            await until(lambda: dialler.peer.connected)
-            dialler.peer.send([BEAT])
+            await until(lambda: sender.peer.connected)
+            sender.peer.send([BEAT])
             await port.member.arrived.wait()
             port.member.arrived.clear()
             assert len(port.member.frames) == round_
             port.cut()
-            await until(lambda: not dialler.peer.connected)
+            await until(lambda: not sender.peer.connected)
 
 
-async def test_an_unexpected_error_is_reported_and_dialling_continues(port, monkeypatch) -> None:
+async def test_unexpected_error_is_reported_and_the_peer_retries(port, monkeypatch) -> None:
     def fail_once(*_):
         monkeypatch.setattr(peer, "dial", dial)
         raise UnicodeError("label too long")
 
     monkeypatch.setattr(peer, "dial", fail_once)
-    async with dialling(port.url) as dialler:
-        await until(lambda: dialler.peer.connected)
+    async with running_peer(port.url) as sender:
+        await until(lambda: sender.peer.connected)
         reason = f"{port.url}: unexpected error: UnicodeError('label too long')"
-        assert dialler.states[0] == (False, reason)
+        assert sender.states[0] == (False, reason)
 
 
 async def test_a_rejected_member_retries_and_reports_why() -> None:
     member = FakeMember(member_id=9)
-    async with listening(member) as port, dialling(port.url) as dialler:
-        await until(lambda: bool(dialler.states))
-        connected, reason = dialler.states[0]
+    async with listening(member) as port, running_peer(port.url) as sender:
+        await until(lambda: bool(sender.states))
+        connected, reason = sender.states[0]
         assert not connected
         assert "412: to field mismatch (got 1 want 9)" in reason
         member.member_id = SELF
-        await until(lambda: dialler.peer.connected)
+        await until(lambda: sender.peer.connected)
 
 
 async def test_other_urls_of_the_member_are_tried_in_turn() -> None:
     async with listening(FakeMember()) as port:
         closed = port.url
-    async with listening(FakeMember()) as port, dialling(closed, port.url) as dialler:
-        await until(lambda: dialler.peer.connected)
-        assert dialler.states[-1] == (True, port.url)
+    async with listening(FakeMember()) as port, running_peer(closed, port.url) as sender:
+        await until(lambda: sender.peer.connected)
+        assert sender.states[-1] == (True, port.url)
 
 
-async def test_a_silent_member_times_out(
+async def test_handshake_with_an_unresponsive_member_times_out(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(limits, "PEER_CONNECT_TIMEOUT_MS", 20)
     accepted: list[asyncio.StreamWriter] = []
     server = await asyncio.start_server(lambda _, w: accepted.append(w), "127.0.0.1", 0)
     port = server.sockets[0].getsockname()[1]
-    async with dialling(f"http://127.0.0.1:{port}") as dialler:
+    async with running_peer(f"http://127.0.0.1:{port}") as sender:
         await until(lambda: len(accepted) > 2)
-        assert not dialler.peer.connected
+        assert not sender.peer.connected
     server.close()
     for writer in accepted:
         writer.close()
     await asyncio.gather(*(writer.wait_closed() for writer in accepted), return_exceptions=True)
 
 
-@pytest.mark.parametrize("member_id", [SELF, 9], ids=["given up", "refused"])
+@pytest.mark.parametrize("member_id", [SELF, 9], ids=["aborted", "rejected"])
 async def test_a_connection_that_ends_early_causes_no_loop_error(member_id: int) -> None:
     loop_errors: list[str] = []
-    loop = asyncio.get_running_loop()  # that of this test: others may leave something behind
+    loop = asyncio.get_running_loop()  # this test's own loop, free of other tests' errors
     loop.set_exception_handler(lambda _, context: loop_errors.append(context["message"]))
     async with listening(FakeMember(member_id)) as port:
         protocol = await dial(port.url, STREAM_PATH, HELLO, _StreamProtocol)
@@ -142,11 +142,11 @@ async def test_a_connection_that_ends_early_causes_no_loop_error(member_id: int)
 
 
 @pytest.mark.ci
-async def test_beyond_the_backlog_frames_are_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_frames_over_the_backlog_limit_are_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "MAX_PEER_BACKLOG_BYTES", 1000)
     paused: list[asyncio.Transport] = []
 
-    class Deaf(FakeMember):
+    class PausingMember(FakeMember):
         def receive_frames(self, frames: list[object]) -> None:
             super().receive_frames(frames)
             for connection in port.connections:
@@ -155,33 +155,33 @@ async def test_beyond_the_backlog_frames_are_dropped(monkeypatch: pytest.MonkeyP
                 transport.pause_reading()
                 paused.append(transport)
 
-    async with listening(Deaf()) as port, dialling(port.url) as dialler:
-        await until(lambda: dialler.peer.connected)
-        dialler.peer.send([BEAT])
+    async with listening(PausingMember()) as port, running_peer(port.url) as sender:
+        await until(lambda: sender.peer.connected)
+        sender.peer.send([BEAT])
         await until(lambda: bool(paused))
         sent = 0
-        while not dialler.unreachable:
-            dialler.peer.send([BEAT] * 10_000)
+        while not sender.unreachable:
+            sender.peer.send([BEAT] * 10_000)
             sent += 1
         assert sent > 1
-        before = dialler.unreachable
-        dialler.peer.send([BEAT])
-        assert dialler.unreachable == before + 1
+        before = sender.unreachable
+        sender.peer.send([BEAT])
+        assert sender.unreachable == before + 1
         port.cut()
-        await until(lambda: not dialler.peer.connected)
+        await until(lambda: not sender.peer.connected)
 
 
-async def test_a_removed_member_learns_which_member_refused_it(port: Port) -> None:
+async def test_removal_is_reported_with_the_id_of_the_rejecting_member(port: Port) -> None:
     port.member.removed.add(PEER)
-    async with dialling(port.url) as dialler:
-        await until(lambda: len(dialler.removals) > 1)
-        assert set(dialler.removals) == {SELF}
+    async with running_peer(port.url) as sender:
+        await until(lambda: len(sender.removals) > 1)
+        assert set(sender.removals) == {SELF}
 
 
-async def test_a_dialer_announces_its_peer_urls(port: Port) -> None:
-    async with dialling(port.url) as dialler:
+async def test_handshake_announces_the_peer_urls(port: Port) -> None:
+    async with running_peer(port.url) as sender:
         await until(lambda: len(port.member.callers) == 1)
-        dialler.peer.hello = HELLO._replace(peer_urls=("http://a:1", "https://b:2"))
+        sender.peer.hello = HELLO._replace(peer_urls=("http://a:1", "https://b:2"))
         port.cut()
         await until(lambda: len(port.member.callers) == 2)
     urls = [caller.peer_urls for caller in port.member.callers]

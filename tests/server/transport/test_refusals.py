@@ -1,4 +1,4 @@
-"""Evidence that a member's process has ended: its stream closes, and its port refuses."""
+"""Detecting that a member has exited: its stream closes, and its port refuses connections."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ async def connected_hub(*urls: str) -> AsyncIterator[tuple[PeerHub, list[int]]]:
         await hub.close()
 
 
-async def test_a_probe_outlasts_a_port_that_closes_after_accepting_it(
+async def test_probe_detects_a_port_that_closes_after_accepting_it(
     port: Port, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "PEER_RECONNECT_MS", 60_000)
@@ -62,7 +62,7 @@ async def test_a_probe_outlasts_a_port_that_closes_after_accepting_it(
         await until(lambda: refusals == [SELF])
 
 
-async def test_a_probe_of_a_live_member_ends_without_a_trace(port: Port) -> None:
+async def test_probe_of_a_live_member_reports_nothing_and_disconnects(port: Port) -> None:
     async with connected_hub(port.url) as (hub, refusals):
         before = asyncio.all_tasks()
         for _ in range(10):
@@ -75,7 +75,7 @@ async def test_a_probe_of_a_live_member_ends_without_a_trace(port: Port) -> None
 
 
 @pytest.mark.usefixtures("fast_reconnect")
-async def test_only_the_url_that_worked_counts(port: Port) -> None:
+async def test_refused_connection_is_reported_only_for_the_last_working_url(port: Port) -> None:
     async with listening(FakeMember()) as closed:
         pass
     async with connected_hub(port.url, closed.url) as (_, refusals):

@@ -20,9 +20,9 @@ from tests.server.transport.members import (
     BEAT,
     HELLO,
     FakeMember,
-    dialling,
     encoder,
     listening,
+    running_peer,
     stream,
 )
 from tests.support.loops import each_loop, until
@@ -30,17 +30,17 @@ from tests.support.loops import each_loop, until
 pytestmark = [each_loop, pytest.mark.timeout(30), pytest.mark.usefixtures("fast_reconnect")]
 
 
-def load(authority: Authority, name: str, *hosts: str, **when: Any) -> Tls:
-    return Tls.load(authority.issue(name, *hosts, **when), peer=True)
+def load(authority: Authority, name: str, *hosts: str, **validity: Any) -> Tls:
+    return Tls.load(authority.issue(name, *hosts, **validity), peer=True)
 
 
 async def test_frames_arrive_in_order(authority: Authority) -> None:
     member = FakeMember()
     async with listening(member, tls=load(authority, "a")) as port:
-        async with dialling(port.url, tls=load(authority, "b")) as dialler:
-            await until(lambda: dialler.peer.connected)
+        async with running_peer(port.url, tls=load(authority, "b")) as sender:
+            await until(lambda: sender.peer.connected)
             for number in range(50):
-                dialler.peer.send([BEAT._replace(read_round=number)] * 20)
+                sender.peer.send([BEAT._replace(read_round=number)] * 20)
         await until(lambda: len(member.frames) == 1000)
         assert [frame.read_round for frame in member.frames[::20]] == list(range(50))
 
@@ -51,12 +51,12 @@ async def test_a_probe_finds_the_port_closed(
     monkeypatch.setattr(limits, "PEER_RECONNECT_MS", 60_000)
     async with (
         listening(FakeMember(), tls=load(authority, "a")) as port,
-        dialling(port.url, tls=load(authority, "b")) as dialler,
+        running_peer(port.url, tls=load(authority, "b")) as sender,
     ):
-        await until(lambda: dialler.peer.connected)
+        await until(lambda: sender.peer.connected)
         port.close()
-        dialler.peer.probe()
-        await until(lambda: bool(dialler.refusals))
+        sender.peer.probe()
+        await until(lambda: bool(sender.refusals))
 
 
 async def test_a_snapshot_arrives_whole(authority: Authority) -> None:
@@ -69,7 +69,7 @@ async def test_a_snapshot_arrives_whole(authority: Authority) -> None:
         await asyncio.sleep(0.05)
 
 
-async def test_a_dot_at_the_end_is_no_part_of_a_certified_name(
+async def test_trailing_dot_is_ignored_in_host_name_verification(
     authority: Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(DNS_CACHE, "_resolve", lambda _: resolve_with_system("127.0.0.1"))
@@ -77,13 +77,13 @@ async def test_a_dot_at_the_end_is_no_part_of_a_certified_name(
     named = load(authority, "a", "m0.example.test")
     async with listening(FakeMember(), tls=named) as port:
         dotted = port.url.replace("127.0.0.1", "m0.example.test.")
-        async with dialling(dotted, tls=load(authority, "b")) as dialler:
-            await until(lambda: bool(dialler.states))
-        assert dialler.states[0] == (True, dotted)
+        async with running_peer(dotted, tls=load(authority, "b")) as sender:
+            await until(lambda: bool(sender.states))
+        assert sender.states[0] == (True, dotted)
 
 
 @pytest.mark.parametrize(
-    ("hosts", "when", "reason"),
+    ("hosts", "validity", "reason"),
     [
         (("127.0.0.2",), {}, "IP address mismatch"),
         (("localhost",), {}, "IP address mismatch"),
@@ -91,46 +91,48 @@ async def test_a_dot_at_the_end_is_no_part_of_a_certified_name(
     ],
     ids=["address", "name", "expired"],
 )
-async def test_a_member_that_shows_a_wrong_certificate(
-    authority: Authority, hosts: tuple[str, ...], when: dict[str, Any], reason: str
+async def test_invalid_peer_certificate_is_reported_once(
+    authority: Authority, hosts: tuple[str, ...], validity: dict[str, Any], reason: str
 ) -> None:
-    async with listening(FakeMember(), tls=load(authority, "a", *hosts, **when)) as port:
-        async with dialling(port.url, tls=load(authority, "b")) as dialler:
-            await until(lambda: bool(dialler.states))
+    async with listening(FakeMember(), tls=load(authority, "a", *hosts, **validity)) as port:
+        async with running_peer(port.url, tls=load(authority, "b")) as sender:
+            await until(lambda: bool(sender.states))
             await asyncio.sleep(0.05)
-        ((connected, text),) = dialler.states
+        ((connected, text),) = sender.states
         assert not connected
         assert text.startswith(f"{port.url}: cannot verify the member's certificate: ")
         assert reason in text
 
 
-async def test_a_member_that_does_not_take_ours(authority: Authority, tmp_path: Path) -> None:
-    """It shows a good certificate, but trusts another authority."""
+async def test_rejection_of_the_local_certificate_is_reported(
+    authority: Authority, tmp_path: Path
+) -> None:
+    """The remote member has a valid certificate, but trusts another CA."""
     stranger = Authority(tmp_path, "stranger")
     files = authority.issue("a")._replace(trusted_ca_file=str(stranger.file))
 
     async with listening(FakeMember(), tls=Tls.load(files, peer=True)) as port:
-        async with dialling(port.url, tls=load(authority, "b")) as dialler:
-            await until(lambda: bool(dialler.states))
+        async with running_peer(port.url, tls=load(authority, "b")) as sender:
+            await until(lambda: bool(sender.states))
             await asyncio.sleep(0.1)
-        reasons = [text for connected, text in dialler.states if not connected]
+        reasons = [text for connected, text in sender.states if not connected]
         assert len(reasons) == len(set(reasons)) <= 3, reasons
         assert any(
             "remote error: tls: unknown certificate authority" in reason for reason in reasons
         ), reasons
 
 
-async def test_renewed_authorities_are_dialled_with(authority: Authority, tmp_path: Path) -> None:
+async def test_reconnect_uses_the_reloaded_ca(authority: Authority, tmp_path: Path) -> None:
     other = Authority(tmp_path, "other")
     ours = load(authority, "b")
 
     served = listening(FakeMember(), tls=load(other, "a"))
-    async with served as port, dialling(port.url, tls=ours) as dialler:
-        await until(lambda: bool(dialler.states))
+    async with served as port, running_peer(port.url, tls=ours) as sender:
+        await until(lambda: bool(sender.states))
         other.issue("b")
         other.ca.cert_pem.write_to_path(str(authority.file))
         ours.reload_if_changed()
-        await until(lambda: dialler.peer.connected)
+        await until(lambda: sender.peer.connected)
 
 
 async def test_https_needs_a_context() -> None:

@@ -1,4 +1,4 @@
-"""A snapshot on its way: whole, or refused."""
+"""Snapshot transfer: a snapshot arrives intact, or the transfer fails."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ from tests.server.transport.members import (
     SELF,
     FakeMember,
     Port,
+    as_record,
     calling,
     encode,
     encoder,
     listening,
-    sealed,
     stream,
 )
 from tests.support.loops import until
@@ -41,25 +41,25 @@ async def send(port: Port, chunks: AsyncIterator[bytes], hello: Hello = HELLO) -
     await send_snapshot(urlsplit(port.url), hello, MESSAGE, chunks, encoder())
 
 
-def taking(receive: Callable[..., Awaitable[object]]) -> FakeMember:
-    """A member that does this with a snapshot."""
+def member_with_receiver(receive: Callable[..., Awaitable[object]]) -> FakeMember:
+    """A member whose `receive_snapshot` is `receive`."""
     member = FakeMember()
     member.receive_snapshot = receive
     return member
 
 
-async def test_all_chunks_arrive_as_they_were(port: Port) -> None:
+async def test_chunks_arrive_unchanged(port: Port) -> None:
     chunks = [b"a", bytes(1 << 20), b"z" * 300_000]
     await send(port, stream(b"", *chunks, b""))
     first, *received, last = port.member.snapshot
     assert first is not None
     assert decode_frame(first, frame_from_wire) == MESSAGE
-    assert received == chunks, "an empty one carries nothing, and is not sent"
+    assert received == chunks, "empty chunks are not sent"
     assert last is None
 
 
-async def test_the_sender_holds_no_more_than_the_connection_takes() -> None:
-    """The receiver reads nothing: the sender stops asking for chunks."""
+async def test_stalled_receiver_applies_backpressure() -> None:
+    """The receiver reads nothing: the sender stops reading chunks."""
     chunks_read = 0
 
     async def endless() -> AsyncIterator[bytes]:
@@ -68,35 +68,35 @@ async def test_the_sender_holds_no_more_than_the_connection_takes() -> None:
             chunks_read += 1
             yield bytes(1 << 20)
 
-    async with listening(taking(lambda *_: asyncio.sleep(0.2))) as port:
+    async with listening(member_with_receiver(lambda *_: asyncio.sleep(0.2))) as port:
         with pytest.raises((OSError, HandshakeError)):
             await send(port, endless())
     assert chunks_read < 64
 
 
 @pytest.mark.parametrize("hello", [HELLO._replace(cluster_id=1), HELLO._replace(to=5)])
-async def test_a_stranger_is_refused(port: Port, hello: Hello) -> None:
+async def test_wrong_cluster_or_recipient_is_rejected(port: Port, hello: Hello) -> None:
     with pytest.raises(HandshakeError, match="412"):
         await send(port, stream(b"a"), hello)
     assert port.member.snapshot == []
 
 
-async def test_a_member_that_does_not_listen() -> None:
+async def test_sending_to_a_closed_port_raises_os_error() -> None:
     async with listening(FakeMember()) as port:
         url = port.url
     with pytest.raises(OSError, match=r"[Cc]onnect"):
         await send_snapshot(urlsplit(url), HELLO, MESSAGE, stream(), encoder())
 
 
-async def test_a_receiver_that_cannot_take_it_shows() -> None:
-    """It returns without a confirmation, as for a full disk."""
-    async with listening(taking(lambda *_: asyncio.sleep(0))) as port:
+async def test_missing_acknowledgment_fails_the_transfer() -> None:
+    """The receiver returns without acknowledging, as it does when its disk is full."""
+    async with listening(member_with_receiver(lambda *_: asyncio.sleep(0))) as port:
         with pytest.raises((HandshakeError, ConnectionError)):
             await send(port, stream(b"a"))
 
 
-async def test_a_receiver_that_is_killed_meanwhile_shows() -> None:
-    """As an error that the sender expects, with the transports of any loop."""
+async def test_killed_receiver_raises_connection_error() -> None:
+    """The sender must get an error that it handles, on any event loop."""
 
     async def be_killed(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.transport.abort()
@@ -106,63 +106,65 @@ async def test_a_receiver_that_is_killed_meanwhile_shows() -> None:
             yield b"a"
             await asyncio.sleep(0.01)
 
-    async with listening(taking(be_killed)) as port:
+    async with listening(member_with_receiver(be_killed)) as port:
         with pytest.raises(ConnectionError):
             await send(port, endless())
 
 
-async def test_a_silent_receiver_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_transfer_to_an_unresponsive_receiver_times_out(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(snapshot, "_TIMEOUT_S", 0.02)
     released = asyncio.Event()
 
-    async with listening(taking(lambda *_: released.wait())) as port:
+    async with listening(member_with_receiver(lambda *_: released.wait())) as port:
         with pytest.raises(TimeoutError):
             await send(port, stream(b"a"))
         released.set()
 
 
-async def test_a_snapshot_that_breaks_off_is_no_snapshot(port: Port) -> None:
+async def test_truncated_snapshot_raises_connection_error(port: Port) -> None:
     async with calling(port) as caller:
         await caller.upgrade(SNAPSHOT_PATH)
-        caller.send(encode(MESSAGE) + sealed(b"abc")[:-1])
+        caller.send(encode(MESSAGE) + as_record(b"abc")[:-1])
     await port.member.arrived.wait()
     assert len(port.member.snapshot) == 1
     assert isinstance(port.member.snapshot_error, ConnectionError)
 
 
-@pytest.mark.parametrize("bad", [bytes(12), b"GET / HTTP/1.1\r\n\r\n", sealed(b"a")[:-1] + b"b"])
-async def test_other_bytes_are_malformed(port: Port, bad: bytes) -> None:
+@pytest.mark.parametrize("bad", [bytes(12), b"GET / HTTP/1.1\r\n\r\n", as_record(b"a")[:-1] + b"b"])
+async def test_invalid_record_raises_malformed_frame(port: Port, bad: bytes) -> None:
     async with calling(port) as caller:
         await caller.upgrade(SNAPSHOT_PATH)
-        caller.send(encode(MESSAGE) + sealed(b"a") + bad)
+        caller.send(encode(MESSAGE) + as_record(b"a") + bad)
         await port.member.arrived.wait()
         assert await caller.rest() == b"", "no confirmation"
     assert isinstance(port.member.snapshot_error, MalformedFrame)
     assert None not in port.member.snapshot
 
 
-async def test_a_chunk_beyond_the_bound_is_malformed(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_oversized_chunk_raises_malformed_frame(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "MAX_SNAPSHOT_CHUNK_BYTES", 1 << 20)
     with pytest.raises(MalformedFrame):
-        await received(sealed(bytes(2 << 20))[:100])
+        await received(as_record(bytes(2 << 20))[:100])
 
 
-async def test_bytes_behind_the_end_are_not_read() -> None:
-    assert await received(sealed(b"a") + sealed(b"") + sealed(b"b")) == [b"a"]
+async def test_bytes_after_the_end_marker_are_ignored() -> None:
+    assert await received(as_record(b"a") + as_record(b"") + as_record(b"b")) == [b"a"]
 
 
 @pytest.mark.parametrize("seed", range(20))
-async def test_a_flipped_bit_is_never_taken_for_a_snapshot(seed: int) -> None:
-    """Wherever it is: in the frame, in a chunk, in a length, in a sum, in the end."""
+async def test_flipped_bit_is_detected(seed: int) -> None:
+    """The bit may be in the frame, a chunk, a length, a checksum or the end marker."""
     rng = random.Random(seed)
     parts = [rng.randbytes(50), rng.randbytes(300)]
-    whole = encode(MESSAGE) + b"".join(map(sealed, [*parts, b""]))
+    whole = encode(MESSAGE) + b"".join(map(as_record, [*parts, b""]))
     assert (await received(whole))[1:] == parts
     for _ in range(50):
-        damaged = bytearray(whole)
-        damaged[rng.randrange(len(whole))] ^= 1 << rng.randrange(8)
+        corrupted = bytearray(whole)
+        corrupted[rng.randrange(len(whole))] ^= 1 << rng.randrange(8)
         with pytest.raises((MalformedFrame, ConnectionError)):
-            await received(bytes(damaged))
+            await received(bytes(corrupted))
 
 
 async def received(data: bytes) -> list[bytes]:

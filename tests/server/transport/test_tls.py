@@ -1,4 +1,4 @@
-"""From certificate files to contexts: what is refused, what is warned of, what is renewed."""
+"""Loading certificate files into TLS contexts: errors, warnings, handshakes and reloading."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def load(files: TlsFiles, *, peer: bool = False) -> Tls:
     return Tls.load(files, peer=peer)
 
 
-def refusal(files: TlsFiles, *, peer: bool = False) -> str:
+def load_error(files: TlsFiles, *, peer: bool = False) -> str:
     with pytest.raises(TlsError) as caught:
         prepare(files, [URL], peer=peer)
     return str(caught.value)
@@ -52,26 +52,26 @@ def self_signed(path, key, end=FAR, usage=None, *, is_ca=False) -> TlsFiles:
     return TlsFiles(str(path), str(path))
 
 
-# --- what is refused ------------------------------------------------------------------------
+# --- invalid files --------------------------------------------------------------------------
 
 
 def test_https_needs_a_certificate() -> None:
     reason = "KeyFile and CertFile are not presented"
-    assert refusal(TlsFiles()) == f"cannot listen on TLS for given listener: {reason}"
-    assert refusal(TlsFiles(), peer=True) == f"cannot listen on TLS for {URL}: {reason}"
+    assert load_error(TlsFiles()) == f"cannot listen on TLS for given listener: {reason}"
+    assert load_error(TlsFiles(), peer=True) == f"cannot listen on TLS for {URL}: {reason}"
 
 
-def test_a_ca_alone_is_no_certificate(authority: Authority) -> None:
+def test_https_with_only_a_ca_file_is_rejected(authority: Authority) -> None:
     files = TlsFiles(trusted_ca_file=str(authority.file))
-    assert "are not presented" in refusal(files)
+    assert "are not presented" in load_error(files)
 
 
-def test_certificate_and_key_come_together(authority: Authority) -> None:
+def test_certificate_and_key_are_both_required(authority: Authority) -> None:
     files = authority.issue("a")
-    assert refusal(TlsFiles(cert_file="/x")) == (
+    assert load_error(TlsFiles(cert_file="/x")) == (
         "KeyFile and CertFile must both be present[key: , cert: /x]"
     )
-    assert refusal(TlsFiles(key_file=files.key_file)) == (
+    assert load_error(TlsFiles(key_file=files.key_file)) == (
         f"KeyFile and CertFile must both be present[key: {files.key_file}, cert: ]"
     )
 
@@ -84,62 +84,62 @@ def test_files_that_cannot_be_read_are_named(authority: Authority, field: str) -
         ("/no/x", "open /no/x: no such file or directory"),
         (directory, f"read {directory}: is a directory"),
     ):
-        assert refusal(files._replace(**{field: path})) == reason
+        assert load_error(files._replace(**{field: path})) == reason
 
 
-def test_a_key_that_proves_nothing(tmp_path: Path) -> None:
+def test_short_key_is_rejected(tmp_path: Path) -> None:
     files = self_signed(tmp_path / "weak.pem", rsa.generate_private_key(65537, 1024))
-    assert "the key is too short; reissue the certificate" in refusal(files)
+    assert "the key is too short; reissue the certificate" in load_error(files)
 
 
-def test_a_key_of_another_certificate(authority: Authority) -> None:
+def test_key_of_another_certificate_is_rejected(authority: Authority) -> None:
     files = authority.issue("a")._replace(key_file=authority.issue("b").key_file)
-    assert refusal(files) == "tls: private key does not match public key"
+    assert load_error(files) == "tls: private key does not match public key"
 
 
-def test_a_key_of_another_kind(authority: Authority) -> None:
+def test_key_of_another_type_is_rejected(authority: Authority) -> None:
     other = authority.issue("b", key_type=trustme.KeyType.RSA)
     files = authority.issue("a")._replace(key_file=other.key_file)
-    assert refusal(files) == "tls: private key type does not match public key type"
+    assert load_error(files) == "tls: private key type does not match public key type"
 
 
-def test_files_without_what_they_should_hold(authority: Authority, tmp_path: Path) -> None:
+def test_empty_or_swapped_files_are_rejected(authority: Authority, tmp_path: Path) -> None:
     files = authority.issue("a")
     empty = tmp_path / "empty"
     empty.touch()
-    assert refusal(files._replace(cert_file=str(empty))) == (
+    assert load_error(files._replace(cert_file=str(empty))) == (
         "tls: failed to find any PEM data in certificate input"
     )
-    assert refusal(files._replace(key_file=str(empty))) == (
+    assert load_error(files._replace(key_file=str(empty))) == (
         "tls: failed to find any PEM data in key input"
     )
-    assert "may have been switched" in refusal(
+    assert "may have been switched" in load_error(
         files._replace(cert_file=files.key_file, key_file=files.cert_file)
     )
-    assert "a certificate rather than a key" in refusal(
+    assert "a certificate rather than a key" in load_error(
         files._replace(key_file=str(authority.file))
     )
 
 
-def test_a_damaged_certificate(authority: Authority) -> None:
+def test_corrupt_certificate_error_names_the_file(authority: Authority) -> None:
     files = authority.issue("a")
     text = Path(files.cert_file).read_text()
     Path(files.cert_file).write_text(text.replace("MII", "AAA", 1))
-    assert files.cert_file in refusal(files)
+    assert files.cert_file in load_error(files)
 
 
-def test_an_authority_without_a_certificate(authority: Authority, tmp_path: Path) -> None:
+def test_ca_file_without_a_certificate_is_rejected(authority: Authority, tmp_path: Path) -> None:
     files = authority.issue("a")
     empty = tmp_path / "empty"
     empty.write_text("# nothing here\n")
     for auth in (True, False):
-        reason = refusal(files._replace(client_cert_auth=auth, trusted_ca_file=str(empty)))
+        reason = load_error(files._replace(client_cert_auth=auth, trusted_ca_file=str(empty)))
         assert reason.startswith(f"cannot use the CA file {empty}: it contains no certificate")
     key_as_ca = files._replace(trusted_ca_file=files.key_file)
-    assert "it contains no certificate" in refusal(key_as_ca)
+    assert "it contains no certificate" in load_error(key_as_ca)
 
 
-# --- what is ignored, with a warning --------------------------------------------------------
+# --- ignored settings -----------------------------------------------------------------------
 
 
 def test_http_ignores_the_files_with_a_warning(authority: Authority) -> None:
@@ -166,7 +166,7 @@ def test_client_cert_auth_on_http_causes_a_warning() -> None:
     assert "certificates are not required there" in warnings[0]
 
 
-def test_nothing_to_warn_of() -> None:
+def test_http_without_tls_files_causes_no_warning() -> None:
     tls, warnings = prepare(TlsFiles(), ["http://127.0.0.1:1"], peer=True)
     assert warnings == []
     assert tls.server_context() is None
@@ -176,12 +176,14 @@ def test_nothing_to_warn_of() -> None:
 # --- certificate warnings -------------------------------------------------------------------
 
 
-def test_good_files_are_no_problem(authority: Authority) -> None:
+def test_valid_files_cause_no_warning(authority: Authority) -> None:
     for peer in (True, False):
         assert load(authority.issue("a"), peer=peer).problems(time.time()) == []
 
 
-def test_dates_that_do_not_fit(authority: Authority) -> None:
+def test_expired_expiring_or_not_yet_valid_certificate_causes_a_warning(
+    authority: Authority,
+) -> None:
     files = authority.issue("a", **OUTDATED)
     tls = load(files)
     what = f"the certificate in {files.cert_file}"
@@ -196,7 +198,7 @@ def test_dates_that_do_not_fit(authority: Authority) -> None:
     ]
 
 
-def test_an_expired_authority(tmp_path: Path, authority: Authority) -> None:
+def test_expired_ca_causes_a_warning(tmp_path: Path, authority: Authority) -> None:
     old = tmp_path / "old.pem"
     self_signed(old, ec.generate_private_key(ec.SECP256R1()), EXPIRED, is_ca=True)
     tls = load(authority.issue("a")._replace(trusted_ca_file=str(old)))
@@ -205,7 +207,7 @@ def test_an_expired_authority(tmp_path: Path, authority: Authority) -> None:
     ]
 
 
-def test_a_key_that_all_users_may_read(authority: Authority) -> None:
+def test_world_readable_key_causes_a_warning(authority: Authority) -> None:
     files = authority.issue("a")
     os.chmod(files.key_file, 0o644)
     assert load(files).problems(0)[0].endswith(f"run chmod 600 {files.key_file}")
@@ -234,8 +236,8 @@ class Handshake(NamedTuple):
 
     client: ssl.SSLObject
     server: ssl.SSLObject
-    refusal: str
-    """Why the server does not want the client; what the client objects to is raised."""
+    rejection: str
+    """Why the server rejected the client. An error on the client's side is raised instead."""
 
 
 def handshake(
@@ -263,54 +265,56 @@ def handshake(
     return Handshake(ours, theirs, "")
 
 
-def test_client_certificates(authority: Authority, tmp_path: Path) -> None:
+def test_only_a_valid_client_certificate_is_accepted(authority: Authority, tmp_path: Path) -> None:
     stranger = Authority(tmp_path, "stranger").issue("stranger")
     server = load(authority.issue("server")).server_context()
     expired = authority.issue("old", **OUTDATED)
-    for files, refusal in (
+    for files, rejection in (
         (authority.issue("good"), ""),
         (None, "PEER_DID_NOT_RETURN_A_CERTIFICATE"),
         (stranger, "CERTIFICATE_VERIFY_FAILED"),
         (expired, "CERTIFICATE_VERIFY_FAILED"),
     ):
-        assert handshake(server, authority.context(files)).refusal == refusal
+        assert handshake(server, authority.context(files)).rejection == rejection
 
 
 def test_a_ca_without_client_cert_auth_requires_no_certificate(authority: Authority) -> None:
     server = load(authority.issue("server", auth=False)).server_context()
-    assert not handshake(server, authority.context()).refusal
+    assert not handshake(server, authority.context()).rejection
 
 
 def test_client_cert_auth_without_a_ca_uses_the_system_roots(authority: Authority) -> None:
     files = authority.issue("server")._replace(trusted_ca_file="")
     server = load(files).server_context()
-    assert handshake(server, authority.context()).refusal == "PEER_DID_NOT_RETURN_A_CERTIFICATE"
-    assert handshake(server, authority.context(files)).refusal == "CERTIFICATE_VERIFY_FAILED"
+    assert handshake(server, authority.context()).rejection == "PEER_DID_NOT_RETURN_A_CERTIFICATE"
+    assert handshake(server, authority.context(files)).rejection == "CERTIFICATE_VERIFY_FAILED"
 
 
 @pytest.mark.parametrize(
-    ("version", "taken"),
+    ("version", "accepted"),
     [(ssl.TLSVersion.TLSv1_1, False), (ssl.TLSVersion.TLSv1_2, True), (None, True)],
 )
 @pytest.mark.filterwarnings("ignore:ssl.TLSVersion:DeprecationWarning")
-def test_versions(authority: Authority, version: ssl.TLSVersion | None, taken: bool) -> None:
+def test_minimum_version_is_tls_1_2(
+    authority: Authority, version: ssl.TLSVersion | None, accepted: bool
+) -> None:
     server = load(authority.issue("server", auth=False)).server_context()
     client = authority.context()
     if version is not None:
         client.minimum_version = client.maximum_version = version
     if version is ssl.TLSVersion.TLSv1_1:
         client.set_ciphers("ALL:@SECLEVEL=0")
-    if taken:
+    if accepted:
         done = handshake(server, client)
-        assert not done.refusal
+        assert not done.rejection
         assert done.client.selected_alpn_protocol() is None
     else:
-        assert handshake(server, client).refusal == "UNSUPPORTED_PROTOCOL"
+        assert handshake(server, client).rejection == "UNSUPPORTED_PROTOCOL"
 
 
 @pytest.mark.parametrize("ticket", [True, False])
 def test_no_session_is_resumed(authority: Authority, ticket: bool) -> None:
-    """Below TLS 1.3 a client may ask for one by a ticket, or by the id of what the server keeps."""
+    """Before TLS 1.3, a client can request resumption with a ticket or with a session ID."""
     server = load(authority.issue("server")).server_context()
     client = authority.context(authority.issue("client"))
     client.maximum_version = ssl.TLSVersion.TLSv1_2
@@ -320,20 +324,22 @@ def test_no_session_is_resumed(authority: Authority, ticket: bool) -> None:
     for _ in range(3):
         ours, theirs, _ = handshake(server, client, session=session)
         assert (ours.session_reused, theirs.session_reused) == (False, False)
-        assert theirs.getpeercert(), "the certificate has been looked at"
+        assert theirs.getpeercert(), "the client certificate was verified"
         ours.write(b"hello")
         assert theirs.read(5) == b"hello"
         session = ours.session
         assert session is not None
-        assert session.id, "there is something to ask for"
+        assert session.id, "the client has a session ID to offer"
         assert not session.has_ticket
 
 
-def test_members_check_each_other(authority: Authority, tmp_path: Path) -> None:
+def test_member_verifies_the_address_and_ca_of_its_peer(
+    authority: Authority, tmp_path: Path
+) -> None:
     one = load(authority.issue("one", "127.0.0.1"), peer=True)
     server = one.server_context()
     two = load(authority.issue("two", "10.0.0.2"), peer=True).client_context()
-    assert not handshake(server, two, "127.0.0.1").refusal
+    assert not handshake(server, two, "127.0.0.1").rejection
     with pytest.raises(ssl.SSLCertVerificationError, match="IP address mismatch"):
         handshake(server, two, "10.0.0.9")
     stranger = load(Authority(tmp_path, "stranger").issue("three"), peer=True).client_context()
@@ -345,7 +351,7 @@ def test_members_check_each_other(authority: Authority, tmp_path: Path) -> None:
 
 
 def serial(tls: Tls, authority: Authority) -> int:
-    """Of the certificate that a new connection gets to see."""
+    """The serial number of the certificate that a new connection receives."""
     der = handshake(tls.server_context(), authority.context()).client.getpeercert(binary_form=True)
     return x509.load_der_x509_certificate(der).serial_number
 
@@ -365,7 +371,7 @@ def test_renewed_files_are_used(authority: Authority, caplog: pytest.LogCaptureF
     assert [record.levelname for record in caplog.records] == ["INFO"]
 
 
-def test_half_a_renewal_changes_nothing(
+def test_partial_renewal_keeps_the_old_certificate(
     authority: Authority, caplog: pytest.LogCaptureFixture
 ) -> None:
     files = authority.issue("server", auth=False)
@@ -378,14 +384,14 @@ def test_half_a_renewal_changes_nothing(
     for _ in range(3):
         tls.reload_if_changed()
     assert serial(tls, authority) == before
-    assert len(caplog.records) == 1, "said once, not every minute"
+    assert len(caplog.records) == 1, "logged once, not every minute"
     assert "private key does not match public key" in caplog.text
     Path(files.key_file).write_bytes(new_key)
     tls.reload_if_changed()
     assert serial(tls, authority) != before
 
 
-def test_a_file_that_vanishes_is_survived(
+def test_missing_file_keeps_the_old_context(
     authority: Authority, caplog: pytest.LogCaptureFixture
 ) -> None:
     files = authority.issue("server")
@@ -400,23 +406,21 @@ def test_a_file_that_vanishes_is_survived(
     assert tls.server_context() is not context
 
 
-def test_a_changed_authority_lets_others_in_and_the_old_ones_out(
-    authority: Authority, tmp_path: Path
-) -> None:
+def test_reloaded_ca_replaces_the_trusted_clients(authority: Authority, tmp_path: Path) -> None:
     tls = load(authority.issue("server"))
     other = Authority(tmp_path, "other")
     old, new = authority.issue("old"), other.issue("new")
     both_trusted, context = authority.context(new), authority.context(old)
     first = tls.server_context()
-    assert handshake(first, both_trusted).refusal == "CERTIFICATE_VERIFY_FAILED"
+    assert handshake(first, both_trusted).rejection == "CERTIFICATE_VERIFY_FAILED"
     authority.file.write_bytes(other.file.read_bytes())
     tls.reload_if_changed()
     second = tls.server_context()
-    assert not handshake(second, both_trusted).refusal
-    assert handshake(second, context).refusal == "CERTIFICATE_VERIFY_FAILED"
+    assert not handshake(second, both_trusted).rejection
+    assert handshake(second, context).rejection == "CERTIFICATE_VERIFY_FAILED"
 
 
-def test_without_files_a_member_can_still_dial_with_the_systems_roots() -> None:
+def test_client_context_without_files_still_verifies_peers() -> None:
     tls = load(TlsFiles(), peer=True)
     context = tls.client_context()
     assert context is tls.client_context()
