@@ -1,4 +1,4 @@
-"""A real browser, and a real cluster whose page it shows."""
+"""Fixtures and helpers that open the web UI of a real cluster in a real browser."""
 
 from __future__ import annotations
 
@@ -11,27 +11,27 @@ import pytest
 from kvraft.testing import Cluster
 
 ROOT = {"Authorization": "Basic cm9vdDpwdw=="}  # root:pw
-NETWORKS = 9  # that may come or go while one page is loaded
-PATIENCE_MS = 60_000  # for a machine that has others to do
+LOAD_ATTEMPTS = 9  # each network change can abort a page load
+TIMEOUT_MS = 60_000  # generous, for a busy machine
 
 
 @pytest.fixture(scope="package")
 def context() -> Iterator[object]:
-    """One context for all pages, whose members differ by their ports: a context of its own costs a
-    page as much time as all that the page does."""
+    """One browser context for all tests, because creating one takes as long as a test. Their
+    members have different ports, so they share no origin."""
     playwright = pytest.importorskip("playwright.sync_api")
-    playwright.expect.set_options(timeout=PATIENCE_MS)
+    playwright.expect.set_options(timeout=TIMEOUT_MS)
     with playwright.sync_playwright() as driver:
         browser = driver.chromium.launch(executable_path=shutil.which("chromium"))
         context = browser.new_context()
-        context.set_default_timeout(PATIENCE_MS)
+        context.set_default_timeout(TIMEOUT_MS)
         yield context
         browser.close()
 
 
 @pytest.fixture
 def cluster(request) -> Iterator[Cluster]:
-    """One member that may be edited, unless a test has one of the marks below."""
+    """One member with `--ui=edit`, unless a test has one of the marks below."""
     with Cluster(**{"size": 1, "ui": "edit", **getattr(request, "param", {})}) as cluster:
         yield cluster
 
@@ -47,7 +47,7 @@ read_only_v3 = _cluster_with("read-only", enable_v3=True, ui="read")
 
 @pytest.fixture
 def page(context, cluster) -> Iterator[object]:
-    """The page of the first member, which leads."""
+    """The web UI of the first member, which is the leader."""
     page = context.new_page()
     errors = []
     page.on("pageerror", errors.append)
@@ -59,8 +59,8 @@ def page(context, cluster) -> Iterator[object]:
 
 
 def visit(page, url: str) -> None:
-    """Load a page, again if other tests have set up or removed a network meanwhile: Chromium then
-    gives up whatever it loads."""
+    """Load a page, with retries: Chromium aborts its requests when another test adds or removes
+    a network interface."""
     _load(page, lambda: page.goto(url))
 
 
@@ -75,7 +75,7 @@ def _load(page, navigate) -> None:
         failures.append(request.failure)
 
     page.on("requestfailed", on_failure)
-    for attempts_left in reversed(range(NETWORKS)):
+    for attempts_left in reversed(range(LOAD_ATTEMPTS)):
         failures.clear()
         try:
             navigate()
@@ -115,15 +115,15 @@ def choose_action(page, name):
 
 
 def protect(page, cluster, *, guest_reads=False) -> None:
-    """Root with a password, alice who may read one folder, and nothing for others but to read."""
+    """Enable auth with root and alice, who may read /app. Guests may read if `guest_reads`."""
 
     def change(path, **fields):
-        answer = page.request.put(
+        response = page.request.put(
             f"{cluster.urls[0]}/v2/auth/{path}",
             data=json.dumps(fields),
             headers=ROOT,
         )
-        assert answer.ok
+        assert response.ok
 
     change("users/root", user="root", password="pw")
     change("roles/app", role="app", permissions={"kv": {"read": ["/app/*"], "write": []}})

@@ -1,6 +1,6 @@
 """A cluster with data for every view of the web UI.
 
-`python -m tests.server.webui.demo` takes the manual's pictures of it.
+`python -m tests.server.webui.demo` takes the manual's screenshots of it.
 """
 
 from __future__ import annotations
@@ -98,7 +98,7 @@ def add_v3_users(url: str) -> None:
 
 @contextmanager
 def busy_cluster() -> Iterator[Cluster]:
-    """Three members with observers, all data, an election behind them, and some requests."""
+    """Three members with observers, all demo data, one past failover, and background requests."""
     with Cluster(3, ui="edit", enable_v3=True, tick_ms=100) as cluster:
         cluster.kill("m1")
         cluster.wait_leader()
@@ -107,12 +107,12 @@ def busy_cluster() -> Iterator[Cluster]:
             cluster.add_observer()
         fill_v2(cluster)
         fill_v3(cluster.urls[1])
-        stop, client, dice = threading.Event(), cluster.client(), Random(1)
+        stop, client, rng = threading.Event(), cluster.client(), Random(1)
 
         def send_requests() -> None:
-            while not stop.wait(dice.uniform(0, 0.3)):
-                client.set(f"/sessions/{dice.getrandbits(32):08x}", "active", ttl=600)
-                for _ in range(dice.randrange(20, 60)):
+            while not stop.wait(rng.uniform(0, 0.3)):
+                client.set(f"/sessions/{rng.getrandbits(32):08x}", "active", ttl=600)
+                for _ in range(rng.randrange(20, 60)):
                     client.get("/config/log-level")
 
         thread = threading.Thread(target=send_requests)
@@ -124,7 +124,7 @@ def busy_cluster() -> Iterator[Cluster]:
             thread.join()
 
 
-def take_pictures() -> None:
+def take_screenshots() -> None:
     from playwright.sync_api import sync_playwright
 
     with busy_cluster() as cluster, sync_playwright() as driver:
@@ -143,4 +143,4 @@ def take_pictures() -> None:
 
 
 if __name__ == "__main__":
-    take_pictures()
+    take_screenshots()

@@ -35,7 +35,10 @@ def test_a_follower_reports_all_members_and_a_crash() -> None:
             lambda: any(len(each["raft"]["progress"]) == 3 for each in reports(url).values()),
         )
         cluster.kill(leader)
-        wait_until("it is marked", lambda: members(url)[leader]["fault"] == "unreachable")
+        wait_until(
+            "the leader is marked unreachable",
+            lambda: members(url)[leader]["fault"] == "unreachable",
+        )
         wait_until(
             "two elections are listed",
             lambda: any(len(report["elections"]) > 1 for report in reports(url).values()),
@@ -52,7 +55,7 @@ def test_a_stalled_member_is_unresponsive() -> None:
         wait_until("m3 reports again", lambda: "m3" in reports(url))
 
 
-def test_many_tabs_share_the_reports(monkeypatch) -> None:
+def test_reports_are_cached_across_requests(monkeypatch) -> None:
     monkeypatch.setattr(status, "REFRESH_S", 1000)
     monkeypatch.setattr(status, "MAX_AGE_S", 1000)
     monkeypatch.setattr(status, "FETCH_TIMEOUT_S", 1000)  # a failed fetch would not be repeated
@@ -84,7 +87,7 @@ def test_an_observer_serves_the_status_and_is_part_of_it() -> None:
             found = [each for report in reports(url).values() for each in report["observers"]]
             return [(each["name"], each["version"]) for each in found]
 
-        wait_until("it is listed", lambda: observers() == [("o1", __version__)])
+        wait_until("the observer is listed", lambda: observers() == [("o1", __version__)])
 
 
 def test_without_a_ui_there_is_no_status() -> None:

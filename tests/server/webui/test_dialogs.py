@@ -1,4 +1,4 @@
-"""Dialogs keep what was typed until it is done, and say why it is not."""
+"""Dialogs keep their input until the operation succeeds, and show why it failed."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_a_new_key_that_is_rejected_can_be_corrected(page, cluster):
 
 
 @pytest.mark.slow
-def test_a_name_with_a_slash_at_its_end_makes_an_empty_directory(page, cluster):
+def test_name_with_a_trailing_slash_creates_an_empty_directory(page, cluster):
     click(page, "New key")
     page.get_by_label("Name in /").fill("a//b/")
     page.get_by_label("TTL in seconds").fill("100")
@@ -48,7 +48,7 @@ def test_a_name_with_a_slash_at_its_end_makes_an_empty_directory(page, cluster):
 
 
 @pytest.mark.slow
-def test_a_lifetime_is_changed_and_taken_away(page, cluster):
+def test_ttl_can_be_changed_and_removed(page, cluster):
     client = cluster.client()
     client.set("/folder/a", 'one\r\ntwo "ü"\n', ttl=1000)
     open_key(page, "folder/")
@@ -100,7 +100,7 @@ def test_a_path_that_is_rejected_can_be_corrected(page, cluster):
 
 
 @pytest.mark.slow
-def test_who_may_not_do_it_logs_in_and_loses_nothing(page, cluster):
+def test_denied_write_prompts_for_login_and_keeps_the_input(page, cluster):
     cluster.client().set("/a", "1")
     protect(page, cluster, guest_reads=True)
     click(page, "New key")
@@ -124,7 +124,7 @@ def test_who_may_not_do_it_logs_in_and_loses_nothing(page, cluster):
     expect(page.locator("#value")).to_have_text("3")
 
 
-def test_an_edit_that_is_rejected_stays_with_the_reason(page, cluster):
+def test_rejected_edit_keeps_its_text_and_shows_the_error(page, cluster):
     cluster.client().set("/a", "1")
     open_key(page, "a")
     click(page, "Edit")
@@ -140,7 +140,7 @@ def test_an_edit_that_is_rejected_stays_with_the_reason(page, cluster):
 
 
 @pytest.mark.slow
-def test_a_write_that_times_out_may_still_be_applied(page, cluster):
+def test_timeout_warns_that_the_write_may_still_be_applied(page, cluster):
     click(page, "New key")
     page.get_by_label("Name in /").fill("a")
     error = {"errorCode": 300, "message": "Raft Internal Error", "cause": TIMED_OUT.decode()}

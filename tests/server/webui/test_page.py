@@ -1,4 +1,4 @@
-"""The web page in a real browser, on a real cluster."""
+"""The web UI in a real browser, on a real cluster."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def test_directories_are_opened_and_a_value_is_shown(page, cluster):
 
 
 @pytest.mark.slow
-def test_a_file_that_is_lost_on_the_way_is_loaded_again(page, cluster):
+def test_script_that_fails_to_load_is_retried(page, cluster):
     cluster.client().set("/a", "1")
     page.route("**/ui/tree.js", lambda route: route.abort(), times=1)
     reload(page)
@@ -69,10 +69,10 @@ def test_a_search_finds_names_and_values(page, cluster):
 
 
 @pytest.mark.slow
-def test_a_search_ends_when_another_begins(page, cluster):
+def test_new_search_cancels_the_previous_one(page, cluster):
     cluster.client().set("/quick", "1")
     slow = re.compile("text=slow")
-    page.route(slow, lambda route: None)  # never answered
+    page.route(slow, lambda route: None)  # never responds
     field = page.get_by_label("Search all names")
     with page.expect_request(slow):
         field.fill("slow")
@@ -82,7 +82,7 @@ def test_a_search_ends_when_another_begins(page, cluster):
 
 
 @pytest.mark.slow
-def test_a_search_is_used_without_a_mouse(page, cluster):
+def test_search_results_can_be_opened_with_the_keyboard(page, cluster):
     client = cluster.client()
     for name in ("one", "two", "three"):
         client.set(f"/numbers/{name}", name)
@@ -102,7 +102,7 @@ def test_a_search_is_used_without_a_mouse(page, cluster):
 
 
 @pytest.mark.slow
-def test_a_long_directory_says_how_long_it_is(page, cluster):
+def test_long_directory_has_aria_position_and_size(page, cluster):
     client = cluster.client()
     for number in range(100):
         client.set(f"/many/{number:03}", "")
@@ -112,7 +112,7 @@ def test_a_long_directory_says_how_long_it_is(page, cluster):
 
 
 @pytest.mark.slow
-def test_the_address_changes_before_the_first_one_is_shown(page, cluster):
+def test_url_change_during_the_initial_load_takes_effect(page, cluster):
     cluster.client().set("/a", "1")
     waiting = []
     page.route("**/ui/names/**", waiting.append)
@@ -126,15 +126,15 @@ def test_the_address_changes_before_the_first_one_is_shown(page, cluster):
           location.hash = "#/a";
         }"""
     )
-    for route in waiting:  # those that come meanwhile are among them
+    for route in waiting:  # includes requests that arrive during the loop
         route.continue_()
     page.unroute("**/ui/names/**")
     expect(page.locator("#value")).to_have_text("1")
-    assert page.evaluate("seen") == ["#/a"], "a reload in between would show the first one"
+    assert page.evaluate("seen") == ["#/a"], "a reload in between would show the initial URL"
 
 
 @pytest.mark.slow
-def test_an_address_means_what_stands_in_it(page, cluster):
+def test_url_fragment_selects_the_key_with_or_without_escapes(page, cluster):
     client = cluster.client()
     for name in ("100%", "a b", "%E0%A4%A", "live", "ü%"):
         client.set(f"/{name}", f"value of {name}")
@@ -172,7 +172,7 @@ def test_changes_appear_as_they_happen(page, cluster):
     expect(row(page, "d/")).to_be_visible()
 
 
-def test_an_edit_does_not_overwrite_somebody_elses(page, cluster):
+def test_edit_does_not_overwrite_a_concurrent_change(page, cluster):
     client = cluster.client()
     client.set("/a", "one two three")
     client.set("/other", "")
@@ -213,7 +213,7 @@ def test_an_edit_does_not_overwrite_somebody_elses(page, cluster):
     expect(page.locator("#value")).to_have_text("one zwei three")
 
 
-def test_a_key_is_made_with_a_time_to_live_that_runs_out(page, cluster):
+def test_key_created_with_a_ttl_counts_down_and_expires(page, cluster):
     page.get_by_role("button", name="New key").click()
     page.get_by_label("Name in /").fill("lease")
     page.get_by_label("Value", exact=True).fill("mine\nalone")
@@ -229,7 +229,7 @@ def test_a_key_is_made_with_a_time_to_live_that_runs_out(page, cluster):
     expect(page.locator("#changes li").first).to_contain_text("expired/lease")
 
 
-def test_a_directory_is_deleted_with_all_that_is_in_it(page, cluster):
+def test_directory_is_deleted_recursively(page, cluster):
     client = cluster.client()
     client.set("/a/b/c", "1")
     client.set("/a/_hidden", "1")
@@ -242,7 +242,7 @@ def test_a_directory_is_deleted_with_all_that_is_in_it(page, cluster):
     expect(row(page, "ab")).to_be_visible()
 
 
-def test_names_and_values_stay_text(page, cluster):
+def test_names_and_values_are_never_rendered_as_html(page, cluster):
     client = cluster.client()
     odd = [
         "create",
@@ -270,7 +270,7 @@ def test_names_and_values_stay_text(page, cluster):
 
 
 @pytest.mark.slow
-def test_text_with_line_ends_of_its_own_is_kept_or_rejected(page, cluster):
+def test_editor_keeps_crlf_and_rejects_mixed_line_endings(page, cluster):
     client = cluster.client()
     client.set("/dos", "a\r\nb\r\n")
     client.set("/mixed", "a\r\nb\nc\r")
@@ -288,7 +288,7 @@ def test_text_with_line_ends_of_its_own_is_kept_or_rejected(page, cluster):
 
 @pytest.mark.slow
 @three_members
-def test_a_member_dies_and_then_the_one_that_is_asked(page, cluster):
+def test_ui_reports_member_failures_and_reconnects(page, cluster):
     client = cluster.client()
     client.set("/a", "old")
     open_key(page, "a")
@@ -314,7 +314,7 @@ def test_a_member_dies_and_then_the_one_that_is_asked(page, cluster):
     expect(page.locator("#notice")).to_be_hidden()
 
 
-def test_a_password_is_asked_for(page, cluster):
+def test_ui_prompts_for_a_password_if_auth_is_enabled(page, cluster):
     cluster.client().set("/secret/a", "1")
     protect(page, cluster)
     reload(page)
@@ -329,7 +329,7 @@ def test_a_password_is_asked_for(page, cluster):
 
 
 @pytest.mark.slow
-def test_who_may_read_one_directory_only_sees_that(page, cluster):
+def test_restricted_user_sees_only_the_permitted_directory(page, cluster):
     client = cluster.client()
     client.set("/app/colour", "blue")
     client.set("/secret", "1")
@@ -358,7 +358,7 @@ def test_who_may_read_one_directory_only_sees_that(page, cluster):
 
 @pytest.mark.slow
 @three_members
-def test_only_the_leader_knows_when_it_was_elected(page, cluster):
+def test_only_the_leader_shows_its_election_time(page, cluster):
     expect(page.locator("#cluster")).to_contain_text("elected")
     visit(page, cluster.urls[1])
     expect(page.locator("#cluster")).to_contain_text("m2 follower (this member)")
@@ -406,20 +406,20 @@ def test_invalid_json_replaces_valid_json_only_after_a_warning(page, cluster):
     expect(page.locator("#value")).to_have_text('{"a": 2,}')
 
 
-def test_nothing_that_was_read_stays_in_the_browser(page, cluster):
+def test_key_reads_bypass_the_browser_cache(page, cluster):
     cluster.client().set("/a", "1")
-    asked = []
-    page.on("requestfinished", asked.append)
+    requests = []
+    page.on("requestfinished", requests.append)
     open_key(page, "a")
     expect(page.locator("#value")).to_have_text("1")
     with page.expect_request_finished(lambda request: "/v2/keys/a?recursive" in request.url):
         choose_action(page, "Export")
-    keys = [request for request in asked if "/v2/keys/a" in request.url]
+    keys = [request for request in requests if "/v2/keys/a" in request.url]
     assert any("recursive" in request.url for request in keys)
     assert {request.all_headers().get("cache-control") for request in keys} == {"no-cache"}
 
 
-def test_what_is_copied_for_a_shell_reads_a_key_and_runs_nothing_else(page, cluster):
+def test_copied_shell_command_quotes_the_key(page, cluster):
     client = cluster.client()
     name = "it's $(echo ran) `echo ran` !! \\"
     client.set(f"/odd/{name}", "1")
@@ -436,7 +436,7 @@ def test_what_is_copied_for_a_shell_reads_a_key_and_runs_nothing_else(page, clus
     assert page.evaluate("copied").endswith("/v2/keys/odd/a%03%0Aecho%20ran%0A")
 
 
-def test_a_page_that_may_only_read_is_rejected_changes(context):
+def test_read_only_ui_cannot_change_keys(context):
     with Cluster(1, ui="read") as cluster:
         cluster.client().set("/a", "1")
         page = context.new_page()
@@ -445,22 +445,22 @@ def test_a_page_that_may_only_read_is_rejected_changes(context):
         expect(page.locator("#value")).to_have_text("1")
         expect(page.get_by_role("button", name="Edit")).to_have_count(0)
         expect(page.locator("#cluster")).to_contain_text("read-only: --ui=edit")
-        answer = page.evaluate(
-            "fetch('/v2/keys/a', {method: 'DELETE'}).then((answer) => answer.text())"
+        body = page.evaluate(
+            "fetch('/v2/keys/a', {method: 'DELETE'}).then((response) => response.text())"
         )
-        assert "is read-only" in answer
+        assert "is read-only" in body
         assert cluster.client().get("/a").value == "1"
         page.close()
 
 
-def test_observers_stand_below_those_that_they_follow(page):
+def test_observers_are_nested_under_their_sources(page):
     def observer(level, name, behind=0):
         about = {"clientURLs": [f"http://{name}:1"], "watchers": 1, "clients": 2}
         return {"level": level, "name": name, "behind": behind, **about}
 
     tree = [observer(1, "a"), observer(2, "b", 1200), observer(3, "c"), observer(2, "d")]
-    told = {"observers": [*tree, observer(1, HOSTILE)], "more": 7}
-    page.route("**/v2/stats/observers", lambda route: route.fulfill(json=told))
+    document = {"observers": [*tree, observer(1, HOSTILE)], "more": 7}
+    page.route("**/v2/stats/observers", lambda route: route.fulfill(json=document))
     reload(page)
     page.set_viewport_size({"width": 390, "height": 700})
     page.get_by_role("button", name="Observers 12").press("Enter")
@@ -475,11 +475,11 @@ def test_observers_stand_below_those_that_they_follow(page):
     expect(region.locator(":scope > ul > li")).to_have_count(3)
     expect(region.locator(":scope > ul > li > ul > li")).to_have_count(2)
     expect(region).to_contain_text("and 7 more")
-    told["observers"][0]["behind"] = 5  # it is read again and again
+    document["observers"][0]["behind"] = 5  # the UI polls this document
     expect(region).to_contain_text("a 5 changes behind")
 
 
-def test_machines_units_and_subnets_are_tables(page, cluster):
+def test_machines_units_and_subnets_are_shown_as_tables(page, cluster):
     client = cluster.client()
     fleet = "/_coreos.com/fleet"
     machine = "0682a8f2b6f04ae5a1bbdc6ce4a49a65"

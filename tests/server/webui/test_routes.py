@@ -1,4 +1,4 @@
-"""The routes of the page, which other clients do not notice."""
+"""The routes of the web UI, which change no response for other clients."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def wire(mode: str) -> Wire:
     return wire
 
 
-def test_browsers_get_the_page_and_all_others_what_they_got_before() -> None:
+def test_browsers_get_the_ui_and_other_clients_see_no_change() -> None:
     read = wire("read")
     page = read.request(b"GET", b"/", None, BROWSER)
     assert (page.status, page.headers[b"Content-Type"]) == (200, b"text/html; charset=utf-8")
@@ -44,7 +44,7 @@ def test_browsers_get_the_page_and_all_others_what_they_got_before() -> None:
     assert read.request(b"GET", b"/nothing", None, BROWSER).status == 404
 
 
-def test_without_a_page_browsers_get_that_too() -> None:
+def test_browsers_get_404_if_the_ui_is_off() -> None:
     assert wire("off").request(b"GET", b"/", None, BROWSER).status == 404
     assert wire("off").request(b"GET", b"/ui/").status == 404
 
@@ -60,7 +60,7 @@ def test_all_files_are_served_and_small() -> None:
     assert read.request(b"GET", b"/ui/%2e%2e/routes.py").status in (301, 404)
 
 
-def test_names_are_told_with_the_index_of_the_store() -> None:
+def test_names_are_listed_with_the_store_index() -> None:
     read = wire("read")
     read.client().round_trip(put(b"/v2/keys/a%20b/c", b"value=1"))
     found = read.request(b"GET", b"/ui/names/a%20b/")
@@ -85,7 +85,7 @@ def test_details_add_the_start_of_the_value_the_index_and_the_ttl() -> None:
     ]
 
 
-def test_a_password_is_checked_whatever_the_user_may_do() -> None:
+def test_login_checks_the_password_regardless_of_permissions() -> None:
     edit = wire("edit")
     protect(edit.service)
     put_user(edit.service, "alice")
@@ -96,8 +96,8 @@ def test_a_password_is_checked_whatever_the_user_may_do() -> None:
         (b"Authorization: Bearer x", b"false"),
         (b"X-Nothing: 1", b"false"),
     ):
-        told = edit.request(b"GET", b"/ui/login", None, header)
-        assert (told.status, told.body.strip()) == (200, known)
+        response = edit.request(b"GET", b"/ui/login", None, header)
+        assert (response.status, response.body.strip()) == (200, known)
 
 
 @pytest.mark.parametrize(
@@ -111,7 +111,7 @@ def test_a_password_is_checked_whatever_the_user_may_do() -> None:
         (b"/ui/names/?text=" + b"a" * (MAX_TEXT_BYTES + 1), 400, 210),
     ],
 )
-def test_what_has_no_names_is_rejected(target: bytes, status: int, code: int) -> None:
+def test_invalid_names_request_is_rejected(target: bytes, status: int, code: int) -> None:
     read = wire("read")
     read.client().round_trip(put(b"/v2/keys/a", b"value=1"))
     rejected = read.request(b"GET", target)
@@ -129,7 +129,7 @@ def test_what_has_no_names_is_rejected(target: bytes, status: int, code: int) ->
         ("off", b"http://127.0.0.1:2379/ui/", 201),
     ],
 )
-def test_only_the_page_itself_is_kept_from_changes(
+def test_read_mode_rejects_only_writes_from_the_ui(
     mode: str, referer: bytes | None, status: int
 ) -> None:
     headers = [b"Origin: http://127.0.0.1:2379"]

@@ -1,4 +1,4 @@
-"""Many tabs of one member: a browser opens six connections to it, for all of them together."""
+"""Many tabs of one member's web UI, which share the browser's limit of six connections."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ expect = pytest.importorskip("playwright.sync_api").expect
 
 
 def wait_for_streams(cluster, count):
-    """Until the member has so many watchers."""
+    """Wait until the member has `count` watchers."""
     wait_until(
         f"there are {count} watchers",
         lambda: call(cluster.urls[0], "GET", "/v2/stats/store").body["watchers"] == count,
@@ -41,7 +41,7 @@ def test_seven_tabs_share_one_stream(page, cluster):
 
 
 @pytest.mark.slow
-def test_a_tab_without_shared_workers_has_a_stream_while_somebody_looks(page, cluster):
+def test_tab_without_shared_workers_watches_only_while_visible(page, cluster):
     client = cluster.client()
     client.set("/a", "1")
     page.add_init_script("delete window.SharedWorker")
@@ -49,15 +49,15 @@ def test_a_tab_without_shared_workers_has_a_stream_while_somebody_looks(page, cl
     open_key(page, "a")
     expect(page.locator("#value")).to_have_text("1")
     wait_for_streams(cluster, 1)
-    turn = """(hidden) => {
+    set_hidden = """(hidden) => {
       Object.defineProperty(document, "hidden", {value: hidden, configurable: true});
       document.dispatchEvent(new Event("visibilitychange"));
     }"""
-    page.evaluate(turn, True)
+    page.evaluate(set_hidden, True)
     wait_for_streams(cluster, 0)
     client.set("/a", "2")
     client.set("/b", "new")
-    page.evaluate(turn, False)
+    page.evaluate(set_hidden, False)
     expect(page.locator("#value")).to_have_text("2")
     expect(row(page, "b")).to_be_visible()
     client.set("/a", "3")
@@ -65,7 +65,7 @@ def test_a_tab_without_shared_workers_has_a_stream_while_somebody_looks(page, cl
     expect(page.locator("#changes li")).to_have_count(4)
 
 
-def test_the_keys_of_a_member_that_begins_anew_are_read_anew(page, cluster):
+def test_keys_are_reloaded_if_a_new_cluster_takes_over_the_port(page, cluster):
     client = cluster.client()
     for number in range(5):
         client.set("/old", str(number))
@@ -75,10 +75,10 @@ def test_the_keys_of_a_member_that_begins_anew_are_read_anew(page, cluster):
     expect(page.locator("#cluster li")).to_contain_text("m1 leader")
     cluster.close()
     expect(page.locator("#cluster li")).to_have_text("m1 unreachable (this member)")
-    with Cluster(1, ui="edit", ports=(port,)) as anew:
-        anew.client().set("/new", "1")
+    with Cluster(1, ui="edit", ports=(port,)) as replacement:
+        replacement.client().set("/new", "1")
         expect(row(page, "new")).to_be_visible()
         expect(row(page, "old")).to_have_count(0)
         expect(page.locator("#chosen")).to_contain_text("This key does not exist.")
-        anew.client().set("/later", "1")
+        replacement.client().set("/later", "1")
         expect(row(page, "later")).to_be_visible()

@@ -25,22 +25,22 @@ def choose_file(page, path):
     chooser.value.set_files(path)
 
 
-def look(page, to=None):
+def preview(page, to=None):
     if to is not None:
         page.get_by_label("New path").fill(to)
     click(page, "Preview")
 
 
 def ctl(cluster, *words) -> Ran:
-    """Run a command beside the loop on which the browser is driven."""
+    """Run kvraftctl in another thread, because Playwright's event loop occupies this one."""
     with ThreadPoolExecutor(1) as pool:
         return pool.submit(kvraftctl, "--endpoints", cluster.urls[0], *words).result()
 
 
 def rename(page, to, expected):
-    """Say where the chosen key is to go, and agree to what that changes."""
+    """Rename the selected key, check the preview, and confirm."""
     choose_action(page, "Rename or copy")
-    look(page, to)
+    preview(page, to)
     expect(page.get_by_role("dialog")).to_contain_text(expected)
     click(page, "Write")
 
@@ -52,7 +52,7 @@ def fill(client):
     client.set("/app/deep/er", "")
 
 
-def all_of(client, key):
+def subtree(client, key):
     nodes = client.get(key, recursive=True, sorted=True).node.walk()
     return [(node.key.removeprefix(key), node.dir, node.value or None) for node in nodes]
 
@@ -66,11 +66,11 @@ def exists(client, key):
 
 
 @pytest.mark.slow
-def test_a_digest_is_that_of_the_command_line(page, seed):
-    dice = random.Random(seed)
+def test_sha256_digest_matches_hashlib(page, seed):
+    rng = random.Random(seed)
     texts = [
-        "".join(dice.choices("ab ü€😀\n", k=length))
-        for length in (*range(130), dice.randrange(10_000))
+        "".join(rng.choices("ab ü€😀\n", k=length))
+        for length in (*range(130), rng.randrange(10_000))
     ]
     script = "async (texts) => texts.map((await import('/ui/digest.js')).sha256)"
     wanted = [hashlib.sha256(text.encode()).hexdigest() for text in texts]
@@ -88,7 +88,7 @@ def test_an_exported_directory_is_read_by_the_command_line(page, cluster, tmp_pa
     download.value.save_as(path)
     ran = ctl(cluster, "import-json", "--to", "/copy", str(path))
     assert (ran.code, ran.err) == (0, "imported: 6 keys written\n")
-    assert all_of(client, "/copy") == all_of(client, "/app")
+    assert subtree(client, "/copy") == subtree(client, "/app")
     assert 0 < client.get("/copy/size").node.ttl <= 5000
     for text in reformatted(path.read_text()):
         path.write_text(text)
@@ -110,10 +110,10 @@ def reformatted(text):
 @pytest.mark.parametrize("time_s", [1795289388.0, 1795289388.125])
 def test_a_reformatted_export_is_read_as_unchanged(page, time_s):
     values = ['}{ "] \\', "ü😀\x7f\x85\u2028\0\n"]
-    records = [KeyRecord(f"/{place}", value) for place, value in enumerate(values)]
+    records = [KeyRecord(f"/{number}", value) for number, value in enumerate(values)]
     records += [KeyRecord("/_d", None, 5, "2026-11-21T20:29:46Z", 3, 2)]
-    head = ExportHeader("/", ("/_d",), 3, time_s, "2.3.8", "kvraftctl")
-    text = b"".join(encode(head, records)).decode()
+    header = ExportHeader("/", ("/_d",), 3, time_s, "2.3.8", "kvraftctl")
+    text = b"".join(encode(header, records)).decode()
     script = """async (text) => {
         const { decode } = await import("/ui/exported.js");
         const { nodes, isChanged } = decode(new TextEncoder().encode(text));
@@ -132,7 +132,7 @@ def test_a_reformatted_export_is_read_as_unchanged(page, time_s):
         pytest.param("utf-16", marks=pytest.mark.slow),
     ],
 )
-def test_what_the_command_line_exports_is_imported(page, cluster, tmp_path, saved):
+def test_kvraftctl_export_can_be_imported(page, cluster, tmp_path, saved):
     client = cluster.client()
     fill(client)
     text = ctl(cluster, "export", "-q", "/app").out
@@ -147,22 +147,22 @@ def test_what_the_command_line_exports_is_imported(page, cluster, tmp_path, save
     dialog = page.get_by_role("dialog")
     expect(dialog).to_contain_text("Import 6 keys from app.json")
     expect(dialog).not_to_contain_text("was modified")
-    look(page, "/copy/")
+    preview(page, "/copy/")
     expect(dialog).to_contain_text("2 new keys, 1 with a different value, 3 unchanged.")
     page.get_by_label("Replace 1 value").check()
     click(page, "Write")
     expect(page.locator("#notice")).to_have_text("3 keys written.")
     expect(row(page, "colour")).to_be_visible()
-    assert all_of(client, "/copy") == all_of(client, "/app")
+    assert subtree(client, "/copy") == subtree(client, "/app")
 
 
-def test_a_damaged_file_changes_nothing(page, cluster, tmp_path):
+def test_importing_a_corrupt_file_changes_nothing(page, cluster, tmp_path):
     client = cluster.client()
     fill(client)
     text = ctl(cluster, "export", "-q", "/app").out
     path = tmp_path / "app.json"
     cut = "".join(text.splitlines(keepends=True)[:3])
-    for damaged, problem in (
+    for corrupt, problem in (
         (cut, "The file is truncated"),
         (cut[:-9], "Line 3 of the file is not valid JSON"),
         (text.replace('"/app/size"', '"/app/../size"'), "is not a valid key record"),
@@ -170,7 +170,7 @@ def test_a_damaged_file_changes_nothing(page, cluster, tmp_path):
         ('{"a": 1}\n', "This is not a `kvraftctl export` file"),
         ("", "This is not a `kvraftctl export` file"),
     ):
-        path.write_text(damaged)
+        path.write_text(corrupt)
         choose_file(page, path)
         expect(page.locator("#notice")).to_contain_text(problem)
     path.write_text(text.replace('"7"', '"8"'))
@@ -180,20 +180,20 @@ def test_a_damaged_file_changes_nothing(page, cluster, tmp_path):
     assert client.get("/app/size").value == "7"
 
 
-def test_a_directory_gets_another_name(page, cluster):
+def test_directory_can_be_renamed(page, cluster):
     client = cluster.client()
     fill(client)
-    before = all_of(client, "/app")
+    before = subtree(client, "/app")
     open_key(page, "app/")
     rename(page, "/new/app", "6 new keys")
     expect(page.locator("#notice")).to_have_text("6 keys written.")
     expect(row(page, "app/")).to_have_count(1)
-    assert all_of(client, "/new/app") == before
+    assert subtree(client, "/new/app") == before
     assert not exists(client, "/app")
 
 
 @pytest.mark.slow
-def test_a_renamed_directory_loses_nothing_that_was_not_carried(page, cluster):
+def test_rename_keeps_the_keys_that_were_not_moved(page, cluster):
     client = cluster.client()
     client.set("/a/b", "1")
     client.set("/a/c", "2")
@@ -218,7 +218,7 @@ def test_a_value_is_copied(page, cluster):
     open_key(page, "a")
     choose_action(page, "Rename or copy")
     page.get_by_label("Keep the original").check()
-    look(page, "/folder/b")
+    preview(page, "/folder/b")
     click(page, "Write")
     expect(page.locator("#value")).to_have_text("1")
     expect(page.locator("#chosen h1")).to_have_text("/folder/b")

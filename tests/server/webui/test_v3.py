@@ -53,9 +53,9 @@ def test_keys_are_split_at_slashes(cluster):
 @with_v3
 def test_directories_are_counted_across_pages(cluster, seed):
     (url,) = cluster.urls
-    dice = random.Random(seed)
-    prefixes = dice.choices(["big/", "big/sub/", "small/", "", "n"], [30, 30, 1, 10, 10], k=4096)
-    keys = [f"{prefix}{number}{dice.choice(['', '/x'])}" for number, prefix in enumerate(prefixes)]
+    rng = random.Random(seed)
+    prefixes = rng.choices(["big/", "big/sub/", "small/", "", "n"], [30, 30, 1, 10, 10], k=4096)
+    keys = [f"{prefix}{number}{rng.choice(['', '/x'])}" for number, prefix in enumerate(prefixes)]
     for start in range(0, len(keys), 128):
         puts = [{"request_put": {"key": b64(key)}} for key in keys[start : start + 128]]
         call(url, "v3/kv/txn", success=puts)

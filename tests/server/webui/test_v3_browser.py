@@ -74,7 +74,7 @@ def test_an_edit_does_not_overwrite_a_write_that_it_has_not_seen(context, cluste
 
 @pytest.mark.slow
 @with_v3
-def test_any_bytes_are_keys_and_values(page, cluster):
+def test_keys_and_values_may_contain_any_bytes(page, cluster):
     (url,) = cluster.urls
     keys = {
         b"d/": "\\",
@@ -106,7 +106,7 @@ def test_any_bytes_are_keys_and_values(page, cluster):
 
 @pytest.mark.slow
 @with_v3
-def test_directories_come_and_go_with_their_keys(page, cluster):
+def test_directories_appear_and_disappear_with_their_keys(page, cluster):
     (url,) = cluster.urls
     for key in ("test", "test2/a", "test/a"):
         put(url, key, "1")
@@ -146,7 +146,7 @@ def test_a_large_directory_is_loaded_beyond_its_first_page(page, cluster):
 
 @pytest.mark.slow
 @with_v3
-def test_revisions_end_at_a_compaction(page, cluster):
+def test_earlier_values_end_at_the_compacted_revision(page, cluster):
     (url,) = cluster.urls
     for value in "1234":
         put(url, "a", value)
@@ -213,7 +213,7 @@ def test_an_edit_of_an_expired_key_warns_that_it_becomes_permanent(page, cluster
 
 @pytest.mark.slow
 @with_v3
-def test_a_user_logs_in_edits_its_keys_and_outlasts_its_token(page, cluster):
+def test_user_can_edit_permitted_keys_after_the_token_expires(page, cluster):
     (url,) = cluster.urls
     put(url, "apps/shop/a", "1")
     put(url, "secret", "1")

@@ -119,7 +119,7 @@ def test_a_proxy_applies_its_own_mode(context, tmp_path, mode, ui):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("mode", ["on", "readonly", "observe"])
-def test_processes_are_seen_through_a_proxy_in_the_default_mode(context, tmp_path, mode):
+def test_default_ui_of_a_proxy_shows_members_and_keys(context, tmp_path, mode):
     with processes.Cluster(processes.KVRAFT, 3, tmp_path) as cluster, context.new_page() as page:
         for member in cluster.members:
             member.extra_flags = ("--enable-v3",)
