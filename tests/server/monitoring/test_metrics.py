@@ -1,4 +1,4 @@
-"""The metrics of a member: what is counted and warned of, and the names under which it is shown."""
+"""The metrics of a member: causes of delays, counters, warnings, and exposed names."""
 
 from __future__ import annotations
 
@@ -31,25 +31,25 @@ def delays() -> Delays:
 def main_cause(
     delays: Delays, began_s: float, ended_s: float, *, local: bool
 ) -> tuple[DelayCause, float] | None:
-    """As the method, with the time rounded."""
+    """Call `Delays.main_cause`, and round the duration."""
     found = delays.main_cause(began_s, ended_s, local)
     return None if found is None else (found[0], round(found[1], 9))
 
 
-def test_the_cause_is_the_one_that_covers_most(delays: Delays) -> None:
+def test_main_cause_is_the_one_with_the_longest_total_delay(delays: Delays) -> None:
     delays.record(DelayCause.DISK, 10.0, 10.4)
     delays.record(DelayCause.LOOP, 10.4, 10.5)
     delays.record(DelayCause.DISK, 10.5, 10.9)
     assert main_cause(delays, 10.0, 11.0, local=False) == (DelayCause.DISK, 0.8)
 
 
-def test_only_the_time_of_the_request_counts(delays: Delays) -> None:
+def test_only_delays_during_the_request_count(delays: Delays) -> None:
     delays.record(DelayCause.DISK, 0.0, 10.3)
     delays.record(DelayCause.LEADER, 10.4, 99.0)
     assert main_cause(delays, 10.0, 11.0, local=False) == (DelayCause.LEADER, 0.6)
 
 
-def test_a_short_delay_explains_nothing(delays: Delays) -> None:
+def test_short_delay_is_not_reported_as_the_cause(delays: Delays) -> None:
     delays.record(DelayCause.DISK, 10.0, 10.1)
     assert delays.main_cause(10.0, 11.0, local=False) is None
     assert delays.main_cause(20.0, 21.0, local=False) is None
@@ -61,7 +61,7 @@ def test_other_members_do_not_delay_a_local_read(delays: Delays) -> None:
     assert main_cause(delays, 10.0, 11.0, local=True) == (DelayCause.LOOP, 0.6)
 
 
-def test_a_cause_that_still_lasts_counts(delays: Delays) -> None:
+def test_ongoing_delay_counts_as_a_cause(delays: Delays) -> None:
     delays.set(DelayCause.LEADER, True, 10.0)
     delays.set(DelayCause.LEADER, True, 10.5)
     assert main_cause(delays, 9.0, 11.0, local=False) == (DelayCause.LEADER, 1.0)
@@ -70,7 +70,7 @@ def test_a_cause_that_still_lasts_counts(delays: Delays) -> None:
     assert main_cause(delays, 9.0, 11.0, local=False) == (DelayCause.LEADER, 0.8)
 
 
-def test_short_and_old_ones_are_forgotten(delays: Delays) -> None:
+def test_short_and_old_delays_are_discarded(delays: Delays) -> None:
     delays.record(DelayCause.DISK, 1.0, 2.0)
     for _ in range(10 * DELAYS_KEPT):
         delays.record(DelayCause.LOOP, 3.0, 3.01)
@@ -81,7 +81,7 @@ def test_short_and_old_ones_are_forgotten(delays: Delays) -> None:
 
 
 MS = 10**6
-NOTHING: Final = Persist(None, [], None, [], True)
+EMPTY_PERSIST: Final = Persist(None, [], None, [], True)
 DOCUMENT: Final = Path(__file__).parents[3] / "docs" / "operations" / "monitoring.md"
 SERVER_BOUNDS: Final = [0.001 * 2**power for power in range(14)]
 HTTP_BOUNDS: Final = [0.0005 * 2**power for power in range(13)]
@@ -107,7 +107,7 @@ ETCD: Final[dict[str, tuple[str, tuple[str, ...], list[float]]]] = {
     "etcd_store_watch_requests_total": ("counter", (), []),
     "etcd_store_watchers": ("gauge", (), []),
 }
-"""What dashboards of etcd 2.3 rely on: kind, labels and buckets of each name."""
+"""What dashboards of etcd 2.3 rely on: type, labels and buckets of each name."""
 ETCD_3: Final[dict[str, tuple[str, tuple[str, ...], list[float]]]] = {
     "etcd_server_has_leader": ("gauge", (), []),
     "etcd_server_is_leader": ("gauge", (), []),
@@ -127,7 +127,7 @@ ETCD_3: Final[dict[str, tuple[str, tuple[str, ...], list[float]]]] = {
         [0.0001 * 2**power for power in range(16)],
     ),
 }
-"""The same for etcd 3, as far as it does not concern the v3 API."""
+"""The same for etcd 3, without the metrics of the v3 API."""
 
 
 @pytest.fixture
@@ -140,17 +140,17 @@ def metrics(clock: ManualClock) -> Metrics:
     return Metrics(clock, tick_ms=100)
 
 
-# --- what is counted and warned of ------------------------------------------------------
+# --- counters and warnings --------------------------------------------------------------
 
 
-def test_a_slow_sync_is_counted_explained_and_warned_of_once_a_second(
+def test_slow_sync_is_recorded_and_logged_at_most_once_per_second(
     metrics: Metrics, clock: ManualClock, caplog: pytest.LogCaptureFixture
 ) -> None:
     for count, last, took_s in ((3, 9, 1.5), (1, 10, 1.25)):
         entries = [Entry(1, index, 0, b"") for index in range(last + 1 - count, last + 1)]
-        metrics.saving(NOTHING._replace(entries=entries))
+        metrics.saving(EMPTY_PERSIST._replace(entries=entries))
         clock.advance(1500 * MS if last == 9 else 0)
-        metrics.saved(NOTHING._replace(entries=entries), took_s)
+        metrics.saved(EMPTY_PERSIST._replace(entries=entries), took_s)
     assert (metrics.wal_syncs.count, metrics.batch_entries.total) == (2, 4)
     assert metrics.wal_last_index == 10
     assert main_cause(metrics.delays, 0.0, 1.5, local=False) == (DelayCause.DISK, 1.5)
@@ -159,15 +159,13 @@ def test_a_slow_sync_is_counted_explained_and_warned_of_once_a_second(
     assert record.getMessage() == "sync duration of 1.500s, expected less than 1s"
 
 
-def test_a_sync_that_does_not_return_explains_what_waits_for_it(
-    metrics: Metrics, clock: ManualClock
-) -> None:
-    metrics.saving(NOTHING)
+def test_pending_sync_counts_as_a_disk_delay(metrics: Metrics, clock: ManualClock) -> None:
+    metrics.saving(EMPTY_PERSIST)
     clock.advance(7000 * MS)
     assert main_cause(metrics.delays, 0.0, 7.0, local=False) == (DelayCause.DISK, 7)
 
 
-def test_a_leader_whose_heartbeats_are_late_says_so(
+def test_late_heartbeats_log_a_warning(
     metrics: Metrics, clock: ManualClock, caplog: pytest.LogCaptureFixture
 ) -> None:
     clock.advance(2000 * MS)
@@ -196,23 +194,23 @@ def test_leaders_are_counted_when_they_change(metrics: Metrics, clock: ManualClo
     assert main_cause(metrics.delays, 3.0, 4.0, local=False) == (DelayCause.LEADER, 1.0)
 
 
-def test_the_start_a_full_disk_and_a_backlog_explain_delays(
+def test_startup_full_disk_and_apply_backlog_are_delay_causes(
     metrics: Metrics, clock: ManualClock
 ) -> None:
-    for moment, (tell, cause) in enumerate(
+    for moment, (set_active, cause) in enumerate(
         (
             (metrics.record_starting, DelayCause.START),
             (lambda full: metrics.disk_full(DiskFull("") if full else None), DelayCause.DISK_FULL),
             (metrics.record_apply_backlog, DelayCause.APPLY),
         )
     ):
-        tell(True)
+        set_active(True)
         clock.advance(1000 * MS)
-        tell(False)
+        set_active(False)
         assert main_cause(metrics.delays, moment, moment + 1.0, local=False) == (cause, 1)
 
 
-# --- how it is shown --------------------------------------------------------------------
+# --- exposition -------------------------------------------------------------------------
 
 
 async def scrape(member: Running, metrics: HttpMetrics | None = None) -> str:
@@ -222,7 +220,7 @@ async def scrape(member: Running, metrics: HttpMetrics | None = None) -> str:
 
 
 def shown(text: str) -> dict[str, tuple[str, tuple[str, ...], list[float]]]:
-    """Kind, labels and buckets of each name."""
+    """The type, labels and buckets of each exposed metric."""
     names = {}
     for name, kind in re.findall(r"^# TYPE (\S+) (\S+)$", text, re.MULTILINE):
         samples = re.findall(rf"^{name}(?:_bucket|_sum|_count)?(?:\{{(.*)\}})? ", text, re.M)
@@ -238,7 +236,7 @@ def value(text: str, name: str) -> float:
 
 
 def used_metrics() -> HttpMetrics:
-    """Those of a port where everything has happened once."""
+    """HTTP metrics in which every series has a value."""
     metrics = HttpMetrics()
     for kind in (GET, PUT):
         metrics.received[kind] += 2
@@ -250,7 +248,7 @@ def used_metrics() -> HttpMetrics:
 
 @pytest.mark.ci
 @pytest.mark.asyncio
-async def test_the_names_are_those_of_the_original_and_of_the_documentation(tmp_path: Path) -> None:
+async def test_metric_names_match_etcd_and_the_manual(tmp_path: Path) -> None:
     async with steady(3, tmp_path) as cluster:
         leader = await cluster.leader()
         await leader.put("a")
@@ -281,7 +279,7 @@ async def test_the_names_are_those_of_the_original_and_of_the_documentation(tmp_
 
 
 @pytest.mark.asyncio
-async def test_the_figures_are_those_of_the_member(tmp_path: Path) -> None:
+async def test_metric_values_match_the_member_state(tmp_path: Path) -> None:
     async with running(1, tmp_path) as cluster:
         leader = await cluster.leader()
         for number in range(5):
@@ -311,7 +309,7 @@ async def test_the_figures_are_those_of_the_member(tmp_path: Path) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_restart_knows_the_last_index_saved(member: Running) -> None:
+async def test_last_saved_index_is_set_after_a_restart(member: Running) -> None:
     await member.put("a")
     await member.stop()
     await member.start()
@@ -319,7 +317,7 @@ async def test_a_restart_knows_the_last_index_saved(member: Running) -> None:
 
 
 @pytest.mark.asyncio
-async def test_two_members_of_one_process_have_figures_of_their_own(tmp_path: Path) -> None:
+async def test_members_in_one_process_have_separate_metrics(tmp_path: Path) -> None:
     async with steady(3, tmp_path) as cluster:
         leader = await cluster.leader()
         await leader.put("a")
@@ -334,7 +332,7 @@ async def test_two_members_of_one_process_have_figures_of_their_own(tmp_path: Pa
 
 
 @pytest.mark.asyncio
-async def test_raft_status(tmp_path: Path) -> None:
+async def test_raft_status_reports_role_and_progress(tmp_path: Path) -> None:
     async with steady(3, tmp_path) as cluster:
         leader = await cluster.leader()
         await leader.put("a")
@@ -360,10 +358,10 @@ async def test_raft_status(tmp_path: Path) -> None:
 
 
 @pytest.mark.asyncio
-async def test_the_variables_do_not_visit_all_objects(
+async def test_debug_variables_do_not_scan_the_heap(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """At a million keys that holds the event loop for a quarter of a second."""
+    """With 1,000,000 keys, that would block the event loop for 250 ms."""
 
     def visits_everything(*_: object) -> None:
         raise AssertionError

@@ -1,4 +1,4 @@
-"""The documents about traffic between members."""
+"""Statistics of the traffic between members."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def test_without_traffic_there_are_only_zeros(stats: PeerStats) -> None:
     assert document["latency"]["current"] == document["latency"]["standardDeviation"] == 0
 
 
-def test_latency_is_measured_until_the_last_entry_is_there(
+def test_latency_is_measured_until_the_last_entry_is_acknowledged(
     stats: PeerStats, clock: ManualClock
 ) -> None:
     stats.record_sent([append(5, count=3)], stats.now_ns())
@@ -59,7 +59,7 @@ def test_latency_is_measured_until_the_last_entry_is_there(
     assert follower(stats)["latency"]["current"] == 4.0
 
 
-def test_latency_is_that_of_the_whole_series(stats: PeerStats, clock: ManualClock) -> None:
+def test_latency_statistics_cover_all_samples(stats: PeerStats, clock: ManualClock) -> None:
     series = [3, 1, 8]
     for index, milliseconds in enumerate(series, 1):
         stats.record_sent([append(index)], stats.now_ns())
@@ -88,7 +88,7 @@ def test_lost_frames_are_counted_and_not_measured(stats: PeerStats, clock: Manua
     assert (sent[Heartbeat].latency.count, sent[Heartbeat].failed) == (0, 1)
 
 
-def test_frames_that_left_together_took_the_same_time(stats: PeerStats, clock: ManualClock) -> None:
+def test_frames_sent_together_have_the_same_latency(stats: PeerStats, clock: ManualClock) -> None:
     began_ns = stats.now_ns()
     clock.advance(2 * MS)
     stats.record_sent([append(1), append(2), Heartbeat(PEER, SELF, 1, 0, 0, 9)], began_ns)
@@ -113,10 +113,10 @@ def test_round_trip_is_that_of_the_last_heartbeat_reply(
     stats.record_failure(PEER)
     clock.advance(MS)
     stats.record_received([HeartbeatReply(SELF, PEER, 1, 0)])
-    assert stats.round_trip_s(PEER) == pytest.approx(0.003), "that one never left"
+    assert stats.round_trip_s(PEER) == pytest.approx(0.003), "the last heartbeat was never sent"
 
 
-def test_rates_are_of_appends_only_and_end_when_nothing_comes(
+def test_rates_count_only_appends_and_disappear_when_idle(
     stats: PeerStats, clock: ManualClock
 ) -> None:
     for index in range(1, 11):
