@@ -1,4 +1,4 @@
-"""Fixtures. Tests that catch planted bugs do without them, as they also run without pytest."""
+"""Fixtures. Tests that kill mutants cannot use them, because they also run without pytest."""
 
 from __future__ import annotations
 
@@ -18,6 +18,6 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
 
 @pytest_asyncio.fixture
 async def member(tmp_path: Path) -> AsyncIterator[Running]:
-    """A lone member, which leads."""
+    """The leader of a single-member cluster."""
     async with running(1, tmp_path) as cluster:
         yield await cluster.leader()

@@ -19,7 +19,7 @@ START_NS = 1_800_000_000 * 10**9
 
 
 def requests(count: int) -> list[Request]:
-    """Something of everything: time, keys, a key with a TTL, directories, a secret record."""
+    """A mix of requests: a time sync, keys, a key with a TTL, directories and an auth record."""
     keys = [Request(Op.SET, b"/dir/%d" % number, b"value %d" % number) for number in range(count)]
     return [
         Request(Op.SYNC, b"", time_ns=START_NS),
@@ -50,7 +50,7 @@ def make(
     snapshots_at: Sequence[int] = (),
     segment_bytes: int = wal.WAL_SEGMENT_BYTES,
 ) -> Recovered:
-    """Write such a directory; snapshots cover the log up to the given indices."""
+    """Write a data directory; snapshots cover the log up to the given indices."""
     files = PosixFiles()
     log = log_of(member_count, requests(keys), commit)
     first = member_count + 1

@@ -34,12 +34,12 @@ ELECTION_TICKS = 15
 
 
 class FaultyFiles(PosixFiles):
-    """The real disk, but for paths that contain the text in `full` or `broken`, if there is one."""
+    """The real disk. Writes fail for paths that contain `full`, and syncs for `broken`, if set."""
 
     def __init__(self) -> None:
         self.full = ""
         self.broken = ""
-        self.reason = errno.EIO  # what a broken disk answers to a sync
+        self.reason = errno.EIO  # the error with which a sync fails
         self.syncing = threading.Event()
         self.syncing.set()
         self._paths: dict[int, str] = {}
@@ -72,7 +72,7 @@ class FaultyFiles(PosixFiles):
 
 
 class Running:
-    """One member and what may be done to it."""
+    """One member of a `Cluster`, with methods to start, stop, write and read."""
 
     def __init__(self, cluster: Cluster, name: str) -> None:
         self.cluster = cluster
@@ -143,7 +143,7 @@ class Running:
 
 
 class Cluster:
-    """Founders on free ports of this machine."""
+    """The initial members of a cluster, on free ports of this machine."""
 
     def __init__(
         self, size: int, directory: Path, log_clock: Clock | None = None, **changes: Any
@@ -166,7 +166,7 @@ class Cluster:
         self.members = [Running(self, name) for name in self.urls]
 
     async def leader(self) -> Running:
-        """The member that leads, once one does."""
+        """Wait for a leader, and return it."""
         await until(lambda: any(member.leads for member in self.members))
         return next(member for member in self.members if member.leads)
 
@@ -177,14 +177,14 @@ class Cluster:
         """The leader, and a member that was stopped before the leader wrote a lot."""
         leader = await self.leader()
         await self.settled()
-        away = self.others(leader)[0]
-        await away.stop()
+        lagging = self.others(leader)[0]
+        await lagging.stop()
         for number in range(60):
             await leader.put(f"{number}")
-        return leader, away
+        return leader, lagging
 
     async def settled(self) -> None:
-        """All members have applied the same."""
+        """Wait until all members have applied the whole log, and check that their stores match."""
 
         def same() -> bool:
             applied = {member.replica.applied_index for member in self.members}
@@ -200,7 +200,7 @@ class Cluster:
 async def running(
     size: int, directory: Path, log_clock: Clock | None = None, **changes: Any
 ) -> AsyncIterator[Cluster]:
-    """A cluster whose members have all been started; all are stopped in the end."""
+    """A cluster whose members have all been started; all are stopped on exit."""
     cluster = Cluster(size, directory, log_clock, **changes)
     started: list[Running] = []
     try:
@@ -210,9 +210,9 @@ async def running(
         yield cluster
     finally:
         await asyncio.gather(*(member.stop() for member in started))
-        await asyncio.sleep(0.005)  # sockets are closed a turn of the loop later
+        await asyncio.sleep(0.005)  # sockets are closed one event loop iteration later
 
 
-# For tests that need the first leader to last, however the machine stalls. Founders also campaign
-# one after the other, a tick apart: a short one lets several begin at once.
+# For tests that need the first leader to last even if the machine stalls. Initial members also
+# campaign one tick apart, so with a short tick several could campaign at once.
 steady = partial(running, tick_ms=200)
