@@ -91,7 +91,7 @@ async def test_a_password_never_goes_from_https_to_http(authority: Authority) ->
 async def test_tls_can_be_configured_by_files_or_by_context(authority: Authority) -> None:
     files = authority.issue("client")
 
-    async with Scripted(tls=authority.server_context(ask=True)) as server:
+    async with Scripted(tls=authority.server_context(auth=True)) as server:
         by_files = Client(
             server.url,
             ca_file=str(authority.file),
@@ -112,7 +112,7 @@ async def test_untrusted_server_or_client_delivers_no_request(
     server may then reset the connection, which leaves the outcome unknown."""
     foreign = Authority(tmp_path, "stranger")
 
-    async with Scripted(tls=authority.server_context(ask=True)) as server:
+    async with Scripted(tls=authority.server_context(auth=True)) as server:
         async with Client(server.url, tls=foreign.context()) as client:
             with pytest.raises(DidNotHappen, match="certificate"):
                 await client.set("/a", "1")

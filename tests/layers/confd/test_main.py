@@ -96,7 +96,7 @@ def require_password(seen):
 @pytest.fixture
 def port(tmp_path):
     """The port of a store that also requires a client certificate."""
-    with Stub(require_password, Authority(tmp_path).server_context(ask=True)) as server:
+    with Stub(require_password, Authority(tmp_path).server_context(auth=True)) as server:
         yield server.port
 
 

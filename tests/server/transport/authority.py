@@ -60,12 +60,12 @@ class Authority:
             context.load_cert_chain(files.cert_file, files.key_file)
         return context
 
-    def server_context(self, ask: bool = False) -> ssl.SSLContext:
-        """For a server on this machine; `ask` requires client certificates."""
+    def server_context(self, auth: bool = False) -> ssl.SSLContext:
+        """For a server on this machine; `auth` requires client certificates."""
         files = self.issue("server")
         context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=str(self.file))
         context.load_cert_chain(files.cert_file, files.key_file)
-        context.verify_mode = ssl.CERT_REQUIRED if ask else ssl.CERT_NONE
+        context.verify_mode = ssl.CERT_REQUIRED if auth else ssl.CERT_NONE
         return context
 
 

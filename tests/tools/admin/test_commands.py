@@ -570,7 +570,7 @@ def test_tls_flags_and_variables_are_those_of_kvraftctl(run, tmp_path, saved, mo
         Path("CA.pem").write_bytes(authority.file.read_bytes())
         assert run(*suggested_command(run("backup", "-C", stub.url, "--out", "y"))).code == 0
     with Stub(
-        lambda _: backup_response(saved.read_bytes()), authority.server_context(ask=True)
+        lambda _: backup_response(saved.read_bytes()), authority.server_context(auth=True)
     ) as stub:
         given = {"ca": authority.file, "cert": client.cert_file, "key": client.key_file}
         for names in (("--ca-file", "--cert-file", "--key-file"), ("--cacert", "--cert", "--key")):
@@ -595,7 +595,7 @@ def test_backup_reads_the_variables_of_etcdctl_2_and_3(run, tmp_path, saved, mon
     for name, value in (files | user).items():
         monkeypatch.setenv(f"ETCDCTL_{name}", str(value))
     with Stub(
-        lambda _: backup_response(saved.read_bytes()), authority.server_context(ask=True)
+        lambda _: backup_response(saved.read_bytes()), authority.server_context(auth=True)
     ) as stub:
         for url in (stub.url, stub.url.replace("//", "//web:w@")):
             assert run("backup", "--endpoint", url, "--out", tmp_path / "y").code == 0
