@@ -23,7 +23,6 @@ each_loop: Final = pytest.mark.asyncio(loop_factories=list(LOOPS))
 """Runs a coroutine function as a test, on each of the loops."""
 
 TIMEOUT_S: Final = 60.0  # on a busy machine
-PATIENCE_S: Final = TIMEOUT_S  # the former name, kept importable
 
 
 async def until(reached: Callable[[], object]) -> None:

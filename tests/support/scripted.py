@@ -217,7 +217,3 @@ class Stub(Scripted):
 
     def __exit__(self, *_error: object) -> None:
         self._running.close()
-
-
-# Former names, kept importable.
-Answering, answer, says = Responder, http_response, responds
