@@ -139,7 +139,7 @@ MUTANTS: Final = (
         "learner counts", "Learners count towards the commit quorum.",
         _learner_counts,
         SimRuns(CALM, FORKED, script=situations.CUT_OFF_WITH_A_LEARNER),
-        scenario("membership_learner_counts_for_nothing", "expect 1 commit"),
+        scenario("membership_learner_does_not_count", "expect 1 commit"),
     ),
     define(
         "count a removed member", "Removed members count towards the commit quorum.",
