@@ -177,7 +177,7 @@ MUTANTS: Final = (
         _surplus_taken_off_at_once,
         OneTest(
             "tests/core/replica/test_log_time.py::"
-            "test_a_surplus_from_a_clock_that_was_wrong_wears_off",
+            "test_log_time_ahead_of_a_corrected_clock_converges_slowly",
             "never back",
         ),
     ),
@@ -188,7 +188,7 @@ MUTANTS: Final = (
         SimRuns(ROUGH, "serves at log index"),
         OneTest(
             "tests/core/replica/test_replica.py"
-            "::test_a_member_is_ready_when_what_it_knew_is_applied",
+            "::test_member_is_ready_after_applying_its_recovered_log",
             "applied_index == 3",
         ),
         OneTest(
@@ -205,7 +205,7 @@ MUTANTS: Final = (
         SimRuns(ROUGH._replace(auth_every_ms=200), "was authorized by"),
         OneTest(
             "tests/core/replica/test_authorization.py::"
-            "test_a_member_that_was_cut_off_writes_nothing_by_old_records",
+            "test_partitioned_member_does_not_write_with_stale_authorization",
             "authorizer.requests",
         ),
     ),
@@ -216,7 +216,7 @@ MUTANTS: Final = (
         SimRuns(ROUGH._replace(auth_every_ms=200), "was authorized by"),
         OneTest(
             "tests/core/replica/test_authorization.py::"
-            "test_a_new_leader_trusts_no_authorization_from_before_its_time",
+            "test_new_leader_reauthorizes_writes_from_earlier_terms",
             "authorizer.requests",
         ),
     ),

@@ -9,5 +9,5 @@ from tests.core.replica.replicas import Cluster, led_by_one
 
 @pytest.fixture
 def cluster() -> Cluster:
-    """Three members, of which the first one leads."""
+    """Three members, with member 1 as the leader."""
     return led_by_one()

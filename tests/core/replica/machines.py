@@ -1,4 +1,4 @@
-"""A state machine for tests: adds up, refuses what is no number, remembers the order."""
+"""A state machine for tests that sums numbers and records their order."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ class Adder:
         self.added: list[int] = []
 
     def apply(self, command: bytes, index: int) -> int:
-        number = int(command)  # a ValueError is the outcome of what is no number
+        number = int(command)  # an invalid number makes ValueError the outcome
         self.added.append(number)
         return sum(self.added)
 

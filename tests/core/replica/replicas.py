@@ -66,7 +66,7 @@ class Completion:
 
     @property
     def outcome(self) -> Any:
-        assert self.outcomes, "no answer yet"
+        assert self.outcomes, "no outcome yet"
         return self.outcomes[0]
 
     @property
@@ -76,9 +76,9 @@ class Completion:
 
 
 class Cluster:
-    """All founders, with a disk that is instant unless `slow` names the member.
+    """A bootstrapped cluster. Disk writes complete immediately unless the member is in `slow`.
 
-    `machines`: the state machine of each member that has one.
+    `machines` maps member IDs to their state machines, if any.
     """
 
     def __init__(
@@ -86,7 +86,7 @@ class Cluster:
     ) -> None:
         self.machines = dict(machines or {})
         self.clock = ManualClock()
-        self.incarnation = 100  # of the members that start next
+        self.incarnation = 100  # for members started from now on
         entries, hard_state = replica_builder.initial_entries(infos(count))
         recovered = Recovered(Identity(0, 9), hard_state, None, entries, [])
         self.replicas = {
@@ -104,7 +104,7 @@ class Cluster:
         return self.replicas[number]
 
     def settle(self) -> None:
-        """Do all work there is, without letting time pass."""
+        """Run all pending work without advancing time."""
         moved = True
         while moved:
             moved = False
@@ -125,7 +125,7 @@ class Cluster:
             replica.apply(work.committed)
 
     def write(self, number: int) -> None:
-        """The disk of a slow member has done its work."""
+        """Complete the pending disk write of a slow member."""
         self._deliver(self[number].persisted(self.unwritten.pop(number)))
         self.settle()
 
@@ -140,7 +140,7 @@ class Cluster:
                 self[frame.to].receive(frame)
 
     def tick(self, count: int = 1, only: set[int] | None = None) -> None:
-        """Heartbeat intervals pass, after all work that there is."""
+        """Run pending work, then advance by `count` heartbeat intervals."""
         self.settle()
         for _ in range(count):
             self.clock.advance(TICK_MS * MS)
@@ -162,7 +162,7 @@ class Cluster:
         self.drop = lambda frame: (frame[0] in numbers) != (frame[1] in numbers)
 
     def lose(self, rng: random.Random, share: float) -> None:
-        """From now on this share of the frames is lost."""
+        """Drop this fraction of all frames from now on."""
         self.drop = lambda _: rng.random() < share
 
     def heal(self) -> None:
@@ -171,13 +171,13 @@ class Cluster:
     def put(
         self, number: int, path: bytes, value: bytes = b"v", ttl: int | None = None
     ) -> Completion:
-        """Propose a write at this member; nothing is done yet."""
+        """Propose a write at this member, without running any work."""
         done = Completion()
         self[number].propose(Request(Op.SET, path, value, ttl_seconds=ttl), done)
         return done
 
     def change(self, number: int, change: MemberChange) -> Completion:
-        """Ask this member for a change of the membership; nothing is done yet."""
+        """Request a membership change at this member, without running any work."""
         done = Completion()
         self[number].change_membership(change, done)
         return done
@@ -197,7 +197,7 @@ class Cluster:
         return self.replicas[member]
 
     def restart(self, number: int) -> Replica:
-        """Start a member anew from a snapshot of what it has applied: its log is empty."""
+        """Restart a member from a snapshot of its applied state, with an empty log."""
         old = self[number]
         core = old.core
         meta = SnapshotMeta(core.applied, old.applied_term, core.membership)
@@ -238,7 +238,7 @@ class Cluster:
 def led_by_one(
     count: int = 3, machines: Mapping[int, Machine] | None = None, **changes: Any
 ) -> Cluster:
-    """Member 1 leads, and all addresses are known."""
+    """Return a cluster whose leader is member 1 and whose members have published their URLs."""
     cluster = Cluster(count, machines, **changes)
     cluster.elect(1)
     cluster.tick(2)

@@ -1,4 +1,4 @@
-"""No write is appended under an authorization that an auth change has outdated."""
+"""A write is never appended with an authorization that an auth change has made stale."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ GUEST_ROLE = role_record(GUEST)
 
 
 class FakeAuthorizer:
-    """Allows everything while `open`, and notes what it was asked again."""
+    """Allows everything while `open`, and records reauthorization requests."""
 
     def __init__(self, auth_records: int = SWITCH_BIT) -> None:
         self.auth_records = auth_records
@@ -40,7 +40,7 @@ class FakeAuthorizer:
 
 
 def put_record(cluster: Cluster, name: bytes, value: bytes = b"true") -> None:
-    """Change a record at member 1, and have it committed."""
+    """Change a record through member 1 and commit it."""
     done = Completion()
     cluster[1].propose(Request.put_record(name, value), done)
     cluster.settle()
@@ -55,19 +55,19 @@ def write(
     return done
 
 
-@pytest.mark.parametrize("asked", [1, 2])
-def test_a_write_that_was_authorized_by_the_newest_records_is_made_at_once(asked: int) -> None:
+@pytest.mark.parametrize("via", [1, 2])
+def test_write_authorized_by_current_records_is_not_reauthorized(via: int) -> None:
     cluster = led_by_one()
     put_record(cluster, SWITCH)
     cluster.tick()
     authorizer = FakeAuthorizer()
-    done = write(cluster, asked, authorizer)
+    done = write(cluster, via, authorizer)
     cluster.tick()
     assert isinstance(done.outcome, Event)
     assert authorizer.requests == []
 
 
-def test_a_member_that_was_cut_off_writes_nothing_by_old_records() -> None:
+def test_partitioned_member_does_not_write_with_stale_authorization() -> None:
     cluster = led_by_one()
     cluster.isolate(3)
     put_record(cluster, SWITCH)
@@ -77,14 +77,16 @@ def test_a_member_that_was_cut_off_writes_nothing_by_old_records() -> None:
     cluster.heal()
     cluster.tick(5)
     assert authorizer.requests == [Request(Op.SET, b"/a", b"v")]
-    assert cluster[3].store.get_record(SWITCH) == b"true", "it is asked when it can know better"
+    assert cluster[3].store.get_record(SWITCH) == b"true", "reauthorized after catching up"
     assert done.outcomes == [], "the authorizer has responded"
     assert [cluster.value(number, b"/a") for number in (1, 2, 3)] == [None] * 3
     assert len(cluster[3].proposals) == 0
 
 
-def test_the_leaders_own_clients_are_authorized_alike(cluster: Cluster) -> None:
-    """Its log holds a change that is not committed yet."""
+def test_write_at_the_leader_is_reauthorized_after_an_uncommitted_auth_change(
+    cluster: Cluster,
+) -> None:
+    """The leader's log contains the change, but its store does not yet."""
     cluster.isolate(1)
     changed = Completion()
     cluster[1].propose(Request.put_record(SWITCH, b"true"), changed)
@@ -101,7 +103,7 @@ def test_the_leaders_own_clients_are_authorized_alike(cluster: Cluster) -> None:
     assert cluster.value(1, b"/a") is None
 
 
-def test_an_authorization_waits_for_the_change_however_slow_the_disks_are(cluster: Cluster) -> None:
+def test_reauthorization_waits_until_the_auth_change_is_applied(cluster: Cluster) -> None:
     """No reauthorization happens while the records are still the old ones."""
     cluster.slow = {2, 3}
     changed = Completion()
@@ -120,8 +122,8 @@ def test_an_authorization_waits_for_the_change_however_slow_the_disks_are(cluste
     assert isinstance(done.outcome, Event)
 
 
-def test_a_new_leader_trusts_no_authorization_from_before_its_time() -> None:
-    """Its inherited log may hold a change that the asking member has not seen."""
+def test_new_leader_reauthorizes_writes_from_earlier_terms() -> None:
+    """Its log may contain an auth change that the forwarding member has not applied."""
     cluster = led_by_one()
     cluster.drop = lambda frame: 3 in frame[:2]
     put_record(cluster, SWITCH)
@@ -150,7 +152,9 @@ def test_a_new_leader_trusts_no_authorization_from_before_its_time() -> None:
         (SWITCH_BIT, b"/0/version", False),
     ],
 )
-def test_only_what_was_looked_at_counts(auth_records: int, record: bytes, outdated: bool) -> None:
+def test_only_changes_of_consulted_records_cause_reauthorization(
+    auth_records: int, record: bytes, outdated: bool
+) -> None:
     cluster = led_by_one()
     cluster.isolate(3)
     put_record(cluster, record)
@@ -163,7 +167,7 @@ def test_only_what_was_looked_at_counts(auth_records: int, record: bytes, outdat
     assert len(authorizer.requests) == outdated
 
 
-def test_a_change_of_auth_is_the_last_of_its_batch(cluster: Cluster) -> None:
+def test_auth_change_ends_its_batch(cluster: Cluster) -> None:
     changed = Completion()
     cluster[2].propose(Request.put_record(SWITCH, b"true"), changed)
     authorizer = FakeAuthorizer()
@@ -184,7 +188,7 @@ def test_internal_writes_need_no_authorizer(cluster: Cluster) -> None:
     assert isinstance(done.outcome, Event)
 
 
-def test_members_are_changed_by_the_newest_records_only(cluster: Cluster) -> None:
+def test_membership_change_with_stale_authorization_is_reauthorized(cluster: Cluster) -> None:
     cluster.isolate(3)
     put_record(cluster, SWITCH)
     authorizer, done = FakeAuthorizer(), Completion()
@@ -254,7 +258,7 @@ def test_a_write_keeps_its_deadline_while_it_is_reauthorized(cluster: Cluster) -
     assert len(cluster[3].proposals) == 0
 
 
-def test_the_first_release_is_sent_what_it_can_read() -> None:
+def test_forward_frame_omits_auth_fields_for_the_first_release() -> None:
     frame = Forward(1, 2, 3, 4, 5, False, (b"payload",), 6, 7)
     encoder = FrameEncoder(FRAME_NUMBERS, OLD_FIELD_COUNTS)
     (whole,) = FrameDecoder(frame_from_wire).feed(encoder.encode([frame]))
@@ -266,14 +270,14 @@ def test_the_first_release_is_sent_what_it_can_read() -> None:
 
 
 @pytest.mark.parametrize("number", [0, 1, 127, 128, 255, 256, 2**16, 2**32 - 1, 2**32, 2**64 - 1])
-def test_the_op_of_a_payload_is_found_without_reading_it(number: int) -> None:
+def test_op_of_reads_the_op_without_decoding_the_payload(number: int) -> None:
     for op in Op:
         payload = encode_request(number, Request(op, b"/a", b"value"))
         assert op_of(payload) == decode_request(payload)[1].op
     assert op_of(b"") == op_of(b"x") == op_of(b"\x99\xcf") == 0
 
 
-def test_each_record_has_one_bit_and_the_switch_its_own() -> None:
+def test_each_record_maps_to_one_bit_and_the_auth_switch_bit_is_unique() -> None:
     bits = {record_bit(user_record(f"u{number}")) for number in range(2000)}
     assert len(bits) == 63
     assert record_bit(SWITCH) == SWITCH_BIT

@@ -1,4 +1,4 @@
-"""Changes of the membership between clients, members, the leader's queue and the log."""
+"""Membership changes, from the client's request through the leader's queue to the log."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ NEW = "http://127.0.0.1:7777"
 
 
 def changes_in(cluster: Cluster, number: int) -> list[ConfChangeKind]:
-    """The changes in a member's log after the founders'."""
+    """Return the membership changes in a member's log after bootstrap."""
     core = cluster[number].core
     entries = core.log.slice(core.log.first, core.log.last)
     kinds = [decode_conf_change(e.data).kind for e in entries if e.kind == EntryKind.CONFIG]
@@ -62,7 +62,7 @@ def rejected(done: Completion) -> ChangeRejection:
 
 
 @pytest.mark.parametrize("via", [1, 2])
-def test_adding(cluster: Cluster, via: int) -> None:
+def test_new_member_is_added_as_a_learner(cluster: Cluster, via: int) -> None:
     index = cluster[1].store.index
     done = cluster.add(via, NEW)
     cluster.tick()
@@ -84,14 +84,14 @@ def test_a_new_member_votes_once_it_has_caught_up() -> None:
         cluster.tick(ELECTION_TICKS)
         write = cluster.put(1, b"/a")
         cluster.settle()
-        assert write.outcome, "one that does not come stops nothing"
+        assert write.outcome, "an absent learner must not block writes"
     assert not cluster[1].core.membership.voters[1:]
     new = cluster.join(member, "new")
     assert not new.readiness.accepting()
     index = cluster[1].store.index
     cluster.tick(4)
     assert cluster[1].core.membership.voters == (1, member)
-    assert cluster[1].store.index == index + 1, "its name, and nothing for the promotion"
+    assert cluster[1].store.index == index + 1, "only publishing its name counts"
     assert new.readiness.accepting()
     assert new.members[member].name == "new"
     through = cluster.put(member, b"/b")
@@ -125,7 +125,7 @@ def test_a_learner_serves_like_any_follower(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 def added_learner(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> int:
-    """A member that takes part, but is kept from voting by values that are never all there."""
+    """Add and start a member that stays a learner because promotion is disabled."""
     done = cluster.add(1, NEW)
     cluster.settle()
     member = added(done).id
@@ -136,7 +136,7 @@ def added_learner(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> int:
     return member
 
 
-def test_moving(cluster: Cluster) -> None:
+def test_update_changes_peer_urls(cluster: Cluster) -> None:
     index = cluster[1].store.index
     done = cluster.change(2, MemberChange(ChangeKind.UPDATE, 3, (NEW, "http://a:1")))
     cluster.tick()
@@ -148,7 +148,7 @@ def test_moving(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("via", [1, 2])
-def test_removing(cluster: Cluster, via: int) -> None:
+def test_removed_member_is_gone_and_cannot_be_changed_again(cluster: Cluster, via: int) -> None:
     index = cluster[1].store.index
     done = cluster.remove(via, 3)
     cluster.tick()
@@ -176,12 +176,12 @@ def test_a_leader_that_is_removed_transfers_leadership_first(cluster: Cluster) -
     assert 1 not in cluster[1].members
     assert cluster[1].core.role is Role.FOLLOWER
     successor = next(cluster[n] for n in (2, 3) if cluster[n].core.role is Role.LEADER)
-    assert successor.core.term == cluster[1].core.term == 3, "one hand-over, no time-out"
+    assert successor.core.term == cluster[1].core.term == 3, "one transfer, no timeout"
 
 
-def test_the_last_member_may_go_only_without_the_check() -> None:
-    careful = led_by_one(1)
-    assert rejected_after(careful, careful.remove(1, 1)) is ChangeRejection.NOT_SAFE
+def test_last_member_can_be_removed_only_without_strict_reconfig() -> None:
+    strict = led_by_one(1)
+    assert rejected_after(strict, strict.remove(1, 1)) is ChangeRejection.NOT_SAFE
     cluster = led_by_one(1, strict_reconfig=False)
     done = cluster.remove(1, 1)
     cluster.settle()
@@ -191,7 +191,7 @@ def test_the_last_member_may_go_only_without_the_check() -> None:
     assert cluster[1].may_leave()
 
 
-# --- what is refused ---------------------------------------------------------------------
+# --- rejections --------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("via", [1, 2])
@@ -208,7 +208,7 @@ def test_the_last_member_may_go_only_without_the_check() -> None:
         (MemberChange(ChangeKind.REMOVE, 0), ChangeRejection.UNKNOWN_MEMBER),
     ],
 )
-def test_rejections(
+def test_invalid_change_is_rejected_without_a_log_entry(
     cluster: Cluster, via: int, change: MemberChange, reason: ChangeRejection
 ) -> None:
     last = cluster[1].core.log.last
@@ -216,14 +216,14 @@ def test_rejections(
     assert cluster[1].core.log.last == last
 
 
-def test_the_same_addition_twice_in_a_second(cluster: Cluster) -> None:
+def test_duplicate_addition_within_a_second_is_rejected(cluster: Cluster) -> None:
     one, two = cluster.add(1, NEW), cluster.add(2, NEW)
     cluster.tick(2)
     outcomes = sorted((one.outcome, two.outcome), key=lambda one: isinstance(one, MemberInfo))
     assert outcomes[0] == MemberChangeError(ChangeRejection.ID_EXISTS)
 
 
-def test_a_deposed_leader_says_nothing_of_what_it_no_longer_knows(cluster: Cluster) -> None:
+def test_deposed_leader_does_not_reject_a_change_based_on_stale_members(cluster: Cluster) -> None:
     cluster.isolate(1)
     done = cluster.remove(1, 7)
     cluster.tick(2)
@@ -234,7 +234,7 @@ def test_a_deposed_leader_says_nothing_of_what_it_no_longer_knows(cluster: Clust
     assert rejected(done) is ChangeRejection.UNKNOWN_MEMBER
 
 
-def test_three_additions_at_once_get_definite_outcomes_at_once(cluster: Cluster) -> None:
+def test_concurrent_additions_get_definite_outcomes_promptly(cluster: Cluster) -> None:
     done = [cluster.add(number, f"http://127.0.0.1:{8000 + number}") for number in (1, 2, 3)]
     cluster.tick(SAFETY_WAIT_TICKS + 3)
     outcomes = [one.outcome for one in done]
@@ -245,21 +245,21 @@ def test_three_additions_at_once_get_definite_outcomes_at_once(cluster: Cluster)
     assert len(cluster[1].members) == 5
 
 
-def test_without_the_check_all_three_are_added() -> None:
+def test_concurrent_additions_all_succeed_without_strict_reconfig() -> None:
     cluster = led_by_one(strict_reconfig=False)
     done = [cluster.add(number, f"http://127.0.0.1:{8000 + number}") for number in (1, 2, 3)]
     cluster.tick(2)
     assert len({added(one).id for one in done}) == 3
 
 
-def test_a_silent_member_counts_as_lost(cluster: Cluster) -> None:
+def test_unreachable_member_does_not_count_toward_a_safe_quorum(cluster: Cluster) -> None:
     cluster.isolate(3)
     cluster.tick(ELECTION_TICKS)
     assert rejected_after(cluster, cluster.add(2, NEW)) is ChangeRejection.NOT_SAFE
     assert rejected_after(cluster, cluster.remove(1, 2)) is ChangeRejection.NOT_SAFE
     gone = cluster.remove(2, 3)
     cluster.tick(2)
-    assert gone.outcome is None, "to remove what is lost is what should be done"
+    assert gone.outcome is None, "removing the unreachable member is safe"
     assert added_after(cluster, cluster.add(1, NEW))
 
 
@@ -268,7 +268,7 @@ def added_after(cluster: Cluster, done: Completion) -> int:
     return added(done).id
 
 
-def test_a_fresh_leader_gives_the_others_time_to_reply(cluster: Cluster) -> None:
+def test_new_leader_waits_for_replies_before_the_safety_check(cluster: Cluster) -> None:
     done = cluster.add(1, NEW)
     cluster.isolate(3)
     cluster[1].core.progress[3].has_replied = False
@@ -279,7 +279,7 @@ def test_a_fresh_leader_gives_the_others_time_to_reply(cluster: Cluster) -> None
     assert added(done)
 
 
-# --- at most once, and never in the dark -------------------------------------------------
+# --- at most once, with an outcome -------------------------------------------------------
 
 
 def test_a_repeated_frame_gets_a_reply_and_is_not_appended_again(cluster: Cluster) -> None:
@@ -296,7 +296,7 @@ def test_a_repeated_frame_gets_a_reply_and_is_not_appended_again(cluster: Cluste
     assert changes_in(cluster, 1) == [ConfChangeKind.ADD_LEARNER]
 
 
-def test_a_change_that_is_lost_with_a_leader_is_made_by_the_next() -> None:
+def test_change_lost_with_the_leader_is_applied_by_the_next_leader() -> None:
     cluster = led_by_one(5)
     cluster.drop = lambda frame: isinstance(frame, ChangeRequest)
     done = cluster.add(2, NEW)
@@ -307,7 +307,7 @@ def test_a_change_that_is_lost_with_a_leader_is_made_by_the_next() -> None:
     assert changes_in(cluster, 2).count(ConfChangeKind.ADD_LEARNER) == 1
 
 
-def test_a_change_that_the_old_leader_has_appended_is_not_made_again(cluster: Cluster) -> None:
+def test_change_appended_by_the_old_leader_is_not_repeated(cluster: Cluster) -> None:
     done = cluster.add(2, NEW)
     cluster.drop = lambda frame: isinstance(frame, Append) and frame.to == 3
     cluster.slow.add(1)
@@ -318,7 +318,7 @@ def test_a_change_that_the_old_leader_has_appended_is_not_made_again(cluster: Cl
     assert changes_in(cluster, 2).count(ConfChangeKind.ADD_LEARNER) == 1
 
 
-def test_without_a_leader_a_change_was_certainly_not_made() -> None:
+def test_change_without_a_leader_fails_definitely() -> None:
     cluster = Cluster(3)
     cluster.drop = lambda _: True
     done = cluster.add(2, NEW)
@@ -326,19 +326,19 @@ def test_without_a_leader_a_change_was_certainly_not_made() -> None:
     assert done.unavailable == (replica_module.TIMED_OUT, True)
 
 
-def test_a_change_that_a_leader_was_given_may_have_been_made(cluster: Cluster) -> None:
+def test_forwarded_change_times_out_with_unknown_outcome(cluster: Cluster) -> None:
     cluster.drop = lambda frame: isinstance(frame, (ChangeRequest, Append))
     done = cluster.add(2, NEW)
     cluster.tick(TIMEOUT_TICKS)
     assert done.unavailable.definite is False
 
 
-def test_a_change_given_up_does_not_let_the_next_one_in_twice(cluster: Cluster) -> None:
-    """The leader answers the old change while the next one of the same member already waits."""
-    cluster[1].disk_full = True  # its queue stands still
+def test_reply_to_a_timed_out_change_does_not_duplicate_the_next_change(cluster: Cluster) -> None:
+    """The leader replies to the old change while the member's next change is already queued."""
+    cluster[1].disk_full = True  # stalls its queue
     cluster.drop = lambda frame: isinstance(frame, ChangeRequest)
     lost = cluster.change(2, MemberChange(ChangeKind.UPDATE, 2, ("http://a:1",)))
-    cluster.tick(2)  # the leader hears of it later than the member counts from
+    cluster.tick(2)  # the leader's deadline starts later than the member's
     cluster.heal()
     cluster.tick(TIMEOUT_TICKS - 2)
     assert lost.unavailable.definite is False
@@ -350,7 +350,7 @@ def test_a_change_given_up_does_not_let_the_next_one_in_twice(cluster: Cluster) 
     assert changes_in(cluster, 1) == [ConfChangeKind.UPDATE]
 
 
-def test_a_snapshot_of_the_same_term_may_hold_the_change() -> None:
+def test_snapshot_of_the_same_term_makes_a_pending_change_uncertain() -> None:
     pending, done, unknown = (
         PendingChanges(1, 1),
         Completion(),
@@ -362,7 +362,9 @@ def test_a_snapshot_of_the_same_term_may_hold_the_change() -> None:
     assert done.outcomes == [unknown]
 
 
-def test_too_many_at_once_are_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pending_changes_fail_on_overload_full_disk_and_stop(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(limits, "MAX_WAITING_CHANGES", 2)
     cluster = Cluster(3)
     done = [cluster.add(1, f"http://a:{port}") for port in (1, 2, 3)]
@@ -373,7 +375,7 @@ def test_too_many_at_once_are_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     assert done[0].unavailable == done[1].unavailable == (replica_module.STOPPED, False)
 
 
-def test_a_full_queue_rejects(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_full_leader_queue_rejects_a_change(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "MAX_QUEUED_CHANGES", 0)
     cluster = led_by_one()
     done = cluster.add(2, NEW)
@@ -382,25 +384,25 @@ def test_a_full_queue_rejects(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_each_change_is_made_at_most_once_though_frames_are_lost(seed: int) -> None:
-    """Random loss and leaders; asked at all members. An answer has to agree with the log."""
+def test_each_change_is_applied_at_most_once_despite_frame_loss(seed: int) -> None:
+    """Under random loss and elections, each outcome at any member must agree with the log."""
     rng = random.Random(seed)
     cluster = led_by_one(strict_reconfig=False)
-    asked: list[tuple[str, Completion]] = []
+    requested: list[tuple[str, Completion]] = []
     for number in range(12):
         cluster.lose(rng, rng.choice((0.0, 0.2, 0.6)))
         url = f"http://127.0.0.1:{8200 + number}"
-        asked.append((url, cluster.add(rng.randint(1, 3), url)))
+        requested.append((url, cluster.add(rng.randint(1, 3), url)))
         cluster.tick(rng.randint(0, 2 * ELECTION_TICKS))
     cluster.heal()
     cluster.tick(TIMEOUT_TICKS + 4 * ELECTION_TICKS)
     members = cluster[1].members
     assert cluster[2].members == cluster[3].members == members
-    for url, done in asked:
-        there = sum(url in info.peer_urls for info in members.values())
+    for url, done in requested:
+        count = sum(url in info.peer_urls for info in members.values())
         if isinstance(done.outcome, MemberInfo):
-            assert there == 1
+            assert count == 1
         elif isinstance(done.outcome, Unavailable) and not done.outcome.definite:
-            assert there <= 1
+            assert count <= 1
         else:
-            assert there == 0
+            assert count == 0

@@ -1,4 +1,4 @@
-"""The verdict when members differ, and the frames by which they find out."""
+"""Digest comparison between members, and the frames that carry the digests."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ A, B, C = b"a" * 32, b"b" * 32, b"c" * 32
         ({1: A, 2: A, 3: B, 4: B}, (1, 2, 3, 4), DigestComparison(None, (), (1, 2, 3, 4))),
     ],
 )
-def test_more_than_half_of_the_voters_are_right(
+def test_digest_of_a_majority_of_voters_wins(
     digests: dict[int, bytes], voters: tuple[int, ...], expected: DigestComparison
 ) -> None:
     assert compare_digests(digests, voters) == expected
@@ -44,7 +44,7 @@ FRAMES: list[Any] = [CheckReport(1, 2, 3, 4, 5, A, b"0.1.0"), CheckVerdict(1, 2,
 
 
 @pytest.mark.parametrize("frame", FRAMES, ids=lambda frame: type(frame).__name__)
-def test_frames_survive_the_wire(frame: Any) -> None:
+def test_frames_round_trip(frame: Any) -> None:
     encoded = FrameEncoder(FRAME_NUMBERS).encode([frame])
     assert list(FrameDecoder(frame_from_wire).feed(encoded)) == [frame]
 
@@ -53,8 +53,8 @@ def test_frames_survive_the_wire(frame: Any) -> None:
 @pytest.mark.parametrize("wrong", [None, -1, 2**64, b"x" * 65, "text", 1.5, ()])
 def test_frames_with_a_wrong_field_are_rejected(frame: Any, wrong: Any) -> None:
     number = FRAME_NUMBERS[type(frame)]
-    for place in range(len(frame)):
-        fields = (*frame[:place], wrong, *frame[place + 1 :])
+    for position in range(len(frame)):
+        fields = (*frame[:position], wrong, *frame[position + 1 :])
         with pytest.raises(MalformedFrame):
             frame_from_wire(number, fields)
     with pytest.raises(MalformedFrame):

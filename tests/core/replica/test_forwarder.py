@@ -28,19 +28,19 @@ def pending(payload: bytes) -> PendingWrite:
     return PendingWrite(payload, False, lambda _: None, 0)
 
 
-def aimed(incarnation: int = 7) -> ForwardOutbox:
+def new_outbox(incarnation: int = 7) -> ForwardOutbox:
     outbox = ForwardOutbox(FOLLOWER, incarnation)
     outbox.follow_leader(LEADER, TERM)
     return outbox
 
 
 def take(inbox: ForwardInbox, frame: Forward) -> ForwardReply:
-    """Do as a leader with room does."""
+    """Handle the frame like a leader that is not overloaded."""
     return inbox.accept(frame) if inbox.expects(frame) else inbox.reject(frame)
 
 
 def test_batches_are_tagged_numbered_and_accepted_in_order() -> None:
-    outbox, inbox = aimed(), ForwardInbox(LEADER)
+    outbox, inbox = new_outbox(), ForwardInbox(LEADER)
     proposals = [pending(b"a"), pending(b"b"), pending(b"c")]
     first, second = outbox.send(proposals[:2], True), outbox.send(proposals[2:], False)
     assert (first.to, first.sender, first.term, first.number) == (LEADER, FOLLOWER, TERM, 1)
@@ -54,22 +54,22 @@ def test_batches_are_tagged_numbered_and_accepted_in_order() -> None:
     assert outbox.tick() == []
 
 
-def test_a_repeated_batch_gets_a_reply_but_is_not_taken_again() -> None:
-    outbox, inbox = aimed(), ForwardInbox(LEADER)
+def test_repeated_batch_is_acknowledged_but_not_appended_again() -> None:
+    outbox, inbox = new_outbox(), ForwardInbox(LEADER)
     frame = outbox.send([pending(b"a")], False)
     take(inbox, frame)
     assert not inbox.expects(frame)
     assert inbox.reject(frame).verdict == ForwardVerdict.ACCEPTED
 
 
-def test_a_batch_that_overtakes_closes_the_session_and_everything_comes_back() -> None:
-    outbox, inbox = aimed(), ForwardInbox(LEADER)
+def test_out_of_order_batch_closes_the_session_and_returns_all_proposals() -> None:
+    outbox, inbox = new_outbox(), ForwardInbox(LEADER)
     proposals = [pending(b"a"), pending(b"b")]
     first, second = (outbox.send([proposal], False) for proposal in proposals)
     reply = take(inbox, second)
     assert (reply.verdict, reply.number) == (ForwardVerdict.REJECTED, 0)
     assert take(inbox, first).verdict == ForwardVerdict.REJECTED, (
-        "it comes late, and is on its way again"
+        "the late batch is already being resent"
     )
     assert outbox.handle_reply(reply) == proposals
     again = outbox.send(proposals, False)
@@ -79,8 +79,8 @@ def test_a_batch_that_overtakes_closes_the_session_and_everything_comes_back() -
     assert inbox.reject(first).verdict == ForwardVerdict.UNKNOWN_SESSION
 
 
-def test_only_what_follows_the_accepted_comes_back() -> None:
-    outbox, inbox = aimed(), ForwardInbox(LEADER)
+def test_rejection_returns_only_proposals_after_the_accepted_batch() -> None:
+    outbox, inbox = new_outbox(), ForwardInbox(LEADER)
     proposals = [pending(b"a"), pending(b"b"), pending(b"c")]
     frames = [outbox.send([proposal], False) for proposal in proposals]
     take(inbox, frames[0])
@@ -88,8 +88,8 @@ def test_only_what_follows_the_accepted_comes_back() -> None:
     assert outbox.handle_reply(inbox.reject(frames[1])) == proposals[1:]
 
 
-def test_a_leader_that_has_forgotten_the_session_gives_no_certainty() -> None:
-    outbox, inbox = aimed(), ForwardInbox(LEADER)
+def test_unknown_session_reply_does_not_return_proposals() -> None:
+    outbox, inbox = new_outbox(), ForwardInbox(LEADER)
     frame = outbox.send([pending(b"a")], False)
     take(inbox, frame)
     reply = ForwardInbox(LEADER).reject(frame)
@@ -98,9 +98,9 @@ def test_a_leader_that_has_forgotten_the_session_gives_no_certainty() -> None:
     assert outbox.tick() == [], "the log decides now"
 
 
-def test_a_write_that_the_log_has_given_back_does_not_come_back_again() -> None:
-    """The refusal is late: entries of a higher term were applied, the write was proposed anew."""
-    table, outbox, inbox = ProposalTable(), aimed(), ForwardInbox(LEADER)
+def test_late_rejection_does_not_return_an_already_requeued_write() -> None:
+    """Entries of a higher term were applied, so the write was already proposed again."""
+    table, outbox, inbox = ProposalTable(), new_outbox(), ForwardInbox(LEADER)
     for request_id in (1, 2):
         table.add(request_id, pending(b"%d" % request_id))
     batch, _ = table.take_batch(2, 1000)
@@ -113,8 +113,8 @@ def test_a_write_that_the_log_has_given_back_does_not_come_back_again() -> None:
     assert outbox.handle_reply(reply) == []
 
 
-def test_replies_from_elsewhere_change_nothing() -> None:
-    outbox = aimed()
+def test_replies_from_another_sender_or_session_are_ignored() -> None:
+    outbox = new_outbox()
     frame = outbox.send([pending(b"a")], False)
     reply = ForwardReply(FOLLOWER, LEADER, TERM, frame.session, 0, ForwardVerdict.REJECTED)
     assert outbox.handle_reply(reply._replace(sender=2)) == []
@@ -123,7 +123,7 @@ def test_replies_from_elsewhere_change_nothing() -> None:
 
 
 def test_unacknowledged_batches_are_repeated_after_a_few_ticks() -> None:
-    outbox = aimed()
+    outbox = new_outbox()
     frame = outbox.send([pending(b"a")], False)
     for _ in range(ForwardOutbox.RESEND_TICKS - 1):
         assert outbox.tick() == []
@@ -132,7 +132,7 @@ def test_unacknowledged_batches_are_repeated_after_a_few_ticks() -> None:
 
 
 def test_another_leader_or_term_opens_a_new_session() -> None:
-    outbox = aimed()
+    outbox = new_outbox()
     sessions = [outbox.send([pending(b"a")], False).session]
     for leader, term in ((LEADER, TERM), (LEADER, TERM + 1), (2, TERM + 1)):
         outbox.follow_leader(leader, term)
@@ -141,15 +141,15 @@ def test_another_leader_or_term_opens_a_new_session() -> None:
 
 
 def test_a_later_incarnation_has_higher_sessions() -> None:
-    outbox = aimed(7)
+    outbox = new_outbox(7)
     for term in range(TERM, TERM + 1000):
         outbox.follow_leader(LEADER, term)
     late = outbox.send([pending(b"a")], False)
-    assert aimed(8).send([pending(b"a")], False).session > late.session
+    assert new_outbox(8).send([pending(b"a")], False).session > late.session
 
 
-def test_the_window_is_bounded() -> None:
-    outbox, inbox = aimed(), ForwardInbox(LEADER)
+def test_send_window_is_limited() -> None:
+    outbox, inbox = new_outbox(), ForwardInbox(LEADER)
     frames = []
     while outbox.has_room():
         frames.append(outbox.send([pending(b"a")], False))
@@ -159,7 +159,7 @@ def test_the_window_is_bounded() -> None:
 
 
 class Member:
-    """A member that may lead: its log, and what it remembers of the sessions."""
+    """A potential leader, with its log and forwarding sessions."""
 
     def __init__(self, number: int) -> None:
         self.number = number
@@ -169,10 +169,10 @@ class Member:
 
 
 class World:
-    """A follower, two members that lead in turn, and a network that loses, doubles, reorders.
+    """A follower, two alternating leaders, and a network that drops, duplicates and reorders.
 
-    Logs are those of Raft: terms ascend, an elected leader has all that is committed and possibly
-    more, a deposed one goes on appending to its own log until it hears of the new term.
+    The logs follow Raft: terms increase, an elected leader has at least all committed entries, and
+    a deposed leader keeps appending to its own log until it sees the new term.
     """
 
     def __init__(self, rng: random.Random) -> None:
@@ -185,7 +185,7 @@ class World:
         self.frames: list[Forward] = []
         self.replies: list[ForwardReply] = []
         self.count = 0
-        self.came_back = 0
+        self.returned = 0
         self.incarnation = 0
         self.appended: set[tuple[int, bytes]] = set()
         self.follower_restarts()
@@ -225,14 +225,14 @@ class World:
     def tick(self) -> None:
         self.frames += self.outbox.tick()
 
-    def answer(self) -> None:
+    def receive_reply(self) -> None:
         if not self.replies:
             return
         reply = self.pick(self.replies)
         lost = self.outbox.handle_reply(reply)
         for proposal in lost:
             assert (proposal.term, proposal.payload) not in self.appended, "lost, yet appended"
-        self.came_back += len(lost)
+        self.returned += len(lost)
         self.table.put_back(lost)
 
     def apply(self) -> None:
@@ -240,7 +240,7 @@ class World:
         for term, payload in self.committed[self.applied : self.applied + count]:
             self.applied += 1
             if term > self.view[1]:
-                self.view = (0, term)  # it has got this entry from that term's leader
+                self.view = (0, term)  # the entry came from that term's leader
             self.table.requeue_lost(term)
             if payload:
                 self.table.complete(int(payload), DONE)
@@ -267,7 +267,7 @@ class World:
                 frames.pop(self.rng.randrange(len(frames)))
 
     def election(self) -> None:
-        """Another term; the old leader may not know it yet."""
+        """Start a new term, possibly without deposing the old leader."""
         log = self.rng.choice(self.members).log
         if log[: len(self.committed)] != self.committed:
             log = self.leader.log
@@ -278,7 +278,7 @@ class World:
         self.leader.leads = self.term
 
     def restart(self) -> None:
-        """It has forgotten the sessions and leads no more."""
+        """Restart a member, which loses its sessions and its leadership."""
         member = self.rng.choice(self.members)
         member.inbox, member.leads = ForwardInbox(member.number), 0
 
@@ -293,16 +293,16 @@ class World:
     # --- the run ------------------------------------------------------------------------
 
     def pick(self, frames: list[Any]) -> Any:
-        """Any frame that is under way, first ones likelier; it may arrive again."""
-        place = 0 if self.rng.random() < 0.85 else self.rng.randrange(len(frames))
-        return frames[place] if self.rng.random() < 0.2 else frames.pop(place)
+        """Pick a frame in flight, usually the oldest. It may be delivered again later."""
+        position = 0 if self.rng.random() < 0.85 else self.rng.randrange(len(frames))
+        return frames[position] if self.rng.random() < 0.2 else frames.pop(position)
 
     def run(self, steps: int) -> None:
         actions = {
             self.propose: 10,
             self.forward: 10,
             self.deliver: 14,
-            self.answer: 10,
+            self.receive_reply: 10,
             self.tick: 8,
             self.learn_of_the_leader: 8,
             self.commit: 10,
@@ -320,7 +320,7 @@ class World:
         for log in (self.committed, *(member.log for member in self.members)):
             payloads = [payload for _, payload in log if payload]
             assert len(payloads) == len(set(payloads)), "appended twice"
-        assert all(count == 1 for count in self.completed.values()), "answered twice"
+        assert all(count == 1 for count in self.completed.values()), "completed twice"
 
 
 @pytest.mark.ci
@@ -330,10 +330,10 @@ def test_no_write_is_appended_twice_on_a_bad_network(seed: int) -> None:
     World(random.Random(seed)).run(400)
 
 
-def test_the_test_reaches_what_it_is_for() -> None:
-    """Of many runs, writes were committed, and some were refused or lost on the way."""
+def test_simulation_covers_both_committed_and_returned_writes() -> None:
+    """Guards against a simulation that passes without exercising anything."""
     worlds = [World(random.Random(seed)) for seed in range(20)]
     for world in worlds:
         world.run(400)
     assert sum(len(world.completed) for world in worlds) > 20 * 5
-    assert sum(world.came_back for world in worlds) > 20
+    assert sum(world.returned for world in worlds) > 20

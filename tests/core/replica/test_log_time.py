@@ -34,11 +34,11 @@ def test_downtime_of_the_whole_cluster_counts() -> None:
     assert LogTime(ManualClock(BOOT + HOUR), BOOT).now_ns() == BOOT + HOUR
 
 
-def test_a_wall_clock_behind_the_log_does_not_turn_it_back() -> None:
+def test_wall_clock_behind_the_log_does_not_rewind_log_time() -> None:
     assert LogTime(ManualClock(BOOT - HOUR), BOOT).now_ns() == BOOT
 
 
-def test_a_lag_that_is_known_is_no_reason_to_jump() -> None:
+def test_known_lag_is_preserved_across_a_restart() -> None:
     clock = ManualClock(BOOT + 10 * SECOND)
     behind = LogTime(ManualClock(BOOT), 0)
     behind.follow(BOOT - 5 * SECOND, 1)
@@ -47,7 +47,7 @@ def test_a_lag_that_is_known_is_no_reason_to_jump() -> None:
     assert after.now_ns() == BOOT + 5 * SECOND
 
 
-def test_a_lag_stays_known_while_the_wall_clock_is_hours_off() -> None:
+def test_lag_is_unchanged_by_wall_clock_jumps_of_hours() -> None:
     clock = ManualClock(BOOT)
     behind = LogTime(clock, 0)
     behind.follow(BOOT - 5 * SECOND, 1)
@@ -59,7 +59,7 @@ def test_a_lag_stays_known_while_the_wall_clock_is_hours_off() -> None:
 
 
 @pytest.mark.parametrize(("set_ns", "lag_ns"), [(-SECOND, 5 * SECOND), (SECOND, 6 * SECOND)])
-def test_a_wall_clock_that_was_set_may_be_right_or_wrong(set_ns: int, lag_ns: int) -> None:
+def test_small_wall_clock_jump_only_increases_the_lag(set_ns: int, lag_ns: int) -> None:
     clock = ManualClock(BOOT)
     behind = LogTime(clock, 0)
     behind.follow(BOOT - 5 * SECOND, 1)
@@ -68,7 +68,7 @@ def test_a_wall_clock_that_was_set_may_be_right_or_wrong(set_ns: int, lag_ns: in
 
 
 @pytest.mark.parametrize("lag_ns", [SECOND // 20, HOUR])
-def test_clocks_that_differ_a_little_or_by_hours_say_nothing_of_a_lag(lag_ns: int) -> None:
+def test_tiny_or_huge_lag_is_ignored_on_restart(lag_ns: int) -> None:
     assert LogTime(ManualClock(BOOT + SECOND), BOOT, lag_ns).now_ns() == BOOT + SECOND
 
 
@@ -76,7 +76,7 @@ def test_a_small_lag_does_not_add_to_the_clock_error_of_a_restart() -> None:
     assert LogTime(ManualClock(BOOT + SECOND), BOOT, SECOND // 5).now_ns() == BOOT + SECOND * 4 // 5
 
 
-def test_the_first_word_of_a_leader_replaces_the_wall_clock() -> None:
+def test_first_leader_message_overrides_the_wall_clock() -> None:
     clock = ManualClock(BOOT + HOUR)
     log_time = LogTime(clock, 0)
     log_time.follow(BOOT, 1)
@@ -85,28 +85,28 @@ def test_the_first_word_of_a_leader_replaces_the_wall_clock() -> None:
     assert log_time.now_ns() == BOOT + SECOND
 
 
-def test_a_wall_clock_ahead_by_no_more_than_a_message_may_be_late_is_believed() -> None:
+def test_wall_clock_ahead_within_the_message_delay_is_kept() -> None:
     clock = ManualClock(BOOT + SECOND // 4)
     log_time = LogTime(clock, 0)
     log_time.follow(BOOT, 1)
     assert log_time.now_ns() == BOOT + SECOND // 4
     clock.advance(SECOND)
     log_time.follow(BOOT, 1)
-    assert log_time.now_ns() == BOOT + SECOND * 5 // 4, "only the first one could set it back"
+    assert log_time.now_ns() == BOOT + SECOND * 5 // 4, "only the first message can rewind it"
 
 
 @pytest.mark.parametrize("ahead_ns", [SECOND // 4 + 1, HOUR])
-def test_a_clock_that_was_set_forward_ends_no_ttl_early(ahead_ns: int) -> None:
-    """Neither where it belongs to a member that returns, nor where all members start anew."""
-    returned = LogTime(ManualClock(BOOT + ahead_ns), 0)
-    returned.follow(BOOT, 1)
-    assert returned.leader_time_ns() == BOOT, "the leader would follow it"
+def test_clock_set_forward_does_not_expire_ttls_early(ahead_ns: int) -> None:
+    """Covers both a member that rejoins and a restart of the whole cluster."""
+    rejoined = LogTime(ManualClock(BOOT + ahead_ns), 0)
+    rejoined.follow(BOOT, 1)
+    assert rejoined.leader_time_ns() == BOOT, "the leader would follow it"
     if ahead_ns < 30 * SECOND:
-        anew = LogTime(ManualClock(BOOT + ahead_ns + SECOND), BOOT, ahead_ns)
-        assert anew.now_ns() == BOOT + SECOND
+        restarted = LogTime(ManualClock(BOOT + ahead_ns + SECOND), BOOT, ahead_ns)
+        assert restarted.now_ns() == BOOT + SECOND
 
 
-def test_later_ones_only_move_it_forward() -> None:
+def test_later_leader_messages_only_advance_log_time() -> None:
     clock = ManualClock(BOOT)
     log_time = LogTime(clock, 0)
     log_time.follow(BOOT, 1)
@@ -131,10 +131,10 @@ def test_a_leader_is_not_set_back_by_its_own_term() -> None:
 
 
 @pytest.mark.parametrize(("behind_ns", "back_ns"), [(2 * SECOND, 2 * SECOND), (SECOND // 5, 0)])
-def test_a_later_leader_sets_it_back_unless_a_delay_explains_the_difference(
+def test_new_leader_rewinds_log_time_only_beyond_the_message_delay(
     behind_ns: int, back_ns: int
 ) -> None:
-    """The earlier leader's time would end TTLs early that the later one has counted."""
+    """The previous leader's time would expire the new leader's TTLs early."""
     log_time = LogTime(ManualClock(BOOT), 0)
     log_time.follow(BOOT, 1)
     log_time.follow(BOOT - behind_ns, 2)
@@ -143,7 +143,7 @@ def test_a_later_leader_sets_it_back_unless_a_delay_explains_the_difference(
     assert log_time.now_ns() == BOOT - back_ns
 
 
-def test_a_stamp_moves_it_forward_only() -> None:
+def test_timestamp_only_advances_log_time() -> None:
     clock = ManualClock(BOOT)
     log_time = LogTime(clock, 0)
     log_time.observe(BOOT - 4 * SECOND)
@@ -154,7 +154,7 @@ def test_a_stamp_moves_it_forward_only() -> None:
     assert log_time.now_ns() == BOOT + SECOND, "never below a stamp that was applied"
 
 
-def test_a_stamp_from_a_backlog_leaves_the_first_word_of_a_leader_its_weight() -> None:
+def test_first_leader_message_overrides_the_wall_clock_after_old_timestamps() -> None:
     log_time = LogTime(ManualClock(BOOT + HOUR), BOOT - 4 * SECOND)
     log_time.observe(BOOT - 3 * SECOND)
     log_time.follow(BOOT, 1)
@@ -162,7 +162,7 @@ def test_a_stamp_from_a_backlog_leaves_the_first_word_of_a_leader_its_weight() -
 
 
 @pytest.mark.parametrize("ahead_ns", [-HOUR, HOUR])
-def test_the_first_word_of_a_leader_does_not_undercut_a_stamp(ahead_ns: int) -> None:
+def test_first_leader_message_does_not_rewind_below_an_applied_timestamp(ahead_ns: int) -> None:
     log_time = LogTime(ManualClock(BOOT + ahead_ns), BOOT)
     log_time.follow(BOOT - SECOND, 1)
     assert log_time.now_ns() == BOOT
@@ -189,7 +189,7 @@ def test_a_leader_with_a_slow_clock_keeps_up_with_the_others() -> None:
         assert log_time.now_ns() == BOOT + tick * SECOND * 101 // 100
 
 
-def test_a_leader_does_not_jump_to_another_time() -> None:
+def test_leader_approaches_a_distant_follower_time_gradually() -> None:
     clock = ManualClock(BOOT)
     log_time = LogTime(clock, 0)
     log_time.lead(1)
@@ -201,11 +201,11 @@ def test_a_leader_does_not_jump_to_another_time() -> None:
         assert log_time.now_ns() == BOOT + tick * SECOND * 51 // 50
     clock.advance(SECOND)
     log_time.tick()
-    assert log_time.now_ns() == BOOT + SECOND * 56 // 5, "nobody was ahead in this tick"
+    assert log_time.now_ns() == BOOT + SECOND * 56 // 5, "no follower was ahead in this tick"
 
 
-def test_a_surplus_from_a_clock_that_was_wrong_wears_off() -> None:
-    """The whole cluster has begun with clocks two hours ahead, which then were set right."""
+def test_log_time_ahead_of_a_corrected_clock_converges_slowly() -> None:
+    """The cluster started with all clocks two hours ahead, and they were then corrected."""
     clock = ManualClock(BOOT + 2 * HOUR)
     log_time = LogTime(clock, BOOT)
     last_ns = log_time.lead(1)
@@ -220,7 +220,7 @@ def test_a_surplus_from_a_clock_that_was_wrong_wears_off() -> None:
     assert 0 <= log_time.ahead_ns() <= SECOND
 
 
-def test_a_clock_ahead_of_the_log_does_not_hurry_it() -> None:
+def test_wall_clock_ahead_does_not_speed_up_log_time() -> None:
     clock = ManualClock(BOOT)
     log_time = LogTime(clock, 0)
     log_time.lead(1)

@@ -44,12 +44,12 @@ def test_an_empty_store_has_no_members() -> None:
     assert read(Store()) == {}
 
 
-def test_members_come_sorted_by_their_ids_without_client_urls() -> None:
+def test_members_are_sorted_by_id_and_initially_have_no_client_urls() -> None:
     members = read(joined(ONE, TWO))
     assert list(members.items()) == [(TWO.id, TWO), (ONE.id, ONE._replace(client_urls=()))]
 
 
-def test_a_started_member_makes_itself_known() -> None:
+def test_publishing_sets_name_and_client_urls() -> None:
     store = joined(ONE, TWO)
     store.apply(membership.publish_record(ONE))
     assert read(store)[ONE.id] == ONE
@@ -80,21 +80,21 @@ def test_changes_count_as_the_reads_that_etcd_makes_for_them() -> None:
     assert counted() == (4, 3)
 
 
-def test_other_records_are_no_members() -> None:
+def test_other_records_are_not_parsed_as_members() -> None:
     store = joined(ONE)
     store.apply(membership.version_record("2.3.0"))
     assert store.get_record(membership.VERSION_RECORD) == b"2.3.0"
     assert list(read(store)) == [ONE.id]
 
 
-def test_each_record_takes_an_index_and_shows_no_key() -> None:
+def test_each_record_advances_the_index_without_creating_a_key() -> None:
     store = joined(ONE, TWO)
     store.apply(membership.publish_record(ONE))
     assert store.index == 3
     assert b'"nodes"' not in bytes(store.get_body(b"/", True, True, 0))
 
 
-def test_a_removal_takes_all_records_and_leaves_a_mark() -> None:
+def test_removal_deletes_member_records_and_leaves_a_tombstone() -> None:
     store = joined(ONE, TWO)
     store.apply(membership.publish_record(ONE))
     before = store.index
@@ -105,7 +105,7 @@ def test_a_removal_takes_all_records_and_leaves_a_mark() -> None:
     assert names == [b"/0/removed_members/abc"] == [membership.removal_record(ONE.id)]
 
 
-def test_an_update_takes_one_step_and_keeps_the_name() -> None:
+def test_update_advances_the_index_once_and_keeps_the_name() -> None:
     store = joined(ONE)
     moved = ONE._replace(peer_urls=("http://z:1",), client_urls=())
     apply(store, ConfChangeKind.UPDATE, moved._replace(name=""))
@@ -121,7 +121,7 @@ def test_a_promotion_writes_nothing() -> None:
 # --- contexts ----------------------------------------------------------------------------
 
 
-def test_contexts_come_back() -> None:
+def test_change_context_round_trips() -> None:
     for context in (
         ChangeContext(),
         ChangeContext(("http://a:1",), "Zoë", 2**63),
@@ -144,11 +144,11 @@ def test_contexts_come_back() -> None:
         b"[" * 100_000,
     ],
 )
-def test_other_contexts_are_nobodys(data: bytes) -> None:
+def test_invalid_change_context_decodes_to_none(data: bytes) -> None:
     assert membership.decode_context(data) is None
 
 
-# --- objections --------------------------------------------------------------------------
+# --- validation --------------------------------------------------------------------------
 
 MEMBERS = {member.id: member for member in (ONE, TWO)}
 GONE = 0xDEAD
@@ -178,7 +178,7 @@ def validation_error(kind: ConfChangeKind, member: int, *urls: str) -> ChangeRej
         (ConfChangeKind.REMOVE, 5, (), ChangeRejection.UNKNOWN_MEMBER),
     ],
 )
-def test_objections(
+def test_change_validation(
     kind: ConfChangeKind, member: int, urls: tuple[str, ...], reason: ChangeRejection | None
 ) -> None:
     assert validation_error(kind, member, *urls) == reason
@@ -188,19 +188,19 @@ def test_objections(
 
 
 def quorum_risk(
-    kind: ConfChangeKind, names: str, target: int = 0, *, silent: str = "", learners: str = ""
+    kind: ConfChangeKind, names: str, target: int = 0, *, unreachable: str = "", learners: str = ""
 ) -> str | None:
-    """Members are letters, those in capitals have not started."""
+    """Each letter is a member; uppercase members have not started."""
     members = {
         ord(name): MemberInfo(ord(name), "" if name.isupper() else name, (), ()) for name in names
     }
     voters = tuple(ord(name) for name in names if name not in learners)
-    status = MembershipStatus(members, voters, lambda member: chr(member) not in silent)
+    status = MembershipStatus(members, voters, lambda member: chr(member) not in unreachable)
     return membership.quorum_risk(status, ConfChange(kind, target, b""))
 
 
 @pytest.mark.parametrize(
-    ("names", "silent", "fine"),
+    ("names", "unreachable", "safe"),
     [
         ("a", "", True),
         ("ab", "", True),
@@ -213,12 +213,12 @@ def quorum_risk(
         ("abcd", "cd", False),
     ],
 )
-def test_additions_that_keep_the_quorum(names: str, silent: str, fine: bool) -> None:
-    assert (quorum_risk(ConfChangeKind.ADD_LEARNER, names, silent=silent) is None) is fine
+def test_additions_that_keep_the_quorum(names: str, unreachable: str, safe: bool) -> None:
+    assert (quorum_risk(ConfChangeKind.ADD_LEARNER, names, unreachable=unreachable) is None) is safe
 
 
 @pytest.mark.parametrize(
-    ("names", "target", "silent", "learners", "fine"),
+    ("names", "target", "unreachable", "learners", "safe"),
     [
         ("a", "a", "", "", False),
         ("ab", "b", "", "", True),
@@ -229,26 +229,28 @@ def test_additions_that_keep_the_quorum(names: str, silent: str, fine: bool) -> 
         ("abc", "c", "c", "", True),
         ("abc", "a", "c", "", False),
         ("abcde", "e", "de", "", True),
-        ("abcd", "a", "b", "d", False),  # two of three are there, but only one of them votes
+        ("abcd", "a", "b", "d", False),  # two of three are reachable, but only one of them votes
         ("abcd", "d", "b", "d", True),
     ],
 )
 def test_removals_that_keep_the_quorum(
-    names: str, target: str, silent: str, learners: str, fine: bool
+    names: str, target: str, unreachable: str, learners: str, safe: bool
 ) -> None:
-    found = quorum_risk(ConfChangeKind.REMOVE, names, ord(target), silent=silent, learners=learners)
-    assert (found is None) is fine
+    found = quorum_risk(
+        ConfChangeKind.REMOVE, names, ord(target), unreachable=unreachable, learners=learners
+    )
+    assert (found is None) is safe
 
 
-def test_the_reason_names_the_numbers() -> None:
+def test_quorum_risk_message_includes_the_member_counts() -> None:
     assert quorum_risk(ConfChangeKind.ADD_LEARNER, "abcDE") == (
         "Reject add member request: the number of started member (3) will be less than the quorum "
         "number of the cluster (4)"
     )
 
 
-def test_addresses_may_always_be_changed() -> None:
-    assert quorum_risk(ConfChangeKind.UPDATE, "aBCD", ord("a"), silent="a") is None
+def test_url_update_is_never_a_quorum_risk() -> None:
+    assert quorum_risk(ConfChangeKind.UPDATE, "aBCD", ord("a"), unreachable="a") is None
 
 
 OWN, TICK, ELECTION = 1, 10, 100
@@ -274,10 +276,10 @@ def test_a_removal_is_reported_once_it_is_on_the_disk() -> None:
     assert found.rejected == {5}
 
 
-def test_every_majority_of_the_others_must_know_of_the_removal() -> None:
+def test_removed_member_stays_until_every_majority_knows_of_the_removal() -> None:
     found = removals()
     found.applied(OWN, 20, 0)
-    assert not found.may_leave((2, 3, 4), 10**9), "nobody seems to know"
+    assert not found.may_leave((2, 3, 4), 10**9), "no member has reported it"
     found.reported_by(2, 1000)
     found.reported_by(2, 1000)
     found.reported_by(9, 1000)
@@ -288,7 +290,7 @@ def test_every_majority_of_the_others_must_know_of_the_removal() -> None:
     assert found.may_leave((2, 3, 4), soon)
 
 
-def test_of_two_others_one_is_in_every_majority() -> None:
+def test_removed_member_leaves_after_one_of_two_voters_reports() -> None:
     found = removals()
     found.applied(OWN, 20, 0)
     found.reported_by(2, 1000)
@@ -296,16 +298,16 @@ def test_of_two_others_one_is_in_every_majority() -> None:
 
 
 def test_the_only_remaining_voter_may_need_the_removed_member() -> None:
-    """It may have lost the news of the commit with its power, and then ask the removed member."""
+    """After a power loss, the voter may have lost the commit index and need its vote."""
     found = removals()
     found.applied(OWN, 20, 0)
-    found.reported_by(9, 1000)  # who has no vote
+    found.reported_by(9, 1000)  # not a voter
     assert not found.may_leave((2,), 10**9)
     found.reported_by(2, 10**9)
     assert found.may_leave((2,), 10**9)
 
 
-def test_a_removed_member_that_does_not_know_the_others_waits_longer() -> None:
+def test_removed_member_without_enough_reports_waits_longer() -> None:
     found = removals()
     found.reported_by(2, 1000)
     late = 1000 + ELECTIONS_BEFORE_LEAVING * ELECTION
@@ -313,7 +315,7 @@ def test_a_removed_member_that_does_not_know_the_others_waits_longer() -> None:
     assert found.may_leave((2, 3, 4), late)
 
 
-def test_the_last_member_does_not_wait() -> None:
+def test_last_member_leaves_after_one_election_timeout() -> None:
     found = removals()
     found.own_removal_found(1000)
     found.own_removal_found(1050)
@@ -321,7 +323,7 @@ def test_the_last_member_does_not_wait() -> None:
     assert found.may_leave((), 1000 + ELECTION)
 
 
-def removed_at_three() -> Cluster:
+def cluster_without_member_3() -> Cluster:
     cluster = led_by_one()
     done = cluster.remove(1, 3)
     cluster.settle()
@@ -331,15 +333,15 @@ def removed_at_three() -> Cluster:
 
 
 def test_a_removal_is_made_durable_at_once() -> None:
-    cluster = removed_at_three()
+    cluster = cluster_without_member_3()
     for number in (1, 2):
         assert cluster[number].may_report_removal(3)
         assert cluster[number].removals.rejected == {3}
         assert not cluster[number].may_report_removal(2)
 
 
-def test_a_removed_member_sends_its_clients_away() -> None:
-    cluster = removed_at_three()
+def test_removed_member_rejects_client_requests() -> None:
+    cluster = cluster_without_member_3()
     third = cluster[3]
     assert third.removals.own_removal_ns is not None, "the commit came with the last append"
     write, read, change = cluster.put(3, b"/a"), cluster.read(3), cluster.add(3, "http://a:1")
@@ -352,7 +354,7 @@ def test_a_removed_member_sends_its_clients_away() -> None:
     assert third.may_leave()
 
 
-def test_a_report_is_enough_for_sending_clients_away(cluster: Cluster) -> None:
+def test_removal_reported_by_a_peer_rejects_client_requests(cluster: Cluster) -> None:
     cluster.isolate(3)
     waiting = cluster.put(3, b"/a")
     cluster.tick(2 * ELECTION_TICKS)

@@ -13,7 +13,7 @@ LOST = Unavailable("gone")
 
 
 class Writers:
-    """A table, and what it has told the writers by their request ids."""
+    """A proposal table and the outcomes it delivered, by request ID."""
 
     def __init__(self) -> None:
         self.table = ProposalTable()
@@ -34,10 +34,10 @@ def writers() -> Writers:
     return Writers()
 
 
-def test_batches_are_bounded_by_entries_and_bytes(writers: Writers) -> None:
+def test_batches_are_limited_by_entries_and_bytes(writers: Writers) -> None:
     added = [writers.add(request_id) for request_id in range(1, 8)]
     assert writers.table.take_batch(3, 10_000) == (added[:3], False)
-    assert writers.table.take_batch(10, 15) == (added[3:5], False), "the one that fills it goes in"
+    assert writers.table.take_batch(10, 15) == (added[3:5], False), "the last may overshoot"
     assert writers.table.take_batch(10, 10_000) == (added[5:], False)
     assert writers.table.take_batch(10, 10_000) == ([], False)
 
@@ -98,7 +98,7 @@ def test_only_lower_terms_are_lost_when_an_entry_is_applied(writers: Writers) ->
     assert list(writers.table.queue) == [old, unsent], "nothing is queued twice"
 
 
-def test_a_snapshot_makes_the_sent_uncertain_and_leaves_the_others(writers: Writers) -> None:
+def test_snapshot_fails_only_writes_sent_up_to_its_term(writers: Writers) -> None:
     added = [writers.add(request_id) for request_id in range(1, 5)]
     for pending, term in zip(added, (NOT_SENT, 4, 5, 6), strict=True):
         pending.term = term
@@ -106,7 +106,7 @@ def test_a_snapshot_makes_the_sent_uncertain_and_leaves_the_others(writers: Writ
     assert writers.outcomes == {1: [], 2: [LOST], 3: [LOST], 4: []}
 
 
-def test_the_overdue_come_oldest_first(writers: Writers) -> None:
+def test_overdue_writes_are_returned_oldest_first(writers: Writers) -> None:
     for request_id in range(1, 6):
         writers.add(request_id, created_ns=request_id * 100)
     overdue = []
@@ -130,7 +130,7 @@ def test_the_table_is_limited(
     assert not writers.table.is_full()
 
 
-def test_half_of_the_clients_wait_for_the_others() -> None:
+def test_batch_waits_until_all_expected_clients_have_written() -> None:
     batches = BatchDelay()
     batches.expect(32)
     batches.begin_iteration()
@@ -146,13 +146,13 @@ def test_a_lone_client_does_not_wait() -> None:
     assert not batches.should_wait(1)
 
 
-def test_nothing_waits_where_no_turn_will_come() -> None:
+def test_batch_does_not_wait_outside_an_event_loop_iteration() -> None:
     batches = BatchDelay()
     batches.expect(2)
     assert not batches.should_wait(1)
 
 
-def test_clients_that_have_gone_are_waited_for_once_and_not_for_long() -> None:
+def test_batch_waits_once_and_briefly_for_departed_clients() -> None:
     batches = BatchDelay()
     batches.expect(2)
     for _ in range(BATCH_WAIT_ITERATIONS):
@@ -161,4 +161,4 @@ def test_clients_that_have_gone_are_waited_for_once_and_not_for_long() -> None:
     batches.begin_iteration()
     assert not batches.should_wait(1)
     batches.begin_iteration()
-    assert not batches.should_wait(1), "one write after the other would wait in vain"
+    assert not batches.should_wait(1), "sequential writes must not each wait"

@@ -1,4 +1,4 @@
-"""The v2 quota: what it rejects, and that deletes end that."""
+"""The v2 quota: which writes it rejects, and recovery through deletes."""
 
 import pytest
 
@@ -72,7 +72,7 @@ def test_only_growth_is_rejected_and_it_never_reaches_the_log(full, request_, er
     assert (full[1].core.log.last == last) == (error is ErrorKind.QUOTA_EXCEEDED)
 
 
-def test_deletes_end_the_rejections_and_free_the_history_on_all_members(full):
+def test_deletes_restore_writes_and_free_the_history_on_all_members(full):
     for number in range(19):
         assert outcome_of(full, Request(Op.SET, b"/new")).kind is ErrorKind.QUOTA_EXCEEDED
         outcome_of(full, Request(Op.DELETE, b"/d/%d" % number))

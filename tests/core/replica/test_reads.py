@@ -1,4 +1,4 @@
-"""Readers wait for a confirmed round and for its index, in batches, and never for ever."""
+"""Linearizable reads wait in batches for a confirmed round and its index, up to a timeout."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ LATE = Unavailable("late", definite=True)
 
 
 class FakeCore:
-    """Remembers which rounds were asked for."""
+    """Records the requested rounds."""
 
     def __init__(self) -> None:
         self.rounds: list[int] = []
@@ -29,7 +29,7 @@ class FakeCore:
 
 
 class Readers:
-    """A queue, its core, and what each reader was told."""
+    """A read queue, its core, and each reader's outcomes."""
 
     def __init__(self) -> None:
         self.queue = ReadQueue()
@@ -40,7 +40,7 @@ class Readers:
         self.queue.add(now_ns, self.outcomes.setdefault(name, []).append)
 
     def start(self) -> int:
-        """Start a round if one is wanted; its context."""
+        """Start the next round and return its context."""
         assert self.queue.wants_round()
         self.queue.start_round(cast("RaftCore", self.core))
         return self.core.rounds[-1]
@@ -91,21 +91,21 @@ def test_replies_to_other_rounds_are_ignored(readers: Readers) -> None:
     readers.queue.confirmed(round_, 5)
     readers.queue.confirmed(round_, 1)
     readers.queue.release(1)
-    assert readers.outcomes["a"] == [], "the first answer holds"
+    assert readers.outcomes["a"] == [], "the first reply wins"
 
 
 def test_a_failed_round_is_repeated_after_the_next_tick(readers: Readers) -> None:
     readers.add("a", 1)
     readers.queue.failed(readers.start())
     readers.add("b", 2)
-    assert not readers.queue.wants_round(), "not in a tight circle"
+    assert not readers.queue.wants_round(), "no busy loop"
     readers.queue.tick(0, LATE)
     readers.queue.confirmed(readers.start(), 3)
     readers.queue.release(3)
     assert readers.outcomes == {"a": [None], "b": [None]}
 
 
-def test_readers_that_are_late_time_out_wherever_they_wait(readers: Readers) -> None:
+def test_readers_time_out_at_every_stage(readers: Readers) -> None:
     readers.add("confirmed", 10)
     readers.queue.confirmed(readers.start(), 1000)
     readers.add("in round", 20)
@@ -122,7 +122,7 @@ def test_readers_that_are_late_time_out_wherever_they_wait(readers: Readers) -> 
     assert all(outcomes == [LATE] for outcomes in readers.outcomes.values())
 
 
-def test_of_a_round_only_the_late_are_dropped(readers: Readers) -> None:
+def test_only_overdue_readers_of_a_round_time_out(readers: Readers) -> None:
     readers.add("old", 10)
     readers.add("new", 20)
     round_ = readers.start()
@@ -132,7 +132,7 @@ def test_of_a_round_only_the_late_are_dropped(readers: Readers) -> None:
     assert readers.outcomes == {"old": [LATE], "new": [None]}
 
 
-def test_a_round_whose_readers_are_all_gone_makes_room_for_the_next(readers: Readers) -> None:
+def test_new_round_starts_after_all_readers_of_a_round_time_out(readers: Readers) -> None:
     readers.add("old", 10)
     readers.start()
     readers.queue.tick(10, LATE)
@@ -142,7 +142,7 @@ def test_a_round_whose_readers_are_all_gone_makes_room_for_the_next(readers: Rea
     assert readers.outcomes == {"old": [LATE], "new": [None]}
 
 
-def test_there_is_a_limit(readers: Readers, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pending_reads_are_limited(readers: Readers, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "MAX_PENDING_READS", 1)
     readers.add("a")
     readers.add("b")
@@ -191,7 +191,7 @@ def test_sole_voter_serves_only_after_applying_its_whole_log() -> None:
     assert cluster.value(1, b"/key") == b"new"
 
 
-def test_pause_during_the_start_does_not_end_the_wait_for_a_leader() -> None:
+def test_pause_during_startup_does_not_end_the_wait_for_a_leader() -> None:
     cluster = restarted_after_a_write(3)
     cluster.isolate(1)
     cluster.clock.advance(60 * 10**9)

@@ -14,15 +14,15 @@ from kvraft.errors import DiskFull
 META = SnapshotMeta(1, 1, Membership((1,), ()))
 
 
-class Silent:
-    """Takes any call, and says nothing."""
+class Stub:
+    """Accepts any call and does nothing."""
 
     def __getattr__(self, name: str) -> Callable[..., None]:
         return lambda *_, **__: None
 
 
-class Timer(Silent):
-    """Notes how long the loop wants to wait."""
+class Timer(Stub):
+    """Records the delays that the loop requests."""
 
     def __init__(self) -> None:
         self.delays_s: list[float] = []
@@ -34,10 +34,10 @@ class Timer(Silent):
         self.delays_s.append(seconds)
 
 
-def test_attempts_at_a_snapshot_become_rarer_while_there_is_no_space() -> None:
+def test_snapshot_retries_back_off_while_the_disk_is_full() -> None:
     timer = Timer()
-    loop = ReadyLoop(Silent(), Silent(), timer, Silent(), max_snapshots=1, max_wals=1)
-    attempt = SnapshotTask(timer, SnapshotJob(META, iter(())), Silent().on_done)
+    loop = ReadyLoop(Stub(), Stub(), timer, Stub(), max_snapshots=1, max_wals=1)
+    attempt = SnapshotTask(timer, SnapshotJob(META, iter(())), Stub().on_done)
 
     def pause_s(error: DiskFull) -> float:
         loop._on_snapshot_done(attempt, error)

@@ -72,7 +72,7 @@ def test_renewal_sees_an_unapplied_expiry():
     assert LEASE.id in cluster[FOLLOWER].store.v3.leases.by_id
 
 
-def test_renewal_passes_a_backlog_that_fills_the_leaders_window():
+def test_renewal_bypasses_a_backlog_that_fills_the_leaders_window():
     cluster = cluster_with_lease()
     cluster.slow = {FOLLOWER}
     for _ in range(MAX_INFLIGHT_APPENDS + 1):

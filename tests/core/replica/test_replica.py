@@ -1,4 +1,4 @@
-"""One member without I/O: what is answered, when, and what never happens twice."""
+"""A replica without I/O: which outcomes it delivers and when, and at-most-once writes."""
 
 from __future__ import annotations
 
@@ -40,10 +40,10 @@ def writes_of(cluster: Cluster, number: int, path: bytes) -> int:
     return sum(request.path == path for request in requests(cluster, number))
 
 
-# --- answers -----------------------------------------------------------------------------
+# --- outcomes ----------------------------------------------------------------------------
 
 
-def test_alone_a_write_is_acknowledged_only_when_it_is_on_disk() -> None:
+def test_single_member_acknowledges_a_write_only_after_it_is_on_disk() -> None:
     cluster = led_by_one(1)
     cluster.slow.add(1)
     completion = cluster.put(1, b"/a")
@@ -70,7 +70,7 @@ def test_a_follower_forwards_writes_and_responds_once_it_has_applied_them() -> N
     cluster = led_by_one()
     completion = [cluster.put(number, b"/%d" % number) for number in (2, 3)]
     cluster.tick()
-    assert all(isinstance(answer.outcome, Event) for answer in completion)
+    assert all(isinstance(write.outcome, Event) for write in completion)
     for number in (1, 2, 3):
         assert (cluster.value(number, b"/2"), cluster.value(number, b"/3")) == (b"v", b"v")
     assert cluster[1].store.digest() == cluster[2].store.digest() == cluster[3].store.digest()
@@ -86,7 +86,7 @@ def test_writes_wait_for_a_leader() -> None:
     assert isinstance(completion.outcome, Event)
 
 
-def test_without_a_leader_a_write_certainly_did_not_happen() -> None:
+def test_write_without_a_leader_fails_definitely() -> None:
     cluster = Cluster(3)
     completion = cluster.put(2, b"/a")
     cluster.drop = lambda _: True
@@ -94,14 +94,14 @@ def test_without_a_leader_a_write_certainly_did_not_happen() -> None:
     assert completion.unavailable == (replica_module.TIMED_OUT, True)
 
 
-def test_a_write_that_was_forwarded_may_have_been_made(cluster: Cluster) -> None:
+def test_forwarded_write_times_out_with_unknown_outcome(cluster: Cluster) -> None:
     completion = cluster.put(2, b"/a")
     cluster.isolate(1)
     cluster.tick(TIMEOUT_TICKS, only={2})
     assert completion.unavailable.definite is False
 
 
-def test_an_entry_that_comes_after_the_timeout_is_applied_and_acknowledged_no_more() -> None:
+def test_write_committed_after_its_timeout_is_applied_without_a_second_outcome() -> None:
     cluster = led_by_one(1)
     cluster.slow.add(1)
     completion = cluster.put(1, b"/a")
@@ -115,7 +115,7 @@ def test_too_many_waiting_writes_are_rejected(monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setattr(limits, "MAX_PENDING_PROPOSALS", 2)
     cluster = Cluster(3)
     completion = [cluster.put(1, b"/a") for _ in range(3)]
-    assert [len(answer.outcomes) for answer in completion] == [0, 0, 1]
+    assert [len(write.outcomes) for write in completion] == [0, 0, 1]
     assert completion[2].unavailable == (replica_module.OVERLOADED, True)
 
 
@@ -135,7 +135,7 @@ def test_a_full_disk_rejects_writes_and_keeps_serving_reads() -> None:
     assert isinstance(completion.outcome, Event)
 
 
-def test_a_leader_with_a_full_disk_takes_nothing_from_others(cluster: Cluster) -> None:
+def test_leader_with_a_full_disk_does_not_append_forwarded_writes(cluster: Cluster) -> None:
     cluster[1].disk_full = True
     completion = cluster.put(2, b"/a")
     cluster.tick(3)
@@ -177,7 +177,7 @@ def test_a_write_whose_acknowledgement_was_lost_is_appended_once(cluster: Cluste
     assert writes_of(cluster, 1, b"/a") == 1
 
 
-def test_a_leader_takes_nothing_that_was_meant_for_its_earlier_term(cluster: Cluster) -> None:
+def test_leader_ignores_writes_forwarded_in_its_earlier_term(cluster: Cluster) -> None:
     cluster.drop = lambda frame: isinstance(frame, Forward)
     cluster.put(2, b"/a")
     cluster.settle()
@@ -198,11 +198,11 @@ def test_writes_of_an_isolated_leader_are_proposed_again_under_the_next(cluster:
     cluster.settle()
     assert writes_of(cluster, 1, b"/own") == 1
     cluster.tick(3 * ELECTION_TICKS)
-    assert all(not answer.outcomes for answer in completion)
+    assert all(not write.outcomes for write in completion)
     assert cluster[2].core.leader in (2, 3)
     cluster.heal()
     cluster.tick(5)
-    assert all(isinstance(answer.outcome, Event) for answer in completion)
+    assert all(isinstance(write.outcome, Event) for write in completion)
     leader = cluster[1].core.leader
     assert leader in (2, 3)
     assert writes_of(cluster, leader, b"/own") == writes_of(cluster, leader, b"/ttl") == 1
@@ -210,7 +210,7 @@ def test_writes_of_an_isolated_leader_are_proposed_again_under_the_next(cluster:
 
 @pytest.mark.parametrize("writer", [1, 3])
 def test_a_write_during_a_transfer_waits_for_the_next_leader_only(writer: int) -> None:
-    """And not for a tick, which is a hundred times longer."""
+    """The write must not wait for a tick, which takes 100 times longer."""
     cluster = led_by_one()
     cluster.slow = {2}
     cluster.put(1, b"/a")
@@ -226,7 +226,7 @@ def test_a_write_during_a_transfer_waits_for_the_next_leader_only(writer: int) -
 
 
 def test_a_write_that_reached_the_next_leader_is_not_proposed_again(cluster: Cluster) -> None:
-    """The old leader has appended and sent it, and heard nothing since."""
+    """The old leader appended and sent the write, but received no reply."""
     completion = cluster.put(1, b"/a")
     cluster.drop = lambda frame: frame[0] == 1
     cluster.settle()
@@ -242,7 +242,7 @@ def test_a_write_that_reached_the_next_leader_is_not_proposed_again(cluster: Clu
 
 @pytest.mark.ci
 @pytest.mark.parametrize("seed", range(25))
-def test_every_write_happens_at_most_once_and_as_it_was_acknowledged(seed: int) -> None:
+def test_every_write_is_applied_at_most_once_and_matches_its_outcome(seed: int) -> None:
     """Frames are lost at random, leaders change; every written path is in the log once."""
     rng = random.Random(seed)
     cluster = Cluster(3)
@@ -263,13 +263,13 @@ def test_every_write_happens_at_most_once_and_as_it_was_acknowledged(seed: int) 
     cluster.tick(TIMEOUT_TICKS + 3 * ELECTION_TICKS)
     assert cluster[1].store.digest() == cluster[2].store.digest() == cluster[3].store.digest()
     done = 0
-    for path, answer in completion.items():
+    for path, write in completion.items():
         count = writes_of(cluster, 1, path)
         assert count <= 1, path
-        if isinstance(answer.outcome, Event):
+        if isinstance(write.outcome, Event):
             done += 1
             assert count == 1, path
-        elif answer.unavailable.definite:
+        elif write.unavailable.definite:
             assert count == 0, path
     assert done > 50
 
@@ -282,7 +282,7 @@ def ops_of(cluster: Cluster) -> list[Op]:
 
 
 @pytest.mark.parametrize("writer", [1, 2])
-def test_a_stamp_precedes_what_has_a_ttl(cluster: Cluster, writer: int) -> None:
+def test_timestamp_precedes_a_batch_with_a_ttl(cluster: Cluster, writer: int) -> None:
     plain, timed = cluster.put(writer, b"/a"), cluster.put(writer, b"/b", ttl=5)
     cluster.tick()
     assert ops_of(cluster)[:3] == [Op.SYNC, Op.SET, Op.SET], "the batch is stamped once"
@@ -291,7 +291,7 @@ def test_a_stamp_precedes_what_has_a_ttl(cluster: Cluster, writer: int) -> None:
     assert b'"ttl":5' in timed.outcome.body()
 
 
-def test_without_a_ttl_nothing_is_stamped() -> None:
+def test_no_timestamp_is_logged_without_ttls() -> None:
     cluster = led_by_one(1)
     cluster.put(1, b"/a")
     cluster.tick(20)
@@ -350,19 +350,21 @@ def test_a_restarted_member_takes_the_time_from_its_voters(cluster: Cluster) -> 
     assert cluster[2].log_time.now_ns() == cluster[1].log_time.now_ns()
 
 
-@pytest.mark.parametrize(("away_s", "shown_s"), [(5, 0), (3600, 3600)])
-def test_a_start_from_a_snapshot_ends_no_ttl_early(away_s: int, shown_s: int) -> None:
-    """The stamp that told by how much log time was behind is in the log no more."""
+@pytest.mark.parametrize(("downtime_s", "advance_s"), [(5, 0), (3600, 3600)])
+def test_restart_from_a_snapshot_does_not_expire_ttls_early(
+    downtime_s: int, advance_s: int
+) -> None:
+    """The timestamp that recorded the lag of log time is no longer in the log."""
     cluster = led_by_one(1)
     cluster.put(1, b"/a", ttl=60)
     cluster.settle()
     stamp_ns = cluster[1].store.now_ns
-    cluster.clock.jump(away_s * SECOND)
-    assert cluster.restart(1).log_time.now_ns() == stamp_ns + shown_s * SECOND
+    cluster.clock.jump(downtime_s * SECOND)
+    assert cluster.restart(1).log_time.now_ns() == stamp_ns + advance_s * SECOND
 
 
-def test_a_member_that_returns_ends_no_ttl_early(cluster: Cluster) -> None:
-    """Its time is further ahead than that of the leader which the others chose meanwhile."""
+def test_rejoining_member_does_not_expire_ttls_early(cluster: Cluster) -> None:
+    """Its log time is ahead of that of the leader elected in its absence."""
     cluster.clock.jump(-5 * SECOND)
     for number in (2, 3):
         cluster[number].log_time = LogTime(cluster.clock, 0)
@@ -384,7 +386,7 @@ def test_a_member_that_returns_ends_no_ttl_early(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("reader", [1, 2])
-def test_a_barrier_waits_until_everything_acknowledged_is_shown(reader: int) -> None:
+def test_read_barrier_waits_for_all_acknowledged_writes(reader: int) -> None:
     cluster = led_by_one()
     cluster.slow.add(2)
     completion = cluster.put(1, b"/a")
@@ -420,14 +422,14 @@ def test_reads_survive_a_change_of_the_leader(cluster: Cluster) -> None:
 
 
 def snapshot(cluster: Cluster, number: int) -> int:
-    """Take a snapshot at a member, make it durable, and keep it for transfers; its index."""
+    """Take a snapshot at a member, keep it for transfers, and return its index."""
     job = cluster[number].begin_snapshot()
     cluster.snapshots[job.meta.index] = Store.restore(job.chunks)
     cluster[number].snapshot_done(job.meta)
     return job.meta.index
 
 
-def test_a_snapshot_is_due_after_so_many_entries_and_one_at_a_time() -> None:
+def test_snapshot_is_due_after_snapshot_count_entries_and_one_runs_at_a_time() -> None:
     cluster = Cluster(1, snapshot_count=20)
     leader = cluster.elect(1)
     while not leader.snapshot_due():
@@ -443,7 +445,7 @@ def test_a_snapshot_is_due_after_so_many_entries_and_one_at_a_time() -> None:
     cluster.put(1, b"/a", b"later")
     cluster.settle()
     store = Store.restore(job.chunks)
-    assert store.index == leader.store.index - 1, "it shows the moment it was begun"
+    assert store.index == leader.store.index - 1, "it excludes later writes"
     leader.snapshot_done(job.meta)
     assert not leader.snapshot_due()
     assert leader.core.log.first == 22
@@ -489,7 +491,7 @@ def test_the_log_in_memory_is_limited_in_bytes() -> None:
 
 
 def lagging() -> tuple[Cluster, int]:
-    """Leader 1 goes on without member 3, which then needs a snapshot; its index."""
+    """Return a cluster whose member 3 needs a snapshot, and the index of that snapshot."""
     cluster = led_by_one()
     cluster.isolate(3)
     for number in range(10):
@@ -528,7 +530,7 @@ def test_a_snapshot_leaves_sent_writes_uncertain_and_unsent_ones_waiting(cluster
     assert not unsent.outcomes
     cluster.heal()
     cluster.tick(3)
-    assert sent.unavailable.definite is False, "it is in the snapshot, but with which outcome?"
+    assert sent.unavailable.definite is False, "a snapshot has no outcomes"
     assert isinstance(unsent.outcome, Event)
     assert writes_of(cluster, 1, b"/unsent") == 1
 
@@ -542,7 +544,7 @@ def test_a_read_that_waits_for_an_index_in_the_snapshot_is_released() -> None:
     assert read.outcome is None
 
 
-def test_an_own_snapshot_that_ends_after_a_newer_one_has_come_is_dropped() -> None:
+def test_local_snapshot_is_discarded_if_a_newer_one_was_installed() -> None:
     cluster, index = lagging()
     own = cluster[3].begin_snapshot().meta
     cluster.heal()
@@ -566,7 +568,7 @@ def test_an_old_snapshot_is_not_installed() -> None:
     assert cluster[3].applied_index == applied
 
 
-# --- life --------------------------------------------------------------------------------
+# --- lifecycle ---------------------------------------------------------------------------
 
 
 def test_every_member_publishes_itself_and_the_leader_sets_the_version() -> None:
@@ -592,13 +594,13 @@ def test_publishing_is_tried_again_when_it_was_rejected() -> None:
     assert cluster[1].members[1].client_urls != ()
 
 
-def test_a_member_is_ready_when_what_it_knew_is_applied() -> None:
+def test_member_is_ready_after_applying_its_recovered_log() -> None:
     cluster = Cluster(3)
     assert cluster[1].applied_index == 3
     assert cluster[1].readiness.accepting()
 
 
-def test_the_highest_index_of_a_batch_is_visible_with_its_term() -> None:
+def test_applied_index_and_term_match_the_last_entry() -> None:
     cluster = Cluster(1)
     leader = cluster.elect(1)
     assert leader.core.role is Role.LEADER

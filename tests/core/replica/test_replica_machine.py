@@ -1,4 +1,4 @@
-"""Commands for a program's own state machine: in the log, in snapshots, on every member."""
+"""Commands for an application's state machine: in the log, in snapshots, on every member."""
 
 from __future__ import annotations
 
@@ -37,11 +37,11 @@ def totals(machines: dict[int, Adder]) -> list[int]:
     return [sum(machine.added) for machine in machines.values()]
 
 
-def test_a_command_is_carried_out_by_the_machines_of_all_members() -> None:
+def test_command_is_applied_on_all_members() -> None:
     cluster, machines = adders(3)
-    answers = [submit(cluster, number, b"%d" % number) for number in (1, 2, 3)]
+    completions = [submit(cluster, number, b"%d" % number) for number in (1, 2, 3)]
     cluster.tick()
-    results = [done.outcome for done in answers]
+    results = [done.outcome for done in completions]
     assert all(type(result) is Applied for result in results)
     assert results[0].result == 1
     assert sorted(result.result for result in results)[-1] == 6
@@ -49,7 +49,7 @@ def test_a_command_is_carried_out_by_the_machines_of_all_members() -> None:
     assert machines[1].added == machines[2].added == machines[3].added
 
 
-def test_the_key_space_does_not_notice() -> None:
+def test_command_does_not_advance_the_store_index() -> None:
     cluster, _ = adders(1)
     before = cluster[1].store.index
     done = submit(cluster, 1, b"5")
@@ -60,15 +60,15 @@ def test_the_key_space_does_not_notice() -> None:
 
 def test_an_exception_is_the_outcome_and_the_member_continues() -> None:
     cluster, machines = adders(3)
-    refused = submit(cluster, 2, b"not a number")
+    rejected = submit(cluster, 2, b"not a number")
     after = submit(cluster, 2, b"7")
     cluster.tick()
-    assert isinstance(refused.outcome.error, ValueError)
+    assert isinstance(rejected.outcome.error, ValueError)
     assert after.outcome.result == 7
     assert totals(machines) == [7, 7, 7]
 
 
-def test_a_command_without_a_leader_certainly_did_not_happen() -> None:
+def test_command_without_a_leader_fails_definitely() -> None:
     cluster = Cluster(3, {number: Adder() for number in (1, 2, 3)})
     cluster.isolate(1)
     done = submit(cluster, 1, b"1")
@@ -77,7 +77,7 @@ def test_a_command_without_a_leader_certainly_did_not_happen() -> None:
     assert done.outcome.definite
 
 
-def test_a_snapshot_brings_the_machine_along() -> None:
+def test_snapshot_includes_the_state_machine() -> None:
     cluster, machines = adders(3)
     cluster.isolate(3)
     for number in range(10):
@@ -94,7 +94,7 @@ def test_a_snapshot_brings_the_machine_along() -> None:
     assert machines[3].added == machines[1].added
 
 
-def test_members_compare_equal_though_their_machines_write_differently() -> None:
+def test_digest_ignores_the_state_machine() -> None:
     cluster, machines = adders(2)
     submit(cluster, 1, b"1")
     cluster.tick()
@@ -102,14 +102,14 @@ def test_members_compare_equal_though_their_machines_write_differently() -> None
     assert cluster[1].store.digest() == cluster[2].store.digest()
 
 
-def test_a_member_without_a_machine_does_not_pass_over_a_command() -> None:
+def test_command_without_a_state_machine_raises_machine_missing() -> None:
     cluster = led_by_one(1)
     submit(cluster, 1, b"1")
     with pytest.raises(MachineMissing, match=r"entry \d+ of the log: it belongs to an application"):
         cluster.settle()
 
 
-def test_an_entry_of_an_earlier_release_that_is_no_command_is_passed_over() -> None:
+def test_malformed_command_from_an_earlier_release_is_skipped() -> None:
     cluster, machines = adders(3)
     leader = cluster[1]
     leader.core.propose([packb((7, int(Op.COMMAND), b"", "8", 0, b"", 0, None, 0))])
@@ -134,13 +134,13 @@ def test_text_that_an_earlier_release_wrote_into_a_snapshot_is_read() -> None:
 
 
 def test_a_state_that_cannot_be_read_back_is_rejected() -> None:
-    class Careless(Adder):
+    class Unsaveable(Adder):
         state: Any = None
 
         def snapshot(self) -> Any:
             return self.state
 
-    machine = Careless()
+    machine = Unsaveable()
     cluster = led_by_one(1, {1: machine})
     for machine.state, why in (
         (["42"], "returned str instead of bytes"),
@@ -148,39 +148,39 @@ def test_a_state_that_cannot_be_read_back_is_rejected() -> None:
         (42, "failed: TypeError"),
         ((int(part) for part in "x"), "failed: ValueError"),
     ):
-        with pytest.raises(MachineNotSaved, match=rf"Careless\.snapshot\(\) .*{why}"):
+        with pytest.raises(MachineNotSaved, match=rf"Unsaveable\.snapshot\(\) .*{why}"):
             list(cluster[1].begin_snapshot().chunks)
         cluster[1].snapshot_failed()
 
 
-def a_snapshot() -> Store:
+def restored_snapshot() -> Store:
     cluster, _ = adders(1)
     submit(cluster, 1, b"42")
     cluster.settle()
     return Store.restore(cluster[1].begin_snapshot().chunks)
 
 
-def test_a_snapshot_of_a_machine_wants_one() -> None:
+def test_snapshot_with_machine_state_requires_a_state_machine() -> None:
     with pytest.raises(MachineMissing, match="the snapshot: it belongs to an application"):
-        a_snapshot().attach(None)
+        restored_snapshot().attach(None)
 
 
-def test_a_machine_that_cannot_read_the_snapshot_is_named() -> None:
-    class Picky(Adder):
+def test_failed_restore_raises_machine_failed() -> None:
+    class Unrestorable(Adder):
         def restore(self, parts: object) -> None:
             raise KeyError("version")
 
     with pytest.raises(MachineFailed, match=r"cannot restore a snapshot \(3 bytes\)"):
-        a_snapshot().attach(Picky())
+        restored_snapshot().attach(Unrestorable())
 
 
-def test_a_machine_takes_up_the_state() -> None:
+def test_attach_restores_the_state_machine() -> None:
     machine = Adder()
-    a_snapshot().attach(machine)
+    restored_snapshot().attach(machine)
     assert machine.added == [42]
 
 
-def test_an_empty_machine_is_one_as_well() -> None:
+def test_empty_snapshot_resets_the_state_machine() -> None:
     store = Store()
     store.attach(Adder())
     restored = Store.restore(store.snapshot().chunks(100))

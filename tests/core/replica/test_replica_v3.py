@@ -214,7 +214,7 @@ def test_time_without_a_quorum_does_not_count_against_a_lease(cluster: Cluster) 
 
 
 @pytest.mark.parametrize("term_ticks", [1, 4, 12])
-def test_frequent_elections_keep_no_lease_alive(cluster: Cluster, term_ticks: int) -> None:
+def test_frequent_elections_do_not_keep_a_lease_alive(cluster: Cluster, term_ticks: int) -> None:
     for term in range(3 * TTL_TICKS // term_ticks + 3):
         assert term * term_ticks > TTL_TICKS or cluster[1].store.v3.leases.by_id
         cluster[1 + term % 2].transfer_leadership(2 - term % 2)

@@ -166,8 +166,8 @@ def test_backlog_beyond_its_limit_is_dropped_and_reported():
     assert len(cluster.transfers()) == 2
 
 
-@pytest.mark.parametrize("end", ["failed transfer", "silence", "leader change"])
-def test_backlog_ends_without_its_member(end):
+@pytest.mark.parametrize("end", ["failed transfer", "unreachable", "leader change"])
+def test_backlog_is_dropped_when_it_can_no_longer_be_sent(end):
     cluster = StoredCluster()
     cluster.begin_transfer()
     cluster.isolate(3)
@@ -175,8 +175,10 @@ def test_backlog_ends_without_its_member(end):
     if end == "leader change":
         cluster.leader.transfer_leadership(2)
     else:
-        cluster.leader.core.report_snapshot(3, end == "silence")
-    cluster.tick(limits.BACKLOG_SILENCE_ELECTIONS * ELECTION_TICKS + 1 if end == "silence" else 2)
+        cluster.leader.core.report_snapshot(3, end == "unreachable")
+    cluster.tick(
+        limits.BACKLOG_SILENCE_ELECTIONS * ELECTION_TICKS + 1 if end == "unreachable" else 2
+    )
     assert cluster.leader.retained_index() is None
 
 

@@ -10,5 +10,5 @@ from tests.core.store.drive import started
 
 @pytest.fixture
 def store() -> Store:
-    """An empty one, whose log has a time."""
+    """An empty store with log time set."""
     return started()

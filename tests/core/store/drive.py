@@ -1,4 +1,4 @@
-"""Short names for what the tests of the key space do all the time."""
+"""Helpers for the tests of the v2 store."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ NOW: Final = 1_790_000_000 * NS  # in 2026
 
 
 def at(store: Store, time_ns: int) -> None:
-    """Let the log stamp a time."""
+    """Advance log time with a SYNC request."""
     assert store.apply(Request(Op.SYNC, b"", time_ns=time_ns)) is None
 
 
 def started() -> Store:
-    """An empty store whose log has a time."""
+    """Return an empty store with log time set."""
     store = Store()
     at(store, NOW)
     return store
@@ -47,7 +47,7 @@ def remove(store: Store, path: bytes, **more: Any) -> Event:
 def rejected(
     store: Store, op: Op, path: bytes, value: bytes = b"", **more: Any
 ) -> tuple[str, bytes]:
-    """The kind and cause of a refusal, which must have changed nothing."""
+    """Return the kind and cause of the error, and check that the index did not change."""
     index = store.index
     with pytest.raises(StoreError) as caught:
         store.apply(Request(op, path, value, **more))
@@ -65,7 +65,7 @@ def get_error(store: Store, path: bytes) -> tuple[str, bytes]:
 def text(
     store: Store, path: bytes, *, recursive: bool = False, sorted_: bool = False, now_ns: int = NOW
 ) -> bytes:
-    """The whole document of a get."""
+    """Return the complete response body of a get."""
     body = store.get_body(path, recursive, sorted_, now_ns)
     return b"".join(body.json_chunks(100)) if isinstance(body, DirectoryView) else body
 
@@ -82,7 +82,7 @@ def keys_of(node: dict[str, Any]) -> list[str]:
 
 
 def taken(watcher: Watcher) -> list[tuple[str, str, int]]:
-    """Take what a watcher has got: action, key, index."""
+    """Remove and return the watcher's events as (action, key, index)."""
     events = [(e.action.decode(), e.path.decode(), e.index) for e in watcher.events]
     watcher.events.clear()
     return events
@@ -93,5 +93,5 @@ def chunks_of(store: Store, max_nodes: int = 7) -> list[bytes]:
 
 
 def copy_of(store: Store) -> Store:
-    """The store, by way of a snapshot."""
+    """Copy the store through a snapshot."""
     return Store.restore(chunks_of(store))

@@ -27,8 +27,8 @@ NS = 1_000_000_000
         (b"\x7f", b"\x7f"),
         ("ü \U0001f600 \ufffd".encode(), "ü \U0001f600 \ufffd".encode()),
         (b"\xff", b"\\ufffd"),
-        (b"\xe2\x82", b"\\ufffd\\ufffd"),  # one for each byte of a sequence cut short
-        (b"\xed\xa0\x80", b"\\ufffd\\ufffd\\ufffd"),  # a surrogate is no character
+        (b"\xe2\x82", b"\\ufffd\\ufffd"),  # one per byte of a truncated sequence
+        (b"\xed\xa0\x80", b"\\ufffd\\ufffd\\ufffd"),  # a surrogate is not a character
         (b"\xc0\xaf", b"\\ufffd\\ufffd"),  # overlong
         (b"\xf4\x90\x80\x80", b"\\ufffd" * 4),  # beyond U+10FFFF
         (b"<\xffa\n\xc3\xbc", b"\\u003c\\ufffda\\n\xc3\xbc"),
@@ -40,7 +40,7 @@ def test_escape(plain: bytes, escaped: bytes) -> None:
 
 
 @given(st.text())
-def test_valid_text_survives(text: str) -> None:
+def test_escaped_text_round_trips_through_json(text: str) -> None:
     escaped = escape(text.encode())
     assert json.loads(b'"%b"' % escaped) == text
     assert not set(escaped) & set(b'<>&\n\r\t"') or b'\\"' in escaped
@@ -54,7 +54,7 @@ def test_any_bytes_become_a_json_string(value: bytes) -> None:
 
 
 @given(st.binary(), st.binary())
-def test_a_path_may_be_escaped_in_parts(left: bytes, right: bytes) -> None:
+def test_escaping_path_components_equals_escaping_the_path(left: bytes, right: bytes) -> None:
     assert escape(left + b"/" + right) == escape(left) + b"/" + escape(right)
 
 

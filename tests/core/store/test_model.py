@@ -1,7 +1,7 @@
-"""The key space against the model of the fault campaigns, which shares no code with it.
+"""Compares the store with the independent model that the fault campaigns use.
 
-Hypothesis looks for a sequence of operations after which the two differ in an answer, a refusal, an
-event, the tree or the state after a restore.
+Hypothesis searches for a sequence of operations after which the two differ in a response, an error,
+an event, the tree or the state after a restore.
 """
 
 from __future__ import annotations
@@ -40,8 +40,8 @@ def document(model: Model, path: bytes, entry: Node) -> dict[str, Any]:
     return node | {"modifiedIndex": entry.modified, "createdIndex": entry.created}
 
 
-def told(model: Model, change: Change) -> dict[str, Any]:
-    """The document for watchers."""
+def event_document(model: Model, change: Change) -> dict[str, Any]:
+    """Return the event document that watchers receive."""
     old = change.previous
     if change.node is not None:
         node = document(model, change.path, change.node)
@@ -54,7 +54,7 @@ def told(model: Model, change: Change) -> dict[str, Any]:
 
 
 def without_times(found: Any) -> Any:
-    """Expirations are only known to be there; their text is tested elsewhere."""
+    """Replace each expiration with True; its format is tested elsewhere."""
     if isinstance(found, list):
         return [without_times(one) for one in found]
     if not isinstance(found, dict):
@@ -99,7 +99,9 @@ class Comparison(RuleBasedStateMachine):
         refresh: bool,
         ttl: int | None,
     ) -> None:
-        self.both(Request(op, path.encode(), value, directory, recursive, refresh, ttl_seconds=ttl))
+        self.apply_to_both(
+            Request(op, path.encode(), value, directory, recursive, refresh, ttl_seconds=ttl)
+        )
 
     @rule(
         op=st.sampled_from([Op.COMPARE_AND_SWAP, Op.COMPARE_AND_DELETE]),
@@ -121,7 +123,7 @@ class Comparison(RuleBasedStateMachine):
         ttl: int | None,
     ) -> None:
         index = max(self.store.index - back, 0) if back else 0
-        self.both(
+        self.apply_to_both(
             Request(
                 op,
                 path.encode(),
@@ -151,7 +153,7 @@ class Comparison(RuleBasedStateMachine):
     def reclaim(self, budget: int) -> None:
         self.store.reclaim(budget)
 
-    def both(self, request: Request) -> None:
+    def apply_to_both(self, request: Request) -> None:
         expected = execute(self.model, request)
         try:
             event = self.store.apply(request)
@@ -162,7 +164,7 @@ class Comparison(RuleBasedStateMachine):
             return
         assert isinstance(expected, Change)
         assert (event.path, event.index) == (expected.path, expected.index)
-        assert without_times(json.loads(event.body())) == told(self.model, expected)
+        assert without_times(json.loads(event.body())) == event_document(self.model, expected)
 
     @invariant()
     def equal(self) -> None:

@@ -35,7 +35,7 @@ def test_clean(path: bytes, cleaned: bytes) -> None:
 
 @pytest.mark.ci
 @given(PATHS)
-def test_a_clean_path_is_rooted_and_stays_as_it_is(path: bytes) -> None:
+def test_clean_is_idempotent_and_returns_an_absolute_path(path: bytes) -> None:
     cleaned = clean(path)
     assert clean(cleaned) == cleaned
     assert cleaned.startswith(b"/")
@@ -44,7 +44,7 @@ def test_a_clean_path_is_rooted_and_stays_as_it_is(path: bytes) -> None:
 
 
 @given(PATHS.map(clean), PATHS.map(clean))
-def test_below_is_about_components_not_about_strings(path: bytes, ancestor: bytes) -> None:
+def test_is_below_compares_whole_components(path: bytes, ancestor: bytes) -> None:
     names = [name for name in path.split(b"/") if name]
     above = [name for name in ancestor.split(b"/") if name]
     below = len(names) > len(above) and names[: len(above)] == above

@@ -1,4 +1,4 @@
-"""The form of a request in the log."""
+"""The encoding of requests in the log."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ REQUESTS = st.builds(
 
 
 @given(U64, REQUESTS)
-def test_a_request_survives_the_log(request_id: int, request: Request) -> None:
+def test_request_round_trips(request_id: int, request: Request) -> None:
     decoded = decode_request(encode_request(request_id, request))
     assert decoded == (request_id, request)
     assert type(decoded[1]) is Request
@@ -41,7 +41,7 @@ SCALARS = st.none() | st.booleans() | st.integers() | st.floats() | st.text() | 
 
 
 @given(st.sampled_from(Op), st.lists(SCALARS, min_size=8, max_size=8))
-def test_an_unreadable_request_is_not_written(op: Op, operands: list[Any]) -> None:
+def test_encode_rejects_requests_that_cannot_be_decoded(op: Op, operands: list[Any]) -> None:
     request = Request(op, *operands)
     try:
         encoded = encode_request(1, request)
@@ -50,19 +50,19 @@ def test_an_unreadable_request_is_not_written(op: Op, operands: list[Any]) -> No
     decode_request(encoded)
 
 
-def test_a_command_has_to_be_bytes() -> None:
+def test_command_must_be_bytes() -> None:
     for command in ("8", 8, None, ["8"]):
         with pytest.raises(TypeError):
             encode_request(1, Request(Op.COMMAND, b"", command))
 
 
-def test_a_write_has_to_fit_into_a_frame() -> None:
+def test_write_over_the_entry_size_limit_is_rejected() -> None:
     encode_request(1, Request(Op.SET, b"/a", bytes(MAX_ENTRY_BYTES - 100)))
     with pytest.raises(ValueError, match="the limit for one write"):
         encode_request(1, Request(Op.SET, b"/a", bytes(MAX_ENTRY_BYTES)))
 
 
-def test_a_command_of_text_in_an_old_log_is_known_as_such() -> None:
+def test_non_bytes_command_in_an_old_log_raises_malformed_command() -> None:
     for value in ("8", 8, None):
         with pytest.raises(MalformedCommand, match=f"a command that is {type(value).__name__}"):
             decode_request(packb((7, int(Op.COMMAND), b"", value, 0, b"", 0, None, 0)))
@@ -72,19 +72,19 @@ def test_a_command_of_text_in_an_old_log_is_known_as_such() -> None:
 
 
 @given(st.binary())
-def test_other_bytes_are_rejected(data: bytes) -> None:
+def test_random_bytes_are_rejected(data: bytes) -> None:
     try:
         decode_request(data)
     except MalformedRequest:
         return
-    raise AssertionError("random bytes were taken for a request")
+    raise AssertionError("random bytes were decoded as a request")
 
 
 @given(REQUESTS, st.data())
-def test_a_damaged_request_is_rejected_or_is_another_one(request: Request, data: Any) -> None:
+def test_corrupt_request_decodes_or_raises_malformed_request(request: Request, data: Any) -> None:
     encoded = bytearray(encode_request(5, request))
-    place = data.draw(st.integers(0, len(encoded) - 1))
-    encoded[place] ^= data.draw(st.integers(1, 255))
+    position = data.draw(st.integers(0, len(encoded) - 1))
+    encoded[position] ^= data.draw(st.integers(1, 255))
     try:
         decode_request(bytes(encoded))
     except MalformedRequest:
@@ -113,7 +113,7 @@ def test_a_damaged_request_is_rejected_or_is_another_one(request: Request, data:
         (8, None),
     ],
 )
-def test_fields_of_the_wrong_type(position: int, wrong: object) -> None:
+def test_fields_of_the_wrong_type_are_rejected(position: int, wrong: object) -> None:
     fields: list[object] = [1, 1, b"/a", b"", 0, b"", 0, None, 0]
     assert decode_request(packb(fields)) == (1, Request(Op.SET, b"/a"))
     fields[position] = wrong
@@ -122,6 +122,6 @@ def test_fields_of_the_wrong_type(position: int, wrong: object) -> None:
 
 
 @pytest.mark.parametrize("document", [[], [1], [1] * 9, [1] * 10, {}, None, 7])
-def test_other_documents(document: object) -> None:
+def test_documents_of_the_wrong_shape_are_rejected(document: object) -> None:
     with pytest.raises(MalformedRequest):
         decode_request(packb(document))

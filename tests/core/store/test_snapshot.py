@@ -1,4 +1,4 @@
-"""Snapshots: equal stores give equal bytes, and a restored store goes on as the old one."""
+"""Snapshots: equal stores produce equal bytes, and a restored store behaves like the original."""
 
 from __future__ import annotations
 
@@ -30,8 +30,8 @@ from tests.core.store.drive import (
 from tests.core.store.test_view import random_change
 
 
-def busy() -> Store:
-    """A store with something of everything."""
+def populated_store() -> Store:
+    """Return a store with every kind of node and event."""
     store = started()
     do(store, Op.PUT_RECORD, b"/0/version", b"2.3.0", directory=True)
     put(store, b"/z", b"\xff\x00")
@@ -49,7 +49,7 @@ def busy() -> Store:
 
 
 def test_a_restored_store_gives_the_same_snapshot() -> None:
-    store = busy()
+    store = populated_store()
     copy = copy_of(store)
     assert chunks_of(copy) == chunks_of(store)
     assert copy.digest() == store.digest()
@@ -58,8 +58,8 @@ def test_a_restored_store_gives_the_same_snapshot() -> None:
     assert copy.records() == store.records()
 
 
-def test_a_restored_store_continues_alike() -> None:
-    store = busy()
+def test_restored_store_emits_the_same_events_as_the_original() -> None:
+    store = populated_store()
     copy = copy_of(store)
     for each in (store, copy):
         watcher = each.watch(b"/", True, True, 1)
@@ -75,7 +75,7 @@ def test_a_restored_store_continues_alike() -> None:
     assert chunks_of(copy) == chunks_of(store)
 
 
-def test_the_order_of_insertion_survives(store: Store) -> None:
+def test_snapshot_preserves_insertion_order(store: Store) -> None:
     for name in (b"c", b"a", b"b"):
         put(store, b"/" + name)
     remove(store, b"/c")
@@ -85,8 +85,8 @@ def test_the_order_of_insertion_survives(store: Store) -> None:
     assert names == ["/a", "/b", "/c"]
 
 
-def test_counters_of_reads_stay_with_the_member() -> None:
-    store = busy()
+def test_read_counters_do_not_affect_the_digest() -> None:
+    store = populated_store()
     before = store.digest()
     shown(store, b"/z")
     store.count_auth_lookup()
@@ -94,7 +94,7 @@ def test_counters_of_reads_stay_with_the_member() -> None:
     assert b'"expireCount":1' in copy_of(store).stats_body()
 
 
-def test_a_full_history_survives(store: Store) -> None:
+def test_snapshot_preserves_a_full_history(store: Store) -> None:
     for number in range(HISTORY_EVENTS + 5):
         put(store, b"/k", b"%d" % number)
     copy = copy_of(store)
@@ -102,14 +102,14 @@ def test_a_full_history_survives(store: Store) -> None:
     assert chunks_of(copy) == chunks_of(store)
 
 
-def test_large_values_end_a_chunk(store: Store) -> None:
+def test_large_values_are_split_across_chunks(store: Store) -> None:
     for number in range(6):
         put(store, b"/%d" % number, b"v" * (SNAPSHOT_CHUNK_BYTES // 2))
     assert max(map(len, chunks_of(store, 1000))) < 2 * SNAPSHOT_CHUNK_BYTES
     assert copy_of(store).digest() == store.digest()
 
 
-def test_chunks_are_bounded_and_deep_trees_need_no_recursion(store: Store) -> None:
+def test_chunk_size_is_limited_and_deep_trees_need_no_recursion(store: Store) -> None:
     put(store, b"/d" * 128)
     for number in range(100):
         put(store, b"/w/%d" % number)
@@ -121,7 +121,7 @@ def test_chunks_are_bounded_and_deep_trees_need_no_recursion(store: Store) -> No
 @pytest.mark.ci
 @pytest.mark.parametrize("seed", range(15))
 def test_stores_fed_the_same_log_stay_equal(seed: int) -> None:
-    """One of them is restored from a snapshot of itself now and then, one reclaims eagerly."""
+    """One store is repeatedly restored from its own snapshot; the other reclaims eagerly."""
     rng = Random(seed)
     steady, restored = started(), started()
     for _ in range(8):
@@ -138,12 +138,12 @@ def test_stores_fed_the_same_log_stay_equal(seed: int) -> None:
         assert steady.now_ns == restored.now_ns
 
 
-# --- damage -----------------------------------------------------------------------------
+# --- corruption -------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("missing", range(5))
-def test_no_chunk_may_be_missing_but_those_of_optional_parts(missing: int) -> None:
-    chunks = chunks_of(busy(), 1000)
+def test_missing_chunk_is_rejected_unless_optional(missing: int) -> None:
+    chunks = chunks_of(populated_store(), 1000)
     assert [unpackb(chunk)[0] for chunk in chunks] == [0, 1, 2, 3, 4]
     del chunks[missing]
     if missing in (1, 2):
@@ -153,8 +153,8 @@ def test_no_chunk_may_be_missing_but_those_of_optional_parts(missing: int) -> No
         Store.restore(chunks)
 
 
-def test_chunks_out_of_order_or_after_the_end() -> None:
-    chunks = chunks_of(busy(), 1000)
+def test_reordered_or_repeated_chunks_are_rejected() -> None:
+    chunks = chunks_of(populated_store(), 1000)
     for wrong in (
         [chunks[0], *chunks],
         [chunks[0], chunks[3], chunks[2], chunks[4]],
@@ -181,7 +181,7 @@ def test_chunks_out_of_order_or_after_the_end() -> None:
         [0, 1, 1, 1, None],
     ],
 )
-def test_wrong_headers(document: Any) -> None:
+def test_invalid_header_is_rejected(document: Any) -> None:
     with pytest.raises(CorruptSnapshot):
         Restorer().feed(packb(document))
 
@@ -204,7 +204,7 @@ def test_wrong_headers(document: Any) -> None:
         7,
     ],
 )
-def test_wrong_nodes(row: Any) -> None:
+def test_invalid_node_is_rejected(row: Any) -> None:
     header, *_, end = chunks_of(Store(), 10)
     with pytest.raises(CorruptSnapshot):
         Store.restore([header, packb([3, [row]]), packb([4, 1])])
@@ -216,16 +216,16 @@ def test_wrong_nodes(row: Any) -> None:
 
 
 @pytest.mark.ci
-def test_flipped_bits_never_break_anything_else() -> None:
-    sound = chunks_of(busy(), 1000)
+def test_flipped_bit_raises_corrupt_snapshot_or_restores_a_usable_store() -> None:
+    intact = chunks_of(populated_store(), 1000)
     for seed in range(300):
-        print(f"seed {seed}")  # the last one has failed
+        print(f"seed {seed}")  # the last seed printed is the one that failed
         rng = Random(seed)
-        chunks = list(sound)
-        place = rng.randrange(len(chunks))
-        damaged = bytearray(chunks[place])
-        damaged[rng.randrange(len(damaged))] ^= 1 << rng.randrange(8)
-        chunks[place] = bytes(damaged)
+        chunks = list(intact)
+        position = rng.randrange(len(chunks))
+        corrupted = bytearray(chunks[position])
+        corrupted[rng.randrange(len(corrupted))] ^= 1 << rng.randrange(8)
+        chunks[position] = bytes(corrupted)
         try:
             store = Store.restore(chunks)
         except CorruptSnapshot:
@@ -235,9 +235,9 @@ def test_flipped_bits_never_break_anything_else() -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_records_can_be_exchanged_without_a_trace_elsewhere(seed: int) -> None:
+def test_with_records_changes_only_the_records(seed: int) -> None:
     rng = Random(seed)
-    store = busy()
+    store = populated_store()
     for number in range(rng.randrange(200)):
         name = b"/0/members/%x" % number
         store.apply(Request(Op.PUT_RECORD, name, rng.randbytes(rng.choice((3, 20_000)))))
@@ -256,6 +256,6 @@ def test_records_can_be_exchanged_without_a_trace_elsewhere(seed: int) -> None:
 
 
 @pytest.mark.parametrize("chunk", [b"", b"\xc1", packb(7), packb([1, 5])])
-def test_records_cannot_be_exchanged_in_what_is_no_snapshot(chunk: bytes) -> None:
+def test_with_records_rejects_invalid_chunks(chunk: bytes) -> None:
     with pytest.raises(CorruptSnapshot):
         list(with_records([chunk], lambda records: records))

@@ -1,6 +1,6 @@
 """The operations: their errors, counters and handling of time.
 
-The plain responses are checked by the recorded cases in tests/system/conformance/keys.jsonl, and
+Ordinary responses are checked by the recorded cases in tests/system/conformance/keys.jsonl, and
 against an independent model in test_model.py.
 """
 
@@ -31,11 +31,11 @@ from tests.core.store.drive import (
     text,
 )
 
-SIX = (Op.SET, Op.CREATE, Op.UPDATE, Op.COMPARE_AND_SWAP, Op.DELETE, Op.COMPARE_AND_DELETE)
+KEY_OPS = (Op.SET, Op.CREATE, Op.UPDATE, Op.COMPARE_AND_SWAP, Op.DELETE, Op.COMPARE_AND_DELETE)
 
 
-def counted(store: Store) -> dict[str, int]:
-    """The counters that are not zero."""
+def nonzero_counters(store: Store) -> dict[str, int]:
+    """Return the counters that are not zero."""
     counters: dict[str, int] = json.loads(store.stats_body())
     return {name: count for name, count in counters.items() if count}
 
@@ -63,15 +63,15 @@ def test_a_directory_lists_its_children(store: Store) -> None:
     }
 
 
-def test_a_missing_key_is_named_by_its_first_missing_component(store: Store) -> None:
+def test_missing_key_error_names_the_first_missing_component(store: Store) -> None:
     put(store, b"/a/f")
     assert get_error(store, b"/x/y/z") == ("KEY_NOT_FOUND", b"/x")
     assert get_error(store, b"/a/y/z") == ("KEY_NOT_FOUND", b"/a/y")
     assert get_error(store, b"/a/f/z/w") == ("NOT_A_DIRECTORY", b"/a/f")
-    assert counted(store)["getsFail"] == 3
+    assert nonzero_counters(store)["getsFail"] == 3
 
 
-def test_a_path_that_is_not_clean_means_the_clean_one(store: Store) -> None:
+def test_paths_are_normalized(store: Store) -> None:
     assert put(store, b"/a//b/").path == b"/a/b"
     assert do(store, Op.UPDATE, b"//a/b/", b"w").path == b"/a/b"
     assert shown(store, b"a/./b/../b")["value"] == "w"
@@ -94,7 +94,7 @@ def test_set_replaces_a_file(store: Store) -> None:
     )
     assert second.no_value_body() == b'{"action":"set"}\n'
     assert not store.has_ttls()
-    assert counted(store) == {"setsSuccess": 2}
+    assert nonzero_counters(store) == {"setsSuccess": 2}
 
 
 def test_set_rejections(store: Store) -> None:
@@ -106,7 +106,7 @@ def test_set_rejections(store: Store) -> None:
     assert text(store, b"/", recursive=True).count(b"key") == 1
     put(store, b"/d", directory=True)
     assert rejected(store, Op.SET, b"/d") == ("NOT_A_FILE", b"/d")
-    assert counted(store) == {"setsSuccess": 2, "setsFail": 5, "getsSuccess": 1}
+    assert nonzero_counters(store) == {"setsSuccess": 2, "setsFail": 5, "getsSuccess": 1}
 
 
 # --- create -----------------------------------------------------------------------------
@@ -122,15 +122,15 @@ def test_create(store: Store) -> None:
     assert rejected(store, Op.CREATE, b"/a/b", b"2") == ("KEY_EXISTS", b"/a/b")
     assert rejected(store, Op.CREATE, b"/a") == ("KEY_EXISTS", b"/a")
     assert rejected(store, Op.CREATE, b"/") == ("ROOT_READ_ONLY", b"/")
-    assert counted(store) == {"createSuccess": 1, "createFail": 3}
+    assert nonzero_counters(store) == {"createSuccess": 1, "createFail": 3}
     assert rejected(store, Op.CREATE, b"/a/b/c") == ("NOT_A_DIRECTORY", b"/a/b")
-    assert counted(store) == {"createSuccess": 1, "createFail": 4, "setsFail": 1}
+    assert nonzero_counters(store) == {"createSuccess": 1, "createFail": 4, "setsFail": 1}
 
 
 # --- update, compare-and-swap -----------------------------------------------------------
 
 
-def test_update_keeps_the_creation(store: Store) -> None:
+def test_update_keeps_created_index(store: Store) -> None:
     put(store, b"/k", b"1", ttl_seconds=9)
     event = do(store, Op.UPDATE, b"/k", b"2")
     assert not event.created
@@ -140,7 +140,7 @@ def test_update_keeps_the_creation(store: Store) -> None:
     assert shown(store, b"/k")["value"] == ""
     assert rejected(store, Op.UPDATE, b"/x") == ("KEY_NOT_FOUND", b"/x")
     assert rejected(store, Op.UPDATE, b"/k/x") == ("NOT_A_DIRECTORY", b"/k")
-    assert counted(store) == {
+    assert nonzero_counters(store) == {
         "setsSuccess": 1,
         "updateSuccess": 2,
         "updateFail": 2,
@@ -162,7 +162,7 @@ def test_update_of_a_directory_changes_its_ttl_only(store: Store) -> None:
     do(store, Op.UPDATE, b"/d")
     assert "ttl" not in shown(store, b"/d")
     assert not store.has_ttls()
-    assert counted(store)["updateSuccess"] == 4  # the refused one counts
+    assert nonzero_counters(store)["updateSuccess"] == 4  # includes the rejected update
 
 
 @pytest.mark.parametrize(
@@ -182,10 +182,10 @@ def test_failed_comparisons(store: Store, conditions: dict[str, Any], cause: byt
         cause,
     )
     assert rejected(store, Op.COMPARE_AND_DELETE, b"/k", **conditions) == ("COMPARE_FAILED", cause)
-    assert counted(store) == {
+    assert nonzero_counters(store) == {
         "setsSuccess": 1,
         "compareAndSwapFail": 1,
-        "compareAndDeleteSuccess": 1,  # the original's oddity
+        "compareAndDeleteSuccess": 1,  # a quirk of etcd 2
     }
 
 
@@ -200,9 +200,9 @@ def test_compare_and_swap_rejections(store: Store) -> None:
     assert cas(b"/d/k/y") == ("NOT_A_DIRECTORY", b"/d/k")
     assert cas(b"/d") == ("NOT_A_FILE", b"/d")
     assert cas(b"/d/k") == ("COMPARE_FAILED", b"[no != v]")
-    assert counted(store) == {
+    assert nonzero_counters(store) == {
         "setsSuccess": 1,
-        "compareAndSwapSuccess": 1,  # the root: the original's oddity
+        "compareAndSwapSuccess": 1,  # the root: a quirk of etcd 2
         "compareAndSwapFail": 4,
     }
 
@@ -218,7 +218,7 @@ def test_delete_rejections(store: Store) -> None:
     put(store, b"/d/_hidden")
     assert rejected(store, Op.DELETE, b"/d") == ("NOT_A_FILE", b"/d")
     assert rejected(store, Op.DELETE, b"/d", directory=True) == ("DIRECTORY_NOT_EMPTY", b"/d")
-    assert counted(store) == {"setsSuccess": 2, "deleteSuccess": 1, "deleteFail": 4}
+    assert nonzero_counters(store) == {"setsSuccess": 2, "deleteSuccess": 1, "deleteFail": 4}
 
 
 def test_compare_and_delete(store: Store) -> None:
@@ -236,7 +236,7 @@ def test_compare_and_delete(store: Store) -> None:
         b'{"action":"compareAndDelete","node":{"key":"/d/k","modifiedIndex":2,"createdIndex":1},'
         b'"prevNode":{"key":"/d/k","value":"v","modifiedIndex":1,"createdIndex":1}}\n'
     )
-    assert counted(store) == {
+    assert nonzero_counters(store) == {
         "setsSuccess": 1,
         "compareAndDeleteSuccess": 3,
         "compareAndDeleteFail": 2,
@@ -261,16 +261,16 @@ def test_expiry(store: Store) -> None:
         b'"prevNode":{"key":"/c","value":"v","expiration":"2026-09-21T14:13:21Z",'
         b'"modifiedIndex":3,"createdIndex":3}}\n'
     )
-    assert counted(store)["expireCount"] == 3
+    assert nonzero_counters(store)["expireCount"] == 3
     assert store.has_ttls()
 
 
-def test_time_does_not_go_back(store: Store) -> None:
+def test_log_time_never_decreases(store: Store) -> None:
     at(store, NOW - NS)
     assert store.now_ns == NOW
 
 
-def test_an_expiring_directory_takes_everything_along(store: Store) -> None:
+def test_expiring_directory_removes_its_children(store: Store) -> None:
     put(store, b"/d", directory=True, ttl_seconds=2)
     put(store, b"/d/k", ttl_seconds=1_000)
     put(store, b"/d/l", ttl_seconds=2)
@@ -282,7 +282,7 @@ def test_an_expiring_directory_takes_everything_along(store: Store) -> None:
         b'"prevNode":{"key":"/d","dir":true,"expiration":"2026-09-21T14:13:22Z",'
         b'"modifiedIndex":1,"createdIndex":1}}\n'
     )
-    assert counted(store)["expireCount"] == 1
+    assert nonzero_counters(store)["expireCount"] == 1
     put(store, b"/d/k")
     at(store, NOW + 2_000 * NS)
     assert shown(store, b"/d/k")
@@ -311,7 +311,7 @@ def test_a_ttl_that_wraps_means_permanent_in_set_and_expired_in_update(ttl: int)
     assert get_error(store, b"/k/x") == ("KEY_NOT_FOUND", b"/k/x")
 
 
-def test_odd_ttls(store: Store) -> None:
+def test_zero_negative_and_very_long_ttls(store: Store) -> None:
     zero = put(store, b"/zero", ttl_seconds=0)
     assert b"expiration" in zero.body()
     assert b"ttl" not in zero.body()
@@ -332,8 +332,8 @@ def test_an_expiration_before_the_year_2000_means_permanent_in_set() -> None:
     assert b"1999-12-31T23:59:59Z" in do(store, Op.UPDATE, b"/k", ttl_seconds=4).body()
 
 
-def test_an_expiration_of_exactly_zero_is_none(store: Store) -> None:
-    at(store, 1 << 63)  # no clock shows it, but then the sum wraps to a round number
+def test_expiration_that_wraps_to_zero_means_permanent(store: Store) -> None:
+    at(store, 1 << 63)  # unrealistic, but lets the sum wrap to zero
     wraps = ((1 << 63) // (1 << 9)) * pow(5**9, -1, 1 << 55) % (1 << 55)
     put(store, b"/k")
     event = do(store, Op.UPDATE, b"/k", ttl_seconds=wraps)
@@ -342,28 +342,28 @@ def test_an_expiration_of_exactly_zero_is_none(store: Store) -> None:
     assert not store.has_ttls()
 
 
-def test_one_sync_expires_a_bounded_number(store: Store) -> None:
+def test_one_sync_expires_at_most_one_batch(store: Store) -> None:
     for number in range(EXPIRE_BATCH + 10):
         put(store, b"/k%05d" % number, ttl_seconds=1)
     at(store, NOW + NS)
-    assert counted(store)["expireCount"] == EXPIRE_BATCH
+    assert nonzero_counters(store)["expireCount"] == EXPIRE_BATCH
     assert store.expiry_due()
     assert keys_of(shown(store, b"/"))[0] == f"/k{EXPIRE_BATCH:05}"
     at(store, NOW + NS)
-    assert counted(store)["expireCount"] == EXPIRE_BATCH + 10
+    assert nonzero_counters(store)["expireCount"] == EXPIRE_BATCH + 10
     assert not store.expiry_due()
 
 
 # --- depth ------------------------------------------------------------------------------
 
 
-def test_the_depth_is_bounded(store: Store) -> None:
+def test_path_depth_is_limited(store: Store) -> None:
     deepest = b"/d" * MAX_PATH_DEPTH
     put(store, deepest)
     assert shown(store, deepest)["value"] == "v"
     assert text(store, b"/", recursive=True).count(b'"key"') == MAX_PATH_DEPTH
     too_deep = ("PATH_TOO_DEEP", b"a key may have at most 128 components")
-    for op in SIX:
+    for op in KEY_OPS:
         assert rejected(store, op, deepest + b"/x") == too_deep
         assert rejected(store, op, b"/new" + deepest) == too_deep
     assert rejected(store, Op.CREATE_IN_ORDER, deepest) == too_deep
@@ -375,12 +375,12 @@ def test_the_depth_is_bounded(store: Store) -> None:
 # --- the server's own records -----------------------------------------------------------
 
 
-def test_records_take_indices_and_are_no_keys(store: Store) -> None:
+def test_records_advance_the_index_but_are_not_visible_as_keys(store: Store) -> None:
     do(store, Op.PUT_RECORD, b"/0/members/1", b"one", directory=True)
     do(store, Op.PUT_RECORD, b"/0/members/1", b"two")
     do(store, Op.PUT_RECORD, b"/0/version", b"2.3.0")
     assert (store.index, store.get_record(b"/0/members/1")) == (3, b"two")
-    assert counted(store) == {"createSuccess": 1, "setsSuccess": 2}
+    assert nonzero_counters(store) == {"createSuccess": 1, "setsSuccess": 2}
     assert rejected(store, Op.PUT_RECORD, b"/0/version", directory=True) == (
         "KEY_EXISTS",
         b"/0/version",
@@ -394,7 +394,7 @@ def test_records_take_indices_and_are_no_keys(store: Store) -> None:
     assert not watcher.events
 
 
-def test_records_change_only_if_they_hold_what_is_expected(store: Store) -> None:
+def test_conditional_record_writes_require_the_previous_value(store: Store) -> None:
     do(store, Op.PUT_RECORD, b"/2/users/a", b"one", directory=True)
     do(store, Op.PUT_RECORD, b"/2/users/a", b"two", prev_value=b"one")
     late = rejected(store, Op.PUT_RECORD, b"/2/users/a", b"three", prev_value=b"one")
@@ -406,35 +406,35 @@ def test_records_change_only_if_they_hold_what_is_expected(store: Store) -> None
     do(store, Op.DELETE_RECORD, b"/2/users/a", prev_value=b"two")
     assert store.records() == {}
     counters = {"createSuccess": 1, "updateSuccess": 1, "updateFail": 2}
-    assert counted(store) == {**counters, "deleteSuccess": 1, "deleteFail": 1}
+    assert nonzero_counters(store) == {**counters, "deleteSuccess": 1, "deleteFail": 1}
 
 
 def test_listeners_get_the_name_of_the_changed_record(store: Store) -> None:
-    told: list[bytes | None] = []
-    store.on_record_change(told.append)
+    notified: list[bytes | None] = []
+    store.on_record_change(notified.append)
     do(store, Op.PUT_RECORD, b"/0/version", b"2.3.0")
     put(store, b"/key")
     rejected(store, Op.PUT_RECORD, b"/0/version", directory=True)
     do(store, Op.PUT_RECORD, b"/0/members/1/attributes", b"{}")
     do(store, Op.DELETE_RECORD, b"/0/members/1", recursive=True)
     do(store, Op.DELETE_RECORD, b"/0/version")
-    assert told == [b"/0/version", b"/0/members/1/attributes", None, b"/0/version"]
-    told.clear()
+    assert notified == [b"/0/version", b"/0/members/1/attributes", None, b"/0/version"]
+    notified.clear()
     successor = copy_of(store)
     successor.take_over(store)
     do(successor, Op.PUT_RECORD, b"/0/version", b"2.3.0")
-    assert told == [None, b"/0/version"], "whatever was known about the old store is void"
+    assert notified == [None, b"/0/version"], "a new store invalidates all records"
 
 
-def test_the_auth_switch_is_looked_up_for_every_request(store: Store) -> None:
+def test_auth_lookups_are_counted_as_gets(store: Store) -> None:
     store.count_auth_lookup()
-    assert counted(store) == {"getsFail": 1}
+    assert nonzero_counters(store) == {"getsFail": 1}
     do(store, Op.PUT_RECORD, b"/2/enabled", b"false")
     store.count_auth_lookup()
-    assert counted(store) == {"getsFail": 1, "getsSuccess": 1, "setsSuccess": 1}
+    assert nonzero_counters(store) == {"getsFail": 1, "getsSuccess": 1, "setsSuccess": 1}
 
 
-def test_the_counters_come_in_a_fixed_order(store: Store) -> None:
+def test_stats_counters_have_a_fixed_order(store: Store) -> None:
     store.watch(b"/", False, False, 0)
     assert store.stats_body() == (
         b'{"getsSuccess":0,"getsFail":0,"setsSuccess":0,"setsFail":0,"deleteSuccess":0,'
@@ -459,7 +459,7 @@ def test_nodes_are_counted_until_they_are_freed(store: Store) -> None:
     remove(store, b"/a/b/c")
     assert store.count_nodes() == 3
     remove(store, b"/a", recursive=True)
-    assert store.count_nodes() == 2, "what lies below is still there"
+    assert store.count_nodes() == 2, "descendants are not freed yet"
     while store.reclaim(1):
         pass
     assert store.count_nodes() == 0
@@ -471,7 +471,7 @@ def test_nodes_are_counted_until_they_are_freed(store: Store) -> None:
     assert successor.count_nodes() == 4
 
 
-def test_it_is_counted_how_late_keys_expire(store: Store) -> None:
+def test_expiry_delay_is_recorded(store: Store) -> None:
     put(store, b"/a", ttl_seconds=1)
     due_ns = store.get(b"/a").expiration_ns
     at(store, due_ns - 1)
@@ -481,7 +481,7 @@ def test_it_is_counted_how_late_keys_expire(store: Store) -> None:
     assert store.expiry_delays.total == pytest.approx(0.3)
 
 
-def test_a_failed_allocation_in_a_state_machine_is_not_an_outcome():
+def test_memory_error_in_a_state_machine_propagates():
     store = Store()
     store.attach(SimpleNamespace(apply=lambda *_: bytes(1 << 60)))
     with pytest.raises(MemoryError):

@@ -1,4 +1,4 @@
-"""The order in which keys are due."""
+"""The order in which keys expire."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def file(expiration_ns: int) -> File:
     return File(b"", b"", 1, 1, expiration_ns)
 
 
-def test_by_expiration_then_by_path() -> None:
+def test_keys_expire_in_order_of_time_then_path() -> None:
     expirations = Expirations()
     for path, time_ns in ((b"/c", 5), (b"/a", 7), (b"/b", 5), (b"/d", 9)):
         expirations.add(path, file(time_ns))
@@ -24,7 +24,7 @@ def test_by_expiration_then_by_path() -> None:
     assert not expirations
 
 
-def test_expirations_that_are_not_taken_stay() -> None:
+def test_unconsumed_expirations_remain_due() -> None:
     expirations = Expirations()
     for path in (b"/a", b"/b", b"/c"):
         expirations.add(path, file(5))
@@ -34,7 +34,7 @@ def test_expirations_that_are_not_taken_stay() -> None:
     assert [path for path, _ in expirations.due(5)] == [b"/b", b"/c"]
 
 
-def test_only_the_entered_node_can_be_cancelled() -> None:
+def test_cancelling_a_replaced_node_keeps_the_new_expiration() -> None:
     expirations = Expirations()
     old, new = file(5), file(5)
     expirations.add(b"/a", old)
@@ -43,7 +43,7 @@ def test_only_the_entered_node_can_be_cancelled() -> None:
     assert list(expirations.due(5)) == [(b"/a", new)]
 
 
-def test_a_key_renewed_forever_does_not_pile_up() -> None:
+def test_repeated_renewal_does_not_grow_the_heap() -> None:
     expirations = Expirations()
     node = file(1)
     expirations.add(b"/a", node)
@@ -55,15 +55,15 @@ def test_a_key_renewed_forever_does_not_pile_up() -> None:
     assert list(expirations.due(30_000)) == [(b"/a", node)]
 
 
-def test_a_key_renewed_forever_leaves_the_others_in_their_order() -> None:
+def test_heap_compaction_preserves_expiration_order() -> None:
     expirations = Expirations()
     for number in range(9, 0, -1):
         expirations.add(b"/%d" % number, file(100_000 + number))
     node = file(1)
     expirations.add(b"/a", node)
-    time_ns = left_behind = 1
-    while len(expirations._heap) >= left_behind:  # until they are thrown away
-        left_behind = len(expirations._heap)
+    time_ns = heap_size = 1
+    while len(expirations._heap) >= heap_size:  # until the heap is compacted
+        heap_size = len(expirations._heap)
         time_ns += 1
         expirations.cancel(b"/a", node)
         node = file(time_ns)
@@ -77,7 +77,7 @@ def test_a_key_renewed_forever_leaves_the_others_in_their_order() -> None:
     st.lists(st.tuples(st.sampled_from("abcdef"), st.integers(1, 9), st.booleans())),
     st.integers(0, 10),
 )
-def test_against_a_dict(steps: list[tuple[str, int, bool]], now_ns: int) -> None:
+def test_expirations_match_a_dict_model(steps: list[tuple[str, int, bool]], now_ns: int) -> None:
     expirations = Expirations()
     model: dict[bytes, Node] = {}
     for name, time_ns, cancel in steps:

@@ -44,7 +44,7 @@ def tree(document: bytes) -> dict[str, Any]:
     return node
 
 
-def test_a_small_response_is_no_view() -> None:
+def test_small_response_is_returned_inline() -> None:
     store = wide(GET_INLINE_NODES)
     assert isinstance(store.get_body(b"/w", False, True, 0), bytes)
     put(store, b"/w/one-more")
@@ -55,7 +55,7 @@ def test_a_small_response_is_no_view() -> None:
     view_of(store, b"/", recursive=True).close()
 
 
-def test_large_values_make_a_view(store: Store) -> None:
+def test_large_values_are_returned_as_a_view(store: Store) -> None:
     for number in range(10):
         put(store, b"/w/%d" % number, b"v" * 100_000)
     chunks = list(view_of(store, b"/w").json_chunks(1000))
@@ -67,7 +67,7 @@ def test_large_values_make_a_view(store: Store) -> None:
 @pytest.mark.ci
 @pytest.mark.parametrize("sorted_", [False, True])
 @pytest.mark.parametrize("count", [GET_INLINE_NODES + 1, 3 * SORT_RUN_NODES, 9000])
-def test_a_wide_directory_in_slices(count: int, sorted_: bool) -> None:
+def test_wide_directory_is_listed_in_chunks(count: int, sorted_: bool) -> None:
     store = wide(count)
     expected = [f"/w/{number * 7919 % count:06}" for number in range(count)]
     chunks = list(view_of(store, b"/w", sorted_=sorted_).json_chunks(500))
@@ -76,7 +76,7 @@ def test_a_wide_directory_in_slices(count: int, sorted_: bool) -> None:
     assert keys == (sorted(expected) if sorted_ else expected)
 
 
-def test_hidden_nodes_count_as_work() -> None:
+def test_hidden_nodes_count_toward_the_chunk_budget() -> None:
     store = wide(GET_INLINE_NODES + 1, b"/w/_h")
     for name in list(store.get(b"/w/_h").children):
         put(store, b"/w/_" + name)
@@ -87,7 +87,7 @@ def test_hidden_nodes_count_as_work() -> None:
     )
 
 
-def test_a_view_shows_the_moment_it_was_opened(store: Store) -> None:
+def test_view_is_isolated_from_later_changes(store: Store) -> None:
     for number in range(GET_INLINE_NODES):
         put(store, b"/w/%04d" % number, b"old")
     put(store, b"/w/dir/below/x", b"old", ttl_seconds=50)
@@ -107,7 +107,7 @@ def test_a_view_shows_the_moment_it_was_opened(store: Store) -> None:
     assert keys_of(shown(store, b"/w")) == ["/w/0000"]
 
 
-def test_changes_elsewhere_are_not_saved() -> None:
+def test_view_saves_only_changes_inside_its_directory() -> None:
     store = wide(GET_INLINE_NODES + 1)
     put(store, b"/ww/x")
     view = view_of(store, b"/w")
@@ -119,7 +119,7 @@ def test_changes_elsewhere_are_not_saved() -> None:
     view.close()
 
 
-def test_a_closed_view_lets_go() -> None:
+def test_closed_view_releases_saved_nodes() -> None:
     store = wide(GET_INLINE_NODES + 1)
     view = view_of(store, b"/w", sorted_=True)
     put(store, b"/w/new")
@@ -131,7 +131,7 @@ def test_a_closed_view_lets_go() -> None:
     assert not view.saved
 
 
-def test_chunks_that_are_not_taken_to_the_end_close_the_view_too() -> None:
+def test_closing_the_chunk_iterator_closes_the_view() -> None:
     store = wide(GET_INLINE_NODES + 1)
     view = view_of(store, b"/w")
     chunks = view.json_chunks(10)
@@ -142,7 +142,7 @@ def test_chunks_that_are_not_taken_to_the_end_close_the_view_too() -> None:
 
 
 def random_change(store: Store, rng: Random) -> None:
-    """Any operation on a small set of paths; refusals are as good as successes."""
+    """Apply a random operation to a small set of paths, ignoring errors."""
     above = b"".join(b"/" + rng.choice([b"a", b"b", b"c", b"_h"]) for _ in range(rng.randint(1, 3)))
     path = above if rng.random() < 0.1 else b"%b/%03d" % (above, rng.randrange(300))
     op = rng.choice([Op.SET, Op.SET, Op.SET, Op.CREATE, Op.UPDATE, Op.DELETE, Op.CREATE_IN_ORDER])
@@ -168,7 +168,7 @@ def random_change(store: Store, rng: Random) -> None:
 
 @pytest.mark.ci
 @pytest.mark.parametrize("seed", range(12))
-def test_views_read_in_slices_under_random_changes(seed: int) -> None:
+def test_views_stay_consistent_under_random_changes(seed: int) -> None:
     """Several listings and snapshots at once, opened, read and dropped at any time."""
     rng = Random(seed)
     store = started()
@@ -193,17 +193,17 @@ def test_views_read_in_slices_under_random_changes(seed: int) -> None:
                     assert view.open_unless_small(3) is None
                 expected = b"".join(views[0].json_chunks(1000))
                 open_.append((views[1].json_chunks(9), [], expected))
-        for place in range(len(open_) - 1, -1, -1):
-            chunks, parts, expected = open_[place]
+        for position in range(len(open_) - 1, -1, -1):
+            chunks, parts, expected = open_[position]
             if rng.random() < 0.1:
                 parts += [part for part in [next(chunks, None)] if part is not None]
             if sum(map(len, parts)) == len(expected):
                 assert b"".join(parts) == expected, f"seed {seed}"
-                del open_[place]
+                del open_[position]
                 finished += 1
             elif rng.random() < 0.01:
                 chunks.close()
-                del open_[place]
+                del open_[position]
     for chunks, parts, expected in open_:
         assert b"".join([*parts, *chunks]) == expected, f"seed {seed}"
         finished += 1
@@ -235,7 +235,7 @@ def found(store: Store, path: bytes, query: NameQuery) -> list[str]:
     return sorted(name for name, _, _ in names(store, path, query)["names"])
 
 
-def test_the_names_of_a_directory_come_with_their_sizes(filled: Store) -> None:
+def test_name_listing_includes_sizes(filled: Store) -> None:
     document = names(filled, b"/a/", NameQuery(max_names=10))
     assert document["names"] == [["one", False, 1], ["Two", False, 3], ["b", True, 1]]
     assert (document["count"], document["complete"]) == (3, True)
@@ -253,25 +253,25 @@ def test_the_names_of_a_directory_come_with_their_sizes(filled: Store) -> None:
         (NameQuery(b"nowhere", recursive=True, in_values=True), []),
     ],
 )
-def test_a_text_is_looked_for_in_whole_paths(
+def test_name_search_matches_whole_paths(
     filled: Store, query: NameQuery, expected: list[str]
 ) -> None:
     assert found(filled, b"/", query._replace(max_names=10)) == expected
 
 
-def test_no_more_than_the_limit_are_listed(filled: Store) -> None:
+def test_name_listing_stops_at_max_names(filled: Store) -> None:
     document = names(filled, b"/", NameQuery(recursive=True, max_names=2))
     assert (len(document["names"]), document["count"], document["complete"]) == (2, 2, False)
     exact = names(filled, b"/a", NameQuery(max_names=3))
     assert exact["complete"]
 
 
-def test_they_can_be_counted_only(filled: Store) -> None:
+def test_name_listing_without_max_names_only_counts(filled: Store) -> None:
     document = names(filled, b"/a", NameQuery(recursive=True, hidden=True))
     assert (document["names"], document["count"]) == ([], 6)
 
 
-def test_they_are_those_of_the_moment_of_the_request(filled: Store) -> None:
+def test_name_listing_is_isolated_from_later_changes(filled: Store) -> None:
     listing = filled.names(b"/", NameQuery(recursive=True, max_names=10), 0)
     chunks = listing.json_chunks(1)
     first = next(chunks)
@@ -296,7 +296,7 @@ def test_large_values_end_a_slice_early() -> None:
     assert len(list(store.names(b"/", query, 0).json_chunks(1000))) == 3
 
 
-def test_a_slice_ends_within_a_long_value() -> None:
+def test_search_splits_a_long_value_across_slices() -> None:
     store = Store()
     put(store, b"/long", b"x" * (VIEW_CHUNK_BYTES - 2) + b"Needle" + b"x" * (3 * VIEW_CHUNK_BYTES))
     query = NameQuery(b"needle", in_values=True, max_names=10)
@@ -306,23 +306,23 @@ def test_a_slice_ends_within_a_long_value() -> None:
     assert len(list(store.names(b"/", nowhere, 0).json_chunks(1000))) == 5
 
 
-def test_a_search_takes_as_long_for_every_text() -> None:
+def test_search_time_does_not_depend_on_the_pattern() -> None:
     store = Store()
     for number in range(100):
         put(store, b"/%d" % number, b"a" * 2499)
 
     def cpu_s(text: bytes) -> float:
-        begun = time.thread_time()
+        start_s = time.thread_time()
         query = NameQuery(text, in_values=True, max_names=10)
         assert found(store, b"/", query) == []
-        return time.thread_time() - begun
+        return time.thread_time() - start_s
 
     usual = max(cpu_s(b"zzz") for _ in range(5))
     worst_text = min(cpu_s(b"a" * 1248 + b"ba") for _ in range(5))  # one run may be disturbed
-    assert worst_text < 20 * usual  # hundreds of times with a step for each pair
+    assert worst_text < 20 * usual  # a quadratic search is hundreds of times slower
 
 
-def test_the_ttl_is_listed() -> None:
+def test_name_listing_includes_the_ttl() -> None:
     store = started()
     put(store, b"/short", b"", ttl_seconds=5, directory=True)
     document = json.loads(b"".join(store.names(b"/short", NameQuery(), NOW).json_chunks(1)))
@@ -330,14 +330,14 @@ def test_the_ttl_is_listed() -> None:
     assert document["expiration"].startswith("20")
 
 
-def test_a_value_has_no_names(filled: Store) -> None:
+def test_name_listing_of_a_file_is_rejected(filled: Store) -> None:
     with pytest.raises(StoreError) as rejected:
         filled.names(b"/one", NameQuery(), 0)
     assert rejected.value.kind is ErrorKind.NOT_A_DIRECTORY
 
 
 class Value(bytes):
-    """A value whose end can be counted."""
+    """A value that counts its live instances."""
 
     alive = 0
 
@@ -361,7 +361,7 @@ def steps(store: Store, budget: int) -> int:
     return count
 
 
-def test_a_removed_tree_is_freed_piece_by_piece(store: Store) -> None:
+def test_removed_tree_is_freed_incrementally(store: Store) -> None:
     fill(store, 500)
     remove(store, b"/d", recursive=True)
     assert Value.alive == 500
@@ -382,7 +382,7 @@ def test_expirations_below_a_removed_directory_are_cancelled(store: Store) -> No
     assert not store.has_ttls()
 
 
-def test_nothing_is_freed_that_a_view_may_show(store: Store) -> None:
+def test_nodes_visible_to_an_open_view_are_not_freed(store: Store) -> None:
     fill(store, 50)
     expected = chunks_of(store, 1000)
     snapshot = store.snapshot()
@@ -392,7 +392,7 @@ def test_nothing_is_freed_that_a_view_may_show(store: Store) -> None:
     assert Value.alive == 50
     assert list(snapshot.chunks(1000)) == expected
     steps(store, 1000)
-    assert Value.alive == 0  # the later picture was opened when the directory had gone already
+    assert Value.alive == 0  # the later snapshot was opened after the removal
     later.close()
 
 
@@ -409,7 +409,7 @@ def test_open_view_keeps_no_node_that_was_created_later(store: Store, existed: b
     assert list(snapshot.chunks(1000)) == expected
 
 
-def test_lists_that_views_share_go_with_the_last_of_them(store: Store) -> None:
+def test_shared_child_lists_are_freed_when_the_last_view_closes(store: Store) -> None:
     fill(store, 50)
     first, second = store.snapshot(), store.snapshot()
     expected = chunks_of(store, 1000)
@@ -423,7 +423,7 @@ def test_lists_that_views_share_go_with_the_last_of_them(store: Store) -> None:
     assert Value.alive == 0
 
 
-def test_writers_help_when_too_many_directories_wait() -> None:
+def test_reclaim_backlog_is_limited() -> None:
     expirations = Expirations()
     reclaimer = Reclaimer(OpenViews(), expirations)
     for _ in range(5 * RECLAIM_BACKLOG):
@@ -432,7 +432,7 @@ def test_writers_help_when_too_many_directories_wait() -> None:
 
 
 @pytest.mark.parametrize("budget", [1, 2, 3, 1000])
-def test_deep_trees_need_no_recursion(store: Store, budget: int) -> None:
+def test_reclaiming_deep_trees_needs_no_recursion(store: Store, budget: int) -> None:
     put(store, b"/d" * 128)
     remove(store, b"/d", recursive=True)
     assert steps(store, budget) >= 128 // budget

@@ -27,7 +27,7 @@ def paths(watcher: Watcher) -> list[str]:
 # --- live -------------------------------------------------------------------------------
 
 
-def test_one_event_ends_a_watch(store: Store) -> None:
+def test_one_shot_watch_closes_after_one_event(store: Store) -> None:
     watcher = store.watch(b"/k/", False, False, 0)
     assert (watcher.path, watcher.start_index, store.hub.count) == (b"/k", 0, 1)
     put(store, b"/k")
@@ -44,7 +44,7 @@ def test_watchers_share_the_event(store: Store) -> None:
     assert all(watcher.events[0] is event for watcher in watchers)
 
 
-def test_hidden_components_below_the_watched_key(store: Store) -> None:
+def test_watch_skips_hidden_components_below_the_watched_key(store: Store) -> None:
     root, above, own, inside = (
         watch_below(store, b"/"),
         watch_below(store, b"/d"),
@@ -62,7 +62,9 @@ def test_hidden_components_below_the_watched_key(store: Store) -> None:
 
 
 @pytest.mark.parametrize("expires", [False, True])
-def test_the_end_of_a_directory_above(store: Store, expires: bool) -> None:
+def test_directory_removal_notifies_watchers_of_existing_descendants(
+    store: Store, expires: bool
+) -> None:
     put(store, b"/d/x/_h")
     put(store, b"/dd/x")
     put(store, b"/d/f")
@@ -103,7 +105,7 @@ def test_rejections_and_refreshes_wake_no_watcher(store: Store) -> None:
     assert store.take_woken() == []
 
 
-def test_an_index_to_come() -> None:
+def test_watch_from_a_future_index_skips_earlier_events() -> None:
     store = Store()
     watcher = watch(store, b"/k", since=3)
     for _ in range(4):
@@ -170,7 +172,7 @@ def test_past_events_do_not_fill_the_queue(store: Store) -> None:
 # --- the history ------------------------------------------------------------------------
 
 
-def test_a_past_event_is_there_at_once(store: Store) -> None:
+def test_past_event_is_delivered_immediately(store: Store) -> None:
     put(store, b"/k", b"1")
     put(store, b"/x")
     put(store, b"/k", b"2")
@@ -191,7 +193,7 @@ def test_the_history_hides_children_of_the_watched_directory(store: Store) -> No
     assert paths(watch_below(store, b"/d/_h", since=1)) == ["/d/_h/x"]
 
 
-def test_a_removed_directory_matches_what_lies_below_it(store: Store) -> None:
+def test_directory_removal_in_history_matches_watches_of_descendants(store: Store) -> None:
     put(store, b"/pre/x")
     remove(store, b"/pre", recursive=True)
     put(store, b"/pre/x")
@@ -206,7 +208,7 @@ def test_a_removed_directory_matches_what_lies_below_it(store: Store) -> None:
     assert taken(watch(store, b"/f/x", since=6)) == []
 
 
-def test_the_oldest_index(store: Store) -> None:
+def test_watch_before_the_oldest_index_raises_history_cleared(store: Store) -> None:
     for _ in range(HISTORY_EVENTS):
         put(store, b"/k")
     assert taken(store.watch(b"/k", False, False, 1))
@@ -221,7 +223,7 @@ def test_the_oldest_index(store: Store) -> None:
     assert len(watch(store, b"/k", since=3).events) == HISTORY_EVENTS - 1
 
 
-def test_a_watch_on_a_key_too_deep() -> None:
+def test_watch_on_too_deep_a_path_is_rejected() -> None:
     with pytest.raises(StoreError) as caught:
         watch(Store(), b"/d" * 129)
     assert caught.value.kind is ErrorKind.PATH_TOO_DEEP
@@ -230,7 +232,7 @@ def test_a_watch_on_a_key_too_deep() -> None:
 # --- a store that replaces another one --------------------------------------------------
 
 
-def test_watchers_move_to_the_succeeding_store_without_a_gap() -> None:
+def test_watchers_move_to_the_new_store_without_a_gap() -> None:
     old = Store()
     put(old, b"/k")
     stream, one_shot, waiting, later = (
@@ -256,7 +258,7 @@ def test_watchers_move_to_the_succeeding_store_without_a_gap() -> None:
     assert new.hub.count == 1
 
 
-def test_a_listing_of_the_old_store_is_read_to_its_end() -> None:
+def test_snapshot_of_a_replaced_store_stays_readable() -> None:
     old = Store()
     put(old, b"/d/k")
     snapshot = old.snapshot()

@@ -88,7 +88,7 @@ BUGS: Final = (
         "single-member early ack",
         (
             f"{RAFT}::test_single_member_commits_only_durable_entries",
-            f"{REPLICA}::test_alone_a_write_is_acknowledged_only_when_it_is_on_disk",
+            f"{REPLICA}::test_single_member_acknowledges_a_write_only_after_it_is_on_disk",
         ),
         ("own log counted early", "answer before sync"),
     ),
@@ -104,7 +104,7 @@ BUGS: Final = (
         "lower-term append ignored under CheckQuorum",
         (
             f"{RAFT}::test_lower_term_append_gets_a_reply_that_deposes_its_sender",
-            f"{SCENARIO}/higher_term_member_is_freed.txt",
+            f"{SCENARIO}/higher_term_member_rejoins.txt",
         ),
         ("lower-term append ignored",),
     ),
@@ -171,7 +171,7 @@ BUGS: Final = (
         "watch on a future index",
         (
             f"{HERE}::test_watch_on_a_future_index",
-            "tests/core/store/test_watch.py::test_an_index_to_come",
+            "tests/core/store/test_watch.py::test_watch_from_a_future_index_skips_earlier_events",
         ),
         ("future index ignored",),
     ),
@@ -189,7 +189,7 @@ BUGS: Final = (
         "state served while replaying",
         (
             f"{RAFT}::test_committed_entries_are_replayed_without_a_leader",
-            f"{REPLICA}::test_a_member_is_ready_when_what_it_knew_is_applied",
+            f"{REPLICA}::test_member_is_ready_after_applying_its_recovered_log",
         ),
         ("serve while replaying",),
     ),
@@ -218,7 +218,7 @@ BUGS: Final = (
     ),
     Bug(
         "leases in etcd 3",
-        (f"{V3}::test_frequent_elections_keep_no_lease_alive",),
+        (f"{V3}::test_frequent_elections_do_not_keep_a_lease_alive",),
         ("v3 elections keep leases alive",),
         "elections restart a lease only once between renewals",
     ),
