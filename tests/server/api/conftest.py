@@ -1,4 +1,4 @@
-"""A port without a network, and one client of it."""
+"""Fixtures: a client port without a network, and a client connected to it."""
 
 import pytest
 

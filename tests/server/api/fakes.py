@@ -23,7 +23,7 @@ MEMBER = MemberInfo(0x7924593A81A969FD, "default", ("http://127.0.0.1:1",), ("ht
 
 
 class FakeDiagnostics:
-    """Says what a test wants to hear."""
+    """Returns fixed diagnostics."""
 
     def __init__(self) -> None:
         self.levels: list[str] = []
@@ -67,7 +67,7 @@ class FakeBackup:
 
 
 class FakeService:
-    """A service of one member that agrees with itself."""
+    """A single-member service that commits without consensus."""
 
     def __init__(self, clock: Callable[[], int] = time.time_ns) -> None:
         self.store = Store()
@@ -111,7 +111,7 @@ class FakeService:
             self.commit(request, done)
 
     def commit(self, request: Request, done: WriteDone) -> None:
-        """Apply a request, tell the client, wake the watchers."""
+        """Apply a request, complete it, and wake the watchers."""
         store = self.store
         if request.ttl_seconds is not None:
             self.sync()
@@ -126,13 +126,13 @@ class FakeService:
         self.wake()
 
     def release(self) -> None:
-        """Commit what has been held back."""
+        """Commit the held requests."""
         held, self.held = self.held or [], None
         for request, done in held:
             self.commit(request, done)
 
     def sync(self) -> None:
-        """Move the log's time and expire what is due."""
+        """Advance log time and expire due keys."""
         self.applied_index += 1
         self.store.apply(Request(Op.SYNC, b"", time_ns=self.clock()))
         self.wake()

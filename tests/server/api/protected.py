@@ -13,7 +13,7 @@ from tests.server.api.fakes import FakeService
 
 PASSWORD = "p"
 HASH = bcrypt.hashpw(PASSWORD.encode(), bcrypt.gensalt(4, prefix=b"2a")).decode()
-"""Cheap to check; everybody's password here, for tests that make no users of their own."""
+"""A low-cost hash of PASSWORD, shared by all users that these helpers create."""
 UNAUTHORIZED = (
     b'{"errorCode":110,"message":"The request requires user authentication",'
     b'"cause":"Insufficient credentials","index":0}\n'
@@ -22,7 +22,7 @@ INSUFFICIENT = b'{"message":"Insufficient credentials"}'
 
 
 def basic(credentials: str) -> bytes:
-    """The header of a user and a password."""
+    """Return the Authorization header for `user:password`."""
     return b"Authorization: Basic " + base64.b64encode(credentials.encode("utf-8", "ignore"))
 
 
@@ -50,7 +50,7 @@ def drop_role(service: FakeService, name: str) -> None:
 
 
 def protect(service: FakeService, on: bool = True) -> None:
-    """Switch auth; a user root exists, a role guest does not."""
+    """Turn auth on or off, with a root user and no guest role."""
     for name, value in model.FIRST_RECORDS:
         put_record(service, name, value)
     put_user(service, "root", "root")

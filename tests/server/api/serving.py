@@ -49,4 +49,4 @@ async def serving() -> AsyncIterator[Serving]:
         listener.close()
         await port.drain(1)
         assert not port.connections
-        await asyncio.sleep(0.005)  # sockets are closed a turn of the loop later
+        await asyncio.sleep(0.005)  # sockets close one event loop iteration later

@@ -57,7 +57,7 @@ def wire(monkeypatch):
         (b"Basic /zr/", "\udcff", b"\xff"),
     ],
 )
-def test_basic(header, name, password):
+def test_basic_credentials_are_parsed(header, name, password):
     assert parse_basic(header) == Credentials(name, password)
 
 
@@ -83,11 +83,11 @@ def test_basic(header, name, password):
         b"Basic -_-_",
     ],
 )
-def test_malformed(header):
+def test_malformed_credentials_parse_to_none(header):
     assert parse_basic(header) is None
 
 
-def test_rejections_on_keys(wire):
+def test_invalid_credentials_are_rejected_on_key_requests(wire):
     protect(wire.service)
     wrong = [
         b"X-Nothing: 1",
@@ -119,7 +119,7 @@ def test_rejections_on_keys(wire):
         assert status == (404 if no_credentials else 401), "no fall-back to guest"
 
 
-def test_everything_else_is_open(wire):
+def test_status_routes_are_open_and_member_changes_require_root(wire):
     protect(wire.service)
     for path in (
         b"/version",
@@ -174,7 +174,7 @@ KINDS: dict[str, bytes | None] = {
 }
 
 
-def plainly_allowed(kind, roles, path, write, recursive):
+def expected_allowed(kind, roles, path, write, recursive):
     if kind in ("root", "administrator"):
         return True
     if kind not in ("guest", "empty", "user"):
@@ -198,9 +198,9 @@ def is_file(service, path):
 
 
 @pytest.mark.parametrize("roles", ROLE_SETS)
-def test_every_combination(wire, client, roles, caplog):
+def test_access_matches_a_model_for_every_combination(wire, client, roles, caplog):
     """Credentials x method x path x recursive, for each set of roles, over one connection."""
-    caplog.set_level(logging.CRITICAL, "kvraft.etcdhttp")  # thousands of refusals
+    caplog.set_level(logging.CRITICAL, "kvraft.etcdhttp")  # thousands of rejections
     protect(wire.service)
     put_user(wire.service, "u", *USER_ROLES)
     put_user(wire.service, "adm", "root")
@@ -220,11 +220,11 @@ def test_every_combination(wire, client, roles, caplog):
         write = method not in (b"GET", b"HEAD")
         removes_tree = method == b"DELETE" and recursive
         if method != b"POST" and (was_file or (write and not removes_tree)):
-            decoded = decoded.rstrip("/") or decoded  # no directory is meant
-        expected = plainly_allowed(kind, roles, decoded, write, recursive)
-        if removes_tree:  # and what is below, by a pattern with a star
+            decoded = decoded.rstrip("/") or decoded  # not a directory
+        expected = expected_allowed(kind, roles, decoded, write, recursive)
+        if removes_tree:  # also requires a wildcard that covers the descendants
             tree = decoded.rstrip("/") + "/?"
-            expected = expected and plainly_allowed(kind, roles, tree, write, recursive)
+            expected = expected and expected_allowed(kind, roles, tree, write, recursive)
         if (status != 401) != expected:
             wrong.append((kind, method, path, recursive, status))
     assert not wrong
@@ -234,7 +234,7 @@ FILE, TREE = b"/v2/keys/plain", b"/v2/keys/tree"
 
 
 def guest_and_user_statuses(wire, read, write, *words):
-    """The same request of a guest and of a user with the same patterns."""
+    """Return the statuses of one request sent by a guest and by a user with equal patterns."""
     protect(wire.service)
     put_user(wire.service, "u", "r")
     for role in ("r", "guest"):
@@ -262,11 +262,11 @@ def test_a_file_is_authorized_by_its_own_path_however_it_is_spelled(wire, spelle
     statuses = guest_and_user_statuses(
         wire, ("/plain/*",), ("/plain/*",), method, FILE + spelled + query, *body
     )
-    assert statuses <= {401, 301}  # or it is sent to the path that is meant
+    assert statuses <= {401, 301}  # 301 redirects to the normalized path
     assert wire.service.store.get(b"/plain")
 
 
-def test_a_slash_still_means_a_directory(wire):
+def test_trailing_slash_authorizes_as_a_directory(wire):
     below = ("/tree/*",)
     assert guest_and_user_statuses(wire, below, below, b"GET", TREE + b"/") == {200}
     assert guest_and_user_statuses(wire, below, below, b"GET", TREE + b"/?recursive=true") == {200}
@@ -278,14 +278,14 @@ def test_a_slash_still_means_a_directory(wire):
     assert guest_and_user_statuses(wire, below, below, b"PUT", TREE + b"/?dir=true&ttl=9", b"") == {
         403
     }
-    lived = b"?dir=true&prevExist=true&ttl=9"
-    assert guest_and_user_statuses(wire, below, below, b"PUT", TREE + b"/" + lived, b"") == {200}
+    set_ttl = b"?dir=true&prevExist=true&ttl=9"
+    assert guest_and_user_statuses(wire, below, below, b"PUT", TREE + b"/" + set_ttl, b"") == {200}
     assert guest_and_user_statuses(wire, below, below, b"GET", TREE) == {401}
     assert guest_and_user_statuses(wire, below, below, b"POST", TREE, b"value=x") == {401}
     assert guest_and_user_statuses(wire, below, below, b"DELETE", TREE + b"?recursive=true") == {
         401
     }
-    assert guest_and_user_statuses(wire, below, below, b"PUT", TREE + lived, b"") == {401}
+    assert guest_and_user_statuses(wire, below, below, b"PUT", TREE + set_ttl, b"") == {401}
     assert guest_and_user_statuses(
         wire, below, ("/tree/",), b"DELETE", TREE + b"/?recursive=true"
     ) == {401}
@@ -311,15 +311,15 @@ def test_a_slash_still_means_a_directory(wire):
         (b"POST", b"", b"dir=true&ttl=1"),
     ],
 )
-def test_removing_a_tree_takes_permission_for_all_of_it(wire, words):
+def test_removing_a_tree_requires_permission_for_all_of_it(wire, words):
     method, query, *body = words
-    asked = (method, TREE + query, *body)
-    assert guest_and_user_statuses(wire, (), ("/tree",), *asked) == {401}
+    attempt = (method, TREE + query, *body)
+    assert guest_and_user_statuses(wire, (), ("/tree",), *attempt) == {401}
     assert wire.service.store.get(b"/tree/a")
-    assert guest_and_user_statuses(wire, (), ("/tree/*",), *asked) == {401}, "it goes itself, too"
-    assert 401 not in guest_and_user_statuses(wire, (), ("/tree*",), *asked)
-    if method != b"DELETE":  # of users etcd asks for one pattern there
-        assert 401 not in guest_and_user_statuses(wire, (), ("/tree", "/tree/*"), *asked)
+    assert guest_and_user_statuses(wire, (), ("/tree/*",), *attempt) == {401}, "/tree is removed"
+    assert 401 not in guest_and_user_statuses(wire, (), ("/tree*",), *attempt)
+    if method != b"DELETE":  # for a user's DELETE, etcd requires a single pattern
+        assert 401 not in guest_and_user_statuses(wire, (), ("/tree", "/tree/*"), *attempt)
 
 
 def test_an_exact_permission_is_enough_for_a_key_and_an_empty_directory(wire):
@@ -338,19 +338,19 @@ def test_an_exact_permission_is_enough_for_a_key_and_an_empty_directory(wire):
     assert wire.request(b"DELETE", b"/v2/keys/empty?dir=true").status == 200
 
 
-# --- what it costs -----------------------------------------------------------------------------
+# --- performance - -----------------------------------------------------------------------------
 
 
 def paths_on_the_general_path(wire, monkeypatch):
-    """Those of the requests from now on that are not served at once."""
+    """Record the paths of subsequent requests that leave the fast path."""
     paths = []
     serve = wire.port.serve
 
-    def noted(exchange):
+    def record(exchange):
         paths.append(exchange.path)
         serve(exchange)
 
-    monkeypatch.setattr(wire.port, "serve", noted)
+    monkeypatch.setattr(wire.port, "serve", record)
     return paths
 
 
@@ -371,7 +371,7 @@ def test_guests_with_permission_stay_on_the_fast_path(wire, client, monkeypatch)
     assert len(general_path) == 4
 
 
-def test_a_proven_user_is_served_at_once(wire, client, monkeypatch):
+def test_verified_user_stays_on_the_fast_path(wire, client, monkeypatch):
     protect(wire.service)
     put_user(wire.service, "u", "r")
     put_role(wire.service, "r", ("/r/*",), ("/r/*", "/w"))
@@ -415,11 +415,11 @@ def test_a_password_is_checked_once(wire, client, monkeypatch):
     protect(wire.service)
     checks = []
 
-    def noted(given, _hash):
+    def record(given, _hash):
         checks.append(given)
         return True
 
-    monkeypatch.setattr(passwords_module, "_matches", noted)
+    monkeypatch.setattr(passwords_module, "_matches", record)
     for _ in range(5):
         assert wire.request(b"GET", b"/v2/keys/a", None, ROOT, client=client).status == 404
     assert checks == [b"p"]
@@ -446,7 +446,7 @@ def test_statistics_count_lookups_of_users_and_roles(wire, client):
     assert counted(b"/v2/keys/r") == (0, 1)  # the role guest
     put_role(wire.service, "guest", (), ("/*",))
     assert counted(b"/v2/keys/r") == (2, 0)  # the switch and the role
-    assert counted(b"/v2/keys/r/", b"X: y") == (2, 0), "the long way counts the same"
+    assert counted(b"/v2/keys/r/", b"X: y") == (2, 0), "the general path counts the same"
 
 
 # --- the log -----------------------------------------------------------------------------------
@@ -480,7 +480,7 @@ def test_rejections_are_logged(wire, caplog):
     assert {record.name for record in caplog.records} == {"kvraft.etcdhttp"}
 
 
-def test_lines_about_long_names_and_keys_are_short(wire, caplog):
+def test_long_names_and_keys_are_truncated_in_the_log(wire, caplog):
     protect(wire.service)
     name, path = "n" * 10_000, b"/v2/keys/" + b"k" * 10_000
     wire.request(b"GET", b"/v2/keys/k", None, basic(f"{name}:p"))
@@ -490,18 +490,18 @@ def test_lines_about_long_names_and_keys_are_short(wire, caplog):
     wire.request(b"GET", path, None, basic(f"{name}:p"))
     wire.request(b"DELETE", b"/v2/auth/enable", None, basic(f"{name}:p"))
     lines = [record.getMessage() for record in caplog.records]
-    named, key = "n" * MAX_EXCERPT_BYTES + "...", "/" + "k" * (MAX_EXCERPT_BYTES - 1) + "..."
+    short_name, key = "n" * MAX_EXCERPT_BYTES + "...", "/" + "k" * (MAX_EXCERPT_BYTES - 1) + "..."
     assert lines == [
-        f"auth: no such user: {named}.",
+        f"auth: no such user: {short_name}.",
         "auth: no authorization provided, checking guest access",
         f"auth: invalid access for unauthenticated user on resource {key}.",
-        f"auth: incorrect password for user: {named}.",
-        f"auth: invalid access for user {named} on key {key}.",
-        f"auth: user {named} does not have the root role for resource /v2/auth/enable.",
+        f"auth: incorrect password for user: {short_name}.",
+        f"auth: invalid access for user {short_name} on key {key}.",
+        f"auth: user {short_name} does not have the root role for resource /v2/auth/enable.",
     ]
 
 
-def test_guests_are_mentioned_once_a_second(wire, client, caplog):
+def test_guest_access_is_logged_once_per_second(wire, client, caplog):
     protect(wire.service)
     put_role(wire.service, "guest", ("/*",))
     for _ in range(10):
@@ -516,7 +516,7 @@ def test_guests_are_mentioned_once_a_second(wire, client, caplog):
 
 
 def test_requests_wait_until_the_member_knows_whether_auth_is_on(wire):
-    """A member that starts may hold an old state, in which auth was off."""
+    """A starting member may have an old state in which auth was off."""
     protect(wire.service, on=False)
     put_user(wire.service, "u")
     wire.service.ready = False
@@ -547,7 +547,7 @@ def test_requests_wait_until_the_member_knows_whether_auth_is_on(wire):
     assert wire.service.store.index == index
 
 
-def test_members_that_never_catch_up_reject(wire):
+def test_requests_time_out_if_the_member_never_catches_up(wire):
     wire.service.ready = False
     key, members, switch = wire.client(), wire.client(), wire.client()
     key.send(get(b"/v2/keys/a"))
@@ -563,7 +563,7 @@ def test_members_that_never_catch_up_reject(wire):
         assert (rejected.status, rejected.body) == (500, b'{"message":"Internal Server Error"}')
 
 
-def test_auth_that_is_switched_on_counts_from_the_next_request(wire, client):
+def test_enabling_auth_takes_effect_on_the_next_request(wire, client):
     protect(wire.service, on=False)
     watcher = wire.client()
     watcher.send(get(b"/v2/keys/?recursive=true&wait=true&stream=true"))
@@ -583,7 +583,7 @@ def test_auth_that_is_switched_on_counts_from_the_next_request(wire, client):
     assert wire.request(b"GET", b"/v2/keys/a", None, basic("root:wrong")).status == 200
 
 
-def test_a_received_snapshot_may_switch_it_on(wire, client):
+def test_received_snapshot_can_enable_auth(wire, client):
     protect(wire.service, on=False)
     assert client.request(get(b"/v2/keys/a")).status == 404
     other = FakeService()
@@ -611,7 +611,7 @@ def test_users_and_roles_may_change_while_a_password_is_checked(wire, client, ch
     assert client.response().status == status
 
 
-def test_a_client_that_leaves_while_its_password_is_checked(wire, client):
+def test_disconnect_during_a_password_check_leaves_no_watcher(wire, client):
     protect(wire.service)
     client.send(request(b"GET", b"/v2/keys/?wait=true", None, ROOT))
     client.hang_up()
@@ -635,7 +635,7 @@ def test_pipelined_requests_are_served_in_order(wire, client):
 
 
 def test_a_flood_of_guesses_delays_no_other_client(wire, client):
-    """From one address, at the passwords of users that exist and of some that do not."""
+    """One address guesses the passwords of existing and unknown users."""
     protect(wire.service)
     put_role(wire.service, "guest", ("/open",))
     for number in range(0, 100, 2):

@@ -23,18 +23,18 @@ def wire(monkeypatch):
 def send(wire):
     client = wire.client()
 
-    def asked(method, path, body=None, *headers):
+    def send_request(method, path, body=None, *headers):
         data = None if body is None else body.encode()
         given = (JSON_TYPE, *headers) if body is not None else headers
         return wire.request(
             method.encode(), b"/v2/auth" + path.encode(), data, *given, client=client
         )
 
-    return asked
+    return send_request
 
 
 @pytest.mark.ci
-def test_the_order_of_checks(wire, send):
+def test_path_and_method_are_checked_before_credentials(wire, send):
     protect(wire.service)
     for method in ("GET", "PUT", "DELETE", "POST", "PATCH"):
         deep = send(method, "/users/a/b", "{")
@@ -67,7 +67,7 @@ def test_the_order_of_checks(wire, send):
         assert send(method, path, "{", ROOT).status not in (401, 405)
 
 
-def test_a_cluster_without_a_version_is_not_capable(wire, send):
+def test_auth_routes_fail_without_a_cluster_version(wire, send):
     wire.service.cluster_version = None
     protect(wire.service)
     for method in ("GET", "PUT", "DELETE", "PATCH"):
@@ -80,7 +80,7 @@ def test_a_cluster_without_a_version_is_not_capable(wire, send):
     assert send("GET", "/nothing").status == 404
 
 
-def test_users_and_roles_that_do_not_exist(send):
+def test_unknown_users_and_roles_return_404(send):
     assert send("GET", "/users").body == b'{"users":null}\n'
     for method, path, text in (
         ("GET", "/users/bob", "User bob does not exist."),
@@ -99,7 +99,7 @@ def test_a_trailing_slash_is_ignored(wire, send):
         assert send("GET", path).status == 200
 
 
-def test_a_user_can_be_created_without_changing_one(wire, send):
+def test_if_none_match_creates_a_user_but_never_updates_one(wire, send):
     new, body = b"If-None-Match: *", '{"user":"bob","password":"x"}'
     assert send("PUT", "/users/bob", body, new).status == 201
     record = wire.service.store.get_record(b"/2/users/bob")
@@ -122,19 +122,19 @@ def test_names_are_decoded(send, name):
     assert json.loads(missing.body) == {"message": f"auth: Role {name} does not exist."}
 
 
-def test_names_that_are_no_text(send):
+def test_non_utf8_names_are_handled(send):
     assert send("GET", "/users/%ff").body == (b'{"message":"auth: User \\ufffd does not exist."}')
     rejected = send("PUT", "/users/%ff", '{"user":"\ufffd","password":"x"}')
     assert rejected.status == 400
 
 
 @pytest.mark.parametrize("content_type", [b"Content-Type: text/plain", b"Content-Type: x; ="])
-def test_the_content_type_is_not_looked_at(wire, content_type):
-    made = wire.request(b"PUT", b"/v2/auth/roles/r", b'{"role":"r"}', content_type)
-    assert made.status == 201
+def test_content_type_is_ignored(wire, content_type):
+    created = wire.request(b"PUT", b"/v2/auth/roles/r", b'{"role":"r"}', content_type)
+    assert created.status == 201
 
 
-def test_bodies_are_bounded(send):
+def test_oversized_body_is_rejected(send):
     huge = '{"role":"r","permissions":{"kv":{"read":["%s"]}}}' % ("x" * MAX_AUTH_BODY_BYTES)
     rejected = send("PUT", "/roles/r", huge)
     assert rejected.status == 413
@@ -142,7 +142,7 @@ def test_bodies_are_bounded(send):
     assert send("PUT", "/roles/r", '{"role":"r"}').status == 201
 
 
-def test_changes_that_the_cluster_does_not_make(wire, send, caplog):
+def test_changes_return_500_when_the_cluster_is_unavailable(wire, send, caplog):
     wire.service.unavailable = Unavailable("etcdserver: request timed out")
     for path, document in (
         ("/users/u", '{"user":"u","password":"p"}'),
@@ -154,7 +154,7 @@ def test_changes_that_the_cluster_does_not_make(wire, send, caplog):
     assert "etcdserver: request timed out" in caplog.text
 
 
-def test_too_many_at_once(wire, monkeypatch):
+def test_full_password_queue_returns_503(wire, monkeypatch):
     monkeypatch.setattr(passwords_module, "MAX_PASSWORD_JOBS", 0)
     document = b'{"user":"u","password":"p"}'
     busy = wire.request(b"PUT", b"/v2/auth/users/u", document, JSON_TYPE)
@@ -168,7 +168,7 @@ def test_too_many_at_once(wire, monkeypatch):
     assert wire.request(b"GET", b"/v2/auth/users").status == 401
 
 
-def test_long_lists_are_made_in_a_thread(wire, send):
+def test_long_lists_are_rendered_in_a_thread(wire, send):
     for number in range(AUTH_INLINE_RECORDS + 1):
         put_user(wire.service, f"u{number}", "root")
     client = wire.client()

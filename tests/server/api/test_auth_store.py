@@ -24,16 +24,16 @@ def member() -> Member:
 
 
 def take_over(member: Member) -> None:
-    """Put a restored copy in the place of the store, as a received snapshot does."""
+    """Replace the store with a restored copy, as a received snapshot does."""
     old, member.store = member.store, Store.restore(member.store.snapshot().chunks(100))
     member.store.take_over(old)
 
 
-def problem(change: Callable[..., None], *what: str) -> object:
-    """The problem of a change, which is known at once; None if there is none."""
-    problems: list[object] = []
-    change(*what, problems.append)
-    (only,) = problems
+def error_of(change: Callable[..., None], *what: str) -> object:
+    """Return the error of a change that completes immediately, or None."""
+    errors: list[object] = []
+    change(*what, errors.append)
+    (only,) = errors
     return only
 
 
@@ -62,24 +62,26 @@ def test_the_first_change_creates_four_records(member: Member) -> None:
     assert member.store.index == 6
 
 
-def test_a_delete_in_vain_may_be_the_first_change(member: Member) -> None:
-    assert text_of(problem(member.auth.delete_user, "u")) == "auth: User u does not exist"
+def test_deleting_an_unknown_user_creates_the_initial_records_once(member: Member) -> None:
+    assert text_of(error_of(member.auth.delete_user, "u")) == "auth: User u does not exist"
     assert member.store.index == 4
-    assert text_of(problem(member.auth.delete_user, "u")) == "auth: User u does not exist"
+    assert text_of(error_of(member.auth.delete_user, "u")) == "auth: User u does not exist"
     assert member.store.index == 4
 
 
-def test_a_change_that_the_known_records_forbid_writes_nothing(member: Member) -> None:
+def test_invalid_change_writes_nothing(member: Member) -> None:
     assert member.put_user(User("u"))[0][0]
     assert member.put_user(User("u", grant=("r",)))[0][0]
     assert put_role(member, Role("root"))[0][0]
     assert put_role(member, Role("r", grant=Access(("/a",), None)))[0][0]
-    assert text_of(problem(member.auth.enable)) == "auth: No root user available, please create one"
-    assert text_of(problem(member.auth.disable)) == "auth: already disabled"
+    assert (
+        text_of(error_of(member.auth.enable)) == "auth: No root user available, please create one"
+    )
+    assert text_of(error_of(member.auth.disable)) == "auth: already disabled"
     assert (member.store.index, member.passwords.hashed) == (0, 0)
 
 
-def test_a_half_made_beginning_is_completed(member: Member) -> None:
+def test_missing_initial_records_are_created(member: Member) -> None:
     member.store.apply(Request(Op.PUT_RECORD, b"/2", b"", directory=True))
     member.store.apply(Request(Op.PUT_RECORD, b"/2/roles", b"", directory=True))
     member.put_user(User("u", "p"))
@@ -93,20 +95,20 @@ def test_enabling_creates_the_guest_once(member: Member, caplog: pytest.LogCaptu
     assert not member.auth.enabled
     assert not member.auth.guarded
     member.put_user(User("root", "p"))
-    assert problem(member.auth.enable) is None
+    assert error_of(member.auth.enable) is None
     assert (member.auth.guarded, member.auth.enabled) == (True, True)
     assert member.auth.role("guest") == model.GUEST_ROLE
     assert member.store.index == 7
-    assert text_of(problem(member.auth.enable)) == "auth: already enabled"
-    assert text_of(problem(member.auth.delete_user, "root")) == (
+    assert text_of(error_of(member.auth.enable)) == "auth: already enabled"
+    assert text_of(error_of(member.auth.delete_user, "root")) == (
         "auth: Cannot delete root user while auth is enabled."
     )
-    assert problem(member.auth.disable) is None
-    assert member.auth.guarded, "asked again only when somebody wants to know"
+    assert error_of(member.auth.disable) is None
+    assert member.auth.guarded, "re-evaluated lazily"
     assert not member.auth.enabled
-    assert problem(member.auth.enable) is None
-    assert problem(member.auth.disable) is None
-    assert problem(member.auth.delete_user, "root") is None
+    assert error_of(member.auth.enable) is None
+    assert error_of(member.auth.disable) is None
+    assert error_of(member.auth.delete_user, "root") is None
     assert member.store.index == 11
     assert [(record.levelno, record.getMessage()) for record in caplog.records] == [
         (25, "created user root"),
@@ -127,9 +129,9 @@ def test_changes_are_logged(member: Member, caplog: pytest.LogCaptureFixture) ->
     member.put_user(User("bob", grant=("r",)))
     put_role(member, Role("r"))
     put_role(member, Role("r", grant=Access(("/a",), None)))
-    assert problem(member.auth.delete_role, "r") is None
-    assert text_of(problem(member.auth.delete_role, "r")) == "auth: Role r doesn't exist."
-    kept = problem(member.auth.delete_role, "root")
+    assert error_of(member.auth.delete_role, "r") is None
+    assert text_of(error_of(member.auth.delete_role, "r")) == "auth: Role r doesn't exist."
+    kept = error_of(member.auth.delete_role, "root")
     assert text_of(kept) == "auth: Cannot modify role root: is root role."
     assert [record.getMessage() for record in caplog.records] == [
         "created user bob",
@@ -160,10 +162,10 @@ def test_a_parsed_record_is_kept_until_it_changes(member: Member) -> None:
     assert auth.role("root") is model.ROOT_ROLE
     for name in ("nobody", "\udcff"):
         assert auth.user(name) is None
-    assert set(auth._users) == {"u", "v"}, "names that clients make up are not kept"
+    assert set(auth._users) == {"u", "v"}, "unknown names are not cached"
 
 
-def test_a_received_snapshot_voids_what_was_known(member: Member) -> None:
+def test_received_snapshot_invalidates_the_cache(member: Member) -> None:
     member.put_user(User("root", "p"))
     user = member.auth.user("root")
     assert not member.auth.enabled
@@ -172,29 +174,31 @@ def test_a_received_snapshot_voids_what_was_known(member: Member) -> None:
     assert not member.auth.enabled
     assert member.auth.user("root") == user
     assert member.auth.user("root") is not user
-    assert problem(member.auth.enable) is None
+    assert error_of(member.auth.enable) is None
     assert member.auth.enabled, "the successor reports its changes, too"
 
 
-def test_the_cluster_may_be_unavailable(member: Member) -> None:
+def test_changes_report_an_unavailable_cluster(member: Member) -> None:
     member.unavailable = Unavailable("etcdserver: request timed out")
     assert member.put_user(User("root", "p")) == [(member.unavailable, None, False)]
     member.unavailable = None
     member.put_user(User("root", "p"))
     member.unavailable = Unavailable("etcdserver: request timed out")
     assert member.put_user(User("root", "q")) == [(member.unavailable, None, False)]
-    assert problem(member.auth.enable) is member.unavailable
+    assert error_of(member.auth.enable) is member.unavailable
     assert not member.auth.enabled
 
 
-def test_hashing_may_be_rejected(member: Member) -> None:
+def test_change_fails_with_busy_when_the_hash_queue_is_full(member: Member) -> None:
     member.passwords.busy = True
     ((rejected, _, _),) = member.put_user(User("u", "p"))
     assert isinstance(rejected, Busy)
     assert member.store.index == 0
 
 
-def test_there_is_room_for_so_many(member: Member, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_number_of_users_and_roles_is_limited(
+    member: Member, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(module, "MAX_AUTH_RECORDS", 5)
     member.put_user(User("u", "p"))
     assert text_of(member.put_user(User("v", "p"))[0][0]).startswith("auth: There are too many")
@@ -205,7 +209,7 @@ def test_there_is_room_for_so_many(member: Member, monkeypatch: pytest.MonkeyPat
 # --- several members ---------------------------------------------------------------------------
 
 
-def test_two_grants_at_the_same_time_both_stay() -> None:
+def test_concurrent_grants_are_both_kept() -> None:
     log = Log(2)
     first, second = log.members
     first.put_user(User("u", "p"))
@@ -226,7 +230,7 @@ def test_two_grants_at_the_same_time_both_stay() -> None:
     assert first.store.digest() == second.store.digest()
 
 
-def test_of_two_equal_changes_one_is_rejected() -> None:
+def test_second_of_two_identical_changes_is_rejected() -> None:
     log = Log(2)
     first, second = log.members
     log.applies_at_once = False
@@ -247,20 +251,20 @@ def test_of_two_equal_changes_one_is_rejected() -> None:
     assert first.store.index == second.store.index == 7
 
 
-def test_enabling_at_the_same_time() -> None:
+def test_second_concurrent_enable_is_rejected() -> None:
     log = Log(2)
     log.members[0].put_user(User("root", "p"))
     log.applies_at_once = False
-    problems: list[object] = []
+    errors: list[object] = []
     for member in log.members:
-        member.auth.enable(problems.append)
+        member.auth.enable(errors.append)
     log.apply_all()
-    assert problems[0] is None
-    assert text_of(problems[1]) == "auth: already enabled"
+    assert errors[0] is None
+    assert text_of(errors[1]) == "auth: already enabled"
     assert all(member.auth.enabled for member in log.members)
 
 
-def test_a_change_that_is_always_late_gives_up(
+def test_change_fails_with_busy_after_repeated_conflicts(
     member: Member, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "MAX_RECORD_ATTEMPTS", 3)
@@ -278,7 +282,7 @@ def test_a_change_that_is_always_late_gives_up(
 @pytest.mark.parametrize("seed", range(20))
 def test_no_concurrent_grant_is_lost(seed: int) -> None:
     """Any number of grants, on any members, applied in any batches."""
-    draw = random.Random(seed)
+    rng = random.Random(seed)
     log = Log(3)
     log.members[0].put_user(User("u", "p"))
     log.applies_at_once = False
@@ -287,10 +291,10 @@ def test_no_concurrent_grant_is_lost(seed: int) -> None:
     for number in range(30):
         name = f"r{number}"
         expected.add(name)
-        results.append(draw.choice(log.members).put_user(User("u", grant=(name,))))
-        if draw.random() < 0.3:
-            member = draw.choice(log.members)
-            member.apply(draw.randint(member.applied, len(log.requests)))
+        results.append(rng.choice(log.members).put_user(User("u", grant=(name,))))
+        if rng.random() < 0.3:
+            member = rng.choice(log.members)
+            member.apply(rng.randint(member.applied, len(log.requests)))
     log.apply_all()
     assert [result[0][0] for result in results] == [None] * 30, f"seed {seed}"
     for member in log.members:

@@ -30,7 +30,7 @@ def test_a_backup_is_streamed(wire, client, query):
     assert wire.request(b"GET", b"/version", client=client).status == 200
 
 
-def test_an_old_client_gets_bare_bytes_and_an_end(wire, client):
+def test_http10_backup_is_unchunked_and_closes_the_connection(wire, client):
     data = run(wire, client, get(PATH).replace(b"HTTP/1.1", b"HTTP/1.0"))
     assert data.partition(b"\r\n\r\n")[2] == WHOLE
     assert client.closed
@@ -67,7 +67,7 @@ def test_evicted_backup_is_released_and_left_incomplete(wire, client):
     assert not client.take().endswith(b"0\r\n\r\n")
 
 
-def test_the_number_at_a_time_is_bounded(wire):
+def test_concurrent_backups_are_limited(wire):
     clients = [wire.client() for _ in range(MAX_BACKUPS + 1)]
     for client in clients:
         client.send(get(PATH))
@@ -80,7 +80,7 @@ def test_the_number_at_a_time_is_bounded(wire):
     assert wire.request(b"GET", PATH).body == WHOLE
 
 
-def test_head_and_methods(wire):
+def test_head_is_supported_and_put_is_rejected(wire):
     head = wire.request(b"HEAD", PATH)
     assert head.headers[b"X-Raft-Index"] == b"17"
     assert [backup.closed for backup in wire.service.backups] == [1]
@@ -101,7 +101,7 @@ def test_a_quorum_backup_waits_for_the_cluster(wire, client):
     assert (rejected.status, rejected.body) == (503, b'{"message":"etcdserver: request timed out"}')
 
 
-def test_a_member_that_has_not_caught_up_sends_it_later(wire, client):
+def test_backup_waits_until_the_member_has_caught_up(wire, client):
     wire.service.ready = False
     assert run(wire, client, get(PATH)) == b""
     wire.service.ready = True
@@ -109,11 +109,11 @@ def test_a_member_that_has_not_caught_up_sends_it_later(wire, client):
     assert client.response().body == WHOLE
 
 
-def test_with_auth_a_backup_is_for_root(wire, client):
+def test_backup_requires_credentials_when_auth_is_enabled(wire, client):
     wire.service.store.apply(Request(Op.PUT_RECORD, b"/2/enabled", b"true"))
     assert wire.request(b"GET", PATH, client=client).status == 401
     assert wire.service.backups == []
 
 
-def test_parameters_are_those_of_the_keys(wire, client):
+def test_invalid_quorum_parameter_is_rejected(wire, client):
     assert wire.request(b"GET", PATH + b"?quorum=x", client=client).status == 400

@@ -15,30 +15,30 @@ KEY = b"/v2/keys/a"
 
 
 @each_loop
-async def test_requests_and_drain():
-    async with serving() as it:
-        client = await it.connect()
+async def test_pipelined_requests_are_served_and_drain_aborts_watches():
+    async with serving() as server:
+        client = await server.connect()
         client.writer.write(put(KEY, b"value=1") + get(KEY) * 100 + get(KEY, b"Connection: close"))
         data = await client.reader.read(-1)
         assert [each.status for each in parse_responses(data)] == [201] + [200] * 101
-        client = await it.connect()
+        client = await server.connect()
         client.writer.write(get(KEY + b"?wait=true"))
         head = await client.reader.readuntil(b"\r\n\r\n")
-        await it.port.drain(5)
-        assert not it.port.connections
+        await server.port.drain(5)
+        assert not server.port.connections
         assert b"Transfer-Encoding: chunked" in head
-        assert await client.reader.read(-1) == b""  # not even the end of the answer
+        assert await client.reader.read(-1) == b""  # not even the terminating chunk
 
 
 @each_loop
 async def test_a_draining_port_serves_a_last_request():
-    """Else a planned restart leaves every busy client in doubt about a write."""
-    async with serving() as it:
-        client = await it.connect()
-        for _ in range(3):  # what comes again takes a shorter way
+    """Otherwise a planned restart leaves every busy client with a write of unknown outcome."""
+    async with serving() as server:
+        client = await server.connect()
+        for _ in range(3):  # repeated requests take the fast path
             client.writer.write(put(KEY, b"value=1"))
             assert b"Connection" not in await client.reader.read(1 << 16)
-        draining = asyncio.ensure_future(it.port.drain(5))
+        draining = asyncio.ensure_future(server.port.drain(5))
         await asyncio.sleep(0)
         client.writer.write(put(KEY, b"value=2"))
         last = parse_response(await client.reader.read(-1))
@@ -52,20 +52,20 @@ async def test_a_listing_waits_for_its_reader(monkeypatch):
     """Some versions of Python have a `writelines` without flow control."""
 
     def writelines(*_):
-        raise AssertionError("never tells that the client is slow")
+        raise AssertionError("writelines has no flow control")
 
     monkeypatch.setattr(asyncio.WriteTransport, "writelines", writelines)
     monkeypatch.setattr(
         selector_events._SelectorSocketTransport, "writelines", writelines, raising=False
     )
-    async with serving() as it:
+    async with serving() as server:
         for name in range(3000):
             key = b"/a/%d" % name
-            it.service.commit(Request(Op.SET, key, b"x" * 10_000), lambda _: None)
-        client = await it.connect()
+            server.service.commit(Request(Op.SET, key, b"x" * 10_000), lambda _: None)
+        client = await server.connect()
         client.writer.write(get(b"/v2/keys/?recursive=true", b"Connection: close"))
-        await until(lambda: any(each.paused for each in it.port.connections))
-        (connection,) = it.port.connections
+        await until(lambda: any(each.paused for each in server.port.connections))
+        (connection,) = server.port.connections
         for _ in range(1000):
             await asyncio.sleep(0)
         assert connection.transport.get_write_buffer_size() < 15_000_000
@@ -74,23 +74,23 @@ async def test_a_listing_waits_for_its_reader(monkeypatch):
 
 @each_loop
 async def test_rejections_reach_clients_that_are_still_sending():
-    async with serving() as it:
-        client = await it.connect()
+    async with serving() as server:
+        client = await server.connect()
         client.writer.write(b"GET / HTTP/1.1\r\nX: " + b"x" * (MAX_HEAD_BYTES + 300_000))
         assert (await client.reader.read(-1)).startswith(b"HTTP/1.1 431 ")
 
 
 @each_loop
 async def test_hanging_up_is_noticed_at_once():
-    async with serving() as it:
+    async with serving() as server:
         for stream in (b"", b"&stream=true"):
-            client = await it.connect()
+            client = await server.connect()
             client.writer.write(get(KEY + b"?wait=true" + stream))
             await client.reader.readuntil(b"\r\n\r\n")
-            assert it.service.store.hub.count == 1
+            assert server.service.store.hub.count == 1
             await client.close()
-            await until(lambda: not it.port.connections)
-            assert it.service.store.hub.count == 0
+            await until(lambda: not server.port.connections)
+            assert server.service.store.hub.count == 0
 
 
 def test_the_date_is_refreshed(wire, monkeypatch):

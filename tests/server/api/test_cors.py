@@ -8,7 +8,7 @@ from tests.server.api.wire import Wire
 from tests.support.raw_http import get, parse_response, request
 
 KEY = b"/v2/keys/a"
-PAGE = b"http://a.example"
+ORIGIN = b"http://a.example"
 METHODS = b"POST, GET, OPTIONS, PUT, DELETE"
 HEADERS = b"accept, content-type, authorization"
 
@@ -19,8 +19,8 @@ def wire_for(*origins):
     return wire
 
 
-def granted(data):
-    """The origin that an answer lets in; all three headers come together, before all others."""
+def allowed_origin(data):
+    """Return the allowed origin, and check that all three CORS headers come first."""
     headers = parse_response(data).headers
     if not any(name.startswith(b"Access-Control-") for name in headers):
         return None
@@ -34,28 +34,29 @@ def granted(data):
     return headers[b"Access-Control-Allow-Origin"]
 
 
-ANSWERS = {
-    "found": get(KEY, b"Origin: " + PAGE),
-    "not found": get(b"/v2/keys/nothing", b"Origin: " + PAGE),
-    "refused parameter": get(KEY + b"?recursive=x", b"Origin: " + PAGE),
-    "no route": get(b"/nothing", b"Origin: " + PAGE),
-    "no method": request(b"PUT", b"/v2/machines", b"", b"Origin: " + PAGE),
-    "moved": get(b"/v2//keys/a", b"Origin: " + PAGE),
-    "members": get(b"/v2/members", b"Origin: " + PAGE),
-    "statistics": get(b"/v2/stats/store", b"Origin: " + PAGE),
-    "version": get(b"/version", b"Origin: " + PAGE),
-    "written": request(b"PUT", KEY, b"value=2", b"Origin: " + PAGE),
-    "preflight": request(b"OPTIONS", KEY, None, b"Origin: " + PAGE),
-    "preflight of nothing": request(b"OPTIONS", b"/nothing", None, b"Origin: " + PAGE),
+REQUESTS = {
+    "found": get(KEY, b"Origin: " + ORIGIN),
+    "not found": get(b"/v2/keys/nothing", b"Origin: " + ORIGIN),
+    "invalid parameter": get(KEY + b"?recursive=x", b"Origin: " + ORIGIN),
+    "no route": get(b"/nothing", b"Origin: " + ORIGIN),
+    "no method": request(b"PUT", b"/v2/machines", b"", b"Origin: " + ORIGIN),
+    "moved": get(b"/v2//keys/a", b"Origin: " + ORIGIN),
+    "members": get(b"/v2/members", b"Origin: " + ORIGIN),
+    "statistics": get(b"/v2/stats/store", b"Origin: " + ORIGIN),
+    "version": get(b"/version", b"Origin: " + ORIGIN),
+    "written": request(b"PUT", KEY, b"value=2", b"Origin: " + ORIGIN),
+    "preflight": request(b"OPTIONS", KEY, None, b"Origin: " + ORIGIN),
+    "preflight without a route": request(b"OPTIONS", b"/nothing", None, b"Origin: " + ORIGIN),
 }
 
 
-@pytest.mark.parametrize("data", ANSWERS.values(), ids=ANSWERS)
+@pytest.mark.parametrize("data", REQUESTS.values(), ids=REQUESTS)
 def test_every_response_carries_the_headers(data):
-    assert granted(wire_for("http://a.example").client().round_trip(data)) == PAGE
-    assert granted(wire_for("*").client().round_trip(data)) == b"*"
+    assert allowed_origin(wire_for("http://a.example").client().round_trip(data)) == ORIGIN
+    assert allowed_origin(wire_for("*").client().round_trip(data)) == b"*"
     assert (
-        granted(wire_for("http://b.example", "http://a.example").client().round_trip(data)) == PAGE
+        allowed_origin(wire_for("http://b.example", "http://a.example").client().round_trip(data))
+        == ORIGIN
     )
 
 
@@ -64,29 +65,29 @@ def test_every_response_carries_the_headers(data):
     [get(KEY + b"?wait=true"), get(KEY + b"?wait=true&stream=true"), request(b"HEAD", KEY)],
     ids=["wait", "stream", "head"],
 )
-def test_headers_of_unfinished_responses_carry_the_headers(data):
+def test_streamed_and_head_responses_carry_the_headers(data):
     head = wire_for("*").client().round_trip(data).partition(b"\r\n\r\n")[0]
     assert b"Access-Control-Allow-Origin: *" in head.split(b"\r\n")
 
 
-def test_with_a_star_they_do_not_depend_on_the_origin():
+def test_wildcard_headers_do_not_depend_on_the_origin():
     client = wire_for("*").client()
-    for asked in (get(KEY), get(KEY), request(b"PUT", KEY, b"value=1"), get(KEY + b"?quorum=true")):
-        assert granted(client.round_trip(asked)) == b"*"
+    for data in (get(KEY), get(KEY), request(b"PUT", KEY, b"value=1"), get(KEY + b"?quorum=true")):
+        assert allowed_origin(client.round_trip(data)) == b"*"
 
 
-def test_caches_are_told_where_the_origin_decides():
+def test_vary_is_sent_only_for_an_origin_list():
     listed = wire_for("http://a.example").client()
-    for origin in ((), (b"Origin: " + PAGE,), (b"Origin: http://b.example",)):
-        for ask in (get(KEY, *origin), get(b"/version", *origin), get(KEY, *origin)):
-            assert listed.request(ask).headers[b"Vary"] == b"Origin"
+    for origin in ((), (b"Origin: " + ORIGIN,), (b"Origin: http://b.example",)):
+        for data in (get(KEY, *origin), get(b"/version", *origin), get(KEY, *origin)):
+            assert listed.request(data).headers[b"Vary"] == b"Origin"
     for same_for_all in (wire_for("*").client(), wire_for().client()):
         for _ in range(2):
-            assert b"Vary" not in same_for_all.request(get(KEY, b"Origin: " + PAGE)).headers
+            assert b"Vary" not in same_for_all.request(get(KEY, b"Origin: " + ORIGIN)).headers
             assert b"Vary" not in same_for_all.request(get(KEY)).headers
 
 
-def test_pages_that_are_not_listed_change_nothing():
+def test_writes_from_unlisted_origins_are_rejected():
     wire = wire_for("http://a.example")
     client = wire.client()
     for data in (
@@ -96,7 +97,7 @@ def test_pages_that_are_not_listed_change_nothing():
     ):
         got = client.round_trip(data)
         assert parse_response(got).status == 403
-        assert granted(got) is None
+        assert allowed_origin(got) is None
     assert b'"value":"1"' in client.round_trip(get(KEY, b"Origin: http://evil.example"))
     own = request(b"PUT", KEY, b"value=2", b"Origin: http://localhost")
     assert client.request(own).status == 200

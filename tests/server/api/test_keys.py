@@ -10,28 +10,28 @@ KEY = b"/v2/keys/a"
 
 def test_no_value_on_success(client):
     client.request(put(KEY, b"value=1"))
-    silent = client.request(put(KEY, b"value=3&noValueOnSuccess=true"))
-    assert (silent.status, silent.body) == (200, b'{"action":"set"}\n')
+    response = client.request(put(KEY, b"value=3&noValueOnSuccess=true"))
+    assert (response.status, response.body) == (200, b'{"action":"set"}\n')
     gone = client.request(request(b"DELETE", KEY + b"?noValueOnSuccess=true"))
     assert b'"prevNode":{"key":"/a","value":"3"' in gone.body
 
 
-def test_a_key_that_is_too_deep(client):
+def test_too_deep_a_key_is_rejected(client):
     rejected = client.request(put(b"/v2/keys" + b"/a" * 129, b"value=x"))
     assert (rejected.status, rejected.document["errorCode"]) == (400, 209)
     assert (rejected.document["index"], rejected.header("X-Etcd-Index")) == (3, "3")
 
 
-def test_errors_of_the_cluster(wire, client):
+def test_unavailable_cluster_fails_writes_and_quorum_reads(wire, client):
     wire.service.unavailable = Unavailable("etcdserver: request timed out")
     for data in (put(KEY, b"value=1"), get(KEY + b"?quorum=true")):
-        refused = client.request(data)
-        assert refused.status == 500
-        assert refused.body == (
+        rejected = client.request(data)
+        assert rejected.status == 500
+        assert rejected.body == (
             b'{"errorCode":300,"message":"Raft Internal Error",'
             b'"cause":"etcdserver: request timed out","index":0}\n'
         )
-    assert client.request(get(KEY)).status == 404, "a plain read needs nobody"
+    assert client.request(get(KEY)).status == 404, "a local read needs no quorum"
 
 
 def test_quorum_reads_wait_for_the_barrier(wire, client):
@@ -44,10 +44,10 @@ def test_quorum_reads_wait_for_the_barrier(wire, client):
     assert b'"value":"1"' in client.response().body
     client.send(request(b"HEAD", KEY + b"?quorum=true"))
     (head,) = parse_responses(client.take(), heads=[0])
-    assert head.status == 200, "HEAD reads locally all the same"
+    assert head.status == 200, "HEAD always reads locally"
 
 
-def test_every_valid_request_looks_at_the_auth_switch(wire, client):
+def test_every_valid_request_counts_an_auth_lookup(wire, client):
     stats = wire.service.store.stats
     before = stats.gets_fail
     client.round_trip(put(KEY, b"value=1") + put(KEY + b"?dir=0", b"value=1") + get(KEY))
@@ -63,7 +63,7 @@ def test_every_valid_request_looks_at_the_auth_switch(wire, client):
 
 def test_nothing_is_served_before_the_member_has_caught_up(wire, client):
     wire.service.ready = False
-    series = [client, *(wire.client() for _ in range(5))]
+    clients = [client, *(wire.client() for _ in range(5))]
     kinds = [
         get(KEY),
         get(KEY + b"?quorum=true"),
@@ -72,20 +72,20 @@ def test_nothing_is_served_before_the_member_has_caught_up(wire, client):
         request(b"HEAD", KEY),
         get(KEY + b"?wait=true&waitIndex=4"),
     ]
-    for each, data in zip(series, kinds, strict=True):
+    for each, data in zip(clients, kinds, strict=True):
         assert each.round_trip(data) == b""
     assert wire.client().request(get(b"/version")).status == 200
     assert wire.client().request(get(KEY + b"?dir=x")).status == 400
     wire.loop.advance(1)
-    assert [each.take() for each in series] == [b""] * 6
+    assert [each.take() for each in clients] == [b""] * 6
     wire.service.ready = True
     wire.loop.advance(0.1)
-    received = [each.take() for each in series]
+    received = [each.take() for each in clients]
     status = [int(data.split(b" ")[1]) for data in received]
     assert status == [404, 404, 201, 200, 200, 200]
 
 
-def test_waiting_for_the_start_is_bounded(wire, client, monkeypatch):
+def test_requests_waiting_for_startup_are_limited(wire, client, monkeypatch):
     monkeypatch.setattr("kvraft.server.api.keys.MAX_WAITING_FOR_START", 1)
     wire.service.ready = False
     client.send(get(KEY))
@@ -104,7 +104,7 @@ def test_long_listings_are_streamed(wire, client):
     client.send(get(b"/v2/keys/d?sorted=true") + get(b"/version"))
     client.connection.pause_writing()
     client.connection.pause_writing()
-    assert wire.loop.run() <= 2, "one slice may already have been on its way, and its turn"
+    assert wire.loop.run() <= 2, "one slice and its callback may be pending"
     wire.service.store.apply(Request(Op.SET, b"/d/new", b"v"))
     client.connection.resume_writing()
     assert wire.loop.run() > 1
@@ -126,7 +126,7 @@ def test_evicted_listing_is_released_and_left_incomplete(wire, client):
     assert not client.take().endswith(b"0\r\n\r\n")
 
 
-def test_long_listings_to_clients_of_other_kinds(wire, client):
+def test_long_listing_handles_head_http10_and_disconnects(wire, client):
     count = _large_directory(wire)
     head = client.request(request(b"HEAD", b"/v2/keys/d"))
     assert not {b"Content-Length", b"Transfer-Encoding"} & head.headers.keys()

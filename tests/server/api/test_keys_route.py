@@ -1,4 +1,4 @@
-"""Long forms are read right, in pieces, while others are served in between."""
+"""Long forms are parsed correctly, in slices, while other clients are served."""
 
 import json
 from urllib.parse import quote_from_bytes
@@ -30,7 +30,7 @@ def finish(wire, client):
 
 
 @pytest.mark.ci
-def test_a_long_value_arrives_as_it_was_sent(wire, client):
+def test_long_value_round_trips(wire, client):
     value = "".join(f"{number:x}%+&=\n\u4f60;" for number in range(100_000))
     client.send(put(b"/v2/keys/a", b"ttl=9&value=%b&x=%%20" % escaped(value.encode())))
     status, document = finish(wire, client)
@@ -39,7 +39,7 @@ def test_a_long_value_arrives_as_it_was_sent(wire, client):
     assert document["node"]["ttl"] == 9
 
 
-def test_escapes_are_found_wherever_a_piece_ends(wire):
+def test_escapes_are_decoded_across_slice_boundaries(wire):
     for shift in range(4):
         client = wire.client()
         text = b"a" * shift + b"%41+" * (PARSE_SLICE_BYTES // 2)
@@ -49,7 +49,7 @@ def test_escapes_are_found_wherever_a_piece_ends(wire):
 
 
 @pytest.mark.parametrize("end", [b"%", b"%4", b"%zz", b"%zz&x=1"])
-def test_a_malformed_escape_at_the_end_of_a_long_value(wire, client, end):
+def test_malformed_escape_at_the_end_of_a_long_value_is_rejected(wire, client, end):
     client.send(put(b"/v2/keys/a", b"value=" + b"%41" * MEGABYTE + end))
     status, document = finish(wire, client)
     assert status == 400
@@ -58,21 +58,21 @@ def test_a_malformed_escape_at_the_end_of_a_long_value(wire, client, end):
 
 @pytest.mark.ci
 def test_others_are_served_while_a_long_form_is_read(wire, client):
-    """None of its names is known, and there may be thousands of them."""
+    """A form may have one long value or many long, unknown names."""
     name = b"%61" * (PARSE_SLICE_BYTES // 8)
     for form in (b"value=" + b"%41" * 3 * MEGABYTE, b"&".join([name] * 400)):
         client.send(put(b"/v2/keys/a", form))
         other = wire.client()
-        turns = 0
+        iterations = 0
         while wire.loop.run(1):
             if b'"modifiedIndex"' not in client.transport.sent:
                 assert other.request(get(b"/version")).status == 200
-                turns += 1
-        assert turns > 10
+                iterations += 1
+        assert iterations > 10
         assert client.response().status in (200, 201)
 
 
-def test_as_many_parameters_as_anybody_needs(wire, client):
+def test_number_of_parameters_is_limited(wire, client):
     pairs = [b"%61"] * (MAX_PARAMETERS - 1)
     assert parse_params(b"", b"&".join([*pairs, b"value=1"]), b"PUT").value == b"1"
     for query, form in ((b"", b"%61&" * 2_600_000), (b"&" * 5000, b""), (b"a=b&" * 5000, b"")):
@@ -91,7 +91,7 @@ def test_excessive_headers_paths_and_documents_are_rejected(wire, client):
     document = b'{"x":"%b","Level":"INFO"}' % (b"x" * MAX_CHANGE_BYTES)
     level = request(b"PUT", b"/config/local/log", document)
     assert client.request(level).status == 400
-    wanders = client.request(get(b"/v2/keys/../" + b"{" * MAX_REDIRECT_BYTES))
-    assert wanders.status == 414
+    redirected = client.request(get(b"/v2/keys/../" + b"{" * MAX_REDIRECT_BYTES))
+    assert redirected.status == 414
     client.send(get(b"/v2/keys" + b"/a" * MAX_PATH_SEGMENTS))
     assert client.take().startswith(b"HTTP/1.1 400 Bad Request\r\n")

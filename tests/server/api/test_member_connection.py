@@ -25,7 +25,7 @@ SEEN_BEFORE = [
 
 
 def responses_to(pieces, *, cached):
-    """The answers to these pieces from a port that has served other clients."""
+    """Return the responses to these pieces from a port that has served other clients."""
     wire = Wire()
     for data in [put(KEY, b"value=0"), *SEEN_BEFORE]:
         wire.client().round_trip(data)
@@ -82,13 +82,15 @@ def test_random_requests_get_the_same_responses_with_cached_headers(seed):
     assert responses_to(pieces, cached=True) == responses_to(pieces, cached=False)
 
 
-def test_a_failure_ends_the_connection_and_is_logged_either_way(wire, monkeypatch, caplog):
+def test_unexpected_error_aborts_the_connection_and_is_logged_on_both_paths(
+    wire, monkeypatch, caplog
+):
     fresh, usual = wire.client(), wire.client()
     usual.round_trip(put(KEY, b"value=1") + get(KEY))
     assert wire.port.header_cache
 
     def broken():
-        raise RuntimeError("planted")
+        raise RuntimeError("injected")
 
     monkeypatch.setattr(wire.service, "accepting", broken)
     for client, head in ((fresh, get(KEY, b"X-New: 1")), (usual, get(KEY))):
@@ -96,10 +98,10 @@ def test_a_failure_ends_the_connection_and_is_logged_either_way(wire, monkeypatc
         assert client.transport.aborted
     logged = [(record.levelno, record.getMessage()) for record in caplog.records]
     assert logged == [(logging.ERROR, "unexpected error while serving a request")] * 2
-    assert all("planted" in str(record.exc_info) for record in caplog.records)
+    assert all("injected" in str(record.exc_info) for record in caplog.records)
 
 
-def test_only_so_many_headers_are_cached(wire, client):
+def test_header_cache_is_limited(wire, client):
     for number in range(1000):
         client.round_trip(get(KEY, b"X-Number: %d" % number))
     assert 0 < len(wire.port.header_cache) <= 256

@@ -34,7 +34,7 @@ def message_of(found):
 
 
 @pytest.mark.parametrize("path", [b"", b"/", b"/whatever/else"])
-def test_adding(wire, client, path):
+def test_post_adds_a_member(wire, client, path):
     wire.service.change_outcome = ADDED
     added = send_change(client, b"POST", path)
     assert added.status == 201
@@ -44,7 +44,7 @@ def test_adding(wire, client, path):
     assert wire.service.changes == [MemberChange(ChangeKind.ADD, 0, ("http://b:2", "http://a:1"))]
 
 
-def test_updating_and_removing(wire, client):
+def test_put_updates_and_delete_removes_a_member(wire, client):
     wire.service.change_outcome = ADDED
     for method, body in ((b"PUT", URLS), (b"DELETE", None)):
         done = send_change(client, method, b"/00B0b", body)
@@ -58,7 +58,7 @@ def test_updating_and_removing(wire, client):
 
 
 @pytest.mark.parametrize("method", [b"PUT", b"DELETE"])
-def test_without_an_id(client, method):
+def test_put_and_delete_without_an_id_return_405(client, method):
     for path in (b"", b"/"):
         nameless = send_change(client, method, path)
         assert (nameless.status, nameless.body) == (405, b"Method Not Allowed\n")
@@ -78,14 +78,14 @@ def test_without_an_id(client, method):
         (b"/%FF", "\ufffd"),
     ],
 )
-def test_malformed_member_ids(wire, client, path, text):
+def test_malformed_member_id_returns_404(wire, client, path, text):
     for method in (b"PUT", b"DELETE"):
         missing = send_change(client, method, path, b"not even JSON")
         assert (missing.status, message_of(missing)) == (404, f"No such member: {text}")
     assert not wire.service.changes
 
 
-def test_blanks_behind_a_content_type_do_not_count(wire, client):
+def test_whitespace_after_the_content_type_is_ignored(wire, client):
     wire.service.change_outcome = ADDED
     raw = request(b"POST", b"/v2/members", URLS, JSON_TYPE + b" \t ")
     assert client.request(raw).status == 201
@@ -113,7 +113,7 @@ def test_blanks_behind_a_content_type_do_not_count(wire, client):
         b" " * (MAX_CHANGE_BYTES + 1),
     ],
 )
-def test_bad_documents(wire, client, body):
+def test_invalid_body_returns_400(wire, client, body):
     rejected = send_change(client, b"POST", b"", body)
     assert rejected.status == 400
     assert message_of(rejected)
@@ -135,11 +135,11 @@ def test_bad_documents(wire, client, body):
         (b'{"peerURLs":["\xff"]}', ("\ufffd",)),
     ],
 )
-def test_documents(body, urls):
+def test_peer_urls_are_parsed_from_the_body(body, urls):
     assert parse_peer_urls(body) == urls
 
 
-def test_no_document_breaks_the_reader():
+def test_truncated_body_raises_bad_body():
     for cut in range(len(URLS)):
         with pytest.raises(BadBody):
             parse_peer_urls(URLS[:cut])
@@ -149,7 +149,7 @@ def test_no_document_breaks_the_reader():
     ("text", "number"),
     [("1", 1), ("00aB", 0xAB), ("f" * 16, 2**64 - 1), ("1" + "0" * 16, None), ("", None)],
 )
-def test_ids(text, number):
+def test_member_ids_are_parsed_as_hex(text, number):
     assert parse_member_id(text) == number
 
 
@@ -170,13 +170,13 @@ def test_ids(text, number):
         (Unavailable("no space", definite=True), 500, "no space"),
     ],
 )
-def test_rejections(wire, client, outcome, status, text):
+def test_change_errors_map_to_status_codes(wire, client, outcome, status, text):
     wire.service.change_outcome = outcome
     rejected = send_change(client, b"PUT", b"/00AB")
     assert (rejected.status, message_of(rejected)) == (status, text or "no valid URLs given")
 
 
-def test_members(wire, client, monkeypatch):
+def test_get_lists_members_and_the_leader(wire, client, monkeypatch):
     other = MemberInfo(0xF, "", ("http://b:1", "http://a:1"), ())
     monkeypatch.setattr(wire.service, "members", lambda: [MEMBER, other])
     for path in (b"/v2/members", b"/v2/members/"):
@@ -198,7 +198,7 @@ def test_members(wire, client, monkeypatch):
     assert (electing.status, electing.body) == (503, b'{"message":"During election"}')
 
 
-def test_machines(wire, client, monkeypatch):
+def test_machines_lists_sorted_client_urls(wire, client, monkeypatch):
     other = MemberInfo(0xF, "", (), ("http://z:1", "http://a:1"))
     monkeypatch.setattr(wire.service, "members", lambda: [MEMBER, other])
     machines = client.request(get(b"/v2/machines"))

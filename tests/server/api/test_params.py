@@ -24,7 +24,7 @@ def failure(query, form=b"", method=b"PUT"):
     return caught.value.code.number, caught.value.cause
 
 
-# In the order of validation: each entry is wrong in itself, and hides all that follow.
+# In validation order: each entry is invalid, and hides all later ones.
 IN_ORDER = [
     (b"prevIndex=x", 203, b'invalid value for "prevIndex"'),
     (b"waitIndex=-1", 203, b'invalid value for "waitIndex"'),
@@ -57,7 +57,7 @@ def test_first_failure_in_order_is_reported(position):
         (b"0" * 100 + b"5", 5),
     ],
 )
-def test_numbers(text, number):
+def test_unsigned_integers_are_parsed(text, number):
     assert parse_params(b"ttl=" + text, b"", b"PUT").ttl_seconds == number
     assert parse_params(b"prevIndex=" + text, b"", b"PUT").prev_index == number
 
@@ -84,7 +84,7 @@ def test_unknown_parameters_are_ignored_where_they_have_no_effect():
         (b"value=line\r\n", b"line\r\n"),
     ],
 )
-def test_decoding(form, value):
+def test_form_values_are_decoded(form, value):
     assert parse_params(b"", form, b"PUT").value == value
 
 
@@ -105,11 +105,11 @@ def test_decoding(form, value):
         (b"value=%+", b'"%+"'),
     ],
 )
-def test_malformed_escapes(form, cause):
+def test_malformed_escapes_are_rejected(form, cause):
     assert failure(b"", form) == (210, b"invalid URL escape " + cause)
 
 
-def test_semicolons_and_the_order_of_form_and_query():
+def test_semicolons_are_rejected_and_form_errors_precede_query_errors():
     semicolon = (210, b"invalid semicolon separator in query")
     assert failure(b"", b"a;b=1") == semicolon
     assert failure(b"", b"value=%zz&x;y") == semicolon
@@ -118,7 +118,7 @@ def test_semicolons_and_the_order_of_form_and_query():
     assert failure(b"a;b&dir=x", b"value=1") == semicolon
 
 
-def test_shared_queries_stay_bounded():
+def test_query_cache_is_limited():
     for number in range(2 * MAX_SHARED_QUERIES):
         assert get_params(b"waitIndex=%d" % number).wait_index == number
     assert get_params(b"waitIndex=3") is get_params(b"waitIndex=3")
@@ -134,7 +134,7 @@ def test_any_value_survives_encoding(value, other):
 
 
 @given(st.text(alphabet="ab=&%41+v", max_size=20))
-def test_pairs_are_split_as_everywhere(text):
+def test_pairs_are_split_like_parse_qsl(text):
     assume(not re.search("%(?![0-9A-Fa-f]{2})", text))
     params = parse_params(b"", text.encode(), b"PUT")
     pairs = dict(reversed(parse_qsl(text, keep_blank_values=True)))
@@ -166,5 +166,5 @@ def test_pairs_are_split_as_everywhere(text):
         (b"a/b c", False, b"mime: unexpected content after media subtype"),
     ],
 )
-def test_content_types(content_type, form, problem):
+def test_content_type_is_parsed(content_type, form, problem):
     assert read_content_type(content_type) == (form, problem)

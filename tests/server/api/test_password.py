@@ -1,4 +1,4 @@
-"""Passwords: what is checked in which thread, what is remembered, and what is too much."""
+"""Password checks: their threads, cache and limits."""
 
 from __future__ import annotations
 
@@ -26,9 +26,9 @@ CHEAP = bcrypt.hashpw(b"secret", bcrypt.gensalt(4, prefix=b"2a")).decode()
 
 @pytest_asyncio.fixture
 async def passwords() -> AsyncIterator[Passwords]:
-    made = Passwords(asyncio.get_running_loop())
-    yield made
-    made.close()
+    instance = Passwords(asyncio.get_running_loop())
+    yield instance
+    instance.close()
 
 
 async def check(
@@ -42,13 +42,13 @@ async def check(
 async def make(passwords: Passwords, password: bytes) -> str:
     future: asyncio.Future[str | None] = asyncio.get_running_loop().create_future()
     passwords.hash(password, future.set_result)
-    made = await future
-    assert made is not None
-    return made
+    hashed = await future
+    assert hashed is not None
+    return hashed
 
 
-class Held:
-    """Takes the place of bcrypt: each check waits until the test lets it go."""
+class BlockingBcrypt:
+    """Replaces bcrypt with checks that block until the test releases them."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.go = threading.Semaphore(0)
@@ -70,26 +70,26 @@ class Held:
 
 
 @pytest.fixture
-def held(monkeypatch: pytest.MonkeyPatch) -> Held:
-    return Held(monkeypatch)
+def held(monkeypatch: pytest.MonkeyPatch) -> BlockingBcrypt:
+    return BlockingBcrypt(monkeypatch)
 
 
 @pytest.mark.ci
-async def test_hashes_are_those_of_etcd(passwords: Passwords) -> None:
-    made = await make(passwords, b"secret")
-    assert made.startswith("$2a$10$")
-    assert len(made) == 60
-    assert made != await make(passwords, b"secret"), "each hash has a salt of its own"
-    assert await check(passwords, "u", made, b"secret") is True
-    assert await check(passwords, "u", made, b"Secret") is False
+async def test_hashes_use_the_etcd_format_and_cost(passwords: Passwords) -> None:
+    hashed = await make(passwords, b"secret")
+    assert hashed.startswith("$2a$10$")
+    assert len(hashed) == 60
+    assert hashed != await make(passwords, b"secret"), "each hash has a salt of its own"
+    assert await check(passwords, "u", hashed, b"secret") is True
+    assert await check(passwords, "u", hashed, b"Secret") is False
 
 
 @pytest.mark.usefixtures("cheap")
 async def test_only_72_bytes_count(passwords: Passwords) -> None:
-    made = await make(passwords, b"x" * 100)
-    assert await check(passwords, "u", made, b"x" * 72) is True
-    assert await check(passwords, "u", made, b"x" * 72 + b"other") is True
-    assert await check(passwords, "u", made, b"x" * 71) is False
+    hashed = await make(passwords, b"x" * 100)
+    assert await check(passwords, "u", hashed, b"x" * 72) is True
+    assert await check(passwords, "u", hashed, b"x" * 72 + b"other") is True
+    assert await check(passwords, "u", hashed, b"x" * 71) is False
     nul = await make(passwords, b"a\0b")
     assert await check(passwords, "u", nul, b"a\0b") is True
     assert await check(passwords, "u", nul, b"a\0c") is False
@@ -100,12 +100,12 @@ def cheap(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "BCRYPT_COST", 4)
 
 
-async def test_no_password_fits_a_malformed_hash(passwords: Passwords) -> None:
+async def test_no_password_matches_a_malformed_hash(passwords: Passwords) -> None:
     for broken in ("", "secret", "$2a$10$short", "\u00e9"):
         assert await check(passwords, "u", broken, b"secret") is False
 
 
-async def test_results_are_remembered_by_user_hash_and_password(passwords: Passwords) -> None:
+async def test_results_are_cached_by_user_hash_and_password(passwords: Passwords) -> None:
     assert passwords.cached_result("u", CHEAP, b"secret") is None
     assert await check(passwords, "u", CHEAP, b"secret") is True
     assert await check(passwords, "u", CHEAP, b"wrong") is False
@@ -115,16 +115,16 @@ async def test_results_are_remembered_by_user_hash_and_password(passwords: Passw
     assert passwords.cached_result("u", CHEAP + "x", b"secret") is None
     assert passwords.cached_result("u", None, b"secret") is None
     other = Passwords(asyncio.get_running_loop())
-    assert other._digest("u", CHEAP, b"s") != passwords._digest("u", CHEAP, b"s"), "keyed anew"
+    assert other._digest("u", CHEAP, b"s") != passwords._digest("u", CHEAP, b"s"), "a new key"
     other.close()
 
 
-async def test_no_two_questions_have_the_same_digest(passwords: Passwords) -> None:
-    questions = [("ab", "c", b"d"), ("a", "bc", b"d"), ("ab", "", b"cd"), ("a b", "c", b"d")]
-    assert len({passwords._digest(*question) for question in questions}) == len(questions)
+async def test_different_inputs_have_different_cache_digests(passwords: Passwords) -> None:
+    inputs = [("ab", "c", b"d"), ("a", "bc", b"d"), ("ab", "", b"cd"), ("a b", "c", b"d")]
+    assert len({passwords._digest(*fields) for fields in inputs}) == len(inputs)
 
 
-async def test_memory_is_bounded_and_guesses_drive_out_no_proven_password(
+async def test_cache_is_limited_and_guesses_do_not_evict_verified_passwords(
     passwords: Passwords, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "MAX_REMEMBERED_PASSWORDS", 4)
@@ -138,20 +138,20 @@ async def test_memory_is_bounded_and_guesses_drive_out_no_proven_password(
     for number in range(4):
         assert passwords.cached_result("u", CHEAP, b"right") in (True, None)
         assert await check(passwords, "u", CHEAP, b"right %d" % number) is True
-    assert passwords.cached_result("u", CHEAP, b"right") is True, "what is used stays"
+    assert passwords.cached_result("u", CHEAP, b"right") is True, "recently used entries stay"
     assert passwords.cached_result("u", CHEAP, b"right 0") is None
     assert len(passwords._verified) == len(passwords._rejected) == 4
 
 
 async def test_an_unknown_user_costs_a_check_too(passwords: Passwords) -> None:
-    began = time.process_time()
+    start_s = time.process_time()
     assert await check(passwords, "nobody", None, b"secret") is False
-    assert time.process_time() - began > 0.01, "some 50 ms of bcrypt at cost 10"
+    assert time.process_time() - start_s > 0.01, "some 50 ms of bcrypt at cost 10"
     assert passwords.cached_result("nobody", None, b"secret") is False
-    assert passwords.cached_result("somebody", None, b"secret") is None, "each name costs its own"
+    assert passwords.cached_result("somebody", None, b"secret") is None, "cached per name"
 
 
-async def test_equal_checks_share_one_run(passwords: Passwords, held: Held) -> None:
+async def test_equal_checks_share_one_run(passwords: Passwords, held: BlockingBcrypt) -> None:
     pending = [asyncio.ensure_future(check(passwords, "u", "h", b"right")) for _ in range(50)]
     pending += [asyncio.ensure_future(check(passwords, "u", "h", b"wrong")) for _ in range(50)]
     await until(lambda: held.running == 2)
@@ -160,24 +160,24 @@ async def test_equal_checks_share_one_run(passwords: Passwords, held: Held) -> N
     assert held.checks == 2
 
 
-async def test_queue_and_threads_are_bounded(passwords: Passwords, held: Held) -> None:
+async def test_queue_and_threads_are_limited(passwords: Passwords, held: BlockingBcrypt) -> None:
     rejected: list[bool | None] = []
-    answers: list[bool | None] = []
+    results: list[bool | None] = []
     users = MAX_PASSWORD_JOBS // MAX_PASSWORD_JOBS_PER_OWNER
     for user in range(users):
         for number in range(MAX_PASSWORD_JOBS_PER_OWNER + 5):
-            done = answers if number < MAX_PASSWORD_JOBS_PER_OWNER else rejected
+            done = results if number < MAX_PASSWORD_JOBS_PER_OWNER else rejected
             passwords.check(f"u{user}", "h", b"guess %d" % number, f"a{user}", done.append)
-    assert (answers, rejected) == ([], [None] * 5 * users), "refused at once"
+    assert (results, rejected) == ([], [None] * 5 * users), "rejected immediately"
     assert passwords.jobs == MAX_PASSWORD_JOBS
     passwords.check("another", "h", b"right", "a", rejected.append)
     assert rejected.pop() is None
-    made: list[str | None] = []
-    passwords.hash(b"p", made.append)
-    assert made == [None]
+    hashed: list[str | None] = []
+    passwords.hash(b"p", hashed.append)
+    assert hashed == [None]
     held.go.release(MAX_PASSWORD_JOBS)
     await until(lambda: passwords.jobs == 0)
-    assert answers == [False] * MAX_PASSWORD_JOBS
+    assert results == [False] * MAX_PASSWORD_JOBS
     assert held.most <= PASSWORD_THREADS
     assert not passwords._jobs_by_owner
     assert not passwords._checks
@@ -185,9 +185,9 @@ async def test_queue_and_threads_are_bounded(passwords: Passwords, held: Held) -
 
 @pytest.mark.parametrize("known", [True, False])
 async def test_one_name_or_address_leaves_room_for_others(
-    passwords: Passwords, held: Held, known: bool
+    passwords: Passwords, held: BlockingBcrypt, known: bool
 ) -> None:
-    """Existing and unknown users alike: a refusal must not tell which exist."""
+    """Rejections must not reveal which users exist."""
     password_hash = "h" if known else None
     rejected: list[bool | None] = []
     for number in range(100):
@@ -201,15 +201,15 @@ async def test_one_name_or_address_leaves_room_for_others(
     assert not passwords._jobs_by_owner
 
 
-async def test_closing_completes_all_checks(held: Held) -> None:
+async def test_closing_completes_all_checks(held: BlockingBcrypt) -> None:
     passwords = Passwords(asyncio.get_running_loop())
-    answers: list[bool | None] = []
+    results: list[bool | None] = []
     for number in range(5):
-        passwords.check("u", "h", b"%d" % number, "a", answers.append)
+        passwords.check("u", "h", b"%d" % number, "a", results.append)
     await until(lambda: held.running == PASSWORD_THREADS)
     passwords.close()
-    assert answers == [None] * (5 - PASSWORD_THREADS)
-    passwords.check("u", "h", b"late", "a", answers.append)
+    assert results == [None] * (5 - PASSWORD_THREADS)
+    passwords.check("u", "h", b"late", "a", results.append)
     held.go.release(PASSWORD_THREADS)
-    await until(lambda: len(answers) == 6)
-    assert answers.count(False) == PASSWORD_THREADS
+    await until(lambda: len(results) == 6)
+    assert results.count(False) == PASSWORD_THREADS

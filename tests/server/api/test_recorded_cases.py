@@ -21,7 +21,7 @@ from tests.system.conformance.attempts import dealt, in_time
 from tests.system.conformance.test_admin import CASES as ADMIN_CASES
 from tests.system.conformance.test_keys import LATE, TIMED, cases
 
-MEMBERS = 8  # at a time: the cases mostly wait for keys to expire and for watches to stay silent
+MEMBERS = 8  # concurrently: the cases mostly wait for expiry and for idle watches
 
 pytestmark = pytest.mark.timeout(400)
 

@@ -25,7 +25,7 @@ BASE = b"/v2/keys"
 
 
 class Time:
-    """The clock of everything that is measured."""
+    """A manual clock for request durations."""
 
     def __init__(self):
         self.now_s = 1000.0
@@ -42,8 +42,8 @@ def time(monkeypatch):
     return clock
 
 
-def done(wire, kind):
-    """The number of requests of a kind, and of those that went well."""
+def counts(wire, kind):
+    """Return how many requests of a kind were received, and how many succeeded."""
     metrics = wire.port.metrics
     return metrics.received[kind], metrics.durations[kind].count
 
@@ -60,12 +60,12 @@ def test_each_kind_of_request_is_counted(wire, client):
         client.round_trip(get(BASE + target))
     client.round_trip(request(b"HEAD", BASE + b"/a"))
     client.round_trip(request(b"DELETE", BASE + b"/a"))
-    assert done(wire, PUT) == (3, 3)
-    assert done(wire, POST) == (1, 1)
-    assert done(wire, GET) == (5, 5)
-    assert done(wire, QGET) == (3, 3)
-    assert done(wire, HEAD) == (1, 1)
-    assert done(wire, DELETE) == (1, 1)
+    assert counts(wire, PUT) == (3, 3)
+    assert counts(wire, POST) == (1, 1)
+    assert counts(wire, GET) == (5, 5)
+    assert counts(wire, QGET) == (3, 3)
+    assert counts(wire, HEAD) == (1, 1)
+    assert counts(wire, DELETE) == (1, 1)
     assert wire.port.keys.recursive_reads == 2
     assert wire.port.metrics.failed == {}
 
@@ -82,10 +82,10 @@ def test_failures_are_counted_by_status(wire, client):
         (PUT, 404): 1,
         (QGET, 404): 1,
     }
-    assert done(wire, GET) == (2, 0)
+    assert counts(wire, GET) == (2, 0)
 
 
-def test_requests_rejected_before_the_keys_do_not_count(wire, client):
+def test_invalid_and_non_key_requests_are_not_counted(wire, client):
     client.round_trip(get(BASE + b"/a?wait=maybe"))
     client.round_trip(put(BASE + b"/a?ttl=x", b"value=1"))
     client.round_trip(request(b"PATCH", BASE + b"/a"))
@@ -94,7 +94,7 @@ def test_requests_rejected_before_the_keys_do_not_count(wire, client):
     assert wire.port.metrics.failed == {}
 
 
-def test_watches_are_counted_apart_and_never_timed(wire, time):
+def test_watches_are_counted_separately_and_never_slow(wire, time):
     wire.port.slow.limit_s = 0.5
     watch, writer = wire.client(), wire.client()
     watch.round_trip(get(BASE + b"/a?wait=true"))
@@ -114,7 +114,7 @@ def test_durations_are_sorted_into_etcds_buckets(wire, client, time):
         wire.service.release()
         wire.service.held = []
     histogram = wire.port.metrics.durations[PUT]
-    assert [histogram.counts[place] for place in (0, 2, 13)] == [1, 1, 1]
+    assert [histogram.counts[bucket] for bucket in (0, 2, 13)] == [1, 1, 1]
     assert histogram.total == pytest.approx(100.0016)
 
 
@@ -132,7 +132,9 @@ def test_a_slow_request_is_logged_with_the_reason(wire, client, time, caplog):
 
 def test_failures_and_other_routes_are_logged_too(wire, client, time, caplog, monkeypatch):
     changes = []
-    monkeypatch.setattr(wire.service, "change_membership", lambda _, done, __: changes.append(done))
+    monkeypatch.setattr(
+        wire.service, "change_membership", lambda _, counts, __: changes.append(counts)
+    )
     wire.port.slow.limit_s = 0.5
     wire.service.held_barriers = []
     client.send(get(BASE + b"/none?quorum=true"))
@@ -141,11 +143,11 @@ def test_failures_and_other_routes_are_logged_too(wire, client, time, caplog, mo
     client.send(request(b"DELETE", b"/v2/members/7924593a81a969fd"))
     time.now_s += 2
     changes.pop()(None)
-    asked = []
-    monkeypatch.setattr(wire.service, "confirm_quorum", asked.append)
+    callbacks = []
+    monkeypatch.setattr(wire.service, "confirm_quorum", callbacks.append)
     client.send(get(b"/health"))
     time.now_s += 3
-    asked.pop()(True)
+    callbacks.pop()(True)
 
     def slow_stats():
         time.now_s += 4
@@ -159,10 +161,10 @@ def test_failures_and_other_routes_are_logged_too(wire, client, time, caplog, mo
         "slow request: GET /health took 3.000s: cluster",
         "slow request: GET /v2/stats/self took 4.000s: local",
     ]
-    assert done(wire, OTHER) == (0, 3)
+    assert counts(wire, OTHER) == (0, 3)
 
 
-def test_a_client_that_does_not_read_is_the_reason(wire, client, time, caplog):
+def test_slow_request_log_names_a_client_that_does_not_read(wire, client, time, caplog):
     wire.port.slow.limit_s = 0.5
     for number in range(GET_INLINE_NODES + 1):
         client.send(put(BASE + b"/d/%d" % number, b"value=1"))
@@ -178,7 +180,7 @@ def test_a_client_that_does_not_read_is_the_reason(wire, client, time, caplog):
     )
 
 
-def test_lines_are_limited_and_short(wire, client, time, caplog):
+def test_slow_request_log_is_rate_limited_and_truncated(wire, client, time, caplog):
     wire.port.slow.limit_s = 0.5
     slow = wire.port.slow
     for _ in range(SLOW_LINES_PER_SECOND + 5):

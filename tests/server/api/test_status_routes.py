@@ -26,7 +26,7 @@ def test_metrics_head(client):
     assert (head.status, head.headers[b"Content-Length"]) == (200, b"14")
 
 
-def test_debug_variables_are_in_order_and_one_to_a_line(client):
+def test_debug_variables_are_sorted_one_per_line(client):
     variables = client.request(get(b"/debug/vars"))
     assert variables.status == 200
     assert variables.headers[b"Content-Type"] == b"application/json; charset=utf-8"
@@ -44,7 +44,7 @@ def test_debug_variables_are_in_order_and_one_to_a_line(client):
         (b'{"Level":"INFO","level":null}', "INFO"),
     ],
 )
-def test_log_level(wire, client, body, level):
+def test_log_level_can_be_set(wire, client, body, level):
     changed = client.request(request(b"PUT", LOG, body, b"Content-Type: application/json"))
     assert (changed.status, changed.body) == (204, b"")
     assert b"Content-Type" not in changed.headers
@@ -52,7 +52,7 @@ def test_log_level(wire, client, body, level):
 
 
 @pytest.mark.parametrize(
-    ("body", "told"),
+    ("body", "message"),
     [
         (b'{"Level":"loud"}', "Invalid log level loud"),
         (b"{}", "Invalid log level "),
@@ -69,13 +69,13 @@ def test_log_level(wire, client, body, level):
         (b"\xff\xfe", "Invalid json body"),
     ],
 )
-def test_log_level_rejections(client, body, told):
+def test_log_level_rejections(client, body, message):
     rejected = client.request(request(b"PUT", LOG, body))
-    assert (rejected.status, json.loads(rejected.body)) == (400, {"message": told})
+    assert (rejected.status, json.loads(rejected.body)) == (400, {"message": message})
     assert rejected.headers[b"Content-Type"] == b"application/json"
 
 
-def test_profiles(wire, client):
+def test_profiling_pages_are_served(wire, client):
     add_profiling_routes(wire.port.router)
     index = client.request(get(b"/debug/pprof"))
     assert (index.status, index.headers[b"Content-Type"]) == (200, PLAIN)
@@ -83,22 +83,22 @@ def test_profiles(wire, client):
     assert b"/debug/pprof/goroutine" in pages
     assert client.request(get(b"/debug/pprof/")).status == 404
 
-    async def ask():
+    async def fetch_pages():
         asyncio.current_task().set_name("the only task")
-        told = {}
+        bodies = {}
         for page in pages:
             client.send(get(page))
             wire.loop.run()
-            told[page] = client.response().body
-        return told
+            bodies[page] = client.response().body
+        return bodies
 
-    told = asyncio.run(ask())
-    assert b"MainThread" in told[b"/debug/pprof/threadcreate"]
-    assert b"1 tasks" in told[b"/debug/pprof/tasks"]
-    assert b"the only task" in told[b"/debug/pprof/goroutine"]
-    assert b"generation 2" in told[b"/debug/pprof/gc"]
-    assert b"builtins.dict" in told[b"/debug/pprof/heap"]
-    assert b"\0" in told[b"/debug/pprof/cmdline"]
+    bodies = asyncio.run(fetch_pages())
+    assert b"MainThread" in bodies[b"/debug/pprof/threadcreate"]
+    assert b"1 tasks" in bodies[b"/debug/pprof/tasks"]
+    assert b"the only task" in bodies[b"/debug/pprof/goroutine"]
+    assert b"generation 2" in bodies[b"/debug/pprof/gc"]
+    assert b"builtins.dict" in bodies[b"/debug/pprof/heap"]
+    assert b"\0" in bodies[b"/debug/pprof/cmdline"]
 
 
 def test_version(wire, client):
@@ -113,12 +113,12 @@ def test_health(wire, client):
     sent = client.round_trip(get(b"/health"))
     assert sent.endswith(b"Content-Type: " + PLAIN + b'\r\n\r\n{"health": "true"}')
     wire.service.healthy = False
-    ill = client.request(get(b"/health"))
-    assert (ill.status, ill.body) == (503, b'{"health": "false"}\n')
+    unhealthy = client.request(get(b"/health"))
+    assert (unhealthy.status, unhealthy.body) == (503, b'{"health": "false"}\n')
     wire.service.write_rejection_reason = "no space"
     full = client.request(get(b"/health"))
     assert (full.status, full.body) == (503, b'{"health": "false", "reason": "no space"}\n')
-    assert ill.headers[b"X-Content-Type-Options"] == b"nosniff"
+    assert unhealthy.headers[b"X-Content-Type-Options"] == b"nosniff"
 
 
 @pytest.mark.parametrize(
@@ -137,7 +137,7 @@ def test_health(wire, client):
         ),
     ],
 )
-def test_probes(wire, client, has_quorum, rejection, failing):
+def test_probes_reflect_quorum_and_write_rejections(wire, client, has_quorum, rejection, failing):
     wire.service.healthy, wire.service.write_rejection_reason = has_quorum, rejection
     for target in (
         "/health /health?exclude=NOSPACE /health?serializable=true /livez /livez/serializable_read "

@@ -24,7 +24,7 @@ def lines(chunks):
     return [json.loads(line)["node"]["value"] for line in body.splitlines()]
 
 
-def test_head_comes_at_once_and_the_event_ends_the_response(wire, client):
+def test_watch_sends_headers_immediately_and_ends_with_the_event(wire, client):
     head = client.round_trip(get(KEY + b"?wait=true"))
     assert head.endswith(b"Transfer-Encoding: chunked\r\n\r\n")
     assert b"X-Etcd-Index: 3\r\n" in head
@@ -49,22 +49,22 @@ def test_events_of_the_history_are_served_at_once(wire, client):
     assert lines(client.take()) == ["3"]
 
 
-def test_clients_may_ask_whether_a_stream_is_complete(wire):
+def test_stream_complete_header_is_sent_only_on_request(wire):
     """Clients behind a proxy do not see the header, since a proxy may hold events back."""
-    asking = b"X-Kvraft-Stream: complete"
+    opt_in = b"X-Kvraft-Stream: complete"
     proxied = b"X-Forwarded-For: 127.0.0.1"
-    for path, headers, told in (
-        (STREAM, (asking,), True),
+    for path, headers, expected in (
+        (STREAM, (opt_in,), True),
         (STREAM, (), False),
-        (STREAM, (asking, proxied), False),
-        (KEY + b"?wait=true", (asking,), False),
+        (STREAM, (opt_in, proxied), False),
+        (KEY + b"?wait=true", (opt_in,), False),
     ):
         head = wire.client().round_trip(get(path, *headers))
         assert head.startswith(b"HTTP/1.1 200 OK")
-        assert (b"\r\nX-Kvraft-Stream: complete\r\n" in head) is told
+        assert (b"\r\nX-Kvraft-Stream: complete\r\n" in head) is expected
 
 
-def test_slow_readers_get_the_kept_events_and_an_end(wire, client):
+def test_overflowed_stream_delivers_queued_events_and_ends_cleanly(wire, client):
     head = client.round_trip(get(STREAM))
     write(wire, b"first")
     client.connection.pause_writing()
@@ -98,7 +98,7 @@ def test_streams_pause_with_the_client(wire, client):
     assert wire.service.store.hub.count == 1
 
 
-def test_events_that_come_together_leave_together(wire, client):
+def test_simultaneous_events_are_sent_in_one_write(wire, client):
     client.round_trip(get(STREAM))
     for number in range(3):
         wire.service.store.apply(Request(Op.SET, b"/a", b"%d" % number))
@@ -108,7 +108,7 @@ def test_events_that_come_together_leave_together(wire, client):
     assert lines(client.take()) == ["0", "1", "2"]
 
 
-def test_hanging_up_takes_the_watcher_off_the_list(wire, client):
+def test_disconnect_removes_the_watcher(wire, client):
     client.round_trip(get(STREAM))
     closing = wire.client()
     closing.round_trip(get(KEY + b"?wait=true"))
@@ -121,7 +121,7 @@ def test_hanging_up_takes_the_watcher_off_the_list(wire, client):
     write(wire, b"1")
 
 
-def test_requests_behind_a_watch_wait_for_its_end(wire, client):
+def test_requests_pipelined_after_a_watch_wait_for_its_end(wire, client):
     head = client.round_trip(get(KEY + b"?wait=true") + get(b"/version"))
     write(wire, b"1")
     body, rest = unchunk(client.take())
@@ -130,7 +130,7 @@ def test_requests_behind_a_watch_wait_for_its_end(wire, client):
     assert parse_response(rest).status == 200
 
 
-def test_old_clients_get_bare_documents(wire, client):
+def test_http10_stream_is_not_chunked(wire, client):
     head = client.round_trip(b"GET %b HTTP/1.0\r\n\r\n" % STREAM)
     assert b"Transfer-Encoding" not in head
     write(wire, b"1")
@@ -154,7 +154,7 @@ def test_watchers_survive_the_replacement_of_the_store(wire, client):
     assert wire.service.store.hub.count == 1
 
 
-def test_draining(wire, client):
+def test_drain_closes_idle_connections_and_watches_and_completes_writes(wire, client):
     idle = wire.client()
     head = client.round_trip(get(KEY + b"?wait=true"))
     writing = wire.client()
@@ -163,14 +163,14 @@ def test_draining(wire, client):
     asyncio.run(_drain_and_release(wire, [idle, client, writing]))
     assert idle.transport.closed
     assert b"Transfer-Encoding: chunked" in head
-    assert client.take() == b"", "not even the end of the answer: nobody takes it for a document"
+    assert client.take() == b"", "a terminating chunk would look like an empty response"
     assert wire.service.store.hub.count == 0
     written = writing.response()
     assert (written.status, written.headers[b"Connection"]) == (201, b"close")
     assert wire.client().take().startswith(b"HTTP/1.1 503 ")
 
 
-def test_a_watch_that_begins_while_the_port_drains(wire, client):
+def test_watch_that_starts_during_a_drain_is_closed(wire, client):
     wire.service.ready = False
     client.send(get(KEY + b"?wait=true"))
     wire.port.draining = True
@@ -182,7 +182,7 @@ def test_a_watch_that_begins_while_the_port_drains(wire, client):
     assert wire.service.store.hub.count == 0
 
 
-def test_a_poll_that_the_member_gives_up_is_no_document(wire, client):
+def test_overflowed_long_poll_closes_without_a_body(wire, client):
     client.round_trip(get(KEY + b"?wait=true"))
     (watcher,) = wire.service.store.hub.watchers()
     watcher.overflowed = True
@@ -203,7 +203,7 @@ async def _drain_and_release(wire, clients):
     await draining
 
 
-def test_unfinished_requests_are_aborted_in_the_end(wire, client):
+def test_unfinished_requests_are_aborted_at_the_drain_timeout(wire, client):
     wire.service.held = []
     client.send(put(KEY, b"value=1"))
     asyncio.run(wire.port.drain(0))

@@ -1,4 +1,4 @@
-"""A client port without sockets: a loop and a transport that do what the test says."""
+"""A client port without sockets, on an event loop and a transport that the test controls."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.support.raw_http import Response, parse_response, request
 
 
 class FakeLoop:
-    """Time that the test moves, and callbacks that the test runs."""
+    """An event loop whose time and callbacks the test drives."""
 
     def __init__(self) -> None:
         self.now = 1_800_000_000.0  # also the members' clock
@@ -33,7 +33,7 @@ class FakeLoop:
     def run_in_executor(
         self, _executor: object, work: Callable[..., object], *args: object
     ) -> FakeFuture:
-        """A thread that has finished when the loop comes round."""
+        """Run the job inline in the next event loop iteration."""
         future = FakeFuture()
         self.call_soon(lambda: future.finish(work(*args)))
         return future
@@ -135,13 +135,13 @@ class Client:
         connection.connection_made(cast(asyncio.Transport, self.transport))
 
     def send(self, data: bytes) -> None:
-        """Give the connection some bytes, and as many turns of the loop as it needs for them."""
+        """Deliver bytes, and run the event loop until they are parsed."""
         self.connection.data_received(data)
         while self.connection._parsing_deferred:
             cast(FakeLoop, self.connection.port.loop).run(1)
 
     def take(self) -> bytes:
-        """Everything received since the last call, as if the turn of the loop had ended."""
+        """Flush, and return everything received since the last call."""
         self.connection.port.outbox.flush()
         sent = bytes(self.transport.sent)
         self.transport.sent.clear()
