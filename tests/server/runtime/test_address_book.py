@@ -18,10 +18,10 @@ def none_removed(_: int) -> bool:
     return False
 
 
-def test_callers_count_until_the_log_names_them() -> None:
+def test_hint_is_used_until_the_log_has_the_members_urls() -> None:
     book = AddressBook()
     assert book.add_hint(1, A)
-    assert not book.add_hint(1, A), "no news"
+    assert not book.add_hint(1, A), "unchanged"
     assert book.addresses({}, none_removed) == {1: A}
     assert book.addresses({1: info(1, A)}, none_removed) == {1: A}
     assert book.addresses({1: info(1, B)}, none_removed) == {1: B}, "the log has moved on"
@@ -46,7 +46,7 @@ def test_removed_members_are_forgotten() -> None:
 
 
 @pytest.mark.parametrize("urls", [(), ("nonsense",), ("ftp://a:1",), ("http://a",)])
-def test_nonsense_is_no_address(urls: tuple[str, ...]) -> None:
+def test_invalid_urls_are_not_added_as_hints(urls: tuple[str, ...]) -> None:
     assert not AddressBook().add_hint(1, urls)
 
 
@@ -58,7 +58,7 @@ def test_the_number_of_hints_is_limited() -> None:
     assert book.add_hint(0, B), "a known one may move"
 
 
-def test_the_own_urls_outlast_the_replay_of_earlier_moves() -> None:
+def test_own_urls_survive_the_replay_of_earlier_updates() -> None:
     book = AddressBook(own_id=1)
     book.add_hint(1, A)
     assert book.addresses({1: info(1, A)}, none_removed) == {1: A}

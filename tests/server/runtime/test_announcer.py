@@ -1,4 +1,4 @@
-"""The lines in the log about memberships."""
+"""Log messages about membership and the cluster version."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def taken(lines: pytest.LogCaptureFixture) -> list[str]:
     return texts
 
 
-def test_a_cluster_begins(lines: pytest.LogCaptureFixture) -> None:
+def test_bootstrap_is_logged(lines: pytest.LogCaptureFixture) -> None:
     cluster = Cluster(1)
     logger = Announcer(cluster[1], 0xC1)
     logger.log_changes()
@@ -52,7 +52,7 @@ def test_a_cluster_begins(lines: pytest.LogCaptureFixture) -> None:
     ]
 
 
-def test_members_come_move_and_go(lines: pytest.LogCaptureFixture) -> None:
+def test_membership_changes_are_logged(lines: pytest.LogCaptureFixture) -> None:
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.tick(2)
@@ -91,7 +91,7 @@ def test_a_removal_is_logged_once(lines: pytest.LogCaptureFixture) -> None:
     ]
 
 
-def test_a_cluster_of_later_versions_is_left() -> None:
+def test_newer_cluster_version_raises_downgrade() -> None:
     cluster = Cluster(1)
     cluster.elect(1)
     logger = Announcer(cluster[1], 0xC1)

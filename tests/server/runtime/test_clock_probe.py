@@ -1,4 +1,4 @@
-"""Looking at other members' clocks, and counting descriptors."""
+"""Probing other members' clocks, and counting file descriptors."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ PEER = 0xAB
 
 
 class FakeHub:
-    """Knows one URL, perhaps."""
+    """Returns one fixed URL, if any."""
 
     def __init__(self, url: str | None) -> None:
         self._url = url or ""
@@ -74,7 +74,7 @@ async def test_a_correct_clock_is_not_logged(
 
 
 @pytest.mark.parametrize("seconds", [2.5, -2.5])
-async def test_a_clock_that_is_far_off_is_warned_of(
+async def test_large_clock_difference_logs_a_warning(
     peer: Scripted, metrics: Metrics, caplog: pytest.LogCaptureFixture, seconds: float
 ) -> None:
     now = datetime(2026, 11, 20, 17, 56, 33, 418592, UTC)
@@ -88,23 +88,23 @@ async def test_a_clock_that_is_far_off_is_warned_of(
 
 
 @pytest.mark.parametrize(
-    ("asked", "read", "answered", "took_s", "ahead"),
+    ("sent", "read", "received", "took_s", "ahead"),
     [
         (0, 2, 0.1, 0.1, 1.95),
         (0, -2, 0.1, 0.1, -2.05),
-        (0, 4, 4, 4, None),  # the other process stood still, and answered when it went on
-        (0, 0, 4, 4, None),  # this one did, while the answer lay there
-        (0, 30, 30, 0.01, None),  # this machine slept, and its monotonic clock with it
-        (0, -60, -60, 0.01, None),  # the own clock was set meanwhile
+        (0, 4, 4, 4, None),  # the peer stalled before it responded
+        (0, 0, 4, 4, None),  # this process stalled before it read the response
+        (0, 30, 30, 0.01, None),  # this machine was suspended, and its monotonic clock too
+        (0, -60, -60, 0.01, None),  # the local clock was set during the probe
     ],
 )
 async def test_a_slow_response_is_ignored(
-    asked: float, read: float, answered: float, took_s: float, ahead: float | None
+    sent: float, read: float, received: float, took_s: float, ahead: float | None
 ) -> None:
-    moments = (datetime(2026, 11, 20, tzinfo=UTC) + timedelta(seconds=s) for s in (asked, read))
-    began, there = moments
-    ended = began + timedelta(seconds=answered)
-    assert ahead_s(there, began, ended, took_s) == (ahead and pytest.approx(ahead))
+    moments = (datetime(2026, 11, 20, tzinfo=UTC) + timedelta(seconds=s) for s in (sent, read))
+    began, peer_time = moments
+    ended = began + timedelta(seconds=received)
+    assert ahead_s(peer_time, began, ended, took_s) == (ahead and pytest.approx(ahead))
 
 
 @pytest.mark.parametrize(
@@ -138,7 +138,7 @@ async def test_an_unreachable_member_has_no_probe(metrics: Metrics) -> None:
     assert metrics.probes == {}
 
 
-async def test_rounds_are_made_now_and_then(
+async def test_probes_repeat_periodically(
     peer: Scripted, metrics: Metrics, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(clock_probe, "PROBE_INTERVAL_S", 0.01)

@@ -47,8 +47,8 @@ def corrupt(member: Running, key: str) -> None:
     children[old.name] = File(old.name, flipped, old.modified, old.created, old.expiration_ns)
 
 
-async def filled(cluster: Cluster) -> Running:
-    """Write something, and give the leader, once all members are connected to it and equal."""
+async def fill_and_get_leader(cluster: Cluster) -> Running:
+    """Write keys, and return the leader once all members are connected and have applied them."""
     writer = await cluster.leader()
     await asyncio.gather(*(writer.put(f"k{number}") for number in range(50)))
     leader = await cluster.leader()
@@ -73,7 +73,7 @@ def critical(caplog: pytest.LogCaptureFixture) -> list[str]:
 
 @pytest.mark.ci
 async def test_equal_members_agree_and_clients_see_nothing(cluster: Cluster) -> None:
-    leader = await filled(cluster)
+    leader = await fill_and_get_leader(cluster)
     index, stats = leader.replica.store.index, leader.replica.store.stats_body()
     applied = leader.replica.applied_index
     result = await compared(leader)
@@ -94,7 +94,7 @@ async def test_equal_members_agree_and_clients_see_nothing(cluster: Cluster) -> 
 async def test_a_flipped_bit_is_found_and_stops_that_follower(
     cluster: Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:
-    leader = await filled(cluster)
+    leader = await fill_and_get_leader(cluster)
     victim = cluster.others(leader)[0]
     corrupt(victim, "k7")
     result = await compared(leader)
@@ -112,7 +112,7 @@ async def test_a_flipped_bit_is_found_and_stops_that_follower(
 
 
 async def test_a_difference_in_the_v3_keys_is_found(cluster: Cluster) -> None:
-    leader = await filled(cluster)
+    leader = await fill_and_get_leader(cluster)
     victim = cluster.others(leader)[0]
     for member in cluster.members:
         member.replica.store.enable_v3()
@@ -121,8 +121,8 @@ async def test_a_difference_in_the_v3_keys_is_found(cluster: Cluster) -> None:
     await until(lambda: bool(victim.fatal))
 
 
-async def test_a_leader_that_is_wrong_stops_itself(cluster: Cluster) -> None:
-    leader = await filled(cluster)
+async def test_corrupt_leader_stops_itself(cluster: Cluster) -> None:
+    leader = await fill_and_get_leader(cluster)
     corrupt(leader, "k0")
     result = await compared(leader)
     assert result.deviating == (leader.member.member_id,)
@@ -136,7 +136,7 @@ async def test_without_a_majority_no_member_stops(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with steady(2, tmp_path) as cluster:
-        leader = await filled(cluster)
+        leader = await fill_and_get_leader(cluster)
         corrupt(leader, "k0")
         result = await compared(leader)
         assert result.majority is None
@@ -150,15 +150,15 @@ async def test_without_a_majority_no_member_stops(
 
 @pytest.mark.ci
 async def test_the_leader_does_not_wait_for_members_that_it_cannot_reach(cluster: Cluster) -> None:
-    leader = await filled(cluster)
-    away = cluster.others(leader)[0]
-    await away.stop()
+    leader = await fill_and_get_leader(cluster)
+    stopped = cluster.others(leader)[0]
+    await stopped.stop()
     await connected(leader, 1)
     result = await compared(leader)
     assert len(result.agreeing) == 2
-    await away.start()
+    await stopped.start()
     await connected(leader, 2)
-    # It finds an old check in the log, and its report of that must not count.
+    # The restarted member finds an old check in the log; its report on that must be ignored.
     await cluster.settled()
     result = await compared(leader)
     assert len(result.agreeing) == 3
@@ -168,7 +168,7 @@ async def test_the_leader_does_not_wait_for_members_that_it_cannot_reach(cluster
 async def test_late_digests_do_not_count(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(corruption, "CHECK_GRACE_S", 2.0)
     async with steady(3, tmp_path) as cluster:
-        leader = await filled(cluster)
+        leader = await fill_and_get_leader(cluster)
         late = cluster.others(leader)[0]
         late.replica.checks = None
         result = await compared(leader)
@@ -182,7 +182,7 @@ async def test_a_leader_that_steps_down_stops_waiting(
 ) -> None:
     monkeypatch.setattr(corruption, "CHECK_GRACE_S", corruption.CHECK_TIMEOUT_S)
     async with steady(3, tmp_path) as cluster:
-        leader = await filled(cluster)
+        leader = await fill_and_get_leader(cluster)
         comparing = asyncio.create_task(leader.member.corruption.compare())
         for member in cluster.others(leader):
             await member.stop()
@@ -190,30 +190,30 @@ async def test_a_leader_that_steps_down_stops_waiting(
 
 
 async def test_other_versions_are_not_compared(cluster: Cluster) -> None:
-    leader = await filled(cluster)
+    leader = await fill_and_get_leader(cluster)
     newer = cluster.others(leader)[0]
     newer.member.corruption._version = b"next"
-    corrupt(newer, "k0")  # stands for another way to write the same
+    corrupt(newer, "k0")  # simulates a different encoding of the same data
     result = await compared(leader)
     assert result.deviating == ()
     assert len(result.agreeing) == 2
 
 
 @pytest.mark.ci
-async def test_only_a_leader_with_others_compares(tmp_path: Path) -> None:
+async def test_only_a_leader_with_followers_compares(tmp_path: Path) -> None:
     async with steady(3, tmp_path) as cluster:
-        leader = await filled(cluster)
+        leader = await fill_and_get_leader(cluster)
         for member in cluster.others(leader):
             assert await member.member.corruption.compare() is None
     async with steady(1, tmp_path / "alone") as alone:
-        assert await (await filled(alone)).member.corruption.compare() is None
+        assert await (await fill_and_get_leader(alone)).member.corruption.compare() is None
 
 
 @pytest.mark.ci
-async def test_checks_are_made_again_and_again(cluster: Cluster) -> None:
+async def test_checks_repeat_periodically_under_writes(cluster: Cluster) -> None:
     for member in cluster.members:
         member.member.corruption.start(0.02)
-    leader = await filled(cluster)
+    leader = await fill_and_get_leader(cluster)
     writes = [asyncio.ensure_future(leader.put(f"w{number}")) for number in range(100)]
     await until(lambda: leader.member.metrics.checks >= 3)
     await asyncio.gather(*writes)
@@ -221,7 +221,7 @@ async def test_checks_are_made_again_and_again(cluster: Cluster) -> None:
 
 
 async def test_only_the_current_leaders_verdict_counts(cluster: Cluster) -> None:
-    leader = await filled(cluster)
+    leader = await fill_and_get_leader(cluster)
     await leader.member.corruption.compare()
     follower = cluster.others(leader)[0]
     await until(lambda: follower.member.metrics.check_index > 0)
@@ -231,7 +231,7 @@ async def test_only_the_current_leaders_verdict_counts(cluster: Cluster) -> None
         core.member_id, core.leader, core.term, latest.number, latest.at, False, b"other"
     )
     impostor = next(m for m in core.membership.voters if m not in (core.leader, core.member_id))
-    for lie in (
+    for invalid in (
         verdict._replace(sender=impostor),
         verdict._replace(term=core.term - 1),
         verdict._replace(number=latest.number + 1),
@@ -239,7 +239,7 @@ async def test_only_the_current_leaders_verdict_counts(cluster: Cluster) -> None
         verdict._replace(digest=latest.digest),
         CheckReport(core.member_id, impostor, core.term, 1, 1, b"", b""),
     ):
-        follower.replica.receive(lie)
+        follower.replica.receive(invalid)
     assert not follower.fatal
     follower.replica.receive(verdict)
     assert [type(error) for error in follower.fatal] == [Diverged]

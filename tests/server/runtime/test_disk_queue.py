@@ -59,7 +59,9 @@ async def test_jobs_run_and_are_reported_in_order(disk: DiskQueue) -> None:
     assert ran == reported == list(range(100))
 
 
-async def test_errors_are_reported_and_end_nothing(disk: DiskQueue, clock: FakeClock) -> None:
+async def test_job_errors_are_reported_and_the_queue_continues(
+    disk: DiskQueue, clock: FakeClock
+) -> None:
     outcomes: list[tuple[Any, BaseException | None]] = []
 
     def fail() -> None:
@@ -89,7 +91,7 @@ async def test_a_thread_runs_jobs_and_the_loop_reports_them(disk: DiskQueue) -> 
 
 
 @pytest.mark.parametrize("disk", [ThreadQueue], indirect=True)
-async def test_a_caller_may_give_up_waiting(disk: DiskQueue) -> None:
+async def test_cancelled_caller_does_not_block_the_queue(disk: DiskQueue) -> None:
     gate = threading.Event()
     task = asyncio.create_task(disk.run(gate.wait))
     await asyncio.sleep(0)
@@ -103,9 +105,9 @@ async def test_a_caller_may_give_up_waiting(disk: DiskQueue) -> None:
 # --- the adaptive queue -------------------------------------------------------------------
 
 
-async def test_a_quick_disk_needs_no_thread(adaptive: AdaptiveQueue, clock: FakeClock) -> None:
-    places = {await adaptive.run(lambda: clock.job(0.0001)) for _ in range(100)}
-    assert places == {threading.main_thread().name}
+async def test_fast_disk_needs_no_thread(adaptive: AdaptiveQueue, clock: FakeClock) -> None:
+    threads = {await adaptive.run(lambda: clock.job(0.0001)) for _ in range(100)}
+    assert threads == {threading.main_thread().name}
 
 
 async def test_fast_disk_uses_the_thread_if_the_loop_must_not_block(
@@ -120,33 +122,33 @@ async def test_fast_disk_uses_the_thread_if_the_loop_must_not_block(
 async def test_a_slow_disk_holds_the_loop_for_a_small_part_of_the_time(
     adaptive: AdaptiveQueue, clock: FakeClock, slow_s: float
 ) -> None:
-    places = [await adaptive.run(lambda: clock.job(slow_s)) for _ in range(2000)]
-    on_loop = places.count(threading.main_thread().name)
+    threads = [await adaptive.run(lambda: clock.job(slow_s)) for _ in range(2000)]
+    on_loop = threads.count(threading.main_thread().name)
     assert 1 <= on_loop <= 2000 * 0.07
-    assert places[0] == threading.main_thread().name
-    assert places[1] == "test-disk"
+    assert threads[0] == threading.main_thread().name
+    assert threads[1] == "test-disk"
 
 
-async def test_one_slow_sync_among_quick_ones_is_soon_forgotten(
+async def test_one_slow_sync_moves_jobs_to_the_thread_only_briefly(
     adaptive: AdaptiveQueue, clock: FakeClock
 ) -> None:
     await adaptive.run(lambda: clock.job(0.004))
-    places = [await adaptive.run(lambda: clock.job(0.0001)) for _ in range(1000)]
-    assert places.count("test-disk") == 64
-    assert places[-1] == threading.main_thread().name
+    threads = [await adaptive.run(lambda: clock.job(0.0001)) for _ in range(1000)]
+    assert threads.count("test-disk") == 64
+    assert threads[-1] == threading.main_thread().name
 
 
 async def test_a_fast_disk_keeps_the_loop_despite_outliers_until_it_becomes_slow(
     adaptive: AdaptiveQueue, clock: FakeClock
 ) -> None:
     takes_s = ([0.0001] * 50 + [0.003]) * 20
-    places = {await adaptive.run(partial(clock.job, seconds)) for seconds in takes_s}
-    assert places == {threading.main_thread().name}
+    threads = {await adaptive.run(partial(clock.job, seconds)) for seconds in takes_s}
+    assert threads == {threading.main_thread().name}
     slow = [await adaptive.run(partial(clock.job, 0.003)) for _ in range(3)]
     assert slow[-1] == "test-disk"
 
 
-async def test_jobs_stay_in_order_when_the_place_changes(
+async def test_jobs_stay_in_order_when_switching_between_loop_and_thread(
     adaptive: AdaptiveQueue, clock: FakeClock
 ) -> None:
     order: list[int] = []

@@ -35,7 +35,7 @@ pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(60)]
 
 
 @pytest.fixture(autouse=True)
-def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
+def short_retry_intervals(monkeypatch: pytest.MonkeyPatch) -> None:
     shorten(monkeypatch, replica_limits, "DISK_FULL_RETRY_MS", 10)
     shorten(monkeypatch, transport_limits, "PEER_RECONNECT_MS", 10)
 
@@ -55,7 +55,7 @@ async def test_writes_through_every_member_are_seen_through_every_member(cluster
     assert not any(member.fatal for member in cluster.members)
 
 
-async def test_a_lone_member_confirms_reads_at_once_unless_paused(tmp_path: Path) -> None:
+async def test_single_member_confirms_reads_immediately_unless_paused(tmp_path: Path) -> None:
     async with running(1, tmp_path) as cluster:
         (member,) = cluster.members
         await cluster.leader()
@@ -65,28 +65,28 @@ async def test_a_lone_member_confirms_reads_at_once_unless_paused(tmp_path: Path
         assert outcomes == [None]
         member.member.pause()
         member.member.read_barrier(outcomes.append)
-        assert outcomes == [None], "it may not be the same member any more when it goes on"
+        assert outcomes == [None], "its state may be stale on resume"
         member.member.resume()
         await until(lambda: outcomes == [None, None])
 
 
 @pytest.mark.ci
-async def test_a_member_returns_with_what_it_had_and_gets_the_rest(cluster: Cluster) -> None:
+async def test_restarted_member_keeps_its_data_and_catches_up(cluster: Cluster) -> None:
     leader = await cluster.leader()
     await leader.put("before")
     await cluster.settled()
-    away = cluster.others(leader)[0]
-    await away.stop()
+    lagging = cluster.others(leader)[0]
+    await lagging.stop()
     await leader.put("meanwhile")
-    await away.start()
-    await until(lambda: away.replica.core.leader != 0)
-    assert await away.read() is None
-    assert (away.value("before"), away.value("meanwhile")) == (b"v", b"v")
+    await lagging.start()
+    await until(lambda: lagging.replica.core.leader != 0)
+    assert await lagging.read() is None
+    assert (lagging.value("before"), lagging.value("meanwhile")) == (b"v", b"v")
     await cluster.settled()
 
 
 @pytest.mark.ci
-async def test_the_last_word_of_a_whole_cluster_is_kept(cluster: Cluster) -> None:
+async def test_acknowledged_writes_survive_a_full_cluster_restart(cluster: Cluster) -> None:
     leader = await cluster.leader()
     await asyncio.gather(*(leader.put(f"{number}") for number in range(20)))
     for member in cluster.members:
@@ -104,7 +104,7 @@ async def test_nothing_is_acknowledged_while_the_disk_is_busy(member: Running) -
     member.files.syncing.clear()
     outcome = member.propose("b")
     for _ in range(5):
-        assert await member.read() is None, "reads go on"
+        assert await member.read() is None, "reads continue"
         await asyncio.sleep(0.01)
     assert not outcome.done()
     member.files.syncing.set()
@@ -136,7 +136,7 @@ async def test_a_leader_keeps_leading_while_its_disk_is_busy(tmp_path: Path) -> 
     [("full", errno.ENOSPC), ("broken", errno.ENOSPC), ("broken", errno.EDQUOT)],
     ids=["write", "sync", "sync beyond a quota"],
 )
-async def test_a_full_disk_refuses_writes_keeps_reads_and_recovers(
+async def test_full_disk_rejects_writes_serves_reads_and_recovers(
     member: Running, call: str, reason: int
 ) -> None:
     """Copy-on-write and network file systems notice it only at a sync."""
@@ -145,14 +145,14 @@ async def test_a_full_disk_refuses_writes_keeps_reads_and_recovers(
     setattr(member.files, call, "wal")
     waiting = member.propose("a", b"2")
     await until(lambda: member.replica.disk_full)
-    assert not waiting.done(), "nobody knows yet"
-    refusal = await member.propose("a", b"3")
-    assert isinstance(refusal, Unavailable)
-    assert refusal.definite
-    assert member.member.write_rejection_reason == refusal.cause
+    assert not waiting.done(), "the outcome is still unknown"
+    rejection = await member.propose("a", b"3")
+    assert isinstance(rejection, Unavailable)
+    assert rejection.definite
+    assert member.member.write_rejection_reason == rejection.cause
     healthy: list[bool] = []
     member.member.health(healthy.append)
-    assert healthy == [False], "said at once"
+    assert healthy == [False], "reported immediately"
     assert await member.read() is None
     assert member.value("a") == b"1"
     setattr(member.files, call, "")
@@ -169,7 +169,7 @@ async def test_a_full_disk_refuses_writes_keeps_reads_and_recovers(
 
 
 @pytest.mark.ci
-async def test_a_leader_with_a_full_disk_lets_another_lead(cluster: Cluster) -> None:
+async def test_leader_with_a_full_disk_gives_up_leadership(cluster: Cluster) -> None:
     leader = await cluster.leader()
     await leader.put("a")
     await cluster.settled()
@@ -188,28 +188,28 @@ async def test_a_leader_with_a_full_disk_lets_another_lead(cluster: Cluster) -> 
     assert not any(member.fatal for member in cluster.members)
 
 
-async def test_old_files_that_cannot_be_removed_for_want_of_space_wait(
+async def test_purge_is_retried_while_the_disk_is_full(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(replica_limits, "PURGE_INTERVAL_S", 0.01)
-    refusals = []
+    failures = []
 
     def full(*_: object) -> list[str]:
-        refusals.append(1)
+        failures.append(1)
         raise DiskFull("/data: Disk quota exceeded")
 
     async with running(1, tmp_path) as cluster:
         member = await cluster.leader()
         with monkeypatch.context() as patched:
             patched.setattr(Storage, "purge", full)
-            await until(lambda: len(refusals) > 5)
+            await until(lambda: len(failures) > 5)
         await member.put("a")
         assert not member.fatal
         (line,) = [line for line in caplog.messages if "remove old files" in line]
         assert "Disk quota exceeded" in line
 
 
-async def test_a_snapshot_that_finds_no_space_is_taken_later(
+async def test_snapshot_is_retried_when_disk_space_returns(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(replica_limits, "SNAPSHOT_RETRY_S", 0.01)
@@ -223,7 +223,7 @@ async def test_a_snapshot_that_finds_no_space_is_taken_later(
         failed = member.member.metrics
         await until(lambda: failed.snapshots_failed > 3)
         lines = [line for line in caplog.messages if "cannot save a snapshot" in line]
-        assert len(lines) == 1, "each attempt says the same"
+        assert len(lines) == 1, "repeated failures are logged once"
         member.files.full = ""
         await member.put("more")
         await until(lambda: member.replica.core.snapshot is not None)
@@ -245,16 +245,16 @@ async def test_after_a_failed_sync_nothing_is_acknowledged(member: Running) -> N
     assert not any(outcome.done() for outcome in outcomes), "a second sync proves nothing"
     await member.stop()
     for outcome in outcomes:
-        refusal = await outcome
-        assert isinstance(refusal, Unavailable)
-        assert not refusal.definite
+        rejection = await outcome
+        assert isinstance(rejection, Unavailable)
+        assert not rejection.definite
     await member.start()
 
 
 @pytest.mark.ci
 @pytest.mark.parametrize("size", [1, 3])
-async def test_a_member_ends_when_its_directory_is_taken_away(tmp_path: Path, size: int) -> None:
-    """Even without a write: the next one would be acknowledged and lost."""
+async def test_member_stops_when_its_data_directory_is_moved(tmp_path: Path, size: int) -> None:
+    """It stops even without a write, because the next one would be acknowledged and lost."""
     async with running(size, tmp_path) as cluster:
         member = await cluster.leader()
         await member.put("a")
@@ -292,22 +292,22 @@ async def test_the_cluster_survives_a_member_whose_disk_failed(cluster: Cluster)
     await cluster.settled()
 
 
-async def test_a_snapshot_that_cannot_be_synced_ends_the_member(tmp_path: Path) -> None:
+async def test_failed_snapshot_sync_stops_the_member(tmp_path: Path) -> None:
     async with running(1, tmp_path, snapshot_count=10) as cluster:
         member = await cluster.leader()
         member.files.broken = "/snap/"
         outcomes = [member.propose(f"{number}") for number in range(15)]
         await until(lambda: bool(member.fatal))
         assert isinstance(member.fatal[0], DiskFailed)
-        answers = await asyncio.gather(*outcomes)
-        assert all(isinstance(answer, Event) for answer in answers), "the log is sound"
+        results = await asyncio.gather(*outcomes)
+        assert all(isinstance(result, Event) for result in results), "the log is intact"
 
 
 async def test_a_clock_that_disagrees_with_the_log_is_logged_once(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     class Corrected(SystemClock):
-        """Two hours ahead when the member begins, and then set right."""
+        """Two hours ahead at startup, and corrected later."""
 
         ahead_ns = 7200 * 10**9
 
@@ -335,33 +335,33 @@ def snapshot_files(member: Running) -> list[str]:
 
 
 @pytest.mark.ci
-async def test_a_member_that_was_away_too_long_gets_a_snapshot(
+async def test_member_behind_the_compacted_log_receives_a_snapshot(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO)
     async with running(3, tmp_path, snapshot_count=50, snapshot_keep_entries=10) as cluster:
         leader = await cluster.leader()
         await cluster.settled()
-        away = cluster.others(leader)[0]
-        await away.stop()
+        lagging = cluster.others(leader)[0]
+        await lagging.stop()
         for number in range(200):
             await leader.put(f"dir/{number % 70}", b"%d" % number)
         first = leader.replica.core.log.first
         assert first > 100, "the log does not reach back"
-        await away.start()
-        await until(lambda: away.replica.applied_index >= first)
+        await lagging.start()
+        await until(lambda: lagging.replica.applied_index >= first)
         await cluster.settled()
         lines = [record.getMessage() for record in caplog.records]
         assert any(line.startswith("installed the leader's snapshot at index") for line in lines)
         assert any(line.startswith("sent a snapshot at index") for line in lines)
-        assert any(name.endswith(".snap") for name in snapshot_files(away))
-        assert not any(name.endswith(".tmp") for name in snapshot_files(away))
-        await away.put("after")
-        await away.stop()
-        await away.start()
-        await until(lambda: away.replica.core.leader != 0)
-        assert await away.read() is None
-        assert away.value("after") == b"v"
+        assert any(name.endswith(".snap") for name in snapshot_files(lagging))
+        assert not any(name.endswith(".tmp") for name in snapshot_files(lagging))
+        await lagging.put("after")
+        await lagging.stop()
+        await lagging.start()
+        await until(lambda: lagging.replica.core.leader != 0)
+        assert await lagging.read() is None
+        assert lagging.value("after") == b"v"
         await cluster.settled()
         assert not any(member.fatal for member in cluster.members)
 
@@ -389,8 +389,8 @@ async def test_a_received_snapshot_replaces_the_log_before_its_commit_index_is_w
     monkeypatch.setattr(Storage, "adopt_received", watched_adopt)
     monkeypatch.setattr(Storage, "save", watched_save)
     async with running(3, tmp_path, snapshot_count=20, snapshot_keep_entries=0) as cluster:
-        leader, away = await cluster.leave_behind()
-        await away.start()
+        leader, lagging = await cluster.leave_behind()
+        await lagging.start()
         await cluster.settled()
     assert adopted
     for storage, index in adopted.items():
@@ -398,26 +398,26 @@ async def test_a_received_snapshot_replaces_the_log_before_its_commit_index_is_w
 
 
 @pytest.mark.ci
-async def test_a_member_with_a_full_disk_takes_its_snapshot_when_there_is_space(
+async def test_member_with_a_full_disk_receives_its_snapshot_when_space_returns(
     tmp_path: Path,
 ) -> None:
     async with running(3, tmp_path, snapshot_count=20, snapshot_keep_entries=0) as cluster:
-        leader, away = await cluster.leave_behind()
-        await away.start()
-        away.files.full = "/snap/"
+        leader, lagging = await cluster.leave_behind()
+        await lagging.start()
+        lagging.files.full = "/snap/"
         await asyncio.sleep(0.2)
-        assert away.replica.core.log.first < leader.replica.core.log.first
-        away.files.full = ""
+        assert lagging.replica.core.log.first < leader.replica.core.log.first
+        lagging.files.full = ""
         await leader.put("more")
         await cluster.settled()
-        assert not away.fatal
+        assert not lagging.fatal
 
 
 @pytest.mark.ci
-async def test_a_transfer_that_fails_in_an_unknown_way_is_repeated(
+async def test_transfer_is_retried_after_an_unexpected_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """As when the receiver is killed, and the loop's transport says so with a RuntimeError."""
+    """The transport can raise RuntimeError when the receiver is killed."""
     transfers: list[object] = []
 
     async def transfer(*given: Any) -> None:
@@ -428,8 +428,8 @@ async def test_a_transfer_that_fails_in_an_unknown_way_is_repeated(
 
     monkeypatch.setattr(hub, "send_snapshot", transfer)
     async with running(3, tmp_path, snapshot_count=20, snapshot_keep_entries=0) as cluster:
-        leader, away = await cluster.leave_behind()
-        await away.start()
+        leader, lagging = await cluster.leave_behind()
+        await lagging.start()
         await cluster.settled()
         assert len(transfers) == 2
         assert not leader.fatal
@@ -437,7 +437,7 @@ async def test_a_transfer_that_fails_in_an_unknown_way_is_repeated(
 
 
 async def send(target: Running, message: InstallSnapshot, chunks: list[bytes]) -> None:
-    """As another member would."""
+    """Send a snapshot to the member's peer port."""
 
     async def stream() -> AsyncIterator[bytes]:
         for chunk in chunks:
@@ -472,7 +472,7 @@ async def test_an_invalid_snapshot_is_rejected(tmp_path: Path) -> None:
         assert not victim.fatal
 
 
-# --- the end, and what is shown --------------------------------------------------------------
+# --- stopping, and status ----- --------------------------------------------------------------
 
 
 async def test_a_stop_completes_all_requests(cluster: Cluster) -> None:
@@ -483,8 +483,8 @@ async def test_a_stop_completes_all_requests(cluster: Cluster) -> None:
     read = asyncio.ensure_future(leader.read())
     await asyncio.sleep(0.05)
     await leader.stop()
-    for answer in (await outcome, await read):
-        assert isinstance(answer, Unavailable)
+    for result in (await outcome, await read):
+        assert isinstance(result, Unavailable)
 
 
 @pytest.mark.ci
@@ -501,8 +501,8 @@ async def test_a_leader_that_stops_transfers_leadership(tmp_path: Path) -> None:
         assert successor.replica.core.term == term + 1
 
 
-async def document(member: Running, path: str) -> tuple[str, bytes]:
-    """Head and body of a plain GET on the peer port."""
+async def peer_get(member: Running, path: str) -> tuple[str, bytes]:
+    """Return the headers and body of a GET on the peer port."""
     url = urlsplit(member.cluster.urls[member.name][0])
     reader, writer = await asyncio.open_connection(url.hostname, url.port)
     try:
@@ -514,21 +514,21 @@ async def document(member: Running, path: str) -> tuple[str, bytes]:
         writer.transport.abort()
 
 
-async def test_documents_of_the_peer_port(cluster: Cluster) -> None:
+async def test_peer_port_serves_members_version_and_probing(cluster: Cluster) -> None:
     leader = await cluster.leader()
     await leader.put("a")
     await until(lambda: all(m.client_urls for m in leader.member.members()))
-    head, body = await document(leader, "/members")
+    head, body = await peer_get(leader, "/members")
     assert f"X-Etcd-Cluster-Id: {leader.member.cluster_id:x}" in head
     members = json.loads(body)
     assert sorted(m["name"] for m in members) == ["m1", "m2", "m3"]
     assert [m["id"] for m in members] == sorted(m["id"] for m in members)
     assert all(tuple(m["peerURLs"]) == cluster.urls[m["name"]] for m in members)
-    _, body = await document(leader, "/version")
+    _, body = await peer_get(leader, "/version")
     assert json.loads(body) == {"etcdserver": "2.3.8", "etcdcluster": "2.3.0"}
-    _, body = await document(leader, "/raft/probing")
+    _, body = await peer_get(leader, "/raft/probing")
     assert json.loads(body)["OK"] is True
-    head, _ = await document(leader, "/elsewhere")
+    head, _ = await peer_get(leader, "/elsewhere")
     assert head.startswith("HTTP/1.1 404 ")
 
 
@@ -563,7 +563,7 @@ async def test_statistics_of_leader_and_followers(tmp_path: Path) -> None:
 # --- old files ---------------------------------------------------------------------------
 
 
-async def test_old_files_go_at_the_start_and_from_time_to_time(
+async def test_old_files_are_purged_at_startup_and_periodically(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(replica_limits, "PURGE_INTERVAL_S", 0.02)
@@ -617,10 +617,10 @@ async def test_a_disk_that_breaks_while_purging_is_fatal(
 
 @pytest.mark.ci
 @pytest.mark.parametrize("name", ["receive", "tick", "apply", "persisted"])
-async def test_a_broken_replica_ends_the_member(
+async def test_exception_in_the_replica_stops_the_member(
     name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Any exception anywhere: no step may follow."""
+    """No step may run after an exception, wherever it is raised."""
 
     def broken(*_: object) -> None:
         raise AssertionError(f"broken in {name}")
@@ -629,13 +629,13 @@ async def test_a_broken_replica_ends_the_member(
         leader = await cluster.leader()
         await leader.put("a")
         monkeypatch.setattr(leader.replica, name, broken)
-        asked = leader.propose("b")
+        write = leader.propose("b")
         await until(lambda: bool(leader.fatal))
         assert str(leader.fatal[0]) == f"broken in {name}"
         others = cluster.others(leader)
         await until(lambda: any(member.leads for member in others))
         await leader.stop()
-        await asked  # a write may have come through before the first tick, say
+        await write  # the write may have succeeded before the failure
 
 
 @pytest.mark.ci

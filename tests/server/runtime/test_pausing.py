@@ -31,12 +31,12 @@ async def test_a_paused_leader_is_replaced_and_follows_once_resumed(cluster: Clu
     lost = old.propose("lost")
     await until(lambda: any(member.leads for member in others))
     await others[0].put("meanwhile")
-    assert old.replica.core.role is Role.LEADER  # it has not heard of it
+    assert old.replica.core.role is Role.LEADER  # it has not seen the new term
     assert old.replica.core.term == term
     assert not lost.done()
     old.member.resume()
     await until(lambda: old.replica.core.role is Role.FOLLOWER)
-    await lost  # given to the new leader: it had not left the paused member
+    await lost  # forwarded to the new leader: the paused member had not sent it
     await cluster.settled()
     assert old.value("meanwhile") == old.value("lost") == b"v"
 
@@ -61,7 +61,7 @@ async def test_a_short_pause_changes_nothing(tmp_path: Path) -> None:
         assert leader.replica.core.term == term
 
 
-async def test_a_write_that_ends_during_a_pause_is_reported_afterwards(tmp_path: Path) -> None:
+async def test_write_completed_during_a_pause_is_reported_after_resume(tmp_path: Path) -> None:
     async with running(1, tmp_path) as cluster:
         leader = await cluster.leader()
         leader.files.syncing.clear()

@@ -109,7 +109,7 @@ def test_readers_may_use_what_v2_leaves_of_its_quota(quota_bytes, evicted):
     assert member.evicted == evicted
 
 
-def test_readers_give_way_to_a_snapshot_of_the_member():
+def test_readers_are_evicted_in_favor_of_the_members_own_snapshot():
     member = Member(30 * MB)
     set_v2(member.store)
     member.read_slowly("a")
