@@ -138,7 +138,7 @@ MUTANTS: Final = (
         "Observers that follow each other in a cycle consider themselves connected.",
         _circles,
         OneTest(
-            "tests/server/feed/test_feeds.py::test_observers_that_follow_each_other_notice",
+            "tests/server/feed/test_feeds.py::test_cycle_of_observers_is_detected",
             "DID NOT RAISE",
         ),
     ),
@@ -148,7 +148,7 @@ MUTANTS: Final = (
         _sends_the_term_of_a_candidate,
         OneTest(
             "tests/server/feed/test_feeds.py"
-            "::test_a_candidate_does_not_keep_observers_from_other_members",
+            "::test_candidates_term_does_not_stop_an_observer_from_following_the_leader",
             "core.term < leader",
         ),
     ),

@@ -12,9 +12,9 @@ from kvraft.server.feed.feeds import Feed, Feeds
 from kvraft.server.observer.peer_port import ObserverPeers
 from kvraft.server.observer.replica import MAX_DISTANCE, ClusterReplaced
 from tests.server.observer.sources import (
+    FakeLoop,
     Member,
     SlowWire,
-    Turns,
     Wire,
     assert_same,
     follow,
@@ -22,11 +22,11 @@ from tests.server.observer.sources import (
 )
 
 
-def test_observers_end_up_with_everything(seed: int) -> None:
+def test_observers_converge_under_random_disconnects_and_pauses(seed: int) -> None:
     print(f"seed {seed}")
     rng = random.Random(seed)
-    turns = Turns()
-    member = Member(turns)
+    loop = FakeLoop()
+    member = Member(loop)
     states = [observed() for _ in range(4)]
     feeds: dict[int, Feed] = {}
     for step in range(300):
@@ -46,17 +46,17 @@ def test_observers_end_up_with_everything(seed: int) -> None:
             member.feeds.resume(feed)
         else:
             member.feeds.pause(feed)
-        turns.one()
+        loop.one()
     for number, state in enumerate(states):
         member.feeds.resume(feeds.get(number) or follow(member, state))
-        turns.all()
+        loop.all()
         assert_same(state, member)
 
 
-def test_a_full_source_names_those_that_follow_it() -> None:
-    turns = Turns()
-    member = Member(turns)
-    feeds = Feeds(member.replica, 1, turns.soon)
+def test_full_source_redirects_to_its_observers() -> None:
+    loop = FakeLoop()
+    member = Member(loop)
+    feeds = Feeds(member.replica, 1, loop.soon)
     first = feeds.admit(0, 0, ["http://b:1"])
     assert isinstance(first, Feed)
     feeds.begin(first, Wire(observed()))
@@ -66,7 +66,7 @@ def test_a_full_source_names_those_that_follow_it() -> None:
 
 
 def test_evicted_snapshot_disconnects_its_observer() -> None:
-    member = Member(Turns())
+    member = Member(FakeLoop())
     member.put("/a", "1")
     member.forget_log()
     feed, aborted = follow(member, observed()), []
@@ -77,46 +77,46 @@ def test_evicted_snapshot_disconnects_its_observer() -> None:
     assert (len(member.feeds), member.replica.store.views.any_open()) == (0, False)
 
 
-def test_observers_of_observers() -> None:
-    turns = Turns()
-    member, near, far = Member(turns), observed(), observed()
-    near.feeds = Feeds(near.replica, 1, turns.soon)
+def test_observer_can_follow_another_observer() -> None:
+    loop = FakeLoop()
+    member, near, far = Member(loop), observed(), observed()
+    near.feeds = Feeds(near.replica, 1, loop.soon)
     follow(member, near)
     follow(near, far)
     for number in range(20):
         member.put("/a", str(number))
-        turns.all()
+        loop.all()
         assert_same(near, member)
         assert_same(far, member)
 
 
-def test_observers_that_follow_each_other_notice() -> None:
-    turns = Turns()
-    member, near, far = Member(turns), observed(), observed()
+def test_cycle_of_observers_is_detected() -> None:
+    loop = FakeLoop()
+    member, near, far = Member(loop), observed(), observed()
     for state in (near, far):
-        state.feeds = Feeds(state.replica, 2, turns.soon)
+        state.feeds = Feeds(state.replica, 2, loop.soon)
     lost = follow(member, near)
-    follow(near, far, SlowWire(far, turns))
-    turns.all()
+    follow(near, far, SlowWire(far, loop))
+    loop.all()
     member.feeds.end(lost)
-    follow(far, near, SlowWire(near, turns))
+    follow(far, near, SlowWire(near, loop))
     with pytest.raises(ValueError, match="too long, or is a cycle"):
-        turns.some(2 * MAX_DISTANCE)
+        loop.some(2 * MAX_DISTANCE)
 
 
-def test_a_candidate_does_not_keep_observers_from_other_members() -> None:
-    """Nobody but itself may ever hear of its term."""
-    turns = Turns()
-    candidate, leader, state = Member(turns, term=5, leads=False), Member(turns), observed()
+def test_candidates_term_does_not_stop_an_observer_from_following_the_leader() -> None:
+    """No other member may ever reach the candidate's term."""
+    loop = FakeLoop()
+    candidate, leader, state = Member(loop, term=5, leads=False), Member(loop), observed()
     candidate.feeds.end(follow(candidate, state))
     assert state.replica.core.term < leader.replica.core.term
     follow(leader, state)
     assert_same(state, leader)
 
 
-def test_a_write_is_waited_for() -> None:
-    turns = Turns()
-    member, state = Member(turns), observed()
+def test_once_applied_fires_when_the_write_arrives() -> None:
+    loop = FakeLoop()
+    member, state = Member(loop), observed()
     called: list[int] = []
     state.once_applied(member.replica.applied_index + 1, lambda: called.append(1))
     follow(member, state)
@@ -125,15 +125,15 @@ def test_a_write_is_waited_for() -> None:
     assert called == [1]
 
 
-def test_an_observer_ends_when_its_cluster_was_set_back() -> None:
-    """It would else show the old keys until the cluster has written as much again."""
-    turns = Turns()
-    member, state = Member(turns), observed()
+def test_observer_detects_a_rolled_back_cluster() -> None:
+    """Otherwise it would serve the old keys until the cluster reached the same index again."""
+    loop = FakeLoop()
+    member, state = Member(loop), observed()
     feed = follow(member, state)
     for number in range(20):
         member.put("/a", str(number))
     member.feeds.end(feed)
-    older = Member(turns, term=5)
+    older = Member(loop, term=5)
     with pytest.raises(ClusterReplaced, match="was rolled back to index"):
         follow(older, state)
 
@@ -148,8 +148,8 @@ async def test_an_observer_feeds_others_only_while_it_follows_a_source():
 
 
 def test_observer_needs_one_snapshot_although_its_source_takes_others_meanwhile() -> None:
-    turns = Turns()
-    member, state = Member(turns), observed()
+    loop = FakeLoop()
+    member, state = Member(loop), observed()
     replica, log = member.replica, member.replica.core.log
     member.forget_log()
     feed = follow(member, state)
@@ -163,7 +163,7 @@ def test_observer_needs_one_snapshot_although_its_source_takes_others_meanwhile(
     assert replica.retained_index() == snapshot_index
 
     member.feeds.resume(feed)
-    turns.all()
+    loop.all()
     assert state.replica.applied_index == snapshot_index
     assert replica.log_read_done(replica.take_log_read(), stored)
     member.feeds.advance()
@@ -172,9 +172,9 @@ def test_observer_needs_one_snapshot_although_its_source_takes_others_meanwhile(
     assert replica.retained_index() is None
 
 
-def test_observer_that_waits_for_the_disk_is_not_told_that_it_is_current() -> None:
-    turns = Turns()
-    member, state = Member(turns), observed()
+def test_observer_that_waits_for_the_disk_is_not_reported_as_current() -> None:
+    loop = FakeLoop()
+    member, state = Member(loop), observed()
     replica = member.replica
     feed = member.feeds.admit(0, 0, (), state.checksum_and_clock())
     member.feeds.begin(feed, Wire(state))
@@ -192,8 +192,8 @@ def test_observer_that_waits_for_the_disk_is_not_told_that_it_is_current() -> No
 
 
 def test_log_is_retained_until_the_link_of_a_catching_up_observer_has_drained() -> None:
-    turns = Turns()
-    member, state = Member(turns), observed()
+    loop = FakeLoop()
+    member, state = Member(loop), observed()
     member.forget_log()
     feed = follow(member, state)
     member.put("/a", "1")
@@ -205,7 +205,7 @@ def test_log_is_retained_until_the_link_of_a_catching_up_observer_has_drained() 
             member.feeds.pause(feed)
 
     feed.link = SimpleNamespace(write=write_and_congest)
-    turns.all()
+    loop.all()
     assert_same(state, member)
     assert member.replica.retained_index() is not None
     member.feeds.resume(feed)

@@ -22,7 +22,7 @@ from kvraft.server.observer.replica import (
     SourceFrames,
 )
 from kvraft.server.transport.codec import FrameEncoder
-from tests.server.observer.sources import Member, Turns, assert_same, follow, observed
+from tests.server.observer.sources import FakeLoop, Member, assert_same, follow, observed
 
 Source = Member | ObserverState
 
@@ -60,12 +60,12 @@ class Site:
     """Members and observers whose clocks advance together, from different starts."""
 
     def __init__(self) -> None:
-        self._turns = Turns()
+        self._loop = FakeLoop()
         self._processes: list[Source] = []
 
     def member(self, values: str = "", *, term: int = 1, leads: bool = True) -> Member:
         """Bootstrap a cluster, always with the same flags, and write these values."""
-        member = Member(self._turns, term=term, leads=leads, later_ns=len(self._processes))
+        member = Member(self._loop, term=term, leads=leads, later_ns=len(self._processes))
         self._processes.append(member)
         for number, value in enumerate(values):
             member.put(f"/{number}", value)
@@ -73,14 +73,14 @@ class Site:
 
     def observer(self) -> ObserverState:
         state = observed()
-        state.feeds = Feeds(state.replica, 2, self._turns.soon, state.reads)
+        state.feeds = Feeds(state.replica, 2, self._loop.soon, state.reads)
         self._processes.append(state)
         self._advance(state, 1000 * len(self._processes))
         state.replica.up_to_date_ns = state.replica.clock.monotonic_ns()
         return state
 
     def copy_of(self, member: Member) -> ObserverState:
-        """An observer that has followed this member, and has lost it."""
+        """Return an observer that followed this member and then disconnected."""
         state = self.observer()
         link = Link(member, state)
         self.run(0.2)
@@ -96,7 +96,7 @@ class Site:
                 if isinstance(process, Member):
                     process.feeds.poll()
                     process.work()
-            self._turns.all()
+            self._loop.all()
 
     def _advance(self, process: Source, seconds: float) -> None:
         process.replica.clock.advance(round(seconds * 1e9))  # type: ignore[attr-defined]
@@ -120,7 +120,7 @@ def test_a_replaced_history_is_detected(values: str, term: int, level: int) -> N
 
 
 @pytest.mark.parametrize("values", ["xyz", "xbc", "xyzzy"])
-def test_a_snapshot_with_other_events_is_of_another_history(values: str) -> None:
+def test_snapshot_with_different_events_is_detected_as_a_replaced_history(values: str) -> None:
     """After a reload, watchers would continue with these events and miss the replacement."""
     site = Site()
     state, member = site.copy_of(site.member("abc")), site.member(values)
@@ -149,7 +149,7 @@ def test_a_history_that_cannot_be_verified_is_reloaded(later: str) -> None:
     assert lower.aborted or below.replica.store.digest() == member.replica.store.digest()
 
 
-def test_a_snapshot_with_fewer_changes_is_of_another_history() -> None:
+def test_snapshot_with_fewer_changes_is_detected_as_a_replaced_history() -> None:
     site = Site()
     state, member = site.copy_of(site.member("abc")), site.member()
     for _ in range(5):
@@ -185,7 +185,7 @@ def test_a_source_without_a_quorum_neither_rejects_nor_confirms_an_observer() ->
     assert link.aborted
 
 
-def test_an_observer_below_a_stale_member_of_an_earlier_release_rejects_nobody() -> None:
+def test_observer_of_a_stale_old_release_member_does_not_reject_newer_observers() -> None:
     site = Site()
     member, lagging = site.member("abc"), site.observer()
     member.feeds.end(follow(member, lagging))
@@ -197,7 +197,7 @@ def test_an_observer_below_a_stale_member_of_an_earlier_release_rejects_nobody()
     for _ in range(AHEAD_MARGIN_S + SOURCE_SILENCE_S):
         site.run(1)
         SourceFrames(lagging).feed(heartbeat)
-    assert lagging.is_healthy(), "it cannot know better"
+    assert lagging.is_healthy(), "it cannot detect the staleness"
     assert not ahead.is_healthy()
 
 

@@ -1,4 +1,4 @@
-"""Sources know the observers below them, and no report can hurt them."""
+"""Observer reports: a source lists the observers below it, and rejects invalid reports."""
 
 from __future__ import annotations
 
@@ -24,17 +24,17 @@ from kvraft.server.feed.tree import (
 )
 from kvraft.server.transport.codec import MalformedFrame, record_header
 
-NOBODY = Tree([], 0)
+EMPTY_TREE = Tree([], 0)
 URLS = ["http://10.0.0.1:2379"]
 
 
-def sealed(report: bytes) -> bytes:
+def framed(report: bytes) -> bytes:
     return record_header(report) + report
 
 
-def told(report: bytes, applied: int = 10, now_s: float = 0) -> Branch:
+def branch_from(report: bytes, applied: int = 10, now_s: float = 0) -> Branch:
     branch = Branch()
-    branch.receive(sealed(report), applied, now_s)
+    branch.receive(framed(report), applied, now_s)
     return branch
 
 
@@ -43,8 +43,11 @@ def own(name: str) -> Observer:
 
 
 def test_a_member_knows_direct_and_indirect_followers() -> None:
-    lowest = told(encode_report(7, own("c"), NOBODY), applied=9).tree(9, 0)
-    middle = [told(encode_report(9, own("b"), lowest)), told(encode_report(10, own("a"), NOBODY))]
+    lowest = branch_from(encode_report(7, own("c"), EMPTY_TREE), applied=9).tree(9, 0)
+    middle = [
+        branch_from(encode_report(9, own("b"), lowest)),
+        branch_from(encode_report(10, own("a"), EMPTY_TREE)),
+    ]
     tree = merge_trees(branch.tree(10, 0) for branch in middle)
     assert tree.document() == {
         "observers": [
@@ -66,8 +69,8 @@ def test_an_observer_of_an_earlier_release_is_counted() -> None:
     assert merge_trees([Branch().tree(10, 0)]) == Tree([], 1)
 
 
-def test_only_an_observer_that_has_stopped_falls_behind_between_two_reports() -> None:
-    branch = told(encode_report(10, own("a"), NOBODY), applied=10, now_s=5)
+def test_reported_lag_grows_only_after_a_missed_report() -> None:
+    branch = branch_from(encode_report(10, own("a"), EMPTY_TREE), applied=10, now_s=5)
     assert branch.tree(500, 5 + REPORT_INTERVAL_S).observers[0].behind == 0
     assert branch.tree(500, 5 + 2 * REPORT_INTERVAL_S).observers[0].behind == 490
 
@@ -78,10 +81,10 @@ def test_reports_are_rate_limited() -> None:
     reporter = Reporter(lambda: reports.pop(0), written.append)
     for tenths in range(31):
         reporter.send_if_due(tenths / 10 * REPORT_INTERVAL_S)
-    assert written == [sealed(each) for each in (b"a", b"b", b"c")]
+    assert written == [framed(each) for each in (b"a", b"b", b"c")]
 
 
-def test_long_reports_come_less_often() -> None:
+def test_long_reports_are_sent_less_often() -> None:
     long = b"x" * 3 * REPORT_BYTES_PER_S
     written: list[bytes] = []
     reporter = Reporter(lambda: long + b"%d" % len(written), written.append)
@@ -90,32 +93,36 @@ def test_long_reports_come_less_often() -> None:
     assert len(written) == 3
 
 
-def test_the_farthest_are_left_out_first() -> None:
-    pair = told(encode_report(10, own("x"), told(encode_report(10, own("y"), NOBODY)).tree(10, 0)))
+def test_deepest_observers_are_omitted_first() -> None:
+    pair = branch_from(
+        encode_report(
+            10, own("x"), branch_from(encode_report(10, own("y"), EMPTY_TREE)).tree(10, 0)
+        )
+    )
     tree = merge_trees([pair.tree(10, 0)] * 200)
     assert len(tree.observers) == MAX_REPORTED_OBSERVERS
     assert [each.name for each in tree.observers].count("x") == 200
     assert tree.more == 400 - MAX_REPORTED_OBSERVERS
-    assert told(encode_report(10, own("z"), tree)).tree(10, 0).more == tree.more + 1
+    assert branch_from(encode_report(10, own("z"), tree)).tree(10, 0).more == tree.more + 1
 
 
-def test_the_longest_report_is_taken() -> None:
+def test_largest_valid_report_is_accepted() -> None:
     long = "http://" + "\0" * (MAX_TEXT_BYTES - 7)
     longest = own_entry("\0" * 1000, [long] * 9, 1 << 60, 1 << 60)._replace(level=1, behind=1 << 60)
     report = encode_report(
         1 << 60, longest._replace(level=0), Tree([longest] * MAX_REPORTED_OBSERVERS, 1 << 60)
     )
     assert len(report) < MAX_REPORT_BYTES
-    assert len(told(report).tree(10, 0).observers) == MAX_REPORTED_OBSERVERS
+    assert len(branch_from(report).tree(10, 0).observers) == MAX_REPORTED_OBSERVERS
 
 
 def test_a_name_of_undecodable_bytes_is_reported() -> None:
-    (observer,) = told(encode_report(1, own("caf\udce9"), NOBODY)).tree(1, 0).observers
+    (observer,) = branch_from(encode_report(1, own("caf\udce9"), EMPTY_TREE)).tree(1, 0).observers
     assert observer.name == "caf?"
 
 
 GOOD: dict[str, Any] = json.loads(
-    encode_report(1, own("a"), told(encode_report(1, own("b"), NOBODY)).tree(1, 0))
+    encode_report(1, own("a"), branch_from(encode_report(1, own("b"), EMPTY_TREE)).tree(1, 0))
 )
 
 
@@ -150,33 +157,33 @@ GOOD: dict[str, Any] = json.loads(
     ids=str,
 )
 def test_an_invalid_report_is_rejected(change: dict[str, Any]) -> None:
-    told(json.dumps(GOOD).encode())
+    branch_from(json.dumps(GOOD).encode())
     with pytest.raises(ValueError, match=r"."):
-        told(json.dumps({**GOOD, **change}).encode())
+        branch_from(json.dumps({**GOOD, **change}).encode())
 
 
 @pytest.mark.parametrize("report", [b"", b"1", b"[]", b"{}", b"[" * 100_000, b"\xff", b"9" * 9999])
-def test_other_bytes_are_no_report(report: bytes) -> None:
+def test_malformed_report_is_rejected(report: bytes) -> None:
     with pytest.raises(ValueError, match=r"."):
-        told(report)
+        branch_from(report)
 
 
-def test_damaged_and_endless_reports_are_refused(seed: int) -> None:
+def test_corrupt_and_oversized_reports_are_rejected(seed: int) -> None:
     print(f"seed {seed}")
     rng = random.Random(seed)
-    whole = sealed(json.dumps(GOOD).encode())
+    whole = framed(json.dumps(GOOD).encode())
     for _ in range(200):
-        damaged = bytearray(whole)
-        damaged[rng.randrange(len(whole))] ^= 1 << rng.randrange(8)
+        corrupted = bytearray(whole)
+        corrupted[rng.randrange(len(whole))] ^= 1 << rng.randrange(8)
         with pytest.raises(MalformedFrame):
-            Branch().receive(bytes(damaged), 1, 0)
+            Branch().receive(bytes(corrupted), 1, 0)
     with pytest.raises(MalformedFrame):
         Branch().receive(record_header(b" " * (MAX_REPORT_BYTES + 1)), 1, 0)
 
 
-def test_numbers_grow_no_longer_on_their_way_up() -> None:
+def test_counts_are_capped_at_every_level() -> None:
     huge = {**GOOD, "more": 10**300, "applied": 0}
-    tree = told(json.dumps(huge).encode()).tree(1, 0)
+    tree = branch_from(json.dumps(huge).encode()).tree(1, 0)
     for _ in range(3):
-        tree = told(encode_report(1, own("a"), merge_trees([tree] * 9))).tree(1, 0)
+        tree = branch_from(encode_report(1, own("a"), merge_trees([tree] * 9))).tree(1, 0)
     assert tree.more < 1 << 53

@@ -18,8 +18,8 @@ from kvraft.server.feed.feeds import Feed, Feeds
 from kvraft.server.observer.replica import ObserverState, SourceFrames
 
 
-class Turns:
-    """Calls for the next turns of a loop that does not exist."""
+class FakeLoop:
+    """A fake event loop that queues callbacks for its next iterations."""
 
     def __init__(self) -> None:
         self._calls: deque[Callable[[], None]] = deque()
@@ -28,23 +28,23 @@ class Turns:
         self._calls.append(call)
 
     def one(self) -> None:
-        """Let one turn pass."""
+        """Run one iteration."""
         for _ in range(len(self._calls)):
             self._calls.popleft()()
 
     def some(self, count: int) -> None:
-        """Let so many turns pass."""
+        """Run `count` iterations."""
         for _ in range(count):
             self.one()
 
     def all(self) -> None:
-        """Until nothing is left to do."""
+        """Run until no callbacks remain."""
         while self._calls:
             self.one()
 
 
 class Wire:
-    """Gives an observer what its source writes, as long as it reads."""
+    """Delivers a source's writes to an observer immediately."""
 
     def __init__(self, state: ObserverState) -> None:
         self._state = state
@@ -56,42 +56,47 @@ class Wire:
             self._frames.feed(b"")
 
     def abort(self) -> None:
-        raise AssertionError("no source ends in these tests")
+        raise AssertionError("no source disconnects in these tests")
 
 
 class SlowWire(Wire):
-    """Gives it to the observer in the next turn."""
+    """Delivers a source's writes in the next event loop iteration."""
 
-    def __init__(self, state: ObserverState, turns: Turns) -> None:
+    def __init__(self, state: ObserverState, loop: FakeLoop) -> None:
         super().__init__(state)
-        self._turns = turns
+        self._loop = loop
 
     def write(self, data: bytes) -> None:
-        self._turns.soon(partial(super().write, data))
+        self._loop.soon(partial(super().write, data))
 
 
 class Member:
-    """A lone member whose disk takes everything at once."""
+    """A single member whose disk writes complete immediately."""
 
     def __init__(
-        self, turns: Turns, room: int = 8, term: int = 1, leads: bool = True, later_ns: int = 0
+        self,
+        loop: FakeLoop,
+        max_observers: int = 8,
+        term: int = 1,
+        leads: bool = True,
+        later_ns: int = 0,
     ) -> None:
         self.applies = True  # False: like a member that cannot write committed entries
         settings = parse([], {})
         assert isinstance(settings, ServerSettings)
-        founding = replica_builder.new_cluster({"a": ("http://a:1",)}, "token", "a")
-        entries, hard_state = replica_builder.initial_entries(founding.members)
+        bootstrap = replica_builder.new_cluster({"a": ("http://a:1",)}, "token", "a")
+        entries, hard_state = replica_builder.initial_entries(bootstrap.members)
         hard_state = hard_state._replace(term=term)
         self.replica = replica_builder.build_replica(
             replica_builder.replica_settings(settings),
-            replica_builder.raft_settings(founding.identity.member_id, 10),
+            replica_builder.raft_settings(bootstrap.identity.member_id, 10),
             random.Random(1),
             ManualClock(ManualClock().wall_ns() + later_ns),
             1,
-            Recovered(founding.identity, hard_state, None, entries, []),
+            Recovered(bootstrap.identity, hard_state, None, entries, []),
             Store(),
         )
-        self.feeds = Feeds(self.replica, room, turns.soon)
+        self.feeds = Feeds(self.replica, max_observers, loop.soon)
         self.work()
         if leads:
             self.replica.core.campaign()
@@ -119,7 +124,7 @@ class Member:
 
 
 def follow(source: Member | ObserverState, state: ObserverState, wire: Wire | None = None) -> Feed:
-    """Have the observer follow from where it is."""
+    """Make the observer follow the source from its current position."""
     replica = state.replica
     assert source.feeds is not None
     feed = source.feeds.admit(replica.applied_index, replica.applied_term, ())

@@ -1,4 +1,4 @@
-"""The order in which sources are tried, and when another cluster has replaced the own one."""
+"""The order in which sources are tried, and detection of a replaced cluster."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from kvraft.server.observer.search import SourceSearch
         ({}, False),
     ],
 )
-def test_another_cluster_counts_unless_the_own_one_may_have_a_quorum(
+def test_other_cluster_is_detected_unless_the_original_may_have_a_quorum(
     responses: dict[str, bool], replaced: bool
 ) -> None:
     search = SourceSearch(lambda: ["a", "b", "c"])

@@ -69,15 +69,15 @@ def value_of(observer, key):
     return str(observer.call("GET", KEYS + key).body["node"]["value"])
 
 
-def followed(observer):
-    """The peer URL of the member that feeds it, or an empty text."""
+def source_of(observer):
+    """Return the peer URL of the observer's source, or an empty string."""
     text = observer.call("GET", "/metrics").body.decode()
     found = [line for line in text.splitlines() if line.startswith("kvraft_observer_following{")]
     return found[0].partition('source="')[2].partition('"')[0] if found else ""
 
 
 def observers_of(member):
-    """All that follow a member, as it knows them."""
+    """Return the observers that a member reports."""
     return member.call("GET", "/v2/stats/observers").body["observers"]
 
 
@@ -104,12 +104,12 @@ def test_reads_are_never_older_than_a_forwarded_response(cluster, observer):
         assert fresh.body["node"]["value"] == value
         assert value_of(observer, "/ahead") == value
         member.call("PUT", f"{KEYS}/new/{number}", {"value": value})
-        refused = observer.call("PUT", f"{KEYS}/new/{number}?prevExist=false", {"value": ""})
-        assert refused.status == 412
+        rejected = observer.call("PUT", f"{KEYS}/new/{number}?prevExist=false", {"value": ""})
+        assert rejected.status == 412
         assert value_of(observer, f"/new/{number}") == value
 
 
-def test_a_large_response_is_held_as_well(observer):
+def test_clients_see_their_own_large_writes(observer):
     for number in range(20):
         value = str(number) * (1 << 20)
         put(observer, "/long", value)
@@ -125,23 +125,23 @@ def test_a_watch_misses_nothing_when_the_source_dies(cluster, observer):
     ) as events:
         for number in range(1, 31):
             if number == 10:
-                source = followed(observer)
+                source = source_of(observer)
                 (dead,) = [member for member in cluster.members if member.peer_url == source]
                 dead.kill()
             put(observer, f"/watched/{number}", str(number))
         seen = [json.loads(events.readline())["node"]["value"] for _ in range(31)]
     assert seen == [str(number) for number in range(31)]
-    wait_until("it follows another one", lambda: followed(observer) not in ("", source))
+    wait_until("it follows another member", lambda: source_of(observer) not in ("", source))
 
 
-def test_users_and_roles_count(observer):
+def test_observer_enforces_auth_changes(observer):
     url = observer.client_url
     with kvraft.SyncClient(url, username="root", password="pw") as root:
         root.set("/secret", "1")
         root.auth.add_user("root", "pw")
         root.auth.enable()
         with kvraft.SyncClient(url) as guest:
-            for _ in range(10):  # each change shows here as soon as it is answered
+            for _ in range(10):  # each change takes effect here as soon as it is acknowledged
                 root.auth.revoke("guest", read=["/*"], write=["/*"])
                 with pytest.raises(kvraft.Unauthorized):
                     guest.get("/secret")
@@ -154,7 +154,7 @@ def test_reads_continue_when_all_members_are_unreachable(cluster, observer):
     put(observer, "/kept", "here")
     for member in cluster.members:
         os.kill(member.pid, signal.SIGSTOP)
-    wait_until("it notices", lambda: not is_healthy(observer))
+    wait_until("it is unhealthy", lambda: not is_healthy(observer))
     response = observer.call("GET", f"{KEYS}/kept")
     assert response.body["node"]["value"] == "here"
     assert int(response.headers["x-kvraft-behind"]) >= 1
@@ -165,19 +165,19 @@ def test_reads_continue_when_all_members_are_unreachable(cluster, observer):
     assert value_of(observer, "/kept") == "again"
 
 
-def test_an_observer_that_is_too_far_behind_refuses(cluster, tmp_path):
+def test_observer_beyond_max_behind_returns_503(cluster, tmp_path):
     with observing(tmp_path, initial(cluster), "--max-behind=1") as running:
         put(running, "/a", "1")
         for member in cluster.members:
             os.kill(member.pid, signal.SIGSTOP)
         try:
-            wait_until("it refuses", lambda: running.call("GET", f"{KEYS}/a").status == 503)
+            wait_until("it returns 503", lambda: running.call("GET", f"{KEYS}/a").status == 503)
         finally:
             for member in cluster.members:
                 os.kill(member.pid, signal.SIGCONT)
 
 
-def test_it_begins_with_a_snapshot_if_the_log_is_short(tmp_path):
+def test_observer_starts_from_a_snapshot_if_the_log_is_compacted(tmp_path):
     with Cluster(KVRAFT, 1, tmp_path) as cluster:
         member = cluster.members[0]
         member.extra_flags = ("--snapshot-count=10",)
@@ -193,17 +193,17 @@ def test_it_begins_with_a_snapshot_if_the_log_is_short(tmp_path):
             put(running, "/many/last", "1")
 
 
-def test_it_ends_when_another_cluster_takes_the_place_of_its_own(tmp_path):
-    """As after `kvraft restore`: it would else show the old keys for ever."""
+def test_observer_exits_when_another_cluster_replaces_its_own(tmp_path):
+    """As after `kvraft restore`. Otherwise it would serve the old keys indefinitely."""
     with Cluster(KVRAFT, 1, tmp_path) as cluster:
         member = cluster.start().members[0]
         with observing(tmp_path, initial(cluster)) as running:
             bootstrap_again(member, "--initial-cluster-token=another")
-            wait_until("it has ended", lambda: not running.running)
+            wait_until("it has exited", lambda: not running.running)
             assert "it was replaced by another cluster" in running.log_tail()
 
 
-def test_an_observer_without_a_place_follows_another_observer(tmp_path):
+def test_observer_follows_another_observer_when_the_member_is_full(tmp_path):
     started = []
     with Cluster(KVRAFT, 1, tmp_path) as cluster, ExitStack() as stack:
         cluster.members[0].extra_flags = ("--max-observers=1",)
@@ -213,7 +213,7 @@ def test_an_observer_without_a_place_follows_another_observer(tmp_path):
             flags = ("--max-observers=1", f"--listen-peer-urls={peer_url}")
             one = observing(tmp_path, initial(cluster), *flags, name=f"observer{number}")
             started.append(stack.enter_context(one))
-        sources = [followed(one) for one in started]
+        sources = [source_of(one) for one in started]
         assert sources[0] == cluster.members[0].peer_url
         assert len(set(sources)) == 3, "each has room for one"
         wait_until("the member knows all", lambda: len(observers_of(cluster.members[0])) == 3)
@@ -224,17 +224,17 @@ def test_an_observer_without_a_place_follows_another_observer(tmp_path):
         put(started[2], "/a", "far")
         assert value_of(started[2], "/a") == "far"
         started[1].kill()
-        wait_until("the last one finds another", lambda: followed(started[2]) == sources[1])
+        wait_until("the last one finds another", lambda: source_of(started[2]) == sources[1])
 
 
 def test_an_invalid_report_closes_its_connection(cluster):
     member = cluster.members[0]
-    place = urlsplit(member.peer_url)
-    with socket.create_connection((place.hostname, place.port), timeout=60) as connection:
+    url = urlsplit(member.peer_url)
+    with socket.create_connection((url.hostname, url.port), timeout=60) as connection:
         with urllib.request.urlopen(f"{member.peer_url}/members", timeout=60) as response:
             hello = Hello(int(response.headers["X-Etcd-Cluster-Id"], 16), 1, 0)
         connection.sendall(
-            upgrade_request(OBSERVE_PATH, place.netloc, hello, f"{POSITION_HEADER}: 0-0")
+            upgrade_request(OBSERVE_PATH, url.netloc, hello, f"{POSITION_HEADER}: 0-0")
         )
         assert connection.recv(12) == b"HTTP/1.1 101"
         connection.sendall(record_header(b"{}") + b"{}")
@@ -248,18 +248,20 @@ def test_an_invalid_report_closes_its_connection(cluster):
 
 @pytest.mark.slow
 @pytest.mark.released
-def test_one_new_member_among_old_ones_is_enough(tmp_path):
+def test_observer_follows_the_only_upgraded_member(tmp_path):
     released.unpack(tmp_path / "released")
     with Cluster(released.command(tmp_path / "released"), 3, tmp_path) as cluster:
         new = cluster.members[0]
         new.command = KVRAFT
         cluster.start()
         with observing(tmp_path, initial(cluster)) as running:
-            assert followed(running) == new.peer_url
+            assert source_of(running) == new.peer_url
             put(running, "/a", "1")
             assert value_of(running, "/a") == "1"
             new.kill()
-            wait_until("it says why", lambda: "does not support observers" in running.log_tail())
+            wait_until(
+                "it logs the reason", lambda: "does not support observers" in running.log_tail()
+            )
 
 
 # --- the members, or their history, are replaced ---------------------------------------------
@@ -273,7 +275,7 @@ def bootstrap_again(member, *flags):
     member.wait_ready()
 
 
-def test_it_exits_after_a_new_bootstrap_with_the_same_flags(tmp_path):
+def test_observer_exits_after_a_new_bootstrap_with_the_same_flags(tmp_path):
     with Cluster(KVRAFT, 1, tmp_path) as cluster:
         (member,) = cluster.start().members
         with observing(tmp_path, initial(cluster)) as observer:
@@ -284,7 +286,7 @@ def test_it_exits_after_a_new_bootstrap_with_the_same_flags(tmp_path):
             assert "its history was replaced" in observer.log_tail()
 
 
-def test_it_exits_for_another_cluster_though_other_members_are_down(tmp_path):
+def test_observer_exits_for_another_cluster_although_other_members_are_down(tmp_path):
     with Cluster(KVRAFT, 2, tmp_path) as cluster:
         first, second = cluster.start().members
         with observing(tmp_path, initial(cluster), NO_REFRESH) as observer:
@@ -295,7 +297,7 @@ def test_it_exits_for_another_cluster_though_other_members_are_down(tmp_path):
             assert "it was replaced by another cluster" in observer.log_tail()
 
 
-def test_it_learns_new_members_from_the_log(tmp_path):
+def test_observer_learns_new_members_from_the_log(tmp_path):
     with Cluster(KVRAFT, 2, tmp_path) as cluster:
         old, new = cluster.members
         old.initial_cluster = f"{old.name}={old.peer_url}"
@@ -317,7 +319,7 @@ def test_it_learns_new_members_from_the_log(tmp_path):
                 lambda: new.call("DELETE", f"/v2/members/{old_id}").status in (204, 410),
                 poll_s=0.3,  # the leader promotes the new member only while no change is pending
             )
-            wait_until("it follows the new member", lambda: followed(observer) == new.peer_url)
+            wait_until("it follows the new member", lambda: source_of(observer) == new.peer_url)
             wait_until("it forwards to it", lambda: observer.endpoints() == [new.client_url])
             put(observer, "/key", "new")
             wait_until(
@@ -347,11 +349,11 @@ def test_a_tree_works_with_one_level_of_an_earlier_release(tmp_path, old_level):
             observing(tmp_path, members, listens, command=commands[1], name="near"),
             observing(tmp_path, members, command=commands[2], name="far") as far,
         ):
-            assert followed(far) == peer_url
+            assert source_of(far) == peer_url
             put(far, "/key", "before")
             assert value_of(far, "/key") == "before"
             member.terminate()
-            wait_until("it notices", lambda: not is_healthy(far))
+            wait_until("it is unhealthy", lambda: not is_healthy(far))
             member.start()
             member.wait_ready()
             put(member, "/key", "after")

@@ -76,7 +76,7 @@ async def test_a_write_that_is_not_applied_is_acknowledged_in_time(observed, mon
         assert source or waits_s[0] < 1, "etcdctl's default timeout"
 
 
-async def test_store_statistics_are_those_of_a_member(observed):
+async def test_store_statistics_exclude_reads_served_by_the_observer(observed):
     """The manual lists this as a difference from a member."""
     _, url = observed
     async with Client(url) as client:

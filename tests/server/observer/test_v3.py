@@ -9,7 +9,7 @@ import pytest
 from kvraft.core.mvcc import messages as m
 from kvraft.server.observer.replica import ClusterReplaced, SourceFrames
 from tests.core.mvcc.drive import encode, keys_of
-from tests.server.observer.sources import Member, Turns, Wire, assert_same, follow, observed
+from tests.server.observer.sources import FakeLoop, Member, Wire, assert_same, follow, observed
 
 LARGE = m.TxnRequest(
     success=[m.RequestOp(None, m.PutRequest(b"%d" % n, b"", int(n > 0))) for n in range(600)]
@@ -18,8 +18,8 @@ LARGE = m.TxnRequest(
 
 class V3Member(Member):
     def __init__(self) -> None:
-        self.turns = Turns()
-        super().__init__(self.turns, leads=False)
+        self.loop = FakeLoop()
+        super().__init__(self.loop, leads=False)
         self.replica.settings = self.replica.settings._replace(enable_v3=True)
         self.replica.core.campaign()
         self.work()
@@ -27,7 +27,7 @@ class V3Member(Member):
     def submit(self, **request: Any) -> None:
         self.replica.submit_v3(encode(**request), lambda _: None, timed=True)
         self.work()
-        self.turns.all()
+        self.loop.all()
 
 
 def test_v3_arrives_by_log_and_by_snapshot() -> None:
@@ -39,7 +39,7 @@ def test_v3_arrives_by_log_and_by_snapshot() -> None:
     follow(member, late)
     member.submit(revoke=m.LeaseRef(1))
     member.put("/after", "v3")
-    member.turns.all()
+    member.loop.all()
     for state in (early, late):
         assert_same(state, member)
         assert keys_of(state.replica.store.v3) == [b"0"]
@@ -61,7 +61,7 @@ def test_a_large_command_is_applied_in_slices_and_later_frames_wait() -> None:
 
 
 @pytest.mark.parametrize("values", [b"a", b"axc"])
-def test_a_snapshot_with_other_revisions_is_of_another_history(values: bytes) -> None:
+def test_snapshot_with_different_revisions_is_detected_as_a_replaced_history(values: bytes) -> None:
     old, new, state = V3Member(), V3Member(), observed()
     follow(old, state)
     for member, written in ((old, b"ab"), (new, values)):
@@ -72,4 +72,4 @@ def test_a_snapshot_with_other_revisions_is_of_another_history(values: bytes) ->
     new.forget_log()
     follow(new, state)
     with pytest.raises(ClusterReplaced):
-        new.turns.all()
+        new.loop.all()
