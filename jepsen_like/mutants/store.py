@@ -94,7 +94,10 @@ MUTANTS: Final = (
         "future index ignored",
         "A watch on a future index receives the next event, whatever its index.",
         _future_index_ignored,
-        OneTest("tests/core/store/test_watch.py::test_watch_from_a_future_index_skips_earlier_events", "assert"),
+        OneTest(
+            "tests/core/store/test_watch.py::test_watch_from_a_future_index_skips_earlier_events",
+            "assert",
+        ),
         origin="watch on a future index",
     ),
     define(
