@@ -238,7 +238,7 @@ async def test_changed_cluster_id_yields_a_resync() -> None:
 @pytest.mark.ci
 @pytest.mark.usefixtures("short_delays")
 @pytest.mark.asyncio
-async def test_idle_watch_in_a_busy_store_stays_within_the_history(
+async def test_idle_watch_of_busy_store_stays_within_history(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The watch advances its index past unrelated changes, so it can resume after a failure."""

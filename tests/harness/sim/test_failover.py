@@ -38,7 +38,7 @@ def test_power_cut_does_not_trigger_fast_failover() -> None:
 
 
 @pytest.mark.parametrize("members", [3, 5])
-def test_spurious_refusals_at_a_minority_cause_no_election(members: int) -> None:
+def test_false_refusals_at_minority_cause_no_election(members: int) -> None:
     run, leader = started(CONFIG._replace(members=members), seconds=3)
     term = leader.replica.core.term
     minority = followers(run, leader)[: members // 2]
