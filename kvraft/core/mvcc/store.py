@@ -52,7 +52,7 @@ COMMAND_COST_US: Final = 15  # the work of decoding a small command (see `slices
 DECODED_BYTES_PER_US: Final = 16  # of a command with many small fields
 MAX_DECODING_US: Final = 500  # a longer command has large values, or is decoded in slices
 
-_UNLIMITED: Final = 1 << 30  # the proposer has limited the command
+_ANY_FIELD_COUNT: Final = 1 << 30  # no limit when applying: the proposer has checked the request
 
 
 class MvccStore:
@@ -65,9 +65,9 @@ class MvccStore:
         self.auth = AuthStore()
         self.views: list[MvccView] = []  # each adds itself, and `reclaim` removes it
         self._meter = Meter()
-        self._unfinished: Steps[None] | None = None
-        self._response: Message | RpcError | None = None  # from `_execute`; see `slices.collect`
-        self._replaced: list[KeySpace] = []  # by snapshots, and not yet freed
+        self._unfinished: Steps[None] | None = None  # the rest of a partly applied command
+        self._response: Message | RpcError | None = None  # left by `_execute` for `apply`
+        self._replaced: list[KeySpace] = []  # key spaces that a snapshot replaced, until freed
 
     @property
     def size_bytes(self) -> int:
@@ -75,7 +75,7 @@ class MvccStore:
         return EMPTY_BYTES + self.keyspace.size_bytes + LEASE_BYTES * len(self.leases.by_id)
 
     def rights(self, caller: Caller) -> Rights:
-        """Return what a caller may do now. Raises RpcError if auth is enabled and it is no user."""
+        """Return what a caller may do now. With auth enabled, raises RpcError for a non-user."""
         return Rights(self.auth, self.keyspace, caller)
 
     # --- the log ---------------------------------------------------------------------------
@@ -105,11 +105,16 @@ class MvccStore:
         return [protobuf.encode(Command(expire=LeaseRef(lease_id))) for lease_id in due]
 
     def _execute(self, payload: bytes, responds: bool) -> Steps[None]:
-        """Never yields after its first visible change."""
+        """Decode, authorize and execute a command, and leave its response in `_response`.
+
+        Readers and snapshots run between slices, so it never yields after a change that they can
+        see. The response is not returned, since compiled code is slow to catch a StopIteration.
+        """
         decoding_us = min(len(payload) // DECODED_BYTES_PER_US, MAX_DECODING_US)
         if self._meter.spend(COMMAND_COST_US + decoding_us):
             yield
-        decoder = protobuf.Decoder(Command, payload, _UNLIMITED, protobuf.MAX_DEPTH + 1)
+        # The command wraps the request, which adds one level of nesting.
+        decoder = protobuf.Decoder(Command, payload, _ANY_FIELD_COUNT, protobuf.MAX_DEPTH + 1)
         while (command := decoder.advance(protobuf.SLICE_FIELDS)) is None:
             yield
         if self.auth.is_enabled and command.expire is None:
@@ -158,6 +163,7 @@ class MvccStore:
         return EmptyResponse(header)
 
     def _check_quota(self, command: Command, added_bytes: int) -> None:
+        """Set the NOSPACE alarm if this exceeds the quota; reject growth while any alarm is set."""
         if not added_bytes:
             return
         if not self.alarms and self.size_bytes + added_bytes > command.quota_bytes:
@@ -166,6 +172,7 @@ class MvccStore:
             raise RpcError(*errors.NO_SPACE)
 
     def _change_alarm(self, request: AlarmRequest) -> list[AlarmMember]:
+        """Return the alarm that is now set or was cleared; nothing if the request is ignored."""
         alarm = AlarmMember(request.member_id, request.alarm)
         if request.action == messages.ALARM_DEACTIVATE and alarm in self.alarms:
             self.alarms.remove(alarm)
@@ -194,7 +201,7 @@ class MvccStore:
     # --- reads -----------------------------------------------------------------------------
 
     def get(self, request: RangeRequest) -> RangeResponse:
-        """As `range` for a request without `range_end`, which needs no slices."""
+        """Execute a Range without `range_end`: like `range`, but one key needs no slices."""
         self.keyspace.check_readable(request.revision)
         return Transaction(self.keyspace, (), self._meter).get(request)
 
@@ -233,7 +240,11 @@ class MvccStore:
     def time_to_live(
         self, request: LeaseTimeToLiveRequest, log_ns: int, caller: Caller = messages.ANONYMOUS
     ) -> Steps[LeaseTimeToLiveResponse]:
-        """Describe a lease. A long list of keys may reflect writes during the call."""
+        """Describe a lease; its TTL is -1 if it does not exist.
+
+        A long list of keys may reflect writes during the call. Raises RpcError if the caller is not
+        a user, or asks for keys that it may not read.
+        """
         keys: list[bytes] = []
         self.rights(caller)  # rejects a caller that is not a user
         while request.keys and request.id in self.keyspace.lease_keys:
@@ -241,7 +252,7 @@ class MvccStore:
             batch = self.keyspace.lease_keys[request.id].after(keys[-1] if keys else b"", 8 * BATCH)
             if not batch:
                 break
-            if keys:
+            if keys:  # a single batch needs no second slice
                 yield
             keys += batch
         header = header_at(self.keyspace.revision)
@@ -260,15 +271,15 @@ class MvccStore:
         for lease_id in list(self.leases.by_id):
             rights.require_lease(messages.READ, lease_id)
             leases.append(LeaseRef(lease_id))
-            if meter.spend(1 if rights.is_root else 5):
+            if meter.spend(1 if rights.is_root else 5):  # root needs no check of the keys
                 yield
-                rights = self.rights(caller)
+                rights = self.rights(caller)  # they may have changed between slices
         return LeaseLeasesResponse(header, leases)
 
     # --- freeing memory --------------------------------------------------------------------
 
     def take_over(self, old: MvccStore) -> None:
-        """Free the store that this one replaces, once its readers have finished."""
+        """Adopt the memory of the store that this one replaces; `reclaim` frees it when unused."""
         old._unfinished = None  # it refers to `old`, and the server does not collect cycles
         self._replaced += [*old._replaced, old.keyspace]
         self.views += old.views

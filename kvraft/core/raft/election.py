@@ -372,6 +372,7 @@ def handle_vote(core: RaftCore, message: Vote) -> None:
 
 
 def handle_vote_reply(core: RaftCore, message: VoteReply) -> None:
+    """Learn the sender's commit index; a candidate also counts its first reply as a vote."""
     _learn_commit(core, message)
     if core.role is CANDIDATE:
         core.votes.setdefault(message.sender, message.granted)

@@ -1,4 +1,7 @@
-"""The Auth service. Passwords are hashed and checked here, in the threads and the cache of v2."""
+"""The Auth service.
+
+Passwords are hashed and checked before anything is proposed, by the `Passwords` that v2 also uses.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,10 @@ if TYPE_CHECKING:
 
 TOKEN_BYTES: Final = 16  # of randomness
 
-_NO_HASHES: Final = Code.INVALID_ARGUMENT, "kvraft: send the password instead of hashedPassword"
+_HASHED_PASSWORD_ERROR: Final = (
+    Code.INVALID_ARGUMENT,
+    "kvraft: send the password instead of hashedPassword",
+)
 
 ChangeRequest = (
     EmptyRequest
@@ -59,8 +65,8 @@ class AuthReads:
         header = self._backend.local_header()
         return messages.AuthStatusResponse(header, auth.is_enabled, auth.revision)
 
-    async def _read(self, call: Call, user: str | None = None, role: str = "") -> AuthStore:
-        """Return the current store to root, to the named user, or to a user with the role."""
+    async def _auth_for(self, call: Call, user: str | None = None, role: str = "") -> AuthStore:
+        """Return the current store if the caller is root, is `user` or has `role`; else raise."""
         await self._backend.read_barrier()
         rights = self._backend.store.rights(call.caller)
         if user != call.caller.name and role not in rights.roles:
@@ -69,22 +75,22 @@ class AuthReads:
 
     async def get_user(self, request: messages.UserRequest, call: Call) -> messages.RolesResponse:
         """Serve UserGet, to root and to that user."""
-        user = (await self._read(call, user=request.user)).user(request.user)
+        user = (await self._auth_for(call, user=request.user)).user(request.user)
         return messages.RolesResponse(self._backend.local_header(), user.roles)
 
     async def get_role(self, request: messages.RoleRequest, call: Call) -> messages.RoleGetResponse:
         """Serve RoleGet, to root and to the users that have the role."""
-        role = (await self._read(call, role=request.role)).role(request.role)
+        role = (await self._auth_for(call, role=request.role)).role(request.role)
         return messages.RoleGetResponse(self._backend.local_header(), role.permissions)
 
     async def list_users(self, _: EmptyRequest, call: Call) -> messages.UserListResponse:
         """Serve UserList, to root."""
-        names = sorted((await self._read(call)).users)
+        names = sorted((await self._auth_for(call)).users)
         return messages.UserListResponse(self._backend.local_header(), names)
 
     async def list_roles(self, _: EmptyRequest, call: Call) -> messages.RolesResponse:
         """Serve RoleList, to root."""
-        names = sorted((await self._read(call)).roles)
+        names = sorted((await self._auth_for(call)).roles)
         return messages.RolesResponse(self._backend.local_header(), names)
 
 
@@ -107,11 +113,12 @@ class AuthWrites:
         if not backend.store.auth.is_enabled:
             raise RpcError(*errors.AUTH_NOT_ENABLED)  # clients then continue without a token
         user = backend.store.auth.users.get(request.name)
-        expected = None if user is None else user.password_hash or None
-        check = request.name, expected, request.password.encode()
-        matches = self._passwords.cached_result(*check)
+        # A user without a password is checked like an unknown user.
+        stored_hash = None if user is None else user.password_hash or None
+        credentials = request.name, stored_hash, request.password.encode()
+        matches = self._passwords.cached_result(*credentials)
         if matches is None:
-            matches = await _in_thread(partial(self._passwords.check, *check, call.address()))
+            matches = await _in_thread(partial(self._passwords.check, *credentials, call.address()))
         if user is None or not matches:
             _log.warning("v3 authentication failed for user %s", excerpt(request.name))
             raise RpcError(*errors.AUTH_FAILED)
@@ -125,7 +132,7 @@ class AuthWrites:
         return messages.AuthenticateResponse(backend.local_header(), token)
 
     async def change(self, action: int, request: ChangeRequest, call: Call) -> EmptyResponse:
-        """Serve a method that needs no more than its request, such as RoleAdd or AuthEnable."""
+        """Propose a request's fields unchanged as an `AuthChange`, as for RoleAdd or AuthEnable."""
         return await self._propose(AuthChange(action, **request._asdict()), call)
 
     async def add_user(self, request: messages.UserAddRequest, call: Call) -> EmptyResponse:
@@ -147,6 +154,7 @@ class AuthWrites:
             raise RpcError(*errors.PERMISSION_NOT_GIVEN)
         access, key, range_end = request.permission
         end = interval_end(key, range_end)
+        # No key is empty, so the smallest key is b"\0".
         is_empty = end is not None and end <= max(key, b"\0")
         if is_empty or not mvcc.READ <= access <= mvcc.READWRITE:
             raise RpcError(*errors.INVALID_AUTH_MANAGEMENT)
@@ -163,7 +171,7 @@ class AuthWrites:
     ) -> str:
         await self._backend.require_root(call.caller)  # before any CPU is spent
         if request.hashed_password:  # ignoring it would set an empty password
-            raise RpcError(*_NO_HASHES)
+            raise RpcError(*_HASHED_PASSWORD_ERROR)
         return await _in_thread(partial(self._passwords.hash, request.password.encode()))
 
     async def _propose(self, change: AuthChange, call: Call) -> EmptyResponse:

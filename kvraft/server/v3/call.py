@@ -16,6 +16,9 @@ The handler of a streaming call is a coroutine that reads a `RequestStream` and 
 A task costs more than a small read or write, so a call has one only while it runs a coroutine, or
 computes or encodes a large response.
 
+To *count* memory is to reserve it in one of the port's pools; UNCOUNTED_* amounts are too small for
+that. A *turn* is a share of one event loop iteration (`Backend.wait_for_turn`).
+
 Invariant: a call ends once, with `_send_status` unless its client has gone. Then it drops its task,
 since the server's garbage collector would not free the cycle.
 """
@@ -64,18 +67,19 @@ from kvraft.server.v3.messages import HealthResponse
 
 MAX_CALLS: Final = 65536  # in progress on a member; each takes about 5 KB
 MAX_RESPONSE_BYTES: Final = (1 << 31) - 1  # no gRPC client accepts more
-UNCOUNTED_REQUEST_BYTES: Final = 256  # a smaller request is a part of those 5 KB
-DECODED_FACTOR: Final = 16  # lists of small messages take so many times their encoded size,
-MAX_DECODED_BYTES: Final = 256 << 10  # until the limit of fields stops them
+UNCOUNTED_REQUEST_BYTES: Final = 256  # a smaller request is included in a call's 5 KB
+DECODED_FACTOR: Final = 16  # decoded size / encoded size, for lists of small messages
+MAX_DECODED_BYTES: Final = 256 << 10  # caps that estimate, since the fields are limited
 LONG_TXN_FIELDS: Final = 4000  # decoded in 4 ms; a Txn without nesting has 2,500
-EVENT_BYTES: Final = 80  # of a response that waits to be encoded; its records are the store's
+EVENT_BYTES: Final = 80  # per event that waits to be encoded; its records belong to the store
 UNCOUNTED_EVENTS: Final = 50  # 4 KB
-RECORD_BYTES: Final = 8  # of a result that waits to be encoded: a reference into the store
+RECORD_BYTES: Final = 8  # per record that waits to be encoded: a reference into the store
 UNCOUNTED_RECORDS: Final = 500  # 4 KB
-SHORT_RESPONSE_SLICES: Final = 3  # such a response does not queue behind long jobs: at most 6 ms,
-SHORT_RESPONSE_BYTES: Final = 128 << 10  # and larger than nearly all single values
+# A response within both of these limits does not queue behind long jobs.
+SHORT_RESPONSE_SLICES: Final = 3  # at most 6 ms
+SHORT_RESPONSE_BYTES: Final = 128 << 10  # larger than nearly all single values
 LARGE_RESPONSE_PIECES: Final = 32  # a smaller response is freed within a millisecond
-OPEN_CALL_TOKEN_SHARE: Final = 0.3  # of its TTL, when an idle stream renews its token: rarely
+OPEN_CALL_TOKEN_SHARE: Final = 0.3  # an open call renews its token with this share of the TTL left
 LEADERLESS_ELECTIONS: Final = 3  # election timeouts until a call that requires a leader fails
 
 _TIMEOUT: Final = re.compile(rb"([0-9]{1,8})([HMSmun])")
@@ -138,7 +142,7 @@ class Method(NamedTuple):
 
 
 def untyped(handler: Handler[R]) -> Handler[object]:
-    """Return a handler for a table of methods. A call passes it only `Method.request`."""
+    """Erase a handler's request type for `Method`; safe, as it gets only `Method.request`."""
     return cast("Handler[object]", handler)
 
 
@@ -155,7 +159,7 @@ class Call:
         has_leader: bytes | None,
         timeout: bytes | None,
     ) -> None:
-        """The last two are the values of the call's headers `hasleader` and `grpc-timeout`."""
+        """`has_leader` and `timeout` are the raw headers `hasleader` and `grpc-timeout`."""
         self.backend = backend
         self.method = method
         self.token = token[7:] if token.startswith(b"Bearer ") else token
@@ -168,13 +172,13 @@ class Call:
         self._began_s = backend.port.loop.time()
         self._timed_from_s = perf_counter()  # the loop's clock may count whole milliseconds
         self._leader_seen_s = backend.port.now_s
-        self._is_counted = False
+        self._is_counted = False  # in `Backend.call_count`
         self._encoding_memory = Reservation(backend.port.response_buffers)  # until `_write`
         self._uncounted_records = 0
-        self._has_written = False  # its command has been applied
+        self._has_outcome = False  # the outcome of its `Write` has arrived
         self._has_begun = False  # the member has started, and the caller is known
         self._awaits_request = False  # of a unary method
-        self._read: Read | None = None  # that waits for its barrier
+        self._read: Read | None = None  # a read that waits for its barrier
         self._job: Job | None = None  # until the task begins to run it
         self._task: asyncio.Task[None] | None = None
         self._waiter: asyncio.Future[None] | None = None
@@ -229,7 +233,7 @@ class Call:
         return True
 
     def _is_heavy(self) -> bool:
-        """True if its connection must leave the port's reserve to others."""
+        """True if its connection holds so much that it may not use the last part of a pool."""
         return False
 
     # --- for the transport -----------------------------------------------------------------
@@ -295,9 +299,10 @@ class Call:
             self.end(self.backend.rejection() or RpcError(*errors.STOPPED))
 
     def check_deadline(self, now_s: float) -> None:
-        """End the call if it is overdue or has lost its leader. Called about once a second.
+        """Renew the call's token, and end the call if it is overdue, rejected or without a leader.
 
-        gRPC clients cancel a call at its deadline, so the server spares each call a timer.
+        Called about once a second. gRPC clients cancel a call at its deadline themselves, so a call
+        needs no timer of its own.
         """
         if self.token and self.caller.name:  # its client needs the token to reconnect
             self.backend.renew_token(self.token, OPEN_CALL_TOKEN_SHARE)
@@ -312,7 +317,7 @@ class Call:
             self.end(RpcError(*errors.NO_LEADER))
 
     def wake(self) -> None:
-        """End `wait`: there is input, room for output, or other work."""
+        """Signal input, room for output or other work: serve a unary request, or end `wait`."""
         if self._awaits_request:
             self._serve_request()
         elif self._waiter is not None:
@@ -354,7 +359,7 @@ class Call:
             self._fail(failure)
 
     async def _serve_long_txn(self, txn: LongTxn) -> None:
-        """Validating it and encoding its command each take a turn of their own."""
+        """Decode a long Txn in slices; then validate it and propose it, in separate turns."""
         backend = self.backend
         try:
             request = await backend.run(txn.decoding, self.share)
@@ -369,7 +374,7 @@ class Call:
             backend.charge(began_s)
         except Exception as failure:
             self._task = None
-            self._fail(_rejection(failure) if isinstance(failure, DecodeError) else failure)
+            self._fail(_rpc_error_for(failure) if isinstance(failure, DecodeError) else failure)
 
     def _carry_out(self, plan: Plan) -> None:
         if isinstance(plan, Write):
@@ -383,12 +388,13 @@ class Call:
         else:
             self._spawn(plan)
 
-    # The replica calls the next two while it applies entries: an exception would stop the member.
+    # The replica calls `_on_outcome` and `_on_barrier` while it applies entries, so they catch all
+    # exceptions: one that escaped would stop the member.
 
     def _on_outcome(self, outcome: Outcome) -> None:
         try:
             if not self.has_ended:
-                self._has_written = True
+                self._has_outcome = True
                 self._respond(response_of(outcome))
         except Exception as failure:
             self._fail(failure)
@@ -403,7 +409,8 @@ class Call:
             self._fail(failure)
 
     def _respond(self, result: Result) -> None:
-        # Some clients half-close in a frame of its own, which should not find the stream reset.
+        # Some clients half-close in a separate frame. Ending the call at once would reset the
+        # stream before that frame is read, so such a call responds from a task.
         if self.input_ended and self.send_if_small(result):
             self.end(None)
         else:
@@ -423,7 +430,7 @@ class Call:
         self._task = self.backend.port.loop.create_task(self._run())
 
     async def _run(self) -> None:
-        """Run the job, and send its result if it has one. Then begin the method, or end it."""
+        """Run the job, send its result if any, and end the call; after `_admit`, begin instead."""
         job, self._job = self._job, None
         assert job is not None
         try:
@@ -459,11 +466,12 @@ class Call:
         try:
             return self._take_request()
         except DecodeError as error:
-            raise _rejection(error) from None
+            raise _rpc_error_for(error) from None
         finally:
             self.backend.charge(began_s)
 
     def _poll_required(self) -> Message | LongTxn | None:
+        """Like `_poll`, but raise RpcError if the input has ended without a request."""
         request = self._poll()
         if request is None and self.input_ended:
             raise RpcError(Code.INVALID_ARGUMENT, "the call has no request message")
@@ -485,7 +493,7 @@ class Call:
     def send_if_small(self, result: Result) -> bool:
         """Send a response if it needs neither slices nor a turn; return whether it was sent."""
         backend = self.backend
-        if backend.port.budget.full or not isinstance(result, tuple):
+        if backend.port.budget.full or not isinstance(result, tuple):  # a `Message` is a tuple
             return False
         began_s = perf_counter()
         pieces: list[bytes] = []
@@ -520,25 +528,29 @@ class Call:
             self._uncounted_records = 0
 
     def _count_encoding(self, size: int) -> None:
-        """Count a part of a large response, or raise RpcError if there is no room for it."""
+        """Reserve memory for a part of a large response.
+
+        Raises RpcError if other responses have filled the pool, or if this one is too large.
+        """
         pool, memory = self.backend.port.response_buffers, self._encoding_memory
         own, others = memory.size_bytes + size, pool.used_bytes - memory.size_bytes
         is_heavy = own > HEAVY_BYTES or self._is_heavy()
         if others > pool.limit_bytes * (PRESSURE_THRESHOLD if is_heavy else 1):
             code, message = errors.UNREAD_RESPONSES
-            # Clients resume a stream only after this code.
+            # Clients resume a stream only after UNAVAILABLE.
             raise RpcError(Code.UNAVAILABLE if self.method.is_streaming else code, message)
-        # One response may hold all data, also as JSON. But a Txn can ask for it many times.
+        # A response may always hold the whole key space, doubled to allow for JSON. The limit stops
+        # a Txn that reads it many times.
         data_bytes = 2 * self.backend.store.keyspace.size_bytes
         room_bytes = int(pool.limit_bytes * PRESSURE_THRESHOLD) - others
         if own > min(MAX_RESPONSE_BYTES, max(room_bytes, HEAVY_BYTES, data_bytes)):
-            if self._has_written:
+            if self._has_outcome:
                 raise RpcError(*errors.APPLIED_RESPONSE_TOO_LARGE)
             raise RpcError(*errors.RESPONSE_TOO_LARGE)
         memory.add(size)
 
     def _encode_if_short(self, response: Message) -> list[bytes]:
-        """Return nothing for a large response: it waits for its turn without holding a slice."""
+        """Encode a short response; for a longer one, release the partial work and return []."""
         steps, counted = self._encode(response), self._encoding_memory.size_bytes
         try:
             for _ in range(SHORT_RESPONSE_SLICES):
@@ -552,7 +564,7 @@ class Call:
         return []
 
     def _compute_and_encode(self, result: Message | Steps[Message]) -> Steps[list[bytes]]:
-        """One job, so that a large result does not wait in memory for its turn to be encoded."""
+        """Compute and encode in one job, so that a large result does not queue a second time."""
         response = result if isinstance(result, tuple) else (yield from result)
         if type(response) is not HealthResponse:
             response = self._with_complete_header(response)
@@ -560,7 +572,7 @@ class Call:
         pieces = self._encode_if_short(response) if must_queue else []
         if not pieces:
             if must_queue:
-                yield
+                yield  # `Backend.run` queues a job after its first slice
             pieces = yield from self._encode(response)
         self.method.metrics.sent_bytes += sum(map(len, pieces))
         if len(pieces) > LARGE_RESPONSE_PIECES:
@@ -590,7 +602,7 @@ class RequestStream(Generic[M]):
         return cast(M, request)
 
 
-def _rejection(error: DecodeError) -> RpcError:
+def _rpc_error_for(error: DecodeError) -> RpcError:
     if isinstance(error, TooManyFields):
         return RpcError(*errors.TOO_MANY_OPS)
     return RpcError(Code.INVALID_ARGUMENT, f"cannot decode the request: {error}")

@@ -42,11 +42,13 @@ def open_call(
 
 
 def message_too_large(size: int, limit: int) -> RpcError:
+    """Return the error for a request of `size` bytes that exceeds `limit`."""
     message = f"grpc: received message larger than max ({size} vs. {limit})"
     return RpcError(Code.RESOURCE_EXHAUSTED, message)
 
 
 def encode_message(response: Message, on_slice: Callable[[int], None]) -> Steps[list[bytes]]:
+    """Encode a length-prefixed gRPC message. `on_slice` gets each slice's size, and may raise."""
     pieces = yield from protobuf.encode_in_slices(response, on_slice)
     pieces[0] = message_prefix(sum(map(len, pieces))) + pieces[0]
     return pieces
@@ -87,6 +89,7 @@ class GrpcCall(Call):
         self.wake()
 
     def check_deadline(self, now_s: float) -> None:
+        """Also end a call whose request message has not arrived completely in time."""
         if not self._input and (self._has_request or self.method.is_streaming):
             self._last_input_s = now_s
         if now_s - self._last_input_s > self.backend.port.timeouts.request_s:
