@@ -21,7 +21,7 @@ def candidate(keys: FakeKeys, value: str = "", ttl: int = 3) -> Election:
     return Election(keys, "x", value, ttl=ttl, clock=now)
 
 
-async def test_leaders_follow_in_the_order_of_their_candidacy() -> None:
+async def test_candidates_become_leader_in_the_order_they_campaigned() -> None:
     keys = FakeKeys()
     shown: list[Leader | None] = []
 

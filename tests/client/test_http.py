@@ -105,7 +105,7 @@ async def test_tls_can_be_configured_by_files_or_by_context(authority: Authority
 
 
 @pytest.mark.asyncio
-async def test_untrusted_server_or_client_delivers_no_request(
+async def test_request_is_not_delivered_if_either_side_fails_tls_verification(
     authority: Authority, tmp_path: Path
 ) -> None:
     """With TLS 1.3, an untrusted client is rejected only after it has sent its request. This

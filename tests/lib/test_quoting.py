@@ -60,7 +60,7 @@ def test_quote(text, quoted):
     assert quote(text) == quoted
 
 
-def test_quote_in_ascii_and_as_a_character():
+def test_quote_escapes_non_ascii_on_request_and_only_the_chosen_delimiter():
     assert quote("é𝄞a", ascii_only=True) == r'"\u00e9\U0001d11ea"'
     assert quote("'", "'") == r"'\''"
     assert quote('"', "'") == "'\"'"

@@ -88,7 +88,9 @@ def test_rfc3339(time_ns: int, expected: bytes) -> None:
         (-(1 << 64), -9223372036),
     ],
 )
-def test_remaining_seconds(left_ns: int, seconds: int) -> None:
+def test_remaining_seconds_round_up_before_expiry_and_toward_zero_after(
+    left_ns: int, seconds: int
+) -> None:
     assert remaining_seconds(1000 + left_ns, 1000) == seconds
 
 

@@ -28,7 +28,7 @@ from jepsen_like.cluster import etcd35
         (Verdict.FAILED, 0, 1),
     ],
 )
-def test_a_pass_needs_stale_reads_on_both_servers(
+def test_control_experiment_passes_only_if_it_detects_stale_reads_on_both_servers(
     verdict: Verdict, stale_keys: int, status: int
 ) -> None:
     ours = Result("kvraft", "kill all", {"order": (Verdict.PASSED, "")}, {STALE_KEYS: 1})

@@ -544,7 +544,7 @@ NEED_THE_MODEL = ("replay", "reads", "watches", "final state")
 @pytest.mark.parametrize(
     "name", [name for name in ANOMALIES if ANOMALIES[name][1] in NEED_THE_MODEL]
 )
-def test_unseen_changes_do_not_hide_an_unrelated_anomaly(name: str) -> None:
+def test_history_with_an_anomaly_fails_despite_a_gap_in_watch_coverage(name: str) -> None:
     evidence = records.load(CLEAN)
     ANOMALIES[name][0](evidence)
     hide(evidence, 1, 8)

@@ -345,7 +345,7 @@ def test_discovery_without_proxy_fallback_requires_advertise_client_urls():
     assert MUST_ADVERTISE in outcome.lines[-2].text
 
 
-def test_version():
+def test_version_flag_prints_versions_despite_an_invalid_environment():
     outcome = _bad(["--version"], {"ETCD_SNAPSHOT_COUNT": "x"})
     assert (outcome.code, outcome.stderr, outcome.lines) == (0, "", ())
     lines = outcome.stdout.splitlines()

@@ -36,7 +36,7 @@ def test_characters_are_numbers(source, code):
     assert character(source) == Number(code, code, code)
 
 
-def test_an_empty_character_is_an_error():
+def test_empty_character_literal_is_a_syntax_error():
     with pytest.raises(ValueError, match="invalid syntax"):
         character("''")
 
