@@ -5,11 +5,11 @@ from __future__ import annotations
 from kvraft.core.histogram import Histogram, exponential_buckets
 
 
-def test_bounds_double() -> None:
+def test_exponential_bucket_bounds_double() -> None:
     assert exponential_buckets(0.5, 4) == (0.5, 1.0, 2.0, 4.0)
 
 
-def test_an_observation_counts_up_to_and_with_its_bound() -> None:
+def test_bucket_includes_values_equal_to_its_upper_bound() -> None:
     histogram = Histogram((1.0, 2.0))
     for value in (0.0, 1.0, 1.5, 2.0, 2.1, 100.0):
         histogram.observe(value)

@@ -19,13 +19,15 @@ KNOWN = [
 
 
 @pytest.mark.parametrize(("urls", "token", "member", "cluster"), KNOWN)
-def test_known_clusters_of_one(urls: list[str], token: str, member: str, cluster: str) -> None:
+def test_ids_of_single_member_clusters_match_known_values(
+    urls: list[str], token: str, member: str, cluster: str
+) -> None:
     number = member_id(urls, token)
     assert format_id(number) == member
     assert format_id(cluster_id([number])) == cluster
 
 
-def test_known_cluster_of_three() -> None:
+def test_ids_of_a_three_member_cluster_match_known_values() -> None:
     ports = (32002, 32004, 32006)
     members = [member_id([f"http://127.0.0.1:{port}"], "tok") for port in ports]
     assert [format_id(m) for m in members] == [
@@ -37,12 +39,12 @@ def test_known_cluster_of_three() -> None:
     assert cluster_id(reversed(members)) == cluster_id(members)
 
 
-def test_order_of_urls_does_not_matter() -> None:
+def test_member_id_does_not_depend_on_the_order_of_urls() -> None:
     urls = ["http://localhost:7001", "http://localhost:2380"]
     assert member_id(urls, "etcd-cluster") == member_id(urls[::-1], "etcd-cluster")
 
 
-def test_time_makes_another_member_of_the_same_address() -> None:
+def test_member_id_depends_on_the_timestamp() -> None:
     urls = ["http://127.0.0.1:32002"]
     ids = {member_id(urls, ""), member_id(urls, "", 0), member_id(urls, "", 1)}
     assert len(ids) == 3
@@ -56,12 +58,12 @@ def test_a_name_that_is_not_utf_8_still_has_an_id() -> None:
     ("text", "number"),
     [("0", 0), ("ab", 0xAB), ("00AB", 0xAB), ("0" * 20 + "1", 1), ("f" * 16, 2**64 - 1)],
 )
-def test_parse(text: str, number: int) -> None:
+def test_parse_id_reads_hexadecimal_ids(text: str, number: int) -> None:
     assert parse_id(text) == number
     assert parse_id(format_id(number)) == number
 
 
 @pytest.mark.parametrize("text", ["", "zzz", "0x1", "-1", "+1", "1_0", " 1", "1" + "0" * 16, "١"])
-def test_parse_rejects(text: str) -> None:
+def test_parse_id_rejects_invalid_text(text: str) -> None:
     with pytest.raises(IdError):
         parse_id(text)

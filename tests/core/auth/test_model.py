@@ -71,7 +71,7 @@ def test_malformed_role_json_is_rejected(body: bytes) -> None:
     assert rejection(model.requested_role, body, "r") == (400, "Invalid JSON in request body.")
 
 
-def test_documents_are_read_as_go_reads_them() -> None:
+def test_user_and_role_json_is_parsed_as_leniently_as_in_go() -> None:
     user = model.parse_user(b' \n{"USER":"a","PassWord":"p","more":[{}],"roles":null} and so on')
     assert user == User("a", "p")
     assert model.parse_user(b"null") == User("")
@@ -83,7 +83,7 @@ def test_documents_are_read_as_go_reads_them() -> None:
     assert model.parse_role(b'{"role":"r","grant":{"kv":null}}').grant == Access()
 
 
-def test_repeated_fields_are_read_as_go_reads_them() -> None:
+def test_repeated_json_fields_are_merged_as_in_go() -> None:
     assert model.parse_user(b'{"user":"a","user":null,"password":"p","PASSWORD":null}') == User(
         "a", "p"
     )
@@ -253,7 +253,7 @@ def test_role_is_created_as_it_was_sent(document: str) -> None:
     assert model.role_json(put_role(None, document)).decode() == document
 
 
-def test_role_is_created_from_as_little_as_its_name() -> None:
+def test_role_can_be_created_without_permissions() -> None:
     assert put_role(None, '{"role":"r"}') == Role("r", Access(None, None))
     request = '{"role":"r","permissions":{"kv":{"read":["/x"]}},"revoke":{}}'
     assert put_role(None, request) == Role("r", Access(("/x",), None), None, Access())

@@ -53,7 +53,7 @@ def read_back(backlog, storage, index, commit):
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_eviction_changes_no_term_and_no_hint(seed):
+def test_eviction_does_not_change_term_lookups(seed):
     rng = random.Random(seed)
     entries = entries_of(*sorted(rng.choices(range(1, 7), k=20)))
     whole, log = RaftLog(0, 0, entries), RaftLog(0, 0, entries)
@@ -91,7 +91,7 @@ def test_backlog_returns_the_final_version_of_each_entry(seed, monkeypatch):
         index += 1 if rng.random() < 0.95 else -min(index - 1, 5)  # as after lost appends
 
 
-def test_backlog_takes_no_uncommitted_entry():
+def test_backlog_is_filled_only_up_to_the_commit_index():
     entries = entries_of(1, 1, 1, 1)
     backlog = Backlog(evicted_log(entries, 2), 0)
     assert backlog.source(1) is None

@@ -92,7 +92,9 @@ def test_append_payloads_creates_normal_entries(terms: list[int], sizes: list[in
 
 
 @given(st.lists(st.integers(0, 100), min_size=1, max_size=10), st.integers(1, 800), st.data())
-def test_fit_takes_as_much_as_fits(sizes: list[int], limit: int, data: st.DataObject) -> None:
+def test_fit_returns_the_last_index_within_the_byte_limit(
+    sizes: list[int], limit: int, data: st.DataObject
+) -> None:
     log = RaftLog(5, 1, [Entry(1, 5 + i, 0, b"x" * size) for i, size in enumerate(sizes, 1)])
     first = data.draw(st.integers(log.first, log.last))
     upper = data.draw(st.integers(first, log.last))

@@ -55,7 +55,7 @@ def wire(message: Message) -> tuple[int, list[Any]]:
     return number, fields
 
 
-def test_there_is_an_example_of_every_kind() -> None:
+def test_examples_cover_every_message_kind() -> None:
     assert {type(message) for message in EXAMPLES} == set(MESSAGE_KINDS)
 
 
@@ -67,7 +67,7 @@ def test_message_round_trips(message: Message) -> None:
 
 
 @pytest.mark.parametrize("message", EXAMPLES, ids=lambda message: type(message).__name__)
-def test_every_field_is_checked(message: Message) -> None:
+def test_invalid_missing_or_extra_field_raises_malformed_message(message: Message) -> None:
     number, fields = wire(message)
     impossible: list[Any] = [None, -1, 2**64, 1.0, "x", b"x", {}, [[]], [0]]
     for position in range(len(fields)):

@@ -267,13 +267,13 @@ def test_a_follower_replaces_only_conflicting_entries(
     assert core.log.durable == core.log.last
 
 
-def test_a_follower_commits_no_further_than_the_append_reaches() -> None:
+def test_follower_commits_only_up_to_the_last_index_of_the_append() -> None:
     core = member(terms=(1, 1, 1))
     core.step(Append(1, 2, 2, 2, 1, 9, [], 0))
     assert core.commit == 2
 
 
-def test_a_follower_accepts_no_more_than_the_append_reaches() -> None:
+def test_follower_acknowledges_only_up_to_the_last_index_of_the_append() -> None:
     core = member(terms=(1, 1, 1))
     core.step(Append(1, 2, 2, 2, 1, 0, [], 0))
     ready = core.ready()
@@ -289,7 +289,7 @@ def test_an_append_is_acknowledged_only_when_the_entries_are_durable(core: RaftC
     assert [type(m) for m in ready.persist.after] == [AppendReply]
 
 
-def test_a_leader_sends_before_its_own_write_is_done(leader: RaftCore) -> None:
+def test_leader_sends_entries_before_its_own_disk_write_completes(leader: RaftCore) -> None:
     """Thesis 10.2.1."""
     leader.propose([b"a"])
     ready = leader.ready()
@@ -297,7 +297,7 @@ def test_a_leader_sends_before_its_own_write_is_done(leader: RaftCore) -> None:
     assert ready.persist is not None
 
 
-def test_one_write_is_outstanding_at_a_time(leader: RaftCore) -> None:
+def test_only_one_disk_write_is_outstanding_at_a_time(leader: RaftCore) -> None:
     leader.propose([b"a"])
     first = leader.ready().persist
     leader.propose([b"b"])
@@ -309,7 +309,9 @@ def test_one_write_is_outstanding_at_a_time(leader: RaftCore) -> None:
     assert [entry.data for entry in second.entries] == [b"b"]
 
 
-def test_a_truncated_entry_does_not_become_durable_by_an_old_write(core: RaftCore) -> None:
+def test_disk_write_of_a_truncated_entry_does_not_make_its_replacement_durable(
+    core: RaftCore,
+) -> None:
     core.step(Append(1, 2, 1, 1, 1, 1, [Entry(1, 2, 0, b"a"), Entry(1, 3, 0, b"b")], 0))
     persist = core.ready().persist
     assert persist is not None
@@ -351,7 +353,7 @@ def test_candidates_are_ignored_while_the_leader_is_active(core: RaftCore) -> No
     assert core.vote == 3
 
 
-def test_an_election_that_the_leader_requested_is_not_ignored(core: RaftCore) -> None:
+def test_vote_for_a_leadership_transfer_is_granted_despite_an_active_leader(core: RaftCore) -> None:
     """Thesis 3.10."""
     core.step(Heartbeat(1, 2, 1, 1, 0, 9))
     core.step(Vote(1, 3, 2, 1, 1, True, 1, 1))
@@ -369,7 +371,7 @@ def test_a_read_needs_a_heartbeat_round_that_starts_after_it(leader: RaftCore) -
     assert [tuple(state) for state in leader.ready().reads] == [(5, leader.commit)]
 
 
-def test_proposals_are_rejected_by_followers_and_when_too_many_wait() -> None:
+def test_propose_fails_on_a_follower_and_above_the_uncommitted_limit() -> None:
     with pytest.raises(NotLeader):
         member().propose([b"a"])
     core = leading(settings=RaftSettings(1, max_uncommitted_bytes=1000))

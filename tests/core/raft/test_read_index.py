@@ -6,7 +6,7 @@ from kvraft.core.raft.limits import MAX_WAITING_READS
 from kvraft.core.raft.read_index import ForwardedReads, LeaderReads
 
 
-def test_a_later_round_confirms_the_earlier_ones() -> None:
+def test_confirming_a_read_round_also_confirms_earlier_rounds() -> None:
     reads = LeaderReads()
     reads.add(0, 1)
     assert reads.start_round(10) == 1
@@ -22,7 +22,7 @@ def test_a_later_round_confirms_the_earlier_ones() -> None:
     assert reads.confirmed(2) == []
 
 
-def test_a_round_does_not_confirm_later_ones() -> None:
+def test_confirming_a_read_round_leaves_later_rounds_pending() -> None:
     reads = LeaderReads()
     reads.add(0, 1)
     reads.start_round(10)

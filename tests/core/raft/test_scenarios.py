@@ -196,5 +196,5 @@ def test_scenario(path: Path) -> None:
             raise
 
 
-def test_there_are_scenarios() -> None:
+def test_scenario_files_are_found() -> None:
     assert len(SCENARIOS) > 10

@@ -223,7 +223,9 @@ ROOT_CALLER = mvcc.Caller("root", 2)
         ({"put": mvcc.PutRequest(b"jb", b"jb"), "caller": ROOT_CALLER}, False),
     ],
 )
-def test_a_change_of_v3_auth_outdates_only_administrative_changes(fields, outdated) -> None:
+def test_v3_auth_change_causes_reauthorization_only_of_administrative_requests(
+    fields, outdated
+) -> None:
     cluster = led_by_one(enable_v3=True)
     cluster.tick(2)
     cluster.isolate(3)

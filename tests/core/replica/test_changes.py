@@ -114,7 +114,7 @@ def test_retries_of_an_unsafe_change_do_not_block_a_promotion(cluster: Cluster) 
     assert member in cluster[1].core.membership.voters
 
 
-def test_a_learner_serves_like_any_follower(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_learner_serves_writes_and_reads(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = led_by_one(1)
     member = added_learner(cluster, monkeypatch)
     write, read = cluster.put(member, b"/a"), cluster.read(member)

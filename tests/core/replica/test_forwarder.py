@@ -140,7 +140,7 @@ def test_another_leader_or_term_opens_a_new_session() -> None:
     assert sessions[0] == sessions[1] < sessions[2] < sessions[3]
 
 
-def test_a_later_incarnation_has_higher_sessions() -> None:
+def test_session_numbers_increase_across_restarts() -> None:
     outbox = new_outbox(7)
     for term in range(TERM, TERM + 1000):
         outbox.follow_leader(LEADER, term)

@@ -119,7 +119,7 @@ def test_later_leader_messages_only_advance_log_time() -> None:
     assert log_time.now_ns() == BOOT + 12 * SECOND
 
 
-def test_a_leader_is_not_set_back_by_its_own_term() -> None:
+def test_leader_does_not_rewind_log_time_for_its_own_or_older_terms() -> None:
     clock = ManualClock(BOOT)
     log_time = LogTime(clock, 0)
     stamp = log_time.lead(2)

@@ -64,7 +64,7 @@ def test_names_need_not_be_ascii() -> None:
     assert read(store) == {odd.id: odd}
 
 
-def test_changes_count_as_the_reads_that_etcd_makes_for_them() -> None:
+def test_membership_lookups_are_counted_in_the_get_statistics() -> None:
     store = Store()
 
     def counted() -> tuple[int, int]:
@@ -112,7 +112,7 @@ def test_update_advances_the_index_once_and_keeps_the_name() -> None:
     assert (store.index, read(store)) == (2, {ONE.id: moved})
 
 
-def test_a_promotion_writes_nothing() -> None:
+def test_promotion_does_not_advance_the_store_index() -> None:
     store = joined(ONE)
     apply(store, ConfChangeKind.PROMOTE, ONE)
     assert store.index == 1
@@ -178,7 +178,7 @@ def validation_error(kind: ConfChangeKind, member: int, *urls: str) -> ChangeRej
         (ConfChangeKind.REMOVE, 5, (), ChangeRejection.UNKNOWN_MEMBER),
     ],
 )
-def test_change_validation(
+def test_invalid_membership_change_gets_its_rejection_reason(
     kind: ConfChangeKind, member: int, urls: tuple[str, ...], reason: ChangeRejection | None
 ) -> None:
     assert validation_error(kind, member, *urls) == reason
@@ -213,7 +213,9 @@ def quorum_risk(
         ("abcd", "cd", False),
     ],
 )
-def test_additions_that_keep_the_quorum(names: str, unreachable: str, safe: bool) -> None:
+def test_addition_is_safe_only_if_it_keeps_the_quorum(
+    names: str, unreachable: str, safe: bool
+) -> None:
     assert (quorum_risk(ConfChangeKind.ADD_LEARNER, names, unreachable=unreachable) is None) is safe
 
 
@@ -233,7 +235,7 @@ def test_additions_that_keep_the_quorum(names: str, unreachable: str, safe: bool
         ("abcd", "d", "b", "d", True),
     ],
 )
-def test_removals_that_keep_the_quorum(
+def test_removal_is_safe_only_if_it_keeps_the_quorum(
     names: str, target: str, unreachable: str, learners: str, safe: bool
 ) -> None:
     found = quorum_risk(
@@ -260,7 +262,7 @@ def removals() -> Removals:
     return Removals(OWN, ELECTION, TICK)
 
 
-def test_a_member_that_was_not_removed_stays() -> None:
+def test_member_may_not_leave_unless_it_was_removed() -> None:
     assert not removals().may_leave((2, 3), 10**9)
 
 
@@ -297,7 +299,7 @@ def test_removed_member_leaves_after_one_of_two_voters_reports() -> None:
     assert found.may_leave((2, 3), 1000 + TICKS_BEFORE_LEAVING * TICK)
 
 
-def test_the_only_remaining_voter_may_need_the_removed_member() -> None:
+def test_removed_member_stays_until_the_only_remaining_voter_reports() -> None:
     """After a power loss, the voter may have lost the commit index and need its vote."""
     found = removals()
     found.applied(OWN, 20, 0)
@@ -307,7 +309,7 @@ def test_the_only_remaining_voter_may_need_the_removed_member() -> None:
     assert found.may_leave((2,), 10**9)
 
 
-def test_removed_member_without_enough_reports_waits_longer() -> None:
+def test_removed_member_without_enough_reports_leaves_after_a_timeout() -> None:
     found = removals()
     found.reported_by(2, 1000)
     late = 1000 + ELECTIONS_BEFORE_LEAVING * ELECTION

@@ -42,7 +42,7 @@ def test_batches_are_limited_by_entries_and_bytes(writers: Writers) -> None:
     assert writers.table.take_batch(10, 10_000) == ([], False)
 
 
-def test_a_batch_is_timed_if_one_write_is(writers: Writers) -> None:
+def test_batch_needs_a_timestamp_if_any_of_its_writes_does(writers: Writers) -> None:
     writers.add(1)
     writers.add(2, timed=True)
     writers.add(3)
@@ -86,7 +86,7 @@ def test_put_back_keeps_the_order_and_forgets_completed_writes(writers: Writers)
     assert writers.table.take_batch(10, 1000)[0] == [added[0], added[2], added[3]]
 
 
-def test_only_lower_terms_are_lost_when_an_entry_is_applied(writers: Writers) -> None:
+def test_requeue_lost_requeues_only_writes_sent_in_earlier_terms(writers: Writers) -> None:
     unsent, old, present, later = (writers.add(request_id) for request_id in range(1, 5))
     writers.table.take_batch(4, 1000)
     writers.table.put_back([unsent])
@@ -118,7 +118,7 @@ def test_overdue_writes_are_returned_oldest_first(writers: Writers) -> None:
 
 
 @pytest.mark.parametrize(("limit", "value"), [("PROPOSALS", 2), ("BYTES", 20)])
-def test_the_table_is_limited(
+def test_pending_writes_are_limited_by_count_and_bytes(
     writers: Writers, monkeypatch: pytest.MonkeyPatch, limit: str, value: int
 ) -> None:
     monkeypatch.setattr(limits, f"MAX_PENDING_{limit}", value)

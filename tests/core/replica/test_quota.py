@@ -66,7 +66,7 @@ def full():
         (Request(Op.UPDATE, b"/new", b"v"), ErrorKind.KEY_NOT_FOUND),
     ],
 )
-def test_only_growth_is_rejected_and_it_never_reaches_the_log(full, request_, error):
+def test_full_store_rejects_only_growing_writes_and_does_not_log_them(full, request_, error):
     last = full[1].core.log.last
     assert getattr(outcome_of(full, request_), "kind", None) is error
     assert (full[1].core.log.last == last) == (error is ErrorKind.QUOTA_EXCEEDED)
@@ -101,7 +101,7 @@ def test_one_write_cannot_exceed_the_quota():
     assert type(outcome_of(cluster, Request(Op.SET, b"/k", b"x" * LIMIT), 1)) is Event
 
 
-def test_only_old_events_are_evicted_and_in_few_rounds():
+def test_quota_evicts_only_old_history_events_in_few_rounds():
     cluster = Cluster(1, quota_bytes=QUOTA)
     store = cluster.elect(1).store
     events = []

@@ -51,11 +51,11 @@ def readers() -> Readers:
     return Readers()
 
 
-def test_without_readers_there_is_no_round(readers: Readers) -> None:
+def test_empty_read_queue_requests_no_confirmation_round(readers: Readers) -> None:
     assert not readers.queue.wants_round()
 
 
-def test_a_reader_continues_when_the_index_is_applied(readers: Readers) -> None:
+def test_read_is_released_when_its_read_index_is_applied(readers: Readers) -> None:
     readers.add("a")
     readers.queue.confirmed(readers.start(), 10)
     readers.queue.release(9)
@@ -65,7 +65,7 @@ def test_a_reader_continues_when_the_index_is_applied(readers: Readers) -> None:
     assert readers.outcomes["a"] == [None]
 
 
-def test_later_readers_share_the_next_round(readers: Readers) -> None:
+def test_reads_that_arrive_during_a_round_share_the_next_round(readers: Readers) -> None:
     readers.add("a")
     first = readers.start()
     readers.add("b")
@@ -105,7 +105,7 @@ def test_a_failed_round_is_repeated_after_the_next_tick(readers: Readers) -> Non
     assert readers.outcomes == {"a": [None], "b": [None]}
 
 
-def test_readers_time_out_at_every_stage(readers: Readers) -> None:
+def test_waiting_in_flight_and_confirmed_reads_all_time_out(readers: Readers) -> None:
     readers.add("confirmed", 10)
     readers.queue.confirmed(readers.start(), 1000)
     readers.add("in round", 20)

@@ -82,7 +82,7 @@ def test_renewal_bypasses_a_backlog_that_fills_the_leaders_window():
 
 
 @each_role
-def test_other_writes_wait_for_the_local_disk(slow):
+def test_put_waits_for_the_local_disk_while_a_renewal_does_not(slow):
     cluster = cluster_with_lease()
     cluster.slow = {slow}
     put = submit(cluster, slow, put=m.PutRequest(b"key"))

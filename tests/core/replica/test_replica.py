@@ -209,7 +209,9 @@ def test_writes_of_an_isolated_leader_are_proposed_again_under_the_next(cluster:
 
 
 @pytest.mark.parametrize("writer", [1, 3])
-def test_a_write_during_a_transfer_waits_for_the_next_leader_only(writer: int) -> None:
+def test_write_during_a_leadership_transfer_completes_without_waiting_for_a_tick(
+    writer: int,
+) -> None:
     """The write must not wait for a tick, which takes 100 times longer."""
     cluster = led_by_one()
     cluster.slow = {2}
@@ -319,7 +321,7 @@ def test_wall_clock_jumps_expire_nothing_early_or_late(hours: int) -> None:
     assert cluster.value(1, b"/a") is None
 
 
-def test_a_jump_before_an_election_expires_nothing_early(cluster: Cluster) -> None:
+def test_clock_jump_before_an_election_expires_no_key_early(cluster: Cluster) -> None:
     """The next leader continues from the stamps that it has seen."""
     cluster.put(1, b"/a", ttl=60)
     cluster.tick()
@@ -332,7 +334,7 @@ def test_a_jump_before_an_election_expires_nothing_early(cluster: Cluster) -> No
     assert cluster.value(2, b"/a") is None
 
 
-def test_a_restarted_member_takes_the_time_from_the_first_heartbeat(cluster: Cluster) -> None:
+def test_restarted_member_takes_log_time_from_the_first_heartbeat(cluster: Cluster) -> None:
     cluster.clock.jump(3600 * SECOND)
     restarted = cluster[2]
     restarted.log_time = LogTime(cluster.clock, 0)
@@ -341,7 +343,7 @@ def test_a_restarted_member_takes_the_time_from_the_first_heartbeat(cluster: Clu
     assert restarted.log_time.now_ns() == cluster[1].log_time.now_ns()
 
 
-def test_a_restarted_member_takes_the_time_from_its_voters(cluster: Cluster) -> None:
+def test_restarted_candidate_takes_log_time_from_its_voters(cluster: Cluster) -> None:
     cluster.clock.jump(3600 * SECOND)
     cluster[2].log_time = LogTime(cluster.clock, 0)
     cluster[1].core.transfer_leadership(2)
@@ -513,7 +515,9 @@ def test_a_member_that_lags_gets_a_snapshot_and_continues_from_it() -> None:
     assert cluster[3].members == cluster[1].members
 
 
-def test_a_snapshot_leaves_sent_writes_uncertain_and_unsent_ones_waiting(cluster: Cluster) -> None:
+def test_received_snapshot_makes_sent_writes_uncertain_and_keeps_unsent_ones(
+    cluster: Cluster,
+) -> None:
     cluster.drop = lambda frame: frame[0] == 3
     sent = cluster.put(3, b"/sent")
     cluster.settle()

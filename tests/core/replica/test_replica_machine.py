@@ -58,7 +58,7 @@ def test_command_does_not_advance_the_store_index() -> None:
     assert cluster[1].store.index == before
 
 
-def test_an_exception_is_the_outcome_and_the_member_continues() -> None:
+def test_state_machine_exception_is_returned_and_later_commands_are_applied() -> None:
     cluster, machines = adders(3)
     rejected = submit(cluster, 2, b"not a number")
     after = submit(cluster, 2, b"7")
@@ -123,7 +123,7 @@ def test_malformed_command_from_an_earlier_release_is_skipped() -> None:
     )
 
 
-def test_text_that_an_earlier_release_wrote_into_a_snapshot_is_read() -> None:
+def test_text_state_in_a_snapshot_of_an_earlier_release_is_restored() -> None:
     chunks = [
         packb([APP_STATE_CHUNK, "42"]) if unpackb(chunk)[0] == APP_STATE_CHUNK else chunk
         for chunk in adders(1)[0][1].begin_snapshot().chunks

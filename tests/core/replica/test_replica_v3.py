@@ -60,7 +60,7 @@ def assert_equal(cluster: Cluster) -> None:
     assert len({replica.store.digest() for replica in cluster.replicas.values()}) == 1
 
 
-def test_v3_takes_effect_once_all_members_have_it() -> None:
+def test_v3_is_enabled_once_all_members_have_the_flag() -> None:
     cluster = led_by_one()
     assert not any(b"v3" in record for record in cluster[1].store.records().values())
     for number, has_flag, lacking in [(3, True, [1, 2]), (3, False, [1, 2, 3]), (2, True, [1, 3])]:
@@ -109,7 +109,7 @@ def test_a_member_that_starts_within_the_grace_period_prevents_v3() -> None:
     assert (cluster[1].store.v3, cluster[1].awaits_v3()) == (None, False)
 
 
-def test_a_presumed_flag_does_not_replace_a_published_one() -> None:
+def test_presumed_v3_support_does_not_override_what_a_member_published() -> None:
     cluster = led_by_one()
     restart(cluster, 2, enable_v3=True)
     for member in (1, 3):
@@ -131,7 +131,7 @@ def test_a_cluster_that_has_run_without_v3_waits_for_all_members(from_snapshot: 
     assert not cluster[1].awaits_v3()
 
 
-def test_a_member_without_the_flag_keeps_applies_and_expires_v3_data(cluster: Cluster) -> None:
+def test_member_without_the_v3_flag_still_applies_and_expires_v3_data(cluster: Cluster) -> None:
     restart(cluster, 2, enable_v3=False)
     submit(cluster, 3, put=m.PutRequest(b"new"))
     cluster[1].transfer_leadership(2)
@@ -149,7 +149,7 @@ def test_enabling_v3_is_followed_by_a_snapshot_that_earlier_releases_refuse(clus
 
 
 @pytest.mark.parametrize("event", ["nothing", "leader change", "snapshot", "restart"])
-def test_an_entry_in_slices_is_atomic_and_precedes_later_work(cluster, event, monkeypatch):
+def test_entry_applied_in_slices_is_atomic_and_precedes_later_requests(cluster, event, monkeypatch):
     slow, before, apply = cluster[3], cluster[3].store.digest(), Replica.apply
     # From here on, the test applies the slices of that member.
     monkeypatch.setattr(Replica, "apply", lambda one, entries: one is slow or apply(one, entries))
@@ -223,14 +223,14 @@ def test_frequent_elections_do_not_keep_a_lease_alive(cluster: Cluster, term_tic
     assert count(cluster, 3) == 0
 
 
-def test_a_snapshot_that_fails_before_its_first_chunk_keeps_no_history(cluster: Cluster) -> None:
+def test_snapshot_that_fails_before_its_first_chunk_unpins_the_keyspace(cluster: Cluster) -> None:
     """As when the disk is too full to create its file."""
     cluster[1].begin_snapshot()
     cluster[1].snapshot_failed()
     assert not cluster[1].store.v3.keyspace.is_pinned()
 
 
-def test_without_the_flag_log_and_snapshot_have_the_bytes_of_format_1() -> None:
+def test_log_and_snapshot_bytes_stay_in_format_1_without_v3() -> None:
     """The hash is from the last commit without v3."""
     cluster = led_by_one()
     cluster.put(2, b"/a", ttl=1)

@@ -141,7 +141,7 @@ def test_lagging_follower_receives_evicted_entries_from_the_disk():
     assert (cluster.snapshots, cluster.leader.retention.backlogs()) == ({}, [])
 
 
-def test_one_snapshot_is_enough_although_later_ones_are_taken_during_its_transfer():
+def test_follower_needs_one_snapshot_even_if_more_are_taken_during_the_transfer():
     cluster = StoredCluster()
     transfer = cluster.begin_transfer()
     cluster.write_until_snapshots(2)

@@ -41,7 +41,7 @@ def test_backup_round_trips() -> None:
     assert read(encoded(chunks=[])) == (INFO, [])
 
 
-def test_the_bytes_of_a_backup_are_fixed() -> None:
+def test_backup_encoding_matches_a_known_hash() -> None:
     """A backup must be portable, so it contains no local paths or native byte order."""
     assert hashlib.sha256(encoded()).hexdigest() == (
         "ce48e8e6c7d2a422b14343dbc5c993656bc6d7fe068c185441ae86cbb57136ff"

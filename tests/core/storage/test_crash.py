@@ -117,7 +117,7 @@ def test_power_cut_at_any_call_loses_no_acknowledged_data(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["two quick snapshots", "purge", "received over a diverging tail"])
-def test_power_cuts_during_recovery_change_nothing(name: str) -> None:
+def test_power_cut_during_recovery_does_not_change_the_recovered_state(name: str) -> None:
     rng = random.Random(7)
     for _, disk, author in ended_at_each_call(HISTORIES[name], SEGMENT_BYTES):
         for left in disk.crash_states(6, rng) if author.states else ():

@@ -502,7 +502,7 @@ def test_batch_above_the_record_limit_is_split(monkeypatch: pytest.MonkeyPatch) 
     assert (found.hard_state, found.entries) == (HardState(2, 4, 8), [*FIRST, *batch])
 
 
-def test_a_received_snapshot_that_was_not_adopted_changes_nothing(disk: FakeDisk) -> None:
+def test_received_snapshot_is_ignored_on_restart_unless_it_was_adopted(disk: FakeDisk) -> None:
     storage = create(disk)
     last = storage._wal.last_index
     meta = SnapshotMeta(last + 40, 3, MEMBERS)

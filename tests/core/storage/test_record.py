@@ -38,7 +38,7 @@ def test_records_round_trip(payloads: list[bytes]) -> None:
     ]
 
 
-def test_a_framer_continues_where_another_ended() -> None:
+def test_framer_can_append_to_a_scanned_log() -> None:
     first = b"".join(frames([b"a", b"b"]))
     found = scan(first, CAP)
     more = Framer(found.seed, found.chain, found.end).frame(9, 9, b"c")
@@ -62,7 +62,7 @@ def test_trailing_zeros_end_the_log() -> None:
         assert result.end == len(whole)
 
 
-def test_every_truncation_is_torn_or_clean() -> None:
+def test_truncated_log_is_torn_unless_cut_at_a_record_boundary() -> None:
     parts = frames([b"head", b"x" * 600, b"y" * 30])
     whole = b"".join(parts)
     ends = {0, len(parts[0]), len(parts[0] + parts[1]), len(whole)}
@@ -160,7 +160,7 @@ def test_record_above_the_length_limit_counts_as_corruption() -> None:
 
 
 @pytest.mark.ci
-def test_hostile_contents_cannot_make_the_search_slow() -> None:
+def test_scan_handles_a_torn_record_full_of_magic_bytes() -> None:
     parts = frames([b"head", b"kvR" * 300_000])
     assert scan(b"".join(parts)[:-1], CAP).tail is Tail.TORN
 

@@ -145,7 +145,7 @@ def test_torn_record_is_truncated_only_above_the_commit_index() -> None:
         reopen(_with_torn_record(3, 3))
 
 
-def test_an_error_names_path_offset_and_advice() -> None:
+def test_corrupt_segment_error_has_path_offset_and_advice() -> None:
     disk, _ = stopped([Save((20, 20)), Save((9,))])
     (path,) = segments(disk)
     whole = disk.contents(path)
@@ -305,7 +305,7 @@ def test_reading_begins_at_the_last_segment_that_can_hold_the_next_entry() -> No
     assert first_needed_segment(names[1:], 50) == -1
 
 
-def test_adoption_drops_a_tail_that_would_fit_the_snapshot(disk: FakeDisk) -> None:
+def test_adopting_a_snapshot_drops_even_matching_later_entries(disk: FakeDisk) -> None:
     storage, model = run(disk, [Save((9, 9, 9))])
     meta = SnapshotMeta(2, 1, MEMBERS)
     writer = storage.snapshot_writer(meta)

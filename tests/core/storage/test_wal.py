@@ -319,7 +319,7 @@ def test_preallocation_on_a_real_disk_keeps_the_records_and_the_write_position(t
     assert path.read_bytes() == b"firstsecond".ljust(200, b"\0")
 
 
-def test_few_zeros_are_written_ahead_of_large_records(disk: FakeDisk) -> None:
+def test_little_space_is_preallocated_after_a_large_record(disk: FakeDisk) -> None:
     storage = Storage.create(disk, DATA, IDENTITY, FIRST, STATE)
     storage.save(None, entry(2, LARGE_RECORD_BYTES), True)
     (path,) = disk.paths(WAL, ".wal")

@@ -35,7 +35,7 @@ NS = 1_000_000_000
         (b"\\u2028", b"\\\\u2028"),
     ],
 )
-def test_escape(plain: bytes, escaped: bytes) -> None:
+def test_escape_encodes_bytes_for_a_json_string(plain: bytes, escaped: bytes) -> None:
     assert escape(plain) == escaped
 
 
@@ -69,7 +69,7 @@ def test_escaping_path_components_equals_escaping_the_path(left: bytes, right: b
         ((1 << 63) - 1, b"2262-04-11T23:47:16.854775807Z"),
     ],
 )
-def test_rfc3339(time_ns: int, expected: bytes) -> None:
+def test_rfc3339_formats_nanosecond_timestamps(time_ns: int, expected: bytes) -> None:
     assert rfc3339(time_ns) == expected
 
 
@@ -95,7 +95,7 @@ def test_remaining_seconds_round_up_before_expiry_and_toward_zero_after(
 
 
 @given(st.integers())
-def test_wrap64(number: int) -> None:
+def test_wrap64_wraps_to_a_signed_64_bit_integer(number: int) -> None:
     wrapped = wrap64(number)
     assert -(1 << 63) <= wrapped < 1 << 63
     assert (wrapped - number) % (1 << 64) == 0

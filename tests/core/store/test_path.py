@@ -29,7 +29,7 @@ PATHS = st.lists(
         (b"/a/\x00\xff", b"/a/\x00\xff"),
     ],
 )
-def test_clean(path: bytes, cleaned: bytes) -> None:
+def test_clean_normalizes_the_path(path: bytes, cleaned: bytes) -> None:
     assert clean(path) == cleaned
 
 

@@ -97,7 +97,7 @@ def test_set_replaces_a_file(store: Store) -> None:
     assert nonzero_counters(store) == {"setsSuccess": 2}
 
 
-def test_set_rejections(store: Store) -> None:
+def test_invalid_set_is_rejected_with_its_error_and_path(store: Store) -> None:
     put(store, b"/f")
     assert rejected(store, Op.SET, b"/") == ("ROOT_READ_ONLY", b"/")
     assert rejected(store, Op.SET, b"/f/x/y") == ("NOT_A_DIRECTORY", b"/f")
@@ -112,7 +112,7 @@ def test_set_rejections(store: Store) -> None:
 # --- create -----------------------------------------------------------------------------
 
 
-def test_create(store: Store) -> None:
+def test_create_adds_a_new_key_and_rejects_an_existing_one(store: Store) -> None:
     event = do(store, Op.CREATE, b"/a/b", b"1", refresh=True)
     assert event.created
     assert not event.refresh
@@ -175,7 +175,9 @@ def test_update_of_a_directory_changes_its_ttl_only(store: Store) -> None:
         ({"prev_value": b"x", "prev_index": 1}, b"[x != v]"),
     ],
 )
-def test_failed_comparisons(store: Store, conditions: dict[str, Any], cause: bytes) -> None:
+def test_failed_comparison_reports_its_cause(
+    store: Store, conditions: dict[str, Any], cause: bytes
+) -> None:
     put(store, b"/k")
     assert rejected(store, Op.COMPARE_AND_SWAP, b"/k", b"w", **conditions) == (
         "COMPARE_FAILED",
@@ -189,7 +191,7 @@ def test_failed_comparisons(store: Store, conditions: dict[str, Any], cause: byt
     }
 
 
-def test_compare_and_swap_rejections(store: Store) -> None:
+def test_invalid_compare_and_swap_is_rejected_with_its_cause(store: Store) -> None:
     put(store, b"/d/k")
 
     def cas(path: bytes) -> tuple[str, bytes]:
@@ -210,7 +212,7 @@ def test_compare_and_swap_rejections(store: Store) -> None:
 # --- delete, compare-and-delete ---------------------------------------------------------
 
 
-def test_delete_rejections(store: Store) -> None:
+def test_invalid_delete_is_rejected_with_its_error_and_path(store: Store) -> None:
     put(store, b"/f")
     assert rejected(store, Op.DELETE, b"/", recursive=True) == ("ROOT_READ_ONLY", b"/")
     assert rejected(store, Op.DELETE, b"/x") == ("KEY_NOT_FOUND", b"/x")
@@ -221,7 +223,7 @@ def test_delete_rejections(store: Store) -> None:
     assert nonzero_counters(store) == {"setsSuccess": 2, "deleteSuccess": 1, "deleteFail": 4}
 
 
-def test_compare_and_delete(store: Store) -> None:
+def test_compare_and_delete_removes_only_a_matching_file(store: Store) -> None:
     put(store, b"/d/k")
 
     def cad(path: bytes) -> tuple[str, bytes]:
@@ -246,7 +248,7 @@ def test_compare_and_delete(store: Store) -> None:
 # --- time -------------------------------------------------------------------------------
 
 
-def test_expiry(store: Store) -> None:
+def test_expired_keys_emit_events_in_order_of_time_then_path(store: Store) -> None:
     put(store, b"/b", ttl_seconds=2)
     put(store, b"/a", ttl_seconds=2)
     put(store, b"/c", ttl_seconds=1)
@@ -299,7 +301,7 @@ def test_replacing_a_node_cancels_its_ttl(store: Store) -> None:
 
 
 @pytest.mark.parametrize("ttl", [8_000_000_000, 9_223_372_036])
-def test_a_ttl_that_wraps_means_permanent_in_set_and_expired_in_update(ttl: int) -> None:
+def test_overflowing_ttl_is_permanent_in_set_and_expired_in_update(ttl: int) -> None:
     store = started()
     for op in (Op.SET, Op.CREATE_IN_ORDER):
         assert (
@@ -311,7 +313,7 @@ def test_a_ttl_that_wraps_means_permanent_in_set_and_expired_in_update(ttl: int)
     assert get_error(store, b"/k/x") == ("KEY_NOT_FOUND", b"/k/x")
 
 
-def test_zero_negative_and_very_long_ttls(store: Store) -> None:
+def test_zero_and_negative_ttls_expire_at_once_and_very_long_ones_do_not(store: Store) -> None:
     zero = put(store, b"/zero", ttl_seconds=0)
     assert b"expiration" in zero.body()
     assert b"ttl" not in zero.body()

@@ -113,7 +113,7 @@ def test_watch_from_a_future_index_skips_earlier_events() -> None:
     assert [index for _, _, index in taken(watcher)] == [3, 4]
 
 
-def test_unwatch(store: Store) -> None:
+def test_unwatch_closes_the_watcher_and_is_idempotent(store: Store) -> None:
     watcher = watch(store, b"/k")
     store.unwatch(watcher)
     store.unwatch(watcher)
@@ -184,7 +184,7 @@ def test_past_event_is_delivered_immediately(store: Store) -> None:
     assert store.take_woken() == []
 
 
-def test_the_history_hides_children_of_the_watched_directory(store: Store) -> None:
+def test_watch_from_history_skips_only_hidden_direct_children(store: Store) -> None:
     for path in (b"/d/_h/x", b"/d/x/_y", b"/_d", b"/d/z"):
         put(store, path)
     assert paths(watch_below(store, b"/d", since=1)) == ["/d/x/_y", "/d/z"]

@@ -411,7 +411,7 @@ def test_without_auth_no_permission_is_checked(wire, client, monkeypatch):
     assert wire.request(b"DELETE", b"/v2/members/zz", client=client).status == 404
 
 
-def test_a_password_is_checked_once(wire, client, monkeypatch):
+def test_verified_password_is_not_checked_again(wire, client, monkeypatch):
     protect(wire.service)
     checks = []
 
@@ -602,7 +602,7 @@ def test_received_snapshot_can_enable_auth(wire, client):
         (lambda service: put_role(service, "r", ("/a",)), 404),
     ],
 )
-def test_users_and_roles_may_change_while_a_password_is_checked(wire, client, change, status):
+def test_auth_changes_during_a_password_check_apply_to_the_request(wire, client, change, status):
     protect(wire.service)
     put_user(wire.service, "u", "r", "root")
     client.send(request(b"GET", b"/v2/keys/a", None, basic("u:p")))

@@ -113,7 +113,7 @@ def test_if_none_match_creates_a_user_but_never_updates_one(wire, send):
 
 
 @pytest.mark.parametrize("name", ["a b", "\u00e9", "a<b", "'", "%", "a+b"])
-def test_names_are_decoded(send, name):
+def test_user_and_role_names_in_the_url_are_percent_decoded(send, name):
     escaped = "".join(f"%{byte:02x}" for byte in name.encode())
     document = json.dumps({"user": name, "password": "x"})
     assert send("PUT", f"/users/{escaped}", document).status == 201
@@ -122,7 +122,7 @@ def test_names_are_decoded(send, name):
     assert json.loads(missing.body) == {"message": f"auth: Role {name} does not exist."}
 
 
-def test_non_utf8_names_are_handled(send):
+def test_non_utf8_user_name_is_not_found_and_cannot_be_created(send):
     assert send("GET", "/users/%ff").body == (b'{"message":"auth: User \\ufffd does not exist."}')
     rejected = send("PUT", "/users/%ff", '{"user":"\ufffd","password":"x"}')
     assert rejected.status == 400

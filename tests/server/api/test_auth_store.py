@@ -48,7 +48,7 @@ def text_of(error: object) -> str:
     return error.text
 
 
-def test_the_first_change_creates_four_records(member: Member) -> None:
+def test_first_auth_change_creates_the_initial_records(member: Member) -> None:
     assert member.put_user(User("u", "p")) == [(None, User("u", "hash of p"), True)]
     assert member.store.index == 5
     assert member.store.records() == {
@@ -89,7 +89,9 @@ def test_missing_initial_records_are_created(member: Member) -> None:
     assert all(member.store.get_record(name) is not None for name, _ in model.FIRST_RECORDS)
 
 
-def test_enabling_creates_the_guest_once(member: Member, caplog: pytest.LogCaptureFixture) -> None:
+def test_enabling_auth_creates_the_guest_role_once(
+    member: Member, caplog: pytest.LogCaptureFixture
+) -> None:
     caplog.set_level(logging.INFO, "kvraft.auth")
     assert member.auth.guarded, "nothing is known yet"
     assert not member.auth.enabled

@@ -48,7 +48,7 @@ def test_a_backup_pauses_while_the_client_does_not_read(wire, client):
     assert client.response().body == WHOLE
 
 
-def test_hanging_up_releases_the_view(wire, client):
+def test_client_disconnect_closes_the_backup(wire, client):
     client.send(get(PATH))
     wire.loop.run(2)
     client.hang_up()

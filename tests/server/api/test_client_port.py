@@ -31,7 +31,7 @@ async def test_pipelined_requests_are_served_and_drain_aborts_watches():
 
 
 @each_loop
-async def test_a_draining_port_serves_a_last_request():
+async def test_draining_port_serves_one_more_request_with_connection_close():
     """Otherwise a planned restart leaves every busy client with a write of unknown outcome."""
     async with serving() as server:
         client = await server.connect()
@@ -48,7 +48,7 @@ async def test_a_draining_port_serves_a_last_request():
 
 @pytest.mark.ci
 @each_loop
-async def test_a_listing_waits_for_its_reader(monkeypatch):
+async def test_large_listing_pauses_while_the_client_does_not_read(monkeypatch):
     """Some versions of Python have a `writelines` without flow control."""
 
     def writelines(*_):
@@ -81,7 +81,7 @@ async def test_rejections_reach_clients_that_are_still_sending():
 
 
 @each_loop
-async def test_hanging_up_is_noticed_at_once():
+async def test_client_disconnect_removes_its_connection_and_watcher():
     async with serving() as server:
         for stream in (b"", b"&stream=true"):
             client = await server.connect()
@@ -93,7 +93,7 @@ async def test_hanging_up_is_noticed_at_once():
             assert server.service.store.hub.count == 0
 
 
-def test_the_date_is_refreshed(wire, monkeypatch):
+def test_date_header_is_refreshed_every_second(wire, monkeypatch):
     wire.port.start()
     monkeypatch.setattr("kvraft.server.http.port.http_date", lambda: "later")
     client = wire.client()

@@ -51,7 +51,7 @@ REQUESTS = {
 
 
 @pytest.mark.parametrize("data", REQUESTS.values(), ids=REQUESTS)
-def test_every_response_carries_the_headers(data):
+def test_every_response_has_cors_headers(data):
     assert allowed_origin(wire_for("http://a.example").client().round_trip(data)) == ORIGIN
     assert allowed_origin(wire_for("*").client().round_trip(data)) == b"*"
     assert (
@@ -65,7 +65,7 @@ def test_every_response_carries_the_headers(data):
     [get(KEY + b"?wait=true"), get(KEY + b"?wait=true&stream=true"), request(b"HEAD", KEY)],
     ids=["wait", "stream", "head"],
 )
-def test_streamed_and_head_responses_carry_the_headers(data):
+def test_streamed_and_head_responses_have_cors_headers(data):
     head = wire_for("*").client().round_trip(data).partition(b"\r\n\r\n")[0]
     assert b"Access-Control-Allow-Origin: *" in head.split(b"\r\n")
 

@@ -8,7 +8,7 @@ from tests.support.raw_http import get, parse_responses, put, request
 KEY = b"/v2/keys/a"
 
 
-def test_no_value_on_success(client):
+def test_no_value_on_success_omits_the_node_for_put_but_not_delete(client):
     client.request(put(KEY, b"value=1"))
     response = client.request(put(KEY, b"value=3&noValueOnSuccess=true"))
     assert (response.status, response.body) == (200, b'{"action":"set"}\n')

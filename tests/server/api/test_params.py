@@ -43,7 +43,7 @@ IN_ORDER = [
 
 
 @pytest.mark.parametrize("position", range(len(IN_ORDER)))
-def test_first_failure_in_order_is_reported(position):
+def test_first_invalid_parameter_in_validation_order_is_reported(position):
     wrong = b"&".join(query for query, _, _ in reversed(IN_ORDER[position:]))
     assert failure(wrong) == IN_ORDER[position][1:]
 

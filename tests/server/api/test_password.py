@@ -85,7 +85,7 @@ async def test_hashes_use_the_etcd_format_and_cost(passwords: Passwords) -> None
 
 
 @pytest.mark.usefixtures("cheap")
-async def test_only_72_bytes_count(passwords: Passwords) -> None:
+async def test_only_the_first_72_bytes_of_a_password_are_compared(passwords: Passwords) -> None:
     hashed = await make(passwords, b"x" * 100)
     assert await check(passwords, "u", hashed, b"x" * 72) is True
     assert await check(passwords, "u", hashed, b"x" * 72 + b"other") is True
@@ -143,7 +143,7 @@ async def test_cache_is_limited_and_guesses_do_not_evict_verified_passwords(
     assert len(passwords._verified) == len(passwords._rejected) == 4
 
 
-async def test_an_unknown_user_costs_a_check_too(passwords: Passwords) -> None:
+async def test_password_check_of_an_unknown_user_still_runs_bcrypt(passwords: Passwords) -> None:
     start_s = time.process_time()
     assert await check(passwords, "nobody", None, b"secret") is False
     assert time.process_time() - start_s > 0.01, "some 50 ms of bcrypt at cost 10"
@@ -151,7 +151,9 @@ async def test_an_unknown_user_costs_a_check_too(passwords: Passwords) -> None:
     assert passwords.cached_result("somebody", None, b"secret") is None, "cached per name"
 
 
-async def test_equal_checks_share_one_run(passwords: Passwords, held: BlockingBcrypt) -> None:
+async def test_identical_concurrent_checks_share_one_bcrypt_run(
+    passwords: Passwords, held: BlockingBcrypt
+) -> None:
     pending = [asyncio.ensure_future(check(passwords, "u", "h", b"right")) for _ in range(50)]
     pending += [asyncio.ensure_future(check(passwords, "u", "h", b"wrong")) for _ in range(50)]
     await until(lambda: held.running == 2)
@@ -184,7 +186,7 @@ async def test_queue_and_threads_are_limited(passwords: Passwords, held: Blockin
 
 
 @pytest.mark.parametrize("known", [True, False])
-async def test_one_name_or_address_leaves_room_for_others(
+async def test_pending_checks_are_limited_per_user_and_per_address(
     passwords: Passwords, held: BlockingBcrypt, known: bool
 ) -> None:
     """Rejections must not reveal which users exist."""

@@ -130,7 +130,9 @@ def test_a_slow_request_is_logged_with_the_reason(wire, client, time, caplog):
     assert record.getMessage() == "slow request: PUT /v2/keys/a took 0.510s: cluster"
 
 
-def test_failures_and_other_routes_are_logged_too(wire, client, time, caplog, monkeypatch):
+def test_slow_failures_and_slow_non_key_requests_are_logged(
+    wire, client, time, caplog, monkeypatch
+):
     changes = []
     monkeypatch.setattr(
         wire.service, "change_membership", lambda _, counts, __: changes.append(counts)
@@ -193,7 +195,7 @@ def test_slow_request_log_is_rate_limited_and_truncated(wire, client, time, capl
     )
 
 
-def test_nothing_is_slow_unless_there_is_a_limit(wire, client, time, caplog):
+def test_slow_requests_are_not_logged_without_a_threshold(wire, client, time, caplog):
     wire.service.held = []
     client.send(put(BASE + b"/a", b"value=1"))
     time.now_s += 1e6

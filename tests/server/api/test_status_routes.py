@@ -13,7 +13,7 @@ LOG = b"/config/local/log"
 
 
 @pytest.mark.parametrize("method", [b"GET", b"POST", b"PUT", b"DELETE", b"PATCH"])
-def test_metrics_for_any_method(wire, client, method):
+def test_metrics_are_served_for_any_method(wire, client, method):
     wire.client()
     metrics = client.request(request(method, b"/metrics"))
     assert metrics.status == 200
@@ -21,7 +21,7 @@ def test_metrics_for_any_method(wire, client, method):
     assert metrics.body == b"connections 2\n"
 
 
-def test_metrics_head(client):
+def test_head_request_for_metrics_returns_the_content_length(client):
     head = client.request(request(b"HEAD", b"/metrics"))
     assert (head.status, head.headers[b"Content-Length"]) == (200, b"14")
 
@@ -69,7 +69,7 @@ def test_log_level_can_be_set(wire, client, body, level):
         (b"\xff\xfe", "Invalid json body"),
     ],
 )
-def test_log_level_rejections(client, body, message):
+def test_invalid_log_level_request_returns_400(client, body, message):
     rejected = client.request(request(b"PUT", LOG, body))
     assert (rejected.status, json.loads(rejected.body)) == (400, {"message": message})
     assert rejected.headers[b"Content-Type"] == b"application/json"
@@ -101,7 +101,7 @@ def test_profiling_pages_are_served(wire, client):
     assert b"\0" in bodies[b"/debug/pprof/cmdline"]
 
 
-def test_version(wire, client):
+def test_version_route_reports_server_and_cluster_versions(wire, client):
     version = client.request(get(b"/version"))
     assert version.body == b'{"etcdserver":"2.3.8","etcdcluster":"2.3.0"}'
     assert version.headers.keys() == {b"Content-Type", b"Date", b"Content-Length"}
@@ -109,7 +109,7 @@ def test_version(wire, client):
     assert b'"not_decided"' in client.request(get(b"/version")).body
 
 
-def test_health(wire, client):
+def test_health_route_returns_503_when_the_member_is_unhealthy(wire, client):
     sent = client.round_trip(get(b"/health"))
     assert sent.endswith(b"Content-Type: " + PLAIN + b'\r\n\r\n{"health": "true"}')
     wire.service.healthy = False
@@ -157,7 +157,7 @@ def test_probes_list_their_checks_on_request_or_failure(wire, client):
         assert client.request(get(b"/readyz/non_learner")).status == status
 
 
-def test_statistics(wire, client):
+def test_stats_routes_report_member_leader_observers_and_store(wire, client):
     own = client.request(get(b"/v2/stats/self"))
     assert own.body == b'{"name":"default","id":"7924593a81a969fd","state":"StateLeader"}'
     leader = client.request(get(b"/v2/stats/leader"))

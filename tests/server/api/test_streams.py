@@ -79,7 +79,7 @@ def test_overflowed_stream_delivers_queued_events_and_ends_cleanly(wire, client)
     assert client.request(get(KEY)).status == 200, "a proper end keeps the connection"
 
 
-def test_streams_pause_with_the_client(wire, client):
+def test_stream_pauses_while_the_client_does_not_read(wire, client):
     client.round_trip(get(STREAM))
     transport_write = client.transport.write
 

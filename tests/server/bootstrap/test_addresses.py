@@ -93,7 +93,7 @@ def test_overlapping_urls_raise_address_in_use(one, other, port):
     assert caught.value.errno == errno.EADDRINUSE
 
 
-def test_two_services_do_not_share_an_address(port):
+def test_binding_one_address_for_two_services_fails(port):
     url = f"http://127.0.0.1:{port}"
     with pytest.raises(OSError, match="in use"):
         bound_hosts(ListenGroup([url]), ListenGroup([url]))
@@ -124,7 +124,7 @@ def test_bind_fails_if_any_address_of_the_host_is_in_use(busy, port, names):
     assert len(hosts_of(f"http://both:{port}")[0]) == 2, "the failed binds left no socket open"
 
 
-def test_port_0_is_one_port_for_all_addresses(names):
+def test_port_0_binds_the_same_port_on_all_addresses_of_a_host(names):
     names["both"] = ["127.0.0.1", "127.0.0.2", "::1"]
     (bound,) = asyncio.run(addresses.bind_all(ListenGroup(["http://both:0", "http://127.0.0.1:0"])))
     first, second = ([sock.getsockname()[1] for sock in sockets] for sockets in bound.values())

@@ -169,7 +169,7 @@ async def test_join_has_no_timeout_with_an_initial_cluster(monkeypatch):
 
 
 @pytest.mark.usefixtures("_one_attempt")
-async def test_joining_a_cluster_that_adds_no_member_fails():
+async def test_join_times_out_if_the_cluster_keeps_returning_500():
     async with FakeCluster() as cluster:
         cluster.intercept = lambda _: http_response(500, {"message": "Internal Server Error"})
         with pytest.raises(

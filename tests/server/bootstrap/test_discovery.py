@@ -394,7 +394,7 @@ async def test_oversized_response_fails_discovery():
     assert error.text == "discovery: bad discovery endpoint"
 
 
-async def test_a_request_times_out():
+async def test_request_to_an_unresponsive_service_times_out():
     async def script(request):
         await asyncio.sleep(60)
         return None
@@ -414,7 +414,7 @@ async def test_a_request_times_out():
         None,
     ],
 )
-async def test_a_registration_is_tried_once(world, response):
+async def test_failed_registration_is_not_retried(world, response):
     path = await world.new(1)
     puts = []
 
@@ -429,7 +429,7 @@ async def test_a_registration_is_tried_once(world, response):
     assert len(puts) == 1
 
 
-async def test_a_get_may_be_redirected(world):
+async def test_get_request_follows_a_redirect(world):
     path = await world.new(1)
     await join(world.url + path, 0)
 

@@ -162,7 +162,7 @@ def test_unusable_variable_fails_startup_only_if_ignoring_it_is_unsafe(given, er
 
 
 @pytest.mark.parametrize("value", ["true", "x y", "99999999999"])
-def test_no_variable_of_etcd_3_fails_a_start_without_tls(value):
+def test_etcd_3_variables_never_fail_startup_without_tls(value):
     for name in etcd3_flags.NAMES - {"config-file"} | {"enable-v3"}:
         assert parsed(environ=dict.fromkeys(variables_of(f"{name}="), value))
     assert parsed(environ=variables_of(f"tls-min-version=TLS1.1 {PEER_TLS}"))
@@ -223,14 +223,14 @@ def test_with_v3_the_initial_cluster_and_the_peer_url_imply_each_other(words, ur
     assert refusal(settings.check_new_cluster, parsed("--name=s1", words), str)
 
 
-def test_v3_changes_no_default_that_works_without_it():
+def test_enable_v3_keeps_the_defaults_of_a_valid_v2_configuration():
     both = "--initial-cluster=default=http://localhost:2380,default=http://localhost:7001"
     for words in ([], [both], ["--proxy=on", "--initial-advertise-peer-urls=http://a:1"]):
         assert parsed("--enable-v3", *words)[:13] == parsed(*words)[:13]
 
 
 @pytest.mark.ci
-def test_an_empty_flag_is_unset():
+def test_flag_with_an_empty_value_counts_as_unset():
     base = ["--enable-v3", "--initial-cluster=default=http://a:1"]
     unset = parsed(*base)._replace(given=None)
     flags = server_flags.new_flag_set()
@@ -281,7 +281,7 @@ def test_differences_from_etcd_3_are_logged(words, warnings):
     assert all(text in line for text, line in zip(warnings, lines, strict=True))
 
 
-def test_a_ca_alone_requires_certificates_only_in_a_configuration_of_etcd_3(config):
+def test_trusted_ca_implies_client_cert_auth_only_with_etcd_3_settings(config):
     words = "--cert-file=/c --trusted-ca-file=/ca --peer-cert-file=/c --peer-trusted-ca-file=/ca"
     text = """client-transport-security: &tls {cert-file: /c, trusted-ca-file: /ca}
 peer-transport-security: {<<: *tls, cert-file: /p}"""

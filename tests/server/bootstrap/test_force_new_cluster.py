@@ -93,7 +93,7 @@ def test_entries_that_may_have_been_acknowledged_are_kept():
     assert has(replica.store, "b")
 
 
-def test_a_lone_member_only_starts_a_new_term():
+def test_forcing_a_single_member_cluster_only_starts_a_new_term():
     recovered = log(1, [b"", put("a")])
     forced = forced_log(recovered, Store(), FALLBACK)
     assert forced.entries == recovered.entries
@@ -179,7 +179,7 @@ def probe_finding(*found):
 
 
 @pytest.mark.asyncio
-async def test_a_forced_log_is_durable(tmp_path, caplog):
+async def test_forced_log_survives_a_restart(tmp_path, caplog):
     storage, recovered = opened(tmp_path / "a")
     caplog.set_level("INFO", "kvraft")
     forced = await force_new_cluster(storage, recovered, Store(), FALLBACK, probe_finding())

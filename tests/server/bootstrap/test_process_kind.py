@@ -74,7 +74,7 @@ def test_member_and_proxy_directories_together_fail_startup(tmp_path):
     assert refused.code == 1
 
 
-def test_the_directory_is_made_with_its_parents(tmp_path):
+def test_make_data_dir_creates_a_private_directory_and_its_parents(tmp_path):
     path = tmp_path / "a" / "b"
     make_data_dir(PosixFiles(), f"{path}/")
     assert path.stat().st_mode & 0o777 == 0o700

@@ -35,7 +35,7 @@ def _no_lookup(host):
     raise AssertionError(f"looked up {host}")
 
 
-def test_defaults():
+def test_settings_without_flags_have_the_default_values():
     found = _good([])
     assert found.name == "default"
     assert found.data_dir == "default.etcd"
@@ -335,7 +335,7 @@ def test_etcd_0_4_addr_flags_set_the_client_urls(argv, listen, advertise):
 
 
 @pytest.mark.parametrize("proxy", [["--proxy", "on"], ["--discovery", "http://d:1/x"]])
-def test_proxies_need_not_advertise(proxy):
+def test_proxy_does_not_require_advertise_client_urls(proxy):
     _good([*proxy, "--listen-client-urls", "http://127.0.0.1:1"])
 
 
@@ -358,7 +358,7 @@ def test_version_flag_prints_versions_despite_an_invalid_environment():
 
 
 @pytest.mark.parametrize("word", ["-h", "--help"])
-def test_help(word):
+def test_help_prints_the_usage_and_exits_with_0(word):
     outcome = _bad([word])
     assert (outcome.code, outcome.stderr, outcome.lines) == (0, "", ())
     assert outcome.stdout.startswith(server_flags.USAGE + "\n")
@@ -381,7 +381,7 @@ def test_obsolete_flags_are_ignored_with_a_warning():
     ]
 
 
-def test_snapshot_count_0_is_the_default():
+def test_snapshot_count_0_falls_back_to_the_default():
     found = _good(["--snapshot-count", "0", "--data-dir", "d"])
     assert found.snapshot_count == 10000
     assert shown(found) == ["I | etcdserver: set snapshot count to default 10000"]
@@ -436,7 +436,7 @@ def test_initial_cluster_needs_the_local_name_and_unique_urls(check, cluster, te
     assert (refused.code, shown(refused)) == (1, [f"C | etcdmain: {text}"])
 
 
-def test_own_urls_must_be_in_the_cluster():
+def test_initial_cluster_must_include_the_advertised_peer_urls():
     found = _good(["--initial-advertise-peer-urls", "http://127.0.0.1:32003"])
     assert shown(refusal(settings.check_new_cluster, found, str)) == [
         (
@@ -506,7 +506,7 @@ def test_describe_lists_initial_settings_only_when_bootstrapping():
         ("experimental-watch-progress-notify-interval=5s", {"progress_notify_s": 5}),
     ],
 )
-def test_v3_flags_and_their_variables(given, expected):
+def test_v3_settings_are_read_from_flags_and_variables(given, expected):
     pairs = [word.split("=") for word in ("enable-v3=true", *given.split())]
     variables = {"ETCD_" + name.upper().replace("-", "_"): value for name, value in pairs}
     for found in (_good([f"--{name}={value}" for name, value in pairs]), _good([], variables)):

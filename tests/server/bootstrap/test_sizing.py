@@ -59,7 +59,7 @@ def test_quota_flag_is_kept_with_a_warning_if_it_does_not_fit(quota, warns):
     assert [line.level for line in lines] == [logging.WARNING] * warns
 
 
-def test_manual_states_the_rule_and_its_defaults():
+def test_memory_formula_and_default_quotas_match_the_manual():
     text = MANUAL.read_text()
     assert f"memory = {sizing.BASE_BYTES // MB} MB + {sizing.DATA_FACTOR} \u00d7 data" in text
     rows = re.findall(r"\| (\d+) ([MG])iB \| (\d+) MB \| (\d+) MB \|", text)

@@ -156,7 +156,7 @@ async def test_unsupported_method_returns_405(world, token, path, methods):
     assert world.value(f"{token}/_config/size") == "3"
 
 
-async def test_metrics_count_what_the_routes_return(world, token):
+async def test_metrics_count_requests_by_route_status_and_method(world, token):
     await world.request("GET", "/new?size=x")
     await world.request("PUT", f"{token}/m", "value=a")
     await world.request("GET", f"{token}/_config/size")

@@ -11,7 +11,7 @@ def settings(*words, **environ):
     return outcome
 
 
-def test_the_defaults():
+def test_settings_without_flags_have_the_default_values():
     assert settings() == DiscoverySettings(
         listen_host="",
         listen_port=8087,
@@ -84,13 +84,13 @@ def test_bad_flags_are_rejected_with_the_help(words, problem):
     assert "--etcd string" in rest
 
 
-def test_a_bad_variable_is_rejected_too():
+def test_invalid_environment_variable_is_rejected():
     outcome = parse([], {"DISC_ETCD": "foo"})
     assert outcome.text.startswith("Expected hostname (none given)\n")
 
 
 @pytest.mark.parametrize("dashes", ["--", ""])
-def test_help_and_version(dashes):
+def test_help_and_version_flags_print_their_text(dashes):
     outcome = parse([f"{dashes}help"], {})
     assert (outcome.code, outcome.on_stdout) == (0, True)
     assert "--embedded" in outcome.text

@@ -132,7 +132,7 @@ def test_snapshot_with_different_events_is_detected_as_a_replaced_history(values
 
 @pytest.mark.ci
 @pytest.mark.parametrize("later", ["", "zy"])
-def test_a_history_that_cannot_be_verified_is_reloaded(later: str) -> None:
+def test_observer_reloads_a_snapshot_if_its_history_cannot_be_verified(later: str) -> None:
     site = Site()
     same_events = "." * HISTORY_EVENTS
     old, state, below = site.member("abc" + same_events), site.observer(), site.observer()
@@ -201,7 +201,7 @@ def test_observer_of_a_stale_old_release_member_does_not_reject_newer_observers(
     assert not ahead.is_healthy()
 
 
-def test_a_member_that_cannot_apply_is_stale_at_every_level() -> None:
+def test_member_that_cannot_apply_makes_direct_and_indirect_observers_stale() -> None:
     site = Site()
     member, near, far, legacy = site.member("a"), site.observer(), site.observer(), observed()
     link = Link(member, near)

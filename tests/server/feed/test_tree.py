@@ -42,7 +42,7 @@ def own(name: str) -> Observer:
     return own_entry(name, URLS, watchers=3, clients=2)
 
 
-def test_a_member_knows_direct_and_indirect_followers() -> None:
+def test_tree_lists_direct_and_indirect_observers() -> None:
     lowest = branch_from(encode_report(7, own("c"), EMPTY_TREE), applied=9).tree(9, 0)
     middle = [
         branch_from(encode_report(9, own("b"), lowest)),
@@ -181,7 +181,7 @@ def test_corrupt_and_oversized_reports_are_rejected(seed: int) -> None:
         Branch().receive(record_header(b" " * (MAX_REPORT_BYTES + 1)), 1, 0)
 
 
-def test_counts_are_capped_at_every_level() -> None:
+def test_count_of_omitted_observers_is_capped_at_every_level() -> None:
     huge = {**GOOD, "more": 10**300, "applied": 0}
     tree = branch_from(json.dumps(huge).encode()).tree(1, 0)
     for _ in range(3):

@@ -186,7 +186,7 @@ def test_late_heartbeats_log_a_warning(
     assert metrics.delays.main_cause(1.5, 2.0, local=True) is not None
 
 
-def test_leaders_are_counted_when_they_change(metrics: Metrics, clock: ManualClock) -> None:
+def test_leader_changes_count_only_a_different_leader(metrics: Metrics, clock: ManualClock) -> None:
     for leader in (0, 5, 5, 0, 5, 6):
         metrics.record_leader(leader)
         clock.advance(1000 * MS)
@@ -375,7 +375,7 @@ async def test_debug_variables_do_not_scan_the_heap(
     assert set(memory) == {"Sys", "NumGC"}
 
 
-def test_all_frames_have_names() -> None:
+def test_every_frame_kind_has_a_unique_message_name() -> None:
     names = [message_name(kind) for kind in FRAME_NUMBERS]
     assert len(set(names)) == len(names)
     assert message_name(Append) == "MsgApp"

@@ -38,7 +38,7 @@ def follower(stats: PeerStats) -> Any:
     return stats.followers_document([PEER])["2"]
 
 
-def test_without_traffic_there_are_only_zeros(stats: PeerStats) -> None:
+def test_statistics_are_zero_without_traffic(stats: PeerStats) -> None:
     assert stats.self_document() == {"recvAppendRequestCnt": 0, "sendAppendRequestCnt": 0}
     document = follower(stats)
     assert document["counts"] == {"fail": 0, "success": 0}

@@ -335,7 +335,7 @@ def test_observer_learns_new_members_from_the_log(tmp_path):
 @pytest.mark.slow
 @pytest.mark.released
 @pytest.mark.parametrize("old_level", [0, 1, 2])
-def test_a_tree_works_with_one_level_of_an_earlier_release(tmp_path, old_level):
+def test_observer_chain_works_with_an_earlier_release_at_any_level(tmp_path, old_level):
     released.unpack(tmp_path / "released", FIRST_RELEASE_WITH_OBSERVERS)
     commands = [KVRAFT] * 3
     commands[old_level] = released.command(tmp_path / "released")

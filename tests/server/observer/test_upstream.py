@@ -59,7 +59,9 @@ async def test_changes_of_auth_are_enforced_once_they_are_acknowledged(observed,
 
 
 @pytest.mark.parametrize("source", ["", "http://silent.invalid:2380"])
-async def test_a_write_that_is_not_applied_is_acknowledged_in_time(observed, monkeypatch, source):
+async def test_wait_for_a_forwarded_write_is_shorter_than_client_timeouts(
+    observed, monkeypatch, source
+):
     observer, url = observed
     await observer._stop_following()
     observer.follower.search.url = source

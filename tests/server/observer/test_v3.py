@@ -30,7 +30,7 @@ class V3Member(Member):
         self.loop.all()
 
 
-def test_v3_arrives_by_log_and_by_snapshot() -> None:
+def test_observer_receives_v3_data_from_the_log_and_from_a_snapshot() -> None:
     member, early, late = V3Member(), observed(), observed()
     follow(member, early)
     member.submit(grant=m.LeaseGrantRequest(5, 1))

@@ -41,7 +41,7 @@ def test_several_proxies_choose_different_members():
     assert firsts == {A, B, C}, f"seed {seed}"
 
 
-def test_endpoints_that_stay_keep_their_order():
+def test_refresh_keeps_the_order_of_remaining_endpoints():
     director = Fixture().director
     director.refresh([A, B])
     director.refresh([A, B, C])
@@ -92,7 +92,7 @@ def test_failure_of_an_unknown_endpoint_is_ignored():
     assert not director.mark_failed(B)
 
 
-def test_without_failure_wait_nothing_is_left_out():
+def test_failed_endpoint_stays_available_if_the_failure_wait_is_0():
     director = Fixture(wait_ms=0).director
     director.refresh([A])
     assert director.mark_failed(A)

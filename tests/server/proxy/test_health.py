@@ -25,7 +25,7 @@ class Fixture:
         self.clock.advance(ms * 1_000_000)
 
 
-def test_endpoints_are_checked_only_for_long_waits():
+def test_endpoint_is_probed_only_after_a_request_has_waited_long():
     fixture = Fixture()
     assert fixture.waits.due_endpoints() == []
     wait = fixture.enter("a")
@@ -58,7 +58,7 @@ def test_watch_never_times_out_while_probes_succeed():
     assert fixture.timed_out == []
 
 
-def test_retryable_requests_time_out_first():
+def test_failed_probes_time_out_retryable_requests_first():
     fixture = Fixture()
     fixture.enter("read", retryable=True)
     fixture.enter("write")

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.asyncio
 
 
 @pytest.mark.parametrize("mode", ["on", "readonly", "observe"])
-async def test_a_watch_takes_requests_while_its_body_is_open(mode, tmp_path):
+async def test_proxied_watch_accepts_requests_while_its_body_is_open(mode, tmp_path):
     async with through(mode, tmp_path) as (front, direct):
         backend, client = direct.member.running.v3.backend, Client(front.member.server._port)
         assert backend.port.duplex_targets <= DUPLEX_TARGETS
@@ -26,7 +26,7 @@ async def test_a_watch_takes_requests_while_its_body_is_open(mode, tmp_path):
 
 
 @pytest.mark.parametrize("mode", ["on", "observe"])
-async def test_renewals_end_with_their_body(mode, tmp_path):
+async def test_proxied_keepalive_stream_ends_with_its_request_body(mode, tmp_path):
     async with through(mode, tmp_path) as (front, _):
         client = Client(front.member.server._port)
         client.protocol.data_received(open_body(b"lease/keepalive", b'{"ID":1}'))

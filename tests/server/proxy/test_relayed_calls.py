@@ -71,7 +71,7 @@ async def test_a_read_only_proxy_rejects_both_kinds_of_writes(tmp_path):
         assert await client.status_of("PUT", "/v2/keys/k") == "501"
 
 
-async def test_flow_control_reaches_the_member(tmp_path):
+async def test_client_flow_control_applies_backpressure_to_the_member(tmp_path):
     async with connected("on", tmp_path) as (client, backend):
         value = bytes(5 * WINDOW_BYTES)
         await client.put_large(value)

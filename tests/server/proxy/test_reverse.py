@@ -37,7 +37,7 @@ CHUNKED = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nTransfer-Encodi
         "/v2/config/local/proxy/",
     ],
 )
-async def test_the_target_arrives_as_it_was_sent(member, client, target):
+async def test_request_target_is_forwarded_unchanged(member, client, target):
     for _ in range(2):  # the second request takes the fast path if its target is simple
         response = await client.request("GET", target)
         assert (response.status, response.body) == (200, b"{}")
@@ -63,12 +63,12 @@ async def test_request_with_bare_line_feeds_is_forwarded(member, client):
     assert str(member.seen[0]) == "GET /version"
 
 
-async def test_unknown_methods_arrive_as_one_that_members_reject(member, client):
+async def test_unknown_method_is_forwarded_as_patch(member, client):
     assert (await client.request("BREW", "/v2/keys/a")).status == 200
     assert str(member.seen[0]) == "PATCH /v2/keys/a"
 
 
-async def test_method_headers_and_body_arrive(member, client):
+async def test_method_headers_and_body_are_forwarded(member, client):
     form = "Content-Type: application/x-www-form-urlencoded"
     await client.request(
         "PUT", "/v2/keys/a", form, "Connection: x-hop", "X-Hop: 1", body=b"value=1"
@@ -85,7 +85,7 @@ async def test_method_headers_and_body_arrive(member, client):
     assert len(member.seen) == 2
 
 
-async def test_a_chunked_body_gets_a_length(member, client):
+async def test_chunked_request_body_is_forwarded_unchunked(member, client):
     client.send("PUT", "/v2/keys/a", "Transfer-Encoding: chunked")
     client.writer.write(b"3\r\nval\r\n4\r\nue=1\r\n0\r\n\r\n")
     assert (await client.response()).status == 200
@@ -93,7 +93,7 @@ async def test_a_chunked_body_gets_a_length(member, client):
     assert member.seen[0].headers.get("transfer-encoding") is None
 
 
-async def test_a_large_body_arrives(member, client):
+async def test_large_request_body_is_forwarded_intact(member, client):
     body = bytes(range(256)) * 12_000  # 3 MB: does not fit into any buffer on the way
     assert (await client.request("PUT", "/v2/keys/a", body=body)).status == 200
     assert member.seen[0].body == body
@@ -171,7 +171,7 @@ async def test_member_errors_and_redirects_are_forwarded_without_retry(tmp_path,
         assert len(one.seen) + len(two.seen) == 1
 
 
-async def test_connections_are_kept_on_both_sides(member, client):
+async def test_client_and_member_connections_are_kept_alive(member, client):
     for _ in range(3):
         assert (await client.request("GET", "/v2/keys/a")).status == 200
     assert not member.lost.is_set()

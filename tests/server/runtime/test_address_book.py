@@ -27,7 +27,7 @@ def test_hint_is_used_until_the_log_has_the_members_urls() -> None:
     assert book.addresses({1: info(1, B)}, none_removed) == {1: B}, "the log has moved on"
 
 
-def test_the_urls_in_the_log_come_first() -> None:
+def test_urls_from_the_log_are_listed_before_hints() -> None:
     book = AddressBook()
     members = {1: info(1, A)}
     assert book.addresses(members, none_removed) == {1: A}

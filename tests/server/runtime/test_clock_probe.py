@@ -131,7 +131,7 @@ async def test_a_malformed_response_is_ignored(
     assert PEER not in metrics.probes
 
 
-async def test_an_unreachable_member_has_no_probe(metrics: Metrics) -> None:
+async def test_unreachable_member_records_no_clock_probe(metrics: Metrics) -> None:
     (port,) = free_ports(1)
     for url in (None, f"http://127.0.0.1:{port}", f"https://127.0.0.1:{port}"):
         await make_probe(url, metrics).probe_round()

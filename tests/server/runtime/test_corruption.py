@@ -72,7 +72,9 @@ def critical(caplog: pytest.LogCaptureFixture) -> list[str]:
 
 
 @pytest.mark.ci
-async def test_equal_members_agree_and_clients_see_nothing(cluster: Cluster) -> None:
+async def test_check_of_identical_members_passes_without_changing_the_store(
+    cluster: Cluster,
+) -> None:
     leader = await fill_and_get_leader(cluster)
     index, stats = leader.replica.store.index, leader.replica.store.stats_body()
     applied = leader.replica.applied_index
@@ -91,7 +93,7 @@ async def test_equal_members_agree_and_clients_see_nothing(cluster: Cluster) -> 
 
 
 @pytest.mark.ci
-async def test_a_flipped_bit_is_found_and_stops_that_follower(
+async def test_follower_with_a_flipped_bit_is_detected_and_stops(
     cluster: Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     leader = await fill_and_get_leader(cluster)
@@ -189,7 +191,7 @@ async def test_a_leader_that_steps_down_stops_waiting(
         assert await asyncio.wait_for(comparing, corruption.CHECK_TIMEOUT_S / 4) is None
 
 
-async def test_other_versions_are_not_compared(cluster: Cluster) -> None:
+async def test_digests_of_other_versions_are_not_compared(cluster: Cluster) -> None:
     leader = await fill_and_get_leader(cluster)
     newer = cluster.others(leader)[0]
     newer.member.corruption._version = b"next"
@@ -200,7 +202,7 @@ async def test_other_versions_are_not_compared(cluster: Cluster) -> None:
 
 
 @pytest.mark.ci
-async def test_only_a_leader_with_followers_compares(tmp_path: Path) -> None:
+async def test_only_a_leader_with_followers_runs_the_check(tmp_path: Path) -> None:
     async with steady(3, tmp_path) as cluster:
         leader = await fill_and_get_leader(cluster)
         for member in cluster.others(leader):
@@ -220,7 +222,9 @@ async def test_checks_repeat_periodically_under_writes(cluster: Cluster) -> None
     assert not any(m.member.metrics.check_failures or m.fatal for m in cluster.members)
 
 
-async def test_only_the_current_leaders_verdict_counts(cluster: Cluster) -> None:
+async def test_follower_stops_only_on_a_valid_report_from_the_current_leader(
+    cluster: Cluster,
+) -> None:
     leader = await fill_and_get_leader(cluster)
     await leader.member.corruption.compare()
     follower = cluster.others(leader)[0]

@@ -119,7 +119,7 @@ async def test_fast_disk_uses_the_thread_if_the_loop_must_not_block(
 
 @pytest.mark.ci
 @pytest.mark.parametrize("slow_s", [0.001, 0.01, 1.0])
-async def test_a_slow_disk_holds_the_loop_for_a_small_part_of_the_time(
+async def test_jobs_of_a_slow_disk_rarely_run_on_the_event_loop(
     adaptive: AdaptiveQueue, clock: FakeClock, slow_s: float
 ) -> None:
     threads = [await adaptive.run(lambda: clock.job(slow_s)) for _ in range(2000)]
@@ -138,7 +138,7 @@ async def test_one_slow_sync_moves_jobs_to_the_thread_only_briefly(
     assert threads[-1] == threading.main_thread().name
 
 
-async def test_a_fast_disk_keeps_the_loop_despite_outliers_until_it_becomes_slow(
+async def test_jobs_stay_on_the_loop_despite_outliers_until_the_disk_is_slow(
     adaptive: AdaptiveQueue, clock: FakeClock
 ) -> None:
     takes_s = ([0.0001] * 50 + [0.003]) * 20

@@ -533,7 +533,7 @@ async def test_peer_port_serves_members_version_and_probing(cluster: Cluster) ->
 
 
 @pytest.mark.ci
-async def test_statistics_of_leader_and_followers(tmp_path: Path) -> None:
+async def test_leader_and_followers_report_their_statistics(tmp_path: Path) -> None:
     async with steady(3, tmp_path) as cluster:
         leader = await cluster.leader()
         for number in range(5):
@@ -652,7 +652,7 @@ async def test_an_unexpected_error_in_a_background_task_stops_the_member(
         assert repr(member.fatal[0]) == "KeyError('unexpected')"
 
 
-async def test_the_status_of_all_members_agrees(tmp_path: Path) -> None:
+async def test_all_members_report_the_same_leader_term_and_voters(tmp_path: Path) -> None:
     async with steady(3, tmp_path) as cluster:
         leader = await cluster.leader()
         await leader.put("a")

@@ -41,7 +41,7 @@ async def test_a_paused_leader_is_replaced_and_follows_once_resumed(cluster: Clu
     assert old.value("meanwhile") == old.value("lost") == b"v"
 
 
-async def test_a_short_pause_changes_nothing(tmp_path: Path) -> None:
+async def test_short_pause_causes_no_election(tmp_path: Path) -> None:
     async with steady(3, tmp_path) as cluster:
         leader = await cluster.leader()
         await leader.put("before")

@@ -56,7 +56,7 @@ class Member:
     "rewrite", [set_v2, update_v2, recreate_v2, pytest.param(put_v3, marks=pytest.mark.ci)]
 )
 class TestRewrittenStore:
-    def test_readers_that_began_together_finish(self, rewrite):
+    def test_readers_of_the_same_store_version_are_not_evicted(self, rewrite):
         member = Member(21 * MB)
         rewrite(member.store)
         for name in "abc":
@@ -67,7 +67,9 @@ class TestRewrittenStore:
         assert member.evicted == []
 
     @pytest.mark.parametrize(("limit_bytes", "count"), [(30 * MB, 3), (50 * MB, 2), (0, 0)])
-    def test_readers_of_different_copies_are_limited(self, rewrite, limit_bytes, count):
+    def test_readers_of_different_store_versions_are_evicted_over_the_limit(
+        self, rewrite, limit_bytes, count
+    ):
         member = Member(limit_bytes)
         rewrite(member.store)
         for name in "abcd":
@@ -78,7 +80,7 @@ class TestRewrittenStore:
         assert "current" not in member.evicted
 
 
-def test_readers_of_replaced_stores_are_limited():
+def test_readers_of_replaced_stores_are_evicted_over_the_limit():
     member = Member(30 * MB)
     set_v2(member.store)
     for name in "abc":
@@ -89,7 +91,7 @@ def test_readers_of_replaced_stores_are_limited():
     assert len(member.evicted) == 2
 
 
-def test_reader_is_not_charged_for_values_that_it_never_showed():
+def test_reader_is_not_charged_for_values_written_after_it_started():
     member = Member(1)
     set_v2(member.store)
     member.read_slowly("a")
@@ -100,7 +102,7 @@ def test_reader_is_not_charged_for_values_that_it_never_showed():
 
 
 @pytest.mark.parametrize(("quota_bytes", "evicted"), [(0, ["a"]), (500 * MB, [])])
-def test_readers_may_use_what_v2_leaves_of_its_quota(quota_bytes, evicted):
+def test_unused_v2_quota_is_available_to_slow_readers(quota_bytes, evicted):
     member = Member(1, quota_bytes)
     set_v2(member.store)
     member.read_slowly("a")
@@ -122,7 +124,7 @@ def test_readers_are_evicted_in_favor_of_the_members_own_snapshot():
 
 
 @pytest.mark.ci
-def test_listings_are_not_charged_for_v3():
+def test_v2_listings_are_not_charged_for_v3_writes():
     member = Member(1)
     set_v2(member.store)
     put_v3(member.store)
@@ -134,7 +136,7 @@ def test_listings_are_not_charged_for_v3():
 
 
 @pytest.mark.ci
-def test_copies_of_a_large_directory_count():
+def test_copies_of_a_large_directory_count_toward_the_reader_limit():
     member = Member(1)
     for number in range(20_000):
         member.store.apply(Request(Op.SET, b"/d/%d" % number, b""))

@@ -65,7 +65,9 @@ async def test_a_cancellation_while_the_file_is_created_removes_it(tmp_path, mon
 
 
 @pytest.mark.parametrize(("error", "is_fatal"), [(KeyError(1), False), (AssertionError(), True)])
-async def test_only_a_broken_invariant_stops_the_receiver(tmp_path, caplog, error, is_fatal):
+async def test_error_while_receiving_is_fatal_only_for_a_broken_invariant(
+    tmp_path, caplog, error, is_fatal
+):
     async with running(1, tmp_path) as cluster:
         member = await cluster.leader()
         assert not await receive(member, then=error)

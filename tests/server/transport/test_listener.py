@@ -169,7 +169,9 @@ async def test_a_document_is_found_by_its_decoded_path(port: Port, target: str) 
 
 
 @pytest.mark.parametrize("method", ["POST", "PUT", "DELETE", "OPTIONS", "HEAD", "PATCH"])
-async def test_other_methods_get_an_allow_header(port: Port, method: str) -> None:
+async def test_methods_other_than_get_return_405_except_for_probing(
+    port: Port, method: str
+) -> None:
     head, body = await plain(port, f"{method} /members HTTP/1.1")
     assert head.startswith("HTTP/1.1 405 Method Not Allowed\r\nAllow: GET\r\n")
     assert "X-Content-Type-Options: nosniff\r\n" in head
@@ -203,7 +205,7 @@ async def test_http_1_0_connection_closes_after_the_response(port: Port) -> None
         assert await caller.rest() == b"[]\n"
 
 
-async def test_a_stream_may_begin_on_a_connection_that_was_used_before(port: Port) -> None:
+async def test_connection_can_be_upgraded_after_an_ordinary_request(port: Port) -> None:
     async with calling(port) as caller:
         caller.send(b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n")
         await caller.head()

@@ -75,7 +75,7 @@ async def test_frames_arrive_in_order_in_a_later_loop_iteration() -> None:
     assert one.links.connected() == {2, 3}
 
 
-async def test_frames_that_cannot_arrive_are_reported() -> None:
+async def test_undeliverable_frames_report_the_member_as_unreachable() -> None:
     network, (one, two) = await members()
     network.block(1, 2)
     one.links.send([beat(2, 1)])

@@ -103,7 +103,7 @@ async def test_a_half_open_stream_is_superseded_by_a_newer_one() -> None:
     assert closed == [PEER]
 
 
-async def test_in_memory_a_blocked_link_hides_that_a_member_has_stopped() -> None:
+async def test_memory_network_reports_no_refusal_across_a_blocked_link() -> None:
     network = MemoryNetwork()
     refusals: dict[int, list[int]] = {number: [] for number in (1, 2, 3, 4)}
     first, *_ = [

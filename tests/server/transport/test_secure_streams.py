@@ -45,7 +45,7 @@ async def test_frames_arrive_in_order(authority: Authority) -> None:
         assert [frame.read_round for frame in member.frames[::20]] == list(range(50))
 
 
-async def test_a_probe_finds_the_port_closed(
+async def test_probe_of_a_closed_tls_port_reports_a_refusal(
     authority: Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "PEER_RECONNECT_MS", 60_000)
@@ -135,6 +135,6 @@ async def test_reconnect_uses_the_reloaded_ca(authority: Authority, tmp_path: Pa
         await until(lambda: sender.peer.connected)
 
 
-async def test_https_needs_a_context() -> None:
+async def test_dialing_https_without_a_tls_context_fails() -> None:
     with pytest.raises(HandshakeError, match="not configured for https peers"):
         await dial("https://127.0.0.1:1", STREAM_PATH, HELLO, _StreamProtocol)

@@ -55,7 +55,7 @@ def self_signed(path, key, end=FAR, usage=None, *, is_ca=False) -> TlsFiles:
 # --- invalid files --------------------------------------------------------------------------
 
 
-def test_https_needs_a_certificate() -> None:
+def test_https_listener_without_a_certificate_is_rejected() -> None:
     reason = "KeyFile and CertFile are not presented"
     assert load_error(TlsFiles()) == f"cannot listen on TLS for given listener: {reason}"
     assert load_error(TlsFiles(), peer=True) == f"cannot listen on TLS for {URL}: {reason}"
@@ -217,7 +217,7 @@ def test_world_readable_key_causes_a_warning(authority: Authority) -> None:
     ("usage", "client_side", "peer_side"),
     [(ExtendedKeyUsageOID.SERVER_AUTH, 0, 1), (ExtendedKeyUsageOID.CLIENT_AUTH, 1, 1)],
 )
-def test_a_member_needs_a_certificate_for_both_roles(
+def test_peer_certificate_must_allow_server_and_client_authentication(
     tmp_path: Path, usage: x509.ObjectIdentifier, client_side: int, peer_side: int
 ) -> None:
     files = self_signed(tmp_path / "both.pem", ec.generate_private_key(ec.SECP256R1()), FAR, usage)
@@ -356,7 +356,9 @@ def serial(tls: Tls, authority: Authority) -> int:
     return x509.load_der_x509_certificate(der).serial_number
 
 
-def test_renewed_files_are_used(authority: Authority, caplog: pytest.LogCaptureFixture) -> None:
+def test_renewed_certificate_is_reloaded(
+    authority: Authority, caplog: pytest.LogCaptureFixture
+) -> None:
     caplog.set_level(logging.INFO, "kvraft.tls")
     files = authority.issue("server", auth=False)
     tls = load(files)
@@ -432,7 +434,9 @@ def test_client_context_without_files_still_verifies_peers() -> None:
     ("pattern", "host", "advises"),
     [("*.peers", "a.peers", True), ("*.b.c", "a_1.b.c", True), ("*.b.c", "a.x.c", False)],
 )
-def test_a_wildcard_that_only_go_matches_is_explained(authority, pattern, host, advises) -> None:
+def test_error_for_a_wildcard_that_only_go_accepts_suggests_a_dns_name(
+    authority, pattern, host, advises
+) -> None:
     tls = load(authority.issue("peer", pattern), peer=True)
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     client = tls.client_context().wrap_bio(to_client, to_server, server_hostname=host)

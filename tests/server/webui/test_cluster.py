@@ -24,7 +24,7 @@ def no_delay(monkeypatch) -> None:
 
 
 @pytest.mark.usefixtures("no_delay")
-def test_a_follower_reports_all_members_and_a_crash() -> None:
+def test_follower_reports_all_members_and_marks_a_crashed_leader_unreachable() -> None:
     with Cluster(3, ui="read") as cluster:
         leader = cluster.wait_leader()
         url = cluster.url(next(name for name in cluster.members if name != leader))
@@ -66,7 +66,7 @@ def test_reports_are_cached_across_requests(monkeypatch) -> None:
     assert len(clocks) == 1
 
 
-def test_requests_are_counted_but_not_those_of_the_overview() -> None:
+def test_request_count_excludes_requests_for_the_cluster_status() -> None:
     with Cluster(1, ui="read", enable_v3=True) as cluster:
         (url,) = cluster.urls
         before = reports(url)["m1"]
@@ -79,7 +79,7 @@ def test_requests_are_counted_but_not_those_of_the_overview() -> None:
 
 
 @pytest.mark.slow
-def test_an_observer_serves_the_status_and_is_part_of_it() -> None:
+def test_observer_serves_the_cluster_status_and_is_listed_in_it() -> None:
     with Cluster(3, ui="read") as cluster:
         url = cluster.url(cluster.add_observer())
 
@@ -90,7 +90,7 @@ def test_an_observer_serves_the_status_and_is_part_of_it() -> None:
         wait_until("the observer is listed", lambda: observers() == [("o1", __version__)])
 
 
-def test_without_a_ui_there_is_no_status() -> None:
+def test_ui_routes_return_404_if_the_ui_is_off() -> None:
     with Cluster(1, ui="off", enable_v3=True) as cluster:
         assert call(cluster.urls[0], "GET", "/ui/cluster").status == 404
         assert call(cluster.urls[0], "POST", "/v3readonly/ui/names", document={}).status == 404

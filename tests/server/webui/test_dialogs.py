@@ -150,7 +150,7 @@ def test_timeout_warns_that_the_write_may_still_be_applied(page, cluster):
 
 
 @pytest.mark.slow
-def test_the_keyboard_saves_and_keeps_the_focus(page, cluster):
+def test_control_enter_saves_and_keeps_the_focus(page, cluster):
     click(page, "New key")
     page.get_by_label("Name in /").fill("d/a")
     page.get_by_label("Value", exact=True).press("Control+Enter")

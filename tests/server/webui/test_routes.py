@@ -74,7 +74,7 @@ def test_names_are_listed_with_the_store_index() -> None:
     assert json.loads(read.request(b"GET", b"/ui/names/?limit=1").body)["complete"]
 
 
-def test_details_add_the_start_of_the_value_the_index_and_the_ttl() -> None:
+def test_detailed_listing_includes_value_preview_index_and_ttl() -> None:
     read = wire("read")
     read.client().round_trip(put(b"/v2/keys/a", b"ttl=50&value=%22" + b"x" * 500))
     first = read.service.store.index

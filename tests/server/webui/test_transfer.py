@@ -77,7 +77,7 @@ def test_sha256_digest_matches_hashlib(page, seed):
     assert page.evaluate(script, texts) == wanted, f"seed {seed}"
 
 
-def test_an_exported_directory_is_read_by_the_command_line(page, cluster, tmp_path):
+def test_exported_directory_can_be_imported_by_kvraftctl(page, cluster, tmp_path):
     client = cluster.client()
     fill(client)
     open_key(page, "app/")
@@ -212,7 +212,7 @@ def test_rename_keeps_the_keys_that_were_not_moved(page, cluster):
 
 
 @pytest.mark.slow
-def test_a_value_is_copied(page, cluster):
+def test_keep_the_original_option_copies_a_key(page, cluster):
     client = cluster.client()
     client.set("/a", "1")
     open_key(page, "a")

@@ -240,7 +240,7 @@ def test_user_can_edit_permitted_keys_after_the_token_expires(page, cluster):
 
 @pytest.mark.slow
 @read_only_v3
-def test_a_read_only_ui_starts_with_v3_if_only_that_has_keys(page, cluster):
+def test_read_only_ui_opens_v3_if_only_v3_has_keys(page, cluster):
     put(cluster.urls[0], "a", "1")
     reload(page)
     open_key(page, "a")
@@ -253,7 +253,7 @@ def test_a_read_only_ui_starts_with_v3_if_only_that_has_keys(page, cluster):
 
 
 @pytest.mark.slow
-def test_a_link_to_v3_explains_that_it_is_off(page):
+def test_v3_link_suggests_enable_v3_if_v3_is_off(page):
     go_to(page, "!v3:a")
     expect(page.locator("#chosen")).to_contain_text("--enable-v3")
     page.get_by_role("link", name="v2", exact=True).click()

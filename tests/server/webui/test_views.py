@@ -98,7 +98,7 @@ def test_a_learner_that_has_not_started_shows_its_peer_url(context, tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize("mode", ["on", "observe"])
 @pytest.mark.parametrize("ui", ["off", "read", "edit"])
-def test_a_proxy_applies_its_own_mode(context, tmp_path, mode, ui):
+def test_proxy_serves_the_ui_according_to_its_own_flags(context, tmp_path, mode, ui):
     with processes.Cluster(processes.KVRAFT, 1, tmp_path) as cluster:
         (member,) = cluster.members
         member.extra_flags = ("--ui=edit",)
@@ -195,7 +195,7 @@ def test_a_change_during_a_listing_is_not_lost(page, cluster):
 
 @pytest.mark.slow
 @with_v3
-def test_locks_and_elections_have_holders_and_waiters(page, cluster):
+def test_locks_view_lists_holders_and_waiters(page, cluster):
     client, (url,) = cluster.client(), cluster.urls
     demo.enqueue(url, "jobs/reindex", 0xB)
     demo.enqueue(url, "jobs/reindex", 0xA)

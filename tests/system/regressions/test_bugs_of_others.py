@@ -198,7 +198,7 @@ BUGS: Final = (
         (
             f"{LOG_TIME}::test_wall_clock_jumps_have_no_effect_while_running",
             f"{REPLICA}::test_wall_clock_jumps_expire_nothing_early_or_late",
-            f"{REPLICA}::test_a_jump_before_an_election_expires_nothing_early",
+            f"{REPLICA}::test_clock_jump_before_an_election_expires_no_key_early",
             f"{FAULTS}::test_clocks_drift_and_jump_differently",
         ),
         ("expire by local clock",),
