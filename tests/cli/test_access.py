@@ -159,7 +159,7 @@ def test_role_grant_and_revoke_send_the_permissions(cluster, verb, kind, paths):
     assert done == failed_with("auth: Role r does not exist.")
 
 
-def test_adding_never_changes_an_existing_user(cluster):
+def test_user_add_never_changes_an_existing_user(cluster):
     """For a user with a removed role, the server responds with a 404 that names the role."""
     cluster.put("GET", AL, 404, {"message": "auth: Role r1 does not exist."})
     assert cluster.ctl("user", "add", "al:pw") == failed_with("User al already exists")

@@ -42,7 +42,7 @@ def test_backup_supports_separate_wal_directories(tmp_path):
     assert failure(paths) == "file already exists"
 
 
-def test_empty_flags_mean_the_working_directory(tmp_path, monkeypatch):
+def test_empty_path_flags_default_to_the_working_directory(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     assert failure(BackupPaths("", "", "b", "")) == "open member/snap: no such file or directory"
     directories.make(tmp_path, keys=5)
@@ -61,7 +61,7 @@ def test_target_error_is_reported_before_source_error(tmp_path):
     )
 
 
-def test_a_failure_leaves_nothing_behind(tmp_path):
+def test_failed_backup_removes_the_directories_it_created(tmp_path):
     paths = BackupPaths(str(tmp_path / "d"), "", str(tmp_path / "x/b"), "")
     snap = f"open {tmp_path}/d/member/snap: no such file or directory"
     assert failure(paths) == snap

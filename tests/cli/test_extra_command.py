@@ -152,7 +152,7 @@ def test_top_queries_an_unreachable_member_through_the_reverse_proxy(source):
     assert "/etcd/v2/stats/self" in [seen.target for seen in proxy.seen]
 
 
-def test_a_wrong_path_is_not_taken_for_an_empty_cluster(source, target):
+def test_wrong_url_path_is_an_error_instead_of_an_empty_cluster(source, target):
     before, wrong = source.keys(), f"{target.url}/wrong"
     for words in (
         ["diff", wrong, wrong],
@@ -165,7 +165,7 @@ def test_a_wrong_path_is_not_taken_for_an_empty_cluster(source, target):
         assert "including its path" in kvraftctl("--endpoints", proxy.url, "export").err
 
 
-def test_a_cluster_without_a_quorum_is_not_taken_for_a_missing_server():
+def test_export_hints_at_lost_quorum_if_a_member_responds_with_a_timeout():
     with Stub(lambda _: http_response(500, {"message": TIMED_OUT})) as survivor:
         urls = f"{survivor.url},{closed_url()}"
         ran = kvraftctl("--no-sync", "--endpoints", urls, "export", terminal=True)

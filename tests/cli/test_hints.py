@@ -82,13 +82,13 @@ def test_a_command_of_another_group_is_not_suggested(typed):
 
 
 @pytest.mark.parametrize("typed", ["member promote 1", "compaction 3", "lease grant 5"])
-def test_a_command_of_etcdctl_3_is_not_taken_for_a_typo(typed):
+def test_etcdctl_3_command_gets_no_spelling_suggestion(typed):
     """`promote` resembles `remove`."""
     assert hint_for(*typed.split()) == ""
 
 
 @pytest.mark.parametrize("typed", ["ls --bogus", "watch -w /a", "--bogus", "--bogus ls --debug"])
-def test_other_flags_get_no_hint(typed):
+def test_unknown_flags_without_a_known_fix_get_no_hint(typed):
     assert hint_for(*typed.split()) == ""
 
 
@@ -107,7 +107,7 @@ def test_hint_adds_the_missing_scheme_to_endpoints(monkeypatch):
     assert hint_for("ls") == f"{hint}`export ETCDCTL_ENDPOINT=http://localhost:9`\n"
 
 
-def test_the_help_and_the_version_name_our_own_commands_and_version():
+def test_hints_for_help_and_version_show_extra_commands_and_kvraft_version():
     for words in ((), ("--help",), ("help",)):
         text = hint_for(*words)
         for command in EXTRA_COMMANDS:
@@ -115,7 +115,7 @@ def test_the_help_and_the_version_name_our_own_commands_and_version():
     assert hint_for("--version") == f"kvraftctl version {__version__}\n"
 
 
-def test_hints_come_before_a_pager_takes_the_terminal():
+def test_hints_are_printed_first_if_stdout_is_piped():
     ours = f"kvraftctl version {__version__}\n"
     theirs = "etcdctl version 2.3.8\n"
     assert on_one_terminal("--version") == theirs + ours
@@ -232,7 +232,7 @@ def hinted_words(*typed):
         ("del --prefix /d", ""),
     ],
 )
-def test_hints_for_commands_of_etcdctl_3_work(start_member, typed, output):
+def test_commands_suggested_for_etcdctl_3_syntax_succeed(start_member, typed, output):
     member = start_member()
     member.client.set("/d/a", "1")
     program, *words = hinted_words("--endpoints", member.url, *typed.split())
@@ -243,7 +243,7 @@ def test_hints_for_commands_of_etcdctl_3_work(start_member, typed, output):
 
 
 @pytest.mark.ci
-def test_hints_for_snapshots_work(start_member, tmp_path):
+def test_suggested_snapshot_commands_succeed(start_member, tmp_path):
     access = f"--endpoints={start_member().url}"
     for typed in (
         ("snapshot", "save", "file.db", access),
@@ -275,7 +275,7 @@ def test_hints_for_tls_name_the_missing_flags(tmp_path, command):
         )
 
 
-def test_a_timeout_points_to_the_quorum_of_the_same_cluster():
+def test_timeout_hint_suggests_cluster_health_with_the_same_endpoints():
     attempts = [TransportError("x", dialing=True), TransportError("y exceeded header timeout")]
     words = ["--endpoints", "http://h:1", "set", "/a", "1"]
     hint = failure_hint(command_failure(ClusterUnavailable(attempts)), words, {})

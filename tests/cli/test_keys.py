@@ -113,7 +113,7 @@ def test_keys_and_values_must_be_utf8(command):
 
 
 @pytest.mark.parametrize("command", ["set", "mk", "update"])
-def test_missing_value_is_an_error(command):
+def test_missing_value_argument_is_an_error(command):
     result = ran_against([None], [command, "k"])
     assert (result.code, result.out, result.err) == (1, "", "Error:  value required\n")
     assert result.requests == []
@@ -125,7 +125,7 @@ def test_oversized_value_on_stdin_is_rejected():
 
 
 @pytest.mark.parametrize("command", "get set mk update mkdir setdir updatedir rm rmdir".split())
-def test_missing_key_is_an_error(command):
+def test_missing_key_argument_is_an_error(command):
     result = ran_against([None], [command])
     assert (result.code, result.out, result.err) == (1, "", "Error:  key required\n")
     assert result.requests == []

@@ -140,7 +140,7 @@ def test_once_per_runs_the_command_on_one_of_three_machines(machines, kvraft_ser
     assert machines.lock("--once-per", "1h", "x", "--", "echo", "next").communicate()[0] == "next\n"
 
 
-def test_once_per_period_is_not_used_up_without_the_lock(machines):
+def test_once_per_does_not_count_attempts_that_never_got_the_lock(machines):
     first = machines.lasting()
     once = ("--once-per", "1h")
     assert machines.lock(*once, "--try", "x", "--", "echo", "no").wait() == lock.EXIT_LOCK_HELD
@@ -190,7 +190,7 @@ def test_a_key_that_cannot_be_claimed_is_an_error(machines, key, cause):
     assert (process.returncode, cause in error) == (2, True)
 
 
-def test_the_interval_is_checked_once_the_lock_is_held(machines, kvraft_server):
+def test_once_per_interval_is_checked_after_acquiring_the_lock(machines, kvraft_server):
     first = machines.lasting("--ttl", "1d")
     for count in (1, 2):
         machines.lock("--ttl", "1d", "--once-per", "1h", "x", "--", "echo", "report")
@@ -201,7 +201,7 @@ def test_the_interval_is_checked_once_the_lock_is_held(machines, kvraft_server):
     assert sorted(process.communicate()[0] for process in machines.started[1:]) == ["", "report\n"]
 
 
-def test_a_terminal_shows_the_holder_and_the_wait_has_a_limit(machines):
+def test_waiter_prints_the_lock_holder_on_a_terminal_and_times_out(machines):
     first = machines.lasting()
     screen, terminal = os.openpty()
     with open(screen, encoding="utf-8") as shown, open(terminal, "wb") as stderr:
@@ -212,7 +212,7 @@ def test_a_terminal_shows_the_holder_and_the_wait_has_a_limit(machines):
         assert shown.readline() == f"kvraftctl lock: timed out after 0.05s waiting for {PLACES}\n"
 
 
-def test_input_after_the_password_is_for_the_command(machines):
+def test_stdin_after_the_password_is_passed_to_the_command(machines):
     words = ("--endpoints", machines.url, "--username", "me", "lock", "x", "--", "cat")
     assert finished(*words, stdin=b"secret\ndata")[:2] == (0, b"data")
 

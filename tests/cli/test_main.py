@@ -279,7 +279,7 @@ def test_an_unknown_command_exits_with_3(line):
         ("get a --endpoints=http://h:1", 1, "--endpoints is a global option"),
     ],
 )
-def test_a_script_for_etcdctl_3_fails_and_logs_what_to_use(line, code, advice):
+def test_etcdctl_3_command_fails_and_suggests_an_alternative(line, code, advice):
     ran = kvraftctl(*line.split())
     assert (ran.code, ran.out) == (code, "")
     assert advice in ran.err
@@ -289,7 +289,9 @@ def test_a_script_for_etcdctl_3_fails_and_logs_what_to_use(line, code, advice):
     ("name", "api", "warns"),
     [("etcdctl", "3", True), ("etcdctl", "2", False), ("kvraftctl", "3", False)],
 )
-def test_a_link_named_etcdctl_warns_about_api_3(monkeypatch, name, api, warns):
+def test_invocation_as_etcdctl_warns_that_etcdctl_api_3_has_no_effect(
+    monkeypatch, name, api, warns
+):
     monkeypatch.setattr(main, "PROGRAM", name)
     monkeypatch.setenv("ETCDCTL_API", api)
     with Stub(lambda _: SET) as stub:
@@ -298,7 +300,7 @@ def test_a_link_named_etcdctl_warns_about_api_3(monkeypatch, name, api, warns):
     assert ("ETCDCTL_API=3 has no effect" in ran.err) == warns
 
 
-def test_help_false_runs_the_command():
+def test_help_flag_set_to_false_runs_the_command():
     with pytest.raises(AssertionError, match="not here"):
         main.dispatch(["get", "--help=false", "/x"], no_context)
 
@@ -319,7 +321,7 @@ def test_empty_command_name_prints_all_commands_and_options():
     assert output_of("help", "") == text
 
 
-def test_help_for_a_group_is_a_stub():
+def test_help_for_a_command_group_prints_only_name_and_usage():
     assert output_of("help", "auth") == (
         f"NAME:\n   {PROGRAM} auth - enable or disable authentication\n\n"
         f"USAGE:\n   {PROGRAM} auth [arguments...]\n"
@@ -372,7 +374,7 @@ def test_a_command_gets_its_flags_and_arguments(monkeypatch):
     assert seen == [("json", 5, ["v", "k"])]
 
 
-def test_extra_commands_get_their_settings(monkeypatch):
+def test_dispatch_passes_parsed_settings_to_extra_commands(monkeypatch):
     seen = []
 
     async def fake(context, settings):

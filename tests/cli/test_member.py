@@ -59,7 +59,7 @@ def test_list_keeps_the_order_of_the_server(cluster):
 
 
 @pytest.mark.parametrize("body", ["{}", '{"members":null}', '{"members":[]}'])
-def test_a_list_without_members_is_empty(cluster, body):
+def test_list_prints_nothing_if_the_response_has_no_members(cluster, body):
     cluster.put("GET", "/v2/members", 200, body)
     assert cluster.ctl("member", "list") == Ran(0, "", "")
 
@@ -203,6 +203,6 @@ def test_remove_prefers_an_id_over_an_equal_name(cluster):
         (("update", "1"), UPDATE_ARGUMENTS),
     ],
 )
-def test_arguments_are_counted_before_any_request(words, text):
+def test_wrong_argument_count_fails_before_any_request(words, text):
     dead = ("--endpoints", "http://127.0.0.1:1")
     assert kvraftctl(*dead, "member", *words) == Ran(1, "", text + "\n")

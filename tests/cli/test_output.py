@@ -41,7 +41,7 @@ def test_parse_result_reads_every_field():
     )
 
 
-def test_missing_fields_are_empty():
+def test_missing_response_fields_default_to_empty_values():
     response = read({"node": {"dir": True, "nodes": [{}], "unknown": 1}}, "")
     assert response.action == ""
     assert response.etcd_index == 0

@@ -229,7 +229,7 @@ def members(*urls):
     return http_response(200, {"members": listed})
 
 
-def test_the_members_urls_replace_the_given_ones():
+def test_sync_replaces_the_given_endpoints_with_advertised_urls():
     lines = []
     with Stub(
         by_path({"/v2/members": members(["http://a:1", "http://b:2"], ["http://c"])})
@@ -357,7 +357,7 @@ def test_endpoints_come_in_random_order():
     assert all(sorted(order) == sorted(urls) for order in orders)
 
 
-def test_a_password_never_goes_from_https_to_http(tmp_path):
+def test_password_is_not_sent_after_a_downgrade_to_http(tmp_path):
     authority = Authority(tmp_path)
     found = http_response(200, "here")
     with Stub(by_path({"/v2/keys/a": found})) as clear:

@@ -90,7 +90,7 @@ def test_malformed_snapshot_is_treated_as_empty(text):
     assert list(Snapshot(b"\xff\x00").walk("/", NOW)) == [Directory("/")]
 
 
-def test_a_deep_tree_needs_no_deep_stack():
+def test_walk_handles_a_deeply_nested_tree():
     path = "/" + "/".join("d" * 150)
     node = file(path, "v")
     while path.count("/") > 1:

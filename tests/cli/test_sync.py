@@ -9,7 +9,7 @@ from kvraft_cli.mirror.engine import Mirror
 from tests.cli.conftest import closed_url, interrupt, kvraftctl
 
 
-def test_a_copy_is_planned_made_and_verified(source, target):
+def test_dry_run_writes_nothing_and_sync_once_copies_and_verifies(source, target):
     ran = kvraftctl("sync", "--dry-run", source.url, target.url)
     assert ran.code == 0
     assert 'create  /app/name "web"\n' in ran.out
@@ -127,7 +127,7 @@ def test_a_second_sync_reports_hidden_keys_that_the_source_has_deleted(source, t
 
 
 @pytest.mark.ci
-def test_directories_of_released_locks_are_no_difference(source, target):
+def test_sync_and_diff_ignore_directories_of_released_locks(source, target):
     target.client.lock("theirs").acquire().release()
     source.client.set("/_locks/held/1", "x", ttl=300)
     ran = kvraftctl("sync", "--once", source.url, target.url)
@@ -138,7 +138,7 @@ def test_directories_of_released_locks_are_no_difference(source, target):
 
 
 @pytest.mark.ci
-def test_hidden_keys_that_are_named_are_merged_and_deleted(source, target):
+def test_merge_and_delete_apply_only_to_hidden_keys_named_by_flag(source, target):
     set_known(source)
     set_own(target)
     words = ("--hidden", "/_locks", source.url, target.url)
@@ -158,7 +158,7 @@ def test_hidden_keys_that_are_named_are_merged_and_deleted(source, target):
         ("", "--overwrite --prefix /_coreos.com", "x"),
     ],
 )
-def test_an_import_overwrites_only_hidden_keys_that_are_named(
+def test_import_overwrites_hidden_keys_only_if_named_by_a_flag(
     source, target, export_flags, import_flags, value
 ):
     set_known(source)
@@ -169,7 +169,7 @@ def test_an_import_overwrites_only_hidden_keys_that_are_named(
     assert hidden_files(target) == OWN | {"/_coreos.com/fleet/job/a": value}
 
 
-def test_the_size_of_a_single_discovery_token_is_copied(source, target):
+def test_sync_of_a_discovery_token_copies_its_hidden_size_key(source, target):
     set_known(source)
     ran = kvraftctl("sync", "--once", "--prefix", "/_etcd/registry/token", source.url, target.url)
     assert ran.code == 0, ran
@@ -195,7 +195,7 @@ def test_hidden_keys_that_appear_during_the_run_are_copied(source, target):
     assert has_known(target)
 
 
-def test_a_change_between_the_reads_of_two_roots_is_noticed(source, target, monkeypatch):
+def test_sync_reports_a_source_write_made_during_verification(source, target, monkeypatch):
     reread = Mirror._reread
 
     async def write_then_reread(self, root):
@@ -209,7 +209,7 @@ def test_a_change_between_the_reads_of_two_roots_is_noticed(source, target, monk
 
 
 @pytest.mark.ci
-def test_users_and_roles_that_the_target_lacks_are_named(source, target):
+def test_sync_reports_users_and_roles_missing_at_the_target(source, target):
     for member in (source, target):
         member.client.auth.add_user("root", "secret")
     source.client.auth.add_role("web")
@@ -225,7 +225,9 @@ def test_users_and_roles_that_the_target_lacks_are_named(source, target):
     assert "not copied: users and roles, which cannot be listed (" in ran.out
 
 
-def test_data_that_cannot_be_detected_is_mentioned(source, target, monkeypatch):
+def test_sync_warns_that_v3_keys_and_keys_outside_the_prefix_are_not_copied(
+    source, target, monkeypatch
+):
     async def version(_self):
         return {"etcdserver": "3.4.23"}
 

@@ -37,7 +37,7 @@ def test_password_is_stripped_of_surrounding_whitespace(typed, password):
     assert shown.getvalue() == "Password: \n"
 
 
-def test_only_the_first_line_is_read():
+def test_read_password_consumes_only_the_first_line_of_stdin():
     stdin = io.BytesIO(b"secret\nthe value\n")
     assert read_password("", stdin, io.StringIO()) == "secret"
     assert stdin.read() == b"the value\n"

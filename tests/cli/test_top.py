@@ -84,7 +84,7 @@ def test_rows_of_etcd_and_unreachable_members_omit_unknown_fields():
     assert format_summary(rows) == "2 members, 1 reachable, NO LEADER, term 1"
 
 
-def test_only_members_with_v3_are_in_the_second_table():
+def test_v3_table_lists_only_members_with_v3():
     def with_v3(puts, taken_s):
         sample = kvraft_sample("a", "StateLeader")
         sample.taken_s = taken_s
@@ -121,7 +121,7 @@ def test_state_reports_a_full_disk():
 @pytest.mark.parametrize(
     ("quota", "shown"), [(0, ""), (1001, ", quota 99%"), (1000, ", quota exceeded: 100%")]
 )
-def test_the_state_has_the_share_of_the_v2_quota(quota, shown):
+def test_state_column_shows_v2_quota_usage(quota, shown):
     sample = kvraft_sample("a")
     sample.metrics += f"kvraft_db_size_bytes 1000\nkvraft_db_quota_bytes {quota}\n"
     assert build_rows([sample], {})[0].state == f"follower{shown}"
@@ -146,7 +146,7 @@ def test_summary_highlights_two_leaders():
     assert "2 LEADERS: a, b" in format_summary(rows)
 
 
-def test_a_narrow_terminal_gets_fewer_columns_and_our_own_version():
+def test_table_shows_the_kvraft_version_and_drops_columns_to_fit_the_terminal():
     rows = build_rows([kvraft_sample("a", "StateLeader"), kvraft_sample("b")], {})
     assert format_table(with_own_versions(rows))[1].split()[-2:] == ["0.7.1", "http://a"]
     assert "own_version" not in to_document(rows)["members"][0]
@@ -198,7 +198,7 @@ def test_observer_names_are_escaped_and_indentation_is_limited():
     assert len(name) < 50
 
 
-def test_metrics_without_labels_are_read():
+def test_parse_metrics_reads_only_unlabeled_metrics():
     assert parse_metrics(METRICS)["kvraft_term"] == 7
     assert "kvraft_peer_connected" not in parse_metrics(METRICS)
 

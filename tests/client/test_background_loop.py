@@ -162,7 +162,9 @@ JOB = """
 
 @pytest.mark.ci
 @pytest.mark.parametrize("end", ["exit", "collect", "close"])
-def test_keys_of_a_job_stay_unless_it_closes_its_client(url: str, root: str, end: str) -> None:
+def test_held_keys_outlive_the_process_unless_client_is_closed(
+    url: str, root: str, end: str
+) -> None:
     assert output_of(JOB, url, root, end) == ["True", "True"]
     with SyncClient(url) as client:
         assert client.lock(f"{root}/lock").try_acquire() == (end == "close")
@@ -171,13 +173,13 @@ def test_keys_of_a_job_stay_unless_it_closes_its_client(url: str, root: str, end
 
 
 @pytest.mark.ci
-def test_keys_of_an_embedded_node_stay_after_exit(tmp_path: Path) -> None:
+def test_keys_held_through_an_embedded_node_outlive_the_process(tmp_path: Path) -> None:
     assert output_of(JOB, tmp_path, "/job", "exit") == ["True", "True"]
     assert output_of(JOB, tmp_path, "/job", "exit") == ["False", "False"]
 
 
 @pytest.mark.ci
-def test_keys_of_an_asynchronous_job_stay_after_exit(url: str, root: str) -> None:
+def test_keys_held_by_an_unclosed_async_client_outlive_the_process(url: str, root: str) -> None:
     program = """
         import asyncio
         url, root = sys.argv[1:]
@@ -195,7 +197,7 @@ def test_keys_of_an_asynchronous_job_stay_after_exit(url: str, root: str) -> Non
 
 
 @pytest.mark.ci
-def test_a_waiting_thread_leaves_the_queue_at_exit(url: str, root: str) -> None:
+def test_process_exit_removes_the_queue_key_of_a_lock_waiter(url: str, root: str) -> None:
     program = """
         import contextlib, threading, time
         url, root = sys.argv[1:]
@@ -228,7 +230,7 @@ def test_a_fork_does_not_hold_or_release_the_lock_of_its_parent(url: str, root: 
 
 
 @pytest.mark.ci
-def test_forks_do_not_share_the_identity_of_an_unused_lock(url: str, root: str) -> None:
+def test_forked_children_write_distinct_values_for_one_lock(url: str, root: str) -> None:
     """After an unknown outcome, a lock recognizes its own key by the value."""
     with SyncClient(url) as client:
         lock = client.lock(root)
@@ -241,7 +243,7 @@ def test_forks_do_not_share_the_identity_of_an_unused_lock(url: str, root: str) 
 
 
 @pytest.mark.ci
-def test_a_fork_repeats_a_name_lookup_that_was_running(url: str) -> None:
+def test_forked_child_does_not_wait_for_its_parents_dns_lookup(url: str) -> None:
     program = """
         import os, socket, threading
         url = sys.argv[1].replace("127.0.0.1", "localhost")
@@ -266,7 +268,7 @@ def test_a_fork_repeats_a_name_lookup_that_was_running(url: str) -> None:
 
 
 @pytest.mark.ci
-def test_a_fork_exits_through_the_with_blocks_of_its_parent(url: str, root: str) -> None:
+def test_forked_child_exit_leaves_parents_sync_resources_intact(url: str, root: str) -> None:
     program = """
         import os
         url, root = sys.argv[1:]
@@ -289,7 +291,7 @@ def test_a_fork_exits_through_the_with_blocks_of_its_parent(url: str, root: str)
 
 
 @pytest.mark.ci
-def test_a_fork_exits_through_an_asynchronous_lock_of_its_parent(url: str, root: str) -> None:
+def test_forked_child_exit_does_not_release_parents_async_lock(url: str, root: str) -> None:
     program = """
         import asyncio, os
         url, root = sys.argv[1:]

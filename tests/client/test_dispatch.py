@@ -281,7 +281,7 @@ async def test_error_message_does_not_contain_values() -> None:
         assert "DELETE /v2/keys/a" in str(caught.value)
 
 
-def test_a_cancelled_call_leaves_nothing_behind(run: Run) -> None:
+def test_cancelled_call_discards_its_connection_and_leaks_no_tasks(run: Run) -> None:
     async def main() -> None:
         received = asyncio.Event()
 

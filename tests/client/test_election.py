@@ -82,7 +82,7 @@ async def test_leader_that_is_deposed_is_interrupted() -> None:
 
 
 @pytest.mark.parametrize("value", ["", "plain", "with blanks and\nlines", "ü" * 40])
-async def test_value_is_readable_by_all(value: str) -> None:
+async def test_other_candidates_can_read_the_leaders_value(value: str) -> None:
     keys = FakeKeys({0: Fault.UNANSWERED})  # found again by its mark
     async with candidate(keys, value) as leadership:
         leader = await candidate(keys).leader()

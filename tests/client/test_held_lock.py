@@ -107,7 +107,9 @@ def outcome(kind: str, faults: dict[int, Fault], workers: int = 2) -> tuple[Fake
         ("claim", {"create": 3 + 2 + 1}),
     ],
 )
-def test_workers_take_turns_with_few_requests(kind: str, expected_calls: dict[str, int]) -> None:
+def test_contending_workers_acquire_in_turn_with_few_requests(
+    kind: str, expected_calls: dict[str, int]
+) -> None:
     keys, took_s = outcome(kind, {}, 3)
     assert 3 * HOLD_S < took_s < 3 * HOLD_S + 1
     for name, times in expected_calls.items():
@@ -216,7 +218,7 @@ async def test_cancelled_acquire_leaves_no_key(
 
 @each_kind
 @VIRTUAL
-async def test_tasks_take_turns_with_one_object(kind: str) -> None:
+async def test_tasks_sharing_one_lock_object_exclude_each_other(kind: str) -> None:
     keys = FakeKeys()
     mutex, fences = KINDS[kind](keys, 0), []
 
@@ -248,7 +250,7 @@ async def test_an_outage_is_logged_once_and_named_in_the_timeout(
 
 
 @VIRTUAL
-async def test_closing_interrupts_the_holder() -> None:
+async def test_closing_the_client_raises_lock_lost_in_the_holder() -> None:
     keys = FakeKeys()
 
     async def work() -> None:
@@ -264,7 +266,7 @@ async def test_closing_interrupts_the_holder() -> None:
 
 
 @VIRTUAL
-async def test_resigning_ends_a_campaign() -> None:
+async def test_resign_makes_a_pending_campaign_raise_lock_lost() -> None:
     keys = FakeKeys()
     leader, candidate = (keys.election("x", clock=now) for _ in range(2))
     async with leader:

@@ -69,7 +69,7 @@ def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
 
 
 @pytest.mark.asyncio
-async def test_a_password_never_goes_from_https_to_http(authority: Authority) -> None:
+async def test_password_is_not_sent_after_a_downgrade_to_http(authority: Authority) -> None:
     async with Scripted() as clear, Scripted(tls=authority.server_context()) as server:
         access: dict[str, Any] = {"username": "u", "password": "p", "tls": authority.context()}
         # a redirect from https to http drops the password, even for a configured endpoint

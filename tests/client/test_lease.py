@@ -64,7 +64,7 @@ async def test_lease_stays_consistent_with_one_fault_at_any_request(
 
 
 @pytest.mark.parametrize("fault", [Fault.REFUSED, Fault.UNANSWERED, Fault.SLOW])
-async def test_failed_refresh_alone_loses_nothing(fault: Fault) -> None:
+async def test_lease_survives_a_single_failed_refresh(fault: Fault) -> None:
     """A refresh that fails is retried in time, whether or not it was applied."""
     keys = FakeKeys({1: fault, 5: fault})
     async with lease_on(keys, 9) as lease:
@@ -74,7 +74,7 @@ async def test_failed_refresh_alone_loses_nothing(fault: Fault) -> None:
         assert lease.keys == ("/s/a",)
 
 
-async def test_key_of_another_client_is_not_kept() -> None:
+async def test_keys_changed_by_another_client_are_reported_as_lost() -> None:
     keys = FakeKeys()
     async with lease_on(keys) as lease:
         for name in "abcd":
@@ -95,7 +95,7 @@ async def test_key_of_another_client_is_not_kept() -> None:
     assert keys.keys("/s") == ["/s/b"]
 
 
-async def test_outage_longer_than_the_ttl_loses_everything_in_time() -> None:
+async def test_lease_is_reported_lost_within_its_ttl_during_an_outage() -> None:
     keys = FakeKeys()
     lease = lease_on(keys)
     await lease.set("/s/a", "1")
@@ -107,7 +107,7 @@ async def test_outage_longer_than_the_ttl_loses_everything_in_time() -> None:
     assert lease.keys == ()
 
 
-async def test_created_key_must_not_exist() -> None:
+async def test_create_raises_if_the_key_exists() -> None:
     keys = FakeKeys()
     await keys.set("/s/a", "theirs")
     async with lease_on(keys) as lease:
@@ -181,7 +181,7 @@ async def test_adopt_keeps_an_existing_unchanged_key_alive() -> None:
     assert keys.keys("/s") == ["/s/b"]
 
 
-async def test_a_lost_key_can_be_put_again() -> None:
+async def test_lost_key_can_be_leased_again_with_set_or_restore() -> None:
     keys = FakeKeys()
     async with lease_on(keys) as lease:
         await lease.set("/s/a", "mine")

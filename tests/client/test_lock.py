@@ -87,7 +87,7 @@ async def test_cancellation_while_leaving_the_queue_leaves_no_key() -> None:
 
 
 @VIRTUAL
-async def test_cut_off_holder_stops_before_the_next_one_begins() -> None:
+async def test_partitioned_holder_stops_before_the_next_holder_acquires() -> None:
     keys = FakeKeys()
     cut_off = FakeKeys()
     cut_off.nodes, cut_off.events = keys.nodes, keys.events

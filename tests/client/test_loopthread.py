@@ -43,7 +43,7 @@ def test_call_returns_results_and_propagates_exceptions(portal: Portal) -> None:
         portal.call(fail)
 
 
-def test_the_thread_starts_when_it_is_needed() -> None:
+def test_unused_portal_starts_no_thread() -> None:
     portal = Portal()
     assert threading.active_count() == 1
     portal.close()

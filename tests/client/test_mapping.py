@@ -212,7 +212,7 @@ async def test_refresh_shows_the_writes_of_other_clients() -> None:
 
 
 @pytest.mark.parametrize(("of_client", "of_mapping"), [(0.05, None), (60, 0.05)])
-def test_a_wrong_url_times_out(
+def test_opening_a_mapping_times_out_if_the_server_is_unreachable(
     refusing_url: str, of_client: float, of_mapping: float | None
 ) -> None:
     expected = pytest.raises(MappingTimeout, match=f"mapping /s within 0.05 s: .*{refusing_url}")

@@ -44,7 +44,7 @@ async def test_backoff_outlasts_a_burst_of_other_writes() -> None:
     assert keys.nodes["/n"].value == "mine"
 
 
-async def test_returning_none_writes_nothing() -> None:
+async def test_rewrite_writes_nothing_if_the_callback_returns_none() -> None:
     keys = FakeKeys()
     assert await rewrite(keys, "/n", lambda old: None) is None
     assert not keys.nodes

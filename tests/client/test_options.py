@@ -102,7 +102,7 @@ def test_credentials_come_from_the_flag_or_the_variables(words, variables, expec
     assert context_of(*words, stdin=Stream(b"typed\n"), **variables).credentials() == expected
 
 
-def test_a_user_variable_does_not_consume_piped_input():
+def test_etcdctl_user_without_a_password_does_not_consume_piped_stdin():
     context = context_of(stdin=Stream(b"value\n"), USER="root")
     assert context.credentials() is None
     assert context.stdin.read() == "value\n"
@@ -119,7 +119,7 @@ def test_tls_variables_of_etcdctl_3_apply_to_https_endpoints(scheme, expected):
     assert context.tls_files() == expected
 
 
-def test_timeouts_and_no_sync_have_variables():
+def test_timeouts_and_no_sync_are_read_from_environment_variables():
     assert context_of(COMMAND_TIMEOUT="1m").total_timeout_s == 60
     assert context_of(COMMAND_TIMEOUT="1m", TOTAL_TIMEOUT="9s").total_timeout_s == 9
     assert context_of("--total-timeout=5s", TOTAL_TIMEOUT="9s").total_timeout_s == 5

@@ -129,14 +129,14 @@ def test_prev_index_must_be_a_positive_integer(index: int) -> None:
         requests.compare_and_swap("/a", "x", prev_index=index)
 
 
-def test_a_swap_needs_something_to_compare_with() -> None:
+def test_compare_and_swap_and_compare_and_delete_require_a_condition() -> None:
     with pytest.raises(ValueError, match="nothing to compare"):
         requests.compare_and_swap("/a", "x")
     with pytest.raises(ValueError, match="nothing to compare"):
         requests.compare_and_delete("/a")
 
 
-def test_refreshing_keeps_the_value() -> None:
+def test_refresh_sends_a_ttl_but_no_value() -> None:
     request = requests.refresh("/a", 30, 7)
     assert request.target == "/v2/keys/a?prevExist=true&refresh=true&prevIndex=7"
     assert fields(request) == {b"ttl": b"30"}

@@ -98,7 +98,7 @@ def test_response_is_classified_as_final_not_applied_or_unknown(
     assert classify(status, body)[0] is disposition
 
 
-def test_status_that_the_route_expects_is_final() -> None:
+def test_expected_error_status_is_classified_as_final() -> None:
     assert (
         classify(503, b'{"message":"During election"}', frozenset((503,)))[0] is Disposition.FINAL
     )

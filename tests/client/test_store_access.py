@@ -50,6 +50,6 @@ async def test_a_password_in_an_https_url_does_not_go_to_an_http_one():
         await StoreAccess(endpoints).client().close()
 
 
-async def test_empty_store_settings_are_left_out():
+async def test_client_is_created_from_endpoints_without_other_settings():
     async with StoreAccess(["http://127.0.0.1:2379", "http://127.0.0.1:4001"]).client() as client:
         assert sorted(client.endpoints) == ["http://127.0.0.1:2379", "http://127.0.0.1:4001"]

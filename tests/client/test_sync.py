@@ -118,7 +118,7 @@ def test_threads_take_turns_with_one_lock(url: str, root: str) -> None:
                 lock.acquire()
 
 
-def test_an_interrupted_acquire_holds_nothing(url: str, root: str) -> None:
+def test_interrupted_acquire_does_not_leave_the_lock_held(url: str, root: str) -> None:
     """The lock is acquired while the signal handler runs, and then the handler raises."""
     with SyncClient(url) as client, ThreadPoolExecutor(1) as pool:
         other, lock = client.lock(root).acquire(), client.lock(root)
@@ -150,7 +150,7 @@ def test_an_interrupted_acquire_holds_nothing(url: str, root: str) -> None:
         assert not lock.held
 
 
-def test_closing_releases_everything(url: str, root: str) -> None:
+def test_close_releases_locks_claims_elections_and_leases(url: str, root: str) -> None:
     with SyncClient(url) as client, SyncClient(url) as other, ThreadPoolExecutor(1) as pool:
         held = [
             client.lock("lock", directory=root).acquire(),
@@ -233,7 +233,7 @@ def test_process_exits_cleanly_with_an_open_watch(refusing_url: str) -> None:
 
 
 @pytest.mark.ci
-def test_importing_the_package_is_cheap(refusing_url: str) -> None:
+def test_importing_kvraft_does_not_import_asyncio_or_aiohttp(refusing_url: str) -> None:
     program = (
         "import sys; before = set(sys.modules); import kvraft\n"
         "assert kvraft.__version__\n"
@@ -257,7 +257,7 @@ def test_every_name_in_all_is_importable() -> None:
         _ = kvraft.Klient
 
 
-def test_observing_continues_after_a_timeout(url: str, root: str) -> None:
+def test_election_observe_continues_after_a_timeout(url: str, root: str) -> None:
     with SyncClient(url) as client, client.election(root).observe() as leaders:
         assert next(leaders) is None
         with pytest.raises(TimeoutError):
@@ -266,7 +266,7 @@ def test_observing_continues_after_a_timeout(url: str, root: str) -> None:
             assert next(leaders).value == "me"
 
 
-def test_a_lease_reports_a_loss(url: str, root: str) -> None:
+def test_lease_is_lost_when_its_client_closes(url: str, root: str) -> None:
     with SyncClient(url) as client:
         lease = client.lease(60)
         lease.set(f"{root}/a", "1")
@@ -274,7 +274,7 @@ def test_a_lease_reports_a_loss(url: str, root: str) -> None:
     assert lease.lost
 
 
-def test_a_watch_shows_its_key_and_why_it_waits(refusing_url: str) -> None:
+def test_watch_has_its_key_in_repr_and_its_last_error_in_problem(refusing_url: str) -> None:
     with SyncClient(refusing_url) as client:
         events = client.watch("/jobs")
         assert repr(events) == "<Iteration of <Watch /jobs>>"

@@ -49,7 +49,7 @@ def test_removing_a_directory_removes_its_descendants(action: str) -> None:
     assert tree.take(removed("/", 11, action)) == ["/a/bc", "/a/d"]
 
 
-def test_a_directory_that_is_written_to_keeps_its_content() -> None:
+def test_directory_ttl_update_keeps_its_children() -> None:
     tree = Tree("/a")
     tree.take(written("/a/b/1", "x", 1))
     renewed = KeyNode("/a/b", dir=True, ttl=9, modified_index=2)

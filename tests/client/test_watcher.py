@@ -153,7 +153,7 @@ async def test_after_index_starts_with_the_next_event() -> None:
 
 
 @pytest.mark.asyncio
-async def test_initial_yields_the_current_state_first() -> None:
+async def test_watch_with_initial_yields_the_current_state_first() -> None:
     async with FakeCluster() as cluster, Client(cluster.urls) as client:
         await cluster.change("/w/a", "1")
         async with client.watch(KEY, recursive=True, initial=True) as events:
@@ -206,7 +206,7 @@ def short_delays(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.usefixtures("short_delays")
 @pytest.mark.asyncio
-async def test_index_that_goes_back_yields_a_resync() -> None:
+async def test_watch_yields_a_resync_if_the_store_index_decreases() -> None:
     async with FakeCluster() as cluster, Client(cluster.urls) as client:
         for number in range(20):
             await cluster.change("/w/a", str(number))
@@ -238,7 +238,7 @@ async def test_changed_cluster_id_yields_a_resync() -> None:
 @pytest.mark.ci
 @pytest.mark.usefixtures("short_delays")
 @pytest.mark.asyncio
-async def test_idle_watch_of_busy_store_stays_within_history(
+async def test_idle_watch_advances_its_index_past_other_writes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The watch advances its index past unrelated changes, so it can resume after a failure."""
@@ -310,7 +310,7 @@ def test_idle_check_interval_is_limited_and_at_most_doubles(last_s: float, behin
     assert interval_s <= 2 * last_s
 
 
-def test_a_cancelled_wait_loses_nothing(run: Run) -> None:
+def test_cancelled_wait_loses_no_events(run: Run) -> None:
     async def main() -> None:
         async with FakeCluster(seed=3) as cluster, Client(cluster.urls) as client:  # noqa: SIM117
             async with client.watch(KEY, recursive=True) as watch:
@@ -360,7 +360,7 @@ async def test_two_tasks_cannot_wait_on_one_watch() -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_watch_that_never_began_leaves_nothing_behind() -> None:
+async def test_watch_cancelled_while_starting_leaks_no_tasks() -> None:
     async with Scripted(sends(b"")) as server, Client(server.url) as client:
         tasks = asyncio.all_tasks()
 

@@ -20,7 +20,7 @@ from tests.support.loops import each_loop, until
 
 @pytest.mark.parametrize("kind", [str, Path])
 @each_loop
-async def test_the_directory_of_a_cluster_need_not_exist(
+async def test_cluster_creates_its_missing_data_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: Callable[[str], Any]
 ) -> None:
     """All members start concurrently, and each tries to create the directory."""
@@ -31,7 +31,7 @@ async def test_the_directory_of_a_cluster_need_not_exist(
     assert len(list((tmp_path / "new" / "dir").iterdir())) == 5
 
 
-def test_a_new_cluster_waits_for_no_election_timeout() -> None:
+def test_new_cluster_elects_a_leader_before_the_election_timeout() -> None:
     async def main() -> None:
         cluster = Cluster(3, sockets=False, election_ticks=20_000)  # 200 s
         await cluster.start()

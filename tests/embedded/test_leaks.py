@@ -60,7 +60,7 @@ async def stop_during_v3_watch(cluster: Cluster) -> None:
 @pytest.mark.ci
 @pytest.mark.parametrize("v3", [False, pytest.param(True, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("loop_factory", LOOPS.values(), ids=LOOPS)
-def test_a_hundred_clusters_leave_nothing_behind(
+def test_starting_and_stopping_100_clusters_leaks_no_resources(
     record_property: Any, loop_factory: Callable[[], asyncio.AbstractEventLoop], v3: bool
 ) -> None:
     """Without debug mode of asyncio, which keeps the origin of each task."""
@@ -134,7 +134,9 @@ async def start_and_cancel(thing: Cluster | Node, turns: int) -> None:
 @pytest.mark.asyncio
 @pytest.mark.parametrize("peer_sockets", [False, True])
 @pytest.mark.parametrize("turns", [0, 1, 2, 3, 5, 10, 30])
-async def test_a_start_that_is_cancelled_leaves_nothing(turns: int, peer_sockets: bool) -> None:
+async def test_cancelled_start_leaks_no_descriptors_timers_or_tasks(
+    turns: int, peer_sockets: bool
+) -> None:
     loop = asyncio.get_running_loop()
     # Chosen ports: the cluster must get the same ones at the second start.
     urls = [f"http://127.0.0.1:{port}" for port in free_ports(6)]

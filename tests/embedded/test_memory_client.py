@@ -142,7 +142,7 @@ async def test_bytes_are_delivered_in_order_and_asynchronously() -> None:
     assert one.events == [b"back"]
 
 
-async def test_a_slow_reader_makes_the_other_side_pause() -> None:
+async def test_slow_reader_pauses_the_writer() -> None:
     one, other = pair()
     other.transport.pause_reading()
     one.transport.write(b"x" * PIPE_HIGH_WATER_BYTES)
@@ -158,7 +158,7 @@ async def test_a_slow_reader_makes_the_other_side_pause() -> None:
     assert len(cast("bytes", other.events[0])) == PIPE_HIGH_WATER_BYTES + 1
 
 
-async def test_a_closed_end_flushes_first() -> None:
+async def test_transport_close_delivers_buffered_data_first() -> None:
     one, other = pair()
     other.transport.pause_reading()
     one.transport.write(b"last")
@@ -173,7 +173,7 @@ async def test_a_closed_end_flushes_first() -> None:
     assert other.events == [b"last", "end", "lost"]
 
 
-async def test_an_aborted_end_resets_both() -> None:
+async def test_transport_abort_discards_data_and_resets_the_peer() -> None:
     one, other = pair()
     one.transport.write(b"never read")
     one.transport.abort()
@@ -201,7 +201,7 @@ async def test_half_closed_connection_still_receives() -> None:
     assert one.events[-1] == other.events[-1] == "lost"
 
 
-async def test_writing_to_a_closed_side_finds_the_connection_reset() -> None:
+async def test_writing_to_a_closed_peer_resets_the_connection() -> None:
     one, other = pair(half_open=True)
     other.transport.close()
     await run_loop_briefly()

@@ -12,7 +12,7 @@ from kvraft.client.errors import LockLost
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(60)]
 
 
-async def test_lock_moves_from_member_to_member() -> None:
+async def test_lock_is_exclusive_across_members_and_http_clients() -> None:
     async with kvraft.Cluster(3, sockets=False) as cluster:
         fences: list[int] = []
         locks = [node.lock("work", ttl=20) for node in cluster.nodes]

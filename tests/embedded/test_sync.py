@@ -12,7 +12,7 @@ from kvraft.client.errors import KeyNotFound
 from kvraft.embedded.errors import NodeStopped, StartFailed
 
 
-def test_a_node_is_called_from_any_thread(tmp_path: Path) -> None:
+def test_sync_node_can_be_called_from_any_thread(tmp_path: Path) -> None:
     with kvraft.SyncNode(tmp_path, client_url="http://127.0.0.1:0") as node:
         assert node.set("/a", "1").created
         threads = [threading.Thread(target=node.set, args=(f"/t/{n}", "x")) for n in range(4)]
@@ -35,7 +35,7 @@ def test_a_node_is_called_from_any_thread(tmp_path: Path) -> None:
     assert not any("kvraft" in thread.name for thread in threading.enumerate())
 
 
-def test_watching_blocks_until_something_happens() -> None:
+def test_sync_watch_blocks_until_an_event_or_timeout() -> None:
     with kvraft.SyncNode() as node, node.watch("/a", recursive=True) as events:
         timer = threading.Timer(0.01, node.set, args=("/a/b", "x"))
         timer.start()
@@ -59,7 +59,7 @@ def test_cluster_survives_the_loss_of_its_leader() -> None:
             assert cluster[leader.name].get("/a", quorum=True).value == "2"
 
 
-def test_links_are_blocked_by_name_or_node() -> None:
+def test_link_faults_accept_member_names_or_node_objects() -> None:
     with kvraft.SyncCluster(3, sockets=False) as cluster:
         old = cluster.leader()
         cluster.links.isolate(old)

@@ -50,7 +50,7 @@ async def test_each_change_is_yielded_once_and_in_order() -> None:
         assert events.index == gone.etcd_index
 
 
-async def test_a_client_yields_the_same_events() -> None:
+async def test_client_watch_yields_the_same_events_as_a_direct_watch() -> None:
     async with Node() as node, node.client() as client:
         start = node.etcd_index
         await node.set("/a/1", "x", ttl=50)
@@ -65,7 +65,7 @@ async def test_a_client_yields_the_same_events() -> None:
 
 
 @pytest.mark.ci
-async def test_more_events_than_a_watcher_holds_are_taken_from_the_history() -> None:
+async def test_watch_recovers_from_queue_overflow_by_reading_the_history() -> None:
     async with Node() as node, node.watch("/a") as events:
         indices = await write(node, "/a", 5 * WATCH_QUEUE)
         assert [event.index for event in await take(events, len(indices))] == indices
@@ -87,14 +87,14 @@ async def test_a_cleared_history_causes_a_resync() -> None:
         assert [event.index for event in await take(events, 1)] == [last.etcd_index]
 
 
-async def test_a_quiet_watch_needs_no_history() -> None:
+async def test_idle_watch_survives_history_overflow_from_other_keys() -> None:
     async with Node() as node, node.watch("/quiet") as events:
         await write(node, "/busy", HISTORY_EVENTS + 10)
         await node.set("/quiet", "x")
         assert [event.value for event in await take(events, 1)] == ["x"]
 
 
-async def test_initial_yields_the_current_state_first() -> None:
+async def test_watch_with_initial_yields_the_current_state_first() -> None:
     async with Node() as node:
         missing = await take(node.watch("/a", initial=True), 1)
         assert missing == [Resync(None, node.etcd_index, "initial")]
@@ -144,7 +144,7 @@ async def test_closing_a_watch_ends_a_pending_wait() -> None:
         assert node.running_member.member.store.hub.count == 0
 
 
-async def test_a_cancelled_wait_loses_nothing() -> None:
+async def test_cancelled_wait_loses_no_events() -> None:
     async with Node() as node, node.watch("/a") as events:
         waiting = asyncio.ensure_future(anext(events))
         await asyncio.sleep(0)

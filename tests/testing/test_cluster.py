@@ -31,7 +31,7 @@ def get(url: str, key: str) -> Any:
 
 
 @pytest.mark.parametrize("style", ["blocking", "awaited"])
-def test_every_operation_works_blocking_and_awaited(cluster: Cluster, style: str) -> None:
+def test_every_operation_works_in_sync_and_async_style(cluster: Cluster, style: str) -> None:
     def do(name: str, *args: object) -> Any:
         if style == "blocking":
             return getattr(cluster, name)(*args)
@@ -85,7 +85,7 @@ def test_an_awaited_operation_does_not_block_the_loop(cluster: Cluster) -> None:
     asyncio.run(scenario())
 
 
-def test_a_failing_start_leaves_nothing() -> None:
+def test_failed_cluster_start_leaks_no_threads() -> None:
     threads = set(threading.enumerate())
     with Server() as server:
         with pytest.raises(OSError, match=f"127.0.0.1:{server.port}"):
@@ -112,7 +112,7 @@ def test_close_is_idempotent_and_later_calls_raise() -> None:
         cluster.wait_leader()
 
 
-def test_server_can_be_killed_paused_and_advanced() -> None:
+def test_server_supports_kill_pause_and_advancing_time() -> None:
     with Server() as server:
         assert server.url == f"http://{server.host}:{server.port}"
         server.shared_client.set("/a", "1", ttl=30)

@@ -148,7 +148,7 @@ async def test_only_a_majority_partition_elects_a_leader() -> None:
         await client.set("/a", "1")
 
 
-async def test_a_killed_member_comes_back_on_its_side_of_a_partition() -> None:
+async def test_partition_still_applies_to_a_restarted_member() -> None:
     async with running() as (cluster, _):
         await cluster.partition("m1")
         await cluster.kill("m1")
@@ -232,7 +232,7 @@ async def test_advance_causes_no_request_timeout_and_no_election() -> None:
         assert (cluster.leader, cluster.status(leader).term) == (leader, term)
 
 
-async def test_time_advances_for_absent_members_too() -> None:
+async def test_advance_also_applies_to_killed_members() -> None:
     async with running() as (cluster, client):
         await client.set("/a", "1", ttl=30)
         for name in cluster.members:
@@ -291,7 +291,7 @@ async def test_advance_waits_for_a_follower_without_a_known_leader() -> None:
         assert not replica.store.has_ttls()
 
 
-async def test_a_removed_member_stays_out_and_the_others_continue(tmp_path: Path) -> None:
+async def test_removed_members_stay_stopped_and_the_cluster_stays_available(tmp_path: Path) -> None:
     # Use m2: a request on a connection to a member that has just stopped would get no response.
     async with (
         AsyncCluster(3, data_dir=tmp_path) as cluster,

@@ -103,7 +103,7 @@ async def test_observer_follows_a_member_in_its_own_partition() -> None:
         assert (await client.get("/a")).value == "2"
 
 
-async def test_a_watch_misses_nothing_when_sources_die() -> None:
+async def test_observer_watch_misses_no_events_when_its_source_is_killed() -> None:
     async with observed() as (cluster, members, client), client.watch("/jobs", recursive=True) as w:
         for number in range(4):
             await members.set(f"/jobs/{number}", "x")

@@ -312,7 +312,7 @@ def test_failing_tests_leak_no_threads_or_descriptors(pytester: pytest.Pytester)
     done.assert_outcomes(passed=3, failed=5)
 
 
-def test_nothing_is_imported_before_it_is_used(pytester: pytest.Pytester) -> None:
+def test_plugin_defers_heavy_imports_until_a_fixture_is_used(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(
         """
         import sys

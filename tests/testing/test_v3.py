@@ -75,7 +75,7 @@ def test_leases_expire_on_all_connected_members(fault: str) -> None:
 
 @pytest.mark.ci
 @pytest.mark.asyncio
-async def test_more_leases_than_one_round_expires_right_after_an_election() -> None:
+async def test_advance_expires_several_batches_of_leases_right_after_an_election() -> None:
     async with AsyncCluster(3, enable_v3=True) as cluster:
         nodes = cluster._nodes
         await put_leased(nodes["m1"], [600] * (2 * EXPIRE_LEASES + 1) + [6000])
@@ -84,7 +84,7 @@ async def test_more_leases_than_one_round_expires_right_after_an_election() -> N
         assert leased(nodes.values()) == [1, 1]
 
 
-def test_time_without_a_majority_does_not_count_for_leases() -> None:
+def test_leases_do_not_expire_while_the_cluster_has_no_quorum() -> None:
     with Cluster(3, enable_v3=True) as cluster:
         put(cluster.urls[0], "a", 600)
         cluster.partition("m1", "m2", "m3")
@@ -107,7 +107,7 @@ async def test_advance_waits_for_a_leadership_transfer() -> None:
 
 @pytest.mark.ci
 @pytest.mark.asyncio(loop_factories=["virtual"])
-async def test_restarts_without_sockets_in_virtual_time_leave_no_task() -> None:
+async def test_restarting_an_in_memory_v3_cluster_leaks_no_tasks() -> None:
     cluster = kvraft.Cluster(3, sockets=False, enable_v3=True)
     async with cluster:
         await put_leased(cluster.leader(), [600])
@@ -121,7 +121,7 @@ async def test_restarts_without_sockets_in_virtual_time_leave_no_task() -> None:
 
 
 @pytest.mark.ci
-def test_existing_data_gets_v3_and_keeps_it_while_it_is_not_served(tmp_path: Path) -> None:
+def test_v3_data_survives_a_restart_with_v3_disabled(tmp_path: Path) -> None:
     for start, enable_v3 in enumerate((False, True, False, True)):
         with kvraft.SyncNode(
             tmp_path, client_url="http://127.0.0.1:0", enable_v3=enable_v3
@@ -135,7 +135,7 @@ def test_existing_data_gets_v3_and_keeps_it_while_it_is_not_served(tmp_path: Pat
                 assert "--enable-v3" in call(url, "POST", "/v3/kv/put").body["message"]
 
 
-def test_a_cluster_starts_although_v3_waits_for_an_absent_member(tmp_path: Path) -> None:
+def test_cluster_starts_while_an_absent_member_delays_v3_activation(tmp_path: Path) -> None:
     with kvraft.SyncCluster(3, tmp_path) as cluster:
         added = {"peerURLs": [memory_peer_url("m9")]}
         assert call(cluster.client_urls[0], "POST", "/v2/members", document=added).status == 201

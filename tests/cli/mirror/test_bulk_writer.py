@@ -56,7 +56,7 @@ async def test_keys_values_and_ttls_are_written_unchanged(start_member):
         assert node.ttl in range(ttl - 10, ttl + 1)
 
 
-async def test_sent_writes_count_after_their_task_was_cancelled(start_member):
+async def test_writes_sent_before_cancellation_are_applied_and_counted(start_member):
     member = start_member()
     async with writer_to(member.url) as writer:
         assert await writer.write(

@@ -168,7 +168,7 @@ async def test_key_expired_at_the_source_is_deleted_at_the_target(pair):
         await pair.until(empty)
 
 
-async def test_settle_sets_exact_ttls(pair):
+async def test_settle_sets_target_ttls_to_those_of_the_source(pair):
     await pair.source.set("/a", "x", ttl=100)
     await pair.source.make_dir("/d", ttl=100)
     await pair.target.set("/stays", "y")

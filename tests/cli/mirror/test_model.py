@@ -43,7 +43,7 @@ def test_removal_includes_all_descendants():
     assert followed.apply(event("expire", "/a", value=None), 0) == []
 
 
-def test_a_removal_above_the_root_removes_the_root():
+def test_deleting_an_ancestor_of_the_root_removes_the_root():
     followed = Model("/a/b", {"/a/b": Entry(None), "/a/b/c": Entry("1")})
     assert followed.apply(event("delete", "/a", value=None), 0) == [
         Remove("/a/b", ("/a/b", "/a/b/c"))
@@ -124,7 +124,7 @@ def test_nothing_is_written_below_a_key_that_is_to_be_removed():
     assert len(pending) == 2, "running steps still count"
 
 
-def test_nothing_is_removed_while_something_below_is_written():
+def test_directory_removal_waits_for_writes_in_progress_below_it():
     pending = PendingSteps()
     pending.add([Write("/a/b")])
     assert take(pending) == Write("/a/b")
@@ -155,7 +155,7 @@ def test_steps_for_one_key_merge_and_write_supersedes_ttl_update():
     assert take(pending) == Write("/a")
 
 
-def test_follow_records_keys_with_steps_until_closed():
+def test_follow_tracks_the_keys_of_pending_steps_until_closed():
     pending = PendingSteps()
     pending.add([Write("/before")])
     touched = pending.follow()

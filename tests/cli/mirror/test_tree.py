@@ -43,7 +43,7 @@ def test_remaining_ttl_is_rounded_up_to_at_least_one_second():
     assert Entry("").ttl_s(100.0) is None
 
 
-def test_every_kind_of_difference_is_found():
+def test_tree_comparison_reports_every_kind_of_difference():
     source = {
         "/same": Entry("1", 50.0),
         "/missing": Entry("1"),

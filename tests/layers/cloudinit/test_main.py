@@ -271,7 +271,7 @@ coreos: {etcd2: {name: b}, units: [{name: b.service, command: start}]}
     assert (root / "etc/hostname").read_text() == "b\n"
 
 
-def test_an_address_without_a_value_is_reported(tmp_path, monkeypatch, capsys):
+def test_unset_address_variable_prints_a_warning(tmp_path, monkeypatch, capsys):
     monkeypatch.delenv("COREOS_PRIVATE_IPV4")
     text = "#cloud-config\n# not $private_ipv6\nhostname: a-$private_ipv4-$public_ipv4\n"
     warning = "line 3: warning: $private_ipv4 has no value; set COREOS_PRIVATE_IPV4\n"

@@ -166,7 +166,7 @@ def test_next_run_cleans_up_after_interrupted_run(tmp_path, monkeypatch, method)
     assert sorted(os.listdir(tmp_path / "out")) == [".{{.name}}.conf.made", "c.conf"]
 
 
-def test_keys_setting_is_read_in_addition_to_each(tmp_path):
+def test_resource_with_each_also_reads_its_keys_setting(tmp_path):
     values = {"/sites/a/port": "1", "/global/domain": "org"}
     update(sites(tmp_path), values)
     config = sites(tmp_path, template='{{.name}}.{{getv "/global/domain"}}', keys=("/global",))

@@ -194,7 +194,7 @@ def test_child_that_ignores_sigterm_is_killed(start, tmp_path):
 
 
 @pytest.mark.ci
-def test_a_service_keeps_running_after_the_command_exits(start):
+def test_daemonized_process_keeps_running_after_the_child_exits(start):
     process = start("setsid sleep 1000 >/dev/null 2>&1 & echo $!", stdout=subprocess.PIPE)
     service = int(process.communicate()[0])
     assert (process.returncode, is_alive(service)) == (0, True)
@@ -230,5 +230,5 @@ def test_exit_status_is_propagated_when_sigchld_is_ignored(start, tmp_path):
         ('A="$(cat "a b")" serve', 'A="$(cat "a b")" exec serve'),
     ],
 )
-def test_a_single_command_replaces_its_shell(command, line):
+def test_to_argv_prefixes_a_single_command_with_exec(command, line):
     assert to_argv(command) == ["/bin/sh", "-c", line]

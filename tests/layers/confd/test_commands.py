@@ -27,7 +27,7 @@ def test_check_and_reload_expand_src_and_dest(tmp_path):
 @pytest.mark.parametrize(
     ("command", "message"), [("exit 3", "exit status 3"), ("kill -9 $$", "signal: killed")]
 )
-def test_failures_are_reported_as_in_go(command, message):
+def test_failed_command_raises_with_the_go_error_message(command, message):
     with pytest.raises(CommandError, match=f"^{message}$"):
         Commands().reload(command, "", None)
 
@@ -83,7 +83,7 @@ def test_a_reload_does_not_wait_for_background_processes(tmp_path):
     pipe.write_text("it still runs, since somebody reads this")
 
 
-def test_shutdown_kills_checks_but_allows_reloads(tmp_path):
+def test_shutdown_kills_check_commands_but_allows_reload_commands(tmp_path):
     commands, started, errors = Commands(), tmp_path / "begun", []
 
     def check():

@@ -42,7 +42,7 @@ def test_differences_are_reported_as_in_confd(tmp_path):
     assert dest.stat().st_mode & 0o777 == 0o600
 
 
-def test_a_stage_file_is_kept_on_request(tmp_path):
+def test_keep_option_preserves_the_stage_file(tmp_path):
     dest = tmp_path / "out"
     put(dest, b"new", keep=True)
     (name,) = os.listdir(tmp_path)
@@ -62,7 +62,7 @@ def test_stale_stage_files_of_killed_process_are_removed(tmp_path):
         assert sorted(os.listdir(tmp_path)) == sorted(["out", *names[1:]])
 
 
-def test_a_guard_protects_closed_files_from_other_processes(tmp_path):
+def test_stale_file_cleanup_skips_stage_files_whose_guard_is_open(tmp_path):
     pattern, dest = str(tmp_path / "pattern"), tmp_path / "out"
     with AtomicFile(pattern) as guard, StagedFile(str(dest), guard=guard) as stage:
         stage.fill(b"new", None, None, None)

@@ -138,7 +138,7 @@ def test_lock_is_released_on_shutdown(tmp_path, monkeypatch):
         (Progress(5), Change(3, is_resync=True), Progress(0, NOW_S)),  # another store
     ],
 )
-def test_change_schedules_run_unless_already_seen(before, change, after):
+def test_key_change_schedules_a_run_unless_already_processed(before, change, after):
     assert after_change(before, change, NOW_S) == after
 
 

@@ -69,7 +69,7 @@ async def own_key(store):
     return key
 
 
-async def test_routes_follow_the_leases(store, kernel, tmp_path, caplog):
+async def test_routes_are_added_and_removed_as_leases_change(store, kernel, tmp_path, caplog):
     caplog.set_level(logging.INFO)
     async with running(store, kernel, make_settings(tmp_path)):
         assert kernel.state == [ROUTE]

@@ -107,7 +107,7 @@ async def test_nothing_is_changed_while_iptables_is_busy(tables):
 
 
 @pytest.mark.ci
-def test_failures_are_reported(tmp_path, monkeypatch):
+def test_failing_or_missing_iptables_raises_rule_error(tmp_path, monkeypatch):
     program = tmp_path / "iptables"
     program.write_text("#!/bin/sh\necho Resource temporarily unavailable\nexit 4\n")
     program.chmod(0o755)

@@ -92,7 +92,7 @@ def patch_pyroute2(monkeypatch, make):
         (errno.ENETUNREACH, "network is unreachable"),
     ],
 )
-async def test_a_kernel_error_names_the_remedy(monkeypatch, code, text):
+async def test_kernel_error_message_suggests_a_fix(monkeypatch, code, text):
     patch_pyroute2(monkeypatch, lambda: Failing(code))
     async with Kernel() as kernel:
         with pytest.raises(KernelError) as caught:

@@ -64,7 +64,7 @@ def subnet(third):
         ),
     ],
 )
-def test_attributes_are_written_as_flanneld_does(kind, mac, text):
+def test_lease_attributes_use_the_json_format_of_flanneld(kind, mac, text):
     attributes = attributes_of(ME, kind, mac)
     assert attributes.to_json() == text
     (lease,) = read_listing([node("10.5.1.0-24", text)]).leases

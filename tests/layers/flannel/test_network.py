@@ -236,7 +236,7 @@ for order in ("-status", "-cleanup"):
 """
 
 
-def test_daemon_lifecycle_from_start_to_status_and_cleanup(network, tmp_path):
+def test_status_shows_the_network_and_cleanup_removes_host_state(network, tmp_path):
     """Runs the real command: `-status` shows the network, and `-cleanup` leaves nothing behind."""
     hosts, number, file = network.hosts, 5, tmp_path / "subnet.env"
     hosts.add(number, 1)

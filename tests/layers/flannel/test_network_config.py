@@ -39,7 +39,7 @@ def test_subnet_defaults_are_derived_from_network(
     assert (str(config.subnet_min), str(config.subnet_max)) == (subnet_min, subnet_max)
 
 
-def test_the_range_of_subnets_may_be_narrower():
+def test_subnet_len_min_and_max_override_the_defaults():
     config = parse_with_network(
         '"SubnetLen": 28, "SubnetMin": "10.5.9.16", "SubnetMax": "10.5.10.0"'
     )

@@ -74,7 +74,7 @@ VIA_TUNNEL = [
         (Backend("alloc"), [OWN, NEAR], []),
     ],
 )
-def test_every_other_subnet_becomes_reachable(backend, leases, expected):
+def test_desired_state_has_entries_for_each_remote_subnet(backend, leases, expected):
     found = desired_state(backend, HERE, leases)
     assert sorted(map(str, found.entries)) == expected
     assert not found.skipped
@@ -120,7 +120,7 @@ def test_route_is_added_last_and_removed_first():
     assert diff_entries(want, want) == EntryChanges((), ())
 
 
-def test_replaced_entries_are_not_removed_first():
+def test_diff_replaces_changed_entries_without_removing_them_first():
     """Only the forwarding entry of the old MAC is removed, since nothing replaces it."""
     other = "0a:00:00:00:00:01"
     have = desired_state(VXLAN, HERE, [NEAR]).entries
@@ -158,7 +158,7 @@ def entries():
 @pytest.mark.ci
 @settings(max_examples=40)
 @given(entries(), entries())
-def test_two_passes_converge_to_desired_state(want, have):
+def test_kernel_entries_converge_to_desired_state_in_two_passes(want, have):
     """From any state: the first pass replaces entries, the second one removes the rest."""
     unique = {kernel_key(entry): entry for entry in want}
 

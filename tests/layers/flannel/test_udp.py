@@ -43,7 +43,7 @@ def test_decrement_ttl_keeps_checksum_valid():
 @pytest.mark.parametrize(
     "data", [b"", b"E", packet(ttl=1), packet(ttl=0), b"\x60" + bytes(60), packet()[:19]]
 )
-def test_a_packet_without_ttl_or_header_is_dropped(data):
+def test_decrement_ttl_drops_expired_or_malformed_packets(data):
     assert decrement_ttl(data) == b""
 
 

@@ -119,7 +119,7 @@ async def test_all_units_are_loaded_before_any_is_started(cluster, m1):
     ]
 
 
-async def test_new_content_replaces_the_old(cluster, m1):
+async def test_resubmitted_unit_runs_with_its_new_unit_file(cluster, m1):
     await cluster.run(m1, "a.service")
     file = unit("Conflicts=b*")
     await cluster.registry.submit("a.service", file, DesiredState.LAUNCHED)
@@ -526,7 +526,7 @@ def fleet(registry, *units, replaces=""):
     return Fleet(read_fleet("\n".join(units)).units, registry=registry, replaces=replaces)
 
 
-async def test_only_trusted_registry_can_remove_units(tmp_path):
+async def test_units_are_removed_only_if_the_registry_id_is_trusted(tmp_path):
     path = f"{tmp_path}/units/.registry"
     loaded = ("a.service", "b.service")
     assert not TrustedRegistry(path).orphans(fleet(""), loaded), "no registry has an id yet"

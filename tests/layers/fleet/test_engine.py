@@ -94,7 +94,7 @@ async def cluster(store):
         await cluster.kill(name)
 
 
-async def test_units_are_spread_and_nothing_is_written_afterwards(cluster):
+async def test_engine_spreads_units_evenly_and_then_only_refreshes_its_lease(cluster):
     cluster.add_machines("a", "b")
     engine = cluster.start("a")
     await cluster.submit("1.service", "2.service", "3.service", "4.service")
@@ -110,7 +110,7 @@ async def test_units_are_spread_and_nothing_is_written_afterwards(cluster):
     assert engine.metrics.done == {"schedule": 4}
 
 
-async def test_a_new_unit_does_not_wait_for_the_next_interval(cluster):
+async def test_new_unit_is_scheduled_before_the_next_reconcile_interval(cluster):
     cluster.add_machines("a")
     cluster.start("a")
     for number in range(5):
@@ -123,7 +123,7 @@ async def test_a_new_unit_does_not_wait_for_the_next_interval(cluster):
         )
 
 
-async def test_another_engine_takes_over(cluster):
+async def test_another_engine_takes_over_when_the_leader_stops_or_fails(cluster):
     """Immediately after a clean stop, and within the lease TTL after a crash or a partition."""
     cluster.add_machines("a")
     for name in "abcd":
@@ -239,7 +239,7 @@ async def test_one_rejected_task_does_not_stop_the_others(cluster, caplog):
     assert line.startswith("cannot schedule 2.service: 110: ")
 
 
-async def test_move_after_delay_survives_leader_change(cluster, caplog):
+async def test_leader_change_does_not_reset_the_rescheduling_delay(cluster, caplog):
     cluster.add_machines("a")
     cluster.add_machines("b", ttl=30)
     for name in "xy":

@@ -113,7 +113,7 @@ async def test_uptime_excludes_time_since_last_refresh(store):
         assert registration.uptime_s() < 1
 
 
-async def test_a_new_address_is_reported(store):
+async def test_machine_key_is_updated_when_the_ip_address_changes(store):
     addresses = ["10.0.0.1"]
     async with registered(store, lambda: Machine("m1", addresses[-1])):
         addresses.append("10.0.0.2")

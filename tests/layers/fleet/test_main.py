@@ -115,7 +115,7 @@ async def test_failed_reload_keeps_previous_settings(fleetd, caplog):
 
 
 @pytest.mark.ci
-async def test_shutdown_during_reload_is_clean(fleetd):
+async def test_shutdown_during_reload_removes_units_and_machine_keys(fleetd):
     """At any point of the reload."""
     registry = Registry(fleetd.keys, KEYS)
     await registry.submit("a.service", unit("Global=true"), DesiredState.LAUNCHED)

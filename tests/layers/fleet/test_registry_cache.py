@@ -71,7 +71,7 @@ async def test_cache_keeps_its_data_during_store_outage(store, live):
     assert live.connected
 
 
-async def test_outage_starts_a_new_watch(store, live, monkeypatch):
+async def test_cache_restarts_its_watch_during_a_store_outage(store, live, monkeypatch):
     """The client logs errors when a watch starts; an idle watch would not detect the outage."""
     watches = []
     watch = store.watch

@@ -272,7 +272,7 @@ def as_lines(tasks):
 
 
 @pytest.mark.parametrize("name", SCENARIOS)
-def test_plan_matches_scenario(name):
+def test_scheduler_produces_the_expected_plan_for_each_scenario(name):
     fleet, expected = SCENARIOS[name]
     lines = (line.strip() for line in expected.splitlines())
     assert as_lines(plan(read_fleet(fleet))) == [line for line in lines if line]
@@ -575,7 +575,7 @@ def test_machine_that_left_cleanly_has_no_grace_period():
     assert not lost.update(fleet("b", web="a"), {"a"}, 1)
 
 
-def test_a_new_engine_waits_for_machines_that_it_never_saw():
+def test_new_engine_gives_a_grace_period_to_machines_it_never_saw():
     lost = LostMachines(ttl_s=30, move_after_s=120)
     assert lost.update(fleet("b", web="a"), NONE_LEFT, 0) == {"a"}
     assert not lost.update(fleet("b", web="a"), NONE_LEFT, 90)

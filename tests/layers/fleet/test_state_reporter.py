@@ -46,7 +46,7 @@ async def test_state_directory_is_removed_unless_another_machine_uses_it():
         assert await state_keys(store) == ["b.service", "b.service/m2"]
 
 
-def test_a_unit_that_can_never_run_counts_as_started():
+def test_invalid_unit_gets_a_job_state_heartbeat_but_dead_unit_does_not():
     agent = Agent("m1", FakeBackend())
     agent.loaded = {"a.service": "a1", "b.service": "b1"}
     agent.assigned = fleet("a.service", "b.service").units

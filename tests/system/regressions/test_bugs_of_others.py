@@ -179,7 +179,7 @@ BUGS: Final = (
         "quiet key watched past 1000 foreign events",
         (
             f"{HERE}::test_quiet_key_watched_past_1000_foreign_events",
-            "tests/client/test_watcher.py::test_idle_watch_of_busy_store_stays_within_history",
+            "tests/client/test_watcher.py::test_idle_watch_advances_its_index_past_other_writes",
             f"{SITUATION}::test_long_partitioned_member_gets_a_snapshot_and_keeps_its_watchers",
         ),
         ("quiet watch cleared",),

@@ -23,7 +23,7 @@ def test_only_the_newest_of_many_changes_is_reported():
     assert changes.wait(0) is None
 
 
-def test_resync_may_lower_the_index():
+def test_merged_change_takes_the_lower_index_after_a_resync():
     changes = MergedChanges()
     changes.put(Change(900))
     changes.put(Change(3, is_resync=True))

@@ -105,17 +105,17 @@ def read_while_writing(store, kvraft_server, monkeypatch, tmp_path):
 
 
 @pytest.mark.parametrize("keys", [["/x", "/x"], ["/x", "/y"], ["/_h/x", "/_h/y", "/_h/z"]])
-def test_a_group_is_read_at_one_index(read_while_writing, keys):
+def test_multi_key_read_is_consistent_during_concurrent_writes(read_while_writing, keys):
     values, _ = read_while_writing(keys, changing=keys)
     assert len(set(values)) == 1
 
 
-def test_one_changing_key_does_not_cause_a_read_of_the_parent(read_while_writing):
+def test_multi_key_read_retries_without_reading_parent_if_one_key_changes(read_while_writing):
     _, requests = read_while_writing(["/x", "/ab"], changing=["/x", "/unrelated"])
     assert requests == ["/x", "/ab", "/x", "/ab"]
 
 
-def test_a_group_that_cannot_be_read_at_one_index_fails(read_while_writing):
+def test_multi_key_read_fails_if_no_consistent_read_is_possible(read_while_writing):
     with pytest.raises(BackendError, match="cannot read /x, /_y at one index: they keep changing"):
         read_while_writing(["/x", "/_y"], changing=["/x", "/_y"])
 

@@ -64,7 +64,7 @@ def test_time_methods_return_date_and_time_components():
     assert sprintf("%v %d %T %s", [month] * 4) == "November 11 time.Month November"
 
 
-def test_the_clock_is_read_at_each_call():
+def test_datetime_function_reads_the_clock_on_each_call():
     host = FakeHost({})
     host.now = iter([NOW, EVENING]).__next__
     datetime = host_functions(host)["datetime"]

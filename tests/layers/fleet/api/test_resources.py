@@ -116,7 +116,7 @@ def test_states_are_filtered_by_unit_and_machine(query, found):
 
 
 @pytest.mark.parametrize("path", ["/units", "/state", "/machines", "/state?machineID=nosuch"])
-def test_an_empty_list_is_an_empty_object(path):
+def test_listing_an_empty_fleet_returns_an_empty_json_object(path):
     assert send(f"GET {path}", fleet=Fleet()) == ApiResponse(200, "{}")
 
 
@@ -290,7 +290,7 @@ def test_undecodable_body_returns_400(body, reason):
     assert found == rejection(400, f"unable to decode body: {reason}")
 
 
-def test_a_lone_surrogate_is_replaced():
+def test_put_replaces_a_lone_surrogate_in_unit_options():
     body = options("Service|ExecStart|/bin/echo \ud800")
     (change,) = send("PUT /units/new.service", body).changes
     assert change.file.values("Service", "ExecStart") == ["/bin/echo \ufffd"]
@@ -321,7 +321,7 @@ def test_content_type_may_include_charset():
 # --- DELETE, PATCH and discovery ------------------------------------------------------------------
 
 
-def test_a_unit_is_destroyed():
+def test_delete_destroys_the_unit_and_returns_204():
     assert send("DELETE /units/web.service") == ApiResponse(204, "", (Destroy("web.service"),))
 
 
@@ -332,7 +332,7 @@ def test_a_unit_with_an_unknown_desired_state_can_be_seen_and_repaired():
     assert found.changes == (SetDesiredState("odd.service", DesiredState.LOADED),)
 
 
-def test_metadata_is_changed():
+def test_patch_adds_replaces_and_removes_machine_metadata():
     body = (
         f'[{{"op":"add","path":"/{TWO}/metadata/region","value":{{"value":"us-east-1"}}}},'
         '{"op":"replace","path":"/away/metadata/a.b-c_D","value":{"value":"x"}},'

@@ -27,7 +27,7 @@ CPU_SHARES_WARNING = (
 )
 
 
-def test_each_directive_is_in_one_group():
+def test_no_directive_is_listed_in_two_groups():
     words = [
         (group.section, word.partition("=")[0]) for group in GROUPS for word in group.names.split()
     ]
@@ -91,7 +91,7 @@ def test_directives_without_effect_are_listed_once():
 
 @pytest.mark.ci
 @pytest.mark.skipif(not machines.SYSTEMD.exists(), reason="there is no systemd here")
-def test_no_directive_of_systemd_is_missing():
+def test_every_systemd_directive_is_recognized():
     command = [machines.SYSTEMD, "--dump-configuration-items"]
     text = subprocess.run(command, capture_output=True, text=True, check=True).stdout
     missing = []

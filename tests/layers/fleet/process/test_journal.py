@@ -37,7 +37,7 @@ def test_lines_are_read_as_they_were_written(path):
 
 
 @pytest.mark.parametrize("count", [0, 1, 3, 9])
-def test_the_last_lines_are_found(path, count):
+def test_reader_returns_the_last_n_lines(path, count):
     writer = Journal(path)
     for number in range(5):
         writer.write(0, "x", 1, [b"%d" % number])

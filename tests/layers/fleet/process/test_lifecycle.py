@@ -22,7 +22,7 @@ def test_every_event_has_a_transition_in_every_state():
     assert set(ACTIVE_STATE) == set(State)
 
 
-def test_only_active_activating_and_waiting_states_are_not_ending():
+def test_ending_set_has_all_states_except_active_activating_and_waiting():
     not_ending = ENDING ^ set(State)
     assert {ACTIVE_STATE[state] for state in not_ending - {State.WAITING}} == {
         "active",

@@ -39,7 +39,7 @@ pytestmark = [pytest.mark.ci, pytest.mark.asyncio]
 NAME = "a.service"
 
 
-async def test_commands_run_in_order(backend, tmp_path):
+async def test_start_and_stop_commands_run_in_order(backend, tmp_path):
     await start(
         backend,
         NAME,
@@ -175,7 +175,7 @@ def late_imports(path):
     return [node.lineno for node in nodes if isinstance(node, ast.Import | ast.ImportFrom)]
 
 
-async def test_a_runner_imports_nothing_after_its_start():
+async def test_runner_modules_have_no_lazy_imports():
     """An upgrade may have replaced the files by then."""
     code = "import sys, kvraft.layers.fleet.process.runner; print(*sys.modules)"
     process = await asyncio.create_subprocess_exec(sys.executable, "-c", code, stdout=PIPE)

@@ -34,7 +34,7 @@ def _in_utc(monkeypatch):
     time.tzset()
 
 
-def test_status_text_of_running_unit():
+def test_running_unit_is_described_in_systemctl_format():
     found = Status(State.RUNNING, since=NOW_S - 2, main=MAIN, processes=(PRE,))
     assert describe("hello.service - My Service", "/run/x", found, NOW_S) == (
         """\
@@ -48,7 +48,7 @@ def test_status_text_of_running_unit():
     )
 
 
-def test_status_text_of_failed_unit():
+def test_failed_unit_is_described_in_systemctl_format():
     main = MAIN._replace(exit=Exit(signal=9))
     found = Status(State.FAILED, Result.SIGNAL, since=NOW_S - 83, main=main)
     assert describe("a.service", "/run/x", found, NOW_S) == (
@@ -122,7 +122,7 @@ def test_json_output_uses_journald_field_names():
     }
 
 
-def test_an_unknown_output_is_rejected():
+def test_unknown_output_format_is_rejected():
     with pytest.raises(BackendError, match="Unknown output format 'odd': choose short,"):
         formatter("odd", Source("", ""))
 
@@ -170,7 +170,7 @@ def test_signal_is_parsed_by_name_or_number():
 
 @pytest.mark.ci
 @pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="there is no systemd here")
-def test_the_names_of_codes_are_those_of_systemd():
+def test_exit_code_names_match_systemd():
     command = ["systemd-analyze", "exit-status", "--no-pager"]
     text = subprocess.run(command, capture_output=True, text=True, check=True).stdout
     rows = (line.split() for line in text.splitlines()[1:])

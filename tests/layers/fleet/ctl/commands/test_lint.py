@@ -111,7 +111,7 @@ def test_timer_must_be_scheduled_with_its_service(name, timer, service, expected
     assert [finding.text for finding in found] == ([expected] if expected else [])
 
 
-def test_the_service_of_an_instance_may_be_a_template():
+def test_timer_instance_may_refer_to_a_service_template():
     timer = "[Timer]\nOnCalendar=daily\n[X-Fleet]\nMachineOf=a@1.service\n"
     assert not findings("a@1.timer", timer, {"a@.service": SERVICE}.get)
 
@@ -135,7 +135,7 @@ PIECES = ("[X-Fleet]", "[x-fleet]", "[Timer]", "Unit=a", "Conflicts=", "MachineO
         st.sampled_from((*PIECES, "\n")) | st.text('[]=%*\\" \n', max_size=4), max_size=12
     ).map("".join)
 )
-def test_each_finding_has_a_line(text):
+def test_each_finding_has_a_valid_line_number_and_a_message(text):
     for finding in findings("a@1.timer", text, lambda _name: text):
         assert 0 <= finding.line <= text.count("\n") + 1
         assert finding.text
