@@ -1,4 +1,4 @@
-"""Short ways to command and to copy a v3 store."""
+"""Helpers that apply commands to a v3 store and inspect it."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def encode(quota_bytes: int = QUOTA_BYTES, **request: Any) -> bytes:
 
 
 def plain(outcome: Any) -> Any:
-    """Return a response as it is, and of an error its message."""
+    """Return a response unchanged, or the message of an error."""
     return outcome.message if isinstance(outcome, RpcError) else outcome
 
 

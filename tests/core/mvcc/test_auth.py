@@ -148,7 +148,7 @@ def test_a_command_in_flight_is_rejected_after_its_password_is_replaced(store, a
 
 
 @pytest.mark.ci
-def test_tokens_are_limited_and_a_renewal_revives_none(store):
+def test_tokens_are_limited_and_renewal_does_not_revive_an_expired_one(store):
     def use(digest, *, is_new=True):
         return command(store, caller=APP, token=m.TokenUse(digest, 10, is_new))
 

@@ -4,7 +4,7 @@ from kvraft.core.mvcc import index
 from kvraft.core.mvcc.messages import KeyValue
 
 
-def test_keys_with_equal_fingerprints_are_told_apart(monkeypatch):
+def test_keys_with_equal_fingerprints_are_distinguished(monkeypatch):
     monkeypatch.setattr(index, "_fingerprint", lambda key: "x")
     keys = index.KeyIndex()
     records = [KeyValue(key, 2, 2, 1) for key in (b"c", b"a", b"b")]

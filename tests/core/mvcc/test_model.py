@@ -310,7 +310,9 @@ def run(seed: int, runs: int) -> None:
 
 
 @pytest.mark.parametrize("runs", [5, pytest.param(80, marks=pytest.mark.slow)])
-def test_with_tiny_pages_and_slices(monkeypatch: pytest.MonkeyPatch, seed: int, runs: int) -> None:
+def test_store_matches_the_model_with_tiny_pages_and_slices(
+    monkeypatch: pytest.MonkeyPatch, seed: int, runs: int
+) -> None:
     for module in (
         events_module,
         index,
@@ -326,6 +328,6 @@ def test_with_tiny_pages_and_slices(monkeypatch: pytest.MonkeyPatch, seed: int, 
     run(seed, runs)
 
 
-def test_with_the_real_sizes(seed: int) -> None:
-    """This one also runs in the compiled build."""
+def test_store_matches_the_model_with_default_sizes(seed: int) -> None:
+    """Unlike the test with tiny sizes, this test also runs in the compiled build."""
     run(seed, 1)

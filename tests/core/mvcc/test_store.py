@@ -1,4 +1,4 @@
-"""Quota, alarms, the lease clock, and the end of a store. `test_model` has keys and history."""
+"""Quota, alarms, the lease clock, and freeing a store. `test_model` covers keys and history."""
 
 from __future__ import annotations
 
@@ -94,7 +94,7 @@ def test_leases_are_listed_with_their_keys_and_remaining_time() -> None:
     assert command(store, keep_alive=m.LeaseRef(999)).ttl == 0
 
 
-def test_a_lease_expires_in_time_with_a_leader_however_often_that_changes(seed: int) -> None:
+def test_lease_expires_in_time_however_often_the_leader_changes(seed: int) -> None:
     """It gets its TTL after a renewal, and again after the first leader change since then."""
     rng, ttl_ns, step_ns = random.Random(seed), 5 * S, S // 2
     for _ in range(100):

@@ -44,7 +44,7 @@ def txn(success: Any = (), failure: Any = (), compare: Any = ()) -> m.RequestOp:
         ([delete(b"a", b"b"), put(b"b"), delete(b"c", b"a")], None),
     ],
 )
-def test_a_branch(ops: list[m.RequestOp], error: Any) -> None:
+def test_txn_branch_validation(ops: list[m.RequestOp], error: Any) -> None:
     for request in (m.TxnRequest(success=ops), m.TxnRequest(failure=ops)):
         found = None
         try:

@@ -69,7 +69,7 @@ def test_requested_progress_waits_for_the_events_before_it(watched: Watched) -> 
     assert (len(events.events), progress) == (1, m.WatchResponse(m.header_at(2), NO_WATCH))
 
 
-def test_only_idle_watchers_that_asked_are_notified(watched: Watched) -> None:
+def test_only_idle_watchers_with_progress_notify_are_notified(watched: Watched) -> None:
     for key, start in ((b"busy", 0), (b"idle", 0), (b"idle", 9)):
         watched.create(key, start_revision=start, progress_notify=True)
     watched.create(b"idle")

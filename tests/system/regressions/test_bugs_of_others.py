@@ -224,7 +224,7 @@ BUGS: Final = (
     ),
     Bug(
         "watches from the compacted revision before etcd 3.5.18",
-        (f"{MVCC}/test_model.py::test_with_tiny_pages_and_slices",),
+        (f"{MVCC}/test_model.py::test_store_matches_the_model_with_tiny_pages_and_slices",),
         ("v3 compaction drops its deletion",),
         "compaction keeps the whole compacted revision",
     ),
