@@ -6,7 +6,7 @@ import pytest
 
 from kvraft.server.proxy.open_body import DUPLEX_TARGETS
 from tests.server.v3.test_gateway import GET, Client, chunk, open_body
-from tests.server.v3.test_proxies import _patient, through  # noqa: F401
+from tests.server.v3.test_proxies import _long_timeouts, through  # noqa: F401
 from tests.support.loops import until
 
 pytestmark = pytest.mark.asyncio

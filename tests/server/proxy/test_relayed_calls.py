@@ -10,7 +10,7 @@ from kvraft.server.http import http2 as h2
 from kvraft.server.proxy.relayed_calls import WINDOW_BYTES
 from tests.server.http import frames, test_http2_request
 from tests.server.v3.test_grpc import CREATE, GET, OK, PUT, RANGE, WATCH, framed
-from tests.server.v3.test_proxies import _patient, through  # noqa: F401
+from tests.server.v3.test_proxies import _long_timeouts, through  # noqa: F401
 from tests.support.loops import until
 
 pytestmark = pytest.mark.asyncio

@@ -1,4 +1,4 @@
-"""When the v3 API is served, and what it says when it is not."""
+"""When the v3 API is served, and its errors when it is not."""
 
 import contextlib
 import logging

@@ -66,7 +66,7 @@ async def test_a_late_cancellation_does_not_take_the_lock_from_the_retry(tmp_pat
         assert (await leader.get(b"n/2")).total == 1
 
 
-async def test_a_winner_takes_back_a_key_that_an_abandoned_call_has_written(tmp_path):
+async def test_lock_winner_rewrites_a_key_written_by_an_abandoned_call(tmp_path):
     async with serving(tmp_path) as [client]:
         _, retry = await contend([client], "Lock/Lock", {1: 900, 2: 900})
         late_join = (await client.put(b"n/2", lease=2)).header.revision

@@ -82,7 +82,7 @@ async def test_pipelined_requests_are_served_in_order(server):
     assert responses[3].document["kvs"][0]["value"] == "MQ=="
 
 
-async def test_invalid_bodies(server):
+async def test_invalid_bodies_are_rejected(server):
     client = server.connect(Client)
     for sent, status, text in [
         (post(b"kv/put", b"{"), 400, "invalid JSON"),
@@ -126,8 +126,8 @@ async def test_http_1_0_has_no_chunks(server):
 
 async def test_a_waiting_call_ends_at_its_deadline(server):
     assert (await server.connect(Client).request(LOCK)).status == 200
-    impatient = post(b"lock/lock", b'{"name":"bA=="}', b"Grpc-Timeout: 1m")
-    response = await server.connect(Client).request(impatient)
+    with_deadline = post(b"lock/lock", b'{"name":"bA=="}', b"Grpc-Timeout: 1m")
+    response = await server.connect(Client).request(with_deadline)
     assert (response.status, json.loads(response.body)["code"]) == (504, 4)
 
 
@@ -160,7 +160,7 @@ async def test_clients_may_disconnect_at_any_step(server):
         await server.released()
 
 
-async def test_a_slow_watcher_misses_nothing_and_is_told_of_a_stop(server):
+async def test_slow_watcher_receives_all_events_and_the_stop_error(server):
     watcher, writer = server.connect(Client), server.connect(Client)
     await watcher.watch()
     watcher.is_slow = True
@@ -179,16 +179,16 @@ async def test_a_slow_watcher_misses_nothing_and_is_told_of_a_stop(server):
 
 
 async def test_a_large_response_waits_for_its_reader(server):
-    reader, leaver = server.connect(Client), server.connect(Client)
+    reader, disconnecting = server.connect(Client), server.connect(Client)
     for key in (b"a", b"b", b"c"):
         await reader.request(put(bytes(MAX_CHUNK_BYTES // 3), key))
-    for client in reader, leaver:
+    for client in reader, disconnecting:
         client.is_slow = True
         client.protocol.data_received(GET_ALL)
     calls = server.member.running.v3._gateway_calls
     await until(lambda: sum(bool(call._paused_since_s) for call in calls) == 2)
     assert server.port.unsent_bytes > 2 * MAX_CHUNK_BYTES
-    leaver.hang_up()
+    disconnecting.hang_up()
     assert len(reader.sent) < MAX_CHUNK_BYTES
     (call,) = calls
     reader.catch_up()
@@ -208,7 +208,7 @@ async def test_open_ended_calls_are_not_slow_requests(server, caplog):
     assert slow == ["/v3/kv/range"]
 
 
-async def test_a_request_counts_while_its_call_waits(server):
+async def test_waiting_request_counts_toward_buffered_bytes(server):
     body = b'{"name":"%b"}' % b64encode(bytes(10_000))
     server.connect(Client).protocol.data_received(post(b"election/observe", body))
     await until(lambda: server.backend.call_count and server.port.buffered_bytes == len(body))

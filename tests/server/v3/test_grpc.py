@@ -84,7 +84,7 @@ async def server(tmp_path):
 
 
 @pytest.mark.ci
-async def test_invalid_calls(server):
+async def test_invalid_calls_return_their_status_codes(server):
     client = server.connect(Client)
     too_large = "grpc: received message larger than max (2097153 vs. 2097152)"
     for path, body, flags, expected in [
@@ -251,7 +251,7 @@ def never_call(call_later):
 
 
 @pytest.mark.ci
-async def test_deadlines(server):
+async def test_calls_end_at_their_deadlines(server):
     client, now_s = server.connect(Client), server.port.loop.time()
     timeouts = "1H", "60M", "3600S", "3600000m", "2H", "soon"
     *due, later, invalid = [client.open(WATCH, CREATE, grpc_timeout=one) for one in timeouts]
@@ -320,7 +320,7 @@ async def test_a_failed_tls_handshake_leaves_nothing_behind(server):
 
 
 @pytest.mark.ci
-async def test_limits_of_the_member(server):
+async def test_call_and_response_buffer_limits_reject_calls(server):
     client = server.connect(Client)
     await client.put(bytes(50_000))
     server.backend.call_count += MAX_CALLS
@@ -344,7 +344,7 @@ async def test_limits_of_the_member(server):
 @pytest.mark.parametrize(
     ("data_bytes", "status"), [(0, errors.RESPONSE_TOO_LARGE), (MAX_UNSENT_BYTES, OK)]
 )
-async def test_a_response_cannot_multiply_the_data(server, data_bytes, status):
+async def test_response_size_is_limited_relative_to_the_data_size(server, data_bytes, status):
     client = server.connect(Client)
     await client.put(bytes(50_000))
     server.backend.store.keyspace._written_bytes += data_bytes
@@ -394,7 +394,7 @@ async def test_results_of_a_write_count_while_they_wait_to_be_encoded(server):
 
 
 @pytest.mark.ci
-async def test_a_request_counts_while_its_call_waits(server):
+async def test_waiting_request_counts_toward_buffered_bytes(server):
     client = server.connect(Client)
     client.open("/v3electionpb.Election/Observe", framed(LeaderRequest(bytes(10_000))))
     client.open(WATCH, framed(mvcc.WatchRequest(mvcc.WatchCreateRequest(bytes(5000)))))
@@ -418,7 +418,7 @@ async def test_queued_large_responses_hold_no_memory_and_delay_no_other_connecti
 
 
 @pytest.mark.ci
-async def test_a_call_does_not_wait_for_the_turns_of_all_calls_of_another_connection(server):
+async def test_busy_connection_does_not_starve_another_connection(server):
     backend, busy, order = server.backend, Share(), []
 
     async def work(share):
@@ -431,7 +431,7 @@ async def test_a_call_does_not_wait_for_the_turns_of_all_calls_of_another_connec
 
 
 @pytest.mark.ci
-async def test_long_jobs_take_turns(server):
+async def test_long_jobs_are_interleaved(server):
     order = []
 
     def job(number):

@@ -88,7 +88,7 @@ async def exercise(server, stub):
 
 @pytest.mark.ci
 @each_loop
-async def test_calls_a_pause_and_a_graceful_stop(tmp_path):
+async def test_grpcio_client_works_across_a_pause_and_a_graceful_stop(tmp_path):
     async with serving(tmp_path) as (client,):
         server = Server(client.member)
         member = server.member.running

@@ -27,8 +27,8 @@ PUT = mvcc.RequestOp(None, mvcc.PutRequest(b"k"))
 
 
 @pytest.fixture(autouse=True)
-def _patient(monkeypatch):
-    """Nothing counts as silent because the machine is busy."""
+def _long_timeouts(monkeypatch):
+    """Use long timeouts, so that a busy machine does not count as unresponsive."""
     monkeypatch.setattr("kvraft.server.proxy.main.PROBE_TIMEOUT_S", TIMEOUT_S)
     for module in ("follower", "replica"):
         monkeypatch.setattr(f"kvraft.server.observer.{module}.SOURCE_SILENCE_S", TIMEOUT_S)
@@ -42,8 +42,10 @@ async def through(mode, directory, *flags, first=(), **config):
         running, fatal = direct.member.running, []
         await running.listen_for_observers("http://127.0.0.1:0", 1)
         urls = MemberUrls((running.observer_url,), (direct.member.url,))
-        patient = ("--election-timeout=30000", "--proxy-dial-timeout=0")
-        given = settings(directory / "proxy", f"--proxy={mode}", "--enable-v3", *patient, *flags)
+        long_timeouts = ("--election-timeout=30000", "--proxy-dial-timeout=0")
+        given = settings(
+            directory / "proxy", f"--proxy={mode}", "--enable-v3", *long_timeouts, *flags
+        )
         if mode == "observe":
             server = ObserverServer(given, (), fatal.append, members=lambda: urls)
         else:

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.slow
 # Short delays, so that calls also reach a member that has not caught up yet.
 BALANCING = [
     ("grpc.lb_policy_name", "round_robin"),
-    *((f"grpc.{bound}_reconnect_backoff_ms", 100) for bound in ("initial", "max")),
+    *((f"grpc.{kind}_reconnect_backoff_ms", 100) for kind in ("initial", "max")),
 ]
 
 
@@ -51,7 +51,7 @@ def restart_all(cluster):
         wait_for_writes(member)
 
 
-def test_grpcio(cluster):
+def test_grpcio_client_survives_a_rolling_restart(cluster):
     stub, stopped = Stub(cluster.members[0].client_url), threading.Event()
     stub.channel.close()
     stub.channel = grpc.insecure_channel("ipv4:" + ",".join(cluster.addresses), OPTIONS + BALANCING)
@@ -93,7 +93,7 @@ def test_grpcio(cluster):
 @pytest.mark.slow
 @pytest.mark.skipif(not clientv3.is_installed(), reason=clientv3.MISSING)
 @pytest.mark.timeout(300)
-def test_clientv3(cluster, tmp_path):
+def test_clientv3_survives_a_rolling_restart(cluster, tmp_path):
     program = clientv3.build(Path(__file__).with_name("rolling_client.go"), tmp_path)
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with subprocess.Popen([program, *cluster.addresses], **pipes) as client:

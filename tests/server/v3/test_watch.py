@@ -43,7 +43,7 @@ async def test_watchers_of_the_same_keys_get_their_own_selection(tmp_path):
                     assert (event.type, bool(event.prev_kv)) == (kind, "prev_kv" in each)
 
 
-async def test_only_watchers_that_ask_are_notified_of_progress(tmp_path):
+async def test_progress_notifications_are_sent_only_on_request(tmp_path):
     async with serving(tmp_path, progress_notify_s=0.01) as [client]:
         stream = await client.watch(b"silent")
         stream.send(WatchRequest(WatchCreateRequest(b"idle", progress_notify=True)))
@@ -71,7 +71,7 @@ async def test_a_large_revision_is_split_only_for_watchers_that_allow_fragments(
 @pytest.mark.ci
 async def test_without_a_leader_only_calls_that_require_one_fail(tmp_path):
     async with serving(tmp_path, 2, tick_ms=20) as [client, other]:
-        patient, created = await client.watch(b"k"), None
+        tolerant, created = await client.watch(b"k"), None
         while created is None:
             required = await client.open("Watch/Watch", PROGRESS, hasleader="true")
             with contextlib.suppress(RpcError):  # a busy machine may cause an election
@@ -82,6 +82,6 @@ async def test_without_a_leader_only_calls_that_require_one_fail(tmp_path):
         assert await failure(client.call("Health/Check", hasleader="true")) == errors.NO_LEADER
         assert (await client.call("Maintenance/Status")).errors == [errors.NO_LEADER[1]]
         assert (await client.get(b"k", serializable=True)).header.revision == 1
-        patient.send(PROGRESS)
-        assert (await patient.receive()).watch_id == -1
+        tolerant.send(PROGRESS)
+        assert (await tolerant.receive()).watch_id == -1
         await other.member.start()
