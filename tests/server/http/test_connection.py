@@ -36,12 +36,12 @@ BAD_REQUEST = (
 )
 
 
-def values(series):
-    """The values shown by a series of answers."""
-    return [each.body.partition(b'"value":"')[2].partition(b'"')[0] for each in series]
+def values(responses):
+    """Return the values in a list of responses."""
+    return [each.body.partition(b'"value":"')[2].partition(b'"')[0] for each in responses]
 
 
-def test_head_of_a_response_is_as_in_go(wire, client):
+def test_response_headers_have_the_same_order_as_in_go(wire, client):
     client.round_trip(put(KEY, b"value=1"))
     head, _, body = client.round_trip(get(KEY)).partition(b"\r\n\r\n")
     names = [line.partition(b":")[0] for line in head.split(b"\r\n")[1:]]
@@ -65,9 +65,9 @@ def test_requests_may_come_in_pieces(client, piece):
     data = put(KEY, b"value=abc&ttl=5") + get(KEY) + get(KEY + b"?recursive=true")
     for start in range(0, len(data), piece):
         client.send(data[start : start + piece])
-    series = parse_responses(client.take())
-    assert [each.status for each in series] == [201, 200, 200]
-    assert values(series) == [b"abc"] * 3
+    responses = parse_responses(client.take())
+    assert [each.status for each in responses] == [201, 200, 200]
+    assert values(responses) == [b"abc"] * 3
 
 
 def test_pipelined_requests_are_served_in_order(wire, client):
@@ -94,7 +94,7 @@ def test_reading_stops_when_too_many_requests_wait(wire, client):
     per_slice = PARSE_SLICE_BYTES // len(get(KEY)) + 1
     assert len(client.connection._waiting) <= MAX_PIPELINED + per_slice
     wire.service.release()
-    assert wire.loop.run() > 5, "a flood takes many turns of the loop, so that others have theirs"
+    assert wire.loop.run() > 5, "a flood is spread over many event loop iterations"
     assert client.transport.reading
     assert len(parse_responses(client.take())) == 1 + flood
 
@@ -111,13 +111,13 @@ def test_a_client_that_does_not_read_is_not_served_further(wire, client):
     assert client.transport.reading
 
 
-def test_chunked_bodies(client):
+def test_chunked_request_body_is_decoded(client):
     head = request(b"PUT", KEY, None, b"Transfer-Encoding: chunked", FORM_TYPE[:-2])
     body = b"5\r\nvalue\r\n4;x=y\r\n=chu\r\n4\r\nnked\r\n0\r\nTrailer: x\r\n\r\n"
     assert values(parse_responses(client.round_trip(head + body + get(KEY)))) == [b"chunked"] * 2
 
 
-def test_expect_continue(wire, client):
+def test_expect_continue_is_sent_in_request_order(wire, client):
     head = request(b"PUT", KEY, None, b"Expect: 100-continue", b"Content-Length: 7", FORM_TYPE[:-2])
     assert client.round_trip(head) == b"HTTP/1.1 100 Continue\r\n\r\n"
     assert client.request(b"value=1").status == 201
@@ -125,7 +125,7 @@ def test_expect_continue(wire, client):
 
     wire.service.held = []
     client.send(put(KEY, b"value=3") + head)
-    assert client.take() == b"", "the answer to the first request comes before"
+    assert client.take() == b"", "the first response must come first"
     wire.service.release()
     first, _, rest = client.take().partition(b"HTTP/1.1 100 Continue\r\n\r\n")
     assert parse_response(first).status == 200
@@ -133,13 +133,13 @@ def test_expect_continue(wire, client):
     assert values([client.request(b"value=4")]) == [b"4"]
 
 
-def test_other_expectations(client):
+def test_unknown_expectation_returns_417(client):
     sent = client.round_trip(request(b"PUT", KEY, None, b"Expect: gold", b"Content-Length: 7"))
     assert sent.startswith(b"HTTP/1.1 417 Expectation Failed\r\nConnection: close\r\nDate: ")
     assert client.closed
 
 
-def test_head_and_methods(client):
+def test_head_is_supported_and_unknown_methods_return_405(client):
     client.round_trip(put(KEY, b"value=1"))
     head = client.request(request(b"HEAD", KEY))
     assert head.status == 200
@@ -150,7 +150,7 @@ def test_head_and_methods(client):
         assert rejected.headers[b"Allow"] == b"HEAD,GET,PUT,POST,DELETE"
 
 
-def test_versions_and_keeping_alive(wire):
+def test_keep_alive_depends_on_the_http_version_and_headers(wire):
     one = wire.client()
     sent = one.round_trip(b"GET /version HTTP/1.0\r\n\r\n")
     assert sent.startswith(b"HTTP/1.0 200 OK\r\n")
@@ -167,7 +167,7 @@ def test_versions_and_keeping_alive(wire):
     assert wire.client().round_trip(b"GET / HTTP/2.0\r\n\r\n").startswith(b"HTTP/1.1 505 ")
 
 
-def test_no_request_shows_in_the_response_to_the_next(wire):
+def test_request_state_does_not_leak_into_the_next_response(wire):
     wire.client().round_trip(put(b"/v2/keys/large", b"value=" + b"v" * 2 * SMALL_RESPONSE_BYTES))
     wire.client().round_trip(put(KEY, b"value=1"))
     requests = [
@@ -189,12 +189,12 @@ def test_no_request_shows_in_the_response_to_the_next(wire):
     ]
     for guards in (Guards(), Guards(cors_origins=["http://a.example"])):
         wire.port.guards = guards
-        alone = {asked: wire.client().round_trip(asked) for asked in requests}
+        isolated = {data: wire.client().round_trip(data) for data in requests}
         for first in requests:
             for second in requests:
                 client = wire.client()
-                assert client.round_trip(first) == alone[first]
-                assert client.round_trip(second) == alone[second], (first, second)
+                assert client.round_trip(first) == isolated[first]
+                assert client.round_trip(second) == isolated[second], (first, second)
 
 
 def test_large_responses_are_chunked_for_http_1_1(wire, client):
@@ -213,7 +213,7 @@ def test_large_responses_are_chunked_for_http_1_1(wire, client):
         assert old.transport.closed
 
 
-def test_absolute_targets_and_other_spellings(client):
+def test_absolute_and_escaped_targets_are_normalized(client):
     client.round_trip(put(b"/v2/keys/caf%C3%A9", b"value=1"))
     for target in (
         b"http://elsewhere/v2/keys/caf%C3%A9",
@@ -254,13 +254,13 @@ def test_absolute_targets_and_other_spellings(client):
         request(b"PUT", KEY, None, b"Transfer-Encoding: chunked") + b"zz\r\n",
     ],
 )
-def test_malformed_requests(wire, client, data):
+def test_malformed_request_returns_400_and_closes(wire, client, data):
     assert client.round_trip(data) == BAD_REQUEST
     assert client.closed
-    assert client.round_trip(get(KEY)) == b"", "nothing that follows is looked at"
+    assert client.round_trip(get(KEY)) == b"", "later input is ignored"
 
 
-def test_requests_typed_by_hand(wire, client):
+def test_bare_line_feeds_are_accepted(wire, client):
     """With lone line feeds, as `printf` and `nc` send them, in one piece or byte by byte."""
     form = b"Content-Type: application/x-www-form-urlencoded\nContent-Length: 9\n\nvalue=\r\nx"
     for typed in (
@@ -278,10 +278,10 @@ def test_requests_typed_by_hand(wire, client):
         piecewise = slow.response()
         assert piecewise.status in (200, 405)
         assert whole.status in (piecewise.status, 201)
-    assert client.closed, "as HTTP/1.0 has it"
+    assert client.closed, "the last request was HTTP/1.0"
 
 
-def test_old_clients_get_no_100_continue(client):
+def test_http10_clients_get_no_100_continue(client):
     head = (
         b"PUT /v2/keys/a HTTP/1.%d\r\nHost: x\r\nContent-Length: 7\r\nExpect: 100-continue\r\n\r\n"
     )
@@ -301,7 +301,7 @@ def test_a_malformed_request_waits_for_those_before_it(wire, client):
     assert parse_response(sent[: -len(BAD_REQUEST)]).status == 201
 
 
-def test_hosts(wire):
+def test_host_header_is_validated(wire):
     missing = wire.client().round_trip(b"GET /version HTTP/1.1\r\n\r\n")
     assert missing.startswith(b"HTTP/1.1 400 Bad Request: missing required Host header\r\n")
     malformed = wire.client().round_trip(request(b"GET", KEY, host=b"Host: a b\r\n"))
@@ -311,27 +311,27 @@ def test_hosts(wire):
 
 
 @pytest.mark.parametrize("encoding", [b"gzip", b"gzip, chunked", b"identity"])
-def test_transfer_encodings(client, encoding):
+def test_unsupported_transfer_encoding_returns_501(client, encoding):
     sent = client.round_trip(request(b"PUT", KEY, None, b"Transfer-Encoding: " + encoding))
     assert sent.startswith(b"HTTP/1.1 501 Not Implemented\r\n")
     assert sent.endswith(b"\r\n\r\nUnsupported transfer encoding")
 
 
-def test_offers_of_other_protocols_are_not_taken_up(client):
+def test_upgrade_offers_are_ignored(client):
     offer = (b"Upgrade: h2c", b"Connection: Upgrade, HTTP2-Settings")
-    series = parse_responses(
+    responses = parse_responses(
         client.round_trip(
             get(b"/version", *offer) + request(b"PUT", KEY, b"value=1", *offer) + get(KEY)
         )
     )
-    assert [each.status for each in series] == [200, 201, 200]
-    assert values(series)[1:] == [b"1", b"1"]
+    assert [each.status for each in responses] == [200, 201, 200]
+    assert values(responses)[1:] == [b"1", b"1"]
     many = get(b"/version", *offer) * (PARSE_SLICE_BYTES // 50)
     assert len(parse_responses(client.round_trip(many))) == PARSE_SLICE_BYTES // 50
 
 
 @pytest.mark.parametrize("target", [b"/version", KEY + b"?wait=true"])
-def test_a_connection_at_rest_keeps_no_old_head(client, target):
+def test_idle_connection_does_not_retain_old_headers(client, target):
     client.round_trip(get(b"/version"))
     large = get(target, b"X: " + b"x" * 500_000)
     tracemalloc.start()
@@ -347,7 +347,7 @@ def test_a_connection_at_rest_keeps_no_old_head(client, target):
 
 
 @pytest.mark.parametrize("line", [True, False])
-def test_too_large_a_head(wire, client, line):
+def test_oversized_request_line_or_headers_return_431(wire, client, line):
     def head(size):
         if line:
             return get(b"/version?" + b"x" * size)
@@ -363,13 +363,13 @@ def test_too_large_a_head(wire, client, line):
     assert client.take().startswith(b"HTTP/1.1 431 Request Header Fields Too Large\r\n")
 
 
-def test_too_many_headers(client):
+def test_too_many_headers_return_431(client):
     client.send(b"GET / HTTP/1.1\r\n" + b"a: b\r\n" * 100_000)
     assert client.take().startswith(b"HTTP/1.1 431 ")
 
 
 @pytest.mark.ci
-def test_the_largest_form(client):
+def test_form_size_is_limited(client):
     def send(size):
         data = put(KEY, b"value=" + b"v" * (size - 6))
         for start in range(0, len(data), 1 << 20):
@@ -386,7 +386,7 @@ def test_the_largest_form(client):
     assert client.closed, "the rest of the body is not waited for"
 
 
-def test_unfinished_bodies_are_bounded_together(wire):
+def test_unfinished_bodies_share_one_buffer_limit(wire):
     wire.port.request_buffers.limit_bytes = 100_000
     head = request(b"PUT", KEY, None, FORM_TYPE[:-2], b"Content-Length: 90000")
     first, second = wire.client(), wire.client()
@@ -403,14 +403,14 @@ def test_unfinished_bodies_are_bounded_together(wire):
     assert wire.port.buffered_bytes == 0
 
 
-def test_framing_without_data_is_bounded(client):
+def test_chunked_framing_without_data_is_limited(client):
     client.send(request(b"PUT", KEY, None, b"Transfer-Encoding: chunked") + b"1\r\nx\r\n0\r\n")
     for _ in range(MAX_SILENT_FRAMING_BYTES // 1000 + 100):
         client.send(b"X: %b\r\n" % (b"y" * 995))
     assert client.take() == BAD_REQUEST
 
 
-def test_slow_senders_are_cut_off(wire, client):
+def test_slow_senders_time_out(wire, client):
     wire.port.start()
     client.send(b"GE")
     other = wire.client()
@@ -441,10 +441,10 @@ def test_idle_connections_are_closed(wire, client):
     assert not client.closed
     wire.loop.advance(slots.IDLE_TIMEOUT_S)
     assert client.transport.aborted
-    assert not waiting.closed, "a watch may take as long as it takes"
+    assert not waiting.closed, "watches have no idle timeout"
 
 
-def test_a_client_that_never_reads_is_cut_off(wire, client):
+def test_client_that_never_reads_times_out(wire, client):
     wire.port.start()
     client.send(get(KEY + b"?wait=true&stream=true"))
     client.connection.pause_writing()
@@ -464,7 +464,7 @@ def test_a_rejected_client_may_read_its_response(wire, client):
     assert client.transport.aborted
 
 
-def test_a_response_on_its_way_is_not_cut(wire, client):
+def test_closing_connection_waits_for_unsent_data(wire, client):
     wire.port.start()
     client.transport.unsent = 1_000_000
     client.send(get(KEY, b"Connection: close"))
@@ -474,7 +474,7 @@ def test_a_response_on_its_way_is_not_cut(wire, client):
     assert client.transport.aborted
 
 
-def test_the_half_closed_are_served(wire, client):
+def test_half_closed_connection_gets_its_pending_responses(wire, client):
     assert client.connection.eof_received() is False
     other = wire.client()
     wire.service.held = []
@@ -519,7 +519,7 @@ def test_responses_for_lost_connections_are_dropped(wire, client):
     assert wire.client().request(get(KEY)).status == 200
 
 
-def test_a_broken_route_is_logged_and_ends_the_connection(wire, client, caplog):
+def test_route_exception_is_logged_and_aborts_the_connection(wire, client, caplog):
     def broken(_):
         raise RuntimeError("on purpose")
 
@@ -536,7 +536,7 @@ def test_a_broken_route_is_logged_and_ends_the_connection(wire, client, caplog):
     assert caplog.text.count("on purpose") >= 2
 
 
-def test_guarded_ports():
+def test_strict_host_whitelist_rejects_other_hosts():
     wire = Wire(Guards(["kv.example"], strict=True))
     known = wire.client().round_trip(request(b"GET", KEY, host=b"Host: kv.example:1\r\n"))
     assert parse_response(known).status == 404
@@ -554,7 +554,7 @@ def test_guarded_ports():
         b"origin: http://evil.example",
     ],
 )
-def test_a_foreign_name_is_rejected_to_browsers_only(mark):
+def test_unlisted_host_is_rejected_only_for_browsers(mark):
     wire = Wire(Guards(["kv.example"]))
     foreign = b"Host: evil.example\r\n"
     browser = wire.client().request(request(b"GET", KEY, b"", mark, host=foreign))
@@ -601,7 +601,7 @@ def test_random_bytes_never_break_the_server(wire, caplog, seed):
 
 @pytest.mark.ci
 def test_usual_requests_make_no_reference_cycles(client):
-    """In a server it only runs now and then: cycles would pile up until it pauses all."""
+    """A server rarely collects garbage, so cycles would accumulate and cause a long pause."""
     requests = [
         put(b"/v2/keys/a", b"value=1"),
         put(b"/v2/keys/a?prevExist=true", b"value=1&ttl=5"),

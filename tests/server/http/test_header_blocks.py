@@ -48,7 +48,7 @@ def test_any_block_is_decoded_or_rejected_as_without_the_cache(block):
     [b"\x82" * (MAX_HEADER_BYTES // 40), b"\x82\x20", b"\x80", b"\xbe", b"\x04\x7f", b"\xff" * 9],
     ids=["too large", "late size", "index 0", "unknown index", "truncated", "long integer"],
 )
-def test_invalid_blocks(first, block):
+def test_invalid_blocks_are_rejected(first, block):
     decoder = BlockDecoder()
     decoder.decode(first)
     with pytest.raises(BlockError):
@@ -113,7 +113,7 @@ RECURRING = st.sampled_from(
     [b"\x00\x0cgrpc-timeout\x021S"] * 2
     + [b"\x00\x0cgrpc-timeout", b"\x10\x0cgrpc-timeout\x021S" + b"\x00\x0cgrpc-timeout"]
 )
-def test_blocks_that_differ_only_in_a_timeout_or_its_likeness(blocks):
+def test_blocks_with_similar_timeout_fields_are_decoded_as_by_hpack(blocks):
     decoder = BlockDecoder()
     decoder.decode(EMPTY_TABLE)
     for block in blocks * 3:

@@ -173,7 +173,7 @@ CONNECTION_ERRORS = {
 @pytest.mark.parametrize(
     ("code", "sent"), [(code, sent) for code, cases in CONNECTION_ERRORS.items() for sent in cases]
 )
-def test_connection_errors(client, code, sent):
+def test_connection_errors_send_goaway_and_reset_all_streams(client, code, sent):
     assert error_of(client, client.send(*sent, headers(5))) == code
     assert [call.events for call in client.calls.values()] == [["reset"]]
     assert client.send(PING) == []
@@ -212,7 +212,7 @@ def test_only_grpc_is_served(client, fields, status):
     assert client.send(headers(5, "")) == [reset(5, h2.PROTOCOL_ERROR)]
 
 
-def test_padding_priority_and_continuation(client):
+def test_padding_priority_and_continuation_frames_are_handled(client):
     fields = block("/long", token="t" * 300)
     flags = h2.PADDED | h2.HAS_PRIORITY
     client.send(
@@ -277,7 +277,7 @@ def test_a_negative_window_holds_back_data_and_trailers(client):
     assert client.send(initial_window(99)) == [ACK, *data(1, b"b" * 6), trailers(1)]
 
 
-def test_streams_take_turns_beside_a_blocked_one(client):
+def test_streams_are_interleaved_while_another_is_blocked(client):
     opening = headers(3), headers(5), window_update(3, 1 << 20), window_update(5, 1 << 20)
     client.send(initial_window(0), *opening)
     for call in client.calls.values():
@@ -348,14 +348,14 @@ def test_many_streams_are_closed_in_slices(client, action):
     assert [call.events for call in client.calls.values()] == [["reset"]] * 500
 
 
-def test_a_flood_takes_short_turns(client):
+def test_frame_flood_is_processed_in_short_slices(client):
     seen = []
     client.port.budget.later(lambda: seen.append(client.port.stream_count))
     client.send(*map(headers, range(3, 200, 2)))
     assert (seen, client.port.stream_count) == ([1 + h2.TURN_FRAMES], 100)
 
 
-def test_floods_are_noticed_even_if_the_member_is_slow(client):
+def test_floods_are_detected_even_if_the_member_is_slow(client):
     assert client.send(*[reset(1)] * h2.MAX_RESETS) == wait(client, 1) == []
     assert client.send(*[reset(1)] * h2.RESETS_PER_S) == []
     assert error_of(client, client.send(reset(1))) == h2.ENHANCE_YOUR_CALM
@@ -420,7 +420,7 @@ def test_the_client_may_close_first(client):
     assert client.aborted
 
 
-def test_a_smaller_table_of_the_client_is_confirmed(client):
+def test_smaller_header_table_size_of_the_client_is_acknowledged(client):
     client.send(setting(1, 0))
     client.decoder.max_allowed_table_size = 0
     message = "100% é\n" + "\U0001f600" * 5000

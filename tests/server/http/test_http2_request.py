@@ -125,7 +125,7 @@ async def test_an_early_response_lets_the_upload_finish(server):
     assert client.protocol.stream_window + int.from_bytes(credit) == (1 << 31) - 1
 
 
-async def test_the_guards_apply(server):
+async def test_host_and_origin_checks_apply(server):
     server.port.guards = Guards(["member.test"])
     client = server.connect(Client)
     for host, origin, status in [

@@ -1,4 +1,4 @@
-"""Ports with and without TLS, on both event loops: who gets in, and what the others are told."""
+"""Listeners with and without TLS, on both event loops: accepting, rejecting and limits."""
 
 import asyncio
 import contextlib
@@ -45,26 +45,26 @@ class Port:
     def __init__(self, listener, made):
         self.listener = listener
         self.made = made
-        self.callers = []
+        self.connections = []
         self.number = listener.sockets[0].getsockname()[1]
 
     async def connect(self, context):
         return await self._call(ssl=context, server_hostname="localhost")
 
-    async def silent(self, data=b""):
+    async def connect_raw(self, data=b""):
         """A connection without TLS that has sent this and waits."""
-        caller = await self._call()
-        caller.writer.write(data)
-        return caller
+        connection = await self._call()
+        connection.writer.write(data)
+        return connection
 
     async def _call(self, **how):
-        caller = Caller(*await asyncio.open_connection("127.0.0.1", self.number, **how))
-        self.callers.append(caller)
-        return caller
+        connection = Connection(*await asyncio.open_connection("127.0.0.1", self.number, **how))
+        self.connections.append(connection)
+        return connection
 
 
-class Caller:
-    """The other end."""
+class Connection:
+    """The client's end of a connection."""
 
     def __init__(self, reader, writer):
         self.reader = reader
@@ -95,8 +95,8 @@ async def port(context):
     try:
         yield opened
     finally:
-        for caller in opened.callers:
-            await caller.close()
+        for connection in opened.connections:
+            await connection.close()
         opened.listener.close()
         for transport in made:
             transport.abort()
@@ -116,15 +116,15 @@ def hello(authority):
     return outgoing.read()
 
 
-async def test_with_and_without_tls(authority):
+async def test_listener_serves_with_and_without_tls(authority):
     source = tls(authority)
     for context in (source, source(), None):
         async with port(context) as open_port:
             if context is None:
-                caller = await open_port.silent()
+                connection = await open_port.connect_raw()
             else:
-                caller = await open_port.connect(authority.context())
-            assert await caller.echoed() == b"hello"
+                connection = await open_port.connect(authority.context())
+            assert await connection.echoed() == b"hello"
             accepted = open_port.made[0].get_extra_info("socket")
             assert accepted.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE) == 1
             assert (open_port.made[0].get_extra_info("ssl_object") is None) == (context is None)
@@ -133,81 +133,81 @@ async def test_with_and_without_tls(authority):
 async def test_a_resumed_port_takes_the_waiting_connections(authority):
     context = authority.context()
     async with port(tls(authority)) as open_port:
-        caller = await open_port.connect(context)
-        assert await caller.echoed() == b"hello"
+        connection = await open_port.connect(context)
+        assert await connection.echoed() == b"hello"
         for _ in range(2):
             open_port.listener.pause()
             waiting = asyncio.ensure_future(open_port.connect(context))
             assert not (await asyncio.wait((waiting,), timeout=0.05))[0]
-            assert await caller.echoed() == b"hello"  # what has been accepted goes on
+            assert await connection.echoed() == b"hello"  # accepted connections are still served
             await open_port.listener.resume()
             late = await waiting
             assert await late.echoed() == b"hello"
 
 
-async def test_no_connection_is_forgotten_while_a_port_closes():
-    for turns in range(5):  # of the loop, between the call and the end of the port
+async def test_no_connection_leaks_while_the_listener_closes():
+    for iterations in range(5):  # between the connect and the close
         async with port(None) as open_port:
-            with socket.create_connection(("127.0.0.1", open_port.number)) as caller:
-                for _ in range(turns):
+            with socket.create_connection(("127.0.0.1", open_port.number)) as connection:
+                for _ in range(iterations):
                     await asyncio.sleep(0)
                 await close_after_pending_accepts([open_port.listener])
                 for transport in open_port.made:
                     transport.abort()
                 await asyncio.sleep(0.01)
-                caller.settimeout(5)
+                connection.settimeout(5)
                 with contextlib.suppress(ConnectionResetError):
-                    assert caller.recv(1) == b""
+                    assert connection.recv(1) == b""
 
 
 @pytest.mark.ci
-async def test_many_at_once(authority):
+async def test_many_concurrent_handshakes_succeed(authority):
     async with port(tls(authority)) as open_port:
         context = authority.context()
-        callers = await asyncio.gather(*(open_port.connect(context) for _ in range(60)))
-        answers = await asyncio.gather(*(caller.echoed() for caller in callers))
-        assert answers == [b"hello"] * 60
+        connections = await asyncio.gather(*(open_port.connect(context) for _ in range(60)))
+        responses = await asyncio.gather(*(connection.echoed() for connection in connections))
+        assert responses == [b"hello"] * 60
 
 
-async def test_plain_http_is_told_to_use_tls(authority):
+async def test_plain_http_on_a_tls_port_returns_400(authority):
     async with port(tls(authority)) as open_port:
         for request in (b"GET / HTTP/1.1\r\n\r\n", b"DELETE", b"PUT /x", b"x" * 100_000):
-            caller = await open_port.silent(request)
-            assert await caller.rest() == (
+            connection = await open_port.connect_raw(request)
+            assert await connection.rest() == (
                 b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n"
             )
-            await caller.close()
+            await connection.close()
         await until(lambda: not open_port.listener._waiting)
         assert open_port.made == []
 
 
-async def test_a_hello_in_pieces(authority, monkeypatch):
-    looks = []
-    look = TlsListener._peek
+async def test_fragmented_client_hello_is_accepted_without_spinning(authority, monkeypatch):
+    peeks = []
+    peek = TlsListener._peek
 
     def counted(listener, arrival):
-        looks.append(arrival)
-        look(listener, arrival)
+        peeks.append(arrival)
+        peek(listener, arrival)
 
     monkeypatch.setattr(TlsListener, "_peek", counted)
     async with port(tls(authority)) as open_port:
         data = hello(authority)
-        caller = await open_port.silent(data[:3])
+        connection = await open_port.connect_raw(data[:3])
         for begin, end in ((3, 100), (100, len(data) - 1), (len(data) - 1, len(data))):
             await asyncio.sleep(0.03)
-            caller.writer.write(data[begin:end])
-        answer = await caller.reader.readexactly(5)
-        assert answer[:1] == b"\x16", "the server's hello"
-        assert len(looks) < 20, "what has been looked at must not wake the loop again"
+            connection.writer.write(data[begin:end])
+        response = await connection.reader.readexactly(5)
+        assert response[:1] == b"\x16", "the server's hello"
+        assert len(peeks) < 20, "peeked bytes must not wake the loop again"
 
 
 @pytest.mark.ci
-async def test_silence_is_cut_off(authority, monkeypatch, caplog):
+async def test_missing_client_hello_times_out(authority, monkeypatch, caplog):
     monkeypatch.setattr(listener_module, "TLS_HELLO_TIMEOUT_S", 0.05)
     async with port(tls(authority)) as open_port:
-        silent = await open_port.silent()
-        begun = await open_port.silent(b"\x16\x03\x01\x02\x00\x01")
-        assert await silent.rest() == b""
+        idle = await open_port.connect_raw()
+        begun = await open_port.connect_raw(b"\x16\x03\x01\x02\x00\x01")
+        assert await idle.rest() == b""
         assert await begun.rest() == b""
         assert not open_port.listener._waiting
     assert "timed out waiting for the TLS ClientHello" in caplog.text
@@ -216,31 +216,33 @@ async def test_silence_is_cut_off(authority, monkeypatch, caplog):
 async def test_clients_that_hang_up_early_are_not_logged(authority, caplog):
     async with port(tls(authority)) as open_port:
         for _ in range(3):
-            caller = await open_port.silent()
+            connection = await open_port.connect_raw()
             await until(lambda: open_port.listener._waiting)
-            await caller.close()
+            await connection.close()
             await until(lambda: not open_port.listener._waiting)
-    said = [record for record in caplog.records if record.name == "kvraft.tls"]
-    assert said == [], "health checks do that all day"
+    logged = [record for record in caplog.records if record.name == "kvraft.tls"]
+    assert logged == [], "TCP health checks do this"
 
 
-async def test_beyond_the_bound_the_longest_silence_ends(authority, monkeypatch):
+async def test_oldest_idle_connection_is_closed_at_the_waiting_limit(authority, monkeypatch):
     monkeypatch.setattr(listener_module, "TLS_WAITING", 3)
     async with port(tls(authority)) as open_port:
-        silent = [await open_port.silent() for _ in range(3)]
+        idle = [await open_port.connect_raw() for _ in range(3)]
         await until(lambda: len(open_port.listener._waiting) == 3)
-        caller = await open_port.connect(authority.context())
-        assert await caller.echoed() == b"hello"
-        assert await silent[0].rest() == b""
+        connection = await open_port.connect(authority.context())
+        assert await connection.echoed() == b"hello"
+        assert await idle[0].rest() == b""
         assert len(open_port.listener._waiting) == 2
 
 
-async def test_a_rejected_client_learns_why(authority, tmp_path, caplog, monkeypatch):
+async def test_rejected_client_receives_a_tls_alert_and_is_logged(
+    authority, tmp_path, caplog, monkeypatch
+):
     monkeypatch.setattr(listener_module, "TLS_SLOW_HANDSHAKE_S", 3600)
     monkeypatch.setattr(
         listener_module, "HANDSHAKE_LOG_S", 3600
     )  # one line for the others, at the end
-    stranger = Authority(tmp_path, "stranger")
+    other_ca = Authority(tmp_path, "stranger")
 
     async def rejected(open_port, context):
         try:
@@ -252,12 +254,12 @@ async def test_a_rejected_client_learns_why(authority, tmp_path, caplog, monkeyp
         return "served"
 
     async with port(tls(authority, auth=True)) as open_port:
-        nothing, wrong = authority.context(), authority.context(stranger.issue("wrong"))
+        nothing, wrong = authority.context(), authority.context(other_ca.issue("wrong"))
         assert "CERTIFICATE_REQUIRED" in await rejected(open_port, nothing)
         assert "UNKNOWN_CA" in await rejected(open_port, wrong)
         nothing.maximum_version = ssl.TLSVersion.TLSv1_2
         assert "HANDSHAKE_FAILURE" in await rejected(open_port, nothing)
-        assert "VERIFY_FAILED" in await rejected(open_port, stranger.context())
+        assert "VERIFY_FAILED" in await rejected(open_port, other_ca.context())
         assert await rejected(open_port, authority.context(authority.issue("ok"))) == "served"
     lines = [record.getMessage() for record in caplog.records if record.name == "kvraft.tls"]
     assert lines[0].startswith("rejected connection from 127.0.0.1:")
@@ -267,23 +269,23 @@ async def test_a_rejected_client_learns_why(authority, tmp_path, caplog, monkeyp
     assert len(lines) == 2
 
 
-async def test_a_handshake_that_stops_gives_way(authority, monkeypatch):
+async def test_stalled_handshake_is_evicted_for_a_new_one(authority, monkeypatch):
     monkeypatch.setattr(listener_module, "TLS_HANDSHAKES", 2)
     monkeypatch.setattr(listener_module, "TLS_SLOW_HANDSHAKE_S", 0.05)
     async with port(tls(authority)) as open_port:
-        stuck = [await open_port.silent(hello(authority)) for _ in range(2)]
+        stuck = [await open_port.connect_raw(hello(authority)) for _ in range(2)]
         for other in stuck:
             assert (await other.reader.readexactly(1)) == b"\x16"
         assert len(open_port.listener._handshakes) == 2
-        caller = await open_port.connect(authority.context())
-        assert await caller.echoed() == b"hello"
+        connection = await open_port.connect(authority.context())
+        assert await connection.echoed() == b"hello"
         await stuck[0].rest()
 
 
 async def test_a_handshake_has_a_deadline(authority, monkeypatch):
     monkeypatch.setattr(listener_module, "TLS_HANDSHAKE_TIMEOUT_S", 0.05)
     async with port(tls(authority)) as open_port:
-        stuck = await open_port.silent(hello(authority))
+        stuck = await open_port.connect_raw(hello(authority))
         await stuck.rest()
         await until(lambda: not open_port.listener._handshakes)
 
@@ -303,20 +305,20 @@ async def test_client_that_times_out_is_not_logged_as_distrusting(
     assert "it has probably timed out" in caplog.text
 
 
-async def test_the_queue_is_bounded(authority, monkeypatch):
+async def test_handshake_queue_is_limited(authority, monkeypatch):
     monkeypatch.setattr(listener_module, "TLS_QUEUE", 2)
     monkeypatch.setattr(listener_module, "TLS_HANDSHAKES", 1)
     async with port(tls(authority)) as open_port:
         listener = open_port.listener
         data = hello(authority)
-        stuck = [await open_port.silent(data)]
+        stuck = [await open_port.connect_raw(data)]
         await until(lambda: listener._handshakes)
-        stuck += [await open_port.silent(data) for _ in range(3)]
+        stuck += [await open_port.connect_raw(data) for _ in range(3)]
         assert await stuck[1].rest() == b"", "the oldest of those that wait"
         assert len(listener._ready) == 2
 
 
-async def test_each_connection_gets_the_context_of_its_time(tmp_path):
+async def test_new_connections_use_the_current_tls_context(tmp_path):
     one, two = Authority(tmp_path, "one"), Authority(tmp_path, "two")
     contexts = [tls(one)(), tls(two)()]
     async with port(lambda: contexts[0]) as open_port:
@@ -326,7 +328,7 @@ async def test_each_connection_gets_the_context_of_its_time(tmp_path):
         assert await first.echoed() == await second.echoed() == b"hello"
 
 
-async def test_without_descriptors_it_waits(authority, monkeypatch, caplog):
+async def test_accept_is_retried_when_descriptors_run_out(authority, monkeypatch, caplog):
     monkeypatch.setattr(listener_module, "ACCEPT_RETRY_S", 0.05)
     accept = socket.socket.accept
     attempts = []
@@ -339,8 +341,8 @@ async def test_without_descriptors_it_waits(authority, monkeypatch, caplog):
 
     async with port(tls(authority)) as open_port:
         monkeypatch.setattr(socket.socket, "accept", failing)
-        caller = await open_port.connect(authority.context())
-        assert await caller.echoed() == b"hello"
+        connection = await open_port.connect(authority.context())
+        assert await connection.echoed() == b"hello"
         assert len(attempts) < 8, "no spinning"
     assert "temporarily unable to accept connections: Too many open files" in caplog.text
 
@@ -358,8 +360,8 @@ async def test_a_failed_accept_does_not_delay_the_next_connection(authority, mon
 
     async with port(tls(authority)) as open_port:
         monkeypatch.setattr(socket.socket, "accept", failing)
-        caller = await open_port.connect(authority.context())
-        assert await caller.echoed() == b"hello"
+        connection = await open_port.connect(authority.context())
+        assert await connection.echoed() == b"hello"
     assert errors == []
     assert "unable to accept" not in caplog.text
 
@@ -369,24 +371,25 @@ async def test_closing_ends_unfinished_handshakes(authority, monkeypatch):
     async with port(tls(authority)) as open_port:
         served = await open_port.connect(authority.context())
         data = hello(authority)
-        silent = await open_port.silent()
-        shaking = await open_port.silent(data)
-        queued = await open_port.silent(data)
+        idle = await open_port.connect_raw()
+        handshaking = await open_port.connect_raw(data)
+        queued = await open_port.connect_raw(data)
         await until(lambda: open_port.listener._ready)
         open_port.listener.close()
         open_port.listener.close()
-        for other in (silent, shaking, queued):
+        for other in (idle, handshaking, queued):
             await other.rest()
-        assert await served.echoed() == b"hello", "what is served goes on"
+        assert await served.echoed() == b"hello", "established connections stay open"
         with pytest.raises(ConnectionRefusedError):
-            await open_port.silent()
+            await open_port.connect_raw()
 
 
-async def test_an_address_that_was_taken_meanwhile(authority):
+async def test_listen_reports_an_address_taken_after_bind(authority):
     loop = asyncio.get_running_loop()
     first = await sockets_at("http://127.0.0.1:0")
     number = first[0].getsockname()[1]
-    second = await sockets_at(f"http://127.0.0.1:{number}")  # the kernel does not mind yet
+    # binding succeeds until one of them listens
+    second = await sockets_at(f"http://127.0.0.1:{number}")
     listener = await listen(loop, asyncio.Protocol, first, None)
     for context in (None, tls(authority)):
         with pytest.raises(OSError, match=f"127.0.0.1:{number}: bind: address already in use"):

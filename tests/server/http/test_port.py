@@ -10,7 +10,7 @@ KEY = b"/v2/keys/a"
 
 
 class TlsTransport:
-    """A transport with TLS, which cannot end one direction only."""
+    """A TLS transport, which does not support half-close."""
 
     def __init__(self, client):
         self.client = client
@@ -36,13 +36,13 @@ def test_a_rejected_client_may_read_its_response_with_tls_too(wire):
     client = tls_client(wire)
     client.send(get(b"/a b"))
     assert client.take().startswith(b"HTTP/1.1 400 ")
-    assert not client.closed, "unread bytes would make its system throw the answer away"
+    assert not client.closed, "closing with unread input would discard the response"
     client.send(b"more of the same")
     while not client.transport.closed:
         wire.loop.advance(0.5)
-    assert not client.transport.aborted, "the end is said, not just there"
+    assert not client.transport.aborted, "it closes gracefully first"
     wire.loop.advance(LINGER_TIMEOUT_S + 2)
-    assert client.transport.aborted, "if the client does not answer to that"
+    assert client.transport.aborted, "it aborts if the client does not close"
 
 
 def test_a_served_client_is_closed_at_once_with_tls(wire):
@@ -51,7 +51,7 @@ def test_a_served_client_is_closed_at_once_with_tls(wire):
     assert client.transport.closed
 
 
-def test_idle_and_slow_clients_go_sooner_when_there_is_hardly_room(wire):
+def test_idle_and_slow_clients_time_out_sooner_near_the_connection_limit(wire):
     wire.port.start()
     wire.port.max_connections = 10
     idle = [wire.client() for _ in range(6)]
@@ -65,7 +65,7 @@ def test_idle_and_slow_clients_go_sooner_when_there_is_hardly_room(wire):
     assert wire.port.timeouts is PRESSURE_TIMEOUTS
     assert all(client.closed for client in (*idle, slow))
     assert not watching.closed
-    assert not more.closed, "it has only just come"
+    assert not more.closed, "it has just connected"
     for client in (*idle, slow):
         client.hang_up()
     wire.loop.advance(1.1)
@@ -86,13 +86,13 @@ def test_new_connections_evict_idle_ones(wire):
     assert silent.transport.aborted
     assert slow.transport.aborted
     assert not watching.closed
-    assert not busy.closed, "it has asked since it was seen at rest"
+    assert not busy.closed, "it sent a request after the last sweep"
     assert [client.request(get(KEY)).status for client in newcomers[:2]] == [404, 404]
     assert newcomers[2].take().startswith(b"HTTP/1.1 503 ")
     wire.service.release()
 
 
-def test_far_beyond_the_cap_there_is_not_even_a_response(wire, monkeypatch):
+def test_connections_far_beyond_the_limit_are_aborted_without_a_response(wire, monkeypatch):
     monkeypatch.setattr("kvraft.server.http.connection.MAX_REJECTED_CONNECTIONS", 2)
     wire.port.max_connections = 1
     clients = [wire.client() for _ in range(4)]
@@ -102,7 +102,7 @@ def test_far_beyond_the_cap_there_is_not_even_a_response(wire, monkeypatch):
     assert clients[3].take() == b""
 
 
-def test_headers_count_like_bodies(wire):
+def test_headers_count_toward_the_request_buffer_limit(wire):
     wire.port.request_buffers.limit_bytes = 100_000
     first, second = wire.client(), wire.client()
     for client in (first, second):
@@ -113,13 +113,13 @@ def test_headers_count_like_bodies(wire):
     assert wire.port.buffered_bytes == 0
 
 
-def test_waiting_requests_are_bounded_in_bytes(wire, monkeypatch):
+def test_pipelined_requests_are_limited_in_bytes(wire, monkeypatch):
     monkeypatch.setattr("kvraft.server.http.connection.MAX_PIPELINED_BYTES", 50_000)
     wire.service.held = []
     client = wire.client()
     body = b"value=" + b"v" * 20_000
     client.send(put(KEY, body))
-    assert wire.port.buffered_bytes == 0, "the first one is in the hands of the member"
+    assert wire.port.buffered_bytes == 0, "the first request is already proposed"
     for _ in range(3):
         assert client.transport.reading
         client.send(put(KEY, body))
@@ -133,7 +133,7 @@ def test_waiting_requests_are_bounded_in_bytes(wire, monkeypatch):
     assert wire.port.buffered_bytes == 0
 
 
-def test_waiting_requests_of_a_gone_client_are_dropped(wire):
+def test_pipelined_requests_are_dropped_on_disconnect(wire):
     wire.service.held = []
     client = wire.client()
     client.send(put(KEY, b"value=1") + put(KEY, b"value=2"))
@@ -144,7 +144,7 @@ def test_waiting_requests_of_a_gone_client_are_dropped(wire):
     wire.service.release()
 
 
-def test_unsent_responses_are_bounded(wire):
+def test_unsent_responses_are_limited(wire):
     wire.port.response_buffers.limit_bytes = 100_000
     clients = [wire.client() for _ in range(3)]
     for client in clients[:2]:
@@ -153,7 +153,7 @@ def test_unsent_responses_are_bounded(wire):
     for _ in range(10):
         clients[0].connection.resume_writing()
         clients[0].connection.pause_writing()
-    assert wire.port.unsent_bytes == 80_000, "who only pauses now and then is counted once"
+    assert wire.port.unsent_bytes == 80_000, "repeated pauses count once"
     clients[2].transport.unsent = 40_000
     clients[2].connection.pause_writing()
     assert clients[2].transport.aborted
@@ -163,13 +163,13 @@ def test_unsent_responses_are_bounded(wire):
     wire.port.start()
     clients[0].transport.unsent = 10_000
     wire.loop.advance(1.1)
-    assert wire.port.unsent_bytes == 50_000, "counted anew by each sweep"
+    assert wire.port.unsent_bytes == 50_000, "each sweep counts again"
     for client in clients[:2]:
         client.hang_up()
     assert wire.port.unsent_bytes == 0
 
 
-def test_the_sweep_takes_turns(wire, monkeypatch):
+def test_sweep_runs_in_slices(wire, monkeypatch):
     monkeypatch.setattr("kvraft.lib.http.slots.SWEEP_SLICE", 10)
     clients = [wire.client() for _ in range(35)]
     wire.loop.now += slots.IDLE_TIMEOUT_S + 1

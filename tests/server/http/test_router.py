@@ -9,7 +9,7 @@ from tests.support.raw_http import request
 @pytest.mark.parametrize(
     "path", [b"/", b"/nowhere", b"/v2/keys/a", b"/v2/keys//a?ttl=x", b"/v2/auth/users", b"*"]
 )
-def test_options(client, path):
+def test_options_returns_an_empty_200_for_any_path(client, path):
     for headers in ((), (b"Origin: http://a.example",)):
         options = client.request(request(b"OPTIONS", path, None, *headers))
         assert (options.status, options.body) == (200, b"")

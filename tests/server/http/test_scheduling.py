@@ -1,4 +1,4 @@
-"""Expensive work waits for its turn, in order, and never keeps small work from its own."""
+"""Expensive work is deferred in order, and never starves small work."""
 
 import pytest
 
@@ -9,7 +9,7 @@ from tests.support.raw_http import get, parse_responses
 KEY = b"/v2/keys/large"
 
 
-def test_a_full_turn_ends_with_the_turn(wire):
+def test_budget_resets_in_the_next_iteration(wire):
     loop, budget = wire.loop, wire.port.budget
     budget.spend(TURN_US)
     assert not budget.full
@@ -20,7 +20,7 @@ def test_a_full_turn_ends_with_the_turn(wire):
     assert loop.run() == 0, "an idle loop stays idle"
 
 
-def test_jobs_run_in_order_as_far_as_there_is_room(wire):
+def test_deferred_jobs_run_in_order_within_the_budget(wire):
     loop, budget = wire.loop, wire.port.budget
     done = []
 
@@ -33,7 +33,7 @@ def test_jobs_run_in_order_as_far_as_there_is_room(wire):
     for count in range(1, 7):
         assert loop.run(1) == 1
         assert len(done) == count
-        assert not budget.full, "half of the turn is left for those who come now"
+        assert not budget.full, "half of the budget is left for new requests"
     assert done == list(range(6))
 
 
@@ -48,14 +48,14 @@ def test_a_job_that_fails_does_not_hold_up_the_others(wire):
     assert done == [2]
 
 
-def test_large_responses_are_spread_over_turns(wire):
+def test_large_responses_are_spread_over_iterations(wire):
     wire.service.store.apply(Request(Op.SET, b"/large", b"v" * 1_000_000))
     clients = [wire.client() for _ in range(10)]
     for client in clients:
         client.connection.data_received(get(KEY))
-    answered = [bool(client.transport.sent) for client in clients]
-    assert answered == [True] * 3 + [False] * 7, "three megabytes, then the next turn"
-    assert not clients[9].transport.reading, "what is put off is not added to"
+    responded = [bool(client.transport.sent) for client in clients]
+    assert responded == [True] * 3 + [False] * 7, "three megabytes, then the next iteration"
+    assert not clients[9].transport.reading, "deferred connections stop reading"
     wire.loop.run(1)
     assert sum(bool(client.transport.sent) for client in clients) == 5
     wire.loop.run()

@@ -31,7 +31,7 @@ from kvraft.server.http.target import (
         (b"", b" "),
     ],
 )
-def test_request_lines(line, usual):
+def test_request_line_is_normalized(line, usual):
     assert normalize_request_line(line) == usual
 
 
@@ -51,7 +51,7 @@ def test_origin_form(target, expected):
     assert origin_form(target) == expected
 
 
-def test_decoding():
+def test_decode_path_unescapes_and_rejects_malformed_escapes():
     assert decode_path(b"/a%2fb%00%FF+") == b"/a/b\x00\xff+"
     for path in (b"/%", b"/%4", b"/%zz", b"/%2%30"):
         assert decode_path(path) is None
@@ -69,7 +69,7 @@ def test_cleaning_is_that_of_posix(segments):
     assert clean_path(cleaned) == cleaned
 
 
-def test_redirects():
+def test_redirects_match_go():
     # As recorded from a Go server.
     target = redirect_location(b"/v2/keys/a '\"<!$&+,;=@:", b"x=<y>'")
     assert target == b"/v2/keys/a%20%27%22%3C%21$&+,;=@:?x=<y>'"
@@ -89,7 +89,7 @@ def test_decoding_inverts_escaping(data):
 
 
 @given(st.text(alphabet="%%%=\r\n _.0aFhg\x00\xff", max_size=12))
-def test_any_mixture_is_checked_and_decoded_right(text):
+def test_percent_decoding_matches_urllib(text):
     data = text.encode("latin-1")
     well = re.search(rb"%(?![0-9A-Fa-f]{2})", data) is None
     assert is_well_escaped(data) == well
