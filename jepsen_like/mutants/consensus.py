@@ -259,7 +259,7 @@ MUTANTS: Final = (
         _one_refusal_suffices,
         scenario("failover_needs_a_majority", "expect 1 role leader"),
         OneTest(
-            "tests/harness/sim/test_failover.py::test_false_refusals_at_minority_cause_no_election",
+            "tests/harness/sim/test_failover.py::test_false_alarm_at_a_minority_causes_no_election",
             "term", (5,),
         ),
         ProcessRun("connections refused", 3, "terms because of refusals"),

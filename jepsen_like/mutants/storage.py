@@ -225,7 +225,7 @@ MUTANTS: Final = (
     define(
         "many writes in one sync", "A batch is written as many records, followed by one sync.",
         _many_writes_in_one_sync,
-        OneTest(f"{BUGS_OF_OTHERS}::test_torn_multi_write_append", "followed by a valid one"),
+        OneTest(f"{BUGS_OF_OTHERS}::test_log_opens_after_a_torn_append", "followed by a valid one"),
         origin="torn multi-write append",
     ),
     define(

@@ -105,7 +105,7 @@ MUTANTS: Final = (
         _quiet_watch_cleared,
         OneTest(
             "tests/system/regressions/test_bugs_of_others.py::"
-            "test_quiet_key_watched_past_1000_foreign_events",
+            "test_watch_survives_many_events_on_other_keys",
             "_indices",
         ),
         origin="quiet key watched past 1000 foreign events",

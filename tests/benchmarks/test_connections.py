@@ -81,7 +81,7 @@ async def test_closed_watch_connection_raises_connection_error() -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_rejection_is_reported() -> None:
+async def test_rejected_watch_or_write_raises_connection_error() -> None:
     async def reject(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
         writer.write(b"HTTP/1.1 502 Bad Gateway\r\n\r\n{}\n")

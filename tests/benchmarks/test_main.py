@@ -61,13 +61,13 @@ def test_benchmark_completes_a_short_run(
 
 
 @pytest.mark.parametrize("name", [name for name in BENCHMARKS if name != "plots"])
-def test_help(name: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_lists_the_json_option(name: str, capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit, match="0"):
         main([name, "--help"])
     assert "--json FILE" in capsys.readouterr().out
 
 
-def test_a_missing_program_is_named(
+def test_missing_external_program_is_named_in_the_error(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("PATH", "/nonexistent")

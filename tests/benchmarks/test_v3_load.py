@@ -54,7 +54,7 @@ def test_bulk_writer_fills_the_store_and_compacts_only_overwrites(monkeypatch):
 
 
 @pytest.mark.parametrize("phase", [0, 3, 9])
-def test_cycle_figure_does_not_depend_on_the_last_snapshot(phase, monkeypatch, tmp_path):
+def test_write_amplification_does_not_depend_on_snapshot_timing(phase, monkeypatch, tmp_path):
     """The fake member logs each byte once, and writes a 2 MB snapshot per 1 MB of log."""
     directory = tmp_path / "member" / "snap"
     directory.mkdir(parents=True)

@@ -63,7 +63,7 @@ def test_wrong_output_is_reported_and_updated(text: str, reported: str, tmp_path
     ],
     ids=["script", "exception", "no exception", "no watch"],
 )
-def test_a_failure_is_reported(text: str, reported: str, tmp_path: Path) -> None:
+def test_failing_example_is_reported(text: str, reported: str, tmp_path: Path) -> None:
     (wrong,), _ = run(tmp_path, text)
     assert reported in wrong
 
@@ -81,7 +81,7 @@ def test_a_failure_is_reported(text: str, reported: str, tmp_path: Path) -> None
         (["ttl 30"], ["ttl 31"]),
     ],
 )
-def test_different_output_is_not_the_same(expected: list[str], actual: list[str]) -> None:
+def test_output_comparison_detects_differences(expected: list[str], actual: list[str]) -> None:
     assert not same(expected, actual)
 
 

@@ -73,7 +73,7 @@ def test_a_private_file_of_another_user_keeps_its_owner(tmp_path, monkeypatch, m
 
 
 @pytest.mark.parametrize("name", ["x" * 255, "x" + "é" * 127], ids=["ascii", "utf-8"])
-def test_the_longest_name_can_be_written(tmp_path, name):
+def test_file_name_of_maximum_length_can_be_written(tmp_path, name):
     save(tmp_path / name)
     assert os.listdir(tmp_path) == [name]
 

@@ -79,7 +79,7 @@ def from_json(data, max_fields=1000):
         (Sample(children=[Sample(), Sample()]), "4200 4200", '{"children":[{},{}]}'),
     ],
 )
-def test_known_encodings(message, binary, text):
+def test_message_encodes_to_known_binary_and_json(message, binary, text):
     assert protobuf.encode(message) == bytes.fromhex(binary)
     assert encoded(protobuf_json, message)[0] == text.encode()
 
@@ -118,7 +118,7 @@ def test_documents_before_an_incomplete_one_are_returned():
     "data",
     "08 0880 08ffffffffffffffffffff01 0000 0a00 2000 2202ff 2a01ff 3a010801 320180 5900 57".split(),
 )
-def test_invalid_binary_input(data):
+def test_invalid_binary_input_raises_decode_error(data):
     with pytest.raises(DecodeError):
         from_binary(bytes.fromhex(data))
 
@@ -130,7 +130,7 @@ def test_invalid_binary_input(data):
     {"colors":["GREEN"]} {"colors":[[]]} {"child":[]} {"signed":1e999999999} {"signed":1e-99999999}
     {"signed":1e9999999999999999999} {"signed":NaN} {"signed":"NaN"} {"data":[256]}""".split(),
 )
-def test_invalid_json_input(text):
+def test_invalid_json_input_raises_decode_error(text):
     with pytest.raises(DecodeError):
         from_json(text.encode())
 
@@ -175,7 +175,7 @@ def test_long_messages_are_decoded_in_slices():
         assert decoded == [message]
 
 
-def test_only_a_small_message_is_encoded_at_once():
+def test_encode_if_small_returns_none_for_a_large_message():
     half = Sample(data=bytes(protobuf.SLICE_BYTES // 2))
     assert protobuf.encode_if_small(half._replace(signed=1), 1) == protobuf.encode(half)
     for large in (
@@ -189,7 +189,7 @@ def test_only_a_small_message_is_encoded_at_once():
 
 @pytest.mark.ci
 @given(SAMPLES)
-def test_round_trips(message):
+def test_message_round_trips_through_binary_and_json(message):
     binary = protobuf.encode(message)
     assert encoded(protobuf, message)[0] == binary
     assert protobuf.encode_if_small(message) == binary

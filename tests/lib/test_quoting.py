@@ -56,7 +56,7 @@ def test_one_line_escapes_line_breaks_and_keeps_printable_text() -> None:
         ("\udcff", r'"\xff"'),
     ],
 )
-def test_quote(text, quoted):
+def test_quote_escapes_text_as_in_go(text, quoted):
     assert quote(text) == quoted
 
 

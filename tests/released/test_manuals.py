@@ -154,7 +154,7 @@ def test_each_difference_changes_the_output_of_a_released_example() -> None:
     assert [one for one in differences if one not in needed] == []
 
 
-def test_difference_applies_only_to_output_and_must_reject_the_old_output() -> None:
+def test_declared_difference_edits_only_output_and_must_not_match_old_output() -> None:
     page = "old\n```console\n$ echo old\nold\n```\n"
     exact, vague = Difference("old", "new"), Difference("old", "...")
     assert explain(page, [vague, exact]) == ("old\n```console\n$ echo old\nnew\n```\n", {exact})

@@ -13,7 +13,7 @@ from tests.support import forkserver
 
 
 @pytest.mark.ci
-def test_a_failed_start_has_the_same_status_and_output(tmp_path: Path) -> None:
+def test_forked_start_fails_with_the_status_and_output_of_a_normal_start(tmp_path: Path) -> None:
     for flags, status in ((["--nope"], 2), (["--data-dir", "/dev/null/x"], 1)):
         outputs = []
         for start in (launch, forkserver.start):

@@ -53,13 +53,13 @@ def test_all_parts_run_after_a_failure_and_appear_in_one_table(capsys):
     ]
 
 
-def test_not_run_is_a_failure_unless_it_is_allowed():
+def test_part_that_did_not_run_fails_the_run_unless_allowed():
     assert runner.main(["night", "partial"]) == 1
     assert runner.main(["night", "partial", "--allow", "partial"]) == 0
     assert runner.main(["night", "bad", "--allow", "bad"]) == 1
 
 
-def test_an_unknown_part_cannot_be_allowed(capsys):
+def test_allow_option_rejects_an_unknown_part(capsys):
     with pytest.raises(SystemExit):
         runner.main(["night", "good", "--allow", "god"])
     assert "no such part: god" in capsys.readouterr().err

@@ -56,7 +56,7 @@ def test_a_daemon_that_grows_fails_the_run_and_its_files_are_kept(
     assert any(tmp_path.iterdir()) == bool(status)
 
 
-def test_control_requires_etcd_35(monkeypatch, capsys, tmp_path) -> None:
+def test_control_experiment_requires_etcd_35(monkeypatch, capsys, tmp_path) -> None:
     monkeypatch.setattr(etcd35, "BIN", tmp_path)
     assert main(["control"]) == 2
     assert "make etcd-3.5" in capsys.readouterr().err

@@ -99,7 +99,7 @@ def test_plan_includes_every_fault() -> None:
 
 
 @pytest.mark.parametrize("total", [2, 3])
-def test_parts_contain_every_stage_once_whatever_their_seeds(total: int) -> None:
+def test_split_campaign_runs_each_stage_in_exactly_one_part(total: int) -> None:
     def names(seed: int, part: Part) -> list[tuple[str, int]]:
         return [(one.fault.name, one.members) for one in stages(FAULTS, SIZES, seed, 0, part=part)]
 

@@ -94,7 +94,7 @@ def test_failed_write_that_was_applied_is_a_violation() -> None:
         _check_all(log)
 
 
-def test_an_unknown_write_may_have_happened_or_not() -> None:
+def test_write_of_unknown_outcome_may_be_in_the_log_or_not() -> None:
     log = _two_writes()
     log.operations[1].outcome = Outcome.UNKNOWN
     log.begin(_set(b"lost")).outcome = Outcome.UNKNOWN

@@ -28,7 +28,7 @@ def session(root: bytes, first: int, *events: ReceivedEvent) -> Session:
     return made
 
 
-def test_an_index_is_covered_where_all_directories_were_watched() -> None:
+def test_index_is_covered_only_if_every_directory_was_watched() -> None:
     coverage = merge(
         [
             session(b"/a", 1, seen(4, "/a/x"), seen(9, "/a/y")),
@@ -47,7 +47,7 @@ def test_an_event_below_one_directory_is_not_missed_by_watchers_of_another() -> 
     assert sorted(merge(both).events) == [4, 5, 9]
 
 
-def test_the_removal_of_a_directory_above_is_an_event() -> None:
+def test_event_on_a_parent_of_the_watched_directory_is_kept() -> None:
     assert sorted(merge([session(b"/a/b", 1, seen(4, "/a"))]).events) == [4]
 
 
@@ -72,7 +72,7 @@ def test_session_without_events_covers_nothing() -> None:
     assert merge([session(b"/", 1)]) == Coverage({}, [], (b"/",))
 
 
-def test_below() -> None:
+def test_below_matches_a_directory_and_its_descendants() -> None:
     assert below(b"/", b"/a")
     assert below(b"/a", b"/a")
     assert below(b"/a", b"/a/b")

@@ -145,16 +145,16 @@ def test_the_explanation_names_the_call_and_the_state() -> None:
     assert "the state is b'2'" in result.explanation
 
 
-def test_an_unknown_write_may_happen_late() -> None:
+def test_write_of_unknown_outcome_may_take_effect_late() -> None:
     calls = [write(b"1", 0, None), read(None, 10, 11), read(b"1", 20, 21), read(b"1", 22, 23)]
     assert search(calls).verdict is Verdict.PASSED
 
 
-def test_an_unknown_write_may_never_happen() -> None:
+def test_write_of_unknown_outcome_may_never_take_effect() -> None:
     assert search([write(b"1", 0, None), read(None, 10, 11)]).verdict is Verdict.PASSED
 
 
-def test_unread_unknown_write_may_enable_an_update() -> None:
+def test_update_may_depend_on_a_write_of_unknown_outcome() -> None:
     calls = [write(b"1", 0, None), update(b"2", 1, None), read(b"2", 3, 4)]
     assert search(calls).verdict is Verdict.PASSED
 
@@ -187,7 +187,7 @@ def concurrent(ops: int, clients: int, unknown: float, seed: int) -> list[Call]:
     return calls
 
 
-def test_long_histories_are_cheap() -> None:
+def test_long_history_is_checked_in_few_steps() -> None:
     result = search(concurrent(5000, 5, 0.02, seed=1))
     assert result.verdict is Verdict.PASSED
     assert result.steps < 500_000

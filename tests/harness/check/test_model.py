@@ -9,7 +9,7 @@ def _kind(result: Change | Rejection) -> str:
     return result.kind if isinstance(result, Rejection) else result.action
 
 
-def test_indexes_grow_with_changes_only() -> None:
+def test_only_successful_writes_advance_the_index() -> None:
     model = Model()
     assert _kind(model.set(b"/a", b"1", None, False)) == "set"
     assert _kind(model.create(b"/a", b"2", None)) == "KEY_EXISTS"
@@ -56,7 +56,7 @@ def test_keys_expire_by_log_time_together_with_their_children() -> None:
     assert [change.index for change in expired] == [4, 5]
 
 
-def test_a_refresh_keeps_the_value_and_is_silent() -> None:
+def test_refresh_keeps_the_value_and_notifies_no_watcher() -> None:
     model = Model()
     assert _kind(model.set(b"/t", b"", 1, True)) == "KEY_NOT_FOUND"
     model.set(b"/t", b"1", 1, False)

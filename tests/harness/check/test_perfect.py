@@ -19,7 +19,7 @@ def test_correct_history_passes_all_checkers(seed: int, steps: int) -> None:
 
 @settings(max_examples=60, deadline=None)
 @given(seed=st.integers(0, 1 << 32), first=st.integers(1, 80), length=st.integers(1, 20))
-def test_unseen_changes_cause_no_failure(seed: int, first: int, length: int) -> None:
+def test_gap_in_observed_changes_fails_no_checker(seed: int, first: int, length: int) -> None:
     evidence = perfect(seed)
     hide(evidence, first, first + length)
     assert [one for one in check_history(evidence) if one.verdict == Verdict.FAILED] == []

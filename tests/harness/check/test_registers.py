@@ -68,7 +68,7 @@ def test_prev_index_condition_requires_an_existing_key() -> None:
     assert [call.ended_ns for call in calls] == [None, 15]
 
 
-def test_the_previous_value_of_a_response_is_used() -> None:
+def test_wrong_previous_value_in_a_response_is_not_linearizable() -> None:
     history = HistoryBuilder()
     history.write(Op.SET, b"/a", b"1")
     history.write(Op.SET, b"/a", b"2").previous = (b"something else", 1)
@@ -84,7 +84,7 @@ def test_local_reads_are_checked_only_on_request() -> None:
     assert search_registers(history.operations, local=True)[b"/a"].verdict is Verdict.FAILED
 
 
-def test_a_deleted_key_is_absent() -> None:
+def test_reading_a_deleted_value_is_not_linearizable() -> None:
     history = HistoryBuilder()
     history.write(Op.SET, b"/a", b"1")
     history.write(Op.DELETE, b"/a").previous = (b"1", 1)

@@ -92,7 +92,7 @@ def test_clocks_jump_independently_and_are_reset_by_heal(
     wait_for_offset(0.0, watchers[1])
 
 
-def test_a_clock_drifts(shown: Clocks, watchers: list[Watcher]) -> None:
+def test_drifting_clock_gains_time_until_healed(shown: Clocks, watchers: list[Watcher]) -> None:
     watchers[0].ahead_s()
     shown.drift(0, 2.0)
     wait_until("a second gained", lambda: watchers[0].ahead_s() > 1.0, timeout_s=20.0)

@@ -187,7 +187,7 @@ def test_a_stalled_snapshot_delivers_its_first_chunk_and_stays_open() -> None:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_a_snapshot_can_be_cut(seed: int) -> None:
+def test_snapshot_cut_truncates_the_transfer_and_breaks_the_link(seed: int) -> None:
     link = Link(seed, snapshot=True)
     for piece in PIECES:
         link.faulty_link.take(piece, Rule(snapshot_cut=1.0), link.now_s)

@@ -51,7 +51,9 @@ def send(source: socket.socket, destination: socket.socket, text: bytes) -> None
     source.sendto(text, destination.getsockname())
 
 
-def test_a_cut_is_one_way_and_heals(network: Namespaces, sockets: list[socket.socket]) -> None:
+def test_cut_drops_packets_in_one_direction_until_healed(
+    network: Namespaces, sockets: list[socket.socket]
+) -> None:
     network.cut(0, 1)
     send(sockets[0], sockets[1], b"lost")
     send(sockets[1], sockets[0], b"the other way")
@@ -63,7 +65,9 @@ def test_a_cut_is_one_way_and_heals(network: Namespaces, sockets: list[socket.so
     assert sockets[1].recv(100) == b"after"
 
 
-def test_cuts_add_up(network: Namespaces, sockets: list[socket.socket]) -> None:
+def test_new_cuts_keep_earlier_cuts_in_effect(
+    network: Namespaces, sockets: list[socket.socket]
+) -> None:
     network.cut(0, 2)
     network.cut_all([(1, 2), (2, 1)])
     send(sockets[0], sockets[2], b"lost")

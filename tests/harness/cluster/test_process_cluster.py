@@ -96,6 +96,6 @@ def test_small_disk_is_size_limited_and_unmounted_on_exit(tmp_path: Path) -> Non
     assert not os.path.ismount(place)
 
 
-def test_only_kvraft_runs_under_the_harness(tmp_path: Path) -> None:
+def test_harnessed_cluster_rejects_servers_other_than_kvraft(tmp_path: Path) -> None:
     with pytest.raises(ValueError, match="only kvraft"):
         ProcessCluster(1, tmp_path, config=ClusterConfig(harnessed=True), kind=SLEEPER)

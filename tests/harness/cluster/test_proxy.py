@@ -194,7 +194,9 @@ async def transfer(proxies: Proxies) -> None:
     await send_snapshot(url, hello(proxies, 0), message, chunks(), encoder())
 
 
-async def test_snapshots_pass_or_are_cut(proxies: Proxies, ports: list[Port]) -> None:
+async def test_snapshot_is_forwarded_unless_a_rule_cuts_it(
+    proxies: Proxies, ports: list[Port]
+) -> None:
     one = ports[1].member
     await transfer(proxies)
     assert one.snapshot[1:] == [bytes(100_000)] * 3 + [None]
@@ -206,7 +208,9 @@ async def test_snapshots_pass_or_are_cut(proxies: Proxies, ports: list[Port]) ->
     assert None not in one.snapshot
 
 
-async def test_held_bytes_are_limited(proxies: Proxies, ports: list[Port]) -> None:
+async def test_clogged_link_buffers_a_limited_number_of_bytes(
+    proxies: Proxies, ports: list[Port]
+) -> None:
     proxies.set_rules({(0, 1): Rule(clogged=True)})
     port = urlsplit(proxies.peer_url(1)).port
     _, writer = await asyncio.open_connection("127.0.0.1", port)

@@ -54,7 +54,7 @@ async def test_no_fault_is_injected_before_all_members_vote() -> None:
 
 
 @pytest.mark.asyncio
-async def test_no_request_is_sent_unless_a_member_is_joining() -> None:
+async def test_voter_metrics_are_not_polled_unless_a_member_is_joining() -> None:
     metrics = {0: deque(("kvraft_voters 1\n", "kvraft_voters 2\n"))}
     assert len((await injected_after(metrics, set()))[0]) == 2
 

@@ -81,7 +81,7 @@ def test_power_action_requires_a_lossy_disk() -> None:
         points.arm("here", FailpointAction("power"))
 
 
-def test_parse_action() -> None:
+def test_parse_action_returns_failpoint_name_and_action() -> None:
     assert parse_action("before apply=kill") == ("before apply", FailpointAction("kill"))
     assert parse_action("a=sleep:2:0.5") == ("a", FailpointAction("sleep", 2, 0.5))
     with pytest.raises(ValueError, match="NAME=DO"):

@@ -116,7 +116,7 @@ def endless() -> None:
         pass
 
 
-def test_the_table_is_printed(capsys: pytest.CaptureFixture[str]) -> None:
+def test_mutants_command_prints_results_and_a_summary(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["mutants", "--jobs", "1", "--only", "apply twice"]) == 0
     output = capsys.readouterr().out
     assert "apply twice: An entry is applied twice" in output
@@ -124,7 +124,7 @@ def test_the_table_is_printed(capsys: pytest.CaptureFixture[str]) -> None:
     assert "1 mutants, 1 caught" in output
 
 
-def test_the_list_names_origin_and_runs(capsys: pytest.CaptureFixture[str]) -> None:
+def test_list_option_shows_origins_and_catching_tests(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["mutants", "--list"]) == 0
     output = capsys.readouterr().out
     assert "as in other implementations: two quick snapshots" in output

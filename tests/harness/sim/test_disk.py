@@ -40,11 +40,11 @@ def test_synced_data_always_survives() -> None:
     assert _after_power_cuts("sync dir") == {b"a" * BLOCK}
 
 
-def test_an_unsynced_name_may_be_gone() -> None:
+def test_power_cut_may_lose_a_file_whose_directory_is_unsynced() -> None:
     assert _after_power_cuts("sync") == {None, b"a" * BLOCK}
 
 
-def test_unsynced_content_may_be_gone() -> None:
+def test_power_cut_may_lose_unsynced_content() -> None:
     assert _after_power_cuts("dir") == {b"", b"a" * BLOCK}
 
 

@@ -13,7 +13,7 @@ CONFIG = QUIET._replace(tick_ms=100, refusals=True)
 
 
 @pytest.mark.parametrize("members", [3, 5])
-def test_requests_in_flight_complete_within_half_a_tick(members: int) -> None:
+def test_pending_requests_complete_within_50_ms_of_a_leader_kill(members: int) -> None:
     run, leader = started(CONFIG._replace(members=members), seconds=3)
     run.workload.stopped = True
     advance(run, 1)
@@ -38,7 +38,7 @@ def test_power_cut_does_not_trigger_fast_failover() -> None:
 
 
 @pytest.mark.parametrize("members", [3, 5])
-def test_false_refusals_at_minority_cause_no_election(members: int) -> None:
+def test_false_alarm_at_a_minority_causes_no_election(members: int) -> None:
     run, leader = started(CONFIG._replace(members=members), seconds=3)
     term = leader.replica.core.term
     minority = followers(run, leader)[: members // 2]

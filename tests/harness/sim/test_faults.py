@@ -26,7 +26,7 @@ def test_every_fault_can_be_drawn_and_every_heal_has_its_fault() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", FAULTS + OBSERVER_FAULTS)
-def test_a_run_with_this_fault_alone_passes(name: str) -> None:
+def test_simulation_passes_with_each_fault_alone(name: str) -> None:
     config = SimConfig(observers=2, faults=(name,), fault_every_ms=300, safety_ms=4000)
     run = Run(7, config)
     result = run.execute()
@@ -191,7 +191,7 @@ def test_clients_are_cut_off_while_members_are_not() -> None:
     end(run)
 
 
-def test_a_delay_has_the_given_length() -> None:
+def test_delay_fault_adds_the_given_latency_until_healed() -> None:
     run, leader = started()
     act(run, "delay", members=[leader.number], ms=5000, jitter_ms=500)
     lags = [run.cluster.network.lag_ns((1, leader.number)) for _ in range(100)]
@@ -276,7 +276,7 @@ def test_clocks_drift_and_jump_differently() -> None:
     end(run)
 
 
-def test_mixed_settings_are_those_of_the_config() -> None:
+def test_each_member_gets_its_own_raft_settings_from_the_config() -> None:
     run, _ = started(QUIET._replace(settings=((True, False), (False, True), (False, False))))
     found = [
         (member.replica.core.settings.pre_vote, member.replica.core.settings.check_quorum)

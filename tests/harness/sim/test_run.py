@@ -30,13 +30,13 @@ OBSERVED = FULL._replace(
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_seed_passes(seed: int) -> None:
+def test_simulation_passes_with_fixed_seeds(seed: int) -> None:
     result = run_seed(seed)
     assert not result.failure, f"seed {seed}: {result.failure}"
     assert result.counts["ok"] > 20
 
 
-def test_a_seed_passes_with_every_fault_at_once() -> None:
+def test_simulation_passes_with_every_fault_at_once() -> None:
     result = run_seed(5, SimConfig(members=3, faults=FAULTS, fault_every_ms=150, safety_ms=8000))
     assert not result.failure, result.failure
     assert len(result.faults) > 15
@@ -51,7 +51,7 @@ def test_observers_recover_from_replaced_histories_and_stale_sources() -> None:
 
 
 @pytest.mark.parametrize("seed", [1, 2])
-def test_a_seed_passes_with_observers_of_observers(seed: int) -> None:
+def test_simulation_passes_with_observers_of_observers(seed: int) -> None:
     run = Run(seed, OBSERVED)
     result = run.execute()
     assert not result.failure, result.failure
@@ -75,7 +75,7 @@ def test_the_configs_of_a_few_seeds_differ() -> None:
     assert {config.members for config in shapes} == {1, 3, 5}
 
 
-def test_the_same_seed_is_the_same_run_under_any_hash_seed() -> None:
+def test_run_does_not_depend_on_the_python_hash_seed() -> None:
     script = (
         "from jepsen_like.sim.run import run_seed\n"
         "for seed in (2, 3): v = run_seed(seed); print(v.fingerprint, v.events, v.counts)"
@@ -91,7 +91,7 @@ def test_the_same_seed_is_the_same_run_under_any_hash_seed() -> None:
     assert len(outputs) == 1
 
 
-def test_unencoded_frames_give_the_same_run() -> None:
+def test_skipping_frame_encoding_does_not_change_the_run() -> None:
     as_bytes = run_seed(5, FULL._replace(change_every_ms=400))
     as_objects = run_seed(5, FULL._replace(change_every_ms=400, encoded=False))
     assert as_bytes == as_objects._replace(config=as_bytes.config)
@@ -194,6 +194,6 @@ def test_all_members_exit_when_all_are_removed() -> None:
     assert not run.cluster.running()
 
 
-def test_the_option_shape_prints_the_config(capsys: pytest.CaptureFixture[str]) -> None:
+def test_shape_option_prints_the_config(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["sim", "--seed", "8", "--shape"]) == 0
     assert capsys.readouterr().out.startswith("8 SimConfig(members=")

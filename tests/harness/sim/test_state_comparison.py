@@ -31,7 +31,7 @@ def store(*values: bytes) -> Store:
     return made
 
 
-def test_equal_members_agree() -> None:
+def test_members_with_equal_state_pass_the_comparison() -> None:
     one, other = pair()
     one.compare_batch(0, 2, store(b"x", b"y"), Tally())
     other.compare_batch(0, 2, store(b"x", b"y"), Tally())
@@ -101,7 +101,7 @@ def command(tag: bytes, outcome: Outcome, index: int = 0, result: str = "") -> O
     return operation
 
 
-def test_commands_are_checked() -> None:
+def test_command_results_must_match_the_committed_log() -> None:
     agreed = CommittedLog(TagOf())
     for index, tag in enumerate((b"a", b"b"), 1):
         data = encode_request(index, Request(Op.COMMAND, b"", tag))

@@ -34,7 +34,7 @@ def recorded() -> Timeline:
     return record(Run(1, SimConfig(members=3, tick_ms=20, safety_ms=2000), SCRIPT))
 
 
-def test_lines_are_in_order_and_complete() -> None:
+def test_timeline_lists_every_kind_of_event_in_time_order() -> None:
     found = list(lines(recorded(), LineFilter()))
     assert [line.at_ns for line in found] == sorted(line.at_ns for line in found)
     text = "\n".join(map(render, found))
@@ -97,7 +97,7 @@ CONFIG = SimConfig(
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
-def test_a_recorded_run_is_the_same_run(seed: int) -> None:
+def test_recording_does_not_change_the_run(seed: int) -> None:
     plain = Run(seed, CONFIG)
     watched = Run(seed, CONFIG)
     watched.world.recorder = Recorder(watched.world)

@@ -36,7 +36,7 @@ def test_a_run_passes_and_exercises_every_feature() -> None:
     }
 
 
-def test_a_revision_that_no_watch_received_is_not_a_pass() -> None:
+def test_revision_that_no_watch_received_gives_unknown_verdict() -> None:
     history = V3History()
     history.invoke("c", "Put", PutRequest(b"k", b"v"), 1).complete(2, PutResponse(header_at(2)))
     assert [result.verdict for result in v3_checkers.check(history)] == [Verdict.UNKNOWN]

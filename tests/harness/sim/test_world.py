@@ -24,7 +24,7 @@ def test_a_run_stops_when_its_condition_holds() -> None:
     assert world.now_ns == 2
 
 
-def test_streams_of_one_name_are_equal_and_others_are_not() -> None:
+def test_random_stream_is_determined_by_seed_and_name() -> None:
     assert World(7).rng("net").random() == World(7).rng("net").random()
     assert World(7).rng("net").random() != World(7).rng("disk").random()
     assert World(7).rng("net").random() != World(8).rng("net").random()

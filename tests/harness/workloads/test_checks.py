@@ -59,7 +59,7 @@ def swaps(*outcomes: Outcome) -> list[Operation]:
 
 
 @pytest.mark.parametrize("total", [b"2 c0-9", b"3 c0-9"])
-def test_increments_of_unknown_outcome_may_count(total: bytes) -> None:
+def test_counter_total_may_include_increments_of_unknown_outcome(total: bytes) -> None:
     some = swaps(Outcome.OK, Outcome.OK, Outcome.UNKNOWN, Outcome.REFUSED, Outcome.FAILED)
     assert not check_total(total, some)
 
@@ -218,7 +218,9 @@ def test_only_acknowledged_writes_count_as_lost() -> None:
 
 
 @pytest.mark.parametrize("there", [(b"v9", 1), (b"v1", 9), (None, 1)])
-def test_a_write_that_was_replaced_is_lost(there: tuple[bytes | None, int]) -> None:
+def test_write_with_a_different_final_value_or_index_is_lost(
+    there: tuple[bytes | None, int],
+) -> None:
     assert lost([written(1)], {b"/c/1": there}) == [b"/c/1"]
 
 
@@ -296,7 +298,7 @@ def test_early_expiry_is_reported() -> None:
     assert not check_not_early(lease((0, 2, Outcome.OK)), ends, SECOND_NS)
 
 
-def test_a_refresh_counts_once_it_is_acknowledged() -> None:
+def test_only_an_acknowledged_refresh_must_delay_expiry() -> None:
     ends = expired(3.5)
     assert (
         "too early"
@@ -339,7 +341,7 @@ def test_a_subtree_follows_the_model_until_it_is_deleted_or_expires() -> None:
         assert (ROOT in model.nodes) == subtree.expiring
 
 
-def test_subtree_stops_after_a_change_of_unknown_outcome() -> None:
+def test_subtree_workload_stops_after_a_change_of_unknown_outcome() -> None:
     subtree = Subtree(ROOT, random.Random(1))
     subtree.record(done(subtree.next(CLIENT), at=0, outcome=Outcome.UNKNOWN))
     assert subtree.over

@@ -131,7 +131,7 @@ async def test_writes_are_encoded_as_v2_requests(request_: Request, line: str) -
     assert lines == [line]
 
 
-async def test_a_tree_is_recorded_with_all_below_it() -> None:
+async def test_recursive_read_records_all_descendants() -> None:
     nodes = [
         {"key": "/c/d/a", "value": "1", "modifiedIndex": 5},
         {"key": "/c/d/b", "dir": True, "modifiedIndex": 6, "nodes": [
@@ -150,7 +150,7 @@ async def test_a_tree_is_recorded_with_all_below_it() -> None:
     assert deep.quorum
 
 
-async def test_the_last_writes_are_repeated_with_new_values(
+async def test_final_write_is_retried_with_a_new_value_each_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     texts = iter([None, response(500, error(300)), response(200, {"action": "set", "node": NODE})])
@@ -171,7 +171,7 @@ async def test_the_last_writes_are_repeated_with_new_values(
             await client_of(member).last_read(KEY)
 
 
-async def test_a_client_without_a_response_waits_longer_for_the_next(
+async def test_timeout_doubles_after_each_lost_response(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     waits_s: list[float] = []

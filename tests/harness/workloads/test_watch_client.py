@@ -46,7 +46,7 @@ async def follow(
     return watcher
 
 
-async def test_single_events_are_chained() -> None:
+async def test_long_poll_resumes_at_the_index_after_its_last_event() -> None:
     lines: list[str] = []
 
     def responder(line: str) -> bytes:
@@ -60,7 +60,7 @@ async def test_single_events_are_chained() -> None:
     assert not any(watch.stream for watch in watcher.watches)
 
 
-async def test_a_watch_may_get_more_events_after_a_snapshot_than_live() -> None:
+async def test_extra_directory_deletion_is_allowed_only_from_event_history() -> None:
     """The event history does not record whether a deleted directory held the key."""
     model = Model()
     model.set(b"/c/watch/other", b"x", None, refresh=False)

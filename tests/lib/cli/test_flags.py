@@ -54,7 +54,7 @@ def after_command(*words):
         ("", 0, "", ""),
     ],
 )
-def test_flags_and_arguments(words, ttl, swap, arguments):
+def test_flags_are_separated_from_positional_arguments(words, ttl, swap, arguments):
     parsed = after_command(*words.split())
     assert parsed.error is None
     assert parsed.flags.number("ttl") == ttl
@@ -74,7 +74,7 @@ def test_flags_and_arguments(words, ttl, swap, arguments):
         ("--timeout 5", "invalid value for flag -timeout"),
     ],
 )
-def test_malformed_flags(words, error):
+def test_malformed_flag_is_reported(words, error):
     assert after_command(*words.split()).error == error
 
 
@@ -93,7 +93,7 @@ def test_using_two_names_of_one_flag_is_reported():
     assert parse(FLAGS, ["--help", "-h=x"]).two_forms is None
 
 
-def test_defaults():
+def test_omitted_flags_have_their_defaults():
     flags = parse(FLAGS, []).flags
     assert flags.text("output") == "simple"
     assert flags.seconds("timeout") == 1.0
@@ -117,7 +117,7 @@ def test_defaults():
         ("-9223372036854775808", -(1 << 63)),
     ],
 )
-def test_integers(text, value):
+def test_valid_integer_is_parsed(text, value):
     assert parse_int(text) == value
 
 
@@ -139,7 +139,7 @@ def test_integers(text, value):
         "1\n",
     ],
 )
-def test_invalid_integers(text):
+def test_invalid_integer_is_rejected(text):
     with pytest.raises(ValueError, match="not an integer"):
         parse_int(text)
 
@@ -165,7 +165,7 @@ def test_invalid_integers(text):
         ("1h0.5m", 3630.0),
     ],
 )
-def test_durations(text, seconds):
+def test_duration_is_parsed_into_seconds(text, seconds):
     assert parse_duration(text) == pytest.approx(seconds)
 
 
@@ -173,7 +173,7 @@ def test_durations(text, seconds):
     "text",
     ["", "5", "s", ".s", "1", "1.5", "1 s", "1w", "00", "--0", "1s ", "s1", "9999999h", "1s\n"],
 )
-def test_invalid_durations(text):
+def test_invalid_duration_is_rejected(text):
     with pytest.raises(ValueError, match="not a duration"):
         parse_duration(text)
 
@@ -185,7 +185,7 @@ WORDS = st.lists(
 
 @given(WORDS)
 @example(["k", "-x", "v", "--", "-x", "--"])
-def test_rearranging_is_a_stable_sort(words):
+def test_rearrange_moves_flags_first_and_keeps_their_order(words):
     """Flags come first, then earlier arguments, then `--` and the rest, each in input order."""
     flag_seen = False
     end_seen = False

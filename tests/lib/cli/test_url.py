@@ -72,7 +72,7 @@ def test_endpoint_is_parsed_into_url_and_address(text, url, address):
         ("%zz", 'parse "%zz": invalid URL escape "%zz"'),
     ],
 )
-def test_invalid_urls(text, error):
+def test_invalid_url_is_rejected_with_its_cause(text, error):
     with pytest.raises(UrlError) as caught:
         parse_url(text)
     assert str(caught.value) == error
@@ -81,7 +81,7 @@ def test_invalid_urls(text, error):
     assert (rejected.value.text, rejected.value.code) == (error + "\n", 1)
 
 
-def test_urls_that_are_invalid_only_with_a_scheme():
+def test_endpoint_is_validated_after_the_default_scheme_is_added():
     for text, shown in (("%41", "%41"), (" ", "%20")):
         with pytest.raises(ConfigError) as rejected:
             parse_endpoint(text)
@@ -101,7 +101,7 @@ def test_paths_are_escaped_as_go_does():
     )
 
 
-def test_form_encoding():
+def test_encode_form_escapes_reserved_and_non_ascii_characters():
     assert encode_form([("ttl", "5"), ("value", "a b&c=d+%~-._é\udc80")]) == (
         "ttl=5&value=a+b%26c%3Dd%2B%25~-._%C3%A9%80"
     )
@@ -124,12 +124,12 @@ def test_form_encoding():
         ("/...", "/..."),
     ],
 )
-def test_paths_are_cleaned(path, cleaned):
+def test_clean_path_normalizes_slashes_and_dots(path, cleaned):
     assert clean_path(path) == cleaned
 
 
 @given(st.text("./ab", max_size=12))
-def test_cleaning_agrees_with_posix(path):
+def test_clean_path_agrees_with_posix_normpath(path):
     expected = "/" + posixpath.normpath("/" + path).lstrip("/")
     if path.endswith("/") and expected != "/":
         expected += "/"

@@ -40,7 +40,7 @@ def test_invalid_duration_raises_go_error_message(text: str, reason: str) -> Non
     ("text", "seconds"),
     [("30", 30), ("1.5", 1.5), ("1e3", 1000), ("500ms", 0.5), ("1d12h", 129600), ("+2m", 120)],
 )
-def test_a_setting_is_a_duration_or_a_number(text, seconds):
+def test_parse_seconds_accepts_a_duration_or_a_number(text, seconds):
     assert parse_seconds(text) == pytest.approx(seconds)
 
 
@@ -50,7 +50,7 @@ def test_an_invalid_setting_is_rejected_with_examples(text):
         parse_seconds(text)
 
 
-def test_whole_units_are_never_rounded():
+def test_parse_whole_rejects_fractions_of_its_unit():
     assert parse_whole("1.1s", "ms") == 1100
     assert (parse_whole("2h", "m"), parse_whole("7", "m")) == (120, 7)
     for text in ("500ms", "1ns", "1.5"):

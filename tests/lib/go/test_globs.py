@@ -46,14 +46,16 @@ def matches_by_brute_force(parts: list[str], key: str) -> bool:
         ("**a", ["a", "xa"], ["/a"]),
     ],
 )
-def test_patterns(pattern: str, fitting: list[str], others: list[str]) -> None:
+def test_pattern_matches_only_the_expected_keys(
+    pattern: str, fitting: list[str], others: list[str]
+) -> None:
     assert [key for key in fitting + others if matches(pattern, key)] == fitting
 
 
 @pytest.mark.parametrize(
     "pattern", ["[", "[]", "[]a]", "[^]", "[a", "[a-", "[a-]", "[-a]", "\\", "a\\"]
 )
-def test_bad_patterns(pattern: str) -> None:
+def test_malformed_pattern_raises_pattern_error(pattern: str) -> None:
     with pytest.raises(PatternError, match=r"^syntax error in pattern$"):
         translate("/x/" + pattern)
 

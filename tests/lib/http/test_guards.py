@@ -46,7 +46,7 @@ def test_known_hosts_cache_is_limited():
         (b"a@b", False),
     ],
 )
-def test_well_formed_hosts(host, well_formed):
+def test_malformed_host_header_is_detected(host, well_formed):
     assert Guards().is_well_formed(host) is well_formed
 
 
@@ -59,7 +59,7 @@ def test_only_same_or_allowed_origins_are_accepted():
     assert Guards(None, ["*"]).accepts_origin(b"http://b.example", b"kv:1")
 
 
-def test_cors_headers():
+def test_cors_headers_allow_only_listed_origins_or_a_wildcard():
     exact = Guards(None, ["http://a.example"])
     varies = b"Vary: Origin\r\n"
     granted = b"Origin: http://a.example\r\n" + varies

@@ -32,7 +32,7 @@ def like_nginx(seen):
     return b"HTTP/1.1 307 Moved\r\nLocation: %b\r\nContent-Length: 0\r\n\r\n" % location
 
 
-def test_the_library_and_kvraftctl_write_the_same_key():
+def test_client_and_kvraftctl_keep_the_key_across_a_redirect():
     with Stub(like_nginx) as stub, SyncClient(stub.url) as client:
         api = session(stub.url)
         for key in KEYS:
@@ -43,7 +43,7 @@ def test_the_library_and_kvraftctl_write_the_same_key():
 
 
 @pytest.mark.asyncio
-async def test_the_discovery_client_reads_the_same_token():
+async def test_discovery_client_keeps_the_token_across_a_redirect():
     async with (
         Scripted(sends(like_nginx)) as server,
         DiscoveryClient(server.url + quote("/Åland")) as client,
@@ -56,7 +56,7 @@ async def test_the_discovery_client_reads_the_same_token():
 
 
 @pytest.mark.parametrize("location", INVALID)
-def test_invalid_locations(location):
+def test_invalid_redirect_location_raises_value_error(location):
     with pytest.raises(ValueError, match="cannot follow the redirect"):
         redirect_url("http://127.0.0.1:1/a", location)
 
@@ -74,5 +74,5 @@ def test_an_invalid_location_is_a_client_error():
     ("location", "url"),
     [("HTTPS://b?c#d", "https://b/?c"), ("../c", "http://a:1/c"), ("//b/c", "http://b/c")],
 )
-def test_locations_become_complete_urls(location, url):
+def test_redirect_location_is_resolved_to_an_absolute_url(location, url):
     assert redirect_url("http://a:1/x/y", location) == url

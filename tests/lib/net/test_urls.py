@@ -80,7 +80,7 @@ def test_an_address_can_be_written_as_a_url(url: str) -> None:
     assert urls.format_url(urls.parse_address(url)) == url
 
 
-def test_a_list_is_sorted_as_text() -> None:
+def test_url_list_is_sorted_lexicographically() -> None:
     given = ["http://b:9", "http://b:10", "http://a:1"]
     assert urls.normalize_urls(given) == ("http://a:1", "http://b:10", "http://b:9")
 
@@ -122,7 +122,9 @@ def _resolve(host: str) -> str:
         (["http://one:1"], ["http://one:1", "http://two:1"], False),
     ],
 )
-def test_same_urls(left: list[str], right: list[str], same: bool) -> None:
+def test_same_urls_compares_lists_after_resolving_hosts(
+    left: list[str], right: list[str], same: bool
+) -> None:
     assert urls.same_urls(left, right, _resolve) is same
 
 
@@ -147,6 +149,6 @@ def test_member_url_may_have_a_percent_sign_in_its_password():
 
 
 @pytest.mark.parametrize("separator", "/?#")
-def test_invalid_port_that_may_start_a_password_is_hidden(separator):
+def test_invalid_port_error_hides_a_possible_password(separator):
     with pytest.raises(UrlError, match=r"invalid port \*\*\* after host"):
         urls.normalize_url(f"http://user:sec{separator}ret@host:1")

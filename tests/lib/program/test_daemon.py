@@ -50,7 +50,7 @@ def _short_ticks(monkeypatch):
 
 
 @pytest.mark.asyncio
-async def test_ready_when_the_member_can_serve():
+async def test_systemd_is_notified_once_when_the_member_is_ready():
     manager, server = Manager(), Server()
     reporter = StatusReporter(server, manager)
     reporter.start()

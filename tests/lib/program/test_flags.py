@@ -26,14 +26,14 @@ def _flag_set():
 
 
 @pytest.mark.parametrize("argv", [["-name", "x"], ["--name", "x"], ["-name=x"], ["--name=x"]])
-def test_all_spellings_of_a_flag(argv):
+def test_all_spellings_of_a_flag_set_the_same_value(argv):
     found = _flag_set()
     assert found.parse(argv) == []
     assert found.text("name") == "x"
     assert found.given == {"name"}
 
 
-def test_defaults():
+def test_omitted_flags_have_their_defaults():
     found = _flag_set()
     assert found.parse([]) == []
     assert (found.text("name"), found.number("max-wals")) == ("default", 5)
@@ -95,14 +95,14 @@ def test_parsing_stops_at_first_positional_argument(argv, left):
         ),
     ],
 )
-def test_syntax_errors(argv, error):
+def test_malformed_command_line_raises_flag_syntax_error(argv, error):
     with pytest.raises(FlagSyntaxError) as caught:
         _flag_set().parse(argv)
     assert str(caught.value) == error
 
 
 @pytest.mark.parametrize("word", ["-h", "--h", "-help", "--help", "--help=x"])
-def test_help(word):
+def test_help_flag_raises_help_requested(word):
     with pytest.raises(HelpRequested):
         _flag_set().parse(["--debug", word, "--nope"])
 
@@ -116,17 +116,17 @@ def test_an_ignored_flag_is_reported_and_takes_no_value():
 
 
 @pytest.mark.parametrize("text", ["1", "t", "T", "TRUE", "true", "True"])
-def test_true(text):
+def test_read_boolean_accepts_spellings_of_true(text):
     assert flags.read_boolean(text) is True
 
 
 @pytest.mark.parametrize("text", ["0", "f", "F", "FALSE", "false", "False"])
-def test_false(text):
+def test_read_boolean_accepts_spellings_of_false(text):
     assert flags.read_boolean(text) is False
 
 
 @pytest.mark.parametrize("text", ["", "yes", "tRUE", " true", "2"])
-def test_not_a_boolean(text):
+def test_read_boolean_rejects_other_text(text):
     with pytest.raises(FlagValueError):
         flags.read_boolean(text)
 
@@ -149,25 +149,25 @@ def test_not_a_boolean(text):
         ("18446744073709551615", 2**64 - 1),
     ],
 )
-def test_unsigned(text, number):
+def test_read_unsigned_parses_valid_numbers(text, number):
     assert flags.read_unsigned(text) == number
 
 
 @pytest.mark.parametrize(
     "text", ["", "-1", "+1", " 1", "1 ", "08", "0x", "0xg", "1__0", "_1", "1_", "1.0", "1e3", "١"]
 )
-def test_not_unsigned(text):
+def test_read_unsigned_rejects_invalid_numbers(text):
     with pytest.raises(FlagValueError, match="^parse error$"):
         flags.read_unsigned(text)
 
 
-def test_more_than_64_bits():
+def test_read_unsigned_rejects_numbers_beyond_64_bits():
     with pytest.raises(FlagValueError, match="^value out of range$"):
         flags.read_unsigned(str(2**64))
 
 
 @given(st.integers(0, 2**64 - 1))
-def test_numbers_in_every_base(number):
+def test_read_unsigned_accepts_base_prefixes_and_underscores(number):
     for text in (str(number), hex(number), oct(number), bin(number), f"{number:_}"):
         assert flags.read_unsigned(text) == number
 
@@ -181,18 +181,18 @@ def test_numbers_in_every_base(number):
         ("127.0.0.1:x", "bad port in address specification"),
     ],
 )
-def test_bad_ip_and_port(text, error):
+def test_read_ip_port_rejects_an_invalid_address(text, error):
     with pytest.raises(FlagValueError) as caught:
         flags.read_ip_port(text)
     assert str(caught.value) == error
 
 
 @pytest.mark.parametrize("text", ["127.0.0.1:1", "[::1]:7001"])
-def test_ip_and_port(text):
+def test_read_ip_port_accepts_a_valid_address_and_strips_spaces(text):
     assert flags.read_ip_port(f" {text} ") == text
 
 
-def test_lists():
+def test_list_values_are_split_at_commas_and_normalized():
     assert flags.read_words(" a, ,b,a ") == ("a", "b")
     assert flags.read_words("") == ()
     assert flags.read_origins("*,http://a.example") == ("*", "http://a.example")
@@ -226,7 +226,7 @@ def test_flag_overrides_its_environment_variable():
     ]
 
 
-def test_unknown_and_empty_variables():
+def test_unknown_or_empty_environment_variable_logs_a_warning():
     found, lines = _variables([], {"ETCD_FOO": "1", "ETCD_NAME": "", "ETCDCTL_API": "2"})
     assert found.text("name") == "default"
     assert lines == [
@@ -258,5 +258,5 @@ def test_a_bad_variable_is_reported_after_all_are_read():
         ("\u200b\U000e0001", r'"\u200b\U000e0001"'),
     ],
 )
-def test_quote(text, quoted):
+def test_quote_escapes_text_as_in_go(text, quoted):
     assert quote(text) == quoted

@@ -60,7 +60,7 @@ def _lines(stream):
     return [match.groups() for match in found if match]
 
 
-def test_text_line_format(monkeypatch):
+def test_text_line_has_timestamp_level_package_and_message(monkeypatch):
     monkeypatch.setattr("time.localtime", __import__("time").gmtime)
     line = LogLine(logging.INFO, "etcdserver", "name = default")
     formatter = LineFormatter()
@@ -154,7 +154,7 @@ def test_traceback_follows_its_log_line(stream):
     assert rest[-1] == "ValueError: why"
 
 
-def test_emit_logs_earlier_lines(stream):
+def test_emit_logs_collected_lines_verbatim_and_filters_by_level(stream):
     logs.emit([LogLine(logging.WARNING, "flags", "100% %s"), LogLine(logging.DEBUG, "x", "y")])
     assert _lines(stream) == [("W", "flags", "100% %s")]
 
@@ -178,11 +178,11 @@ def test_emit_logs_earlier_lines(stream):
         ("¹", None),
     ],
 )
-def test_parse_level(text, level):
+def test_parse_level_maps_text_to_a_log_level(text, level):
     assert logs.parse_level(text) == level
 
 
-def test_one_json_object_per_line():
+def test_json_format_writes_one_object_per_line():
     line = LogLine(NOTICE, "osutil", 'a "quoted"\nend é')
     text = JsonFormatter().format_line(line, 61.25)
     assert json.loads(text) == {

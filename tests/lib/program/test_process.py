@@ -49,7 +49,7 @@ def test_die_by_restores_default_handler_and_sends_the_signal(exits):
     assert signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
 
 
-def test_pid_1_exits_with_status_0(exits, monkeypatch):
+def test_die_by_exits_with_status_0_as_pid_1(exits, monkeypatch):
     monkeypatch.setattr(os, "getpid", lambda: 1)
     with pytest.raises(Exited):
         process.die_by(signal.SIGTERM)

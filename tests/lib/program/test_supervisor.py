@@ -150,7 +150,7 @@ def test_a_command_of_another_user_is_stopped_too(machines):
 
 
 @pytest.mark.ci
-def test_the_deadline_holds_while_the_owner_is_frozen():
+def test_command_is_killed_at_the_deadline_while_its_owner_is_frozen():
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
     with subprocess.Popen([sys.executable, "-c", FROZEN_OWNER, STUBBORN], **pipes) as owner:
         daemon = int(owner.stdout.readline())
@@ -169,7 +169,7 @@ def test_the_command_is_stopped_before_the_lock_of_a_frozen_wrapper_expires(mach
 
 @pytest.mark.ci
 @pytest.mark.parametrize("code", [0, 3])
-def test_a_service_keeps_running_after_the_command_exits(machines, code):
+def test_daemonized_child_keeps_running_after_the_command_exits(machines, code):
     process, service = script(machines, f"{DAEMON.format('')}; exit {code}")
     assert process.wait() == code
     assert machines.places() == []
@@ -179,7 +179,7 @@ def test_a_service_keeps_running_after_the_command_exits(machines, code):
 
 
 @pytest.mark.ci
-def test_a_service_keeps_running_after_a_signal_that_the_command_handles(machines):
+def test_daemonized_child_survives_a_signal_that_the_command_handles(machines):
     process, service = script(machines, f"trap 'exit 0' USR1; {DAEMON.format('')}; {IDLE}")
     process.send_signal(signal.SIGUSR1)
     assert process.wait() == 0
@@ -268,7 +268,7 @@ def test_signals_in_quick_succession_are_not_repeated(machines):
 
 
 @pytest.mark.ci
-def test_the_command_has_the_terminal(machines):
+def test_command_runs_in_the_foreground_of_the_terminal(machines):
     keyboard, terminal = os.openpty()
     process, command = listener(
         machines,
@@ -352,7 +352,7 @@ def test_the_status_is_kept_although_sigchld_is_ignored(machines):
 
 
 @pytest.mark.ci
-def test_a_missing_interpreter_is_named(machines, tmp_path):
+def test_missing_script_interpreter_is_reported_with_status_127(machines, tmp_path):
     (tmp_path / "job").write_bytes(b"#!/bin/sh\r\n")
     (tmp_path / "job").chmod(0o755)
     process = machines.lock("x", "--", tmp_path / "job")

@@ -55,7 +55,7 @@ def background() -> Iterator[Background]:
 # --- keys ---------------------------------------------------------------------------------------
 
 
-def test_write_read_and_delete(client: Any, top: str) -> None:
+def test_key_can_be_written_read_and_deleted(client: Any, top: str) -> None:
     key = f"{top}/a"
     first = client.write(key, "one")
     assert (first.action, first.key, first.value, first.newKey) == ("set", key, "one", True)
@@ -79,7 +79,7 @@ def test_any_text_value_round_trips(client: Any, top: str, value: str) -> None:
     assert client.read(f"{top}/käy with space").value == value
 
 
-def test_conditional_writes(client: Any, top: str) -> None:
+def test_conditional_write_succeeds_only_if_its_condition_holds(client: Any, top: str) -> None:
     key = f"{top}/c"
     made = client.write(key, "1", prevExist=False)
     with pytest.raises(etcd.EtcdAlreadyExist):
@@ -95,7 +95,7 @@ def test_conditional_writes(client: Any, top: str) -> None:
     assert client.write(key, "3", prevIndex=now.modifiedIndex).createdIndex == made.createdIndex
 
 
-def test_conditional_deletes(client: Any, top: str) -> None:
+def test_conditional_delete_succeeds_only_if_its_condition_holds(client: Any, top: str) -> None:
     key = f"{top}/d"
     made = client.write(key, "v")
     with pytest.raises(etcd.EtcdCompareFailed):
@@ -115,7 +115,7 @@ def test_update_compares_the_index_of_its_result(client: Any, top: str) -> None:
         client.update(node)  # it still carries the index from before
 
 
-def test_directories(client: Any, top: str) -> None:
+def test_directories_can_be_listed_and_reject_file_operations(client: Any, top: str) -> None:
     client.write(f"{top}/dir", None, dir=True)
     for name in ("b", "a", "deep/er"):
         client.write(f"{top}/dir/{name}", name)
@@ -139,7 +139,7 @@ def test_directories(client: Any, top: str) -> None:
     assert client.delete(f"{top}/dir", recursive=True).dir
 
 
-def test_in_order_keys(client: Any, top: str) -> None:
+def test_appended_keys_are_listed_in_creation_order(client: Any, top: str) -> None:
     made = [client.write(f"{top}/queue", str(n), append=True) for n in range(5)]
     assert [int(node.key.rpartition("/")[2]) for node in made] == [n.createdIndex for n in made]
     queue = client.read(f"{top}/queue", sorted=True)
@@ -277,7 +277,9 @@ def test_client_reports_members_leader_stats_and_version(
 
 
 @pytest.mark.parametrize("server", SERVERS)
-def test_users_and_roles(server: tuple[str, ...], start_cluster: StartCluster) -> None:
+def test_users_and_roles_can_be_managed_and_are_enforced(
+    server: tuple[str, ...], start_cluster: StartCluster
+) -> None:
     (member,) = start_cluster(1, command=server).members
     client = client_of(member, username="root", password="secret")
     root = auth.EtcdUser(client, "root")

@@ -182,7 +182,7 @@ def test_incomplete_requests_are_rejected_before_memory_runs_out(one):
 
 
 @pytest.mark.slow
-def test_stalled_listings_of_different_copies_are_disconnected(one):
+def test_stalled_listing_that_retains_old_values_is_disconnected(one):
     start(one, "--quota-backend-bytes", str(40 * MB))
     with ExitStack() as stack:
         for _ in range(4):

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.timeout(120)
 WARNING = "uth is enabled for the v3 API only"
 
 
-def test_the_common_name_is_the_user_and_an_open_v2_api_is_reported(new_cluster, tmp_path):
+def test_certificate_cn_is_the_user_and_an_open_v2_api_is_reported(new_cluster, tmp_path):
     ca, cluster = Authority(tmp_path), new_cluster(1, "--enable-v3")
     (member,) = cluster.members
     member.client_url = member.client_url.replace("http:", "https:")

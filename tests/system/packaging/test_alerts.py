@@ -94,7 +94,7 @@ def rule_test(
     return {"interval": "1m", "input_series": inputs, "promql_expr_test": [firing]}
 
 
-def test_each_alert_has_a_case() -> None:
+def test_each_alert_has_a_test_case() -> None:
     assert list(CASES) == list(alerts())
 
 
@@ -131,7 +131,7 @@ def test_alerts_on_common_metrics_skip_etcd_and_other_programs(tmp_path: Path) -
 
 
 @pytest.mark.parametrize("page", ["monitoring.md", "production.md"])
-def test_the_manual_names_a_job_that_the_alerts_of_etcd_select(page: str) -> None:
+def test_documented_prometheus_job_name_matches_etcd_alerts(page: str) -> None:
     text = (PACKAGING.parent / "docs/operations" / page).read_text()
     (job,) = re.findall(r"job_name: (\S+)", text)
     assert "etcd" in job

@@ -157,12 +157,12 @@ def test_no_suspension_while_an_exception_is_handled(trees) -> None:
     assert report(trees, suspensions_in_handlers) == set()
 
 
-def test_only_hot_coroutines_clean_up_after_a_cancellation(trees) -> None:
+def test_only_listed_compiled_coroutines_have_cleanup_code(trees) -> None:
     found = report(trees, functions_with_cleanup, ast.AsyncFunctionDef)
     assert found == HOT_COROUTINES_WITH_CLEANUP
 
 
-def test_only_generators_that_are_closed_explicitly_clean_up(trees) -> None:
+def test_only_listed_compiled_generators_have_cleanup_code(trees) -> None:
     assert report(trees, functions_with_cleanup, ast.FunctionDef) == GENERATORS_WITH_CLEANUP
 
 
@@ -185,7 +185,7 @@ def test_no_generator_expression_is_relied_on_to_be_lazy(trees) -> None:
         (lazy_generator_expressions, "yield from (a for a in b)"),
     ],
 )
-def test_known_patterns_are_detected(find, source) -> None:
+def test_patterns_that_mypyc_miscompiles_are_detected(find, source) -> None:
     assert find(ast.parse(source)) == [1]
 
 

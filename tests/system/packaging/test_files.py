@@ -61,7 +61,7 @@ def accepted(environ: Mapping[str, str]) -> ServerSettings:
 
 
 @pytest.mark.parametrize("unit", RESTRICTED, ids=lambda unit: unit.name)
-def test_units_are_restricted(unit: Path) -> None:
+def test_systemd_units_are_sandboxed(unit: Path) -> None:
     settings = directives(unit)
     for expected in (
         ("NoNewPrivileges", "yes"),
@@ -76,7 +76,7 @@ def test_units_are_restricted(unit: Path) -> None:
     assert any(name == "LimitNOFILE" for name, _ in settings)
 
 
-def test_the_member_reports_to_systemd() -> None:
+def test_member_unit_enables_notify_and_watchdog() -> None:
     settings = dict(directives(PACKAGING / "systemd" / "kvraft.service"))
     assert settings["Type"] == "notify"
     assert int(settings["WatchdogSec"]) > 0

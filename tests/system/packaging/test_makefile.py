@@ -44,7 +44,7 @@ def make(*words: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-def test_help_shows_few_targets() -> None:
+def test_help_lists_10_to_16_targets() -> None:
     assert 10 <= make("help").stdout.count("\n  make ") <= 16
 
 

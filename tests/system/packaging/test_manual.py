@@ -87,13 +87,13 @@ def test_flags_in_the_text_exist(page: Path, capsys: pytest.CaptureFixture[str])
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
-def test_variables_exist(page: Path) -> None:
+def test_documented_environment_variables_exist(page: Path) -> None:
     used = set(re.findall(r"\bETCD_([A-Z]+(?:_[A-Z]+)*)\b(?!_)", page.read_text()))
     assert not used - variables()
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
-def test_metrics_exist(page: Path) -> None:
+def test_documented_metrics_exist(page: Path) -> None:
     known = shown_metrics()
     names = {word for word in re.findall(r"`([^`\n]+)`", page.read_text()) if METRIC.match(word)}
     wanted = {name for word in names for name in METRIC.findall(word) if not word.endswith("*")}
@@ -101,7 +101,7 @@ def test_metrics_exist(page: Path) -> None:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
-def test_files_exist(page: Path) -> None:
+def test_documented_packaging_files_exist(page: Path) -> None:
     for path in re.findall(r"`(packaging/[\w./-]+)`", page.read_text()):
         assert (ROOT / path).exists(), path
 

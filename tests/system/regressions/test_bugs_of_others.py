@@ -153,7 +153,7 @@ BUGS: Final = (
     ),
     Bug(
         "torn multi-write append",
-        (f"{HERE}::test_torn_multi_write_append", CUTS),
+        (f"{HERE}::test_log_opens_after_a_torn_append", CUTS),
         ("many writes in one sync",),
         "a sync window holds one record in one write",
     ),
@@ -170,7 +170,7 @@ BUGS: Final = (
     Bug(
         "watch on a future index",
         (
-            f"{HERE}::test_watch_on_a_future_index",
+            f"{HERE}::test_watch_waits_for_a_future_index",
             "tests/core/store/test_watch.py::test_watch_from_a_future_index_skips_earlier_events",
         ),
         ("future index ignored",),
@@ -178,7 +178,7 @@ BUGS: Final = (
     Bug(
         "quiet key watched past 1000 foreign events",
         (
-            f"{HERE}::test_quiet_key_watched_past_1000_foreign_events",
+            f"{HERE}::test_watch_survives_many_events_on_other_keys",
             "tests/client/test_watcher.py::test_idle_watch_advances_its_index_past_other_writes",
             f"{SITUATION}::test_long_partitioned_member_gets_a_snapshot_and_keeps_its_watchers",
         ),
@@ -252,7 +252,7 @@ def test_every_bug_has_its_tests_and_its_mutants(bug: Bug) -> None:
     assert set(bug.mutants) <= known
 
 
-def test_every_mutant_of_a_bug_is_in_the_table() -> None:
+def test_every_mutant_with_an_origin_belongs_to_a_known_bug() -> None:
     claimed = {name for bug in BUGS for name in bug.mutants}
     for mutant in MUTANTS:
         if mutant.origin:
@@ -263,7 +263,7 @@ def test_every_mutant_of_a_bug_is_in_the_table() -> None:
 # --- tests that fit nowhere else -------------------------------------------------------
 
 
-def test_torn_multi_write_append() -> None:
+def test_log_opens_after_a_torn_append() -> None:
     """A power cut in the middle of a large batch leaves a log that can be opened."""
     rng = random.Random(1)
     for _, disk, author in ended_at_each_call([Save((300, 400, 500, 600))], SEGMENT_BYTES):
@@ -272,7 +272,7 @@ def test_torn_multi_write_append() -> None:
                 reopen(DiskFiles(left))
 
 
-def test_watch_on_a_future_index() -> None:
+def test_watch_waits_for_a_future_index() -> None:
     """The watcher receives nothing before that index, and then exactly that event."""
     store = Store()
     watcher = store.watch(b"/a", recursive=False, stream=False, since_index=5)
@@ -283,7 +283,7 @@ def test_watch_on_a_future_index() -> None:
     assert _indices(watcher) == [5]
 
 
-def test_quiet_key_watched_past_1000_foreign_events() -> None:
+def test_watch_survives_many_events_on_other_keys() -> None:
     """Events elsewhere do not end a watch, however many there are."""
     store = Store()
     watcher = store.watch(b"/quiet", recursive=False, stream=True, since_index=1)

@@ -102,7 +102,9 @@ def kubernetes(
     return Kubernetes(server)
 
 
-def test_an_update_never_stops_a_second_member(kubernetes: Kubernetes, tmp_path: Path) -> None:
+def test_rollout_stops_no_member_while_another_is_down(
+    kubernetes: Kubernetes, tmp_path: Path
+) -> None:
     released.unpack(tmp_path / "old", LAST_WITH_ROLLING_UPDATE, ("packaging/kubernetes",))
     kubernetes.kubectl("apply", "-k", tmp_path / "old/packaging/kubernetes")
     uids = kubernetes.uids()

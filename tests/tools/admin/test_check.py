@@ -397,7 +397,7 @@ def test_clock_earlier_than_the_wal_is_a_warning(place):
         (150, WARNING, "too slow for a heartbeat every 100 ms"),
     ],
 )
-def test_sync_latency_is_rated(place, sync_ms, severity, part):
+def test_sync_latency_determines_the_severity(place, sync_ms, severity, part):
     ticks = count()
     timer = lambda: next(ticks) * sync_ms / 1000  # noqa: E731
     found = list(check.check_disk(place.settings(), ProcessKind.MEMBER, os.geteuid(), timer))
@@ -499,7 +499,7 @@ def test_unset_clock_is_a_warning():
         (20000, OK, "open file limit allows"),
     ],
 )
-def test_open_file_limit_is_rated(monkeypatch, limit, severity, part):
+def test_open_file_limit_determines_the_severity(monkeypatch, limit, severity, part):
     monkeypatch.setattr(resource, "getrlimit", lambda _what: (limit, limit))
     (found,) = check._check_descriptor_limit()
     assert found.severity is severity

@@ -269,7 +269,7 @@ def test_single_member_restore_prints_a_note(run, tmp_path, saved, flags):
     assert "note: this is a single-member cluster" in done.err
 
 
-def test_keys_indices_and_ttls_are_kept(run, tmp_path, saved):
+def test_restore_keeps_keys_indexes_and_ttls(run, tmp_path, saved):
     run(*restore_words(saved, "a", tmp_path / "a"))
     before = backup.open_directory(PosixFiles(), str(tmp_path / "d"), None).replica.store
     after = store_of(tmp_path / "a")
@@ -283,7 +283,7 @@ def test_keys_indices_and_ttls_are_kept(run, tmp_path, saved):
     assert not set(members) & set(before.records())
 
 
-def test_another_token_or_file_makes_another_cluster(run, tmp_path, saved):
+def test_restored_cluster_id_depends_on_token_and_backup_file(run, tmp_path, saved):
     run(*restore_words(saved, "a", tmp_path / "a"))
     run(*restore_words(saved, "a", tmp_path / "b", "--initial-cluster-token", "other"))
     directories.make(tmp_path / "d2", member_count=3, keys=31)
@@ -350,7 +350,7 @@ def kill_at(monkeypatch, step):
 
 @pytest.mark.ci
 @pytest.mark.parametrize("command", ["restore", "backup"])
-def test_a_killed_command_leaves_no_directory_that_starts_empty(
+def test_killed_restore_or_backup_never_starts_as_an_empty_member(
     run, tmp_path, saved, monkeypatch, command
 ):
     monkeypatch.setattr(PosixFiles, "sync", staticmethod(lambda _: None))
@@ -648,7 +648,7 @@ def test_backup_accepts_an_endpoint_with_a_path_of_the_api(
     assert (f"no backup below {path}" in caplog.text) == warns
 
 
-def test_the_path_and_the_user_of_a_url_are_used(run, tmp_path, saved, server):
+def test_backup_uses_path_and_credentials_of_the_endpoint_url(run, tmp_path, saved, server):
     server.act = sends(backup_response(saved.read_bytes()))
     url = f"http://root:p%40ss@{server.host}/behind/a proxy/"
     assert run("backup", "--endpoint", url, "--out", tmp_path / "y").code == 0

@@ -78,7 +78,7 @@ def restore_cluster(run, source, cluster, *words):
 
 @pytest.mark.ci
 @pytest.mark.parametrize("name", SAMPLES)
-def test_a_member_serves_what_etcd_listed(run, samples, tmp_path, name):
+def test_imported_member_serves_the_same_data_as_etcd(run, samples, tmp_path, name):
     listed, before = json.loads((samples / f"{name}.json").read_text()), contents(samples)
     with Cluster(KVRAFT, 1, tmp_path) as cluster:
         done = restore_cluster(run, samples / name, cluster)
@@ -132,7 +132,7 @@ def test_all_restored_members_have_the_same_cluster_id_and_data(run, samples, tm
 
 
 @pytest.mark.parametrize("corrupt", [lambda data: flipped(data, 5000), lambda data: b""])
-def test_the_log_replaces_a_corrupt_snapshot(run, samples, tmp_path, corrupt):
+def test_import_replays_the_log_if_the_snapshot_is_corrupt(run, samples, tmp_path, corrupt):
     copy = shutil.copytree(samples / "2.3-snapshot", tmp_path / "etcd")
     intact = run("verify", copy)
     assert intact.code == 0
@@ -402,7 +402,7 @@ def test_ttl_flag_keeps_restarts_or_drops_overdue_ttls(restore, tmp_path, ttl):
     assert nodes_of(tmp_path / "new")[b"/d"].expiration_ns in expected[ttl]
 
 
-def test_other_layouts_are_read_and_usage_errors_explained(run, restore, tmp_path):
+def test_import_reads_other_wal_locations_and_explains_usage_errors(run, restore, tmp_path):
     etcd, wal, new = tmp_path / "etcd", tmp_path / "old/wal", tmp_path / "new"
     (etcd / "member/snap").mkdir(parents=True)
     (etcd / "member/snap/db").write_bytes(b"not bbolt")

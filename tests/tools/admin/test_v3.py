@@ -82,7 +82,7 @@ async def test_a_token_is_bound_to_its_cluster_id(tmp_path, monkeypatch):
 
 
 @pytest.mark.asyncio
-async def test_only_root_gets_the_users_while_auth_is_disabled(tmp_path):
+async def test_backup_includes_users_only_for_root_while_auth_is_disabled(tmp_path):
     file = tmp_path / "backup"
     async with serving(tmp_path) as (client,):
         root, _ = await protect(client)
@@ -92,7 +92,7 @@ async def test_only_root_gets_the_users_while_auth_is_disabled(tmp_path):
             assert f"disabled, {users} users, 1 roles" in run("verify", file)
 
 
-def test_a_bumped_revision_is_compacted_and_part_of_the_cluster_id(saved, tmp_path):
+def test_revision_bump_compacts_history_and_changes_the_cluster_id(saved, tmp_path):
     run("restore", saved[0], "--data-dir", tmp_path / "a")
     run("restore", saved[0], "--data-dir", tmp_path / "b", *BUMP)
     plain, bumped = (store_of(tmp_path / name).v3 for name in "ab")

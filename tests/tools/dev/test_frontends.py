@@ -70,7 +70,7 @@ async def test_observer_switching_to_another_member_is_reported(
         assert f"o1 follows {source}" not in out.getvalue()
 
 
-async def test_a_long_wait_is_explained(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_slow_command_prints_why_it_is_still_running(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(frontends, "PROGRESS_NOTE_S", 0.005)
     out = Terminal()
     async with AsyncCluster(3) as cluster, typing(cluster, out) as type_line:

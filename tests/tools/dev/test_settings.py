@@ -69,7 +69,7 @@ def test_help_has_examples(
     assert all(len(line) <= 80 for line in shown.splitlines())
 
 
-def test_default_client_ports() -> None:
+def test_default_client_ports_are_derived_from_the_first_port() -> None:
     assert default_ports(2379, 1) == [2379]
     assert default_ports(2379, 4) == [2379, 22379, 32379, 42379]
     assert default_ports(40000, 4) == [40000, 60000, 0, 0]
@@ -77,7 +77,7 @@ def test_default_client_ports() -> None:
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "", "::1"])
-def test_a_port_in_use_is_not_free(host: str) -> None:
+def test_port_in_use_is_detected_and_its_process_named(host: str) -> None:
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     with closing(socket.create_server((host, 0), family=family)) as taken:
         port = taken.getsockname()[1]

@@ -142,7 +142,7 @@ def test_editing_keys_change_text_and_cursor(keys: str, text: str, cursor: int) 
     assert not typed.lines
 
 
-def test_a_key_may_arrive_in_pieces() -> None:
+def test_escape_sequence_may_be_split_across_reads() -> None:
     typed = Typed()
     for piece in ("b", "\x1b", "[", "D", "a\r"):
         typed.editor.feed(piece)
@@ -233,7 +233,7 @@ def typist(monkeypatch: pytest.MonkeyPatch) -> Iterator[Typist]:
 
 
 @pytest.mark.asyncio
-async def test_lines_arrive_whole(typist: Typist) -> None:
+async def test_keyboard_delivers_only_complete_lines(typist: Typist) -> None:
     recorder = Recorder(typist.stdin)
     recorder.keyboard.start()
     assert recorder.ready == 1
@@ -268,7 +268,7 @@ async def test_raw_mode_delivers_keys_and_restores_terminal_settings(
 
 
 @pytest.mark.asyncio
-async def test_nothing_is_read_in_the_background(
+async def test_background_job_does_not_read_the_terminal(
     typist: Typist, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(terminal, "FOREGROUND_POLL_S", 0.005)

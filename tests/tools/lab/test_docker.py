@@ -23,7 +23,7 @@ def directory(tmp_path, monkeypatch):
     docker.save_container(Container("old", "b" * 64, "redis", [], 1.0, "10.1.5.3", exit_code=3))
 
 
-def test_ps(capsys):
+def test_ps_lists_exited_containers_only_on_request(capsys):
     docker.ps([])
     header, line = capsys.readouterr().out.splitlines()
     assert header.split("  ")[0] == "CONTAINER ID"
@@ -32,7 +32,7 @@ def test_ps(capsys):
     assert "Exited (3)" in capsys.readouterr().out
 
 
-def test_inspect(capsys):
+def test_inspect_prints_json_or_the_given_format(capsys):
     docker.inspect(
         ["--format", "{{ .NetworkSettings.IPAddress }} {{.State.Running}}", "web", "bbb"]
     )
@@ -41,7 +41,7 @@ def test_inspect(capsys):
     assert json.loads(capsys.readouterr().out)[0]["Config"]["Image"] == "nginx"
 
 
-def test_pull(capsys):
+def test_pull_defaults_to_latest_and_reports_an_up_to_date_image(capsys):
     docker.pull(["busybox"])
     docker.pull(["busybox:1"])
     assert capsys.readouterr().out == (
@@ -67,7 +67,7 @@ def test_port_mapping_is_parsed(text, ports):
     assert docker._parse_port_mapping(text) == ports
 
 
-def test_options_end_before_the_command(monkeypatch):
+def test_options_after_the_image_belong_to_the_command(monkeypatch):
     """Options for docker are ignored, and options after the image belong to the command."""
     seen = []
 

@@ -103,7 +103,7 @@ def lab(request, tmp_path):
 
 
 @pytest.mark.parametrize("lab", ["namespaces", "namespaces of a user", "shared"], indirect=True)
-def test_host_lifecycle_from_up_to_down(lab):
+def test_lab_starts_runs_commands_on_a_host_and_stops(lab):
     shown = lab.run("up", "--central", "1", "--workers", "0")
     assert "central1  172.17.8.101  ready" in shown.replace("127.17.0", "172.17.8"), shown
     assert "is already running" in lab.run("up")

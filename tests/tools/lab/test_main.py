@@ -53,7 +53,7 @@ def test_user_cloud_configs_replace_the_defaults():
     assert [host.document for host in plan.hosts("10.0.0", 1, 1, "a", "b")] == ["a", "b"]
 
 
-def test_the_public_discovery_is_replaced():
+def test_public_discovery_url_is_replaced_in_cloud_config():
     text = "discovery: https://discovery.etcd.io/<token>\nother: https://discovery.etcd.iox/a"
     assert plan.with_discovery_url(text, "http://here/1") == (
         "discovery: http://here/1\nother: https://discovery.etcd.iox/a"

@@ -86,7 +86,7 @@ def test_unit_file_is_merged_with_its_drop_ins(tmp_path):
     assert file.values("Service", "Environment") == ["A=etc", "B=1"]
 
 
-def test_instances_have_the_file_of_their_template(tmp_path):
+def test_instance_unit_is_loaded_from_its_template(tmp_path):
     write(tmp_path / "etc" / "a@.service", "[Service]\nExecStart=/bin/a %i\n")
     assert systemctl.find_unit("a@1.service") is not None
     assert "a@.service" not in systemctl.known_units()

@@ -23,14 +23,14 @@ SHOWN = (
 
 @pytest.mark.parametrize("layer", LAYERS)
 @pytest.mark.parametrize("seed", range(4))
-def test_a_seed_passes(layer: str, seed: int) -> None:
+def test_layer_simulation_passes_with_fixed_seeds(layer: str, seed: int) -> None:
     found = run_layer(layer, seed)
     assert not found.failure, "\n".join([f"{layer}, seed {seed}", *found.lines, found.failure])
     assert found.requests > 30
 
 
 @pytest.mark.parametrize("layer", LAYERS)
-def test_a_seed_is_the_same_run_under_any_hash_seed(layer: str) -> None:
+def test_run_does_not_depend_on_the_python_hash_seed(layer: str) -> None:
     found = {
         subprocess.run(
             [sys.executable, "-c", SHOWN.format(layer=layer)],
@@ -44,7 +44,7 @@ def test_a_seed_is_the_same_run_under_any_hash_seed(layer: str) -> None:
     assert len(found) == 1
 
 
-def test_every_layer_is_drawn() -> None:
+def test_every_layer_is_selected_by_some_seed() -> None:
     assert {layer_of_seed(seed) for seed in range(50)} == set(LAYERS)
 
 

@@ -29,7 +29,9 @@ def test_each_watcher_advances_from_its_own_position() -> None:
         (5, chunk(7, "something else"), "index 7 was delivered as"),
     ],
 )
-def test_a_difference_is_found(position: int, lines: bytes, why: str) -> None:
+def test_events_that_differ_from_the_sequence_are_a_violation(
+    position: int, lines: bytes, why: str
+) -> None:
     sequence = ChangeSequence(4)
     sequence.advance(4, chunk(5) + chunk(7))
     with pytest.raises(Violation, match=why):

@@ -49,7 +49,7 @@ def call(name, *arguments):
         ("printf", ["%03d", 7], "007"),
     ],
 )
-def test_results(name, arguments, expected):
+def test_builtin_returns_the_expected_value(name, arguments, expected):
     assert call(name, *arguments) == expected
 
 
@@ -94,7 +94,7 @@ def test_results(name, arguments, expected):
         ("call", [None], "call of nil"),
     ],
 )
-def test_errors(name, arguments, text):
+def test_invalid_builtin_call_raises_function_error(name, arguments, text):
     with pytest.raises(FunctionError) as caught:
         call(name, *arguments)
     assert str(caught.value) == text

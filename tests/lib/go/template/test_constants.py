@@ -19,12 +19,12 @@ from kvraft.lib.go.template.constants import Number, character, number, string
         ("`a\\n\r\n`", "a\\n\n"),
     ],
 )
-def test_strings(source, meaning):
+def test_string_literal_is_unquoted(source, meaning):
     assert string(source) == meaning
 
 
 @pytest.mark.parametrize("escape", [r"\'", r"\z", r"\x4", r"\400", r"\ud800", r"\U00110000"])
-def test_strings_with_bad_escapes(escape):
+def test_invalid_escape_in_a_string_is_rejected(escape):
     with pytest.raises(ValueError, match="invalid syntax"):
         string(f'"{escape}"')
 
@@ -32,7 +32,7 @@ def test_strings_with_bad_escapes(escape):
 @pytest.mark.parametrize(
     ("source", "code"), [("'a'", 97), ("'é'", 233), (r"'\n'", 10), (r"'\''", 39), (r"'\xff'", 255)]
 )
-def test_characters_are_numbers(source, code):
+def test_character_literal_evaluates_to_its_code_point(source, code):
     assert character(source) == Number(code, code, code)
 
 
@@ -60,7 +60,7 @@ def test_empty_character_literal_is_a_syntax_error():
         ("9223372036854775807", Number(2**63 - 1, 2**63 - 1, 2.0**63)),
     ],
 )
-def test_numbers(source, expected):
+def test_number_literal_has_the_expected_value_and_type(source, expected):
     found = number(source)
     assert found == expected
     assert type(found.value) is type(expected.value)

@@ -32,7 +32,7 @@ def text_of(template):
         ("größe_1 , @", "NAME OTHER OTHER"),
     ],
 )
-def test_tokens_of_actions(text, expected):
+def test_action_is_split_into_tokens(text, expected):
     assert kinds(text) == expected
 
 
@@ -104,5 +104,5 @@ def test_a_syntax_error_is_the_last_token(template, position, message):
         (Token(Kind.NAME, "abcdefghijk", 0), '"abcdefghij"...'),
     ],
 )
-def test_token_format_in_error_messages(token, shown):
+def test_token_is_formatted_for_error_messages(token, shown):
     assert token.shown() == shown

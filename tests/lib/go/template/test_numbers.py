@@ -27,7 +27,7 @@ MAX = (1 << 63) - 1
         (float("nan"), "NaN"),
     ],
 )
-def test_shortest_floats(number, text):
+def test_float_is_formatted_in_its_shortest_form_by_default(number, text):
     assert float_text(number) == text
 
 
@@ -63,7 +63,7 @@ def test_shortest_float_round_trips_and_uses_go_exponent_format(number):
         (1e6, "G", None, "1E+06"),
     ],
 )
-def test_floats_with_a_precision(number, verb, precision, text):
+def test_float_is_formatted_with_the_given_verb_and_precision(number, verb, precision, text):
     assert float_text(number, verb, precision) == text
 
 
@@ -71,7 +71,7 @@ def test_floats_with_a_precision(number, verb, precision, text):
     ("text", "number"),
     [("40", 40), ("-5", -5), ("+5", 5), ("007", 7), ("0" * 5000 + "1", 1), (str(MAX), MAX)],
 )
-def test_parse_integer(text, number):
+def test_valid_integer_is_parsed(text, number):
     assert parse_integer(text) == number
 
 
@@ -82,13 +82,13 @@ def test_invalid_integer_is_rejected(text):
 
 
 @pytest.mark.parametrize("text", [str(MAX + 1), str(-MAX - 2), "9" * 5000])
-def test_integers_beyond_64_bits(text):
+def test_integer_beyond_64_bits_is_out_of_range(text):
     with pytest.raises(FunctionError) as caught:
         parse_integer(text)
     assert str(caught.value) == f'strconv.Atoi: parsing "{text}": value out of range'
 
 
-def test_parse_bool():
+def test_parse_bool_accepts_only_go_spellings():
     assert all(map(parse_bool, "1 t T TRUE true True".split()))
     assert not any(map(parse_bool, "0 f F FALSE false False".split()))
     for text in ("yes", "tRUE", "", " true"):
@@ -98,7 +98,7 @@ def test_parse_bool():
 
 
 @given(st.integers())
-def test_wrap(number):
+def test_wrap_overflows_like_a_signed_64_bit_integer(number):
     wrapped = wrap(number)
     assert -MAX - 1 <= wrapped <= MAX
     assert (wrapped - number) % (1 << 64) == 0

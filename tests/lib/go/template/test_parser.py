@@ -18,7 +18,7 @@ def error_message(text):
     return str(caught.value)
 
 
-def test_statements():
+def test_if_range_and_with_are_parsed_into_nodes():
     body = parse(
         "t",
         "a{{if 1}}b{{else if 2}}c{{else}}d{{end}}"
@@ -123,7 +123,7 @@ def test_syntax_error_names_the_cause(text, message):
         ("{{if f}}\n\n", "t:3: unexpected EOF"),
     ],
 )
-def test_messages_name_the_line(text, message):
+def test_syntax_error_names_the_line(text, message):
     assert error_message(text).startswith(f"template: {message}")
 
 

@@ -55,7 +55,7 @@ NESTED = {"b": Slice(ANYTHING, [1.0, "x", None, True, {"k": "v"}]), "a": {"z": 1
         (Slice("[]time.Time", [Time()]), "[noon]"),
     ],
 )
-def test_default_format_of_values(value, text):
+def test_values_have_the_default_format_of_go(value, text):
     assert text_of(value) == text
     assert sprintf("%v", [value]) == text
 
@@ -111,7 +111,7 @@ def test_default_format_of_values(value, text):
         ("%[1]d %d %[1]q", [65, 66], "65 66 'A'"),
     ],
 )
-def test_printf(template, operands, text):
+def test_sprintf_formats_operands_as_in_go(template, operands, text):
     assert sprintf(template, operands) == text
 
 
