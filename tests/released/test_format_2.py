@@ -87,7 +87,7 @@ def test_stored_data_has_the_recorded_digest(stored: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("way", ["restart", "restore", "offline backup", "kvraftctl backup"])
-def test_v3_data_survives_restart_or_restore(way: str, stored: Path, start: Start) -> None:  # noqa: F811
+def test_stored_v3_data_is_fully_loaded(way: str, stored: Path, start: Start) -> None:  # noqa: F811
     source, backup, copy = stored / "m1.data", stored / "all.backup", stored / "copy"
     flags = [V3]
     if way == "restart":
