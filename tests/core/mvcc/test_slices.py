@@ -10,7 +10,7 @@ def test_a_long_sort_is_stable_in_both_directions():
         assert found == sorted(items, key=lambda item: item[0], reverse=reverse)[:1000]
 
 
-def test_only_long_lists_are_released_and_in_several_slices():
+def test_release_empties_long_lists_in_slices_and_leaves_short_ones():
     short, long = [1, 2], list(range(20 * slices.SLICE_US))
     assert len(list(slices.release((short, [(None, long)])))) == 3
     assert (short, long) == ([1, 2], [])

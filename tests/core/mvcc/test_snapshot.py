@@ -95,7 +95,7 @@ def compacted_store() -> MvccStore:
     return store
 
 
-def test_keys_before_the_history_are_restored_without_searches(monkeypatch) -> None:
+def test_compacted_keys_are_restored_without_index_insertions(monkeypatch) -> None:
     chunks = list(with_empty_tree(compacted_store()).snapshot().chunks(10))
     added, add = [], KeyIndex.add
     monkeypatch.setattr(KeyIndex, "add", lambda *args: added.append(args) or add(*args))
@@ -129,7 +129,7 @@ def test_unsorted_keys_are_restored_in_order(fault: str) -> None:
     assert keys_of(Store.restore(map(packb, found)).v3) == keys_of(original)
 
 
-def test_records_come_in_the_two_runs_of_the_documented_example() -> None:
+def test_record_order_matches_the_documented_example() -> None:
     store = MvccStore()
     for key in (b"b", b"a", b"c"):
         command(store, put=m.PutRequest(key))
@@ -141,7 +141,7 @@ def test_records_come_in_the_two_runs_of_the_documented_example() -> None:
     assert found == [(b"a", 3), (b"b", 2), (b"c", 5), (b"b", 6)]
 
 
-def test_pauses_are_skipped() -> None:
+def test_restore_skips_pause_chunks() -> None:
     chunks = [packb(document) for document in documents()]
     paused = [*chunks[:RECORDS], PAUSE_CHUNK, *chunks[RECORDS:]]
     assert list(Store.restore(paused).snapshot().chunks(10)) == chunks
@@ -178,7 +178,7 @@ def test_inconsistent_sections_are_rejected(path: tuple[int, ...], value: Any) -
 
 
 @pytest.mark.ci
-def test_a_changed_field_is_rejected_or_leaves_a_store_that_works(seed: int) -> None:
+def test_corrupt_field_is_rejected_or_restores_a_usable_store(seed: int) -> None:
     rng, intact = random.Random(seed), documents()
     for _ in range(400):
         path = [rng.randrange(V3_HEADER, END)]

@@ -120,7 +120,7 @@ def test_lease_expires_in_time_however_often_the_leader_changes(seed: int) -> No
         assert (keys_of(store), store.keyspace.revision) == ([], 3)
 
 
-def test_a_store_that_is_replaced_within_a_command_is_freed_without_the_collector() -> None:
+def test_store_replaced_during_a_command_is_freed_without_garbage_collection() -> None:
     def count_stores() -> int:
         return sum(type(each) is MvccStore for each in gc.get_objects())
 

@@ -44,7 +44,9 @@ def txn(success: Any = (), failure: Any = (), compare: Any = ()) -> m.RequestOp:
         ([delete(b"a", b"b"), put(b"b"), delete(b"c", b"a")], None),
     ],
 )
-def test_txn_branch_validation(ops: list[m.RequestOp], error: Any) -> None:
+def test_invalid_operations_are_rejected_in_either_txn_branch(
+    ops: list[m.RequestOp], error: Any
+) -> None:
     for request in (m.TxnRequest(success=ops), m.TxnRequest(failure=ops)):
         found = None
         try:

@@ -46,7 +46,7 @@ def watched() -> Watched:
 
 
 @pytest.mark.ci
-def test_automatic_ids_skip_those_in_use_and_rejections_take_none(watched: Watched) -> None:
+def test_automatic_watch_ids_skip_used_ones_and_rejected_watches_get_none(watched: Watched) -> None:
     assert [watched.create(b"a", watch_id=n).watch_id for n in (1, 0, 0)] == [1, 0, 2]
     for response, reason in [
         (watched.create(b"a", b"a"), "range is empty"),
@@ -108,7 +108,7 @@ def test_a_watcher_created_during_a_dispatch_gets_the_revisions_already_passed(w
     assert [event.kv.mod_revision for event in events] == list(range(2, 2002))
 
 
-def test_each_interval_gets_exactly_its_keys(watched: Watched) -> None:
+def test_range_watcher_receives_only_events_for_keys_in_its_range(watched: Watched) -> None:
     keys = sorted(bytes(key) for n in (1, 2) for key in product(b"\1ab\xff", repeat=n))
     intervals = [*combinations(keys, 2), *((key, b"\0") for key in keys)]
     for interval in intervals:
@@ -140,7 +140,7 @@ def test_the_watchers_of_a_closed_stream_are_removed_in_slices(watched: Watched)
     assert (watched.hub.watcher_count, watched.responses()) == (0, [])
 
 
-def test_a_full_member_still_serves_streams_with_few_watchers(watched: Watched) -> None:
+def test_stream_with_few_watchers_may_exceed_the_members_watcher_limit(watched: Watched) -> None:
     watched.hub.watcher_count += MAX_WATCHERS
     rejected = [watched.create(b"a").canceled for _ in range(FEW_WATCHERS + 1)]
     assert rejected == [False] * FEW_WATCHERS + [True]
@@ -163,7 +163,7 @@ def test_no_progress_is_reported_while_the_hub_marks_many_watchers(watched: Watc
     assert (len(events.events), progress) == (1, m.WatchResponse(m.header_at(2), NO_WATCH))
 
 
-def test_only_the_events_of_one_small_dispatch_are_short_work(watched: Watched) -> None:
+def test_has_short_work_is_true_only_after_a_single_small_dispatch(watched: Watched) -> None:
     watched.create(b"a", b"b")
     for dispatches, is_short in (
         ([BATCH], True),
@@ -274,7 +274,7 @@ def test_a_compaction_frees_the_sorted_blocks(watched: Watched) -> None:
     assert list(keyspace._blocks) == [BLOCK_RECORDS]
 
 
-def test_a_read_is_shared_only_with_watchers_that_would_repeat_it(watched: Watched) -> None:
+def test_only_watchers_with_equal_options_share_a_read(watched: Watched) -> None:
     options = [{}, {"watch_id": 7}, {"prev_kv": True}, {"fragment": True}, {"start_revision": 1}]
     command(watched.store, put=m.PutRequest(b"a"))
     assert not watched.hub.needs_dispatch()

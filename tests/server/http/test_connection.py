@@ -565,7 +565,7 @@ def test_unlisted_host_is_rejected_only_for_browsers(mark):
 
 
 @pytest.mark.parametrize("agent", [b"node", b"undici", b"Deno/2.9.6", b"Bun/1.5.0"])
-def test_fetch_outside_a_browser_may_use_any_name(agent):
+def test_fetch_outside_a_browser_may_use_any_host_name(agent):
     fields = b"User-Agent: " + agent, b"sec-fetch-mode: cors", b"accept-language: *"
     fetch = request(b"GET", KEY, b"", *fields, host=b"Host: kvraft.default.svc\r\n")
     assert Wire(Guards(["kv.example"])).client().request(fetch).status == 404

@@ -69,7 +69,7 @@ def test_the_cache_is_limited():
 
 @pytest.mark.ci
 @given(st.from_regex(rb"[0-9]{1,8}[HMSmun]", fullmatch=True) | st.binary(max_size=9), st.booleans())
-def test_a_timeout_is_decoded_as_by_hpack(value, huffman):
+def test_grpc_timeout_header_is_decoded_like_the_hpack_library(value, huffman):
     encoder, decoder = hpack.Encoder(), BlockDecoder()
     encoder.header_table_size = 0
     for timeout in (b"1S", b"2S"):

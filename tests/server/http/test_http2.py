@@ -191,7 +191,7 @@ def test_connection_errors_send_goaway_and_reset_all_streams(client, code, sent)
         (h2.STREAM_CLOSED, [headers(1, flags=h2.END_STREAM), *data(1, b"x")]),
     ],
 )
-def test_stream_errors_spare_the_connection(client, code, sent):
+def test_stream_error_resets_the_stream_and_keeps_the_connection(client, code, sent):
     assert client.send(*sent, PING) == [reset(1, code), PONG]
     assert client.calls[1].events[-1] == "reset"
     assert client.port.buffered_bytes == 0
@@ -206,7 +206,7 @@ def test_stream_errors_spare_the_connection(client, code, sent):
         ({"content_type": "application/grpc+proto"}, None),
     ],
 )
-def test_only_grpc_is_served(client, fields, status):
+def test_non_grpc_request_is_not_served_as_a_call(client, fields, status):
     received = client.send(headers(3, flags=h2.END_STREAM, **fields))
     assert [frame.payload[":status"] for frame in received] == ([status] if status else [])
     assert client.send(headers(5, "")) == [reset(5, h2.PROTOCOL_ERROR)]
@@ -226,7 +226,7 @@ def test_padding_priority_and_continuation_frames_are_handled(client):
     assert client.calls[3].input == b"x" * 129
 
 
-def test_stream_credit_follows_consumption(client):
+def test_stream_window_is_replenished_as_data_is_consumed(client):
     assert client.send(*data(1, bytes(65536))) == []
     assert client.port.buffered_bytes == 65536
     client.calls[1].stream.consumed(40_000)
@@ -253,7 +253,7 @@ def test_many_ended_streams_may_be_half_closed_at_once(client):
     assert client.send(*(Frame(h2.DATA, h2.END_STREAM, n) for n in streams), PING) == [PONG]
 
 
-def test_pings_are_limited_only_per_second_without_responses(client):
+def test_ping_limit_resets_every_second_and_on_each_response(client):
     pings = [PING] * (h2.MAX_IDLE_FRAMES - 1)
     for relief in (lambda: wait(client, 1), lambda: client.calls[1].stream.write([b"x"])) * 2:
         assert client.send(*pings).count(PONG) == len(pings)
@@ -289,7 +289,7 @@ def test_streams_are_interleaved_while_another_is_blocked(client):
     assert client.port.unsent_bytes == 0
 
 
-def test_a_client_that_does_not_read_is_not_served(client):
+def test_input_is_paused_while_the_client_does_not_read(client):
     client.send(initial_window(MAX_INT31), window_update(0, 1 << 30))
     client.unsent = 70_000
     client.protocol.pause_writing()
@@ -322,7 +322,9 @@ def test_a_stalled_stream_ends_with_a_status_that_clients_retry(client, others_b
     ("percent", "streams", "has_room"),
     [(79, h2.HEAVY_STREAMS, True), (81, h2.HEAVY_STREAMS, False), (99, 1, True), (100, 1, False)],
 )
-def test_the_last_fifth_of_the_limits_of_the_port_is_reserved(client, percent, streams, has_room):
+def test_last_fifth_of_the_port_limits_is_reserved_for_light_clients(
+    client, percent, streams, has_room
+):
     client.send(*(headers(3 + 2 * n) for n in range(streams)))
     port, others = client.port, MAX_PORT_STREAMS * percent // 100
     port.stream_count += others
@@ -384,7 +386,7 @@ def test_only_a_connection_without_streams_is_idle(client):
     assert client.eof_sent
 
 
-def test_draining_serves_the_calls_of_one_round_trip(client):
+def test_drain_refuses_new_streams_only_after_a_ping_round_trip(client):
     client.port.draining = True
     client.protocol.announce_close()
     announcement, ping = client.send()
@@ -410,7 +412,7 @@ def test_a_closing_connection_reads_until_the_client_closes(client):
     assert (client.eof_sent, client.reading) == (True, True)
 
 
-def test_the_client_may_close_first(client):
+def test_drain_aborts_a_connection_that_the_client_already_closed(client):
     def write_eof():
         raise OSError(errno.ENOTCONN, "not connected")
 
@@ -445,7 +447,7 @@ ACTIONS = st.tuples(st.sampled_from(["write", "end", "pause", "wait", "drain"]),
 
 @pytest.mark.ci
 @given(st.lists(FRAMES | ACTIONS, min_size=5, max_size=30), st.lists(NOISE, max_size=3))
-def test_any_input_keeps_the_protocol_and_the_byte_counts(steps, noise):
+def test_random_input_causes_no_protocol_violation_or_wrong_byte_count(steps, noise):
     with connected(h2.PREFACE, SETTINGS, headers(1), headers(3), headers(5)) as client:
         connection, closed, is_paused, window = client.protocol, set(), False, 65535
         for step in (*steps, *noise):

@@ -195,7 +195,7 @@ async def test_an_unfinished_request_times_out(server):
     assert await client.reset_code(stream) == h2.INTERNAL_ERROR
 
 
-async def test_concurrent_requests_take_the_slots_of_connections(server):
+async def test_concurrent_requests_count_toward_the_connection_limit(server):
     client, port = server.connect(Client), server.port
     others = port.max_connections - 2
     port.max_connections -= others

@@ -291,7 +291,7 @@ async def test_a_handshake_has_a_deadline(authority, monkeypatch):
 
 
 @pytest.mark.parametrize("has_begun", [False, True])
-async def test_client_that_times_out_is_not_logged_as_distrusting(
+async def test_client_handshake_timeout_is_not_logged_as_a_certificate_problem(
     has_begun, authority, caplog, monkeypatch
 ):
     monkeypatch.setattr(listener_module, "TLS_SLOW_HANDSHAKE_S", 0 if has_begun else 60)

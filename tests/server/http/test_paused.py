@@ -62,7 +62,7 @@ async def test_disconnect_during_a_pause_is_handled_after_resume():
         await until(lambda: not server.port.connections)
 
 
-async def test_a_connection_accepted_at_the_last_moment_waits_too():
+async def test_connection_accepted_during_a_pause_is_served_after_resume():
     async with serving() as server:
         server.port.pause()  # the listener still accepts briefly
         client = await server.connect()

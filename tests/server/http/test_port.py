@@ -31,7 +31,7 @@ def tls_client(wire):
     return client
 
 
-def test_a_rejected_client_may_read_its_response_with_tls_too(wire):
+def test_rejected_tls_client_has_time_to_read_its_response(wire):
     wire.port.start()
     client = tls_client(wire)
     client.send(get(b"/a b"))
@@ -45,7 +45,7 @@ def test_a_rejected_client_may_read_its_response_with_tls_too(wire):
     assert client.transport.aborted, "it aborts if the client does not close"
 
 
-def test_a_served_client_is_closed_at_once_with_tls(wire):
+def test_tls_connection_closes_right_after_its_last_response(wire):
     client = tls_client(wire)
     client.send(get(KEY, b"Connection: close"))
     assert client.transport.closed
@@ -179,7 +179,7 @@ def test_sweep_runs_in_slices(wire, monkeypatch):
     assert all(client.closed for client in clients)
 
 
-def test_the_cap_leaves_descriptors_for_the_server(monkeypatch):
+def test_connection_limit_leaves_file_descriptors_for_the_server(monkeypatch):
     for soft, cap in (
         (1024, 656),
         (100, 1),
@@ -190,7 +190,7 @@ def test_the_cap_leaves_descriptors_for_the_server(monkeypatch):
         assert connection_cap() == cap
 
 
-def test_totals_return_to_zero_wherever_a_client_disconnects(wire):
+def test_buffer_totals_return_to_zero_wherever_a_client_disconnects(wire):
     wire.service.held = []
     pipelined = put(KEY, b"value=1") * 3
     for end in range(1, len(pipelined), 7):

@@ -36,5 +36,5 @@ def test_routes_can_be_added(wire, client):
     ]
 
 
-def test_messages_are_escaped():
+def test_error_message_is_escaped_as_json():
     assert message('bad "id" <x>') == b'{"message":"bad \\"id\\" \\u003cx\\u003e"}'

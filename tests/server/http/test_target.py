@@ -47,7 +47,7 @@ def test_request_line_is_normalized(line, usual):
         (b"host:80", None),
     ],
 )
-def test_origin_form(target, expected):
+def test_origin_form_converts_request_targets(target, expected):
     assert origin_form(target) == expected
 
 

@@ -64,7 +64,7 @@ async def http(client, method, path, document=None, authorization=None):
 
 
 @pytest.mark.ci
-async def test_every_method_but_three_rejects_a_client_without_a_user(tmp_path):
+async def test_v3_methods_require_a_user_except_login_auth_status_and_health(tmp_path):
     leader = m.LeaderKey(b"n", b"n/1", 1)
     requests = {
         mvcc.RangeRequest: READ,
@@ -304,7 +304,7 @@ async def test_enabling_v3_auth_beside_v2_auth_gains_no_rights(tmp_path, caplog)
 @pytest.mark.parametrize(
     "change", [("POST", "/v2/members", NEW_MEMBER), ("PUT", "/v2/auth/roles/r", {"role": "r"})]
 )
-async def test_a_change_authorized_just_before_v3_auth_is_rejected(tmp_path, change):
+async def test_change_authorized_just_before_v3_auth_is_enabled_is_rejected(tmp_path, change):
     async with serving(tmp_path) as [client]:
         assert await status_as(client, None, "PUT", "/v2/auth/users/root", V2_ROOT) == 201
         root, _ = await protect(client)

@@ -114,7 +114,7 @@ async def test_foreign_hosts_and_origins_are_rejected(server):
         assert (await client.request(sent)).status == status
 
 
-async def test_http_1_0_has_no_chunks(server):
+async def test_http_1_0_watch_response_is_not_chunked(server):
     watcher, writer = server.connect(Client), server.connect(Client)
     await watcher.watch(WATCH.replace(b"HTTP/1.1", b"HTTP/1.0"))
     assert (await writer.request(put(b"1").replace(b"HTTP/1.1", b"HTTP/1.0"))).status == 200
@@ -250,7 +250,7 @@ async def test_an_invalid_request_in_an_open_body_ends_the_call(server):
     assert (await client.request(chunk(b'{"ID":2}') + chunk(b"") + GET)).status == 200
 
 
-async def test_an_open_body_is_limited(server):
+async def test_oversized_message_in_a_streaming_body_is_rejected(server):
     client = server.connect(Client)
     await client.watch(open_body(b"watch", b'{"create_request":{"key":"aw=="}}{'))
     response = await client.request(chunk(b" " * 2 * server.backend.max_message_bytes))
@@ -258,7 +258,7 @@ async def test_an_open_body_is_limited(server):
 
 
 @pytest.mark.parametrize(("key", "status"), [("aw==", 200), ("?", 400)])
-async def test_long_txn_is_served_or_rejected(server, key, status):
+async def test_long_txn_is_applied_only_if_valid(server, key, status):
     reads = [{"request_txn": {"failure": [{"request_range": {"key": "aw=="}}] * 30}}] * 30
     body = json.dumps({"success": [*reads, {"request_put": {"key": key}}]}).encode()
     response = await server.connect(Client).request(post(b"kv/txn", body))

@@ -162,7 +162,7 @@ async def test_decompressed_requests_count_towards_the_limit_of_the_port(server)
 
 @pytest.mark.ci
 @pytest.mark.parametrize(("count", "size"), [(20, 100), (64, 64)])
-async def test_nested_transactions_may_use_their_whole_allowance(server, count, size):
+async def test_nested_transactions_at_the_operation_limit_succeed(server, count, size):
     def nested(number):
         puts = [mvcc.PutRequest(b"%d/%d" % (number, n), b"v") for n in range(size)]
         branch = [mvcc.RequestOp(request_put=put) for put in puts]
@@ -202,7 +202,7 @@ async def test_long_txn_is_decoded_in_slices(server, tail, status):
 
 
 @pytest.mark.ci
-async def test_messages_are_independent_of_frames(server):
+async def test_messages_are_reassembled_across_data_frames(server):
     client = server.connect(Client)
     body = b"".join(framed(mvcc.LeaseRef(number)) for number in (1, 2, 3))
     stream = client.open(KEEP_ALIVE, body[:16], 0)
@@ -226,7 +226,7 @@ async def test_a_half_close_may_follow_the_request(server):
 
 
 @pytest.mark.ci
-async def test_only_the_bandwidth_ping_of_go_waits(server):
+async def test_only_the_ack_of_a_grpc_go_bandwidth_ping_is_delayed(server):
     client, bandwidth = server.connect(Client), bytes([2, 4, 16, 16, 9, 14, 7, 7])
     client.send_only(*(frames.Frame(h2.PING, 0, 0, one) for one in (bandwidth, bytes(8))))
     await until(lambda: client.payloads(0, h2.PING) == [bytes(8), bandwidth])
@@ -234,7 +234,7 @@ async def test_only_the_bandwidth_ping_of_go_waits(server):
 
 
 @pytest.mark.ci
-async def test_a_large_response_ends_the_wait_of_the_bandwidth_ping(server, monkeypatch):
+async def test_large_response_releases_the_delayed_bandwidth_ping_ack(server, monkeypatch):
     monkeypatch.setattr(server.port.loop, "call_later", never_call(server.port.loop.call_later))
     client, bandwidth = server.connect(Client), bytes([2, 4, 16, 16, 9, 14, 7, 7])
     await client.put(bytes(2 * h2.BANDWIDTH_PING_DELAY_BYTES))
@@ -270,7 +270,7 @@ async def test_calls_end_at_their_deadlines(server):
 
 @pytest.mark.ci
 @pytest.mark.parametrize("ending", ["reset", "disconnect", "protocol error"])
-async def test_calls_may_end_at_any_step(server, ending):
+async def test_calls_aborted_at_any_step_release_their_resources(server, ending):
     await server.connect(Client).put(bytes(100_000))
     calls = [
         (PUT, framed(mvcc.PutRequest(b"k", bytes(100_000)))),
@@ -368,7 +368,7 @@ async def put_keys(client, count):
 
 
 @pytest.mark.ci
-async def test_read_only_txn_is_rejected_while_its_results_are_built(server):
+async def test_read_only_txn_is_aborted_early_if_response_buffers_are_full(server):
     client, others = server.connect(Client), Reservation(server.port.response_buffers)
     await put_keys(client, 100)
     others.add(server.port.response_buffers.limit_bytes + 1)
@@ -379,7 +379,7 @@ async def test_read_only_txn_is_rejected_while_its_results_are_built(server):
 
 
 @pytest.mark.ci
-async def test_results_of_a_write_count_while_they_wait_to_be_encoded(server):
+async def test_unencoded_txn_results_count_toward_the_response_buffers(server):
     client = server.connect(Client)
     await put_keys(client, 100)
     slots = client.protocol.share.long_jobs

@@ -110,7 +110,7 @@ async def test_grpcio_client_works_across_a_pause_and_a_graceful_stop(tmp_path):
 
 @pytest.mark.ci
 @each_loop
-async def test_tls_with_client_certificates(tmp_path):
+async def test_grpcio_client_connects_with_a_tls_client_certificate(tmp_path):
     authority = Authority(tmp_path)
     files, loop = authority.issue("member"), asyncio.get_running_loop()
     paths = map(Path, (authority.file, files.key_file, files.cert_file))
@@ -147,7 +147,7 @@ def gateway_failure(url):
 
 
 @pytest.mark.ci
-def test_without_the_flag_nothing_is_imported_and_the_error_names_it(tmp_path):
+def test_without_enable_v3_no_v3_module_is_imported_and_calls_name_the_flag(tmp_path):
     def imported():
         pattern = r"^import time:.*\| +(hpack|\S*\.(?:v3|mvcc|protobuf|http2))$"
         return set(re.findall(pattern, member.log_file.read_text(), re.MULTILINE))

@@ -75,7 +75,7 @@ async def test_the_quota_warns_then_rejects_puts_until_the_operator_recovers(tmp
         ({"keep_revisions": 5}, [0, 0, 2, 5]),
     ],
 )
-async def test_automatic_compaction_keeps_the_retention(tmp_path, config, expected):
+async def test_automatic_compaction_keeps_the_configured_history(tmp_path, config, expected):
     async with serving(tmp_path, **config) as [client]:
         api = client.member.running.v3
         await api.stop()  # this test decides when the upkeep runs

@@ -67,7 +67,7 @@ async def through(mode, directory, *flags, first=(), **config):
 
 
 @pytest.mark.parametrize("mode", ["on", "observe"])
-async def test_every_kind_of_call_is_served(mode, tmp_path):
+async def test_every_kind_of_call_works_through_a_proxy_or_observer(mode, tmp_path):
     async with through(mode, tmp_path) as (client, direct):
         watch = await client.watch(b"k")
         await client.grant(60, 1)
@@ -165,7 +165,7 @@ async def test_an_observer_tries_another_member_only_if_that_is_safe(is_sent, tm
 
 
 @pytest.mark.parametrize("mode", ["on", "observe"])
-async def test_a_member_without_a_quorum_is_avoided_only_if_there_is_a_better_one(mode, tmp_path):
+async def test_member_without_a_quorum_is_used_only_as_a_last_resort(mode, tmp_path):
     async def partitioned(reader, writer):
         is_version = b"/version" in await reader.readuntil(b"\r\n\r\n")
         status, body = (200, b'{"etcdserver":"3.5.33"}') if is_version else (503, b"")
@@ -212,7 +212,7 @@ async def test_a_stale_or_replaced_observer_ends_its_watches(tmp_path, monkeypat
         assert type(client.member.fatal.pop()) is ClusterReplaced
 
 
-async def test_an_observer_authorizes_reads_and_has_their_tokens_renewed(tmp_path):
+async def test_observer_authorizes_reads_and_renews_the_tokens_they_use(tmp_path):
     flag = "--auth-token-ttl=100000"
     async with through("observe", tmp_path, flag, token_ttl_s=100_000) as (client, direct):
         _, token = await protect(client)

@@ -26,7 +26,7 @@ async def test_a_progress_response_follows_all_events_up_to_its_revision(tmp_pat
         assert (progress.watch_id, progress.header.revision, progress.events) == (-1, 4, ())
 
 
-async def test_watchers_of_the_same_keys_get_their_own_selection(tmp_path):
+async def test_watchers_of_the_same_key_get_events_according_to_their_options(tmp_path):
     async with serving(tmp_path) as [client]:
         await client.put(b"k")
         options = [{}, {}, {"watch_id": 7}, {"prev_kv": True}, {"filters": [PUT]}, {}]
