@@ -9,13 +9,14 @@ one finds all on the next attempt, so callers retry before they report corruptio
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
-from kvraft.core.raft.entry import SnapshotMeta
+from kvraft.core.raft.entry import Entry, SnapshotMeta
 from kvraft.core.storage import advice, recover, snapshots
 from kvraft.core.storage.datadir import Paths, Recovered, Storage, recovered
 from kvraft.core.storage.wal import Identity, segment_names
+from kvraft.core.storage.wal_reader import WalReader
 from kvraft.errors import Corrupt, ForeignData
 from kvraft.lib.files import BROKEN_SUFFIX, Files, disk_errors
 
@@ -30,9 +31,21 @@ class DataDirStatus(NamedTuple):
     remarks: list[str]  # other notes for the operator
 
 
-def read(files: Files, data_dir: str, wal_dir: str | None = None) -> Recovered:
-    """Read the state that a start would begin with. Raises Corrupt, ForeignData or DiskFailed."""
-    return recovered(_plan_recovery(files, Paths.of(data_dir, wal_dir)))
+def read(
+    files: Files, data_dir: str, wal_dir: str | None = None, *, evict: bool = False
+) -> Recovered:
+    """Read the state that a start would begin with. Raises Corrupt, ForeignData or DiskFailed.
+
+    `evict`: leave most of a long log on the disk, for `log_reader`.
+    """
+    return recovered(_plan_recovery(files, Paths.of(data_dir, wal_dir), evict))
+
+
+def log_reader(
+    files: Files, data_dir: str, wal_dir: str | None, first: int
+) -> Callable[[], list[Entry]]:
+    """See `Storage.log_reader`."""
+    return WalReader(files, Paths.of(data_dir, wal_dir).wal, first).read
 
 
 def read_snapshot(
@@ -46,7 +59,7 @@ def read_snapshot(
 def read_status(files: Files, data_dir: str, wal_dir: str | None = None) -> DataDirStatus:
     """Read every file. Raises as `read` does if a start would be refused."""
     paths = Paths.of(data_dir, wal_dir)
-    plan = _plan_recovery(files, paths)
+    plan = _plan_recovery(files, paths, evict=True)
     problems: list[str] = []
     remarks: list[str] = []
     with disk_errors(paths.data):
@@ -66,13 +79,13 @@ def read_status(files: Files, data_dir: str, wal_dir: str | None = None) -> Data
     return DataDirStatus(recovered(plan), count, intact, problems, remarks)
 
 
-def _plan_recovery(files: Files, paths: Paths) -> recover.RecoveryPlan:
+def _plan_recovery(files: Files, paths: Paths, evict: bool) -> recover.RecoveryPlan:
     if not Storage.exists(files, paths.data, paths.wal):
         where = "specify the member's data directory, and its --wal-dir if it has one"
         raise Corrupt(paths.wal, 0, "there is no log", where)
     try:
         with disk_errors(paths.data):
-            return recover.recover(files, paths.wal, paths.snap)
+            return recover.recover(files, paths.wal, paths.snap, evict=evict)
     except Corrupt as error:
         raise advice.with_data_dir(advice.without_verify_hint(error), paths.data) from error
     except ForeignData as error:

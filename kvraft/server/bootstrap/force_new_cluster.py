@@ -33,7 +33,7 @@ from kvraft.lib.net.dns_cache import DNS_CACHE
 from kvraft.lib.program import logs
 from kvraft.server.bootstrap.limits import PROBE_BODY_BYTES
 from kvraft.server.bootstrap.peer_documents import LEADER_PATH, fetch
-from kvraft.server.bootstrap.replay import last_index, members_at
+from kvraft.server.bootstrap.replay import LogReader, last_index, members_at
 
 if TYPE_CHECKING:
     from kvraft.core.replica.outcomes import MemberInfo
@@ -76,12 +76,12 @@ async def force_new_cluster(
     Raises ClusterNotLost while other members have a leader, StorageError if the disk fails.
     """
     own_id = recovered.identity.member_id
-    members = members_at(recovered, store, last_index(recovered)).members
+    members = members_at(recovered, store, last_index(recovered), storage.log_reader).members
     others = [info for member, info in members.items() if member != own_id]
     active = await probe(recovered.identity.cluster_id, others)
     if active:
         raise ClusterNotLost(_not_lost_message(own_id, active))
-    forced = forced_log(recovered, store, peer_urls)
+    forced = forced_log(recovered, store, peer_urls, storage.log_reader)
     entries = forced.entries[len(recovered.entries) :]
     loop = asyncio.get_running_loop()
     await loop.run_in_executor(None, storage.save, forced.hard_state, entries, True)
@@ -97,7 +97,12 @@ async def force_new_cluster(
     return forced
 
 
-def forced_log(recovered: Recovered, store: Store, peer_urls: Sequence[str]) -> Recovered:
+def forced_log(
+    recovered: Recovered,
+    store: Store,
+    peer_urls: Sequence[str],
+    log_reader: LogReader | None = None,
+) -> Recovered:
     """Return the log plus the entries that make its owner the only member, all committed.
 
     The entries get a new term, so that none is mistaken for an entry that another member wrote at
@@ -105,7 +110,7 @@ def forced_log(recovered: Recovered, store: Store, peer_urls: Sequence[str]) -> 
     """
     own_id = recovered.identity.member_id
     index = last_index(recovered)
-    before = members_at(recovered, store, index)
+    before = members_at(recovered, store, index, log_reader)
     term = recovered.hard_state.term + 1
     entries = list(recovered.entries)
     for payload in _membership_changes(before, own_id, peer_urls):
@@ -116,7 +121,7 @@ def forced_log(recovered: Recovered, store: Store, peer_urls: Sequence[str]) -> 
             entries.append(Entry(term, index, EntryKind.CONFIG, encode_conf_change(payload)))
     state = HardState(term, own_id, index)
     forced = recovered._replace(entries=entries, hard_state=state)
-    after = members_at(forced, store, index)
+    after = members_at(forced, store, index, log_reader)
     assert list(after.members) == [own_id], after.members
     assert after.core.membership == ((own_id,), ()), after.core.membership
     return forced

@@ -197,8 +197,7 @@ async def _open_storage_with_retry(
     waiting = False
     while True:
         try:
-            evict = not settings.force_new_cluster  # which replays the log offline
-            return Storage.open(files, settings.data_dir, settings.wal_dir, evict=evict)
+            return Storage.open(files, settings.data_dir, settings.wal_dir, evict=True)
         except DiskFull as error:
             if not waiting:
                 _log.error("%s; startup will continue once there is space", error)

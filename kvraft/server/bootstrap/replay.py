@@ -7,11 +7,14 @@ that a start would reach, and entries are interpreted in only one place.
 from __future__ import annotations
 
 import random
+from collections.abc import Callable
 from hashlib import sha256
+from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from msgpack import unpackb
 
+from kvraft.core.raft.backlog import Backlog
 from kvraft.core.raft.entry import Entry, EntryKind
 from kvraft.core.replica import membership
 from kvraft.core.replica.authorization import RECORD_OPS
@@ -20,16 +23,20 @@ from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
 from kvraft.core.store.request import Request, decode_request, op_of
 from kvraft.core.store.snapshot import APP_STATE_CHUNK, NODES_CHUNK, PAUSE_CHUNK
 from kvraft.core.store.store import Store
+from kvraft.errors import StorageError
 from kvraft.lib.clock import ManualClock
 from kvraft.lib.versions import CLUSTER_VERSION
 from kvraft.server.bootstrap import replica_builder
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Iterator
 
     from kvraft.core.replica.outcomes import MemberInfo
     from kvraft.core.replica.replica import Replica
     from kvraft.core.storage import Recovered
+
+LogReader = Callable[[int], Callable[[], list[Entry]]]
+"""Reads evicted entries back from the disk; see `Storage.log_reader`."""
 
 _ELECTION_TICKS: Final = 10  # arbitrary: replay never ticks
 _CONFIG: Final = ReplicaSettings(
@@ -53,9 +60,13 @@ class StoreSummary(NamedTuple):
     digest: bytes  # equal for equal stores
 
 
-def replay(recovered: Recovered, store: Store, commit: int) -> Replica:
-    """Apply the log to the store of its snapshot, up to an index that the log reaches."""
-    assert recovered.evicted is None, "an offline replay needs all entries"
+def replay(
+    recovered: Recovered, store: Store, commit: int, log_reader: LogReader | None = None
+) -> Replica:
+    """Apply the log to the store of its snapshot, up to an index that the log reaches.
+
+    Evicted entries need a `log_reader`, and the replica takes over `recovered.evicted`.
+    """
     hard_state = recovered.hard_state._replace(commit=commit)
     replica = replica_builder.build_replica(
         _CONFIG,
@@ -68,6 +79,10 @@ def replay(recovered: Recovered, store: Store, commit: int) -> Replica:
     )
     while replica.applied_index < commit:
         work = replica.take_work()
+        if replica.core.replay.needs_read:
+            _read_back(replica.core.replay, commit, log_reader)
+            if work is None:
+                continue
         assert work is not None, "committed entries are missing"
         if work.persist is not None:
             replica.persisted(work.persist)
@@ -75,26 +90,35 @@ def replay(recovered: Recovered, store: Store, commit: int) -> Replica:
     return replica
 
 
-def members_at(recovered: Recovered, store: Store, commit: int) -> Replica:
-    """Like `replay`, but for membership changes only: fast, and `store` is not modified."""
+def members_at(
+    recovered: Recovered, store: Store, commit: int, log_reader: LogReader | None = None
+) -> Replica:
+    """Like `replay`, but for membership changes only: fast, and `store` is not modified.
+
+    The other entries are left out, so the replica's indices are not those of the log. Without a
+    `log_reader`, so are the evicted entries that only change a member's records.
+    """
     records = Store()
     for name, value in store.records().items():
         if name.startswith(membership.SERVER_RECORDS):
             records.apply(Request.put_record(name, value, new=True))
-    entries = [
-        entry if _concerns_members(entry) else entry._replace(data=b"")
-        for entry in recovered.entries
-    ]
-    return replay(recovered._replace(entries=entries), records, commit)
+    evicted: Iterable[Entry] = replica_builder.evicted_configs(recovered)
+    if log_reader is not None:
+        evicted = _evicted_entries(recovered, log_reader)
+    kept = (
+        entry
+        for entry in chain(evicted, recovered.entries)
+        if entry.index <= commit and _concerns_members(entry)
+    )
+    first = 1 if recovered.snapshot is None else recovered.snapshot.index + 1
+    entries = [entry._replace(index=index) for index, entry in enumerate(kept, first)]
+    renumbered = recovered._replace(entries=entries, evicted=None)
+    return replay(renumbered, records, last_index(renumbered))
 
 
 def latest_members(recovered: Recovered, store: Store) -> list[MemberInfo]:
     """Return the members at the end of the log, whether committed or not, also after eviction."""
-    first = 1 if recovered.snapshot is None else recovered.snapshot.index + 1
-    kept = (*replica_builder.evicted_configs(recovered), *recovered.entries)
-    entries = [entry._replace(index=index) for index, entry in enumerate(kept, first)]
-    renumbered = recovered._replace(entries=entries, evicted=None)
-    return list(members_at(renumbered, store, last_index(renumbered)).members.values())
+    return list(members_at(recovered, store, last_index(recovered)).members.values())
 
 
 def last_index(recovered: Recovered) -> int:
@@ -103,14 +127,14 @@ def last_index(recovered: Recovered) -> int:
     return recovered.snapshot.index if recovered.snapshot is not None else 0
 
 
-def committed_index(recovered: Recovered, store: Store) -> int:
+def committed_index(recovered: Recovered, store: Store, log_reader: LogReader | None = None) -> int:
     """Return the index of the last entry that is known to be committed.
 
     The commit index on disk lags behind. A sole voter needs no other vote, so every durable entry
     is committed, up to and including the first membership change.
     """
     commit = recovered.hard_state.commit
-    members = members_at(recovered, store, commit)
+    members = members_at(recovered, store, commit, log_reader)
     if members.core.membership.voters != (recovered.identity.member_id,):
         return commit
     for entry in recovered.entries:
@@ -147,6 +171,33 @@ def summarize(chunks: Iterable[bytes]) -> StoreSummary:
 def summarize_store(store: Store) -> StoreSummary:
     """Summarize a store; members with equal stores get the same digest."""
     return summarize(store.snapshot(comparable=True).chunks(SNAPSHOT_CHUNK_NODES))
+
+
+def _evicted_entries(recovered: Recovered, log_reader: LogReader) -> Iterator[Entry]:
+    """Yield the entries between the snapshot and `recovered.entries`."""
+    if recovered.evicted is None:
+        return
+    log = recovered.evicted.log
+    backlog = Backlog(log, log.compacted)
+    index = log.compacted + 1
+    while index < log.first:
+        loaded = backlog.source(index)
+        if loaded is None:
+            _read_back(backlog, log.first - 1, log_reader)
+        else:
+            yield from loaded.entries
+            index = loaded.last + 1
+
+
+def _read_back(backlog: Backlog, commit: int, log_reader: LogReader | None) -> None:
+    """Load the next evicted entries into a backlog that waits for them. Raises StorageError."""
+    assert log_reader is not None, "evicted entries need a reader"
+    backlog.needs_read = False
+    backlog.reader = backlog.reader or log_reader(backlog.next_read)
+    if not backlog.fill(backlog.reader(), commit):
+        raise StorageError(
+            f"entry {backlog.next_read} was purged while the log was read; try again"
+        )
 
 
 def _concerns_members(entry: Entry) -> bool:

@@ -190,13 +190,14 @@ def retry_on_corruption(attempt: Callable[[], T]) -> T:
 
 
 def _open_directory(files: Files, data_dir: str, wal_dir: str | None) -> DataDirState:
-    recovered = datadir_status.read(files, data_dir, wal_dir)
+    recovered = datadir_status.read(files, data_dir, wal_dir, evict=True)
+    log_reader = partial(datadir_status.log_reader, files, data_dir, wal_dir)
     store = Store()
     if recovered.snapshot is not None:
         chunks = datadir_status.read_snapshot(
             files, data_dir, recovered.identity, recovered.snapshot
         )
         store = Store.restore(chunks)
-    commit = committed_index(recovered, store)
-    replica = replay(recovered, store, commit)
+    commit = committed_index(recovered, store, log_reader)
+    replica = replay(recovered, store, commit, log_reader)
     return DataDirState(recovered, replica, last_index(recovered) - commit)

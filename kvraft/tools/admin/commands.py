@@ -616,6 +616,8 @@ def _run_reporting_errors(run: Callable[[], int]) -> int:
         return _fail(str(error))
     except OSError as error:
         return _fail(f"{error.filename or ''}: {error.strerror or error}".lstrip(": "))
+    except MemoryError:
+        return _fail("out of memory: raise the memory limit of this command")
     except KeyboardInterrupt:
         return _fail("interrupted")
     finally:

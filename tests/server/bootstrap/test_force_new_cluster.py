@@ -31,6 +31,7 @@ from kvraft.server.bootstrap.force_new_cluster import (
 )
 from kvraft.server.bootstrap.replay import committed_index, last_index, replay
 from tests.core.replica.replicas import infos
+from tests.server import directories
 from tests.server.bootstrap.helpers import no_context
 from tests.server.inprocess import Cluster, running
 
@@ -171,7 +172,7 @@ def opened(path):
 
 def probe_finding(*found):
     async def probe(cluster_id, others):
-        assert cluster_id == 9
+        assert cluster_id in (9, directories.CLUSTER_ID)
         assert [info.id for info in others] == [2, 3]
         return list(found)
 
@@ -188,6 +189,21 @@ async def test_forced_log_survives_a_restart(tmp_path, caplog):
     again, found = Storage.open(PosixFiles(), str(tmp_path / "a"))
     assert (found.entries, found.hard_state) == (forced.entries, forced.hard_state)
     again.close()
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("commit", [None, 30])
+async def test_forcing_leaves_a_long_log_on_the_disk(tmp_path, commit):
+    whole = directories.make(tmp_path, member_count=3, keys=40, commit=commit, segment_bytes=900)
+    expected = forced_replica(whole)
+    storage, recovered = Storage.open(PosixFiles(), str(tmp_path), evict=True)
+    assert recovered.evicted is not None
+    forced = await force_new_cluster(storage, recovered, Store(), FALLBACK, probe_finding())
+    replica = replay(forced, Store(), forced.hard_state.commit, storage.log_reader)
+    storage.close()
+    assert list(replica.members) == [1]
+    assert replica.applied_index == expected.applied_index
+    assert replica.store.digest() == expected.store.digest()
 
 
 @pytest.mark.asyncio

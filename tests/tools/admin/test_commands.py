@@ -139,6 +139,29 @@ def test_verify_summarizes_a_directory_without_changing_it(run, tmp_path):
     assert directories.contents(tmp_path) == before
 
 
+@pytest.mark.parametrize("snapshots_at", [(), (12,)])
+def test_offline_tools_leave_a_long_log_on_the_disk(tmp_path, snapshots_at):
+    files, long, short = PosixFiles(), tmp_path / "long", tmp_path / "short"
+    directories.make(long, keys=40, snapshots_at=snapshots_at, segment_bytes=900)
+    directories.make(short, keys=40)
+    found, expected = (backup.open_directory(files, str(path), None) for path in (long, short))
+    assert len(found.recovered.entries) < 20
+    assert len(datadir_status.read_status(files, str(long)).recovered.entries) < 20
+    assert found.replica.applied_index == expected.replica.applied_index
+    assert found.replica.store.digest() == expected.replica.store.digest()
+
+
+def test_verify_reports_a_lack_of_memory_in_one_line(run, tmp_path, monkeypatch):
+    def exhaust(*_):
+        raise MemoryError
+
+    directories.make(tmp_path / "d")
+    monkeypatch.setattr(tools, "open_directory", exhaust)
+    shown = run("verify", tmp_path / "d")
+    assert shown.code == 1
+    assert shown.err == "kvraft: out of memory: raise the memory limit of this command\n"
+
+
 @pytest.mark.ci
 def test_verify_detects_corruption_in_every_wal_and_snapshot_file(run, tmp_path):
     directories.make(tmp_path / "d", keys=30, snapshots_at=(12, 20), segment_bytes=900)
