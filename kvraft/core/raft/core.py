@@ -193,7 +193,7 @@ class RaftCore:
         self.term = hard_state.term  # the latest term seen
         self.vote = hard_state.vote  # the candidate voted for in `term`; 0: none
         self.commit = max(hard_state.commit, base_index)  # the highest index known to be committed
-        assert self.log.first - 1 <= self.commit <= self.log.last, "commit is outside the log"
+        assert self.commit <= self.log.last, "the commit index is beyond the end of the log"
         assert base_index <= applied <= self.commit, "the applied index is out of range"
         assert self.log.last_term() <= self.term, "the log has a later term than the hard state"
         self.delivered = self.applied = applied  # given to the driver for applying; and confirmed

@@ -115,7 +115,8 @@ def authorization_of(batch: Iterable[PendingWrite]) -> Authorization:
 class ProposalTable:
     """All pending writes by request id, and the queue of those to propose next."""
 
-    def __init__(self, max_bytes: int = limits.MAX_PENDING_BYTES) -> None:
+    def __init__(self, max_bytes: int = 0) -> None:
+        """`max_bytes`: of all pending writes; 0 selects the default."""
         self._max_bytes = max_bytes
         self._pending: dict[int, PendingWrite] = {}
         self._bytes = 0
@@ -138,7 +139,8 @@ class ProposalTable:
 
     def is_full(self) -> bool:
         """True if further writes must be rejected."""
-        return len(self._pending) >= limits.MAX_PENDING_PROPOSALS or self._bytes >= self._max_bytes
+        max_bytes = self._max_bytes or limits.MAX_PENDING_BYTES
+        return len(self._pending) >= limits.MAX_PENDING_PROPOSALS or self._bytes >= max_bytes
 
     def add(self, request_id: int, pending: PendingWrite) -> None:
         """Add a new or withdrawn write."""

@@ -573,7 +573,7 @@ class Replica:
         if self._snapshot_view is not None and self._snapshot_view.has_v3:
             self._format_changed = False
         self._end_snapshot()
-        self.retention.snapshot_taken(meta)
+        self.retention.snapshot_taken(meta, self.settings.snapshot_keep_entries)
 
     def snapshot_failed(self) -> None:
         """Record that the snapshot could not be written; another one is due at once."""
@@ -907,7 +907,6 @@ def _log_retention(settings: ReplicaSettings, core: RaftCore, store: Store) -> L
     retention = LogRetention(
         core,
         snapshot_count=settings.snapshot_count,
-        keep_entries=settings.snapshot_keep_entries,
         log_bytes=settings.snapshot_log_bytes,
         memory_bytes=settings.memory_log_bytes,
     )

@@ -45,7 +45,6 @@ class LogRetention:
         core: RaftCore,
         *,
         snapshot_count: int,
-        keep_entries: int,
         log_bytes: int,
         memory_bytes: int | None,
     ) -> None:
@@ -60,7 +59,6 @@ class LogRetention:
         self._unreadable_index = 0  # entries up to it could not be read back
         self._core = core
         self._snapshot_count = snapshot_count
-        self._keep_entries = keep_entries
         self._log_bytes = log_bytes
         self._memory_bytes = memory_bytes
 
@@ -91,8 +89,8 @@ class LogRetention:
             self._counted_bytes += len(chunk)
             yield chunk
 
-    def snapshot_taken(self, meta: SnapshotMeta) -> None:
-        """Record a durable local snapshot, and compact the log."""
+    def snapshot_taken(self, meta: SnapshotMeta, keep_entries: int) -> None:
+        """Record a durable local snapshot, and compact the log except for a tail of so many."""
         if meta.index <= self.snapshot_index:
             return  # a newer one was received from the leader meanwhile
         self.snapshot_restored(meta.index, self._counted_bytes)
@@ -100,7 +98,7 @@ class LogRetention:
         log = self._core.log
         if meta.index >= log.first:
             by_size = log.index_before_tail(meta.index, limits.KEPT_LOG_BYTES)
-            self._tail_index = max(by_size, meta.index - self._keep_entries)
+            self._tail_index = max(by_size, meta.index - keep_entries)
         self.compact()
 
     def snapshot_restored(self, index: int, size: int) -> None:

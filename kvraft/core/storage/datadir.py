@@ -106,7 +106,11 @@ class Recovered(NamedTuple):
     snapshot: SnapshotMeta | None
     entries: list[Entry]  # after the snapshot, and after `evicted`
     repaired: list[str]  # repairs, for the log of the server
-    evicted: recover.Evicted | None = None
+
+    @property
+    def evicted(self) -> recover.Evicted | None:
+        """The entries that `Storage.open` has left on the disk, if it was asked to."""
+        return self.entries.evicted if isinstance(self.entries, recover.LogTail) else None
 
 
 class Paths(NamedTuple):
@@ -438,7 +442,7 @@ class Storage:
 
 def recovered(plan: recover.RecoveryPlan) -> Recovered:
     end = plan.log_end
-    return Recovered(end.identity, end.state, plan.snapshot, plan.entries, plan.notes, plan.evicted)
+    return Recovered(end.identity, end.state, plan.snapshot, plan.entries, plan.notes)
 
 
 def _create_directories(files: Files, paths: Paths, restoring: bool) -> Locks:

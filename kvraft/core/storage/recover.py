@@ -64,13 +64,20 @@ class Evicted(NamedTuple):
     configs: list[Entry]  # the membership changes among them
 
 
+class LogTail(list[Entry]):
+    """Entries that do not follow the snapshot directly, but the evicted ones."""
+
+    def __init__(self, entries: list[Entry], evicted: Evicted) -> None:
+        super().__init__(entries)
+        self.evicted = evicted
+
+
 class RecoveryPlan(NamedTuple):
     """The state that a start begins with, and the repairs before it."""
 
     log_end: SegmentHead  # the log's end, as the head of a next segment: writing continues there
     snapshot: SnapshotMeta | None
-    evicted: Evicted | None
-    entries: list[Entry]  # after the snapshot and the evicted ones
+    entries: list[Entry]  # after the snapshot, or a `LogTail`
     last: Segment
     torn: bool  # the last segment has a tail to cut, of which a copy is kept
     bad_snapshots: list[SnapshotMeta]  # to set aside
@@ -199,8 +206,7 @@ def recover(files: Files, wal_dir: str, snap_dir: str, *, evict: bool = False) -
     return RecoveryPlan(
         log_end=log_end,
         snapshot=base,
-        evicted=replay.evicted,
-        entries=replay.entries,
+        entries=LogTail(replay.entries, replay.evicted) if replay.evicted else replay.entries,
         last=last,
         torn=last.scan.tail is Tail.TORN,
         bad_snapshots=bad,

@@ -112,7 +112,7 @@ def members_at(
     )
     first = 1 if recovered.snapshot is None else recovered.snapshot.index + 1
     entries = [entry._replace(index=index) for index, entry in enumerate(kept, first)]
-    renumbered = recovered._replace(entries=entries, evicted=None)
+    renumbered = recovered._replace(entries=entries)
     return replay(renumbered, records, last_index(renumbered))
 
 
