@@ -16,4 +16,5 @@ MAX_UNAPPLIED_BYTES: Final = 32 << 20  # a follower that catches up then pauses 
 # --- consensus, bookkeeping --------------------------------------------------------------
 PROMOTE_LAG_ENTRIES: Final = 1000  # a learner this close catches up within a heartbeat or two
 PROMOTE_LAG_BYTES: Final = 4 << 20  # 1,000 large values would take longer than that
+EVICTED_RUN_BYTES: Final = 1 << 20  # the error of a lag; a large one looks like a slow receiver
 MAX_WAITING_READS: Final = 4096  # batches of forwarded reads on a leader; more are sent again

@@ -26,6 +26,7 @@ from collections import deque
 from itertools import accumulate, repeat
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from kvraft.core.raft import limits
 from kvraft.core.raft.entry import Entry, EntryKind
 from kvraft.core.raft.message import make_entry
 from kvraft.lib.limits import ENTRY_OVERHEAD_BYTES
@@ -240,7 +241,9 @@ class RaftLog:
             self._evicted.append(_Run(last, self.base_term, self.sizes[0]))
         while last < index:
             term = self.term_at(last + 1)
-            last = self.last_not_after_term(index, term)
+            last = self.last_not_after_term(
+                self.fit(last + 1, index, limits.EVICTED_RUN_BYTES), term
+            )
             self._evicted.append(_Run(last, term, self.offset(last)))
         self._free(index)
 

@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kvraft.core.raft import limits
 from kvraft.core.raft.entry import Entry, EntryKind
 from kvraft.core.raft.log import UNKNOWN_TERM, RaftLog
 from kvraft.lib.limits import ENTRY_OVERHEAD_BYTES
@@ -127,3 +128,12 @@ def test_conf_changes_are_tracked_until_applied_or_truncated() -> None:
     assert list(log.configs) == []
     log.reset(9, 3)
     assert (log.first, log.last, log.durable, log.last_term()) == (10, 9, 9, 3)
+
+
+def test_offsets_of_evicted_entries_stay_accurate() -> None:
+    data = b"x" * 300_000
+    log = RaftLog(0, 0, [Entry(1, index, 0, data) for index in range(1, 101)])
+    exact = [log.offset(index) for index in range(101)]
+    log.evict(100)
+    for index, offset in enumerate(exact):
+        assert 0 <= log.offset(index) - offset <= limits.EVICTED_RUN_BYTES
