@@ -27,6 +27,7 @@ from kvraft.core.raft.entry import (
 )
 from kvraft.core.replica import membership
 from kvraft.core.replica.membership import ChangeContext
+from kvraft.core.storage.recover import LogTail
 from kvraft.core.store.request import Request, encode_request
 from kvraft.lib.net.addresses import server_address
 from kvraft.lib.net.dns_cache import DNS_CACHE
@@ -120,6 +121,8 @@ def forced_log(
         else:
             entries.append(Entry(term, index, EntryKind.CONFIG, encode_conf_change(payload)))
     state = HardState(term, own_id, index)
+    if recovered.evicted is not None:
+        entries = LogTail(entries, recovered.evicted)
     forced = recovered._replace(entries=entries, hard_state=state)
     after = members_at(forced, store, index, log_reader)
     assert list(after.members) == [own_id], after.members
