@@ -113,7 +113,9 @@ class RaftCore:
 
     The driver may read `member_id`, `term`, `role`, `leader`, `vote`, `commit`, `applied`, `log`,
     `membership` and `progress`. It may set `context`, a 64-bit number carried by heartbeats and by
-    the replies to leaders and candidates. The other attributes are internal to this package.
+    the replies to leaders and candidates. While the driver sets `snapshot_is_stale`, a leader sets
+    `snapshot_requested` instead of sending its snapshot. The other attributes are internal to this
+    package.
     """
 
     __slots__ = (
@@ -153,6 +155,8 @@ class RaftCore:
         "send_pending",
         "settings",
         "snapshot",
+        "snapshot_is_stale",
+        "snapshot_requested",
         "state_changed",
         "term",
         "term_start_index",
@@ -201,6 +205,7 @@ class RaftCore:
         self.membership: Membership = membership  # voters and learners as of `applied`
         self.snapshot: SnapshotMeta | None = snapshot  # the newest durable one, for slow followers
         self.installing: SnapshotMeta | None = None  # received, but not yet restored by the driver
+        self.snapshot_is_stale = self.snapshot_requested = False  # see the class docstring
         self.install_pending = False  # `installing` is not part of a Persist yet
 
         self.role: Role = FOLLOWER  # in `term`
@@ -217,8 +222,7 @@ class RaftCore:
         self.voter_peers: list[Progress] = []  # leader: the part of `progress` that votes
         self.term_start_index = 0  # leader: its first entry; all later ones are of its term
         self.heartbeat_elapsed = 0  # leader: ticks since the last heartbeat
-        self.transferee = 0  # leader: the target of a leadership transfer; 0: none
-        self.transfer_elapsed = 0  # leader: ticks since that transfer began
+        self.transferee = self.transfer_elapsed = 0  # leader: its successor or 0; the ticks since
         self.send_pending = False  # leader: followers lack entries or the commit index
         self.leader_reads: LeaderReads | None = None  # leader: reads that await a heartbeat round
         self.forwarded = ForwardedReads(rng.randrange(0, 1 << 48))  # follower: reads for the leader

@@ -111,6 +111,9 @@ def _send_snapshot(core: RaftCore, progress: Progress) -> None:
     """
     if core.ticks - progress.active_tick >= core.settings.election_ticks:
         return
+    if core.snapshot_is_stale:
+        core.snapshot_requested = True
+        return
     meta = core.snapshot
     assert meta is not None, "compaction without a snapshot"
     assert meta.index >= core.log.compacted, "compaction beyond the snapshot"

@@ -35,6 +35,7 @@ SNAPSHOT_MAX_RETRY_S: Final = 60  # longest delay: each attempt reads a store of
 # and the writes while the first is sent over a link that is only just faster than the clients.
 BACKLOG_SNAPSHOTS: Final = 3
 BACKLOG_SILENCE_ELECTIONS: Final = 60  # without a reply; one append may take long on a slow link
+STALE_SNAPSHOT_DIVISOR: Final = 4  # applying a quarter of its size takes as long as saving another
 LAG_GROWTH_BYTES: Final = 16_000_000  # more than a burst of writes: the receiver is too slow
 
 # --- backups -----------------------------------------------------------------------------

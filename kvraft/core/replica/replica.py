@@ -237,7 +237,7 @@ class Replica:
         self._reads.tick(limit_ns, self._timeout_outcome(limit_ns, definite=True))
         self._tick_changes(limit_ns)
         self._renewals.tick(self.store)
-        self.retention.compact()
+        self.retention.tick()
         if not self._published and self.core.leader:
             self._publish()
         self._housekeeping.tick(now_ns)
@@ -581,6 +581,7 @@ class Replica:
 
     def _end_snapshot(self) -> None:
         self._snapshot_running = False
+        self.retention.snapshot_ended()
         if self._snapshot_view is not None:  # still open if no chunk was read; it holds garbage
             self._snapshot_view.close()
             self._snapshot_view = None

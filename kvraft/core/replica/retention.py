@@ -8,7 +8,8 @@
 Three rules are independent of each other:
 
 * A snapshot waits until the log has grown to the size of the previous one. So the bytes that are
-  written per byte of log do not grow with the store (Thesis 5.1.3).
+  written per byte of log do not grow with the store (Thesis 5.1.3). But a long log is slow to
+  apply, so a leader takes a new snapshot rather than sending a stale one.
 * Applied entries are evicted from memory, oldest first, whether or not a snapshot covers them.
 * The log is compacted up to the last snapshot, except for a short tail, and for the backlogs of
   the members and observers that are catching up. A backlog that outgrows its limit is dropped.
@@ -55,6 +56,7 @@ class LogRetention:
         self._snapshot_bytes = 0  # the size of that snapshot
         self._snapshot_offset = 0  # and the log's offset at its last entry
         self._counted_bytes = 0  # of the snapshot that is being written
+        self._fresh_until_tick = 0  # until then the snapshot is sent, however long the log is
         self._tail_index = 0  # the entries after it stay, for followers that lag a little
         self._unreadable_index = 0  # entries up to it could not be read back
         self._core = core
@@ -66,7 +68,7 @@ class LogRetention:
 
     def snapshot_due(self, keys: int) -> bool:
         """True if the log has grown enough for another snapshot of a store with so many keys."""
-        if self.snapshot_index < self._unreadable_index:
+        if self._core.snapshot_requested or self.snapshot_index < self._unreadable_index:
             return True
         count = self._core.applied - self.snapshot_index
         size = self.bytes_since_snapshot()
@@ -88,6 +90,20 @@ class LogRetention:
         for chunk in chunks:
             self._counted_bytes += len(chunk)
             yield chunk
+
+    def tick(self) -> None:
+        """Note whether the snapshot has become stale, and compact what receivers no longer need."""
+        core = self._core
+        limit = max(self._log_bytes, self._snapshot_bytes // limits.STALE_SNAPSHOT_DIVISOR)
+        is_long = self.bytes_since_snapshot() > limit
+        core.snapshot_is_stale = is_long and core.ticks > self._fresh_until_tick
+        self.compact()
+
+    def snapshot_ended(self) -> None:
+        """Let waiting members have the newest snapshot, whether or not this attempt succeeded."""
+        core = self._core
+        core.snapshot_is_stale = core.snapshot_requested = False
+        self._fresh_until_tick = core.ticks + core.settings.election_ticks
 
     def snapshot_taken(self, meta: SnapshotMeta, keep_entries: int) -> None:
         """Record a durable local snapshot, and compact the log except for a tail of so many."""

@@ -154,6 +154,24 @@ def test_follower_needs_one_snapshot_even_if_more_are_taken_during_the_transfer(
     assert cluster.wal_bytes() < retained_bytes
 
 
+@pytest.mark.parametrize("saves", [True, False])
+def test_leader_tries_to_replace_a_stale_snapshot_before_sending_it(saves):
+    cluster = StoredCluster(snapshot_log_bytes=20_000)
+    cluster.isolate(3)
+    cluster.write_values(12, distinct=12)
+    cluster.write_until_snapshots(1)
+    stale_index = cluster.leader.snapshot_index
+    cluster.write_values(5)
+    cluster.tick(ELECTION_TICKS + 1)
+    assert cluster.leader.snapshot_index == stale_index
+    if not saves:
+        cluster._take_snapshot = lambda replica: replica.snapshot_failed()
+    cluster.heal()
+    cluster.tick(3)
+    assert cluster[3].snapshot_index == (cluster.leader.applied_index if saves else stale_index)
+    assert cluster[3].store.digest() == cluster.leader.store.digest()
+
+
 def test_backlog_beyond_its_limit_is_dropped_and_reported():
     cluster = StoredCluster()
     transfer = cluster.begin_transfer()
