@@ -82,7 +82,6 @@ _MIN_GOAWAY_BYTES: Final = 8
 _FIXED_SIZES: Final = {PRIORITY: _PRIORITY_BYTES, RST_STREAM: 4, PING: 8, WINDOW_UPDATE: 4}
 _PREFACES: Final = (PREFACE, RELAYED_PREFACE, READ_ONLY_PREFACE)
 _BANDWIDTH_PING: Final = bytes([2, 4, 16, 16, 9, 14, 7, 7])
-_pack_header: Final = Struct(">IBI").pack  # length and type; flags; stream
 
 
 class ConnectionViolation(Exception):
@@ -292,7 +291,7 @@ class FrameWriter:
 
 def frame_header(kind: int, flags: int, stream_id: int, size: int) -> bytes:
     """Return the bytes that precede a payload of this size."""
-    return _pack_header(size << 8 | kind, flags, stream_id)
+    return (size << 48 | kind << 40 | flags << 32 | stream_id).to_bytes(_HEADER_BYTES, "big")
 
 
 def split_block(block: bytes, flags: int) -> list[tuple[int, int, bytes]]:
