@@ -73,9 +73,10 @@ class LogRetention:
         count = self._core.applied - self.snapshot_index
         size = self.bytes_since_snapshot()
         by_count = count > self._snapshot_count and count * limits.SNAPSHOT_KEYS_PER_CHANGE >= keys
-        if by_count and self._snapshot_count < limits.DEFAULT_SNAPSHOT_COUNT:
-            return True  # the operator prefers fast restarts to few disk writes
-        return (by_count or size >= self._log_bytes) and _cost(size, count) >= self._snapshot_bytes
+        if not by_count and size < self._log_bytes:
+            return False
+        prefers_fast_restarts = self._snapshot_count < limits.DEFAULT_SNAPSHOT_COUNT
+        return prefers_fast_restarts or _cost(size, count) >= self._snapshot_bytes
 
     def bytes_since_snapshot(self) -> int:
         """The size of the entries that were applied after the last snapshot."""

@@ -110,11 +110,15 @@ def test_snapshots_cost_at_most_as_many_bytes_as_the_log(keys):
 
 
 @pytest.mark.parametrize(("count", "due"), [(10, True), (limits.DEFAULT_SNAPSHOT_COUNT, False)])
-def test_only_a_small_snapshot_count_overrides_the_size_of_the_last_snapshot(count, due):
-    cluster = Cluster(1, snapshot_count=count)
+@pytest.mark.parametrize("trigger", ["count", "size"])
+def test_only_a_small_snapshot_count_overrides_the_size_of_the_last_snapshot(trigger, count, due):
+    cluster = Cluster(
+        1, snapshot_count=count, snapshot_log_bytes=10**6 if trigger == "count" else 1
+    )
     leader = cluster.elect(1)
     leader.retention.snapshot_restored(0, 10**9)
-    leader.core.propose([b""] * (count + 1))
+    if trigger == "count":
+        leader.core.propose([b""] * (count + 1))
     cluster.settle()
     assert leader.snapshot_due() is due
 
