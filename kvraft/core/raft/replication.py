@@ -237,7 +237,8 @@ def handle_heartbeat_reply(core: RaftCore, message: HeartbeatReply) -> None:
         return  # read rounds cause far more replies than retries are needed
     progress.retry_tick = core.ticks
     progress.paused = False
-    if progress.backlog is not None and progress.state is REPLICATE and not progress.may_send():
+    is_window_full = progress.state is REPLICATE and not progress.may_send()
+    if is_window_full and progress.backlog is not None and progress.next > core.log.compacted:
         _solicit_reply(core, progress)
     elif progress.match < core.log.last or progress.state is PROBE:
         progress.free_one()
