@@ -41,7 +41,7 @@ def run_suite(arguments: list[str], directory: Path, **variables: str) -> str:
 
 def test_etcd3gw_suite_passes(member: Member, tmp_path: Path) -> None:
     summary = run_suite(
-        ["--pyargs", "etcd3gw.tests.test_etcd3gw_suite_passes"],
+        ["--pyargs", "etcd3gw.tests.test_etcd3gw"],
         tmp_path,
         TOOZ_TEST_HTTP_URL=member.client_url,
         TOOZ_TEST_ETCD_PORT=str(member.ports[0]),
