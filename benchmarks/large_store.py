@@ -112,7 +112,7 @@ def scattered(count: int) -> Iterator[int]:
 
 
 class BulkWriter:
-    """Writes all keys of a store in turn. Only the keys of a request are encoded anew."""
+    """Writes all keys of a store in turn. Only the keys of a request are encoded again."""
 
     def __init__(self, channel: Channel, store_bytes: int) -> None:
         self.store_bytes = store_bytes

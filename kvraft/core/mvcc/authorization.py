@@ -98,8 +98,8 @@ class Rights:
     def require_command(self, command: Command) -> None:
         """Require what a command of the log needs.
 
-        Any user may grant leases and log in. A lease is renewed or revoked by whoever may write all
-        its keys. Compaction, alarms and changes of auth need root.
+        Any user may grant leases and log in. A lease is renewed or revoked by users who may write
+        all its keys. Compaction, alarms and changes of auth need root.
         """
         if command.put is not None:
             self._require_put(command.put)

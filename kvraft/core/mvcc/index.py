@@ -3,7 +3,7 @@
 `KeyIndex` has all retained versions of each key, `KeySet` the keys of one lease.
 
 A key that is put at revisions 2 and 4, deleted at 5 and put again at 8 has four records. The
-deletion is a *tombstone*, a record with version 0. After it the key begins anew:
+deletion is a *tombstone*, a record with version 0. After it the key begins again:
 
     mod_revision       2    4    5    8
     create_revision    2    2    0    8

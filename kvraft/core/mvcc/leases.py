@@ -66,7 +66,7 @@ class Leases:
         )
 
     def leader_changed(self) -> None:
-        """Apply the first entry of a term: the clock stands still until that term's first stamp."""
+        """Apply the first entry of a term: the clock is paused until that term's first stamp."""
         clock = self.clock
         self.clock = LeaseClock(
             now_ns=clock.now_ns, stamp_ns=0, epoch=clock.epoch + 1, epoch_start_ns=clock.now_ns

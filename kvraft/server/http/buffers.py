@@ -60,7 +60,7 @@ class Reservation:
         self.add(size_bytes - self.size_bytes)
 
     def close(self) -> None:
-        """Return everything to the pool, for good. May be called again."""
+        """Return everything to the pool, permanently. May be called again."""
         self._pool.used_bytes -= self.size_bytes
         self.size_bytes = 0
         self._is_open = False

@@ -149,7 +149,7 @@ class Contenders:
         return EmptyResponse(response.header)
 
     async def resign(self, request: ProclaimRequest, call: Call) -> EmptyResponse:
-        """Serve Resign: delete the leader key, unless it has been deleted or created anew."""
+        """Serve Resign: delete the leader key, unless it has been deleted or created again."""
         leader = _leader_of(request)
         response = await self._write(call, _delete_if(_created_at(leader.key, leader.rev)))
         return EmptyResponse(response.header)
