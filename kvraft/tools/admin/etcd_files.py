@@ -64,6 +64,9 @@ class _Record(NamedTuple):
 
 class _State(NamedTuple):
     commit: Annotated[int, Field(number=3)] = 0
+    term: Annotated[int, Field(number=1)] = 0
+    vote: Annotated[int, Field(number=2)] = 0
+    data: Annotated[bytes, Field(number=4)] = b""  # only an entry has this field
 
 
 class _SnapshotFile(NamedTuple):
@@ -172,11 +175,16 @@ def _read_segments(log: Log, segments: list[tuple[int, int, Path]], progress: Pr
         if sequence != expected:
             raise Corrupt(str(path), 0, f"the log file {expected:016x}-*.wal is missing", ADVICE)
         progress(f"reading {path.name}")
-        for offset, record in _records(log, path, checksum):
+        for position, (offset, record) in enumerate(_records(log, path, checksum)):
             kind, checksum, data = record
             try:
+                # No checksum covers a record's type, so its position and content must confirm it.
+                if (kind == _IDENTITY) != (position == 1):
+                    raise DecodeError(f"a record of type {kind} cannot be at this position")
                 if kind == _ENTRY:
                     entry = decode(Entry, data)
+                    if entry.kind and not entry.data:
+                        raise DecodeError("a state record has the type of an entry")
                     # The entries of a deposed leader stay in the file, before their replacements.
                     while entries and entries[-1].raft_index >= entry.raft_index:
                         entries.pop()
@@ -184,7 +192,10 @@ def _read_segments(log: Log, segments: list[tuple[int, int, Path]], progress: Pr
                     if entry.raft_index > log.start.raft_index and entry.term >= log.start.term:
                         entries.append(entry)
                 elif kind == _STATE:
-                    log.commit = decode(_State, data).commit
+                    state = decode(_State, data)
+                    if state.data or (state.vote and not state.term):
+                        raise DecodeError("an entry has the type of a state record")
+                    log.commit = state.commit
                     states += 1
                 elif kind == _MARK:
                     log.has_mark |= decode(Mark, data) == log.start
@@ -205,6 +216,7 @@ def _records(log: Log, path: Path, checksum: int | None) -> Iterator[tuple[int, 
     if is_in_use:
         log.notes.append("etcd is still running; its later writes are not included")
     offset, size = 0, len(content.rstrip(b"\0"))  # etcd 3 preallocates the file
+    is_aligned = True  # as only etcd 3 writes its records
     while offset < max(size, 1):
         start = offset + 8
         word = int.from_bytes(content[offset:start], "little")
@@ -223,10 +235,16 @@ def _records(log: Log, path: Path, checksum: int | None) -> Iterator[tuple[int, 
                 f"{path} ends with an incomplete write at byte {offset}, which is normal after a"
                 f" crash; ignored {size - offset} bytes"
             )
-            return
+            break
         yield offset, record
         offset, checksum = padded, record.checksum
         log.end_offset = offset
+        is_aligned &= not offset % 8
+    if is_aligned and path == log.last_file and len(content) < max(offset, size) + 8:
+        log.notes.append(
+            f"{path} ends at byte {len(content)}, without the free space that etcd preallocates:"
+            " the log may be cut off, and later writes missing. Compare it with the original"
+        )
 
 
 def _verified(data: bytes, checksum: int | None) -> _Record:

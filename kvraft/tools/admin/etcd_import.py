@@ -23,7 +23,7 @@ from kvraft.core.auth import model
 from kvraft.core.ids import format_id
 from kvraft.core.raft.entry import Membership, SnapshotMeta
 from kvraft.core.storage.backups import BackupInfo
-from kvraft.core.store.errors import StoreError
+from kvraft.core.store.errors import ErrorKind, StoreError
 from kvraft.core.store.event import rfc3339
 from kvraft.core.store.limits import MAX_PATH_DEPTH
 from kvraft.core.store.node import Directory, File, Node
@@ -158,7 +158,7 @@ class _Replay:
         self.store.max_depth = sys.maxsize
         self.has_v3_writes = False
         self.synced_ns = 0  # the time of the last SYNC
-        # etcd replays its log at each start, so its last version has named all these in-order keys.
+        # etcd replays its log at each start, so its last version decides all outcomes.
         node = self.find(_VERSION)
         self.version = node.value.decode() if isinstance(node, File) else ""
         for entry in log.entries:
@@ -168,6 +168,7 @@ class _Replay:
                     self.version = request.value.decode()
         is_padded = self.version and not self.version.startswith(("2.0.", "2.1."))
         self._in_order = b"%b/%020d" if is_padded else b"%b/%d"
+        self._updates_directories = [*map(int, re.findall(r"\d+", self.version))] < [3, 5]
 
     def run(self, committed_only: bool, progress: Progress) -> list[str]:
         """Apply the entries. Returns a note on the writes beyond the commit index, if any."""
@@ -234,6 +235,8 @@ class _Replay:
         elif compares:
             op = Op.COMPARE_AND_SWAP
         elif request.prev_exist > 0:
+            if not self._updates_directories and isinstance(self.find(path), Directory):
+                raise StoreError(ErrorKind.NOT_A_FILE, path, store.index)
             op = Op.UPDATE
         elif (found := _ATTRIBUTES.fullmatch(path)) and self._was_removed(found[1]):
             return

@@ -228,6 +228,7 @@ def restore(run, tmp_path):
 
 POST, DEEP = write(b"/1/q", b"v", b"POST"), b"/1" + b"/d" * 200
 SET, SOON = write(b"/1/a", b"1"), write(b"/1/a", b"1", expiration_ns=YEAR_2001 + 5)
+UPDATE_DIRECTORY = write(b"/1/d", directory=True, prev_exist=1)
 
 
 def sync(time_ns):
@@ -251,6 +252,9 @@ def version(text):
         ([write(DEEP), write(b"/1/d", method=b"DELETE", recursive=True), POST], 3, b"/q/3"),
         ([sync(9), SOON, sync(4), write(b"/1/a", prev_value=b"1")], 2, b"/a"),
         ([SOON, sync(5), POST], 3, b"/q/3"),
+        ([version(b"3.4.0"), write(b"/1/d/a"), UPDATE_DIRECTORY], 3, b"/d/a"),
+        ([version(b"3.5.0"), write(b"/1/d/a"), UPDATE_DIRECTORY], 2, b"/d/a"),
+        ([version(b"3.5.0"), SET, write(b"/1/a", prev_exist=1)], 3, b"/a"),
         (
             [change(0, 1), change(0, 1, "u"), change(0, 2, 1), change(2, 1), change(2, 3), SET],
             3,
@@ -362,6 +366,36 @@ def test_a_torn_end_is_dropped_and_corruption_rejected(restore, tmp_path, file, 
     done = restore()
     assert re.search(error or "$", done.err)
     assert done.code == 1 if error else list(done.values) == [b"/a", b"/big"]
+
+
+@pytest.mark.parametrize("vote", [0, 7])
+def test_a_flipped_bit_in_any_record_type_is_rejected(restore, tmp_path, vote):
+    def state(index):
+        return 3, encode(files._State(index, 2, vote))
+
+    records = [(5, b""), entry(1, SET, 2), state(1), entry(2, BIG, 2), state(1), entry(3, term=2)]
+    (path,) = build(tmp_path / "etcd", records)
+    content = path.read_bytes()
+    types = [found.end() for found in re.finditer(rb"\0\0\0[\0\x80-\x87]\x08(?=[\1-\3])", content)]
+    assert len(types) == 6
+    for at, bit in itertools.product(types, (1, 2, 4)):
+        path.write_bytes(content[:at] + bytes([content[at] ^ bit]) + content[at + 1 :])
+        done = restore()
+        assert (done.code, f"(at byte {at - 9})" in done.err) == (1, True), (at, bit)
+
+
+@pytest.mark.parametrize(
+    ("sample", "free_bytes", "is_reported"),
+    [("3.4-log-only", 0, True), ("3.4-log-only", 4096, False), ("2.3-snapshot", 0, False)],
+)
+def test_a_log_without_its_preallocated_space_is_reported(
+    samples, tmp_path, sample, free_bytes, is_reported
+):
+    member = shutil.copytree(samples / sample / "member", tmp_path / "member")
+    log = files.read_log(member, None, print)
+    log.last_file.write_bytes(log.last_file.read_bytes()[: log.end_offset] + bytes(free_bytes))
+    notes = files.read_log(member, None, print).notes
+    assert ["may be cut off" in note for note in notes] == [True] * is_reported
 
 
 def test_a_zeroed_sector_among_synced_records_is_rejected(run, samples, tmp_path):
