@@ -1,0 +1,60 @@
+"""The buckets of etcd's v3 database: their names, keys and messages. `lib.go.bbolt` has the pages.
+
+Integers in keys and in plain values are big-endian.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from kvraft.core.mvcc.messages import Permission
+
+KEYS: Final = b"key"  # revision name: KeyValue; an empty value only raises the revision
+META: Final = b"meta"
+LEASES: Final = b"lease"  # ID: StoredLease
+AUTH: Final = b"auth"
+USERS: Final = b"authUsers"  # name: StoredUser
+ROLES: Final = b"authRoles"  # name: StoredRole
+ALARMS: Final = b"alarm"  # AlarmMember: nothing
+MEMBERS: Final = b"members"
+REMOVED_MEMBERS: Final = b"members_removed"
+CLUSTER: Final = b"cluster"
+
+# The keys of META.
+CONSISTENT_INDEX: Final = b"consistent_index"  # the last log entry that the database includes
+FINISHED_COMPACTION: Final = b"finishedCompactRev"  # a revision name
+SCHEDULED_COMPACTION: Final = b"scheduledCompactRev"
+
+# The keys of AUTH.
+AUTH_ENABLED: Final = b"authEnabled"  # one byte
+AUTH_REVISION: Final = b"authRevision"
+
+UINT64: Final = struct.Struct(">Q")
+INT64: Final = struct.Struct(">q")
+REVISION_NAME: Final = struct.Struct(">qcq")  # revision, SEPARATOR, position in the transaction
+SEPARATOR: Final = b"_"
+TOMBSTONE_MARK: Final = b"t"  # follows the name of a deletion, whose KeyValue has only the key
+
+
+class StoredLease(NamedTuple):
+    id: int = 0
+    ttl_s: int = 0
+    remaining_s: int = 0  # at the last checkpoint, if etcd takes any
+
+
+class UserOptions(NamedTuple):
+    no_password: bool = False
+
+
+class StoredUser(NamedTuple):
+    name: str = ""
+    password_hash: str = ""
+    roles: Sequence[str] = ()
+    options: UserOptions | None = None
+
+
+class StoredRole(NamedTuple):
+    name: str = ""
+    permissions: Sequence[Permission] = ()
