@@ -36,6 +36,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, TextIO, Type
 
 from kvraft.client.client import Client
 from kvraft.client.errors import ClientError, KeyNotFound, NotADirectory, Unauthorized
+from kvraft.lib import system
 from kvraft.lib.cli.errors import OWN_USAGE, Failure, Usage
 from kvraft.lib.cli.flags import Command
 from kvraft.lib.cli.tls import TlsFiles, make_context
@@ -133,7 +134,7 @@ def _run(command: Command, context: Context, words: Sequence[str]) -> int:
         parser.set_defaults(command=command_line)
     settings = parser.parse_args(words)
     try:
-        with asyncio.Runner(loop_factory=_loop_factory()) as runner:
+        with asyncio.Runner(loop_factory=system.new_event_loop) as runner:
             code: int = runner.run(_import_command(command).run(context, settings))
             return code
     except BrokenPipeError:
@@ -168,14 +169,6 @@ def _flush_or_discard(context: Context) -> None:
         nowhere = os.open(os.devnull, os.O_WRONLY)
         os.dup2(nowhere, context.stdout.fileno())
         os.close(nowhere)
-
-
-def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
-    try:
-        import uvloop
-    except ImportError:
-        return None
-    return uvloop.new_event_loop
 
 
 def describe_error(error: Exception, user_option: str = "--username") -> str:

@@ -10,6 +10,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, BinaryIO, TextIO
 
+from kvraft.lib import system
+
 if TYPE_CHECKING:
     from kvraft_cli.context import Context
 
@@ -39,21 +41,8 @@ def no_echo(stdin: BinaryIO, *, by_key: bool = False) -> Iterator[None]:
     if not stdin.isatty():
         yield
         return
-    import termios  # imported late: most commands never prompt
-
-    descriptor = stdin.fileno()
-    before = termios.tcgetattr(descriptor)
-    quiet = termios.tcgetattr(descriptor)
-    quiet[3] &= ~termios.ECHO
-    if by_key:
-        quiet[3] &= ~termios.ICANON
-        quiet[6][termios.VSUSP] = b"\0"
-    try:
-        # what was typed ahead may have been meant for the prompt
-        termios.tcsetattr(descriptor, termios.TCSADRAIN, quiet)
+    with system.without_echo(stdin.fileno(), by_key=by_key):
         yield
-    finally:
-        termios.tcsetattr(descriptor, termios.TCSADRAIN, before)
 
 
 class Progress:

@@ -7,7 +7,6 @@ and other endpoints.
 from __future__ import annotations
 
 import asyncio
-import os
 import ssl
 from collections.abc import Awaitable, Callable, Sequence
 from functools import lru_cache
@@ -17,6 +16,7 @@ from urllib.parse import quote
 from kvraft.client.codec import REDIRECTS, has_password, is_downgrade
 from kvraft.client.requests import Request
 from kvraft.client.responses import ApiResponse
+from kvraft.lib import system
 from kvraft.lib.http.message import (
     MAX_RESPONSE_BYTES,
     ConnectError,
@@ -212,7 +212,7 @@ def error_text(error: BaseException) -> str:
     if isinstance(cause, ssl.SSLError):
         return f"TLS: {cause.reason or cause}"
     if isinstance(cause, OSError) and cause.errno and cause.errno > 0:
-        return os.strerror(cause.errno).lower()
+        return system.strerror(cause.errno).lower()
     if isinstance(cause, TimeoutError):
         return "no response in time"
     return str(cause) or type(cause).__name__

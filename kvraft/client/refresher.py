@@ -12,12 +12,12 @@ forward. kvraft uses the leader's time, which is monotonic; with etcd, members' 
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Awaitable, Callable
 from typing import Final, Protocol
 
 from kvraft.client.errors import ClientError, KeyNotFound
 from kvraft.client.operations import KeyOperations
+from kvraft.lib.system import boot_time as boot_time
 
 REFRESHES_PER_TTL: Final = 3  # two may fail before the key is lost
 REFRESH_RETRY_MIN_S: Final = 0.1  # after a failed refresh; matters for TTLs of a second
@@ -25,17 +25,6 @@ RETRY_PAUSE_S: Final = 0.2  # in an outage; waiters must not hammer the servers
 RELEASE_TIMEOUT_S: Final = 3.0  # for deleting one's own key; after that it is left to expire
 
 Clock = Callable[[], float]
-
-
-def boot_time() -> float:
-    """Seconds on a monotonic clock that includes suspended time, where the system has one.
-
-    The ordinary monotonic clock of Linux stops while a laptop or a virtual machine is suspended,
-    and the servers' clocks do not.
-    """
-    if hasattr(time, "CLOCK_BOOTTIME"):
-        return time.clock_gettime(time.CLOCK_BOOTTIME)
-    return time.monotonic()
 
 
 def check_ttl(ttl: int) -> int:

@@ -10,12 +10,12 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from kvraft.client.client import Client
 from kvraft.client.errors import DidNotHappen
+from kvraft.lib import system
 from kvraft.lib.net.addresses import server_address
 
 if TYPE_CHECKING:
@@ -193,7 +193,7 @@ class MemoryClient(Client):
             server = self._nodes[server_address(endpoint).host]()
         except (KeyError, DidNotHappen) as error:
             number = errno.ECONNREFUSED
-            raise ConnectionRefusedError(number, os.strerror(number)) from error
+            raise ConnectionRefusedError(number, system.strerror(number)) from error
         connection = factory()
         connect_protocols(asyncio.get_running_loop(), connection, server)
         return connection

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import fcntl
 import os
 import re
 import stat
@@ -16,6 +15,7 @@ from types import TracebackType
 from typing import Final, Self
 
 from kvraft.errors import CallerError
+from kvraft.lib import system
 from kvraft.lib.files import PosixFiles
 
 DEFAULT_MODE: Final = 0o644
@@ -64,7 +64,7 @@ class AtomicFile:
             except OSError as error:
                 raise file_error("open", self.path, error) from None
         with contextlib.suppress(OSError):  # not every file system has locks
-            fcntl.flock(self._handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            system.try_lock(self._handle)
 
     def __enter__(self) -> Self:
         return self
@@ -101,7 +101,7 @@ class AtomicFile:
     def close(self) -> None:
         """Sync the content and release the descriptor, with its lock. Raises FileError."""
         try:
-            os.fsync(self._handle)
+            system.sync_file(self._handle)
         except OSError as error:
             raise file_error("write", self.path, error) from None
         self._closed = True
@@ -111,7 +111,7 @@ class AtomicFile:
         """Sync the temporary file, and rename it to its destination. Raises FileError."""
         try:
             if not self._closed:
-                os.fsync(self._handle)
+                system.sync_file(self._handle)
             os.rename(self.path, self.dest)
         except OSError as error:
             if error.errno != errno.EBUSY:

@@ -18,15 +18,14 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import fcntl
 import os
 import posixpath
 import stat
-import sys
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final, Protocol, TextIO
 
 from kvraft.errors import Corrupt, DiskFailed, DiskFull, StorageError
+from kvraft.lib import system
 
 TEMPORARY_SUFFIX: Final = ".tmp"  # suffix of unfinished files, which startup removes
 BROKEN_SUFFIX: Final = ".broken"  # a corrupt file, kept for inspection and never read again
@@ -119,18 +118,8 @@ class Files(FileReader, Protocol):
         """
 
 
-if sys.platform == "darwin":
-
-    def _sync(handle: int) -> None:
-        # On macOS, fsync leaves the data in the drive's cache.
-        fcntl.fcntl(handle, fcntl.F_FULLFSYNC)
-
-else:
-    _sync = os.fdatasync
-
-
 class PosixFiles:
-    """The real file system."""
+    """The real file system. On Windows, only the calls that take a path work."""
 
     def create(self, path: str) -> int:
         flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC
@@ -138,7 +127,7 @@ class PosixFiles:
 
     # These two run for every batch, so they have no Python wrapper.
     write = staticmethod(os.write)
-    sync = staticmethod(_sync)
+    sync = staticmethod(system.sync_data)
 
     def truncate(self, handle: int, size: int) -> None:
         os.ftruncate(handle, size)
@@ -177,7 +166,7 @@ class PosixFiles:
     def lock(self, path: str) -> int:
         handle = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, FILE_MODE)
         try:
-            fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            system.try_lock(handle)
         except OSError:
             os.close(handle)
             raise
@@ -195,7 +184,7 @@ class PosixFiles:
     def sync_dir(self, path: str) -> bool:
         handle = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
-            os.fsync(handle)
+            system.sync_file(handle)
         except OSError as error:
             if error.errno in _NO_DIRECTORY_SYNC:
                 return False

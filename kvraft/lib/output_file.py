@@ -23,6 +23,7 @@ from types import FrameType
 from typing import BinaryIO, TextIO
 
 from kvraft.errors import CallerError
+from kvraft.lib import system
 from kvraft.lib.atomic_file import AtomicFile, FileError
 from kvraft.lib.files import FILE_MODE, TEMPORARY_SUFFIX, PosixFiles
 
@@ -49,7 +50,7 @@ class OutputFile:
                 self._old_stat = os.stat(name)
         self.is_stdout = name == "-" or self._is_open_as(stdout)
         """If so, the command must print its messages elsewhere."""
-        self.is_atomic = not self.is_stdout and self._is_replaceable()
+        self.is_atomic = not (self.is_stdout or system.WINDOWS) and self._is_replaceable()
         """If not, what has been written cannot be taken back."""
 
     def _is_open_as(self, stream: TextIO) -> bool:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import sys
 from typing import Final
 
@@ -58,10 +57,12 @@ def server_version(*, v3: bool) -> str:
 
 def version_text(*, v3: bool = False) -> str:
     """The text of `--version`; tools read its first line only."""
+    from kvraft.lib import system  # it loads `socket`
+
     python = sys.implementation.name
     return (
         f"etcd Version: {server_version(v3=v3)}\n"
         f"kvraft Version: {__version__} ({BUILD} build)\n"
         f"Python Version: {_PYTHONS.get(python, python)} {sys.version.split()[0]}\n"
-        f"OS/Arch: {sys.platform}/{os.uname().machine}\n"
+        f"OS/Arch: {sys.platform}/{system.machine()}\n"
     )

@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-import sys
 from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self
@@ -20,6 +19,7 @@ from kvraft.embedded.cluster import Cluster as EmbeddedCluster
 from kvraft.embedded.errors import StartFailed
 from kvraft.embedded.settings import ANY_PORT
 from kvraft.errors import KvraftError
+from kvraft.lib import system
 from kvraft.lib.clock import ShiftedClock
 
 if TYPE_CHECKING:
@@ -39,7 +39,6 @@ and a short timeout causes no spurious elections.
 _POLL_S: Final = 0.001
 _NANOS_PER_S: Final = 10**9
 _HOST: Final = "127.0.0.1"
-_LINUX: Final = sys.platform == "linux"
 REMOVED: Final = "removed"
 OBSERVER: Final = "observer"
 _STATES: Final = {Role.LEADER: "leader", Role.FOLLOWER: "follower"}
@@ -91,14 +90,14 @@ class ReservedPorts:
         for port in ports:
             sock = socket.socket()
             self._sockets.append(sock)
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            system.reuse_address(sock)
             try:
                 sock.bind((_HOST, port))
             except OSError as error:
                 why = f"cannot listen on {_HOST}:{port}: {error.strerror or error}"
                 raise OSError(error.errno, why) from error
             urls.append(f"http://{_HOST}:{sock.getsockname()[1]}")
-        if not _LINUX:
+        if not system.LINUX:
             self.close()
         return urls
 

@@ -141,20 +141,17 @@ def kvraft_once(
 
 def _once_in(directory: Path, name: str, compute: Callable[[], str]) -> str:
     """Return the text cached in `directory` under `name`, calling `compute` if there is none."""
-    import fcntl
     import hashlib
 
+    from kvraft.lib import system
+
     result = directory / f"kvraft-once-{hashlib.sha256(ascii(name).encode()).hexdigest()}"
-    with result.with_suffix(".lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)  # unlike lockf, it also excludes threads
-        try:
-            if not result.exists():
-                new = result.with_suffix(".new")
-                new.write_text(compute())
-                new.replace(result)  # atomic, in case this worker dies
-            return result.read_text()
-        finally:
-            fcntl.flock(lock, fcntl.LOCK_UN)  # a child that `compute` forked shares the lock
+    with result.with_suffix(".lock").open("w") as lock, system.locked(lock.fileno()):
+        if not result.exists():
+            new = result.with_suffix(".new")
+            new.write_text(compute())
+            new.replace(result)  # atomic, in case this worker dies
+        return result.read_text()
 
 
 def _once_at_controller(requests: Any, name: str, compute: Callable[[], str]) -> str:

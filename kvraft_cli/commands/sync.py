@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kvraft.client.client import Client
 from kvraft.client.errors import ClientError, KeyNotFound, NotADirectory
+from kvraft.lib import system
 from kvraft.lib.go.durations import parse_whole
 from kvraft_cli.commands.diff import format_difference
 from kvraft_cli.extra_command import (
@@ -355,13 +356,8 @@ class _SyncRun:
                 self._main_task.cancel()
             self._stop_requested.set()
 
-        for number in (signal.SIGINT, signal.SIGTERM):
-            loop.add_signal_handler(number, end)
-        try:
+        with system.handling_signals(loop, (signal.SIGINT, signal.SIGTERM), end):
             yield
-        finally:
-            for number in (signal.SIGINT, signal.SIGTERM):
-                loop.remove_signal_handler(number)
 
     # --- what is shown ------------------------------------------------------------------
 

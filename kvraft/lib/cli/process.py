@@ -15,6 +15,8 @@ from typing import NoReturn, TextIO
 
 from kvraft.lib.cli.errors import BAD_ARGUMENTS
 
+_SIGINT, _SIGPIPE = 2, 13  # `signal` takes time to import, and lacks the second on Windows
+
 Run = Callable[[Sequence[str], TextIO, TextIO, TextIO], int]
 """Takes the arguments, stdin, stdout and stderr; returns the exit code."""
 
@@ -33,9 +35,9 @@ def run_and_exit(program: str, run: Run, argv: Sequence[str] | None = None) -> N
         stdout.flush()
         stderr.flush()
     except KeyboardInterrupt:
-        _die_by_signal("SIGINT")
+        _die_by(_SIGINT)
     except BrokenPipeError:
-        _die_by_signal("SIGPIPE")
+        _die_by(_SIGPIPE)
     except OSError as error:  # the output cannot be written: programs catch all others
         os.write(2, f"{program}: cannot write: {os.strerror(error.errno or 0)}\n".encode())
         code = BAD_ARGUMENTS
@@ -57,10 +59,8 @@ def _configure_stream(stream: TextIO | None, number: int) -> TextIO:
     return stream
 
 
-def _die_by_signal(name: str) -> NoReturn:
-    import signal
+def _die_by(number: int) -> NoReturn:
+    from kvraft.lib import system  # `--help` does not need it
 
-    number = signal.Signals[name]
-    signal.signal(number, signal.SIG_DFL)
-    os.kill(os.getpid(), number)
+    system.die_by(number)
     os._exit(128 + number)

@@ -8,13 +8,12 @@ All timeouts are in seconds; None means no timeout.
 
 from __future__ import annotations
 
-import os
-import select
 import socket
 import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
+from kvraft.lib import system
 from kvraft.lib.http.message import (
     ConnectError,
     ConnectionLost,
@@ -85,8 +84,8 @@ class Connection:
 
     def is_stale(self) -> bool:
         """Whether the server has closed it, or sent unsolicited data, since the last response."""
-        input_ = select.poll()
-        input_.register(self._socket, select.POLLIN)
+        input_ = system.new_poller()
+        input_.register(self._socket.fileno(), system.READABLE)
         return bool(input_.poll(0))
 
     def close(self) -> None:
@@ -233,7 +232,7 @@ def start_tls(
 
 def os_error_text(error: OSError) -> str:
     """Return the text of an OS error in lower case, as Go writes it."""
-    return os.strerror(error.errno).lower() if error.errno else str(error)
+    return system.strerror(error.errno).lower() if error.errno else str(error)
 
 
 def _deadline(timeout_s: float | None) -> float | None:
@@ -262,7 +261,7 @@ def _describe_socket(sock: socket.socket) -> str:
         local, peer = sock.getsockname(), sock.getpeername()
     except OSError:
         return "tcp ?"
-    if sock.family == socket.AF_UNIX:
+    if sock.family not in (socket.AF_INET, socket.AF_INET6):
         return f"unix @->{peer}"
     from kvraft.lib.net.urls import join_host_port  # for failures only
 

@@ -11,11 +11,11 @@ from __future__ import annotations
 
 import asyncio
 import re
-import select
 import ssl
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, Protocol, cast
 
+from kvraft.lib import system
 from kvraft.lib.http.message import (
     ConnectError,
     ConnectionLost,
@@ -106,7 +106,7 @@ class Connection(asyncio.Protocol):
         self._no_response_bytes_yet = True
         self._request_to_resend = b""  # a safe request, until the server responds
         self._parser = ResponseParser()
-        self._input_poller: select.poll | None = None
+        self._input_poller: system.Poller | None = None
         self.loss_reason = ""  # why the connection closed, once it has
         self.on_close: Callable[[], None] | None = None  # called when the connection closes
 
@@ -183,8 +183,8 @@ class Connection(asyncio.Protocol):
         self.transport = cast(asyncio.Transport, transport)
         sock = transport.get_extra_info("socket")
         if sock is not None:  # an in-process connection has no socket
-            self._input_poller = select.poll()
-            self._input_poller.register(sock.fileno(), select.POLLIN)
+            self._input_poller = system.new_poller()
+            self._input_poller.register(sock.fileno(), system.READABLE)
         self._pool.connections.add(self)
 
     def eof_received(self) -> None:

@@ -13,12 +13,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import resource
 from asyncio import AbstractEventLoop
 from collections.abc import Iterator
 from itertools import islice
 from typing import Final, Generic, NamedTuple, Protocol, TypeVar
 
+from kvraft.lib import system
 from kvraft.lib.limits import ACCEPT_SLACK, MAX_CLIENT_CONNECTIONS, RESERVED_DESCRIPTORS
 
 LISTEN_BACKLOG: Final = 1024  # connections the kernel completes while the loop is busy
@@ -62,10 +62,7 @@ def accept_slack() -> int:
     The kernel completes connections while the loop is busy, and all of them are accepted at once;
     so the fewer descriptors there are, the fewer connections may queue.
     """
-    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft == resource.RLIM_INFINITY:
-        return ACCEPT_SLACK
-    return max(0, min(ACCEPT_SLACK, (soft - RESERVED_DESCRIPTORS) // 4))
+    return max(0, min(ACCEPT_SLACK, (system.descriptor_limit() - RESERVED_DESCRIPTORS) // 4))
 
 
 def listen_backlog() -> int:
@@ -75,10 +72,7 @@ def listen_backlog() -> int:
 
 def connection_cap() -> int:
     """Return the most client connections that still leave descriptors for files and peers."""
-    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft == resource.RLIM_INFINITY:
-        return MAX_CLIENT_CONNECTIONS
-    room = soft - RESERVED_DESCRIPTORS
+    room = system.descriptor_limit() - RESERVED_DESCRIPTORS
     return max(1, min(MAX_CLIENT_CONNECTIONS, room - accept_slack()))
 
 

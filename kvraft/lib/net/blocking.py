@@ -6,13 +6,13 @@ in parallel, so an address whose packets are dropped cannot use up the timeout. 
 
 from __future__ import annotations
 
-import os
-import select
 import socket
 import time
 from collections.abc import Iterator, Sequence
 from itertools import chain, zip_longest
 from typing import TYPE_CHECKING, Any, Final
+
+from kvraft.lib import system
 
 if TYPE_CHECKING:
     from aiohappyeyeballs import AddrInfoType
@@ -26,7 +26,7 @@ class NoConnection(OSError):
 
     def __init__(self, number: int, address: tuple[Any, ...]) -> None:
         """`number` is the errno, or 0 for a timeout."""
-        super().__init__(number, os.strerror(number) if number else "timed out")
+        super().__init__(number, system.strerror(number) if number else "timed out")
         self.address = address
 
 
@@ -36,7 +36,7 @@ class _Attempts:
     def __init__(self) -> None:
         self.open: dict[int, tuple[socket.socket, tuple[Any, ...]]] = {}
         self.failure: NoConnection | None = None
-        self._poller = select.poll()
+        self._poller = system.new_poller()
 
     def begin(self, info: AddrInfoType) -> None:
         address = info[4]
@@ -55,7 +55,7 @@ class _Attempts:
             self._record_failure(error.errno, address)
             return
         self.open[sock.fileno()] = sock, address
-        self._poller.register(sock, select.POLLOUT)
+        self._poller.register(sock.fileno(), system.WRITABLE)
 
     def wait_connected(self, wait_s: float | None) -> socket.socket | None:
         """Return the first socket that connects within `wait_s`; drop the attempts that fail."""

@@ -12,7 +12,6 @@ address may belong to another host by then (RFC 8767). A client that cannot conn
 from __future__ import annotations
 
 import asyncio
-import os
 import socket
 import threading
 import time
@@ -21,6 +20,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from kvraft.lib import system
 from kvraft.lib.net.blocking import DNS_FRESH_S
 from kvraft.lib.net.lookup import is_no_such_host
 
@@ -171,7 +171,7 @@ class DnsCache:
 
 DNS_CACHE: Final = DnsCache()
 """The cache of this process."""
-os.register_at_fork(after_in_child=DNS_CACHE.forget_threads)
+system.at_fork(after_in_child=DNS_CACHE.forget_threads)
 
 
 def _with_zone(address: tuple[Any, ...]) -> str:

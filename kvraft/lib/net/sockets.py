@@ -7,11 +7,11 @@ alternating between IPv6 and IPv4 (RFC 8305). The DNS lookup does not count towa
 from __future__ import annotations
 
 import asyncio
-import os
 import ssl
 from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeVar
 
+from kvraft.lib import system
 from kvraft.lib.net.blocking import DIAL_STAGGER_S
 from kvraft.lib.net.dns_cache import DNS_CACHE
 
@@ -43,12 +43,14 @@ async def connect(
         async with asyncio.timeout(timeout_s + DIAL_STAGGER_S * (len(addresses) - 1)):
             sock = await _connect_first(addresses)
         async with asyncio.timeout(timeout_s):
-            return await loop.create_connection(
+            transport, protocol = await loop.create_connection(
                 factory, sock=sock, ssl=context, server_hostname=name
             )
     except OSError:
         DNS_CACHE.mark_stale(address.host)
         raise
+    system.deliver_bytes(transport)
+    return transport, protocol
 
 
 async def connect_streams(
@@ -69,7 +71,8 @@ async def _connect_first(addresses: list[AddrInfoType]) -> socket.socket:
     try:
         return await start_connection(addresses, happy_eyeballs_delay=DIAL_STAGGER_S)
     except OSError as error:
-        if error.errno is None:
+        number = system.socket_errno(error)
+        if number is None:
             raise
         # Give the same message on every event loop, without the address: callers add the URL.
-        raise OSError(error.errno, os.strerror(error.errno)) from error
+        raise OSError(number, system.strerror(number)) from error

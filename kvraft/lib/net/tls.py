@@ -10,7 +10,6 @@ requires by default from 3.13 on. The messages about unusable files are etcd's, 
 
 from __future__ import annotations
 
-import os
 import re
 import ssl
 from collections.abc import Callable, Iterator
@@ -19,6 +18,7 @@ from functools import cache
 from typing import Final
 
 from kvraft.errors import KvraftError
+from kvraft.lib import system
 from kvraft.lib.limits import MAX_PEM_BYTES
 
 
@@ -277,4 +277,4 @@ def describe_tls_error(error: OSError, host: str) -> str:
         return f"tls: {text}"
     if isinstance(error, EOFError) or not error.errno:
         return "EOF"
-    return os.strerror(error.errno).lower()
+    return system.strerror(error.errno).lower()

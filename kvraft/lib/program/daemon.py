@@ -12,13 +12,14 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-import resource
 import signal
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Sequence
+from functools import partial
 from typing import Any, Final
 
 from kvraft.errors import StorageError
+from kvraft.lib import system
 from kvraft.lib.files import has_terminal
 from kvraft.lib.program import logs, memory, process
 from kvraft.lib.program.notify import Notifier
@@ -104,7 +105,7 @@ async def run(start: Start, signals: Sequence[signal.Signals] = SHUTDOWN_SIGNALS
     memory.exit_on_exhaustion(loop)
     shutdown = Shutdown()
     for number in signals:
-        loop.add_signal_handler(number, shutdown.begin, number)
+        system.on_signal(loop, number, partial(shutdown.begin, number))
     hangup = Hangup()
     hangup.handle(lambda: None)  # there is nothing to reload yet
     notifier = Notifier(os.environ)
@@ -171,13 +172,14 @@ class Hangup:
     """
 
     def __init__(self) -> None:
-        ignored = signal.getsignal(signal.SIGHUP) is signal.SIG_IGN  # by nohup
-        self._from_terminal = has_terminal() and not ignored
+        # `nohup` makes a process ignore the signal, and Windows does not have it.
+        ignored = system.WINDOWS or signal.getsignal(signal.SIGHUP) is signal.SIG_IGN
+        self._from_terminal = not ignored and has_terminal()
 
     def handle(self, reload: Callable[[], None]) -> None:
         """From now on call `reload` when files are to be read again; needs a running loop."""
-        loop = asyncio.get_running_loop()
-        loop.add_signal_handler(signal.SIGHUP, self._on_signal, reload)
+        if not system.WINDOWS:
+            asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, self._on_signal, reload)
 
     def _on_signal(self, reload: Callable[[], None]) -> None:
         if self._from_terminal:
@@ -246,8 +248,8 @@ class StatusReporter:
         self._notifier.status(self._server.status())
 
     async def _check_descriptors(self) -> None:
-        limit, _hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-        if limit == resource.RLIM_INFINITY:
+        limit = system.descriptor_limit()
+        if limit == system.NO_LIMIT:
             return
         used = await asyncio.to_thread(count_descriptors)
         now_s = asyncio.get_running_loop().time()

@@ -10,12 +10,12 @@ from __future__ import annotations
 import asyncio
 import errno
 import os
-import resource
 import threading
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
+from kvraft.lib import system
 from kvraft.lib.files import PosixFiles
 from kvraft.lib.program import logs
 
@@ -23,11 +23,7 @@ ADVICE: Final = "raise the limit, or store less; --quota-backend-bytes limits a 
 
 _ADDRESS_SPACE: Final = "address space limit (RLIMIT_AS)"
 _UNUSED_ADDRESS_BYTES: Final = 250_000_000  # libraries, and the stacks and arenas of threads
-# With the field of /proc/self/statm that counts against each.
-_RESOURCES: Final = (
-    (_ADDRESS_SPACE, resource.RLIMIT_AS, 0),
-    ("data size limit (RLIMIT_DATA)", resource.RLIMIT_DATA, 5),
-)
+_DATA_SIZE: Final = "data size limit (RLIMIT_DATA)"
 # By the controllers in /proc/self/cgroup: the mount point, the files with limits, and the fields
 # of memory.stat that count. The page cache does not, since the kernel frees it when necessary.
 # Beyond memory.high the kernel throttles a process so much that it misses its heartbeats.
@@ -73,7 +69,13 @@ def _usable_bytes(usage: Usage) -> int:
 
 
 def _resource_usages(root: str) -> Iterator[Usage]:
-    for name, kind, field in _RESOURCES:
+    if not system.LINUX:
+        return
+    import resource
+
+    # With the field of /proc/self/statm that counts against each.
+    limits = ((_ADDRESS_SPACE, resource.RLIMIT_AS, 0), (_DATA_SIZE, resource.RLIMIT_DATA, 5))
+    for name, kind, field in limits:
         limit = resource.getrlimit(kind)[0]
         if limit != resource.RLIM_INFINITY and (pages := _read(f"{root}/proc/self/statm").split()):
             yield Usage(name, int(pages[field]) * resource.getpagesize(), limit)

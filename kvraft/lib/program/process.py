@@ -9,13 +9,12 @@ import contextlib
 import faulthandler
 import logging
 import os
-import resource
 import signal
 import sys
 from collections.abc import Callable, Coroutine, Mapping
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 
-from kvraft.lib import limits
+from kvraft.lib import limits, system
 from kvraft.lib.files import PosixFiles, descriptor_identity, fill_standard_streams
 from kvraft.lib.program.logs import LineFormatter, LogLine, formatter_for
 
@@ -47,14 +46,21 @@ def start_refused(text: str, package: str = "etcdmain") -> StartRefused:
 
 
 def event_loop_runner() -> Callable[[Coroutine[Any, Any, T]], T]:
-    """Return `uvloop.run` if uvloop is installed, and otherwise `asyncio.run`."""
+    """Return `uvloop.run` if uvloop is installed, and otherwise `asyncio.run` or its equivalent."""
     try:
         import uvloop
     except ImportError:
         import asyncio
 
-        return asyncio.run
+        return _run_on_selector_loop if system.WINDOWS else asyncio.run
     return uvloop.run
+
+
+def _run_on_selector_loop(program: Coroutine[Any, Any, T]) -> T:
+    import asyncio
+
+    with asyncio.Runner(loop_factory=system.new_event_loop) as runner:
+        return runner.run(program)
 
 
 def report_failure(task: asyncio.Task[None], on_fatal: Callable[[BaseException], None]) -> None:
@@ -80,9 +86,11 @@ def prepare() -> None:
     code 2, as in a Go program. SIGUSR1 is ignored, as in etcd.
     """
     fill_standard_streams()
-    faulthandler.enable(_STANDARD_ERROR)
-    signal.signal(signal.SIGQUIT, _dump_stacks_and_exit)
-    signal.signal(signal.SIGUSR1, signal.SIG_IGN)
+    if not system.WINDOWS:
+        # On Windows it would also report exceptions that the system's libraries handle.
+        faulthandler.enable(_STANDARD_ERROR)
+        signal.signal(signal.SIGQUIT, _dump_stacks_and_exit)
+        signal.signal(signal.SIGUSR1, signal.SIG_IGN)
     sys.setswitchinterval(SWITCH_INTERVAL_SECONDS)
 
 
@@ -99,10 +107,7 @@ def die_by(number: signal.Signals) -> None:
     logging.shutdown()
     if os.getpid() == 1:
         os._exit(0)
-    # The signal may be inherited as ignored (in a shell's background job) or as blocked.
-    signal.signal(number, signal.SIG_DFL)
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, {number})
-    os.kill(os.getpid(), number)
+    system.die_by(number)
 
 
 def _dump_stacks_and_exit(_number: int, _frame: FrameType | None) -> None:
@@ -128,21 +133,15 @@ def raise_descriptor_limit() -> None:
 
     The soft limit is low only for programs that cannot handle numbers above 1023. Go raises it too.
     """
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = limits.MAX_CLIENT_CONNECTIONS + limits.ACCEPT_SLACK + limits.RESERVED_DESCRIPTORS
-    if hard != resource.RLIM_INFINITY:
-        wanted = min(wanted, hard)
-    if soft != resource.RLIM_INFINITY and soft < wanted:
-        try:
-            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
-        except (OSError, ValueError):
-            pass  # the present limit may be sufficient
+    system.raise_descriptor_limit(
+        limits.MAX_CLIENT_CONNECTIONS + limits.ACCEPT_SLACK + limits.RESERVED_DESCRIPTORS
+    )
 
 
 def check_descriptor_limit() -> None:
     """Raise StartRefused if a member could not even reach its peers and its log."""
-    soft, _hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft != resource.RLIM_INFINITY and soft <= limits.RESERVED_DESCRIPTORS:
+    soft = system.descriptor_limit()
+    if soft <= limits.RESERVED_DESCRIPTORS:
         raise start_refused(
             f"file descriptor limit[{soft}] of etcd process is too low, and should be set higher "
             f"than {limits.RESERVED_DESCRIPTORS} to ensure internal usage"

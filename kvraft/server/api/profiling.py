@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import resource
 import sys
 import threading
 import traceback
@@ -20,6 +19,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Final
 
+from kvraft.lib import system
 from kvraft.lib.quoting import without_credentials
 from kvraft.server.api.member_connection import MemberConnection
 from kvraft.server.http.router import Router, respond_plain_text
@@ -108,9 +108,8 @@ class HeapPage:
         if rest:
             exchange.port.loop.call_soon(self._count, exchange, rest, count, types)
             return
-        usage = resource.getrusage(resource.RUSAGE_SELF)
         lines = [
-            f"peak memory: {usage.ru_maxrss} kB",
+            f"peak memory: {system.peak_memory_bytes() // 1024} kB",
             f"objects tracked by the garbage collector: {count}; by type:",
         ]
         lines += [

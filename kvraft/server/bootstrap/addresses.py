@@ -19,6 +19,7 @@ from collections.abc import Mapping, Sequence
 from ipaddress import IPv6Address
 from typing import Any, Final, NamedTuple
 
+from kvraft.lib import system
 from kvraft.lib.net.urls import MAX_PORT, Address, parse_address
 from kvraft.server.http.listener import bind_error
 
@@ -213,7 +214,7 @@ def _bind(target: _BindAddress, backlog: int) -> socket.socket:
         raise OSError(errno.EAFNOSUPPORT, error.strerror) from error
     try:
         sock.setblocking(False)
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        system.reuse_address(sock)
         where: tuple[Any, ...] = (target.host, target.port)
         if target.family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)

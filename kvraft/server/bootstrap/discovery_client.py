@@ -8,7 +8,6 @@ class: `ServiceUnreachable`, `RequestRejected`, or any other `RequestFailed`.
 from __future__ import annotations
 
 import asyncio
-import os
 import re
 import socket
 import ssl
@@ -35,6 +34,7 @@ from kvraft.client.codec import (
     wait_query,
     write_form,
 )
+from kvraft.lib import system
 from kvraft.lib.http.client_connection import Connection
 from kvraft.lib.http.message import (
     ConnectError,
@@ -347,7 +347,7 @@ def _describe_failure(error: ConnectError | ConnectionLost, endpoint: str) -> st
     if isinstance(cause, ssl.SSLError):
         return str(error)
     if isinstance(error, ConnectError) and isinstance(cause, OSError) and cause.errno:
-        return f"dial tcp {address.header}: connect: {os.strerror(cause.errno).lower()}"
+        return f"dial tcp {address.header}: connect: {system.strerror(cause.errno).lower()}"
     return "EOF" if isinstance(error, ConnectionLost) and cause is None else str(error)
 
 

@@ -21,8 +21,6 @@ import asyncio
 import errno
 import logging
 import math
-import os
-import select
 import socket
 import ssl
 from asyncio import AbstractEventLoop
@@ -31,6 +29,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final, Protocol
 
+from kvraft.lib import system
 from kvraft.lib.http.slots import accept_slack, listen_backlog
 from kvraft.lib.http.user_gate import ProtocolFactory, with_gate_if_configured
 from kvraft.lib.net.urls import join_host_port
@@ -62,7 +61,6 @@ _HANDSHAKE_ABORTED_TEXT: Final = (
 _HANDSHAKE_ABANDONED_TEXT: Final = (
     "the client closed the connection during a slow TLS handshake; it has probably timed out"
 )
-_POLLRDHUP: Final[int] = getattr(select, "POLLRDHUP", select.POLLHUP)  # only Linux has the first
 _RESOURCE_ERRNOS: Final = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM))
 _TURNS_TO_ACCEPT: Final = 3  # of the loop: a task, the transport, the protocol
 _FIRST_PEEK_DELAY_S: Final = 0.02
@@ -121,7 +119,7 @@ async def close_after_pending_accepts(listeners: Sequence[Listener]) -> None:
     loop = asyncio.get_running_loop()
     for listener in listeners:
         for sock in listener.sockets:
-            loop.remove_reader(sock)
+            system.remove_reader(loop, sock)
     for _ in range(_TURNS_TO_ACCEPT):
         await asyncio.sleep(0)
     for listener in listeners:
@@ -130,7 +128,7 @@ async def close_after_pending_accepts(listeners: Sequence[Listener]) -> None:
 
 def bind_error(number: int | None, host: str, port: int) -> OSError:
     """Build the error for an address that cannot be bound, worded as in Go."""
-    reason = os.strerror(number or 0).lower()
+    reason = system.strerror(number or 0).lower()
     return OSError(number, f"listen tcp {join_host_port(host, port)}: bind: {reason}")
 
 
@@ -141,13 +139,13 @@ class PlainListener:
         self._loop = loop
         self._factory = factory
         self._backlog = backlog
-        self._servers: list[asyncio.Server] = []
+        self._servers: list[system.Server] = []
         self._waiting: tuple[socket.socket, ...] = ()  # while paused
 
     async def open(self, sockets: Sequence[socket.socket]) -> None:
         """Accept connections on the sockets. Raises OSError."""
         for sock in sockets:
-            server = await self._loop.create_server(self._factory, sock=sock, backlog=self._backlog)
+            server = await system.create_server(self._loop, self._factory, sock, self._backlog)
             self._servers.append(server)
 
     @property
@@ -218,7 +216,7 @@ class TlsListener:
         self._closed = False
         self.sockets = sockets
         for sock in sockets:
-            loop.add_reader(sock, self._accept, sock)
+            system.add_reader(loop, sock, self._accept, sock)
 
     def close(self) -> None:
         """Stop accepting, and drop connections that have not completed their handshake."""
@@ -226,7 +224,7 @@ class TlsListener:
             return
         self._closed = True
         for sock in self.sockets:
-            self._loop.remove_reader(sock)
+            system.remove_reader(self._loop, sock)
             sock.close()
         for pending in [*self._waiting, *self._ready]:
             self._drop(pending)
@@ -240,11 +238,11 @@ class TlsListener:
     def pause(self) -> None:
         """Stop accepting; handshakes in progress continue."""
         for sock in self.sockets:
-            self._loop.remove_reader(sock)
+            system.remove_reader(self._loop, sock)
 
     async def resume(self) -> None:
         for sock in self.sockets:
-            self._loop.add_reader(sock, self._accept, sock)
+            system.add_reader(self._loop, sock, self._accept, sock)
 
     # --- 1: waiting for the first message --------------------------------------------------
 
@@ -259,7 +257,7 @@ class TlsListener:
                     continue  # an error of that one connection: the next may succeed
                 # Trying again at once would fail again, and keep the loop busy.
                 self._failures.accept_failed(error)
-                self._loop.remove_reader(sock)
+                system.remove_reader(self._loop, sock)
                 self._loop.call_later(ACCEPT_RETRY_S, self._accept_again, sock)
                 return
             accepted.setblocking(False)
@@ -274,7 +272,7 @@ class TlsListener:
 
     def _accept_again(self, sock: socket.socket) -> None:
         if not self._closed:
-            self._loop.add_reader(sock, self._accept, sock)
+            system.add_reader(self._loop, sock, self._accept, sock)
 
     def _peek(self, pending: _PendingConnection) -> None:
         """Check whether the ClientHello is complete, without consuming it."""
@@ -284,7 +282,7 @@ class TlsListener:
         except (BlockingIOError, InterruptedError):
             if not pending.has_reader:
                 pending.has_reader = True
-                self._loop.add_reader(pending.sock, self._peek, pending)
+                system.add_reader(self._loop, pending.sock, self._peek, pending)
             self._sweep_later()
             return
         except OSError:
@@ -321,7 +319,7 @@ class TlsListener:
         pending.deadline_s = math.inf
         pending.timer = self._loop.call_later(LINGER_TIMEOUT_S, self._drop, pending)
         pending.has_reader = True
-        self._loop.add_reader(pending.sock, self._discard_input, pending)
+        system.add_reader(self._loop, pending.sock, self._discard_input, pending)
 
     def _discard_input(self, pending: _PendingConnection) -> None:
         try:
@@ -336,7 +334,7 @@ class TlsListener:
     def _unwatch(self, pending: _PendingConnection) -> None:
         if pending.has_reader:
             pending.has_reader = False
-            self._loop.remove_reader(pending.sock)
+            system.remove_reader(self._loop, pending.sock)
         if pending.timer is not None:
             pending.timer.cancel()
             pending.timer = None
@@ -404,7 +402,7 @@ class TlsListener:
     async def _handshake(self, pending: _PendingConnection) -> None:
         pending.handshake_started = True
         handshaking_socket.set(pending.sock)
-        began_s, had_closed = self._loop.time(), _has_closed(pending.sock)
+        began_s, had_closed = self._loop.time(), system.peer_has_closed(pending.sock)
         try:
             await self._loop.connect_accepted_socket(
                 self._factory,
@@ -423,13 +421,6 @@ class TlsListener:
             # A client that distrusts the certificate closes after it has seen it, and at once.
             was_slow = had_closed or self._loop.time() - began_s >= TLS_SLOW_HANDSHAKE_S
             self._failures.add(pending.address, _handshake_error_text(error, was_slow=was_slow))
-
-
-def _has_closed(sock: socket.socket) -> bool:
-    """Whether the other side has closed the connection, even if its data is still unread."""
-    poll = select.poll()
-    poll.register(sock, _POLLRDHUP)
-    return bool(poll.poll(0))
 
 
 def _is_hello_complete(data: bytes) -> bool:

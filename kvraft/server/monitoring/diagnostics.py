@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import resource
 import sys
 from collections.abc import Callable
 from functools import partial
@@ -18,6 +17,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from kvraft.core.ids import format_id
 from kvraft.core.raft.progress import ProgressState
+from kvraft.lib import system
 from kvraft.lib.program import logs
 from kvraft.lib.quoting import without_credentials
 from kvraft.server.monitoring.status import status_of
@@ -95,7 +95,7 @@ class MemberDiagnostics:
     def variables(self) -> dict[str, object]:
         return {
             "cmdline": [without_credentials(word) for word in sys.orig_argv],
-            "file_descriptor_limit": resource.getrlimit(resource.RLIMIT_NOFILE)[0],
+            "file_descriptor_limit": system.descriptor_limit(),
             "memstats": _memory_stats(),
             "raft.status": self.raft_status(),
         }
@@ -153,9 +153,7 @@ def _memory_stats() -> dict[str, object]:
 
     The number of objects is omitted: counting them visits every one.
     """
-    usage = resource.getrusage(resource.RUSAGE_SELF)
-    peak_bytes = usage.ru_maxrss * (1 if sys.platform == "darwin" else 1024)
     return {
-        "Sys": peak_bytes,
+        "Sys": system.peak_memory_bytes(),
         "NumGC": sum(generation["collections"] for generation in gc.get_stats()),
     }

@@ -1,0 +1,528 @@
+"""What differs between Linux, macOS and Windows. Other modules never read `sys.platform`.
+
+The client, `kvraftctl`, the fixtures, members in memory and `kvraft dev` run on all three, so they
+get from here whatever one of the systems lacks. Other features start by calling `unix_only` or
+`linux_only`, and may then use that system's calls directly.
+
+Every `kvraftctl` command loads this module, so functions import what only they need. It is never
+compiled, since mypyc would keep only the branches of the system that it runs on.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+import select
+import selectors
+import socket
+import sys
+import time
+from collections.abc import Callable, Iterable, Iterator
+from typing import TYPE_CHECKING, Final, Protocol, TextIO
+
+if TYPE_CHECKING:
+    import asyncio
+    import signal
+
+LINUX: Final[bool] = sys.platform == "linux"
+MACOS: Final[bool] = sys.platform == "darwin"
+WINDOWS: Final[bool] = sys.platform == "win32"
+
+
+def unix_only(feature: str, advice: str = "use WSL or a Linux container") -> str:
+    """Return the error message for a feature that Windows lacks; empty on other systems."""
+    return f"{feature} is not supported on Windows; {advice}" if WINDOWS else ""
+
+
+def linux_only(feature: str) -> str:
+    """Return the error message for a feature that needs Linux; empty on Linux."""
+    return "" if LINUX else f"{feature} needs Linux; use a Linux container or virtual machine"
+
+
+def machine() -> str:
+    """Return the processor architecture, such as `x86_64`."""
+    return os.environ.get("PROCESSOR_ARCHITECTURE", "").lower() if WINDOWS else os.uname().machine
+
+
+def boot_time() -> float:
+    """Seconds on a monotonic clock that includes suspended time, where the system has one.
+
+    On Linux and macOS, `time.monotonic` stops while a laptop or a virtual machine is suspended, and
+    the servers' clocks do not.
+    """
+    if hasattr(time, "CLOCK_BOOTTIME"):
+        return time.clock_gettime(time.CLOCK_BOOTTIME)
+    return time.clock_gettime(time.CLOCK_MONOTONIC) if MACOS else time.monotonic()
+
+
+# --- processes ---------------------------------------------------------------------------
+
+NO_LIMIT: Final = sys.maxsize
+_MACOS_OPEN_MAX: Final = 10240  # macOS may reject a higher soft limit, whatever the hard limit is
+
+
+def at_fork(*, after_in_child: Callable[[], object]) -> None:
+    """Call a function in the child after each fork; Windows never forks."""
+    if not WINDOWS:
+        os.register_at_fork(after_in_child=after_in_child)
+
+
+def descriptor_limit() -> int:
+    """Return how many files and sockets this process may have open, or NO_LIMIT."""
+    if WINDOWS:
+        return NO_LIMIT
+    import resource
+
+    soft, _hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return NO_LIMIT if soft == resource.RLIM_INFINITY else soft
+
+
+def raise_descriptor_limit(wanted: int) -> None:
+    """Raise `descriptor_limit` towards `wanted`, as far as the system allows."""
+    if WINDOWS:
+        return
+    import resource
+
+    _soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if hard != resource.RLIM_INFINITY:
+        wanted = min(wanted, hard)
+    for limit in (wanted, min(wanted, _MACOS_OPEN_MAX)):
+        if descriptor_limit() < limit:
+            with contextlib.suppress(OSError, ValueError):  # the present limit may be sufficient
+                resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
+
+
+def peak_memory_bytes() -> int:
+    """Return the largest resident size of this process so far; 0 on Windows."""
+    if WINDOWS:
+        return 0
+    import resource
+
+    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if MACOS else 1024)
+
+
+@contextlib.contextmanager
+def handling_signals(
+    loop: asyncio.AbstractEventLoop, numbers: Iterable[signal.Signals], handle: Callable[[], object]
+) -> Iterator[None]:
+    """Call `handle` on the loop for each of these signals, until the block ends."""
+    import signal
+
+    with contextlib.ExitStack() as stack:
+        for number in numbers:
+            if WINDOWS:
+                stack.callback(signal.signal, number, signal.getsignal(number))
+            else:
+                stack.callback(loop.remove_signal_handler, number)
+            on_signal(loop, number, handle)
+        yield
+
+
+def on_signal(
+    loop: asyncio.AbstractEventLoop, number: signal.Signals, handle: Callable[[], object]
+) -> None:
+    """Call `handle` on the loop whenever the signal arrives. Call this in the main thread."""
+    if not WINDOWS:
+        loop.add_signal_handler(number, handle)
+        return
+    import signal
+
+    signal.signal(number, lambda *_: loop.is_closed() or loop.call_soon_threadsafe(handle))
+
+
+def die_by(number: int) -> None:
+    """Die of a signal, so that the parent sees it. Returns only in pid 1, which is immune.
+
+    On Windows, exit with the code by which a shell reports that signal.
+    """
+    import signal
+
+    if WINDOWS:
+        os._exit(128 + number)
+    # The signal may be inherited as ignored (in a shell's background job) or as blocked.
+    signal.signal(number, signal.SIG_DFL)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, {number})
+    os.kill(os.getpid(), number)
+
+
+# --- files and consoles ------------------------------------------------------------------
+
+_LOCK_RETRY_S: Final = 0.01
+_ENABLE_ECHO_INPUT: Final = 4  # a mode of a Windows console
+
+if sys.platform == "darwin":
+
+    def sync_file(handle: int) -> None:
+        """Flush a file or directory through the drive's cache, which `fsync` omits on macOS."""
+        import fcntl
+
+        try:
+            fcntl.fcntl(handle, fcntl.F_FULLFSYNC)
+        except OSError as error:
+            if error.errno not in (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL):
+                raise
+            os.fsync(handle)  # a network file system has no such call
+
+else:
+
+    def sync_file(handle: int) -> None:
+        """Flush a file or directory to stable storage."""
+        os.fsync(handle)
+
+
+sync_data: Final[Callable[[int], None]] = sync_file if MACOS or WINDOWS else os.fdatasync
+"""Like `sync_file`, but may omit timestamps. On Linux it has no Python wrapper."""
+
+
+if sys.platform == "win32":
+
+    def try_lock(handle: int) -> None:
+        """Lock an open file exclusively. Raises BlockingIOError if it is locked."""
+        import msvcrt
+
+        try:
+            msvcrt.locking(handle, msvcrt.LK_NBLCK, 1)
+        except PermissionError:
+            raise BlockingIOError(errno.EAGAIN, os.strerror(errno.EAGAIN)) from None
+
+    @contextlib.contextmanager
+    def locked(handle: int) -> Iterator[None]:
+        """Wait for the exclusive lock of an open file, and hold it until the block ends."""
+        import msvcrt
+
+        while True:  # the waiting call of Windows gives up after ten seconds
+            with contextlib.suppress(BlockingIOError):
+                try_lock(handle)
+                break
+            time.sleep(_LOCK_RETRY_S)
+        try:
+            yield
+        finally:
+            msvcrt.locking(handle, msvcrt.LK_UNLCK, 1)
+
+    def is_terminal(stream: TextIO) -> bool:
+        """Whether the stream is a console; `isatty` is also true of NUL."""
+        return stream.isatty() and _console_mode(stream.fileno()) is not None
+
+    @contextlib.contextmanager
+    def without_echo(handle: int, *, by_key: bool = False) -> Iterator[None]:
+        """Turn off the echo of a console until the block ends; input stays line by line."""
+        before = _console_mode(handle) or 0
+        _set_console_mode(handle, before & ~_ENABLE_ECHO_INPUT)
+        try:
+            yield
+        finally:
+            _set_console_mode(handle, before)
+
+    def _console_mode(handle: int) -> int | None:
+        import ctypes
+        import msvcrt
+
+        console, mode = ctypes.c_void_p(msvcrt.get_osfhandle(handle)), ctypes.c_ulong()
+        found = ctypes.windll.kernel32.GetConsoleMode(console, ctypes.byref(mode))
+        return mode.value if found else None
+
+    def _set_console_mode(handle: int, mode: int) -> None:
+        import ctypes
+        import msvcrt
+
+        ctypes.windll.kernel32.SetConsoleMode(ctypes.c_void_p(msvcrt.get_osfhandle(handle)), mode)
+
+else:
+
+    def try_lock(handle: int) -> None:
+        """Lock an open file exclusively. Raises BlockingIOError if it is locked."""
+        import fcntl
+
+        fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+
+    @contextlib.contextmanager
+    def locked(handle: int) -> Iterator[None]:
+        """Wait for the exclusive lock of an open file, and hold it until the block ends."""
+        import fcntl
+
+        fcntl.flock(handle, fcntl.LOCK_EX)  # unlike lockf, it also excludes threads
+        try:
+            yield
+        finally:
+            fcntl.flock(handle, fcntl.LOCK_UN)  # a child that the block forked shares the lock
+
+    def is_terminal(stream: TextIO) -> bool:
+        """Whether the stream is a terminal."""
+        return stream.isatty()
+
+    @contextlib.contextmanager
+    def without_echo(handle: int, *, by_key: bool = False) -> Iterator[None]:
+        """Turn off the echo of a terminal until the block ends.
+
+        `by_key` also turns off line buffering, and Ctrl-Z, which would leave the terminal so.
+        """
+        import termios
+
+        before = termios.tcgetattr(handle)
+        quiet = termios.tcgetattr(handle)
+        quiet[3] &= ~termios.ECHO
+        if by_key:
+            quiet[3] &= ~termios.ICANON
+            quiet[6][termios.VSUSP] = b"\0"
+        try:
+            # what was typed ahead may have been meant for the prompt
+            termios.tcsetattr(handle, termios.TCSADRAIN, quiet)
+            yield
+        finally:
+            termios.tcsetattr(handle, termios.TCSADRAIN, before)
+
+
+# --- sockets -----------------------------------------------------------------------------
+
+READABLE: Final[int] = getattr(select, "POLLIN", 1)
+WRITABLE: Final[int] = getattr(select, "POLLOUT", 4)
+_SELECT_MAX_SOCKETS: Final = 500  # `select` on Windows takes 512 at once
+_SELECT_TURN_S: Final = 0.001  # with more sockets than that, the pause between rounds over them
+# `os.strerror` on Windows calls all errors of sockets "Unknown error".
+_SOCKET_ERRORS: Final = {
+    errno.EADDRINUSE: "Address already in use",
+    errno.EADDRNOTAVAIL: "Cannot assign requested address",
+    errno.EAFNOSUPPORT: "Address family not supported by protocol",
+    errno.ECONNABORTED: "Software caused connection abort",
+    errno.ECONNREFUSED: "Connection refused",
+    errno.ECONNRESET: "Connection reset by peer",
+    errno.EHOSTUNREACH: "No route to host",
+    errno.ENETUNREACH: "Network is unreachable",
+    errno.ETIMEDOUT: "Connection timed out",
+}
+# The proactor reports these as Windows error codes, for which `errno` is just EINVAL.
+_ERRNO_BY_WINERROR: Final = {
+    64: errno.ECONNRESET,
+    121: errno.ETIMEDOUT,
+    1225: errno.ECONNREFUSED,
+    1231: errno.ENETUNREACH,
+    1232: errno.EHOSTUNREACH,
+    1236: errno.ECONNABORTED,
+}
+
+
+def strerror(number: int) -> str:
+    """Like `os.strerror`, also for the errors of sockets on Windows."""
+    return (WINDOWS and _SOCKET_ERRORS.get(number)) or os.strerror(number)
+
+
+def socket_errno(error: OSError) -> int | None:
+    """Return the errno of a failed socket call, whichever event loop made it."""
+    return _ERRNO_BY_WINERROR.get(getattr(error, "winerror", 0), error.errno)
+
+
+def reuse_address(sock: socket.socket) -> None:
+    """Let a socket bind a port that still has connections of an earlier listener.
+
+    Windows always allows that. Its SO_REUSEADDR would also take a port from a running listener.
+    """
+    if not WINDOWS:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+
+
+def peer_has_closed(sock: socket.socket) -> bool:
+    """Whether the other side is known to have closed, even if its data is still unread."""
+    if WINDOWS:
+        return False
+    poller = select.poll()
+    poller.register(sock, getattr(select, "POLLRDHUP", select.POLLHUP))  # only Linux has the first
+    return bool(poller.poll(0))
+
+
+class Poller(Protocol):
+    """The interface of `select.poll`, for sockets that wait to be READABLE or WRITABLE."""
+
+    def register(self, handle: int, events: int, /) -> None: ...
+
+    def unregister(self, handle: int, /) -> None: ...
+
+    def poll(self, timeout_ms: float | None, /) -> list[tuple[int, int]]:
+        """Return the sockets that are ready or have failed, each with its events."""
+
+
+def new_poller() -> Poller:
+    """Return a poller that has no descriptor of its own, and so needs no closing."""
+    return _SelectPoller() if WINDOWS else select.poll()
+
+
+class _SelectPoller:
+    """A `Poller` on `select`, for any number of sockets."""
+
+    def __init__(self) -> None:
+        self._events: dict[int, int] = {}
+
+    def register(self, handle: int, events: int, /) -> None:
+        self._events[handle] = events
+
+    def unregister(self, handle: int, /) -> None:
+        del self._events[handle]
+
+    def poll(self, timeout_ms: float | None, /) -> list[tuple[int, int]]:
+        readers = [handle for handle, events in self._events.items() if events & READABLE]
+        writers = [handle for handle, events in self._events.items() if events & WRITABLE]
+        try:
+            readable, writable = _select(readers, writers, timeout_ms and timeout_ms / 1000)
+        except OSError:  # `poll` reports a closed socket as an event
+            return list(self._events.items())
+        return [(one, READABLE) for one in readable] + [(one, WRITABLE) for one in writable]
+
+
+def _select(
+    readers: list[int], writers: list[int], timeout_s: float | None
+) -> tuple[list[int], list[int]]:
+    """Return the readable and the writable sockets. With many sockets it may return early."""
+    starts = range(0, max(len(readers), len(writers)), _SELECT_MAX_SOCKETS)
+    readable: list[int] = []
+    writable: set[int] = set()
+    for start in starts:
+        part = slice(start, start + _SELECT_MAX_SOCKETS)
+        # Windows reports a failed connection attempt only in the third list.
+        can_read, can_write, failed = select.select(
+            readers[part], writers[part], writers[part], timeout_s if len(starts) == 1 else 0
+        )
+        readable += can_read
+        writable.update(can_write, failed)
+    if len(starts) > 1 and not (readable or writable or timeout_s == 0):
+        time.sleep(_SELECT_TURN_S)
+    return readable, list(writable)
+
+
+# --- event loops -------------------------------------------------------------------------
+# Our own loops are selector loops everywhere. But on Windows, a client or a node may also run on
+# the application's default loop, the proactor, which cannot tell when a socket is readable.
+
+_READER_POLL_S: Final = 0.01  # on the proactor, the longest wait for a new connection's accept
+_ACCEPTS_PER_POLL: Final = 64  # about a millisecond of work
+_reader_timers: Final[dict[int, asyncio.TimerHandle]] = {}  # by socket
+
+
+class _WindowsSelector(selectors.SelectSelector):
+    """The default selector fails with more than 512 sockets, and takes its event loop down."""
+
+    def _select(
+        self, readers: set[int], writers: set[int], _: object, timeout_s: float | None
+    ) -> tuple[list[int], list[int], list[int]]:
+        return *_select(list(readers), list(writers), timeout_s), []
+
+
+def new_selector() -> selectors.BaseSelector:
+    """Return the best selector for an `asyncio.SelectorEventLoop`."""
+    return _WindowsSelector() if WINDOWS else selectors.DefaultSelector()
+
+
+def new_event_loop() -> asyncio.AbstractEventLoop:
+    """Return the best event loop of this system: uvloop's, if that is installed."""
+    try:
+        import uvloop
+    except ImportError:
+        import asyncio
+
+        return asyncio.SelectorEventLoop(new_selector())
+    return uvloop.new_event_loop()
+
+
+def _is_proactor(loop: asyncio.AbstractEventLoop) -> bool:
+    from asyncio.proactor_events import BaseProactorEventLoop
+
+    return isinstance(loop, BaseProactorEventLoop)
+
+
+def add_reader(
+    loop: asyncio.AbstractEventLoop, sock: socket.socket, read: Callable[..., object], *args: object
+) -> None:
+    """Like `loop.add_reader`. On the proactor, a timer checks the socket."""
+    if not (WINDOWS and _is_proactor(loop)):
+        loop.add_reader(sock, read, *args)
+        return
+    poller = new_poller()
+    poller.register(sock.fileno(), READABLE)
+
+    def check() -> None:
+        _reader_timers[sock.fileno()] = loop.call_later(_READER_POLL_S, check)
+        if poller.poll(0):
+            read(*args)
+
+    remove_reader(loop, sock)
+    _reader_timers[sock.fileno()] = loop.call_later(0, check)
+
+
+def remove_reader(loop: asyncio.AbstractEventLoop, sock: socket.socket) -> None:
+    """Undo `add_reader`, before the socket is closed; also stops a server from accepting."""
+    if not (WINDOWS and _is_proactor(loop)):
+        loop.remove_reader(sock)
+    elif timer := _reader_timers.pop(sock.fileno(), None):
+        timer.cancel()
+
+
+def deliver_bytes(transport: asyncio.BaseTransport) -> None:
+    """Make a new transport pass `bytes` to its protocols; the proactor's may pass a `bytearray`.
+
+    Converting in each protocol would slow down all other systems.
+    """
+    if WINDOWS and (deliver := getattr(transport, "_data_received", None)):
+        vars(transport)["_data_received"] = lambda data, size: deliver(bytes(data or b""), size)
+
+
+class Server(Protocol):
+    """What is needed of an `asyncio.Server`."""
+
+    @property
+    def sockets(self) -> tuple[socket.socket, ...]: ...
+
+    def close(self) -> None: ...
+
+
+async def create_server(
+    loop: asyncio.AbstractEventLoop,
+    factory: Callable[[], asyncio.BaseProtocol],
+    sock: socket.socket,
+    backlog: int,
+) -> Server:
+    """Like `loop.create_server`, for a socket that already listens."""
+    if WINDOWS and _is_proactor(loop):
+        return _ProactorServer(loop, factory, sock)
+    return await loop.create_server(factory, sock=sock, backlog=backlog)
+
+
+class _ProactorServer:
+    """Accepts without the proactor's own server.
+
+    That one stops for good if a client resets its connection early, and binds its socket to the
+    loop in such a way that a duplicate cannot be served again after a pause.
+    """
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        factory: Callable[[], asyncio.BaseProtocol],
+        sock: socket.socket,
+    ) -> None:
+        self._loop = loop
+        self._factory = factory
+        self._starting: set[asyncio.Task[None]] = set()  # the loop holds tasks only weakly
+        self.sockets: tuple[socket.socket, ...] = (sock,)
+        sock.setblocking(False)
+        add_reader(loop, sock, self._accept, sock)
+
+    def close(self) -> None:
+        for sock in self.sockets:
+            remove_reader(self._loop, sock)
+            sock.close()
+        self.sockets = ()
+
+    def _accept(self, sock: socket.socket) -> None:
+        with contextlib.suppress(OSError):  # nobody else is waiting; otherwise the next poll tries
+            for _ in range(_ACCEPTS_PER_POLL):
+                task = self._loop.create_task(self._serve(sock.accept()[0]))
+                self._starting.add(task)
+                task.add_done_callback(self._starting.discard)
+
+    async def _serve(self, sock: socket.socket) -> None:
+        try:
+            transport, _ = await self._loop.connect_accepted_socket(self._factory, sock)
+        except OSError:  # the client has already gone
+            sock.close()
+        else:
+            deliver_bytes(transport)
