@@ -139,6 +139,14 @@ class MvccView:
         self._tables = []
         self._unpin()
 
+    def free_later(self, groups: list[list[KeyValue]]) -> None:
+        """Take back the records that the reader has kept, so that `reclaim` frees them in slices.
+
+        Call it just before `close`. It empties `groups`.
+        """
+        self._collected.extend(groups)
+        groups.clear()
+
     def _collect_group(self) -> bool:
         """Take the next group from the key space; False if none was left."""
         records = next(self._uncollected, None)

@@ -35,6 +35,7 @@ from kvraft.lib.files import FileReader, unreadable_error
 FORMAT: Final = 1
 SUFFIX: Final = ".backup"
 _ADVICE: Final = "download the backup again, or use an older one"
+_UNSUPPORTED: Final = "unsupported backup format; use the kvraft version that wrote it"
 _TAG_BYTES: Final = len(MAGIC) + 1
 _BOLT_MAGIC: Final = b"\xed\xda\x0c\xed"  # at byte 16 of etcd's database
 
@@ -56,6 +57,28 @@ class BackupInfo(NamedTuple):
     program: str
 
 
+def encode_info(info: BackupInfo) -> bytes:
+    """Encode the fields of a backup's header."""
+    cluster, member, meta, etcd_index, created, program = info
+    return _pack((FORMAT, cluster, member, encode_meta(meta), etcd_index, created, program))
+
+
+def decode_info(payload: bytes) -> BackupInfo:
+    """Decode the fields of a backup's header. Raises ValueError."""
+    try:
+        version, cluster, member, fields, etcd_index, created, program = unpack(payload)
+        meta = decode_meta(fields)
+    except (TypeError, ValueError) as error:
+        raise ValueError(f"invalid header: {error}") from error
+    if version != FORMAT:
+        raise ValueError(_UNSUPPORTED)
+    for number in (cluster, member, etcd_index, created):
+        if type(number) is not int or number < 0:
+            raise ValueError(f"invalid header: expected a number, got {number!r}")
+    numbers = cast("list[int]", [cluster, member, etcd_index, created])
+    return BackupInfo(numbers[0], numbers[1], meta, numbers[2], numbers[3], str(program))
+
+
 class BackupEncoder:
     """Encodes one backup, front to back."""
 
@@ -69,17 +92,7 @@ class BackupEncoder:
         self._total_bytes = 0
 
     def head(self) -> bytes:
-        info = self.info
-        fields = (
-            FORMAT,
-            info.cluster_id,
-            info.member_id,
-            encode_meta(info.meta),
-            info.etcd_index,
-            info.created_unix_s,
-            info.program,
-        )
-        return self._framer.frame(BackupFrameKind.HEADER, 0, _pack(fields))
+        return self._framer.frame(BackupFrameKind.HEADER, 0, encode_info(self.info))
 
     def chunk(self, chunk: bytes) -> bytes:
         self._digest.update(chunk)
@@ -125,17 +138,11 @@ class BackupReader(FrameReader):
     def _read_header(self) -> None:
         kind, payload = self.next()
         try:
-            version, cluster, member, fields, etcd_index, created, program = unpack(payload)
-            meta = decode_meta(fields)
-        except (TypeError, ValueError) as error:
-            raise self.corrupt(f"invalid header: {error}") from error
-        if (kind, version) != (BackupFrameKind.HEADER, FORMAT):
-            raise self.corrupt("unsupported backup format; use the kvraft version that wrote it")
-        for number in (cluster, member, etcd_index, created):
-            if type(number) is not int or number < 0:
-                raise self.corrupt(f"invalid header: expected a number, got {number!r}")
-        numbers = cast("list[int]", [cluster, member, etcd_index, created])
-        self.info = BackupInfo(numbers[0], numbers[1], meta, numbers[2], numbers[3], str(program))
+            self.info = decode_info(payload)
+        except ValueError as error:
+            raise self.corrupt(str(error)) from error
+        if kind != BackupFrameKind.HEADER:
+            raise self.corrupt(_UNSUPPORTED)
 
 
 class _SnapshotState(snapshots.SnapshotReader):

@@ -24,6 +24,7 @@ limited number of nodes; a corrupt or misplaced chunk raises CorruptSnapshot and
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from itertools import tee
 from typing import TYPE_CHECKING, Any, Final
 
 from msgpack import Packer, packb, unpackb
@@ -44,7 +45,7 @@ from kvraft.core.store.view import FrozenTree, OpenViews
 from kvraft.core.store.watch import History
 
 if TYPE_CHECKING:
-    from kvraft.core.mvcc.snapshot import MvccRestorer, MvccView
+    from kvraft.core.mvcc.snapshot import MvccRestorer, MvccView, Section
     from kvraft.core.mvcc.store import MvccStore
 
 _FORMAT: Final = 1
@@ -112,13 +113,13 @@ class SnapshotView(FrozenTree):
     ) -> None:
         super().__init__(views, b"/")
         self.index = state.index
-        self._v3: MvccView | None = None
+        self.v3: MvccView | None = None
         if state.v3 is not None:
             from kvraft.core.mvcc import snapshot  # only clusters with v3 load it
 
-            self._v3 = snapshot.MvccView(state.v3)
+            self.v3 = snapshot.MvccView(state.v3)
         self._pause_chunk = pause_chunk
-        self.has_v3 = self._v3 is not None
+        self.has_v3 = self.v3 is not None
         version = _FORMAT_WITH_V3 if self.has_v3 else _FORMAT
         self._header = [_HEADER_CHUNK, version, state.index, state.now_ns, counters]
         self._root = state.root
@@ -132,34 +133,46 @@ class SnapshotView(FrozenTree):
         self._records = list(edit(dict(self._records)).items())
 
     def omit_v3_users(self) -> None:
-        if self._v3 is not None:
-            self._v3.omit_users()
+        if self.v3 is not None:
+            self.v3.omit_users()
 
     def chunks(self, max_nodes: int) -> Iterator[bytes]:
         """Yield the snapshot in chunks of at most `max_nodes` nodes, then close the view."""
         try:
-            yield _pack(self._header)
-            yield from _record_chunks(self._records, max_nodes)
-            for rows in _group_rows(map(_event_row, self._history), max_nodes):
-                yield _pack([_HISTORY_CHUNK, rows])
-            self._history = []  # a slow reader must not keep the events
-            count = 0
-            for rows in _group_rows(self._node_rows(), max_nodes):
-                count += len(rows)
-                yield _pack([NODES_CHUNK, rows])
-            if self._v3 is not None:
-                pack = Packer().pack  # growing a new buffer for each chunk would cost 40% more
-                for section in self._v3.sections():
-                    yield self._pause_chunk if section is None else pack([_V3_CHUNK, section])
-            for part in _app_state_parts(self._app_state_parts):
-                yield _pack([APP_STATE_CHUNK, part])
-            yield _pack([_END_CHUNK, count])
+            yield from self.read(max_nodes, () if self.v3 is None else self.v3.sections())
         finally:
             self.close()
 
+    def read(
+        self, max_nodes: int, v3_sections: Iterable[Section | None], *, is_last: bool = True
+    ) -> Iterator[bytes]:
+        """As `chunks`, with these v3 sections, and without closing the view.
+
+        Unless this read is the last, the view keeps what it needs to yield equal chunks again.
+        """
+        yield _pack(self._header)
+        yield from _record_chunks(self._records, max_nodes)
+        for rows in _group_rows(map(_event_row, self._history), max_nodes):
+            yield _pack([_HISTORY_CHUNK, rows])
+        if is_last:
+            self._history = []  # a slow reader must not keep the events
+        count = 0
+        for rows in _group_rows(self._node_rows(), max_nodes):
+            count += len(rows)
+            yield _pack([NODES_CHUNK, rows])
+        pack = Packer().pack  # growing a new buffer for each chunk would cost 40% more
+        for section in v3_sections:
+            yield self._pause_chunk if section is None else pack([_V3_CHUNK, section])
+        app_state_parts = self._app_state_parts
+        if app_state_parts is not None and not is_last:
+            app_state_parts, self._app_state_parts = tee(app_state_parts)
+        for part in _app_state_parts(app_state_parts):
+            yield _pack([APP_STATE_CHUNK, part])
+        yield _pack([_END_CHUNK, count])
+
     def close(self) -> None:
-        if self._v3 is not None:
-            self._v3.close()
+        if self.v3 is not None:
+            self.v3.close()
         super().close()
 
     def _node_rows(self) -> Iterator[tuple[int, Any]]:

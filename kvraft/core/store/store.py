@@ -370,7 +370,9 @@ class Store:
         `comparable` leaves out the machine, whose bytes may differ between equal members. Raises
         MachineNotSaved, as taking the chunks does.
         """
-        machine = None if comparable else self.machine
+        parts: Iterable[bytes] | None = None
+        if not comparable:
+            parts = self.app_state_parts if self.machine is None else state_of(self.machine)
         state = StoreState()
         state.index = self._views.index = self.index
         state.now_ns = self.now_ns
@@ -382,7 +384,7 @@ class Store:
             self.stats.logged_counters(),
             list(self._records.values.items()),
             list(self.history.slots),
-            None if machine is None else state_of(machine),
+            parts,
             b"" if comparable else PAUSE_CHUNK,
         )
 

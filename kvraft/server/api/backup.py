@@ -27,15 +27,39 @@ from kvraft.server.http.response import message
 from kvraft.server.http.router import Router
 
 if TYPE_CHECKING:
+    from kvraft.core.store.store import Store
     from kvraft.server.api.service import Backup
 
 MAX_BACKUPS: Final = 2  # concurrent: each holds a view, and so the old values of changed keys
 
 PATH: Final = b"/v2/admin/backup"
-_BUSY: Final = f"{MAX_BACKUPS} backups are already in progress; try again later"
+BUSY: Final = f"{MAX_BACKUPS} backups are already in progress; try again later"
 _WITHOUT_PASSWORDS: Final = b"X-Kvraft-Left-Out: passwords\r\n"
 _WITHOUT_V3_USERS: Final = b"X-Kvraft-Left-Out-V3: users\r\n"
 _BINARY: Final = b"Content-Type: application/octet-stream\r\n"
+
+
+class BackupSlots:
+    """Limits the concurrent backups of one member, in both formats together."""
+
+    def __init__(self) -> None:
+        self._running = 0
+
+    def acquire(self) -> bool:
+        """Count a backup until `release`; False if there are too many."""
+        if self._running >= MAX_BACKUPS:
+            return False
+        self._running += 1
+        return True
+
+    def release(self) -> None:
+        """Undo one successful `acquire`."""
+        self._running -= 1
+
+
+def has_v2_users(store: Store) -> bool:
+    """Whether a backup of this store has v2 password hashes to protect."""
+    return any(name.startswith(USERS) for name in store.records())
 
 
 class BackupResponse:
@@ -114,13 +138,15 @@ class BackupSource(Protocol):
 class BackupRoute:
     """Serves `/v2/admin/backup`."""
 
-    __slots__ = ("_loop", "_running", "_service", "_source")
+    __slots__ = ("_loop", "_service", "_slots", "_source")
 
-    def __init__(self, service: Service, source: BackupSource, loop: AbstractEventLoop) -> None:
+    def __init__(
+        self, service: Service, source: BackupSource, slots: BackupSlots, loop: AbstractEventLoop
+    ) -> None:
         self._service = service
         self._source = source
+        self._slots = slots
         self._loop = loop
-        self._running = 0
 
     def __call__(self, exchange: MemberConnection) -> None:
         """Serve one request, whose method has been checked, once the member has caught up.
@@ -161,7 +187,7 @@ class BackupRoute:
                 self._start_backup(exchange, passwords, v3_users)
 
         def identify_v2_root(v3_users: bool) -> None:
-            if any(name.startswith(USERS) for name in self._service.store.records()):
+            if has_v2_users(self._service.store):
                 access.identify_root(exchange, partial(start, v3_users))
             else:
                 start(v3_users, True)
@@ -172,15 +198,15 @@ class BackupRoute:
             identify_v2_root(True)
 
     def _start_backup(self, exchange: MemberConnection, passwords: bool, v3_users: bool) -> None:
-        if self._running >= MAX_BACKUPS:
-            self._reject(exchange, _BUSY)
+        if not self._slots.acquire():
+            self._reject(exchange, BUSY)
             return
         try:
             backup = self._source.begin_backup(passwords=passwords, v3_users=v3_users)
         except MachineNotSaved as error:
+            self._slots.release()
             self._reject(exchange, str(error))
             return
-        self._running += 1
         headers = (
             b'Content-Disposition: attachment; filename="%b"\r\n%b%bX-Etcd-Index: %d\r\n'
             b"X-Raft-Index: %d\r\nX-Raft-Term: %d\r\n"
@@ -197,11 +223,8 @@ class BackupRoute:
         if not v3_users:
             headers += _WITHOUT_V3_USERS
         exchange.respond_with_stream(
-            headers, BackupResponse(exchange, backup, self._loop, self._on_backup_end)
+            headers, BackupResponse(exchange, backup, self._loop, self._slots.release)
         )
-
-    def _on_backup_end(self) -> None:
-        self._running -= 1
 
     def _reject(self, exchange: MemberConnection, reason: str) -> None:
         headers = b"Content-Type: application/json\r\nRetry-After: 5\r\n"
@@ -209,7 +232,7 @@ class BackupRoute:
 
 
 def add_backup_route(
-    router: Router[MemberConnection], service: Service, loop: AbstractEventLoop
+    router: Router[MemberConnection], service: Service, slots: BackupSlots, loop: AbstractEventLoop
 ) -> None:
     if isinstance(service, BackupSource):
-        router.add(PATH, (b"GET", b"HEAD"), BackupRoute(service, service, loop))
+        router.add(PATH, (b"GET", b"HEAD"), BackupRoute(service, service, slots, loop))

@@ -13,7 +13,7 @@ from kvraft.lib.http.guards import Guards
 from kvraft.lib.http.slots import connection_cap
 from kvraft.server.api.access import AccessControl
 from kvraft.server.api.auth import add_auth_routes
-from kvraft.server.api.backup import add_backup_route
+from kvraft.server.api.backup import BackupSlots, add_backup_route
 from kvraft.server.api.keys import Keys, StartupQueue
 from kvraft.server.api.keys_route import METHODS, PREFIX, KeysRoute
 from kvraft.server.api.member_connection import MemberConnection
@@ -84,7 +84,8 @@ class ClientPort(Port):
         add_member_routes(router, service)
         add_status_routes(router, service, self.metrics)
         router.add(b"/metrics", (), self._show_metrics)
-        add_backup_route(router, service, loop)
+        self.backup_slots = BackupSlots()
+        add_backup_route(router, service, self.backup_slots, loop)
 
     def _serve_or_forward(self, exchange: Any) -> None:  # also a monitoring port's exchange
         assert self._upstream is not None

@@ -31,6 +31,7 @@ from kvraft.server.bootstrap.replay import committed_index, last_index, replay
 if TYPE_CHECKING:
     from kvraft.core.replica.replica import Replica
     from kvraft.core.storage import Recovered
+    from kvraft.core.storage.etcd_snapshot import EtcdSnapshot
     from kvraft.lib.output_file import OutputFile
 
 PROGRAM: Final = "kvraft"
@@ -70,6 +71,12 @@ class OnlineBackup:
         for chunk in self._view.chunks(SNAPSHOT_CHUNK_NODES):
             yield partial(encoder.chunk, chunk)
         yield encoder.end
+
+    def as_etcd_snapshot(self, omitted: str = "") -> EtcdSnapshot:
+        """Return this state in etcd's format, instead of `parts`. `omitted` says what it lacks."""
+        from kvraft.core.storage.etcd_snapshot import EtcdSnapshot  # it loads the modules of v3
+
+        return EtcdSnapshot(self._info, self._view, omitted)
 
     def on_evict(self, abort: Callable[[], None]) -> None:
         self._view.on_evict = abort

@@ -147,7 +147,7 @@ class MemberV3Api(V3Api):
     ) -> None:
         backend = MemberBackend(member, replica, port, config)
         reads = ReadServices(backend)
-        services = MemberServices(backend, reads, port.access.passwords)
+        services = MemberServices(backend, reads, port)
 
         def handler_of(route: Route) -> Handler[object]:
             if route.member is not None:

@@ -51,6 +51,12 @@ class HashKvResponse(NamedTuple):
     compact_revision: int = 0
 
 
+class SnapshotResponse(NamedTuple):
+    header: ResponseHeader | None = None
+    remaining_bytes: UInt64 = 0
+    blob: bytes = b""
+
+
 class MoveLeaderRequest(NamedTuple):
     target_id: Annotated[int, Field("targetID", unsigned=True)] = 0
 

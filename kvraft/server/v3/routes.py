@@ -19,10 +19,11 @@ from kvraft.server.v3.call import Handler, RequestStream, untyped
 from kvraft.server.v3.concurrency import Contenders, ElectionReads
 from kvraft.server.v3.kv import KvReads, KvWrites
 from kvraft.server.v3.maintenance import MaintenanceReads, MemberMaintenance
+from kvraft.server.v3.snapshot import SnapshotService, reject_at_observer
 from kvraft.server.v3.watch import WatchService
 
 if TYPE_CHECKING:
-    from kvraft.server.api.password import Passwords
+    from kvraft.server.api.client_port import ClientPort
     from kvraft.server.v3.backend import Backend
     from kvraft.server.v3.member_backend import MemberBackend
 
@@ -41,11 +42,12 @@ class ReadServices:
 class MemberServices:
     """The handlers that only members have."""
 
-    def __init__(self, backend: MemberBackend, reads: ReadServices, passwords: Passwords) -> None:
+    def __init__(self, backend: MemberBackend, reads: ReadServices, port: ClientPort) -> None:
         self.kv = KvWrites(backend, reads.kv)
         self.contenders = Contenders(backend, self.kv, reads.elections, reads.watches)
         self.maintenance = MemberMaintenance(backend, reads.maintenance)
-        self.auth = AuthWrites(backend, passwords)
+        self.auth = AuthWrites(backend, port.access.passwords)
+        self.snapshots = SnapshotService(backend, port.backup_slots)
 
 
 class Route(NamedTuple):
@@ -162,6 +164,8 @@ ROUTES: Final = (
 
     _unary(MAINTENANCE + "Status", "maintenance/status", mvcc.EmptyRequest,
            member=lambda s: s.maintenance.status),
+    _stream(MAINTENANCE + "Snapshot", "maintenance/snapshot", mvcc.EmptyRequest,
+            read=lambda _: reject_at_observer, member=lambda s: s.snapshots.snapshot),
     _unary(MAINTENANCE + "Alarm", "maintenance/alarm", mvcc.AlarmRequest,
            read=lambda s: s.maintenance.alarms, member=lambda s: s.maintenance.alarm),
     _unary(MAINTENANCE + "Defragment", "maintenance/defragment", mvcc.EmptyRequest,
@@ -182,7 +186,6 @@ ROUTES: Final = (
     _not_served(CLUSTER + "MemberUpdate", "cluster/member/update", "use `kvraftctl member update`"),
     _not_served(CLUSTER + "MemberPromote", "cluster/member/promote",
                 "a learner from `kvraftctl member add` is promoted automatically"),
-    _not_served(MAINTENANCE + "Snapshot", "maintenance/snapshot", "use `kvraft backup`"),
     _not_served(MAINTENANCE + "Hash", "", "use HashKV, or `kvraft verify`"),
     _not_served(MAINTENANCE + "Downgrade", "maintenance/downgrade",
                 "use `kvraft restore` with an old backup"),

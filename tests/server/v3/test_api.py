@@ -33,7 +33,6 @@ async def test_methods_that_are_not_served_name_the_alternative(tmp_path):
         for method, text in {
             "Cluster/MemberAdd": "kvraft does not serve MemberAdd: use `kvraftctl member add`",
             "Cluster/MemberRemove": "`kvraftctl member remove`",
-            "Maintenance/Snapshot": "`kvraft backup`",
             "KV/Other": "unknown method /etcdserverpb.KV/Other",
         }.items():
             code, message = await failure(client.call(method))

@@ -1,0 +1,246 @@
+"""A backup in the format of `etcdctl snapshot save`: etcd's database, then its SHA-256.
+
+etcd's buckets hold the v3 data. The extra bucket `kvraft`, which etcd ignores, makes the file a
+complete backup:
+
+    format      FORMAT
+    info        the header of a backup
+    omitted     what its reader was not allowed to get, as text; absent if the backup is complete
+    chunk/N     the chunks of a snapshot, without the v3 data that etcd's buckets have
+
+So the chunks have no v3 records, password hashes or permissions. They keep what etcd lacks: the
+deadlines of leases, the tokens, and the order of users and roles.
+
+etcd never removes that bucket, so it is outdated in any database that etcd has written to.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Iterator, Sequence
+from heapq import heappop, heappush, heapreplace
+from typing import Final, TypeVar, cast
+
+from kvraft.core.mvcc import snapshot as sections
+from kvraft.core.mvcc.auth import Role, User
+from kvraft.core.mvcc.index import MOD_REVISION
+from kvraft.core.mvcc.leases import Lease
+from kvraft.core.mvcc.messages import AlarmMember, KeyValue
+from kvraft.core.mvcc.slices import Steps
+from kvraft.core.mvcc.snapshot import MvccView, Section
+from kvraft.core.mvcc.store import MvccStore
+from kvraft.core.storage import etcd_buckets as etcd
+from kvraft.core.storage.backups import BackupInfo, encode_info
+from kvraft.core.storage.etcd_buckets import REVISION_NAME, SEPARATOR, UINT64
+from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
+from kvraft.core.store.snapshot import SnapshotView
+from kvraft.lib.go.bbolt_writer import Items, Writer
+from kvraft.lib.protobuf import encode
+
+FORMAT: Final = 1
+BLOB_BYTES: Final = 32 << 10  # of one message of the Snapshot call, as in etcd
+
+EXTRA_BUCKET: Final = b"kvraft"
+_CHUNK_PREFIX: Final = b"chunk/"
+_FORMAT_KEY: Final = b"format"
+_INFO_KEY: Final = b"info"
+_OMITTED_KEY: Final = b"omitted"
+
+T = TypeVar("T")
+
+
+class EtcdSnapshot:
+    """Encodes one frozen view: run `prepare`, take the `blobs`, and `close` it in any case.
+
+    It keeps references to the view's v3 records, and no copies. The view stays open meanwhile, so
+    they count towards the limit of slow readers.
+    """
+
+    def __init__(self, info: BackupInfo, view: SnapshotView, omitted: str = "") -> None:
+        self.remaining_bytes = 0
+        """After `prepare`: how much of the database follows the last blob that was taken."""
+        self._info = info
+        self._view = view
+        self._omitted = omitted
+        self._is_measured = False
+        self._v3 = _V3Buckets()
+        self._writer = Writer({EXTRA_BUCKET: self._extra_items, **self._v3.buckets()})
+
+    def prepare(self) -> Steps[None]:
+        """Sort the v3 data, and compute the layout. Raises MachineNotSaved."""
+        yield from self._v3.collect(self._view.v3 or MvccView(MvccStore()))
+        yield from self._writer.measure()
+        self._is_measured = True
+        self.remaining_bytes = self._writer.size_bytes
+
+    def blobs(self) -> Iterator[bytes]:
+        """Yield the file in short steps; an empty blob is a pause, and the last is the SHA-256."""
+        digest, buffer = hashlib.sha256(), bytearray()
+        for piece in self._writer.pieces():
+            buffer += piece
+            if not piece:
+                yield b""
+            while buffer and len(buffer) >= min(BLOB_BYTES, self.remaining_bytes):
+                blob = bytes(buffer[:BLOB_BYTES])
+                del buffer[:BLOB_BYTES]
+                digest.update(blob)
+                self.remaining_bytes -= len(blob)
+                yield blob
+        yield digest.digest()
+
+    def close(self) -> None:
+        """Release the view. May be called again."""
+        if self._view.v3 is not None:
+            self._view.v3.free_later(self._v3.records)
+        self._view.close()
+        self._writer = Writer({})  # it refers to this object, and a server collects no old cycles
+
+    def _extra_items(self) -> Items:
+        details = self._v3.details() if self._view.has_v3 else ()
+        chunks = self._view.read(SNAPSHOT_CHUNK_NODES, details, is_last=self._is_measured)
+        for number, chunk in enumerate(chunks):
+            yield _CHUNK_PREFIX + UINT64.pack(number), chunk
+        yield _FORMAT_KEY, UINT64.pack(FORMAT)
+        yield _INFO_KEY, encode_info(self._info)
+        if self._omitted:
+            yield _OMITTED_KEY, self._omitted.encode()
+
+
+class _V3Buckets:
+    """The content of a v3 view, in sorted runs that each bucket merges."""
+
+    def __init__(self) -> None:
+        self.records: list[list[KeyValue]] = []
+        self._leases: list[list[Lease]] = []
+        self._users: list[list[User]] = []
+        self._roles: list[list[Role]] = []
+        self._alarms: Sequence[AlarmMember] = ()
+        self._revision = self._compacted = 0
+        self._is_auth_enabled, self._auth_revision = False, 1
+        self._header: Section = []
+        self._tables: list[Section] = []  # the sections between the header and the records
+
+    def collect(self, view: MvccView) -> Steps[None]:
+        """Read the view, and sort each of its sections."""
+        for section in view.sections():
+            if section is not None:
+                self._add(section)
+            yield
+
+    def _add(self, section: Section) -> None:
+        kind, rows = section[:2]
+        if kind == sections.HEADER:
+            self._header = section
+            header = cast("tuple[int, int, int, object, list[AlarmMember]]", section)
+            _, self._revision, self._compacted, _, self._alarms = header
+        elif kind == sections.RECORDS:
+            self.records.append(sorted(cast("list[KeyValue]", rows), key=MOD_REVISION))
+        elif kind != sections.END:
+            self._tables.append(section)
+        if kind == sections.LEASES:
+            self._leases.append(sorted(cast("list[Lease]", rows), key=_lease_key))
+        elif kind == sections.USERS:
+            self._users.append(sorted(cast("list[User]", rows), key=_name_key))
+        elif kind == sections.ROLES:
+            self._roles.append(sorted(cast("list[Role]", rows), key=_name_key))
+        elif kind == sections.AUTH:
+            [(self._is_auth_enabled, self._auth_revision)] = cast("list[tuple[bool, int]]", rows)
+
+    def details(self) -> Iterator[Section]:
+        """Yield the sections of a store that has only what etcd's buckets lack."""
+        yield self._header
+        count = 0
+        for kind, rows in cast("list[tuple[int, list[object]]]", self._tables):
+            count += len(rows)
+            if kind == sections.USERS:
+                users = cast("list[User]", rows)
+                yield [kind, [User(user.name, "", user.password_revision, ()) for user in users]]
+            elif kind == sections.ROLES:
+                yield [kind, [Role(role.name, ()) for role in cast("list[Role]", rows)]]
+            else:
+                yield [kind, rows]
+        yield [sections.END, count]
+
+    def buckets(self) -> dict[bytes, Callable[[], Items]]:
+        """Return etcd's buckets, which can be read after `collect`."""
+        return {
+            etcd.KEYS: self._key_items,
+            etcd.META: self._meta_items,
+            etcd.LEASES: lambda: _table_items(self._leases, _lease_key, _encode_lease),
+            etcd.AUTH: self._auth_items,
+            etcd.USERS: lambda: _table_items(self._users, _name_key, _encode_user),
+            etcd.ROLES: lambda: _table_items(self._roles, _name_key, _encode_role),
+            etcd.ALARMS: lambda: sorted((encode(alarm), b"") for alarm in self._alarms),
+            etcd.MEMBERS: list,  # etcdutl fills these
+            etcd.REMOVED_MEMBERS: list,
+            etcd.CLUSTER: list,
+        }
+
+    def _key_items(self) -> Items:
+        revision = position = 0
+        for record in _merge(self.records, MOD_REVISION):
+            if record is None:
+                yield None
+                continue
+            position = position + 1 if record.mod_revision == revision else 0
+            revision = record.mod_revision
+            name = REVISION_NAME.pack(revision, SEPARATOR, position)
+            if record.version:
+                yield name, encode(record)
+            else:
+                yield name + etcd.TOMBSTONE_MARK, encode(KeyValue(record.key))
+        if revision < self._revision:  # `etcdutl --bump-revision` counts from the last name
+            yield REVISION_NAME.pack(self._revision, SEPARATOR, 0), b""
+
+    def _meta_items(self) -> Items:
+        if self._compacted:
+            name = REVISION_NAME.pack(self._compacted, SEPARATOR, 0)
+            yield etcd.FINISHED_COMPACTION, name
+            yield etcd.SCHEDULED_COMPACTION, name
+
+    def _auth_items(self) -> Items:
+        yield etcd.AUTH_ENABLED, bytes([self._is_auth_enabled])
+        yield etcd.AUTH_REVISION, UINT64.pack(self._auth_revision)
+
+
+def _merge(runs: list[list[T]], key: Callable[[T], int | bytes]) -> Iterator[T | None]:
+    """Merge sorted runs stably. None is a pause: `heapq.merge` would visit all runs at once."""
+    heap: list[tuple[int | bytes, int, int]] = []  # a key, its run, and its position in that run
+    for number, run in enumerate(runs):
+        heappush(heap, (key(run[0]), number, 0))
+        yield None
+    while heap:
+        _, number, position = heap[0]
+        run = runs[number]
+        yield run[position]
+        if position + 1 < len(run):
+            heapreplace(heap, (key(run[position + 1]), number, position + 1))
+        else:
+            heappop(heap)
+
+
+def _table_items(
+    runs: list[list[T]], key: Callable[[T], bytes], value: Callable[[T], bytes]
+) -> Items:
+    return (None if row is None else (key(row), value(row)) for row in _merge(runs, key))
+
+
+def _lease_key(lease: Lease) -> bytes:
+    return etcd.INT64.pack(lease.id)
+
+
+def _name_key(row: User | Role) -> bytes:
+    return row.name.encode()
+
+
+def _encode_lease(lease: Lease) -> bytes:
+    return encode(etcd.StoredLease(lease.id, lease.ttl_s))
+
+
+def _encode_user(user: User) -> bytes:
+    options = etcd.UserOptions(no_password=not user.password_hash)
+    return encode(etcd.StoredUser(user.name, user.password_hash, user.roles, options))
+
+
+def _encode_role(role: Role) -> bytes:
+    return encode(etcd.StoredRole(role.name, role.permissions))
