@@ -112,6 +112,9 @@ class ChangeView(Protocol):
     def read_barrier(self, done: Barrier) -> None:
         """Confirm that the applied entries are not out of date."""
 
+    def stamp_if_due(self) -> None:
+        """Append the time, unless the log has a recent one."""
+
 
 class WaitingChange(AuthorizedChange):
     """A change whose client awaits the response; `request` is the number in its context."""
@@ -417,6 +420,7 @@ class LeaderChanges:
         if change.kind == ConfChangeKind.REMOVE and change.member == core.member_id:
             if self._try_transfer(head):
                 return
+        self._view.stamp_if_due()
         try:
             core.propose_conf_change(change)
         except Refused as error:
@@ -470,6 +474,8 @@ class LeaderChanges:
         if core.log.configs or self._view.disk_full:
             return
         for learner in core.membership.learners:
+            if core.is_active(learner):  # an absent one must not make an idle cluster write
+                self._view.stamp_if_due()
             try:
                 core.propose_conf_change(ConfChange(int(ConfChangeKind.PROMOTE), learner, b""))
             except NotCaughtUp:

@@ -3,6 +3,10 @@
 They stamp log time, by which v2 keys expire; expire v3 leases; create the v3 key space; and evict
 events from the v2 history. Each takes effect on all members at the same index, so only the leader
 decides. A round of v3 entries or of evictions waits until the previous one is applied.
+
+Each stamp also has the wall clock, by which the tools date changes. Invariant: an entry follows a
+stamp of its own term that is less than WALL_STAMP_INTERVAL_MS old. Such stamps are only appended
+along with other entries, so an idle cluster writes nothing.
 """
 
 from __future__ import annotations
@@ -24,6 +28,7 @@ if TYPE_CHECKING:
 
 _STAMP_INTERVAL_NS: Final = limits.STAMP_INTERVAL_MS * 1_000_000
 _SYNC_INTERVAL_NS: Final = limits.SYNC_INTERVAL_MS * 1_000_000
+_WALL_STAMP_INTERVAL_NS: Final = limits.WALL_STAMP_INTERVAL_MS * 1_000_000
 
 
 class LeaderState(Protocol):
@@ -59,7 +64,9 @@ class Housekeeping:
         self._core = core
         self._quota_bytes = quota_bytes
         self._evictor = quota.HistoryEvictor()
-        self._last_sync_ns = 0  # when this leader last appended a SYNC
+        self._last_sync_ns = 0  # when this leader last stamped log time
+        self._stamp_term = 0  # of this leader's last stamp of either kind
+        self._stamp_wall_ns = 0  # and its wall clock
         self._v3_round_index = 0  # the last entry that `maintain_v3` has appended
         self._eviction_round_index = 0  # the last entry that `shrink_history` has appended
 
@@ -81,16 +88,24 @@ class Housekeeping:
         `timed`: a payload starts a TTL, so it needs the current time.
         """
         replica = self._replica
-        if timed or replica.store.has_ttls():
-            now_ns = replica.clock.monotonic_ns()
-            if timed or now_ns - self._last_sync_ns >= _STAMP_INTERVAL_NS:
-                payloads = [self._sync_payload(now_ns), *payloads]
+        wall_ns = replica.clock.wall_ns()
+        stamp = self._due_stamp(wall_ns, timed)
+        if stamp is not None:
+            payloads = [encode_request(0, stamp), *payloads]
+        elif not payloads:
+            return True
         try:
             first = self._core.propose(payloads)
         except ProposalRefused:
             return False
+        if stamp is not None:
+            self._stamp_term, self._stamp_wall_ns = self._core.term, wall_ns
         replica.auth_changes.appended(first, payloads)
         return True
+
+    def stamp_if_due(self) -> None:
+        """Date an entry that this leader is about to append by other means than `append`."""
+        self.append([], timed=False)
 
     def expire_now(self) -> bool:
         """Expire all keys and leases that are due; False if this member cannot append."""
@@ -155,9 +170,34 @@ class Housekeeping:
         if store.has_ttls() and (
             now_ns - self._last_sync_ns >= _SYNC_INTERVAL_NS or store.expiry_due()
         ):
-            self.append([self._sync_payload(now_ns)], timed=False)
+            self.append([], timed=True)
 
-    def _sync_payload(self, now_ns: int) -> bytes:
-        self._last_sync_ns = now_ns
+    def _due_stamp(self, wall_ns: int, timed: bool) -> Request | None:
+        """Return the SYNC that must precede the next entries, if any."""
+        replica = self._replica
+        if timed or (
+            replica.store.has_ttls()
+            and replica.clock.monotonic_ns() - self._last_sync_ns >= _STAMP_INTERVAL_NS
+        ):
+            return self._log_time_stamp(wall_ns)
+        age_ns = wall_ns - self._stamp_wall_ns  # by the wall clock, so that its jumps count
+        if self._stamp_term == self._core.term and 0 <= age_ns < _WALL_STAMP_INTERVAL_NS:
+            return None
+        if self._may_have_leases():
+            return self._log_time_stamp(wall_ns)
+        # Log time never goes back. Without this 0, one start with a wrong clock would leave it
+        # wrong for good, even in a cluster that has no TTLs at that moment.
+        return Request.sync(0, wall_ns=max(wall_ns, 0))
+
+    def _may_have_leases(self) -> bool:
+        """True if a term's first stamp needs log time, because it restarts the lease clock."""
+        replica = self._replica
+        v3 = replica.store.v3
+        if replica.applied_index < self._core.term_start_index - 1:  # these may grant one
+            return v3 is not None or replica.settings.enable_v3
+        return v3 is not None and bool(v3.leases.by_id)
+
+    def _log_time_stamp(self, wall_ns: int) -> Request:
+        self._last_sync_ns = self._replica.clock.monotonic_ns()
         log_time = self._replica.log_time
-        return encode_request(0, Request.sync(log_time.lead(self._core.term), log_time.lag_ns()))
+        return Request.sync(log_time.lead(self._core.term), log_time.lag_ns(), max(wall_ns, 0))

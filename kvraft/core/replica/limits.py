@@ -14,9 +14,11 @@ FORWARD_BATCH_BYTES: Final = 1 << 20  # one forwarded batch: the size of one app
 BATCH_WAIT_ITERATIONS: Final = 8  # a small batch's delay: less than a sync on a good disk
 STAMP_INTERVAL_MS: Final = 20  # how stale log time may be for a write while keys with a TTL exist
 SYNC_INTERVAL_MS: Final = 500  # how often the leader expires keys; as etcd 2.3
+WALL_STAMP_INTERVAL_MS: Final = 500  # how much older than an entry its time in `kvraft log` may be
 
 # --- peers -------------------------------------------------------------------------------
 MAX_INCOMING_SNAPSHOTS: Final = 2  # received, but not installed yet: the current and the next
+IDLE_COMMIT_TICKS: Final = 2  # without a write, until the commit index is synced: a whole interval
 DISK_FULL_RETRY_MS: Final = 1000  # how soon a write is tried again on a full disk
 
 # --- storage -----------------------------------------------------------------------------

@@ -729,6 +729,10 @@ class Replica:
                     self._send.append(reply)
         return progressed
 
+    def stamp_if_due(self) -> None:
+        """See `Housekeeping.stamp_if_due`."""
+        self._housekeeping.stamp_if_due()
+
     def _send_change(self, frame: ChangeRequest) -> None:
         if frame.to == self.core.member_id:
             self._leader_changes.take(frame, self.clock.monotonic_ns())
@@ -923,7 +927,9 @@ def _lag_at_last_stamp(core: RaftCore, store: Store, wall_ns: int) -> int:
     """
     for entry in reversed(core.log.entries):
         if entry.kind == EntryKind.NORMAL and entry.data and op_of(entry.data) == Op.SYNC:
-            return decode_request(entry.data)[1].lag_ns
+            stamp = decode_request(entry.data)[1]
+            if stamp.time_ns:
+                return stamp.lag_ns
     return wall_ns - store.now_ns if store.has_ttls() else 0
 
 

@@ -65,9 +65,13 @@ class Request(NamedTuple):
     """Only of SYNC: the leader's log time."""
 
     @staticmethod
-    def sync(time_ns: int, lag_ns: int = 0) -> Request:
-        """Advance log time, which is `lag_ns` behind the leader's wall clock, and expire keys."""
-        return Request(Op.SYNC, b"", prev_index=lag_ns, time_ns=time_ns)
+    def sync(time_ns: int, lag_ns: int = 0, wall_ns: int | None = None) -> Request:
+        """Advance log time, which is `lag_ns` behind the leader's wall clock, and expire keys.
+
+        A `time_ns` of 0 leaves log time alone. `wall_ns` is the leader's wall clock. It dates the
+        next entries for `kvraft log`; no member reads it, and release 0.4.0 does not write it.
+        """
+        return Request(Op.SYNC, b"", prev_index=lag_ns, ttl_seconds=wall_ns, time_ns=time_ns)
 
     @staticmethod
     def check(number: int) -> Request:
@@ -98,6 +102,11 @@ class Request(NamedTuple):
     def lag_ns(self) -> int:
         """The argument of `sync`."""
         return self.prev_index
+
+    @property
+    def wall_ns(self) -> int | None:
+        """The argument of `sync`."""
+        return self.ttl_seconds
 
     @property
     def check_number(self) -> int:

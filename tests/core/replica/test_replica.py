@@ -280,7 +280,12 @@ def test_every_write_is_applied_at_most_once_and_matches_its_outcome(seed: int) 
 
 
 def ops_of(cluster: Cluster) -> list[Op]:
-    return [Op(request.op) for request in requests(cluster, 1) if request.op != Op.PUT_RECORD]
+    """The operations in the log, without records and the stamps that leave log time alone."""
+    return [
+        Op(request.op)
+        for request in requests(cluster, 1)
+        if request.op != Op.PUT_RECORD and (request.op != Op.SYNC or request.time_ns)
+    ]
 
 
 @pytest.mark.parametrize("writer", [1, 2])
@@ -293,7 +298,7 @@ def test_timestamp_precedes_a_batch_with_a_ttl(cluster: Cluster, writer: int) ->
     assert b'"ttl":5' in timed.outcome.body()
 
 
-def test_no_timestamp_is_logged_without_ttls() -> None:
+def test_log_time_is_not_stamped_without_ttls() -> None:
     cluster = led_by_one(1)
     cluster.put(1, b"/a")
     cluster.tick(20)
