@@ -26,7 +26,9 @@ EXEMPT = (
     "kvraft.lib.program.process_tree",
     "kvraft.lib.program.supervisor",
     "kvraft.server.discovery",
+    "kvraft.tools.admin.etcd_database",
     "kvraft.tools.admin.etcd_files",
+    "kvraft.tools.admin.etcd_import",
 )
 DISK_CALL = re.compile(r"open|(os|fcntl|io|mmap|pathlib|shutil|tempfile)(\.\w+)*")
 HARMLESS = re.compile(

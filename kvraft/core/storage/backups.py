@@ -37,7 +37,14 @@ SUFFIX: Final = ".backup"
 _ADVICE: Final = "download the backup again, or use an older one"
 _UNSUPPORTED: Final = "unsupported backup format; use the kvraft version that wrote it"
 _TAG_BYTES: Final = len(MAGIC) + 1
-_BOLT_MAGIC: Final = b"\xed\xda\x0c\xed"  # at byte 16 of etcd's database
+_COMPRESSORS: Final = {
+    b"\x1f\x8b": "gzip",
+    b"\xfd7zXZ": "xz",
+    b"\x28\xb5\x2f\xfd": "zstd",
+    b"BZh": "bzip2",
+    b"\x04\x22\x4d\x18": "lz4",
+    b"PK\x03\x04": "zip",
+}
 
 
 class BackupFrameKind(IntEnum):
@@ -168,11 +175,9 @@ def open_state(files: FileReader, path: str) -> SavedState:
         return BackupReader(files, path)
     if not tag:
         raise Corrupt(path, 0, "the file is empty", _ADVICE)
-    if prefix[16:] == _BOLT_MAGIC:
-        raise ForeignData(
-            f"{path} is a database or snapshot of etcd 3, which holds only v3 keys; start etcd from"
-            " it, and copy them with etcdctl make-mirror (see docs/operations/moving-from-etcd.md)"
-        )
+    for magic, program in _COMPRESSORS.items():
+        if prefix.startswith(magic):
+            raise ForeignData(f"{path} is compressed with {program}; decompress it first")
     raise ForeignData(f"{path} is not a kvraft backup or snapshot")
 
 

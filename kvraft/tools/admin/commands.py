@@ -13,8 +13,8 @@ import os
 import shlex
 import sys
 import time
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from functools import partial
 from typing import TYPE_CHECKING, Final, NoReturn
@@ -24,7 +24,7 @@ from kvraft.client import options
 from kvraft.client.requests import url_list
 from kvraft.core.ids import format_id
 from kvraft.core.storage import PosixFiles, Storage, datadir_status
-from kvraft.core.storage.backups import BackupInfo
+from kvraft.core.storage.backups import BackupInfo, open_state
 from kvraft.core.store.errors import CorruptSnapshot
 from kvraft.errors import ForeignData, KvraftError
 from kvraft.lib.go.durations import parse_seconds
@@ -99,22 +99,25 @@ The ETCDCTL_* variables apply as in kvraftctl, such as ETCDCTL_USERNAME and ETCD
 Proxy variables such as http_proxy are ignored.
 """
 _VERIFY_HELP: Final = """\
-Check the integrity of a backup, a .snap file of kvraft or a data directory, and print a summary.
-Nothing is modified, so the member may be running.
+Check the integrity of a backup, a snapshot or a data directory, of kvraft or etcd, and print a
+summary. Nothing is modified, so the member may be running.
 
     kvraft verify /backup/monday.backup
     kvraft verify /var/lib/kvraft --wal-dir /ssd/wal
     kvraft verify /var/lib/etcd/default
+    kvraft verify snapshot.db
 """
 _RESTORE_HELP: Final = """\
-Create a data directory for a new cluster from a backup, or from the v2 data of etcd 2.0 to 3.5.
-Keys, indices, TTLs, users and roles are kept. The cluster and member IDs are new, so members of
-the old cluster cannot join.
+Create a data directory for a new cluster from a backup, a file of etcdctl snapshot save, or a data
+directory of etcd 2.0 to 3.5. Keys, indices, TTLs, users and roles are kept, and so are v3's
+history and leases. The cluster and member IDs are new, so members of the old cluster cannot join.
 
 Run it once for each member, with the same source and the same flags except --name,
 --initial-advertise-peer-urls and --data-dir; then start the members with these flags.
+To serve v3 data, add --enable-v3.
 
     kvraft restore monday.backup --data-dir /var/lib/kvraft
+    kvraft restore snapshot.db --data-dir /var/lib/kvraft
     kvraft restore /var/lib/etcd/default --data-dir /var/lib/kvraft
 
     kvraft restore monday.backup --data-dir /var/lib/kvraft --name a \\
@@ -180,7 +183,7 @@ def restore(argv: list[str]) -> int:
     parser.add_argument(
         "source",
         metavar="FILE|ETCD-DIR",
-        help="a backup, a .snap file of kvraft, or etcd's data directory",
+        help="a backup, a .snap file of kvraft, or etcd's v3 snapshot or data directory",
     )
     parser.add_argument("--data-dir", required=True, help="data directory to create")
     parser.add_argument("--wal-dir", help="separate WAL directory to create")
@@ -209,8 +212,8 @@ def restore(argv: list[str]) -> int:
         "--ttl",
         choices=("left", "restart", "drop"),
         default="left",
-        help="left: keep the expiry time; restart: use the TTL that remained when etcd stopped; "
-        "drop: never expire (default: left)",
+        help="for v2 keys; left: keep the expiry time; restart: use the TTL that remained when "
+        "etcd stopped; drop: never expire (default: left)",
     )
     flags = parser.parse_args(argv)
     if not 0 <= flags.bump_revision <= MAX_REVISION_BUMP:
@@ -383,6 +386,8 @@ def _describe_uncommitted(found: DataDirState) -> str:
 
 
 def _verify_file(path: str) -> int:
+    if _is_etcd_database(path):
+        return _verify_etcd(path, None)
     verified = new_cluster.verify_backup(PosixFiles(), path)
     info = verified.info
     rows = [("cluster id", format_id(info.cluster_id))]
@@ -448,19 +453,26 @@ def _verify_directory(path: str, wal_dir: str | None) -> int:
 
 
 def _verify_etcd(path: str, wal_dir: str | None) -> int:
-    found = _read_etcd(path, wal_dir)
-    _print(f"etcd data directory {path}")
+    with _progress_line() as progress:
+        found = _read_etcd(path, wal_dir, progress)
+        summary = new_cluster.backup_of(found.store, found.info, progress).summary
+        rows = _summary_rows(summary, found.store.v3)
+    is_directory = PosixFiles().is_dir(path)
+    _print(f"etcd {'data directory' if is_directory else 'database'} {path}")
     _print_table(
         [
-            ("cluster id", format_id(found.info.cluster_id)),
+            *_cluster_row("cluster id", found.info),
             *found.rows,
             ("etcd index", str(found.store.index)),
-            *_summary_rows(summarize_store(found.store), None),
+            *rows,
         ]
     )
     for note in found.notes:
         _print(f"note: {note}")
-    _print("of several members, restore the one whose last entry has the highest term, then index")
+    if is_directory:
+        _print(
+            "of several members, restore the one whose last entry has the highest term, then index"
+        )
     if not (found.problems or found.gap):
         _print("no corruption found")
         return 0
@@ -471,19 +483,50 @@ def _verify_etcd(path: str, wal_dir: str | None) -> int:
     )
 
 
+def _is_etcd_database(path: str) -> bool:
+    try:
+        open_state(PosixFiles(), path).close()
+    except ForeignData:
+        from kvraft.tools.admin import etcd_database  # only etcd's data needs it
+
+        return etcd_database.is_database(path)
+    return False
+
+
 def _read_etcd(
-    path: str, wal_dir: str | None, committed_only: bool = False, ttl: str = "left"
+    path: str,
+    wal_dir: str | None,
+    progress: Callable[[str], None],
+    committed_only: bool = False,
+    ttl: str = "left",
 ) -> Imported:
-    from kvraft.tools.admin import etcd_import  # only etcd's data needs it and its CRC library
+    from kvraft.tools.admin import etcd_import  # only etcd's data needs it
+
+    if PosixFiles().is_dir(path):
+        return etcd_import.read(path, wal_dir, progress, committed_only, ttl)
+    return etcd_import.read_file(path, progress)
+
+
+@contextmanager
+def _progress_line() -> Iterator[Callable[[str], None]]:
+    """Yield a function that shows one line of progress on a terminal; erase the line at the end."""
+    shown = ""
 
     def progress(text: str) -> None:
-        if sys.stderr.isatty():
+        nonlocal shown
+        if text != shown and sys.stderr.isatty():
             print(f"\r\x1b[K{text}", end="", file=sys.stderr, flush=True)
+        shown = text
 
     try:
-        return etcd_import.read(path, wal_dir, progress, committed_only, ttl)
+        yield progress
     finally:
         progress("")
+
+
+def _cluster_row(name: str, info: BackupInfo) -> list[tuple[str, str]]:
+    """etcd's v3 database does not name its cluster."""
+    return [(name, format_id(info.cluster_id))] if info.cluster_id else []
 
 
 def _summary_rows(summary: StoreSummary, v3: MvccStore | None) -> list[tuple[str, str]]:
@@ -551,12 +594,15 @@ def _restore(flags: argparse.Namespace, settings: server_settings.ServerSettings
             f"cannot restore: {flags.data_dir} already contains a member; choose another --data-dir"
         )
     etcd = None
-    with mark_incomplete(files, flags.data_dir):
-        if files.is_dir(flags.source):
-            etcd = _read_etcd(flags.source, flags.source_wal_dir, flags.committed_only, flags.ttl)
-            verified = new_cluster.backup_of(etcd.store, etcd.info)
+    with mark_incomplete(files, flags.data_dir), _progress_line() as progress:
+        source = flags.source
+        if files.is_dir(source) or _is_etcd_database(source):
+            etcd = _read_etcd(
+                source, flags.source_wal_dir, progress, flags.committed_only, flags.ttl
+            )
+            verified = new_cluster.backup_of(etcd.store, etcd.info, progress)
         else:
-            verified = new_cluster.verify_backup(files, flags.source)
+            verified = new_cluster.verify_backup(files, source)
         if verified.v3 is not None and flags.bump_revision:
             new_cluster.bump_revision(verified.v3, flags.bump_revision)
         restored = new_cluster.restored_cluster(
@@ -576,7 +622,7 @@ def _restore(flags: argparse.Namespace, settings: server_settings.ServerSettings
         [
             ("keys", f"{verified.summary.keys}, etcd index {verified.etcd_index}"),
             *_v3_rows(verified.v3),
-            ("source cluster", format_id(verified.info.cluster_id)),
+            *_cluster_row("source cluster", verified.info),
             *(etcd.rows if etcd else ()),
             *(
                 ("member", f"{format_id(info.id)} {info.name} {','.join(info.peer_urls)}")
@@ -586,13 +632,16 @@ def _restore(flags: argparse.Namespace, settings: server_settings.ServerSettings
     )
     if verified.v3 is not None:
         _print_error("note: start the members with --enable-v3 to serve the v3 keys")
-        if not flags.bump_revision:
+        if verified.v3.size_bytes > server_settings.V3Config().quota_bytes:
+            _print_error("note: the v3 data exceeds the default quota; set --quota-backend-bytes")
+        # A data directory has etcd's last revision, so watches resume.
+        if not (flags.bump_revision or files.is_dir(source)):
             _print_error("note: without --bump-revision, restart all v3 clients that watch")
     elif flags.bump_revision:
         _print_error("note: --bump-revision has no effect, because the backup has no v3 data")
     others = [info.name for info in restored.members if info.name != settings.name]
     if others:
-        same = "a copy of this same directory" if etcd else "the same file"
+        same = "a copy of this same directory" if files.is_dir(source) else "the same file"
         _print(f"next, restore {same} with the same --initial-cluster on {', '.join(others)}")
     elif "initial-cluster" not in settings.given:
         _print_error(

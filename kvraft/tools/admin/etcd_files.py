@@ -1,4 +1,4 @@
-"""Reads the files of etcd 2.0 to 3.5: snapshots, the write-ahead log, and the root of `snap/db`.
+"""Reads the files of etcd 2.0 to 3.5: the snapshots of its v2 data, and its write-ahead log.
 
 `etcd_import.py` interprets their content. Invariants: nothing is opened for writing; every record
 and snapshot that is returned has a correct checksum; corruption raises Corrupt.
@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import fcntl
 import re
-import struct
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -29,8 +28,6 @@ _IDENTITY, _ENTRY, _STATE, _CHECKSUM, _MARK = range(1, 6)
 _RECORD_HEAD: Final = re.compile(rb"(?s)\x08.\x10[\x80-\xff]{0,4}.\x1a([\x80-\xff]{0,4}.)")
 # The end of a frame's length, and the type of its record, if that is an entry or a state.
 _FRAME_KIND: Final = re.compile(rb"\x08(?<=\0\0\0[\0\x80-\x87]\x08)([\2\3])\x10")
-_BOLT_MAGIC: Final = 0xED0CDAED
-_BOLT_BRANCH: Final = 1
 _crc32c: Final[Callable[[int, bytes], int]] = google_crc32c.extend
 
 Progress = Callable[[str], None]
@@ -313,37 +310,3 @@ def _check_skipped(log: Log, skipped: dict[Path, Mark]) -> None:
                 " member is behind, or its log is cut off. The later changes to keys, users and"
                 " auth are missing; use the data directory of another etcd member"
             )
-
-
-def has_v3_keys(path: Path) -> bool | None:
-    """True if the bucket `key` of a bbolt database is not empty; None if the file is unreadable."""
-    try:
-        with path.open("rb") as file:
-
-            def page(number: int) -> bytes:
-                file.seek(number * page_bytes)
-                overflow = int.from_bytes(file.read(16)[12:], "little")
-                file.seek(number * page_bytes)
-                return file.read(min((overflow + 1) * page_bytes, 1 << 20))  # buckets are few
-
-            magic, page_bytes = struct.unpack("<16xI4xI", file.read(28))
-            # Of the two meta pages, the one with the later transaction names the current root.
-            _, root = max(struct.unpack_from("<32xQ24xQ", page(n))[::-1] for n in (0, 1))
-            pages = [root] if magic == _BOLT_MAGIC else []
-            for number in pages:
-                data = page(number)
-                flags, count = struct.unpack_from("<8xHH", data)
-                for at in range(16, 16 + 16 * count, 16):
-                    if flags == _BOLT_BRANCH:
-                        pages += set(struct.unpack_from("<8xQ", data, at)).difference(pages)
-                        continue
-                    position, name_bytes = struct.unpack_from("<4xII", data, at)
-                    value = at + position + name_bytes
-                    if data[at + position : value] == b"key":
-                        # A small bucket has no root page: its only page follows inline.
-                        return any(data[value : value + 8] + data[value + 26 : value + 28])
-    except FileNotFoundError:
-        return False
-    except (OSError, OverflowError, ValueError, struct.error):
-        pass
-    return None

@@ -1,9 +1,9 @@
-"""Computes the v2 data in a data directory of etcd, for `kvraft restore` and `kvraft verify`.
+"""Computes the data in etcd's data directory or snapshot, for `kvraft restore` and `kvraft verify`.
 
-etcd keeps one tree: members below /0, keys below /1, users and roles below /2. Its log also has the
-requests that failed, and both in-order names and comparisons depend on the tree's index. So all
-entries are replayed on one `Store` with that layout, and only then is it split into keys and
-records.
+For v2, etcd keeps one tree: members below /0, keys below /1, users and roles below /2. Its log also
+has the requests that failed, and both in-order names and comparisons depend on the tree's index. So
+all entries are replayed on one `Store` with that layout, and only then is it split into keys and
+records. The v3 data comes from `etcd_database`, and `etcd_v3_replay` adds what that lacks.
 
 Invariant: the result depends on the files alone, not on the clock, except with `ttl="restart"`.
 """
@@ -15,12 +15,16 @@ import re
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from datetime import datetime
+from pathlib import Path
 from typing import Annotated, Any, Final, NamedTuple
 
 from kvraft.core.auth import model
 from kvraft.core.ids import format_id
+from kvraft.core.mvcc.auth import partial_protection
+from kvraft.core.mvcc.errors import RpcError
+from kvraft.core.mvcc.messages import NOSPACE
 from kvraft.core.raft.entry import Membership, SnapshotMeta
 from kvraft.core.storage.backups import BackupInfo
 from kvraft.core.store.errors import ErrorKind, StoreError
@@ -34,8 +38,10 @@ from kvraft.core.store.store import Store
 from kvraft.errors import Corrupt, ForeignData
 from kvraft.lib.protobuf import DecodeError, Field
 from kvraft.lib.quoting import one_line
-from kvraft.tools.admin import etcd_files
+from kvraft.tools.admin import etcd_database, etcd_files
+from kvraft.tools.admin.etcd_database import Database
 from kvraft.tools.admin.etcd_files import Entry, Identity, Log, Progress, Uint64, decode
+from kvraft.tools.admin.etcd_v3_replay import V3Replay, decode_request
 
 _NS: Final = 1_000_000_000
 _PROGRESS_ENTRIES: Final = 20_000  # between two updates: a fraction of a second
@@ -56,10 +62,6 @@ _BACKUP_WARNING: Final = (
     "this directory was made by etcdctl backup. Since etcd 3.3, such a copy can have other values"
     " and in-order keys than its source; use a member's own data directory if you have one"
 )
-_V3_ADVICE: Final = (
-    "kvraft restore reads only v2 data; copy v3 keys from the running etcd with etcdctl make-mirror"
-    " (see docs/operations/moving-from-etcd.md)"
-)
 
 
 class _V2Request(NamedTuple):
@@ -79,8 +81,6 @@ class _V2Request(NamedTuple):
 
 class _V3Request(NamedTuple):
     v2: Annotated[bytes, Field(number=2)] = b""
-    put: Annotated[bytes, Field(number=4)] = b""
-    txn: Annotated[bytes, Field(number=6)] = b""
 
 
 class _MemberChange(NamedTuple):
@@ -91,7 +91,7 @@ class _MemberChange(NamedTuple):
 
 
 class Imported(NamedTuple):
-    """The v2 data of an etcd member, and what to tell the operator about it."""
+    """The data of an etcd member, and what to tell the operator about it."""
 
     store: Store
     info: BackupInfo
@@ -105,34 +105,30 @@ def read(
     data_dir: str, wal_dir: str | None, progress: Progress, committed_only: bool, ttl: str
 ) -> Imported:
     """Read a data directory; `ttl` is as in `import-json`. Raises Corrupt or ForeignData."""
-    try:
+    with _explaining_os_errors():
         member = etcd_files.member_directory(data_dir)
+        # The log first: while etcd runs, the database must not be older than the log's snapshot.
         log = etcd_files.read_log(member, wal_dir, progress)
         modified_ns = log.last_file.stat().st_mtime_ns
-    except OSError as error:
-        advice = "run this command as a user that can read etcd's files"
-        raise ForeignData(f"cannot read {error.filename}: {error.strerror}; {advice}") from None
-    database = member / "snap/db"
-    try:
-        replay = _Replay(log)
-        uncommitted = replay.run(committed_only, progress)
-    except (ValueError, LookupError, TypeError, AttributeError, StoreError) as error:
-        reason = f"not the data of etcd 2.0 to 3.5: {error!r}"
-        raise Corrupt(str(member), 0, reason, etcd_files.ADVICE) from None
+        try:
+            replay = _Replay(log)
+            database = _member_database(member / "snap", log, replay.version, progress)
+            uncommitted = replay.run(database, committed_only, progress)
+        except (ValueError, LookupError, TypeError, AttributeError, StoreError) as error:
+            reason = f"not the data of etcd 2.0 to 3.5: {error!r}"
+            raise Corrupt(str(member), 0, reason, etcd_files.ADVICE) from None
     notes = [*log.notes, *uncommitted]
     # `etcdctl snapshot restore` writes a log of the same form, but no v2 keys.
     if log.is_backup and replay.children(b"/1"):
         notes.append(_BACKUP_WARNING)
-    if replay.has_v3_writes or (has_v3_keys := etcd_files.has_v3_keys(database)):
-        notes.append(f"this directory has v3 keys, which are left behind: {_V3_ADVICE}")
-    elif has_v3_keys is None:
-        notes.append(f"cannot tell whether {database} has v3 keys: {_V3_ADVICE}")
     state = StoreState()
     state.index = replay.store.index
     state.records = dict(_records(replay.find(model.RECORDS), model.RECORDS))
     state.root.children = replay.children(b"/1")
     notes += _adjust_keys(state.root, ttl, replay.synced_ns or modified_ns)
     store = Store(state)
+    if database is not None and not database.is_empty():  # else the format stays that of v2
+        notes += _add_v3(store, database)
     member_id, cluster_id = log.identity or Identity()
     last = log.entries[-1] if log.entries else log.start
     users, roles = (len(replay.children(name)) for name in (model.USERS, model.ROLES))
@@ -149,6 +145,90 @@ def read(
     return Imported(store, info, rows, notes, log.problems, log.gap)
 
 
+def read_file(path: str, progress: Progress) -> Imported:
+    """Read a file of `etcdctl snapshot save`, or a copy of `snap/db`. Raises as `read` does."""
+    with _explaining_os_errors():
+        database = etcd_database.read(Path(path), progress)
+    store = Store()
+    notes = _add_v3(store, database)
+    if not database.has_checksum:
+        notes.append(
+            f"{path} has no checksum, so corrupt values cannot be detected. A copy of snap/db also"
+            " lacks the v2 keys, and the last writes before a crash: prefer the data directory"
+        )
+    gap = ""
+    if database.has_invalid_meta:
+        gap = f"a meta page of {path} is corrupt, so the last writes may be missing"
+    rows = [("last entry", f"index {database.consistent_index}")]
+    meta = SnapshotMeta(max(1, database.consistent_index), 1, Membership((), ()))
+    return Imported(store, BackupInfo(0, 0, meta, store.index, None, "etcd"), rows, notes, [], gap)
+
+
+@contextmanager
+def _explaining_os_errors() -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        advice = "run this command as a user that can read etcd's files"
+        raise ForeignData(f"cannot read {error.filename}: {error.strerror}; {advice}") from None
+
+
+def _member_database(snap: Path, log: Log, version: str, progress: Progress) -> Database | None:
+    """Return the database that the log continues; None, with a remark in `log`, if it is lost."""
+    path, start = snap / "db", log.start.raft_index
+    try:
+        database = etcd_database.read(path, progress) if path.exists() else Database()
+    except Corrupt as error:
+        if start or log.problems or _has_v3_writes(log):
+            advice = f"{error.advice}. Without this file, the v2 data can still be restored"
+            raise Corrupt(error.path, error.offset, error.reason, advice) from None
+        log.notes.append(f"cannot tell whether {path} has v3 keys, but the complete log has none")
+        return None
+    # A member that is sent a snapshot saves it under this name, and renames it later.
+    received = snap / f"{start:016x}.snap.db"
+    if database.consistent_index < start and received.exists():
+        del database  # it may be as large as the other
+        path, database = received, etcd_database.read(received, progress)
+    if database.has_invalid_meta:
+        log.notes.append(f"ignored a corrupt meta page of {path}; the log has the later writes")
+    if database.consistent_index >= start:
+        return database
+    if not database.is_empty():
+        reason = (
+            f"the database ends at entry {database.consistent_index}, the log continues after entry"
+            f" {start}, and {received.name} is missing"
+        )
+        raise Corrupt(str(path), 0, reason, etcd_files.ADVICE)
+    lost = f"{path} is missing or outdated, so only the v2 data can be restored"
+    if _has_v3_writes(log):
+        log.gap = log.gap or f"{lost}; for the v3 data, use the directory of another etcd member"
+    elif version.startswith("3."):
+        log.notes.append(lost)
+    return None
+
+
+def _has_v3_writes(log: Log) -> bool:
+    entries = (entry for entry in log.entries if not entry.kind)
+    return any(not _decode(entry.data).method and decode_request(entry) for entry in entries)
+
+
+def _add_v3(store: Store, database: Database) -> list[str]:
+    """Put the v3 data into a store, without the alarms that kvraft lacks. Returns notes."""
+    store.v3 = v3 = database.store
+    notes = database.notes
+    if any(alarm.alarm != NOSPACE for alarm in v3.alarms):
+        notes.append(
+            "etcd had raised the alarm CORRUPT, which is not restored: its members differ, so"
+            " compare them with kvraft verify"
+        )
+        v3.alarms = [alarm for alarm in v3.alarms if alarm.alarm == NOSPACE]
+    if v3.alarms:
+        notes.append("the alarm NOSPACE is set: v3 rejects puts until you run etcdctl alarm disarm")
+    if warning := partial_protection(v2=store.is_auth_enabled(), v3=v3.auth.is_enabled):
+        notes.append(warning)
+    return notes
+
+
 class _Replay:
     """Applies the entries of etcd's log as etcd does."""
 
@@ -156,37 +236,44 @@ class _Replay:
         self._log = log
         self.store = Store(_load_snapshot(log.snapshot))
         self.store.max_depth = sys.maxsize
-        self.has_v3_writes = False
         self.synced_ns = 0  # the time of the last SYNC
         # etcd replays its log at each start, so its last version decides all outcomes.
         node = self.find(_VERSION)
         self.version = node.value.decode() if isinstance(node, File) else ""
         for entry in log.entries:
             if not entry.kind and _VERSION in entry.data:
-                request = self._decode(entry.data)
+                request = _decode(entry.data)
                 if request.path == _VERSION and request.method == b"PUT":
                     self.version = request.value.decode()
         is_padded = self.version and not self.version.startswith(("2.0.", "2.1."))
         self._in_order = b"%b/%020d" if is_padded else b"%b/%d"
         self._updates_directories = [*map(int, re.findall(r"\d+", self.version))] < [3, 5]
 
-    def run(self, committed_only: bool, progress: Progress) -> list[str]:
+    def run(self, database: Database | None, committed_only: bool, progress: Progress) -> list[str]:
         """Apply the entries. Returns a note on the writes beyond the commit index, if any."""
         log = self._log
+        v3 = database and V3Replay(database, "3.0" <= self.version < "3.5")
         writes = []
         for count, entry in enumerate(log.entries):
             if not count % _PROGRESS_ENTRIES:
                 progress(f"replaying entry {count + 1} of {len(log.entries)}")
-            request = _V2Request() if entry.kind else self._decode(entry.data)
+            request = _V2Request() if entry.kind else _decode(entry.data)
             is_committed = entry.raft_index <= log.commit
+            v3_request = None
+            if v3 and not (entry.kind or request.method) and entry.raft_index > v3.start_index:
+                v3_request = decode_request(entry)
             outcome = ""
             if is_committed or not committed_only:
                 try:
-                    self._change_members(entry) if entry.kind else self._apply(request)
-                except StoreError:
+                    if v3 and v3_request:
+                        v3.apply(entry, v3_request)
+                    else:
+                        self._change_members(entry) if entry.kind else self._apply(request)
+                except (StoreError, RpcError):
                     outcome = " (failed, as it would in etcd)"
-            if not is_committed and request.method in _WRITES:
+            if not is_committed and (v3_request or request.method in _WRITES):
                 what = f"{request.method.decode()} {_display(request.path)}"
+                what = v3_request.describe() if v3_request else what
                 writes.append(f"  entry {entry.raft_index}: {what}{outcome}")
         head = (
             f"writes beyond the commit index {log.commit} may have been acknowledged; these"
@@ -203,17 +290,6 @@ class _Replay:
     def children(self, path: bytes) -> dict[bytes, Node]:
         node = self.find(path)
         return {} if node is None else node.children
-
-    def _decode(self, data: bytes) -> _V2Request:
-        """Return the v2 request of an entry; it has no method if there is none."""
-        if found := _SYNC.match(data):
-            data = found[1] + found[2]
-        with suppress(DecodeError):
-            if (request := decode(_V2Request, data)).method in _METHODS:
-                return request
-        wrapper = decode(_V3Request, data)
-        self.has_v3_writes |= bool(wrapper.put or wrapper.txn)
-        return decode(_V2Request, wrapper.v2)
 
     def _apply(self, request: _V2Request) -> None:
         store, method, path = self.store, request.method, clean(request.path)
@@ -281,6 +357,16 @@ class _Replay:
                 return
         op = Op.UPDATE if kind == _UPDATE else Op.CREATE
         self.store.apply(Request(op, path + b"/raftAttributes", json.dumps(new).encode()))
+
+
+def _decode(data: bytes) -> _V2Request:
+    """Return the v2 request of an entry; it has no method if there is none."""
+    if found := _SYNC.match(data):
+        data = found[1] + found[2]
+    with suppress(DecodeError):
+        if (request := decode(_V2Request, data)).method in _METHODS:
+            return request
+    return decode(_V2Request, decode(_V3Request, data).v2)
 
 
 def _load_snapshot(document: bytes) -> StoreState:

@@ -22,11 +22,11 @@ from kvraft.core.storage import Storage
 from kvraft.core.storage.backups import BackupInfo, open_state
 from kvraft.core.store.errors import CorruptSnapshot
 from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
-from kvraft.core.store.snapshot import Restorer, with_records, with_v3
+from kvraft.core.store.snapshot import PAUSE_CHUNK, Restorer, with_records, with_v3
 from kvraft.core.store.store import Store
 from kvraft.errors import Corrupt
 from kvraft.server.bootstrap import replica_builder
-from kvraft.server.bootstrap.replay import StoreSummary, summarize, summarize_store
+from kvraft.server.bootstrap.replay import StoreSummary, summarize
 
 if TYPE_CHECKING:
     from kvraft.core.mvcc.store import MvccStore
@@ -41,7 +41,7 @@ class VerifiedBackup(NamedTuple):
     summary: StoreSummary
     etcd_index: int
     v3: MvccStore | None
-    chunks: Callable[[], Generator[bytes, None, None]]  # reads it again
+    chunks: Callable[[], Generator[bytes, None, None]]  # reads it again, with `v3` as it is by then
 
 
 def verify_backup(files: Files, path: str) -> VerifiedBackup:
@@ -66,21 +66,28 @@ def verify_backup(files: Files, path: str) -> VerifiedBackup:
         )
     if not (info.meta.index and info.meta.term):
         raise Corrupt(path, 0, "the backup contains no log entry", "start a new cluster instead")
-    return VerifiedBackup(info, found, store.index, store.v3, partial(_read_chunks, files, path))
+    chunks = partial(_read_chunks, files, path, store.v3)
+    return VerifiedBackup(info, found, store.index, store.v3, chunks)
 
 
-def _read_chunks(files: Files, path: str) -> Generator[bytes, None, None]:
+def _read_chunks(files: Files, path: str, v3: MvccStore | None) -> Generator[bytes, None, None]:
     with closing(open_state(files, path)) as state:
-        yield from state.chunks()
+        yield from state.chunks() if v3 is None else with_v3(state.chunks(), v3)
 
 
-def backup_of(store: Store, info: BackupInfo) -> VerifiedBackup:
+def backup_of(store: Store, info: BackupInfo, progress: Callable[[str], None]) -> VerifiedBackup:
     """Present a store in memory as a backup."""
 
-    def chunks() -> Generator[bytes, None, None]:
-        yield from store.snapshot().chunks(SNAPSHOT_CHUNK_NODES)
+    def chunks(activity: str) -> Generator[bytes, None, None]:
+        total = 0
+        for chunk in store.snapshot().chunks(SNAPSHOT_CHUNK_NODES):
+            if chunk != PAUSE_CHUNK:
+                total += len(chunk)
+                progress(f"{activity}: {total >> 20} MiB")
+                yield chunk
 
-    return VerifiedBackup(info, summarize_store(store), store.index, store.v3, chunks)
+    summary = summarize(chunks("computing the digest"))
+    return VerifiedBackup(info, summary, store.index, store.v3, partial(chunks, "writing"))
 
 
 def bump_revision(v3: MvccStore, amount: int) -> None:
@@ -112,11 +119,9 @@ def restore(
     """
     voters = tuple(member.id for member in cluster.members)
     meta = SnapshotMeta(verified.info.meta.index, verified.info.meta.term, Membership(voters, ()))
+    if verified.v3 is not None:
+        verified.v3.auth.tokens.clear()  # they are valid only in the original cluster
     with closing(verified.chunks()) as source:
-        chunks = _replace_members(source, cluster)
-        if verified.v3 is not None:
-            verified.v3.auth.tokens.clear()  # they are valid only in the original cluster
-            chunks = with_v3(chunks, verified.v3)
         storage = Storage.create(
             files,
             data_dir,
@@ -125,7 +130,7 @@ def restore(
             HardState(meta.term, 0, meta.index),
             wal_dir,
             snapshot=meta,
-            chunks=chunks,
+            chunks=_replace_members(source, cluster),
             restoring=True,
         )
     storage.close()

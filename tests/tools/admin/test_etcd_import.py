@@ -125,7 +125,7 @@ def test_all_restored_members_have_the_same_cluster_id_and_data(run, samples, tm
     for name, url in URLS.items():
         words = "--name", name, "--initial-cluster", THREE, "--initial-advertise-peer-urls", url
         done = run("restore", samples / "3.4-snapshot", "--data-dir", tmp_path / name, *words)
-        assert "has v3 keys, which are left behind" in done.err
+        assert "start the members with --enable-v3" in done.err
         clusters.add(re.search(r"new cluster (\w+)", done.out)[1])
         digests.add(store_of(tmp_path / name).digest())
     assert len(clusters) == len(digests) == 1
@@ -450,7 +450,7 @@ def test_import_reads_other_wal_locations_and_explains_usage_errors(run, restore
     assert "cannot tell whether" in restore("--source-wal-dir", wal).err
     assert "kvraft backup --data-dir" in run("restore", new, "--data-dir", tmp_path / "x").err
     (database := tmp_path / "snapshot.db").write_bytes(bytes(16) + bytes.fromhex("edda0ced02"))
-    assert "etcdctl make-mirror" in run("restore", database, "--data-dir", tmp_path / "x").err
+    assert "meta pages are invalid" in run("restore", database, "--data-dir", tmp_path / "x").err
     assert run("restore", "file", "--data-dir", tmp_path / "x", "--committed-only").code == 2
 
 
@@ -516,18 +516,11 @@ def test_import_handles_member_changes_backups_and_v3_keys_of_real_etcd(
 
         done = restore_cluster(run, member.data_dir, new)
         assert f"etcd index {index}\n" in done.out
-        assert "etcdctl make-mirror" in done.err
+        assert "--enable-v3" in done.err
         assert "etcdctl backup" not in done.err
         backup = "backup", "--data-dir", member.data_dir, "--backup-dir", tmp_path / "copy"
         subprocess.run([shutil.which("etcdctl"), *backup], env={"ETCDCTL_API": "2"}, check=True)
         assert "made by etcdctl backup" in run("verify", tmp_path / "copy").out
 
-        # As in the manual: start both, and mirror until they list the same keys.
-        old.start()
         new.start()
-        with v3.start(source, f"make-mirror {target}") as mirror:
-            try:
-                listed = 0, "only-in-db\n1\n"
-                wait_until("the copy", lambda: v3.run(target, "get '' --prefix") == listed)
-            finally:
-                mirror.kill()
+        assert v3.run(target, "get '' --prefix") == (0, "only-in-db\n1\n")

@@ -1,0 +1,328 @@
+"""Reads etcd's v3 database: `member/snap/db`, or a file of `etcdctl snapshot save`.
+
+The file is read in batches, and only the store that is built from it stays in memory.
+Invariants: the file is only read; the result is one transaction's state, even while etcd runs, and
+is valid input for a member; corruption raises Corrupt with its offset.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from dataclasses import dataclass, field
+from operator import attrgetter
+from pathlib import Path
+from typing import BinaryIO, Final, NamedTuple
+
+from kvraft.core.mvcc.auth import ROOT, Role, User
+from kvraft.core.mvcc.errors import RpcError
+from kvraft.core.mvcc.keyspace import KeySpace
+from kvraft.core.mvcc.leases import MAX_TTL_S
+from kvraft.core.mvcc.messages import READ, READWRITE, AlarmMember, KeyValue
+from kvraft.core.mvcc.snapshot import SECTION_ROWS
+from kvraft.core.mvcc.store import MvccStore
+from kvraft.core.storage import etcd_buckets as etcd
+from kvraft.errors import Corrupt, ForeignData
+from kvraft.lib import protobuf
+from kvraft.lib.go import bbolt
+from kvraft.lib.go.bbolt import FormatError, Item
+from kvraft.lib.protobuf import DecodeError, M
+from kvraft.tools.admin.etcd_files import Progress
+
+_ADVICE: Final = "nothing was changed; use another snapshot, or the data of another etcd member"
+_MIB: Final = 1 << 20
+_BATCH_BYTES: Final = 4 * _MIB  # a batch takes milliseconds, and a running etcd commits every 100
+_BATCH_ITEMS: Final = 4000
+_MAX_ATTEMPTS: Final = 200  # at one batch, and at the whole file, while etcd keeps changing it
+_MAX_FIELDS: Final = 100_000  # of one message; a role of the largest size has 16,000
+_MAX_REVISION: Final = 1 << 62  # leaves room for any number of writes and bumps
+_HASH_BYTES: Final = 32
+_AUTH_BUCKETS: Final = frozenset((etcd.AUTH, etcd.USERS, etcd.ROLES))
+_TABLES: Final = (etcd.LEASES, etcd.ALARMS, *_AUTH_BUCKETS)
+
+
+@dataclass
+class Database:
+    """The v3 state of an etcd member. Its alarms may be of any kind."""
+
+    store: MvccStore = field(default_factory=MvccStore)
+    consistent_index: int = 0  # the last log entry that it includes
+    passwordless: set[str] = field(default_factory=set)  # users whose password cannot be set
+    has_checksum: bool = False
+    has_invalid_meta: bool = False  # so this may be the state before the last transaction
+    notes: list[str] = field(default_factory=list)
+
+    def is_empty(self) -> bool:
+        """True if no client has left anything in it."""
+        store = self.store
+        tables = store.leases.by_id, store.auth.users, store.auth.roles
+        return store.keyspace.revision == 1 and not any(tables)
+
+
+class _Batch(NamedTuple):
+    """Consecutive items of the bucket `key`, and what else the same transaction holds."""
+
+    items: list[Item]
+    meta: dict[bytes, Item]
+    tables: dict[bytes, list[Item]] | None  # only with the last batch
+
+
+def is_database(name: str) -> bool:
+    """True if this is a regular file that begins like a bbolt database, intact or not."""
+    path = Path(name)
+    try:
+        if not path.is_file():
+            return False
+        with path.open("rb") as file:
+            magic = file.read(bbolt.PAGE_HEADER.size + 4)[bbolt.PAGE_HEADER.size :]
+            return magic == bbolt.MAGIC.to_bytes(4, "little") or bool(bbolt.read_metas(file))
+    except OSError:
+        return False  # the reader of kvraft's own backups explains it
+
+
+def read(path: Path, progress: Progress) -> Database:
+    """Read and validate a database. Raises Corrupt, ForeignData or OSError."""
+    with path.open("rb", buffering=0) as file:  # a buffer would hide a running etcd's commits
+        try:
+            return _Loader(path, file, progress).load()
+        except FormatError as error:
+            raise Corrupt(str(path), error.offset, str(error), _ADVICE) from None
+        except RpcError as error:
+            raise ForeignData(f"cannot restore {path}: {error}") from None
+
+
+class _Loader:
+    """Reads one file. A running etcd reuses pages, so a batch counts only if no commit ends it.
+
+    Batches of different transactions fit together: etcd only appends records, unless it compacts.
+    """
+
+    def __init__(self, path: Path, file: BinaryIO, progress: Progress) -> None:
+        self._path = path
+        self._file = file
+        self._progress = progress
+        self._reader = bbolt.Reader(file)
+
+    def load(self) -> Database:
+        self._check_buckets()
+        has_checksum = self._check_hash()
+        for _ in range(_MAX_ATTEMPTS):
+            if database := self._read_all():
+                database.has_checksum = has_checksum
+                database.has_invalid_meta = self._reader.has_invalid_meta
+                return database
+        raise self._busy()
+
+    def _check_buckets(self) -> None:
+        """No checksum covers the names, so a corrupt one would hide its bucket."""
+        names = set(self._reader.buckets)
+        # `etcdctl backup` writes a database with only `meta` and the members.
+        required = {etcd.META, etcd.KEYS} if names & {etcd.KEYS, *_TABLES} else {etcd.META}
+        if names & _AUTH_BUCKETS:
+            required |= _AUTH_BUCKETS
+        if missing := sorted(required - names):
+            offset = self._reader.meta.root_page * self._reader.meta.page_bytes
+            raise FormatError(offset, f"etcd's bucket {missing[0].decode()!r} is missing")
+
+    def _check_hash(self) -> bool:
+        """Verify the SHA-256 that follows the pages; False if there is none."""
+        file, digest = self._file, hashlib.sha256()
+        size = file.seek(0, 2)
+        extra = size % self._reader.meta.page_bytes
+        if not extra:
+            return False
+        end = size - extra
+        if extra != _HASH_BYTES:
+            raise FormatError(end, f"the file ends with {extra} bytes that are not a SHA-256")
+        file.seek(0)
+        for offset in range(0, end, _BATCH_BYTES):
+            self._progress(f"checking {self._path.name}: {offset // _MIB} of {end // _MIB} MiB")
+            digest.update(file.read(min(_BATCH_BYTES, end - offset)))
+        if file.read(_HASH_BYTES) != digest.digest():
+            raise FormatError(end, "checksum mismatch: the SHA-256 is not that of the content")
+        return True
+
+    def _read_all(self) -> Database | None:
+        """Return None if etcd has compacted meanwhile."""
+        batch = self._stable_batch(b"")
+        reader, marks = self._reader, _compaction_marks(batch.meta)
+        history = _History(max(marks))
+        while True:
+            history.add(batch.items)
+            if batch.tables is not None:
+                return _build(history, batch.meta, batch.tables)
+            self._progress(f"reading {self._path.name}: revision {history.revision}")
+            _, last_name, _ = batch.items[-1]
+            batch = self._stable_batch(last_name + b"\0")
+            if self._reader is not reader and len({*marks, *_compaction_marks(batch.meta)}) > 1:
+                return None
+
+    def _stable_batch(self, start: bytes) -> _Batch:
+        for attempt in range(_MAX_ATTEMPTS):
+            try:
+                if attempt:
+                    self._reader = bbolt.Reader(self._file)
+                batch = self._read_batch(start)
+            except FormatError:
+                if self._is_current():
+                    raise
+            else:
+                if self._is_current():
+                    return batch
+        raise self._busy()
+
+    def _read_batch(self, start: bytes) -> _Batch:
+        reader, size = self._reader, 0
+        meta = _by_key(list(reader.items(etcd.META)))
+        items = []
+        for item in reader.items(etcd.KEYS, start):
+            items.append(item)
+            size += len(item[-1])
+            if size >= _BATCH_BYTES or len(items) == _BATCH_ITEMS:
+                return _Batch(items, meta, None)
+        return _Batch(items, meta, {name: list(reader.items(name)) for name in sorted(_TABLES)})
+
+    def _is_current(self) -> bool:
+        return bbolt.read_metas(self._file)[:1] == [self._reader.meta]
+
+    def _busy(self) -> ForeignData:
+        return ForeignData(
+            f"{self._path} keeps changing while it is read; stop etcd, or try again when it has"
+            " finished its compaction"
+        )
+
+
+class _History:
+    """Collects the records that a compaction keeps, also if etcd has not finished it."""
+
+    def __init__(self, compacted: int) -> None:
+        self.compacted = compacted
+        self.revision = max(1, compacted)
+        self._older: dict[bytes, KeyValue] = {}  # each key's state before `compacted`
+        self._newer: list[KeyValue] = []
+
+    def add(self, items: list[Item]) -> None:
+        for offset, name, value in items:
+            is_tombstone = name[etcd.REVISION_NAME.size :] == etcd.TOMBSTONE_MARK
+            revision = _revision(offset, name[:-1] if is_tombstone else name)
+            self.revision = max(self.revision, revision)
+            if not (value or is_tombstone):
+                continue  # `etcdutl snapshot restore --bump-revision` writes such a record
+            record = _decode(KeyValue, offset, value)
+            if is_tombstone:
+                is_valid = not (record.version or record.value)
+                record = KeyValue(record.key, mod_revision=revision)
+            else:
+                is_valid = record.version > 0 and 0 < record.create_revision <= revision
+            if not (is_valid and record.key and record.mod_revision == revision > 0):
+                raise FormatError(offset, f"the record of revision {revision} is invalid")
+            if revision >= self.compacted:
+                self._newer.append(record)
+            elif is_tombstone:
+                self._older.pop(record.key, None)
+            else:
+                self._older[record.key] = record
+
+    def take(self) -> list[KeyValue]:
+        """Return the records in the order of kvraft's snapshots, and forget them."""
+        records = sorted(self._older.values(), key=attrgetter("key")) + self._newer
+        self._older, self._newer = {}, []
+        return records
+
+
+def _build(history: _History, meta: dict[bytes, Item], tables: dict[bytes, list[Item]]) -> Database:
+    store = MvccStore(KeySpace(history.revision, history.compacted))
+    database = Database(store, _integer(meta, etcd.CONSISTENT_INDEX, 8))
+    for offset, name, value in tables[etcd.LEASES]:
+        lease = _decode(etcd.StoredLease, offset, value)
+        is_named = name == etcd.INT64.pack(lease.id)
+        if not (is_named and lease.id and lease.ttl_s <= MAX_TTL_S):
+            raise FormatError(offset, "the record of a lease is invalid")
+        store.leases.renew(lease.id, max(lease.ttl_s, 1))
+    store.alarms = [_decode(AlarmMember, offset, name) for offset, name, _ in tables[etcd.ALARMS]]
+    _load_auth(database, tables)
+    records = history.take()
+    _detach_missing_leases(database, records)
+    for start in range(0, len(records), SECTION_ROWS):
+        store.keyspace.extend(records[start : start + SECTION_ROWS])
+    return database
+
+
+def _detach_missing_leases(database: Database, records: list[KeyValue]) -> None:
+    """Bugs of etcd leave keys without their lease. They never expire there either."""
+    leases = database.store.leases.by_id
+    positions: dict[bytes, int] = {}
+    for position, record in enumerate(records):
+        if record.lease and record.lease not in leases:
+            positions[record.key] = position
+        elif positions:
+            positions.pop(record.key, None)
+    for position in positions.values():
+        records[position] = records[position]._replace(lease=0)
+    if positions:
+        database.notes.append(
+            f"v3 keys whose lease is missing ({len(positions)}), such as {min(positions)!r}, are"
+            " kept without a lease; as in etcd, they never expire"
+        )
+
+
+def _load_auth(database: Database, tables: dict[bytes, list[Item]]) -> None:
+    auth, settings = database.store.auth, _by_key(tables[etcd.AUTH])
+    for name, (offset, _, _) in settings.items():
+        if name not in (etcd.AUTH_ENABLED, etcd.AUTH_REVISION):  # a corrupt name would disable auth
+            raise FormatError(offset, f"unknown auth setting {name[:40]!r}")
+    auth.is_enabled = bool(_integer(settings, etcd.AUTH_ENABLED, 1))
+    # A snapshot takes revision 1 to mean that auth was never used.
+    auth.revision = max(_integer(settings, etcd.AUTH_REVISION, 8), 2 if tables[etcd.USERS] else 1)
+    for offset, name, value in tables[etcd.ROLES]:
+        role = _decode(etcd.StoredRole, offset, value)
+        is_known = all(READ <= each.access <= READWRITE for each in role.permissions)
+        if role.name.encode() != name or not is_known:
+            raise FormatError(offset, "the record of a role is invalid")
+        auth.put_role(Role(role.name, tuple(sorted(role.permissions, key=attrgetter("key")))))
+    for offset, name, value in tables[etcd.USERS]:
+        user = _decode(etcd.StoredUser, offset, value)
+        if user.name.encode() != name:
+            raise FormatError(offset, "the record of a user is invalid")
+        if user.options is not None and user.options.no_password:
+            database.passwordless.add(user.name)
+            user = user._replace(password_hash="")
+        roles = {role for role in user.roles if role == ROOT or role in auth.roles}
+        for missing in sorted(set(user.roles) - roles):
+            database.notes.append(f"the v3 user {user.name!r} loses the missing role {missing!r}")
+        auth.put_user(User(user.name, user.password_hash, auth.revision, tuple(sorted(roles))))
+    if auth.is_enabled and not (ROOT in auth.users and ROOT in auth.users[ROOT].roles):
+        offset, _, _ = settings[etcd.AUTH_ENABLED]
+        raise FormatError(offset, "auth is enabled, but there is no user root with the role root")
+
+
+def _by_key(items: list[Item]) -> dict[bytes, Item]:
+    return {key: (offset, key, value) for offset, key, value in items}
+
+
+def _compaction_marks(meta: dict[bytes, Item]) -> list[int]:
+    """Return the revisions of the scheduled and of the finished compaction; 0 for none."""
+    items = map(meta.get, (etcd.SCHEDULED_COMPACTION, etcd.FINISHED_COMPACTION))
+    return [0 if item is None else _revision(item[0], item[-1]) for item in items]
+
+
+def _revision(offset: int, name: bytes) -> int:
+    if len(name) == etcd.REVISION_NAME.size:
+        revision, separator, _ = etcd.REVISION_NAME.unpack(name)
+        if separator == etcd.SEPARATOR and 0 <= revision < _MAX_REVISION:
+            return int(revision)
+    raise FormatError(offset, "invalid revision")
+
+
+def _integer(bucket: dict[bytes, Item], name: bytes, size: int) -> int:
+    offset, _, value = bucket.get(name, (0, name, bytes(size)))
+    number = int.from_bytes(value, "big")
+    if len(value) != size or number >= _MAX_REVISION:
+        raise FormatError(offset, f"invalid {name.decode()}")
+    return number
+
+
+def _decode(message: type[M], offset: int, data: bytes) -> M:
+    try:
+        return protobuf.decode(message, data, _MAX_FIELDS)
+    except DecodeError as error:
+        raise FormatError(offset, f"cannot decode a record: {error}") from None
