@@ -71,6 +71,26 @@ UNREAD_RESPONSES: Final = Status(
     ),
 )
 
+BAD_MEMBER_URLS: Final = Status(Code.INVALID_ARGUMENT, "etcdserver: given member URLs are invalid")
+MEMBER_EXISTS: Final = Status(Code.FAILED_PRECONDITION, "etcdserver: member ID already exist")
+PEER_URL_EXISTS: Final = Status(Code.FAILED_PRECONDITION, "etcdserver: Peer URLs already exists")
+MEMBER_NOT_FOUND: Final = Status(Code.NOT_FOUND, "etcdserver: member not found")
+UNHEALTHY: Final = Status(Code.UNAVAILABLE, "etcdserver: unhealthy cluster")
+NOT_ENOUGH_STARTED: Final = Status(  # etcd declares FailedPrecondition, but sends Unknown
+    Code.UNKNOWN, "etcdserver: re-configuration failed due to not enough started members"
+)
+TOO_MANY_LEARNERS: Final = Status(
+    Code.FAILED_PRECONDITION, "etcdserver: too many learner members in cluster"
+)
+NOT_LEARNER: Final = Status(
+    Code.FAILED_PRECONDITION, "etcdserver: can only promote a learner member"
+)
+LEARNER_NOT_READY: Final = Status(
+    Code.FAILED_PRECONDITION,
+    "etcdserver: can only promote a learner member which is in sync with leader",
+)
+NOT_FOR_LEARNER: Final = Status(Code.UNAVAILABLE, "etcdserver: rpc not supported for learner")
+
 USER_EMPTY: Final = Status(Code.INVALID_ARGUMENT, "etcdserver: user name is empty")
 ROLE_EMPTY: Final = Status(Code.INVALID_ARGUMENT, "etcdserver: role name is empty")
 PERMISSION_NOT_GIVEN: Final = Status(Code.INVALID_ARGUMENT, "etcdserver: permission not given")

@@ -10,7 +10,8 @@ follow.
 
 A validation error based on the records is reported only after a heartbeat round has confirmed that
 the leader's records are current. A leader that is to be removed first transfers leadership and lets
-its successor remove it. Learners are promoted here too, between client changes.
+its successor remove it. Between client changes, the leader promotes the learners that have caught
+up, except those that await a client's promotion.
 
 No I/O: the caller passes in the time and sends the frames.
 """
@@ -24,7 +25,7 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 from kvraft.core import ids
 from kvraft.core.raft.core import Role
 from kvraft.core.raft.entry import MAX_ID, ConfChange, ConfChangeKind
-from kvraft.core.raft.errors import NotCaughtUp, ProposalRefused, Refused
+from kvraft.core.raft.errors import NotCaughtUp, ProposalRefused, Refused, UncommittedFull
 from kvraft.core.replica import limits, membership
 from kvraft.core.replica.authorization import NO_AUTHORIZATION, Authorization, AuthorizedChange
 from kvraft.core.replica.membership import ChangeContext, MembershipStatus
@@ -38,6 +39,7 @@ from kvraft.core.replica.outcomes import (
     MemberInfo,
     Unavailable,
 )
+from kvraft.core.store.request import encode_request
 from kvraft.lib.net.urls import UrlError, normalize_urls
 
 if TYPE_CHECKING:
@@ -57,6 +59,7 @@ _CONF_CHANGE_KINDS = {
     ChangeKind.ADD: ConfChangeKind.ADD_LEARNER,
     ChangeKind.UPDATE: ConfChangeKind.UPDATE,
     ChangeKind.REMOVE: ConfChangeKind.REMOVE,
+    ChangeKind.PROMOTE: ConfChangeKind.PROMOTE,
 }
 
 
@@ -137,7 +140,7 @@ def prepare(
 ) -> ConfChange | MemberChangeError:
     """Build the log entry for a client's request, including the id of a new member."""
     urls: tuple[str, ...] = ()
-    if change.kind is not ChangeKind.REMOVE:
+    if change.kind in (ChangeKind.ADD, ChangeKind.UPDATE):
         try:
             urls = normalize_urls(change.peer_urls)
         except UrlError as error:
@@ -147,8 +150,10 @@ def prepare(
         member = ids.member_id(urls, "", unix_seconds)
     if type(member) is not int or not 0 < member <= MAX_ID:
         return MemberChangeError(ChangeRejection.UNKNOWN_MEMBER)
-    context = membership.encode_context(ChangeContext(urls, "", request))
-    return ConfChange(int(_CONF_CHANGE_KINDS[change.kind]), member, context)
+    is_promotion = change.kind is ChangeKind.PROMOTE
+    context = ChangeContext(urls, "", request, change.v3, change.as_learner, is_promotion)
+    kind = int(_CONF_CHANGE_KINDS[change.kind])
+    return ConfChange(kind, member, membership.encode_context(context))
 
 
 class PendingChanges:
@@ -229,6 +234,13 @@ class PendingChanges:
         if waiting is not None and waiting.change == change:
             self._complete(waiting, outcome)
 
+    def own_removal_reported(self) -> None:
+        """Complete the requests to remove this member, which may never receive that commit."""
+        for waiting in list(self.waiting.values()):
+            kind, member, _ = waiting.change
+            if kind == ConfChangeKind.REMOVE and member == self._member_id:
+                self._complete(waiting, None)
+
     def requeue_lost(self, applied_term: int) -> None:
         """Requeue the changes sent in a term before `applied_term`: they can no longer commit."""
         for waiting in self.waiting.values():
@@ -270,12 +282,19 @@ class PendingChanges:
         waiting.done(outcome)
 
     def _frame(self, waiting: WaitingChange, leader: int) -> ChangeRequest:
+        kind, member, context = waiting.change
+        if kind == ConfChangeKind.PROMOTE:
+            # A leader of 0.4.0 would close the stream. It rejects this addition instead, since
+            # `Replica.change_membership` has checked that the ID is taken.
+            kind = int(ConfChangeKind.ADD_LEARNER)
         return ChangeRequest(
             leader,
             self._member_id,
             waiting.term,
             self._number,
-            *waiting.change,
+            kind,
+            member,
+            context,
             waiting.auth_index,
             waiting.auth_records,
         )
@@ -283,6 +302,18 @@ class PendingChanges:
 
 def _is_sendable(waiting: WaitingChange) -> bool:
     return waiting.term == NOT_SENT and not waiting.held
+
+
+def _quorum_risk(
+    status: MembershipStatus, change: ConfChange, context: ChangeContext
+) -> MemberChangeError | None:
+    """Run the safety checks of the API through which the change was requested."""
+    if not context.v3:
+        reason = membership.quorum_risk(status, change)
+        return None if reason is None else MemberChangeError(ChangeRejection.NOT_SAFE, reason)
+    kind = next(key for key, value in _CONF_CHANGE_KINDS.items() if value == change.kind)
+    requested = MemberChange(kind, change.member, as_learner=context.as_learner)
+    return membership.v3_quorum_risk(status, requested)
 
 
 class _QueuedChange:
@@ -336,8 +367,10 @@ class LeaderChanges:
             if frame.number == number and reply is not None:
                 self.replies.append(reply)
             return
-        change = ConfChange(frame.kind, frame.member, frame.context)
         context = membership.decode_context(frame.context)
+        is_promotion = context is not None and context.is_promotion
+        kind = int(ConfChangeKind.PROMOTE) if is_promotion else frame.kind
+        change = ConfChange(kind, frame.member, frame.context)
         queued = _QueuedChange(frame, change, context or ChangeContext(), now_ns)
         self._handled[frame.sender] = (frame.number, None)
         if context is None or len(self.queue) >= limits.MAX_QUEUED_CHANGES:
@@ -399,35 +432,44 @@ class LeaderChanges:
             self.queue.popleft()
             self._reply(head, ChangeVerdict.OUTDATED, b"%d" % changed_at)
             return
+        status = MembershipStatus(self._view.members, core.membership.voters, core.is_active)
         rejection = membership.validation_error(
             self._view.members, self._view.is_removed, change, head.context
-        )
+        ) or membership.learner_error(status, change, head.context)
         if rejection is not None:
             if head.confirmed:
                 self._reject(head, rejection)
             else:
                 self._confirm_leadership(head)
             return
-        if self._strict:
-            status = MembershipStatus(self._view.members, core.membership.voters, core.is_active)
-            reason = membership.quorum_risk(status, change)
-            if reason is not None:
-                if head.wait_ticks:
-                    head.held = True
-                else:
-                    self._reject(head, MemberChangeError(ChangeRejection.NOT_SAFE, reason))
-                return
+        risk = _quorum_risk(status, change, head.context) if self._strict else None
+        if risk is not None:
+            if head.wait_ticks:
+                head.held = True
+            else:
+                self._reject(head, risk)
+            return
         if change.kind == ConfChangeKind.REMOVE and change.member == core.member_id:
             if self._try_transfer(head):
                 return
         self._view.stamp_if_due()
+        self._append(head)
+
+    def _append(self, head: _QueuedChange) -> None:
+        change, context = head.change, head.context
         try:
-            core.propose_conf_change(change)
+            if context.v3 and change.kind == ConfChangeKind.ADD_LEARNER:
+                role = membership.role_record(change.member, as_learner=context.as_learner)
+                self._core.propose([encode_request(0, role)])
+            self._core.propose_conf_change(change)
+        except NotCaughtUp as error:
+            self._reject(head, MemberChangeError(ChangeRejection.LEARNER_NOT_READY, str(error)))
         except Refused as error:
             self._reject(head, MemberChangeError(ChangeRejection.NOT_SAFE, str(error)))
-            return
-        self.queue.popleft()
-        self._reply(head, ChangeVerdict.APPENDED)
+        except UncommittedFull:
+            self._reply(self.queue.popleft(), ChangeVerdict.OVERLOADED)
+        else:
+            self._reply(self.queue.popleft(), ChangeVerdict.APPENDED)
 
     def _confirm_leadership(self, head: _QueuedChange) -> None:
         """Confirm that this member still leads, so that its records are current."""
@@ -469,11 +511,14 @@ class LeaderChanges:
         self.replies.append(reply)
 
     def _promote_learner(self) -> None:
-        """Promote a learner that has caught up."""
+        """Promote a learner that has caught up, unless that is left to a client."""
         core = self._core
         if core.log.configs or self._view.disk_full:
             return
         for learner in core.membership.learners:
+            info = self._view.members.get(learner)
+            if info is not None and info.awaits_promotion:
+                continue
             if core.is_active(learner):  # an absent one must not make an idle cluster write
                 self._view.stamp_if_due()
             try:

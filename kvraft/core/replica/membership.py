@@ -6,17 +6,27 @@ records, and so are part of snapshots. etcd 2.3 keeps them in a hidden part of i
 
 Pure functions decode a membership entry, validate it and list its writes. Every member must reach
 the same result, so an invalid entry changes nothing.
+
+Every member enters Raft as a learner. One that the v3 API adds also has a *role record*, which says
+whether it was requested as a learner or as a voter. The record is an ordinary write just before the
+membership entry, so members of 0.4.0 keep the same state, although they ignore it.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.core.raft.entry import ConfChange, ConfChangeKind
 from kvraft.core.raft.quorum import majority
-from kvraft.core.replica.outcomes import ChangeRejection, MemberChangeError, MemberInfo
+from kvraft.core.replica.outcomes import (
+    ChangeKind,
+    ChangeRejection,
+    MemberChange,
+    MemberChangeError,
+    MemberInfo,
+)
 from kvraft.core.store.request import Request
 
 if TYPE_CHECKING:
@@ -30,6 +40,11 @@ _MEMBERS: Final = b"/0/members/"
 _REMOVED: Final = b"/0/removed_members/"
 _RAFT_ATTRIBUTES: Final = b"/raftAttributes"
 _ATTRIBUTES: Final = b"/attributes"
+_ROLE: Final = b"/role"
+_LEARNER_ROLE: Final = b"learner"
+_VOTER_ROLE: Final = b"voter"
+
+MAX_LEARNERS: Final = 1  # that await promotion; as in etcd, since each one loads the leader
 
 ADD_KINDS: Final = (ConfChangeKind.ADD_VOTER, ConfChangeKind.ADD_LEARNER)
 
@@ -40,6 +55,10 @@ class ChangeContext(NamedTuple):
     peer_urls: tuple[str, ...] = ()
     name: str = ""
     request: int = 0
+    # Only the leader reads the following; see `MemberChange`.
+    v3: bool = False
+    as_learner: bool = False
+    is_promotion: bool = False
 
 
 def encode_context(context: ChangeContext) -> bytes:
@@ -47,6 +66,8 @@ def encode_context(context: ChangeContext) -> bytes:
     document: dict[str, object] = {"peerURLs": list(context.peer_urls), "name": context.name}
     if context.request:
         document["request"] = context.request
+    if context.v3:
+        document.update(v3=True, isLearner=context.as_learner, isPromote=context.is_promotion)
     return json.dumps(document).encode()
 
 
@@ -69,7 +90,14 @@ def decode_context(data: bytes) -> ChangeContext | None:
         return None
     if not isinstance(name, str) or type(request) is not int:
         return None
-    return ChangeContext(tuple(urls), name, request)
+    return ChangeContext(
+        tuple(urls),
+        name,
+        request,
+        v3=document.get("v3") is True,
+        as_learner=document.get("isLearner") is True,
+        is_promotion=document.get("isPromote") is True,
+    )
 
 
 # --- records -----------------------------------------------------------------------------
@@ -106,6 +134,17 @@ def members_without_v3(
             "v3"
         )
     ]
+
+
+def role_record(member_id: int, *, as_learner: bool) -> Request:
+    """Build the write that precedes the addition of a member by the v3 API."""
+    name = b"%b%x%b" % (_MEMBERS, member_id, _ROLE)
+    return Request.put_record(name, _LEARNER_ROLE if as_learner else _VOTER_ROLE)
+
+
+def was_added_as_voter(member_id: int, get_record: Callable[[bytes], bytes | None]) -> bool:
+    """True if the v3 API added the member as a voter; it is listed as one while it catches up."""
+    return get_record(b"%b%x%b" % (_MEMBERS, member_id, _ROLE)) == _VOTER_ROLE
 
 
 def version_record(version: str) -> Request:
@@ -163,12 +202,16 @@ def member_documents(members: Iterable[MemberInfo]) -> list[dict[str, object]]:
             document["name"] = member.name
         if member.client_urls:
             document["clientURLs"] = list(member.client_urls)
+        if member.awaits_promotion:
+            document["isLearner"] = True
         documents.append(document)
     return documents
 
 
-def members_from_records(records: Mapping[bytes, bytes]) -> dict[int, MemberInfo]:
-    """The members described by the store's records, by id."""
+def members_from_records(
+    records: Mapping[bytes, bytes], learners: Collection[int] = ()
+) -> dict[int, MemberInfo]:
+    """The members described by the store's records, by id; `learners` are those of Raft."""
     members: dict[int, MemberInfo] = {}
     for name, value in records.items():
         if not (name.startswith(_MEMBERS) and name.endswith(_RAFT_ATTRIBUTES)):
@@ -177,11 +220,13 @@ def members_from_records(records: Mapping[bytes, bytes]) -> dict[int, MemberInfo
         base = json.loads(value)
         published = json.loads(records.get(_MEMBERS + hex_id + _ATTRIBUTES, b"{}"))
         member_id = int(hex_id, 16)
+        role = records.get(_MEMBERS + hex_id + _ROLE)
         members[member_id] = MemberInfo(
             id=member_id,
             name=published.get("name") or base.get("name", ""),
             peer_urls=tuple(base["peerURLs"]),
             client_urls=tuple(published.get("clientURLs", ())),
+            awaits_promotion=role == _LEARNER_ROLE and member_id in learners,
         )
     return dict(sorted(members.items()))
 
@@ -229,8 +274,23 @@ def validation_error(
     return None
 
 
+def learner_error(
+    status: MembershipStatus, change: ConfChange, context: ChangeContext
+) -> MemberChangeError | None:
+    """Return why the leader rejects a valid change that concerns a learner; None if it does not.
+
+    Unlike `validation_error`, this is not checked again when the change is applied.
+    """
+    if change.kind == ConfChangeKind.PROMOTE and change.member in status.voters:
+        return MemberChangeError(ChangeRejection.NOT_LEARNER)
+    learners = sum(info.awaits_promotion for info in status.members.values())
+    if context.as_learner and learners >= MAX_LEARNERS:
+        return MemberChangeError(ChangeRejection.TOO_MANY_LEARNERS)
+    return None
+
+
 class MembershipStatus(NamedTuple):
-    """The leader's view of the members, for deciding whether a change is safe."""
+    """One member's view of the members, for deciding whether a change is safe."""
 
     members: Mapping[int, MemberInfo]
     voters: tuple[int, ...]
@@ -263,7 +323,7 @@ def _risk_of_adding(status: MembershipStatus) -> str | None:
 
 
 def _risk_of_removing(status: MembershipStatus, target: int) -> str | None:
-    members, voters, is_active = status
+    members, _, is_active = status
     started = [member for member, info in members.items() if info.name and member != target]
     needed = (len(members) - 1) // 2 + 1
     if len(started) < needed:
@@ -271,12 +331,45 @@ def _risk_of_removing(status: MembershipStatus, target: int) -> str | None:
     connected = sum(map(is_active, started))
     if connected < needed:
         return _quorum_error_text("remove", "connected", connected, needed)
-    if target in voters:
-        rest = [voter for voter in voters if voter != target]
-        voting, needed = sum(map(is_active, rest)), len(rest) // 2 + 1
+    return _risk_to_voters(status, target)
+
+
+def _risk_to_voters(status: MembershipStatus, target: int) -> str | None:
+    """Members that are still catching up cannot replace a voter."""
+    if target in status.voters:
+        rest = [voter for voter in status.voters if voter != target]
+        voting, needed = sum(map(status.is_active, rest)), len(rest) // 2 + 1
         if voting < needed:
             return _quorum_error_text("remove", "connected and voting", voting, needed)
     return None
+
+
+def v3_quorum_risk(status: MembershipStatus, change: MemberChange) -> MemberChangeError | None:
+    """Return why etcd 3 would reject a change as unsafe; None if it is safe.
+
+    A member counts as a voter unless it awaits promotion, even while it is catching up.
+    """
+    voters = {info.id: info for info in status.members.values() if not info.awaits_promotion}
+    target, reason = change.member_id, None
+    started = sum(bool(info.name) for info in voters.values() if info.id != target)
+    if change.kind is ChangeKind.ADD:
+        needed = majority(len(voters) + 1)
+        if not change.as_learner and started < needed and not len(voters) == started == 1:
+            return _not_enough_started("add", started, needed)
+        absent = ", ".join(f"{voter:x}" for voter in voters if not status.is_active(voter))
+        if absent:
+            reason = f"Reject add member request: these members are not connected: {absent}"
+    elif change.kind is ChangeKind.REMOVE and target in voters:
+        needed = majority(len(voters) - 1)
+        if started < needed:
+            return _not_enough_started("remove", started, needed)
+        reason = _risk_to_voters(status, target)
+    return None if reason is None else MemberChangeError(ChangeRejection.NOT_SAFE, reason)
+
+
+def _not_enough_started(what: str, started: int, needed: int) -> MemberChangeError:
+    text = _quorum_error_text(what, "started", started, needed)
+    return MemberChangeError(ChangeRejection.NOT_ENOUGH_STARTED, text)
 
 
 def _quorum_error_text(what: str, which: str, number: int, needed: int) -> str:

@@ -31,22 +31,29 @@ class MemberInfo(NamedTuple):
     name: str
     peer_urls: tuple[str, ...]
     client_urls: tuple[str, ...]
+    awaits_promotion: bool = False
+    """It was added with `etcdctl member add --learner`, and no client has promoted it yet."""
 
 
 class ChangeKind(Enum):
     ADD = "add"
     UPDATE = "update"
     REMOVE = "remove"
+    PROMOTE = "promote"
 
 
 class MemberChange(NamedTuple):
     """A change of one member. `member_id` is 0 for ADD, where the service generates the id;
-    `peer_urls` are unchecked, and empty for REMOVE.
+    `peer_urls` are unchecked, and empty for REMOVE and PROMOTE.
     """
 
     kind: ChangeKind
     member_id: int
     peer_urls: tuple[str, ...] = ()
+    v3: bool = False
+    """It comes from the v3 API, so the safety checks and rejections of etcd 3 apply."""
+    as_learner: bool = False
+    """With ADD and `v3`: the leader does not promote the new member automatically."""
 
 
 class ChangeRejection(Enum):
@@ -59,6 +66,11 @@ class ChangeRejection(Enum):
     REMOVED_MEMBER = 5
     NOT_SAFE = 6
     """The change could cost the cluster its quorum."""
+    # Only changes of the v3 API get the following, since members of 0.4.0 cannot read them.
+    NOT_ENOUGH_STARTED = 7
+    TOO_MANY_LEARNERS = 8
+    NOT_LEARNER = 9
+    LEARNER_NOT_READY = 10
 
 
 class MemberChangeError(NamedTuple):

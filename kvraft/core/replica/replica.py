@@ -59,6 +59,7 @@ from kvraft.core.replica.membership import Removals
 from kvraft.core.replica.outcomes import (
     Authorizer,
     ChangeDone,
+    ChangeKind,
     ChangeOutcome,
     ChangeRejection,
     MemberChange,
@@ -176,7 +177,7 @@ class Replica:
         self.applied_index = core.applied  # the last entry applied to the store
         self.applied_term = core.log.term_at(core.applied) if core.applied else 0  # and its term
         # The members by id. Replaced on each change, so that drivers can compare by identity.
-        self.members = membership.members_from_records(store.records())
+        self.members = membership.members_from_records(store.records(), core.membership.learners)
         self.skipped_command: tuple[int, str] | None = None  # last MalformedCommand: index, cause
         # The clock by which keys expire.
         self.log_time = LogTime(time, store.now_ns, _lag_at_last_stamp(core, store, time.wall_ns()))
@@ -355,13 +356,16 @@ class Replica:
     ) -> None:
         """Change the members; `done` is called exactly once, when the change is applied here.
 
-        `authorizer`: see `propose`.
+        `authorizer`: see `propose`. Only a member that is already listed here can be promoted.
         """
         if self._retired:
             done(Unavailable(STOPPED, definite=True))
             return
         if self.disk_full or self._own_changes.is_full():
             done(Unavailable(DISK_FULL if self.disk_full else OVERLOADED, definite=True))
+            return
+        if change.kind is ChangeKind.PROMOTE and change.member_id not in self.members:
+            done(MemberChangeError(ChangeRejection.UNKNOWN_MEMBER))
             return
         request = self._next_request_id = (self._next_request_id + 1) & _MAX_UINT64
         prepared = changes.prepare(change, request, self.clock.wall_ns() // 10**9)
@@ -615,6 +619,7 @@ class Replica:
     def removal_reported(self, by: int) -> None:
         """Stop serving, because member `by` reports that this one has been removed."""
         self.removals.reported_by(by, self.clock.monotonic_ns())
+        self._own_changes.own_removal_reported()
         self._retire()
 
     def may_leave(self) -> bool:
@@ -783,7 +788,7 @@ class Replica:
             self.proposals.complete(request_id, error, entry)
             return
         if request.path.startswith(membership.SERVER_RECORDS):
-            self.members = membership.members_from_records(self.store.records())
+            self._read_members()
             if request.path == membership.removal_record(self.core.member_id):
                 self._undo_removal()
             self._housekeeping.v3_activation.record_applied(request)
@@ -794,11 +799,13 @@ class Replica:
     def _apply_conf_change(self, entry: Entry) -> None:
         """Apply a committed membership change, unless it is invalid by now."""
         change = decode_conf_change(entry.data)
+        context = membership.decode_context(change.context)
         if change.kind == ConfChangeKind.PROMOTE:
             self.core.apply_conf_change(change)
-            self.members = dict(self.members)  # a new object, so that drivers notice
+            self._read_members()
+            if context is not None:
+                self._own_changes.applied(context.request, change, self.members.get(change.member))
             return
-        context = membership.decode_context(change.context)
         if context is None:
             return
         membership.count_lookup(self.store.stats, self.store.records())
@@ -835,8 +842,13 @@ class Replica:
         self.core.apply_conf_change(change)
         for write in membership.record_writes(change, context, self.store.get_record):
             self.store.apply(write)
-        self.members = membership.members_from_records(self.store.records())
+        self._read_members()
         return self.members.get(change.member)
+
+    def _read_members(self) -> None:
+        """Replace `members` by a new object, so that drivers notice."""
+        learners = self.core.membership.learners
+        self.members = membership.members_from_records(self.store.records(), learners)
 
     def _wake_watchers(self) -> None:
         for watcher in self.store.take_woken():
@@ -857,8 +869,8 @@ class Replica:
         self.removals.commit_saved(meta.index)
         if self.is_removed(self.core.member_id):
             self.removals.own_removal_found(self.clock.monotonic_ns())
-        self.members = membership.members_from_records(self.store.records())
         self.core.snapshot_restored(meta)
+        self._read_members()
         unknown = Unavailable(CONNECTION_LOST, definite=False)
         self.proposals.fail_uncertain(meta.term, unknown)
         self._own_changes.after_snapshot(meta.term, self, unknown)

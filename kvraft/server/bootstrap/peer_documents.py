@@ -88,9 +88,9 @@ def read_members(body: bytes) -> tuple[MemberInfo, ...]:
         if not 0 < item["id"] < 1 << 64 or not isinstance(name, str):
             raise ValueError("a member has an invalid ID or name")
         peer_urls = _parse_url_list(item.get("peerURLs"))
-        members.append(
-            MemberInfo(item["id"], name, peer_urls, _parse_url_list(item.get("clientURLs")))
-        )
+        client_urls = _parse_url_list(item.get("clientURLs"))
+        awaits_promotion = item.get("isLearner") is True
+        members.append(MemberInfo(item["id"], name, peer_urls, client_urls, awaits_promotion))
     return tuple(sorted(members))
 
 

@@ -19,7 +19,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import quote
 
-from kvraft.core.mvcc.errors import TOO_MANY_REQUESTS, Code, RpcError
+from kvraft.core.mvcc.errors import NOT_FOR_LEARNER, TOO_MANY_REQUESTS, Code, RpcError
 from kvraft.core.mvcc.messages import EmptyRequest
 from kvraft.core.replica import replica as causes
 from kvraft.lib import protobuf
@@ -187,7 +187,7 @@ class CallForwarder:
                 if response.status == 200:
                     return pieces
                 failure = _error_of(response)
-                if failure.message == NO_GRPC:  # a member without --enable-v3
+                if failure.message in (NO_GRPC, NOT_FOR_LEARNER.message):  # nothing was executed
                     context.health.mark_unresponsive(endpoint)
                     continue
                 if failure.code != Code.UNAVAILABLE:

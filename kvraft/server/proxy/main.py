@@ -411,7 +411,8 @@ def parse_member_urls(member_list: bytes) -> MemberUrls:
 
 def collect_member_urls(members: Collection[MemberInfo]) -> MemberUrls:
     peer_urls = {url for member in members for url in member.peer_urls}
-    client_urls = {url for member in members for url in member.client_urls}
+    serving = [member for member in members if not member.awaits_promotion]  # it rejects v3 calls
+    client_urls = {url for member in serving for url in member.client_urls}
     return MemberUrls(tuple(sorted(peer_urls)), tuple(sorted(client_urls)))
 
 

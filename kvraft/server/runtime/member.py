@@ -354,7 +354,7 @@ class Member:
 
         def log_outcome(outcome: ChangeOutcome) -> None:
             if isinstance(outcome, MemberChangeError):
-                if outcome.reason is ChangeRejection.NOT_SAFE:
+                if outcome.reason in (ChangeRejection.NOT_SAFE, ChangeRejection.NOT_ENOUGH_STARTED):
                     _log.warning("%s", outcome.text)
             elif isinstance(outcome, Unavailable):
                 _log.error("membership change (%s) failed: %s", change.kind.value, outcome[0])

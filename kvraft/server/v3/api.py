@@ -18,6 +18,7 @@ from kvraft.server.http.response import JSON, PLAIN_ERROR, V3_PREFIXES, V3_READ_
 from kvraft.server.http.router import NOT_FOUND, reject_method
 from kvraft.server.v3.backend import Backend
 from kvraft.server.v3.call import Handler, Method
+from kvraft.server.v3.cluster import restrict_for_learners
 from kvraft.server.v3.gateway import GatewayCall
 from kvraft.server.v3.grpc import open_call
 from kvraft.server.v3.maintenance import CLUSTER_VERSION, SERVER_VERSION, Upkeep
@@ -151,9 +152,9 @@ class MemberV3Api(V3Api):
 
         def handler_of(route: Route) -> Handler[object]:
             if route.member is not None:
-                return route.member(services)
+                return restrict_for_learners(backend, route.name, route.member(services))
             assert route.read is not None, "a route has a handler"
-            return route.read(reads)
+            return restrict_for_learners(backend, route.name, route.read(reads))
 
         super().__init__(backend, port, reads, handler_of, member.fail)
         self._upkeep = Upkeep(backend)

@@ -20,6 +20,7 @@ from kvraft.lib.program.logs import logger
 from kvraft.server.api.access import BUSY
 from kvraft.server.api.request_metrics import excerpt
 from kvraft.server.v3 import messages
+from kvraft.server.v3.administrators import token_suffix, v2_administrator
 from kvraft.server.v3.backend import complete
 
 if TYPE_CHECKING:
@@ -115,14 +116,14 @@ class AuthWrites:
         user = backend.store.auth.users.get(request.name)
         # A user without a password is checked like an unknown user.
         stored_hash = None if user is None else user.password_hash or None
-        credentials = request.name, stored_hash, request.password.encode()
-        matches = self._passwords.cached_result(*credentials)
-        if matches is None:
-            matches = await _in_thread(partial(self._passwords.check, *credentials, call.address()))
+        matches = await self._is_password(request, stored_hash, call)
         if user is None or not matches:
             _log.warning("v3 authentication failed for user %s", excerpt(request.name))
             raise RpcError(*errors.AUTH_FAILED)
         token = secrets.token_hex(TOKEN_BYTES)
+        v2_user = v2_administrator(backend, request.name)
+        if v2_user is not None and await self._is_password(request, v2_user.password, call):
+            token += token_suffix(v2_user)
         try:
             await backend.add_token(token.encode(), Caller(user.name, user.password_revision))
         except RpcError as error:
@@ -134,6 +135,15 @@ class AuthWrites:
     async def change(self, action: int, request: ChangeRequest, call: Call) -> EmptyResponse:
         """Propose a request's fields unchanged as an `AuthChange`, as for RoleAdd or AuthEnable."""
         return await self._propose(AuthChange(action, **request._asdict()), call)
+
+    async def _is_password(
+        self, request: messages.AuthenticateRequest, stored_hash: str | None, call: Call
+    ) -> bool:
+        credentials = request.name, stored_hash, request.password.encode()
+        matches = self._passwords.cached_result(*credentials)
+        if matches is None:
+            return await _in_thread(partial(self._passwords.check, *credentials, call.address()))
+        return matches
 
     async def add_user(self, request: messages.UserAddRequest, call: Call) -> EmptyResponse:
         """Serve UserAdd. Only the hash of the password enters the log."""

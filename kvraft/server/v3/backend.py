@@ -219,6 +219,11 @@ class Backend:
         """Includes the cluster ID, so that no cluster created from a backup accepts its tokens."""
         return sha256(b"%x %b" % (self.cluster_id(), token)).digest()[:16]
 
+    def require_identity(self, caller: Caller) -> None:
+        """Admit any user, and any name in a trusted certificate: probes need no user."""
+        if caller.password_revision or not caller.name:
+            self.store.rights(caller)
+
     async def require_root(self, caller: Caller) -> None:
         """Check a request that needs no quorum; a denial is checked again once up to date."""
         with suppress(RpcError):

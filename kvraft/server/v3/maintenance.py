@@ -1,4 +1,4 @@
-"""The Maintenance, Cluster and Health services, and a member's own upkeep of the key space."""
+"""The Maintenance and Health services, and a member's own upkeep of the key space."""
 
 from __future__ import annotations
 
@@ -17,21 +17,19 @@ from kvraft.core.mvcc.messages import (
     CompactionRequest,
     EmptyRequest,
     EmptyResponse,
-    header_at,
 )
 from kvraft.core.mvcc.slices import Steps
 from kvraft.core.mvcc.snapshot import hash_keys
 from kvraft.lib.program.logs import DedupLogger, logger
 from kvraft.lib.versions import V3_SERVER_VERSION
 from kvraft.server.monitoring.status import status_of
+from kvraft.server.v3.cluster import is_listed_as_learner
 from kvraft.server.v3.messages import (
     HashKvRequest,
     HashKvResponse,
+    HashResponse,
     HealthRequest,
     HealthResponse,
-    MemberEntry,
-    MemberListRequest,
-    MemberListResponse,
     MoveLeaderRequest,
     StatusResponse,
 )
@@ -71,7 +69,7 @@ class MaintenanceReads:
         """Serve Alarm with the action GET: list the alarms of one kind, or all (0)."""
         backend = self._backend
         await backend.read_barrier()
-        _require_identity(backend, call.caller)
+        backend.require_identity(call.caller)
         alarms = [alarm for alarm in backend.store.alarms if request.alarm in (0, alarm.alarm)]
         return AlarmResponse(backend.local_header(), alarms)
 
@@ -79,6 +77,12 @@ class MaintenanceReads:
         """Serve HashKV to root: a checksum of the history up to a revision, or the newest (0)."""
         await self._backend.require_root(call.caller)
         return self._hash(request.revision)
+
+    async def hash(self, _: EmptyRequest, call: Call) -> HashResponse:
+        """Serve Hash to root. There is no database file, so it is HashKV's newest checksum."""
+        await self._backend.require_root(call.caller)
+        response = await self._backend.run(self._hash(0), call.share)
+        return HashResponse(response.header, response.checksum)
 
     def _hash(self, revision: int) -> Steps[HashKvResponse]:
         keyspace, header = self._backend.store.keyspace, self._backend.local_header()
@@ -103,7 +107,7 @@ class MemberMaintenance:
 
     async def status(self, _: EmptyRequest, call: Call) -> StatusResponse:
         """Serve Status from this member's own state; it needs no quorum."""
-        _require_identity(self._backend, call.caller)
+        self._backend.require_identity(call.caller)
         store, raft = self._backend.store, status_of(self._backend.replica)
         problems = [] if raft.leader else [errors.NO_LEADER.message]
         problems += [f"memberID:{alarm.member_id} alarm:NOSPACE " for alarm in store.alarms]
@@ -117,7 +121,7 @@ class MemberMaintenance:
             raft_applied_index=raft.applied_index,
             errors=problems,
             db_size_in_use=store.size_bytes,
-            is_learner=raft.member_id in raft.learners,
+            is_learner=is_listed_as_learner(self._backend.replica, raft.member_id),
         )
 
     async def alarm(self, request: AlarmRequest, call: Call) -> AlarmResponse:
@@ -154,18 +158,6 @@ class MemberMaintenance:
                 raise RpcError(*errors.TIMED_OUT)
             await asyncio.sleep(LEADER_POLL_S)
         return EmptyResponse(self._backend.local_header())
-
-    async def member_list(self, request: MemberListRequest, call: Call) -> MemberListResponse:
-        """Serve MemberList; the list may be stale unless the request is linearizable."""
-        if request.linearizable:
-            await self._backend.read_barrier()
-        _require_identity(self._backend, call.caller)
-        learners = status_of(self._backend.replica).learners
-        members = [
-            MemberEntry(info.id, info.name, info.peer_urls, info.client_urls, info.id in learners)
-            for info in self._backend.member.members()
-        ]
-        return MemberListResponse(header_at(0), members)
 
 
 class Upkeep:
@@ -229,9 +221,3 @@ class Upkeep:
             )
         else:
             self._warnings.update()
-
-
-def _require_identity(backend: Backend, caller: Caller) -> None:
-    """Admit any user, and any name in a trusted certificate: probes need no user."""
-    if caller.password_revision or not caller.name:
-        backend.store.rights(caller)

@@ -24,8 +24,32 @@ class MemberEntry(NamedTuple):
 
 
 class MemberListResponse(NamedTuple):
+    """Also the response of MemberRemove, MemberUpdate and MemberPromote."""
+
     header: ResponseHeader | None = None
     members: Sequence[MemberEntry] = ()
+
+
+class MemberAddRequest(NamedTuple):
+    peer_urls: Annotated[Sequence[str], Field("peerURLs")] = ()
+    is_learner: Annotated[bool, Field("isLearner")] = False
+
+
+class MemberAddResponse(NamedTuple):
+    header: ResponseHeader | None = None
+    member: MemberEntry | None = None
+    members: Sequence[MemberEntry] = ()
+
+
+class MemberRef(NamedTuple):
+    """The request of MemberRemove and MemberPromote."""
+
+    id: Annotated[int, Field("ID", unsigned=True)] = 0
+
+
+class MemberUpdateRequest(NamedTuple):
+    id: Annotated[int, Field("ID", unsigned=True)] = 0
+    peer_urls: Annotated[Sequence[str], Field("peerURLs")] = ()
 
 
 class StatusResponse(NamedTuple):
@@ -39,6 +63,11 @@ class StatusResponse(NamedTuple):
     errors: Sequence[str] = ()
     db_size_in_use: Annotated[int, Field("dbSizeInUse")] = 0
     is_learner: Annotated[bool, Field("isLearner")] = False
+
+
+class HashResponse(NamedTuple):
+    header: ResponseHeader | None = None
+    checksum: Annotated[int, Field("hash", json_number=True)] = 0
 
 
 class HashKvRequest(NamedTuple):

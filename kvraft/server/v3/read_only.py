@@ -12,7 +12,7 @@ from kvraft.server.v3.call import Call, Method, Plan
 _READS: Final = frozenset(
     (
         *("Range", "Watch", "LeaseTimeToLive", "LeaseLeases", "Leader", "Observe"),
-        *("Status", "HashKV", "Snapshot", "MemberList", "Check"),
+        *("Status", "Hash", "HashKV", "Snapshot", "MemberList", "Check"),
         *("AuthStatus", "UserGet", "UserList", "RoleGet", "RoleList"),
     )
 )

@@ -16,6 +16,7 @@ from kvraft.lib.protobuf import M, Message
 from kvraft.server.v3 import messages
 from kvraft.server.v3.auth import AuthReads, AuthWrites, ChangeRequest
 from kvraft.server.v3.call import Handler, RequestStream, untyped
+from kvraft.server.v3.cluster import ClusterService
 from kvraft.server.v3.concurrency import Contenders, ElectionReads
 from kvraft.server.v3.kv import KvReads, KvWrites
 from kvraft.server.v3.maintenance import MaintenanceReads, MemberMaintenance
@@ -46,6 +47,7 @@ class MemberServices:
         self.kv = KvWrites(backend, reads.kv)
         self.contenders = Contenders(backend, self.kv, reads.elections, reads.watches)
         self.maintenance = MemberMaintenance(backend, reads.maintenance)
+        self.cluster = ClusterService(backend)
         self.auth = AuthWrites(backend, port.access.passwords)
         self.snapshots = SnapshotService(backend, port.backup_slots)
 
@@ -170,23 +172,25 @@ ROUTES: Final = (
            read=lambda s: s.maintenance.alarms, member=lambda s: s.maintenance.alarm),
     _unary(MAINTENANCE + "Defragment", "maintenance/defragment", mvcc.EmptyRequest,
            member=lambda s: s.maintenance.defragment),
+    _unary(MAINTENANCE + "Hash", "", mvcc.EmptyRequest, read=lambda s: s.maintenance.hash),
     _unary(MAINTENANCE + "HashKV", "maintenance/hashkv maintenance/hash", messages.HashKvRequest,
            read=lambda s: s.maintenance.hash_kv),
     _unary(MAINTENANCE + "MoveLeader", "maintenance/transfer-leadership",
            messages.MoveLeaderRequest,
            member=lambda s: s.maintenance.move_leader),
     _unary(CLUSTER + "MemberList", "cluster/member/list", messages.MemberListRequest,
-           member=lambda s: s.maintenance.member_list),
+           member=lambda s: s.cluster.list_members),
+    _unary(CLUSTER + "MemberAdd", "cluster/member/add", messages.MemberAddRequest,
+           member=lambda s: s.cluster.add),
+    _unary(CLUSTER + "MemberRemove", "cluster/member/remove", messages.MemberRef,
+           member=lambda s: s.cluster.remove),
+    _unary(CLUSTER + "MemberUpdate", "cluster/member/update", messages.MemberUpdateRequest,
+           member=lambda s: s.cluster.update),
+    _unary(CLUSTER + "MemberPromote", "cluster/member/promote", messages.MemberRef,
+           member=lambda s: s.cluster.promote),
     _unary("grpc.health.v1.Health/Check", "", messages.HealthRequest,
            read=lambda s: s.maintenance.health, is_public=True),
 
-    _not_served(CLUSTER + "MemberAdd", "cluster/member/add",
-                "use `kvraftctl member add`, or `kvraft --join`"),
-    _not_served(CLUSTER + "MemberRemove", "cluster/member/remove", "use `kvraftctl member remove`"),
-    _not_served(CLUSTER + "MemberUpdate", "cluster/member/update", "use `kvraftctl member update`"),
-    _not_served(CLUSTER + "MemberPromote", "cluster/member/promote",
-                "a learner from `kvraftctl member add` is promoted automatically"),
-    _not_served(MAINTENANCE + "Hash", "", "use HashKV, or `kvraft verify`"),
     _not_served(MAINTENANCE + "Downgrade", "maintenance/downgrade",
                 "use `kvraft restore` with an old backup"),
 

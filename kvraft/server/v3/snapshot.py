@@ -17,6 +17,7 @@ from kvraft.core.store.machine import MachineNotSaved
 from kvraft.lib import protobuf, protobuf_json
 from kvraft.lib.program.logs import logger
 from kvraft.server.api.backup import BUSY, BackupSlots, has_v2_users
+from kvraft.server.v3.administrators import authorize_administrator
 from kvraft.server.v3.backend import message_prefix
 from kvraft.server.v3.messages import SnapshotResponse
 
@@ -26,10 +27,6 @@ if TYPE_CHECKING:
     from kvraft.server.v3.call import Call, RequestStream
     from kvraft.server.v3.member_backend import MemberBackend
 
-_V2_ADMINISTRATOR_REQUIRED: Final = (
-    "kvraft: a snapshot includes the v2 keys, so with v2 auth it needs a v2 user with the root "
-    "role; run `kvraft backup --format etcd --user root --out FILE`"
-)
 _EVICTED: Final = "kvraft: the snapshot was read too slowly, and kept too much old data; try again"
 _OBSERVER: Final = (
     "kvraft: an observer takes no snapshot; use a member's client URL, or run "
@@ -56,9 +53,7 @@ class SnapshotService:
         await requests.receive()
         with suppress(RpcError):  # a member without a quorum may have the last copy of the data
             await self._backend.catch_up()
-        self._backend.store.rights(call.caller).require_root()
-        if self._backend.replica.store.is_auth_enabled():
-            raise RpcError(Code.PERMISSION_DENIED, _V2_ADMINISTRATOR_REQUIRED)
+        authorize_administrator(self._backend, call)
         if not self._slots.acquire():
             raise RpcError(Code.RESOURCE_EXHAUSTED, f"kvraft: {BUSY}")
         try:

@@ -31,8 +31,7 @@ async def test_methods_that_are_not_served_name_the_alternative(tmp_path):
         assert (await client.call("Health/Check")).status == 1
         await client.call("Auth/AuthStatus")
         for method, text in {
-            "Cluster/MemberAdd": "kvraft does not serve MemberAdd: use `kvraftctl member add`",
-            "Cluster/MemberRemove": "`kvraftctl member remove`",
+            "Maintenance/Downgrade": "kvraft does not serve Downgrade: use `kvraft restore`",
             "KV/Other": "unknown method /etcdserverpb.KV/Other",
         }.items():
             code, message = await failure(client.call(method))

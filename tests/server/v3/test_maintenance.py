@@ -38,6 +38,7 @@ async def test_hashes_agree_between_members_and_depend_on_the_revision(tmp_path)
             await client.put(b"k", b"%d" % client.id)
         await clients[0].compact(3)
         (current,) = {await hash_at(client, revision) for client in clients for revision in (0, 4)}
+        assert (await clients[2].call("Maintenance/Hash")).checksum == current[0]
         await clients[0].delete(b"k")
         assert await hash_at(clients[1], 4) == current != await hash_at(clients[1], 5)
         assert current[1] == 3
