@@ -72,6 +72,7 @@ def imported():
     return {name: list(imports(parse(path.read_text("utf-8")))) for name, path in MODULES.items()}
 
 
+@pytest.mark.ci
 def test_disk_access_goes_through_lib_files():
     assert disk_calls(MODULES["kvraft.lib.files"]), "this test no longer recognizes disk calls"
     found = {
@@ -98,6 +99,7 @@ def test_modules_load_without_cycles(imported):
     assert set(TopologicalSorter(graph).static_order()) >= MODULES.keys()
 
 
+@pytest.mark.ci
 def test_project_does_not_use_old_import_paths(imported):
     stale = {
         (module, name)
