@@ -18,6 +18,7 @@ with the same state agree.
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Iterator
 from enum import IntEnum
 from typing import Final, NamedTuple, Protocol, cast
@@ -45,6 +46,11 @@ _COMPRESSORS: Final = {
     b"\x04\x22\x4d\x18": "lz4",
     b"PK\x03\x04": "zip",
 }
+# The start of etcd's .snap file (a checksum, two lengths, the v2 store), or of its .wal file.
+_ETCD_FILE: Final = re.compile(
+    rb'(?s)\x08.{1,5}\x12.{1,5}\x0a.{1,5}\{"Root"|.\0{6}[\0\x80-\x87]\x08\x04\x10'
+)
+_PREFIX_BYTES: Final = 32  # enough for all of these
 
 
 class BackupFrameKind(IntEnum):
@@ -163,7 +169,7 @@ class _SnapshotState(snapshots.SnapshotReader):
 def open_state(files: FileReader, path: str) -> SavedState:
     """Open a backup or a snapshot file. Raises Corrupt, or ForeignData for anything else."""
     try:
-        prefix = snapshots.read_prefix(files, path, 20)
+        prefix = snapshots.read_prefix(files, path, _PREFIX_BYTES)
     except OSError as error:
         raise unreadable_error(
             path, error, "specify the path of a backup file (not a pipe)"
@@ -178,6 +184,11 @@ def open_state(files: FileReader, path: str) -> SavedState:
     for magic, program in _COMPRESSORS.items():
         if prefix.startswith(magic):
             raise ForeignData(f"{path} is compressed with {program}; decompress it first")
+    if _ETCD_FILE.match(prefix):
+        raise ForeignData(
+            f"{path} is a file of etcd that has only a part of its data; specify etcd's data"
+            " directory, which contains member/snap and member/wal"
+        )
     raise ForeignData(f"{path} is not a kvraft backup or snapshot")
 
 

@@ -147,6 +147,16 @@ def test_import_replays_the_log_if_the_snapshot_is_corrupt(run, samples, tmp_pat
     assert values_of(tmp_path / "new")[b"/last"] == b"the last write"
 
 
+@pytest.mark.parametrize("name", ["2.3-snapshot", "3.4-snapshot"])
+@pytest.mark.parametrize("pattern", ["*.snap", "*.wal"])
+def test_a_single_file_of_etcd_is_rejected_with_a_pointer_to_the_directory(
+    run, samples, tmp_path, name, pattern
+):
+    file = max((samples / name).rglob(pattern))
+    for done in run("verify", file), run("restore", file, "--data-dir", tmp_path / "new"):
+        assert (done.code, "specify etcd's data directory" in done.err) == (1, True)
+
+
 # --- directories that are built here --------------------------------------------------------
 
 
