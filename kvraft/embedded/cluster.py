@@ -10,12 +10,13 @@ import asyncio
 import os
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Self, TypeAlias
+from typing import TYPE_CHECKING, Any, Self, TypeAlias, Unpack
 
 from kvraft.core.replica.outcomes import ChangeKind, MemberChange
 from kvraft.core.storage import Identity
 from kvraft.embedded.errors import NodeRemoved
 from kvraft.embedded.node import Node
+from kvraft.embedded.options import ClusterOptions, check_keywords
 from kvraft.embedded.settings import (
     ANY_PORT,
     ELECTION_TICKS,
@@ -132,6 +133,7 @@ class Cluster:
         clock: Clock | None = None,
         ui: str = "off",
         enable_v3: bool = False,
+        **options: Unpack[ClusterOptions],
     ) -> None:
         """Configure `size` members named m1, m2, ..., each with its own subdirectory of `data_dir`.
 
@@ -141,8 +143,12 @@ class Cluster:
         it was created with: in memory, or these peer URLs. `state_machine` is a factory that is
         called at each start of a member. For the other arguments see `Node`.
 
-        Raises ValueError for invalid arguments.
+        `options`: flags of the server, for all members; `ClusterOptions` lists them. With
+        `cert_file` or `peer_cert_file`, the free ports of that side use https.
+
+        Raises ValueError or TypeError for invalid arguments.
         """
+        check_keywords(options, ClusterOptions.__annotations__)
         if size < 1:
             raise ValueError(f"size: must be at least 1, not {size}")
         if client_urls is not None and not sockets:
@@ -154,8 +160,10 @@ class Cluster:
                 "peer_urls: required with peer_sockets and data_dir, and must not change"
             )
         names = [f"m{number}" for number in range(1, size + 1)]
-        clients = _member_urls("client_urls", client_urls, sockets, size)
-        peers = _member_urls("peer_urls", peer_urls, peer_sockets, size)
+        self._any_client_url = _any_port(options.get("cert_file")) if sockets else None
+        self._any_peer_url = _any_port(options.get("peer_cert_file")) if peer_sockets else None
+        clients = _member_urls("client_urls", client_urls, self._any_client_url, size)
+        peers = _member_urls("peer_urls", peer_urls, self._any_peer_url, size)
         self._network = None if peer_sockets else MemoryNetwork()
         self._make_node = partial(
             Node,
@@ -167,9 +175,9 @@ class Cluster:
             clock=clock,
             ui=ui,
             enable_v3=enable_v3,
+            **options,
         )
         self._data_dir = data_dir
-        self._sockets, self._peer_sockets = sockets, peer_sockets
         # With sockets, the real addresses are known only once they are bound.
         initial_members = {name: memory_peer_url(name) for name in names}
         self.nodes: list[Node] = [
@@ -260,7 +268,8 @@ class Cluster:
     @property
     def client_urls(self) -> list[str]:
         """The members' client URLs, in the order of `nodes`; empty without sockets."""
-        return [node.client_url for node in self.nodes if node.client_url is not None]
+        members = (node for node in self.nodes if not isinstance(node.failed, NodeRemoved))
+        return [node.client_url for node in members if node.client_url is not None]
 
     def leader(self) -> Node:
         """Return the leader; if a partition has left several, the one with the highest term.
@@ -316,8 +325,8 @@ class Cluster:
     def client(self, **settings: Any) -> Client:
         """Return a client of all members: over TCP, or in memory if there are no sockets.
 
-        `settings` are the arguments of `Client`, except for endpoints and TLS. The client belongs
-        to the application's event loop, and has to be closed.
+        `settings` are the arguments of `Client`, except for endpoints; those for TLS apply only
+        over TCP. The client belongs to the application's event loop, and has to be closed.
         """
         # Imported lazily: applications that call the members directly need no HTTP client.
         from kvraft.client.client import Client
@@ -339,8 +348,8 @@ class Cluster:
         node = self._make_node(
             self._directory(name),
             name=name,
-            client_url=ANY_PORT if self._sockets else None,
-            peer_url=ANY_PORT if self._peer_sockets else None,
+            client_url=self._any_client_url,
+            peer_url=self._any_peer_url,
             initial_cluster={name: memory_peer_url(name)},
             initial_cluster_state="existing",
         )
@@ -354,7 +363,7 @@ class Cluster:
                 node.join(Identity(info.id, leader.running_member.member.cluster_id), members)
             self.nodes.append(node)
             urls = {member.name: member.peer_urls for member in members if member.name}
-            await node.begin({**urls, name: (peer_url,)} if self._peer_sockets else None)
+            await node.begin({**urls, name: (peer_url,)} if node.peer_url else None)
             await node.wait_ready()
         except BaseException:
             await node.kill()
@@ -394,14 +403,16 @@ def _is_enabling_v3(node: Node, running: Sequence[Node]) -> bool:
     return set(replica.members_without_v3()) <= {int(other.id, 16) for other in running}
 
 
+def _any_port(cert_file: object) -> str:
+    return ANY_PORT.replace("http:", "https:") if cert_file else ANY_PORT
+
+
 def _member_urls(
-    argument: str, given: Sequence[str] | None, enabled: bool, size: int
+    argument: str, given: Sequence[str] | None, default: str | None, size: int
 ) -> Sequence[str | None]:
-    """Return one URL per member: the given ones, or free ports; None if sockets are disabled."""
-    if not enabled:
-        return [None] * size
+    """Return one URL per member: the given ones, or the default, which is None without sockets."""
     if given is None:
-        return [ANY_PORT] * size
+        return [default] * size
     if len(given) != size:
         raise ValueError(f"{argument}: got {len(given)} URLs for {size} members")
     return given

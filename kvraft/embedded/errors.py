@@ -3,6 +3,8 @@
     ClientError
     +-- NodeStopped        the node is not running: nothing was done
         +-- NodeFailed     it stopped by itself: its disk or its state cannot be trusted
+    ReadFailed
+    +-- BarrierTimeout     no quorum has confirmed a read barrier in time; also a TimeoutError
     KvraftError
     +-- StartFailed        the node could not be started; nothing is left behind
     +-- NodeRemoved        never raised: `Node.failed` of a node that was removed from its cluster
@@ -12,7 +14,7 @@ Operations raise the errors of `kvraft.client.errors`, as those of a client do.
 
 from __future__ import annotations
 
-from kvraft.client.errors import DidNotHappen
+from kvraft.client.errors import DidNotHappen, ReadFailed
 from kvraft.errors import KvraftError
 
 
@@ -26,6 +28,10 @@ class NodeStopped(DidNotHappen):
 
 class NodeFailed(NodeStopped):
     """The node has stopped because of a fatal error; `__cause__` is that error."""
+
+
+class BarrierTimeout(ReadFailed, TimeoutError):
+    """The node could not confirm in time that its state is up to date."""
 
 
 class NodeRemoved(KvraftError):

@@ -10,12 +10,13 @@ import contextlib
 import logging
 import os
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Self, cast
+from typing import TYPE_CHECKING, Any, Self, Unpack, cast
 
-from kvraft.client.errors import DidNotHappen, MembershipError, OutcomeUnknown
+from kvraft.client.errors import DidNotHappen, MembershipError, OutcomeUnknown, ReadFailed
 from kvraft.client.model import MemberRecord
 from kvraft.core.ids import format_id
 from kvraft.core.replica.outcomes import (
+    ChangeKind,
     ChangeOutcome,
     MemberChange,
     MemberChangeError,
@@ -23,13 +24,13 @@ from kvraft.core.replica.outcomes import (
     Unavailable,
 )
 from kvraft.core.store.machine import Applied, Machine
-from kvraft.embedded.errors import NodeFailed, NodeRemoved, NodeStopped, StartFailed
+from kvraft.embedded.errors import BarrierTimeout, NodeFailed, NodeRemoved, NodeStopped, StartFailed
 from kvraft.embedded.keys import DirectKeys, set_result_if_pending
+from kvraft.embedded.options import NodeOptions, check_keywords
 from kvraft.embedded.settings import (
     ELECTION_TICKS,
     SNAPSHOT_COUNT,
-    NodeSettings,
-    default_tick_ms,
+    NodeArguments,
     memory_client_url,
     memory_host,
     validate,
@@ -48,7 +49,10 @@ if TYPE_CHECKING:
 logging.getLogger("kvraft").addHandler(logging.NullHandler())
 
 _POLL_S = 0.001
+_REMOVED = "it was removed from its cluster"
+_NO_LEADER = "it knows no leader; a quorum of the members must be running and connected"
 MakeMachine = Callable[[], Machine]
+_OWN_KEYWORDS = {*NodeArguments._fields, "state_machine"} - {"options"}
 
 
 class Node(DirectKeys):
@@ -70,7 +74,7 @@ class Node(DirectKeys):
         name: str = "default",
         client_url: str | None = None,
         peer_url: str | None = None,
-        initial_cluster: Mapping[str, str | Sequence[str]] | None = None,
+        initial_cluster: Mapping[str, str | Sequence[str]] | str | None = None,
         initial_cluster_state: str = "new",
         initial_cluster_token: str = "etcd-cluster",
         tick_ms: int | None = None,
@@ -81,8 +85,9 @@ class Node(DirectKeys):
         clock: Clock | None = None,
         ui: str = "off",
         enable_v3: bool = False,
+        **options: Unpack[NodeOptions],
     ) -> None:
-        """Configure a node without starting it. Raises ValueError for invalid arguments.
+        """Configure a node without starting it. Raises ValueError or TypeError for bad arguments.
 
         `data_dir`: the data directory; None keeps the data in memory, as long as this object lives.
 
@@ -108,9 +113,14 @@ class Node(DirectKeys):
 
         `enable_v3`: also serve etcd's v3 API at `client_url`, once all members have this setting;
         so a node without a `client_url` needs it, too. Earlier releases cannot open the data then.
+
+        `options`: other flags of the server, with underscores: `peer_cert_file`, `join`,
+        `quota_backend_bytes` and so on; `NodeOptions` lists them. `client_url` and `peer_url` are
+        the defaults for both the listen URLs and the advertised URLs of their side.
         """
         super().__init__()
-        settings = NodeSettings(
+        check_keywords(options, (*NodeOptions.__annotations__, *_OWN_KEYWORDS))
+        arguments = NodeArguments(
             name=name,
             data_dir=None if data_dir is None else os.path.abspath(data_dir),
             client_url=client_url,
@@ -118,16 +128,16 @@ class Node(DirectKeys):
             initial_cluster=initial_cluster or {},
             initial_cluster_state=initial_cluster_state,
             initial_cluster_token=initial_cluster_token,
-            tick_ms=default_tick_ms(peer_url, network) if tick_ms is None else tick_ms,
+            tick_ms=tick_ms,
             election_ticks=election_ticks,
             snapshot_count=snapshot_count,
             network=network,
             clock=clock,
             ui=ui,
             enable_v3=enable_v3,
+            options=options,
         )
-        self._settings = validate(settings)
-        self._starter = NodeStarter(self._settings)
+        self._starter = NodeStarter(validate(arguments))
         self._machine = state_machine
         self._machine_used = False
         self._running_member: RunningMember | None = None
@@ -149,6 +159,9 @@ class Node(DirectKeys):
     async def start(self) -> None:
         """Start the node. A single node serves on return; for others see `wait_ready`.
 
+        With `join`, a node without data returns once the cluster has added it. If that start fails
+        or is cancelled, the node asks the cluster to remove it again.
+
         May be called again after `stop`, `kill` or a failure: the node keeps its data and
         addresses. Raises StartFailed, also for a node that was removed from its cluster,
         StorageError for unusable data (`Locked` if another process uses it), and RuntimeError if
@@ -157,7 +170,7 @@ class Node(DirectKeys):
         await self.take_addresses()
         await self.begin()
         self.campaign()
-        if self._settings.network is None and self._settings.peer_url is None:
+        if self._starter.settings.network is None and self.peer_url is None:
             try:
                 await self.wait_ready()
             except NodeFailed as ended:
@@ -198,7 +211,7 @@ class Node(DirectKeys):
                 self._make_machine(),
                 initial_cluster=initial_cluster,
                 on_fatal=self._fail,
-                on_removed=lambda: self._fail(NodeRemoved("it was removed from its cluster")),
+                on_removed=lambda: self._fail(NodeRemoved(_REMOVED)),
             )
             self._member_id = self._running_member.member.member_id
         finally:
@@ -320,7 +333,7 @@ class Node(DirectKeys):
     @property
     def name(self) -> str:
         """The member's name."""
-        return self._settings.name
+        return self._starter.settings.server.name
 
     @property
     def running(self) -> bool:
@@ -344,13 +357,13 @@ class Node(DirectKeys):
 
     @property
     def client_url(self) -> str | None:
-        """The URL at which HTTP clients are served; None if there is no client listener."""
-        return self._settings.client_url if self._sockets is None else self._sockets.client_url
+        """The (first) advertised client URL; None if there is no client listener."""
+        return self._starter.settings.client_url
 
     @property
     def peer_url(self) -> str | None:
-        """The URL at which other members reach this one; None if there is no peer listener."""
-        return self._settings.peer_url if self._sockets is None else self._sockets.peer_url
+        """The (first) advertised peer URL; None if there is no peer listener."""
+        return self._starter.settings.peer_url
 
     @property
     def is_leader(self) -> bool:
@@ -380,7 +393,10 @@ class Node(DirectKeys):
 
     @property
     def state_machine(self) -> Machine | None:
-        """The application's state machine, with the commands that this node has applied so far."""
+        """The application's state machine, with the commands that this node has applied so far.
+
+        It may be stale, even on the leader: call `read_barrier` first.
+        """
         return self.running_member.config.machine
 
     # --- the cluster ----------------------------------------------------------------------
@@ -409,6 +425,44 @@ class Node(DirectKeys):
         if isinstance(outcome, Unavailable):
             raise self.unavailable(outcome)
         return outcome
+
+    async def leave(self) -> None:
+        """Remove this member from its cluster permanently, and stop it. Idempotent.
+
+        A leader transfers leadership first. Afterwards `failed` is a NodeRemoved, and the data
+        directory can be deleted.
+
+        Raises MembershipError for the last member, or if the others would have no quorum;
+        DidNotHappen, or OutcomeUnknown. The node keeps running then, and the call may be repeated.
+        """
+        try:
+            await self._request_removal()
+        except (DidNotHappen, MembershipError, OutcomeUnknown):
+            if not self._knows_of_removal():
+                raise
+        # The others may need this member until they know that its removal is committed.
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(self._request_timeout_s):
+                while self.running:  # noqa: ASYNC110 - see `wait_ready`
+                    await asyncio.sleep(_POLL_S)
+        self._fail(NodeRemoved(_REMOVED))
+        await self.stop()
+
+    async def _request_removal(self) -> None:
+        try:
+            await self.read_barrier()  # or the list of members may be stale
+        except BarrierTimeout as timeout:
+            raise DidNotHappen(f"cannot leave the cluster: {timeout}") from None
+        if len(await self.members()) == 1:
+            raise MembershipError(
+                0, f"node {self.name!r} cannot leave: it is the last member; call stop() instead"
+            )
+        await self.change_members(MemberChange(ChangeKind.REMOVE, self._member_id))
+
+    def _knows_of_removal(self) -> bool:
+        if self.running:
+            return self.running_member.replica.removals.own_removal_ns is not None
+        return isinstance(self._failed, NodeRemoved)
 
     def join(self, identity: Identity, members: Sequence[MemberInfo]) -> None:
         """Prepare the node to start as `identity`, a member added to an in-memory cluster."""
@@ -471,6 +525,42 @@ class Node(DirectKeys):
         if outcome.error is not None:
             raise outcome.error
         return outcome.result
+
+    async def read_barrier(self, timeout_s: float | None = None) -> None:
+        """Wait until this node has applied everything that was committed before the call.
+
+        A read of `state_machine` or of the keys after it is linearizable. It takes one round trip
+        from the leader to a quorum, and writes nothing to the log.
+
+        `timeout_s`: by default that of a write, 5 s plus two election timeouts.
+
+        Raises BarrierTimeout, or NodeStopped if the node is not running or stops meanwhile.
+        """
+        if timeout_s is None:
+            timeout_s = self._request_timeout_s
+        try:
+            async with asyncio.timeout(timeout_s):
+                while not await self._try_read_barrier():  # noqa: ASYNC110 - a retry
+                    await asyncio.sleep(self._starter.settings.server.heartbeat_ms / 1000)
+        except TimeoutError:
+            cause = "it cannot reach a quorum, or is far behind" if self.leader_id else _NO_LEADER
+            raise BarrierTimeout(
+                f"node {self.name!r} could not confirm within {timeout_s:g} s that it is up to "
+                f"date: {cause}"
+            ) from None
+
+    async def _try_read_barrier(self) -> bool:
+        """Return False if the member has given up on the request. Raises NodeStopped."""
+        try:
+            await self._read_barrier()
+        except ReadFailed:
+            _ = self.running_member  # raises if that is because the member has stopped
+            return False
+        return True
+
+    @property
+    def _request_timeout_s(self) -> float:
+        return self._starter.settings.server.request_timeout_ms / 1000
 
     def unavailable(self, outcome: Unavailable) -> DidNotHappen | OutcomeUnknown:
         """Build the error for a write that the cluster did not complete."""

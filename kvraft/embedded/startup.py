@@ -10,55 +10,52 @@ Invariant: whatever `NodeStarter.start` has opened is closed when it raises, or 
 from __future__ import annotations
 
 import asyncio
-import socket
+import os
+import shutil
 import time
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, ParamSpec
 
 from kvraft.core.raft.entry import NO_STATE
-from kvraft.core.replica.replica import ReplicaSettings
-from kvraft.core.storage import Identity, PosixFiles, Recovered, Storage
-from kvraft.core.storage.datadir import next_start
+from kvraft.core.storage import Identity, PosixFiles, Recovered, Storage, wal
+from kvraft.core.storage.datadir import Paths, next_start
 from kvraft.core.storage.memory import MemoryFiles
 from kvraft.core.storage.wal import WAL_SEGMENT_BYTES
 from kvraft.embedded.errors import StartFailed
-from kvraft.embedded.settings import (
-    MEMORY_DATA_DIR,
-    NodeSettings,
-    as_server_settings,
-    memory_peer_url,
-)
+from kvraft.embedded.options import in_keywords
+from kvraft.embedded.settings import NodeSettings, memory_peer_url
+from kvraft.errors import StorageError
 from kvraft.lib.files import make_dirs
-from kvraft.lib.http.guards import Guards
 from kvraft.lib.http.slots import listen_backlog
+from kvraft.lib.net.tls import TlsError
 from kvraft.lib.net.urls import format_url, parse_address
 from kvraft.lib.program.logs import logger
 from kvraft.lib.program.process import StartRefused
-from kvraft.lib.versions import CLUSTER_VERSION
 from kvraft.server.bootstrap import addresses, replica_builder
 from kvraft.server.bootstrap.addresses import ListenGroup, SocketsByUrl
+from kvraft.server.bootstrap.certificates import Certificates
+from kvraft.server.bootstrap.discovery_errors import ClusterFull
 from kvraft.server.bootstrap.initial_state import (
     OpenedMember,
     cluster_mismatch_warning,
     open_member,
+    reconcile,
     restore,
 )
-from kvraft.server.running_member import MemberConfig, RunningMember, bound_url
+from kvraft.server.monitoring.port import MonitoringPort
+from kvraft.server.running_member import MemberConfig, RunningMember, bound_url, member_config
 from kvraft.server.runtime.disk_queue import InlineQueue, MakeQueue, ThreadQueue
-from kvraft.server.transport.handshake import HandshakeError
 from kvraft.server.transport.memory import MemoryNetwork
 
 if TYPE_CHECKING:
-    import ssl
-
     from kvraft.core.raft.entry import Entry, HardState
     from kvraft.core.replica.outcomes import MemberInfo
     from kvraft.core.storage import Files
     from kvraft.core.store.machine import Machine
+    from kvraft.server.bootstrap.settings import ServerSettings
 
 MEMORY_SEGMENT_BYTES: Final = 1 << 20  # small, so that a log in memory is freed early
-MAX_SNAPSHOTS: Final = 2  # files that are kept
-MAX_WALS: Final = 5
 
 _log = logger("etcdserver")
 
@@ -87,28 +84,37 @@ def join_data(identity: Identity, members: Sequence[MemberInfo]) -> InitialData:
 
 
 def open_storage(
-    files: Files, data_dir: str, initial: InitialData, segment_bytes: int
+    files: Files,
+    data_dir: str,
+    initial: InitialData,
+    segment_bytes: int,
+    wal_dir: str | None = None,
 ) -> OpenedMember:
     """Open or create the data. Raises StorageError; Locked if it is in use."""
-    if Storage.exists(files, data_dir):
-        storage, recovered = Storage.open(files, data_dir, segment_bytes=segment_bytes, evict=True)
+    if Storage.exists(files, data_dir, wal_dir):
+        storage, recovered = Storage.open(
+            files, data_dir, wal_dir, segment_bytes=segment_bytes, evict=True
+        )
         return _restore_member(files, data_dir, storage, recovered, (), initial.known_members)
-    make_dirs(files, data_dir)
+    for directory in filter(None, (data_dir, wal_dir)):
+        make_dirs(files, directory)
     identity, entries, state, initial_member_ids, known_members = initial
-    storage = Storage.create(files, data_dir, identity, entries, state, segment_bytes=segment_bytes)
+    storage = Storage.create(
+        files, data_dir, identity, entries, state, wal_dir, segment_bytes=segment_bytes
+    )
     recovered = Recovered(identity, state, None, entries, [])
     return _restore_member(files, data_dir, storage, recovered, initial_member_ids, known_members)
 
 
-def reopen_storage(files: Files, data_dir: str) -> OpenedMember | None:
+def reopen_storage(files: Files, data_dir: str, wal_dir: str | None) -> OpenedMember | None:
     """Open the data; None if there is none, or if the member never received an entry.
 
     For members that are connected by sockets, which then query their peers. Raises as
     `open_storage`.
     """
-    if not Storage.exists(files, data_dir):
+    if not Storage.exists(files, data_dir, wal_dir):
         return None
-    storage, recovered = Storage.open(files, data_dir, evict=True)
+    storage, recovered = Storage.open(files, data_dir, wal_dir, evict=True)
     if recovered.snapshot is None and not recovered.entries:
         storage.close()
         return None
@@ -137,31 +143,32 @@ def _restore_member(
 class Sockets(NamedTuple):
     """The sockets of a node, which are bound before any data is created."""
 
-    clients: SocketsByUrl
     peers: SocketsByUrl
-    listen_urls: tuple[str | None, str | None]
-    """The listen URLs, for clients and for peers."""
-
-    @property
-    def client_url(self) -> str | None:
-        """The URL that clients connect to."""
-        return _dialable_url(self.listen_urls[0])
-
-    @property
-    def peer_url(self) -> str | None:
-        """The URL that peers connect to."""
-        return _dialable_url(self.listen_urls[1])
+    clients: SocketsByUrl
+    metrics: SocketsByUrl
 
     def close(self) -> None:
         """Close the sockets; harmless for those that a listener owns."""
-        addresses.close(self.peers, self.clients)
+        addresses.close(*self)
 
 
-def _dialable_url(url: str | None) -> str | None:
-    """Replace a wildcard host in a listen URL with 127.0.0.1."""
-    if url is None or parse_address(url).host not in ("", "0.0.0.0", "::"):
-        return url
-    return format_url(parse_address(url)._replace(host="127.0.0.1"))
+def _listen_urls(bound: SocketsByUrl) -> tuple[str, ...]:
+    """Return the URLs with their actual ports; a URL without sockets shares those of another."""
+    return tuple((sockets and bound_url({url: sockets})) or url for url, sockets in bound.items())
+
+
+def _advertised_urls(urls: Sequence[str], listen_urls: Sequence[str]) -> tuple[str, ...]:
+    """Replace port 0 with the port of a listen URL, preferably one with that scheme and host."""
+    listening = [parse_address(url) for url in listen_urls]
+
+    def with_port(url: str) -> str:
+        address = parse_address(url)
+        if address.port:
+            return url
+        best = max(listening, key=lambda at: (at.scheme == address.scheme, at.host == address.host))
+        return format_url(address._replace(port=best.port))
+
+    return tuple(sorted(map(with_port, urls)))
 
 
 class NodeStarter:
@@ -169,10 +176,12 @@ class NodeStarter:
 
     def __init__(self, settings: NodeSettings) -> None:
         self.settings = settings
+        """With the actual ports, once the addresses have been bound."""
         self.initial_data: InitialData | None = None
         """The initial data of a member that was added to an in-memory cluster."""
-        self.memory = MemoryFiles() if settings.data_dir is None else None
-        self._urls: tuple[str | None, str | None] = (settings.client_url, settings.peer_url)
+        self.memory = MemoryFiles() if settings.in_memory else None
+        for line in settings.server.lines:
+            _log.log(line.level, "%s", in_keywords(line.text))
 
     async def take_addresses(self, *, accept_early: bool = True) -> Sockets:
         """Bind the sockets for the next start, at the same addresses as before. Raises StartFailed.
@@ -180,16 +189,25 @@ class NodeStarter:
         `accept_early`: clients that connect before the start wait for it; otherwise they are
         refused, as peers are.
         """
-        client_urls, peer_urls = (() if url is None else (url,) for url in self._urls)
-        backlog = listen_backlog() if accept_early else 0
-        try:
-            peers, clients = await addresses.bind_all(
-                ListenGroup(peer_urls), ListenGroup(client_urls, backlog)
+        server = self.settings.server
+        # A load balancer may send the requests of a joining member to that member itself.
+        backlog = listen_backlog() if accept_early and not server.join else 0
+        with _as_start_failure(OSError):
+            bound = await addresses.bind_all(
+                ListenGroup(server.listen_peer_urls),
+                ListenGroup(server.listen_client_urls, backlog),
+                ListenGroup(server.listen_metrics_urls),
             )
-        except OSError as error:
-            raise StartFailed(str(error.strerror or error)) from error
-        self._urls = bound_url(clients), bound_url(peers)
-        return Sockets(clients, peers, self._urls)
+        peers, clients, metrics = map(_listen_urls, bound)
+        server = server._replace(
+            listen_peer_urls=peers,
+            listen_client_urls=clients,
+            listen_metrics_urls=metrics,
+            initial_advertise_peer_urls=_advertised_urls(server.initial_advertise_peer_urls, peers),
+            advertise_client_urls=_advertised_urls(server.advertise_client_urls, clients),
+        )
+        self.settings = self.settings._replace(server=server)
+        return Sockets(*bound)
 
     async def start(
         self,
@@ -200,118 +218,185 @@ class NodeStarter:
         on_fatal: Callable[[BaseException], None],
         on_removed: Callable[[], None],
     ) -> RunningMember:
-        """Start a member at these sockets, which are closed if that fails.
+        """Start a member at these sockets, which the caller closes if that fails.
 
-        Raises StartFailed, StorageError (Locked: another process has the data), ValueError.
+        Raises StartFailed, or StorageError (Locked: another process has the data).
         """
+        server = self._server_settings(initial_cluster)
+        certificates = await _load_certificates(server)
+        config = self._member_config(server, certificates, machine)
+        monitoring = MonitoringPort(config.guards) if sockets.metrics else None
+        is_joining = bool(server.join) and not self._has_data()
+        had_directory = self._files().exists(server.data_dir)
+        opened: OpenedMember | None = None
+        running: RunningMember | None = None
         try:
-            opened = await self._open(sockets, initial_cluster)
-            try:
-                running = RunningMember(
-                    self._member_config(sockets, machine),
-                    opened,
-                    sockets.peers,
-                    sockets.clients,
-                    on_fatal=on_fatal,
-                    on_removed=on_removed,
-                )
-            except BaseException:
-                opened.storage.close()
-                raise
-            try:
+            if monitoring is not None:
+                with _as_start_failure(OSError):
+                    await monitoring.start(sockets.metrics, certificates.client)
+            opened = await self._open(server, sockets, certificates)
+            running = RunningMember(
+                config,
+                opened,
+                sockets.peers,
+                sockets.clients,
+                on_fatal=on_fatal,
+                on_removed=on_removed,
+                monitoring=monitoring,
+            )
+            with _as_start_failure(OSError):
                 await running.start()
-            except BaseException as error:
-                await _await_uncancellable(running.stop())
-                if isinstance(error, OSError):
-                    raise StartFailed(str(error.strerror or error)) from error
-                raise
         except BaseException:
-            sockets.close()
+            await _await_uncancellable(_release(running, opened, monitoring))
+            if is_joining:
+                await _await_uncancellable(self._undo_join(opened, certificates, had_directory))
             raise
         return running
 
+    def _server_settings(
+        self, initial_cluster: Mapping[str, Sequence[str]] | None
+    ) -> ServerSettings:
+        """Complete the settings with the initial members; by default this is the only one."""
+        server = self.settings.server
+        members = initial_cluster or server.initial_cluster
+        if not (members or server.join or server.discovery or server.discovery_srv):
+            members = {server.name: server.initial_advertise_peer_urls}
+        by_name = {name: tuple(sorted(urls)) for name, urls in members.items()}
+        return server._replace(initial_cluster=by_name)
+
+    def _files(self) -> Files:
+        return PosixFiles() if self.memory is None else self.memory
+
+    def _has_data(self) -> bool:
+        server = self.settings.server
+        return Storage.exists(self._files(), server.data_dir, server.wal_dir)
+
     async def _open(
-        self, sockets: Sockets, initial_cluster: Mapping[str, Sequence[str]] | None
+        self, server: ServerSettings, sockets: Sockets, certificates: Certificates
     ) -> OpenedMember:
-        settings = self.settings
-        if sockets.peer_url is not None:
-            return await self._open_with_peers(sockets.peer_url, initial_cluster)
-        initial = self._initial_data()
+        if sockets.peers:
+            with _as_start_failure(StartRefused, ClusterFull):
+                return await self._open_with_peers(server, sockets.peers, certificates)
+        initial = self.initial_data or self._bootstrap_data()
         if self.memory is not None:
-            return open_storage(self.memory, MEMORY_DATA_DIR, initial, MEMORY_SEGMENT_BYTES)
-        assert settings.data_dir is not None
+            return open_storage(self.memory, server.data_dir, initial, MEMORY_SEGMENT_BYTES)
         opened = await _open_in_thread(
-            open_storage, PosixFiles(), settings.data_dir, initial, WAL_SEGMENT_BYTES
+            open_storage, PosixFiles(), server.data_dir, initial, WAL_SEGMENT_BYTES, server.wal_dir
         )
         assert opened is not None
         return opened
 
     async def _open_with_peers(
-        self, peer_url: str, initial_cluster: Mapping[str, Sequence[str]] | None
+        self, server: ServerSettings, peers: SocketsByUrl, certificates: Certificates
     ) -> OpenedMember:
         """Start as a server does, but read a large log in a thread."""
-        given = self.settings
-        if initial_cluster is not None:
-            urls = {name: tuple(urls) for name, urls in initial_cluster.items()}
-            given = given._replace(initial_cluster=urls)
-        settings = as_server_settings(given, peer_url)
+        tls, directories = certificates.peer, (server.data_dir, server.wal_dir)
+        if self.memory is None:
+            opened = await _open_in_thread(reopen_storage, PosixFiles(), *directories)
+        else:
+            opened = reopen_storage(self.memory, *directories)
+        if opened is None:
+            peer_sockets = [(sockets, tls.listener(url)) for url, sockets in peers.items()]
+            return await open_member(server, tls.client_context, self.memory, peer_sockets)
         try:
-            if self.memory is None:
-                opened = await _open_in_thread(reopen_storage, PosixFiles(), settings.data_dir)
-            else:
-                opened = reopen_storage(self.memory, settings.data_dir)
-            if opened is None:
-                return await open_member(settings, _no_tls, self.memory)
-            if other := cluster_mismatch_warning(settings, opened.recovered, opened.store):
-                opened.storage.close()
+            if other := cluster_mismatch_warning(server, opened.recovered, opened.store):
                 raise StartFailed(
-                    f"{other}; use another data_dir, or the arguments that it was created with"
+                    f"{in_keywords(other)}; use another data_dir, or the arguments that it was "
+                    "created with"
                 )
-            return opened
-        except StartRefused as refused:
-            if refused.__cause__ is not None:
-                raise refused.__cause__ from None
-            raise StartFailed("; ".join(line.text for line in refused.lines)) from refused
+            return await reconcile(server, opened, tls.client_context)
+        except BaseException:
+            opened.storage.close()
+            raise
 
-    def _initial_data(self) -> InitialData:
-        if self.initial_data is not None:
-            return self.initial_data
-        settings = self.settings
-        names = settings.initial_cluster or {settings.name: ()}
+    def _bootstrap_data(self) -> InitialData:
+        server = self.settings.server
+        names = server.initial_cluster or {server.name: ()}
         urls = {name: urls or (memory_peer_url(name),) for name, urls in names.items()}
-        return bootstrap_data(urls, settings.initial_cluster_token, settings.name)
+        return bootstrap_data(urls, server.initial_cluster_token, server.name)
 
-    def _member_config(self, sockets: Sockets, machine: Machine | None) -> MemberConfig:
-        settings = self.settings
-        client_urls = () if sockets.client_url is None else (sockets.client_url,)
-        network = settings.network
-        if network is None and sockets.peer_url is None:
+    def _member_config(
+        self, server: ServerSettings, certificates: Certificates, machine: Machine | None
+    ) -> MemberConfig:
+        network = self.settings.network
+        if network is None and not server.listen_peer_urls:
             network = MemoryNetwork()  # with this member alone
         make_queue: MakeQueue = ThreadQueue if self.memory is None else InlineQueue
-        return MemberConfig(
-            replica=ReplicaSettings(
-                name=settings.name,
-                client_urls=client_urls,
-                tick_ms=settings.tick_ms,
-                election_ticks=settings.election_ticks,
-                request_timeout_ms=settings.request_timeout_ms,
-                snapshot_count=settings.snapshot_count,
-                snapshot_keep_entries=replica_builder.SNAPSHOT_KEEP_ENTRIES,
-                cluster_version=CLUSTER_VERSION,
-                enable_v3=settings.enable_v3,
-            ),
-            guards=Guards(
-                {socket.gethostname(), *(parse_address(url).host for url in client_urls)}
-            ),
-            ui=settings.ui,
-            max_snapshots=MAX_SNAPSHOTS,
-            max_wals=MAX_WALS,
+        config = member_config(server, certificates)
+        return config._replace(
+            replica=config.replica._replace(election_ticks=self.settings.election_ticks),
             make_queue=make_queue,
             make_log_queue=make_queue,
             network=network,
             machine=machine,
-            log_clock=settings.clock,
+            log_clock=self.settings.clock,
         )
+
+    async def _undo_join(
+        self, opened: OpenedMember | None, certificates: Certificates, had_directory: bool
+    ) -> None:
+        """Remove the traces of a first start with `join`, here and in the cluster."""
+        from kvraft.server.bootstrap import admission  # it loads a client
+
+        server = self.settings.server
+        if opened is not None and not opened.initial_member_ids:  # its log is still empty
+            if self.memory is None:
+                _delete_member(Paths.of(server.data_dir, server.wal_dir))
+            else:
+                self.memory = MemoryFiles()
+        if not self._has_data():
+            if self.memory is None and not had_directory:
+                with suppress(OSError):  # it is not empty
+                    os.rmdir(server.data_dir)
+            await admission.withdraw(server, certificates.peer.client_context)
+
+
+def _delete_member(paths: Paths) -> None:
+    """Delete a member's files, as far as possible; a separate WAL directory may hold others."""
+    with suppress(OSError):
+        for name in os.listdir(paths.wal):
+            if name.endswith(wal.SUFFIX):
+                os.remove(os.path.join(paths.wal, name))
+        shutil.rmtree(paths.member)
+
+
+async def _release(
+    running: RunningMember | None, opened: OpenedMember | None, monitoring: MonitoringPort | None
+) -> None:
+    """Release what a failed start has opened."""
+    if running is not None:
+        running.abort()
+        await running.stop()  # it owns the others
+        return
+    if opened is not None:
+        opened.storage.close()
+    if monitoring is not None:
+        await monitoring.stop()
+
+
+async def _load_certificates(server: ServerSettings) -> Certificates:
+    """Read the TLS files, if there are any. Raises StartFailed."""
+    with _as_start_failure(TlsError):
+        if server.client_tls.paths or server.peer_tls.paths:
+            return await asyncio.to_thread(Certificates, server)
+        return Certificates(server)
+
+
+@contextmanager
+def _as_start_failure(*kinds: type[Exception]) -> Iterator[None]:
+    """Convert these errors of the server to StartFailed, unless a StorageError caused them."""
+    try:
+        yield
+    except kinds as error:
+        if isinstance(error.__cause__, StorageError):
+            raise error.__cause__ from None
+        if isinstance(error, StartRefused | ClusterFull):
+            message = "; ".join(line.text for line in error.lines) or str(error.__cause__)
+        else:
+            message = str((isinstance(error, OSError) and error.strerror) or error)
+        # Without the cause: it may quote a URL with its password.
+        cause = error if isinstance(error, OSError) else None
+        raise StartFailed(in_keywords(message)) from cause
 
 
 P = ParamSpec("P")
@@ -341,7 +426,3 @@ async def _await_uncancellable(work: Coroutine[Any, Any, Any] | asyncio.Future[A
             if task.cancelled():
                 raise
     return task.result()
-
-
-def _no_tls() -> ssl.SSLContext:
-    raise HandshakeError("an embedded member cannot connect to https peer URLs")

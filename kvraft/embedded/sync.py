@@ -11,13 +11,23 @@ from __future__ import annotations
 
 import asyncio
 import os
-from typing import Any, Self
+from collections.abc import Callable
+from typing import Any, Concatenate, ParamSpec, Self
 
 from kvraft.client.loopthread import Portal, PortalOwner, SyncProxy, blocking
 from kvraft.client.sync import SyncClient, SyncKeyOperations
 from kvraft.core.store.machine import Machine
 from kvraft.embedded.cluster import Cluster, Links
 from kvraft.embedded.node import Node
+
+P = ParamSpec("P")
+
+
+def _same_arguments(
+    _constructor: Callable[Concatenate[Any, P], None],
+) -> Callable[[Callable[..., None]], Callable[Concatenate[Any, P], None]]:
+    """Tell type checkers and editors that a constructor takes the arguments of another."""
+    return lambda constructor: constructor
 
 
 class SyncMember(SyncKeyOperations):
@@ -34,7 +44,9 @@ class SyncMember(SyncKeyOperations):
     pause = blocking(Node.pause)
     resume = blocking(Node.resume)
     wait_ready = blocking(Node.wait_ready)
+    leave = blocking(Node.leave)
     submit = blocking(Node.submit)
+    read_barrier = blocking(Node.read_barrier)
     members = blocking(Node.members)
     leader = blocking(Node.leader)
     health = blocking(Node.health)
@@ -113,6 +125,7 @@ class _StartOnEnter(PortalOwner):
 class SyncNode(SyncMember, _StartOnEnter):
     """A node with a background thread of its own. `with` starts it; `close` ends the thread."""
 
+    @_same_arguments(Node.__init__)
     def __init__(self, data_dir: str | os.PathLike[str] | None = None, **settings: Any) -> None:
         """Arguments as for `Node`."""
         portal = Portal("kvraft-node")
@@ -136,6 +149,7 @@ class SyncLinks(SyncProxy[Links]):
 class SyncCluster(SyncProxy[Cluster], _StartOnEnter):
     """Several members in one background thread; see `Cluster` for each method."""
 
+    @_same_arguments(Cluster.__init__)
     def __init__(
         self, size: int = 3, data_dir: str | os.PathLike[str] | None = None, **settings: Any
     ) -> None:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import socket
 from collections.abc import Callable, Sequence
 from functools import partial
 from time import monotonic
@@ -17,15 +16,13 @@ from typing import TYPE_CHECKING
 
 from kvraft.core.ids import format_id
 from kvraft.core.storage import PosixFiles
-from kvraft.lib.http.guards import Guards
 from kvraft.lib.http.slots import listen_backlog
 from kvraft.lib.net.tls import TlsError
-from kvraft.lib.net.urls import parse_address
 from kvraft.lib.program import daemon, logs, memory, process
 from kvraft.lib.program.daemon import Server, Shutdown
 from kvraft.lib.program.process import ExitStatus, StartRefused, start_refused
 from kvraft.lib.versions import server_version
-from kvraft.server.bootstrap import addresses, process_kind, replica_builder, sizing
+from kvraft.server.bootstrap import addresses, process_kind, sizing
 from kvraft.server.bootstrap.addresses import ListenGroup, SocketsByUrl
 from kvraft.server.bootstrap.certificates import Certificates
 from kvraft.server.bootstrap.discovery_errors import ClusterFull
@@ -33,8 +30,7 @@ from kvraft.server.bootstrap.initial_state import open_member
 from kvraft.server.bootstrap.optional_ports import without_unusable_ports
 from kvraft.server.bootstrap.process_kind import ProcessKind
 from kvraft.server.monitoring.port import MonitoringPort
-from kvraft.server.running_member import MemberConfig, RunningMember
-from kvraft.server.runtime.disk_queue import AdaptiveQueue, ThreadQueue
+from kvraft.server.running_member import RunningMember, member_config
 
 if TYPE_CHECKING:
     from kvraft.core.histogram import Histogram
@@ -97,19 +93,12 @@ class MemberServer(Server):
     """A `RunningMember` as a daemon, with certificate reloading and garbage collection."""
 
     def __init__(
-        self,
-        running: RunningMember,
-        certificates: Certificates,
-        monitoring: MonitoringPort,
-        *,
-        owns_process: bool,
+        self, running: RunningMember, certificates: Certificates, *, owns_process: bool
     ) -> None:
         """Wrap a member that has not been started yet. `owns_process`: see `start_member`."""
         self.member = running.member
         self.certificates = certificates
-        self.follow_up: asyncio.Task[None] | None = None
         self._running = running
-        self._monitoring = monitoring
         self._collector = GarbageCollector(self.member.metrics.gc_pauses) if owns_process else None
 
     async def start(self) -> None:
@@ -119,10 +108,8 @@ class MemberServer(Server):
         own = server_version(v3=self._running.v3 is not None)
         _log.info("starting server... [version: %s, cluster version: %s]", own, shown)
         await self._running.start()
-        self._monitoring.serve = self._running.client_port.serve
         if self._collector is not None:
             self._collector.start()
-        self.certificates.start()
 
     def ready(self) -> bool:
         return self.member.is_ready() and not self._running.replica.awaits_v3()
@@ -147,12 +134,7 @@ class MemberServer(Server):
 
     async def stop(self) -> None:
         """Let clients finish, then stop the member."""
-        if self.follow_up is not None:
-            self.follow_up.cancel()
-            await asyncio.wait((self.follow_up,))
-        await self._monitoring.stop()
         await self._running.stop()
-        await self.certificates.stop()
         if self._collector is not None:
             self._collector.stop()
 
@@ -176,7 +158,7 @@ async def start_member(
     lock = process_kind.find_held_lock(PosixFiles(), settings.data_dir, settings.wal_dir)
     if lock:  # checked first, or the error would be about its addresses
         raise process_kind.in_use_error(f"{lock}: another process uses this data directory")
-    config = _member_config(settings, certificates)
+    config = member_config(settings, certificates)
     monitoring = MonitoringPort(config.guards)
     *bound, metrics = await _bind_addresses(settings)
     try:
@@ -186,10 +168,12 @@ async def start_member(
             raise start_refused(str(error.strerror or error)) from error
         peers = [(sockets, certificates.peer.listener(url)) for url, sockets in bound[0].items()]
         opened = await open_member(settings, certificates.peer.client_context, peer_sockets=peers)
-        running = RunningMember(config, opened, *bound, on_fatal=on_fatal, on_removed=on_removed)
+        running = RunningMember(
+            config, opened, *bound, on_fatal=on_fatal, on_removed=on_removed, monitoring=monitoring
+        )
         limits = settings.memory
         running.client_port.limit_buffers(limits.request_bytes, limits.response_bytes)
-        server = MemberServer(running, certificates, monitoring, owns_process=owns_process)
+        server = MemberServer(running, certificates, owns_process=owns_process)
         try:
             await server.start()
         except OSError as error:
@@ -200,8 +184,6 @@ async def start_member(
         addresses.close(*bound, metrics)
         raise
     running.campaign()
-    if opened.follow_up is not None:
-        server.follow_up = asyncio.create_task(opened.follow_up(running.member))
     return server
 
 
@@ -227,26 +209,6 @@ async def _bind_addresses(settings: ServerSettings) -> Sequence[SocketsByUrl]:
         for url in urls:
             _main_log.info("listening for %s on %s", purpose, url)
     return bound
-
-
-def _member_config(settings: ServerSettings, certificates: Certificates) -> MemberConfig:
-    host_names = {parse_address(url).host for url in settings.advertise_client_urls}
-    host_names |= {socket.gethostname(), *settings.host_whitelist}
-    return MemberConfig(
-        replica=replica_builder.replica_settings(settings),
-        guards=Guards(host_names, settings.cors, strict=bool(settings.host_whitelist)),
-        ui=settings.ui,
-        max_snapshots=settings.max_snapshots,
-        max_wals=settings.max_wals,
-        make_queue=ThreadQueue,
-        make_log_queue=AdaptiveQueue,
-        max_observers=settings.max_observers,
-        slow_request_ms=settings.slow_request_ms,
-        enable_pprof=settings.enable_pprof,
-        corrupt_check_interval_s=settings.corrupt_check_interval_s,
-        certificates=certificates,
-        v3=settings.v3,
-    )
 
 
 # --- garbage collection ---------------------------------------------------------------------

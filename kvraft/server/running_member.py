@@ -10,30 +10,32 @@ from __future__ import annotations
 
 import asyncio
 import random
+import socket
 from collections.abc import Callable
 from functools import cache
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.core.replica.replica import ReplicaSettings
 from kvraft.lib.clock import SystemClock
+from kvraft.lib.http.guards import Guards
 from kvraft.lib.net.urls import format_url, parse_address
 from kvraft.lib.program.logs import logger
 from kvraft.server.api.client_port import ClientPort
 from kvraft.server.bootstrap import addresses, replica_builder
 from kvraft.server.bootstrap.addresses import ListenGroup, SocketsByUrl
-from kvraft.server.bootstrap.settings import V3Config
+from kvraft.server.bootstrap.settings import ServerSettings, V3Config
 from kvraft.server.http.listener import Listener, listen
 from kvraft.server.monitoring.status import RaftStatus, status_of
-from kvraft.server.runtime.disk_queue import MakeQueue
+from kvraft.server.runtime.disk_queue import AdaptiveQueue, MakeQueue, ThreadQueue
 from kvraft.server.runtime.member import Member
 from kvraft.server.webui.routes import MemberRoutes, add_web_ui
 
 if TYPE_CHECKING:
     from kvraft.core.store.machine import Machine
     from kvraft.lib.clock import Clock
-    from kvraft.lib.http.guards import Guards
     from kvraft.server.bootstrap.certificates import Certificates
     from kvraft.server.bootstrap.initial_state import OpenedMember
+    from kvraft.server.monitoring.port import MonitoringPort
     from kvraft.server.transport.memory import MemoryNetwork
     from kvraft.server.v3.api import V3Api
 
@@ -61,6 +63,27 @@ class MemberConfig(NamedTuple):
     v3: V3Config = V3Config()
 
 
+def member_config(settings: ServerSettings, certificates: Certificates) -> MemberConfig:
+    """Build the configuration of a member on a disk and a network."""
+    host_names = {parse_address(url).host for url in settings.advertise_client_urls}
+    host_names |= {socket.gethostname(), *settings.host_whitelist}
+    return MemberConfig(
+        replica=replica_builder.replica_settings(settings),
+        guards=Guards(host_names, settings.cors, strict=bool(settings.host_whitelist)),
+        ui=settings.ui,
+        max_snapshots=settings.max_snapshots,
+        max_wals=settings.max_wals,
+        make_queue=ThreadQueue,
+        make_log_queue=AdaptiveQueue,
+        max_observers=settings.max_observers,
+        slow_request_ms=settings.slow_request_ms,
+        enable_pprof=settings.enable_pprof,
+        corrupt_check_interval_s=settings.corrupt_check_interval_s,
+        certificates=certificates,
+        v3=settings.v3,
+    )
+
+
 class RunningMember:
     """A member from one start to the next stop; it cannot be started again."""
 
@@ -73,10 +96,12 @@ class RunningMember:
         *,
         on_fatal: Callable[[BaseException], None],
         on_removed: Callable[[], None],
+        monitoring: MonitoringPort | None = None,
     ) -> None:
         """Build the parts. From then on `stop` closes the storage and the sockets.
 
         `on_removed` is called when the member has been removed from its cluster and may stop.
+        `monitoring` is listening already; it reports on this member, and stops with it.
         """
         identity = opened.recovered.identity
         clock = SystemClock()
@@ -126,6 +151,9 @@ class RunningMember:
         self._peer_sockets = peers
         self._client_sockets = clients
         self._listeners: list[Listener] = []
+        self._monitoring = monitoring
+        self._follow_up = opened.follow_up
+        self._follow_up_task: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
         """Serve peers and clients. Raises OSError; `stop` must be called even then."""
@@ -139,6 +167,12 @@ class RunningMember:
         port.start()
         if self.v3 is not None:
             self.v3.start()
+        if self._monitoring is not None:
+            self._monitoring.serve = port.serve
+        if config.certificates is not None:
+            config.certificates.start()
+        if self._follow_up is not None:
+            self._follow_up_task = asyncio.create_task(self._follow_up(self.member))
 
     def campaign(self, *, first: bool = False) -> None:
         """Start an election without waiting for the timeout, if there cannot be a leader yet.
@@ -186,6 +220,11 @@ class RunningMember:
         """Drain the clients' requests, then stop the member and release its addresses."""
         if transfer_leadership:
             await self.member.transfer_leadership()
+        if self._follow_up_task is not None:
+            self._follow_up_task.cancel()
+            await asyncio.wait((self._follow_up_task,))
+        if self._monitoring is not None:
+            await self._monitoring.stop()
         for listener in self._listeners:
             listener.close()
         await self.client_port.drain(DRAIN_S)
@@ -193,6 +232,8 @@ class RunningMember:
         if self.v3 is not None:
             await self.v3.stop()
         await self.member.stop()
+        if self.config.certificates is not None:
+            await self.config.certificates.stop()
         addresses.close(self._peer_sockets, self._client_sockets)
         for _ in range(2):  # event loops release sockets one or two iterations later
             await asyncio.sleep(0)

@@ -92,6 +92,10 @@ class FlagSet(Flags):
     def is_boolean(self, name: str) -> bool:
         return self._flags[name].boolean
 
+    def help(self, name: str) -> str:
+        """Return the description of a flag."""
+        return self._flags[name].help
+
     def parse(self, argv: Sequence[str]) -> list[str]:
         """Parse the flags of a command line, and return the words after them."""
         scanner = FlagScanner(argv, {name: flag.boolean for name, flag in self._flags.items()})

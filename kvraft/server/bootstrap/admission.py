@@ -49,6 +49,7 @@ if TYPE_CHECKING:
 ADMISSION_TIMEOUT_S: Final = 60  # to be added to a cluster, which may add other members first
 ADMISSION_ATTEMPTS: Final = 4  # of one change in a row: a balancer may have three joiners in turn
 NAME_RESERVATION_S: Final = 30  # from being added to publishing the name; below ADMISSION_S
+WITHDRAWAL_TIMEOUT_S: Final = 3  # delays a cancellation; the next attempt to join also cleans up
 
 _TRANSIENT_ERRORS = (DidNotHappen, OutcomeUnknown, ReadFailed, MembershipError, IdError)
 _log = logger("etcdserver")
@@ -115,10 +116,28 @@ async def release_name(settings: ServerSettings, own_id: int, member: Service) -
     published = False
     while not published:
         await asyncio.sleep(settings.heartbeat_ms / 1000)
-        published = any(one.id == own_id and one.client_urls for one in member.members())
+        published = any(
+            one.id == own_id and (one.name or one.client_urls) for one in member.members()
+        )
     key, holder = _reservation(settings)
     request = Request(Op.COMPARE_AND_DELETE, key.encode(), prev_value=holder.encode())
     member.propose(request, lambda _: None)  # if this fails, the key expires
+
+
+async def withdraw(settings: ServerSettings, context: ContextSource) -> None:
+    """Undo an unfinished `admit`, if the cluster responds in time.
+
+    A member that was added but never started would count against the next addition.
+    """
+    key, holder = _reservation(settings)
+    with suppress(KvraftError, TimeoutError):
+        async with asyncio.timeout(WITHDRAWAL_TIMEOUT_S), _connect(settings, context) as client:
+            # First, because after a write the member list includes an addition that was under way.
+            with suppress(CompareFailed, KeyNotFound):
+                await client.compare_and_delete(key, prev_value=holder)
+            for member in await client.members():
+                if not member.name and member.peer_urls == settings.initial_advertise_peer_urls:
+                    await client.remove_member(member.id)
 
 
 def _join_error(settings: ServerSettings, cause: object) -> JoinError:
@@ -212,11 +231,22 @@ async def _inspect_cluster(
         m for m in remote.members if m.name == settings.name != "" or {*urls} & {*m.peer_urls}
     ]
     for old in replaced:
-        if await running_cluster.already_bootstrapped(old.id, old.peer_urls, probe_s, context):
+        if await _is_running(old, remote.cluster_id, settings, context):
             raise JoinError(
                 f"{_describe_member(old)} is still running; stop it, or choose another --name"
             )
     return remote, replaced
+
+
+async def _is_running(
+    member: MemberInfo, cluster_id: int, settings: ServerSettings, context: ContextSource
+) -> bool:
+    if member.name and not member.client_urls:  # an embedded member may have none to publish
+        elsewhere = {*member.peer_urls} - {*settings.initial_advertise_peer_urls}
+        if await running_cluster.serves_at(Identity(member.id, cluster_id), elsewhere, context):
+            return True
+    urls, probe_s = member.peer_urls, limits.BOOTSTRAP_PROBE_S
+    return bool(await running_cluster.already_bootstrapped(member.id, urls, probe_s, context))
 
 
 async def _add_member(

@@ -122,40 +122,15 @@ async def _open(
     try:
         _delete_seed(files, settings.data_dir)
         store = restore(storage, recovered)
-        if settings.force_new_cluster:
-            recovered = await _force_new_cluster(settings, storage, recovered, store, context)
-        elif exists and recovered.snapshot is None and not recovered.entries:
-            from kvraft.server.bootstrap import admission, running_cluster
-
-            cluster = (
-                await admission.peer_urls(settings, context)
-                if settings.join
-                else settings.initial_cluster
-            )
-            known_members = await running_cluster.members_to_dial(
-                cluster, settings.name, recovered.identity.cluster_id, context
-            )
-        if exists and await _has_moved(settings, recovered, store, known_members, context):
-            from kvraft.server.bootstrap.running_cluster import update_record
-
-            urls = settings.initial_advertise_peer_urls
-            # The member announces its recorded URLs to every peer that it connects to.
-            known_members += (MemberInfo(recovered.identity.member_id, settings.name, urls, ()),)
-            if settings.join:
-                follow_up = partial(update_record, recovered.identity, urls, context)
-        if exists and (ignored := cluster_mismatch_warning(settings, recovered, store)):
-            _log.warning(
-                "%s; ignoring these flags because the cluster is already bootstrapped", ignored
-            )
-        if exists and settings.join and settings.initial_cluster:
-            _warn_about_unlisted_members(settings, recovered, store)
-        start = next_start(files, settings.data_dir, int(time.time()))
+        opened = OpenedMember(
+            storage, recovered, store, 0, initial_member_ids, known_members, follow_up
+        )
+        if exists:
+            opened = await reconcile(settings, opened, context)
+        return opened._replace(incarnation=next_start(files, settings.data_dir, int(time.time())))
     except BaseException:
         storage.close()
         raise
-    return OpenedMember(
-        storage, recovered, store, start, initial_member_ids, known_members, follow_up
-    )
 
 
 def _delete_seed(files: Files, data_dir: str) -> None:
@@ -168,6 +143,45 @@ def _delete_seed(files: Files, data_dir: str) -> None:
 
 
 # --- a restarting member --------------------------------------------------------------------
+
+
+async def reconcile(
+    settings: ServerSettings, opened: OpenedMember, context: ContextSource
+) -> OpenedMember:
+    """Handle the settings that differ from the data of a restarting member.
+
+    Raises StartRefused or StorageError; the caller closes the storage then.
+    """
+    recovered, store = opened.recovered, opened.store
+    known_members, follow_up = opened.known_members, opened.follow_up
+    if settings.force_new_cluster:
+        recovered = await _force_new_cluster(settings, opened.storage, recovered, store, context)
+    elif recovered.snapshot is None and not recovered.entries:
+        from kvraft.server.bootstrap import admission, running_cluster
+
+        cluster = (
+            await admission.peer_urls(settings, context)
+            if settings.join
+            else settings.initial_cluster
+        )
+        known_members = await running_cluster.members_to_dial(
+            cluster, settings.name, recovered.identity.cluster_id, context
+        )
+    if await _has_moved(settings, recovered, store, known_members, context):
+        from kvraft.server.bootstrap.running_cluster import update_record
+
+        urls = settings.initial_advertise_peer_urls
+        # The member announces its recorded URLs to every peer that it connects to.
+        known_members += (MemberInfo(recovered.identity.member_id, settings.name, urls, ()),)
+        if settings.join:
+            follow_up = partial(update_record, recovered.identity, urls, context)
+    if ignored := cluster_mismatch_warning(settings, recovered, store):
+        _log.warning(
+            "%s; ignoring these flags because the cluster is already bootstrapped", ignored
+        )
+    if settings.join and settings.initial_cluster:
+        _warn_about_unlisted_members(settings, recovered, store)
+    return opened._replace(recovered=recovered, known_members=known_members, follow_up=follow_up)
 
 
 async def _reopen(files: Files, settings: ServerSettings) -> _OpenedStorage:

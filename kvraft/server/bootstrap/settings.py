@@ -187,7 +187,7 @@ def parse(argv: Sequence[str], environ: Mapping[str, str]) -> ServerSettings | E
                 flags = _read_sources(flags, environ)
             return Exit(0, stdout=version_text(v3=flags.boolean("enable-v3")), lines=lines)
         flags = _read_sources(flags, environ)
-        return _build_settings(flags, etcd3_flags.needs_etcd3(argv))
+        return build_settings(flags, etcd3_flags.needs_etcd3(argv))
     except StartRefused as error:
         lines = (*flags.lines, *error.lines)
         return Exit(1, lines=lines, log_format=_log_format(flags))
@@ -282,7 +282,8 @@ def _read_sources(flags: FlagSet, environ: Mapping[str, str]) -> FlagSet:
     return flags
 
 
-def _build_settings(flags: FlagSet, has_etcd3_flags: bool) -> ServerSettings:
+def build_settings(flags: FlagSet, has_etcd3_flags: bool) -> ServerSettings:
+    """Validate and combine the values of the flags. Raises StartRefused."""
     for name in ("initial-cluster", "auto-compaction-retention"):
         if not flags.text(name):  # unlike an empty name or token, on which paths and IDs depend
             flags.unset(name)
