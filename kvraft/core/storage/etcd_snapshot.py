@@ -19,7 +19,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable, Iterator, Sequence
 from heapq import heappop, heappush, heapreplace
-from typing import Final, TypeVar, cast
+from typing import Final, NamedTuple, TypeVar, cast
 
 from kvraft.core.mvcc import snapshot as sections
 from kvraft.core.mvcc.auth import Role, User
@@ -30,10 +30,13 @@ from kvraft.core.mvcc.slices import Steps
 from kvraft.core.mvcc.snapshot import MvccView, Section
 from kvraft.core.mvcc.store import MvccStore
 from kvraft.core.storage import etcd_buckets as etcd
-from kvraft.core.storage.backups import BackupInfo, encode_info
+from kvraft.core.storage.backups import BackupInfo, decode_info, encode_info
 from kvraft.core.storage.etcd_buckets import REVISION_NAME, SEPARATOR, UINT64
+from kvraft.core.store.errors import CorruptSnapshot
 from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
-from kvraft.core.store.snapshot import SnapshotView
+from kvraft.core.store.snapshot import Restorer, SnapshotView
+from kvraft.core.store.store import Store
+from kvraft.lib.go.bbolt import FormatError, Reader
 from kvraft.lib.go.bbolt_writer import Items, Writer
 from kvraft.lib.protobuf import encode
 
@@ -45,8 +48,12 @@ _CHUNK_PREFIX: Final = b"chunk/"
 _FORMAT_KEY: Final = b"format"
 _INFO_KEY: Final = b"info"
 _OMITTED_KEY: Final = b"omitted"
+_MEMBERSHIP_BUCKETS: Final = (etcd.MEMBERS, etcd.REMOVED_MEMBERS, etcd.CLUSTER)  # left empty
 
 T = TypeVar("T")
+
+
+# --- writing ---------------------------------------------------------------------------------
 
 
 class EtcdSnapshot:
@@ -171,9 +178,7 @@ class _V3Buckets:
             etcd.USERS: lambda: _table_items(self._users, _name_key, _encode_user),
             etcd.ROLES: lambda: _table_items(self._roles, _name_key, _encode_role),
             etcd.ALARMS: lambda: sorted((encode(alarm), b"") for alarm in self._alarms),
-            etcd.MEMBERS: list,  # etcdutl fills these
-            etcd.REMOVED_MEMBERS: list,
-            etcd.CLUSTER: list,
+            **dict.fromkeys(_MEMBERSHIP_BUCKETS, list),
         }
 
     def _key_items(self) -> Items:
@@ -244,3 +249,58 @@ def _encode_user(user: User) -> bytes:
 
 def _encode_role(role: Role) -> bytes:
     return encode(etcd.StoredRole(role.name, role.permissions))
+
+
+# --- reading ---------------------------------------------------------------------------------
+
+
+class CompleteBackup(NamedTuple):
+    """What kvraft has written to a file in etcd's format."""
+
+    info: BackupInfo
+    store: Store
+    omitted: str
+
+
+def read_backup(reader: Reader, v3: MvccStore, consistent_index: int) -> CompleteBackup | None:
+    """Combine the extra bucket, which must exist, with what was read from etcd's buckets.
+
+    Returns None if it is outdated: a restore by etcd adds an index and the members, and a running
+    etcd also its cluster version. Raises FormatError.
+    """
+    if consistent_index or any(any(reader.items(name)) for name in _MEMBERSHIP_BUCKETS):
+        return None
+    offset, _ = reader.buckets[EXTRA_BUCKET]
+    fields = {key: value for _, key, value in reader.items(EXTRA_BUCKET, _FORMAT_KEY)}
+    if fields.get(_FORMAT_KEY) != UINT64.pack(FORMAT):
+        raise FormatError(offset, "unsupported backup format; use the kvraft version that wrote it")
+    restorer = Restorer()
+    try:
+        info = decode_info(fields.get(_INFO_KEY, b""))
+        for offset, key, chunk in reader.items(EXTRA_BUCKET):  # noqa: B007  # for the error
+            if key.startswith(_CHUNK_PREFIX):
+                restorer.feed(chunk)
+        store = Store(restorer.finish())
+        if _outline(store.v3 or MvccStore()) != _outline(v3) or info.etcd_index != store.index:
+            raise ValueError("it does not match the rest of the file")
+    except (ValueError, CorruptSnapshot) as error:
+        raise FormatError(offset, f"the bucket kvraft is invalid: {error}") from None
+    if store.v3 is not None:
+        _fill_in(store.v3, v3)
+    return CompleteBackup(info, store, fields.get(_OMITTED_KEY, b"").decode(errors="replace"))
+
+
+def _outline(v3: MvccStore) -> tuple[object, ...]:
+    """Return what both parts of a file have."""
+    names = v3.leases.by_id.keys(), v3.auth.users.keys(), v3.auth.roles.keys()
+    return v3.keyspace.revision, v3.keyspace.compacted, v3.auth.is_enabled, names
+
+
+def _fill_in(details: MvccStore, v3: MvccStore) -> None:
+    """Add what `_V3Buckets.details` has left out."""
+    details.keyspace = v3.keyspace
+    for role in v3.auth.roles.values():
+        details.auth.put_role(role)
+    for name, user in v3.auth.users.items():
+        password_revision = details.auth.users[name].password_revision
+        details.auth.put_user(user._replace(password_revision=password_revision))

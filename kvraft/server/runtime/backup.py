@@ -41,6 +41,12 @@ _RETRY_PAUSE_S: Final = 0.1
 T = TypeVar("T")
 
 
+def backup_info(identity: Identity, replica: Replica, unix_s: int) -> BackupInfo:
+    """Return the header for a backup of what a replica has applied."""
+    meta = SnapshotMeta(replica.applied_index, replica.applied_term, replica.core.membership)
+    return BackupInfo(*identity[::-1], meta, replica.store.index, unix_s, PROGRAM)
+
+
 class OnlineBackup:
     """A frozen copy of a running member's store; implements `api.service.Backup`."""
 
@@ -53,12 +59,11 @@ class OnlineBackup:
         passwords: bool = True,
         v3_users: bool = True,
     ) -> None:
-        meta = SnapshotMeta(replica.applied_index, replica.applied_term, replica.core.membership)
         self.etcd_index = replica.store.index
-        self.raft_index = meta.index
-        self.raft_term = meta.term
-        self.file_name = f"{identity.cluster_id:x}-{meta.index}{SUFFIX}"
-        self._info = BackupInfo(*identity[::-1], meta, self.etcd_index, unix_s, PROGRAM)
+        self.raft_index = replica.applied_index
+        self.raft_term = replica.applied_term
+        self.file_name = f"{identity.cluster_id:x}-{self.raft_index}{SUFFIX}"
+        self._info = backup_info(identity, replica, unix_s)
         self._view = replica.store.snapshot()
         if not passwords:
             self._view.edit_records(without_passwords)
@@ -101,16 +106,12 @@ def open_directory(files: Files, data_dir: str, wal_dir: str | None) -> DataDirS
     return retry_on_corruption(partial(_open_directory, files, data_dir, wal_dir))
 
 
-def backup_file(
-    files: Files, data_dir: str, wal_dir: str | None, output: OutputFile
-) -> DataDirState:
-    """Write a backup file of a data directory. Raises as `open_directory`, and OutputError."""
-    found = open_directory(files, data_dir, wal_dir)
-    copy = OnlineBackup(found.recovered.identity, found.replica, int(time.time()))
+def write_backup(identity: Identity, replica: Replica, output: OutputFile) -> None:
+    """Write the applied state of a replica as a backup file. Raises OutputError."""
+    copy = OnlineBackup(identity, replica, int(time.time()))
     with output.open() as write:
         for part in copy.parts():
             write(part())
-    return found
 
 
 @contextmanager

@@ -15,7 +15,6 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from datetime import UTC, datetime
 from functools import partial
 from typing import TYPE_CHECKING, Final, NoReturn
 from urllib.parse import urlsplit
@@ -37,10 +36,11 @@ from kvraft.server.bootstrap.replay import StoreSummary, last_index, summarize_s
 from kvraft.server.runtime.backup import (
     DataDirState,
     backup_directory,
-    backup_file,
+    backup_info,
     mark_incomplete,
     open_directory,
     retry_on_corruption,
+    write_backup,
 )
 from kvraft.tools.admin import new_cluster
 from kvraft.tools.admin.download import (
@@ -53,6 +53,7 @@ from kvraft.tools.admin.download import (
 
 if TYPE_CHECKING:
     from kvraft.core.mvcc.store import MvccStore
+    from kvraft.core.store.store import Store
     from kvraft.tools.admin.etcd_import import Imported
 
 _MIB: Final = 1 << 20
@@ -94,6 +95,9 @@ Save a cluster's keys, users and roles to a file, or copy a data directory.
     kvraft backup --data-dir /var/lib/kvraft --out m.backup
   Copy a data directory with new IDs, as etcdctl does; start it with --force-new-cluster:
     kvraft backup --data-dir /var/lib/kvraft --backup-dir /backup/kvraft
+  Write a file that etcdutl snapshot restore accepts too; etcd serves only its v3 data:
+    kvraft backup --format etcd --endpoint http://10.0.0.1:2379 --out snapshot.db
+    kvraft backup --format etcd --from m.backup --out snapshot.db
 
 The ETCDCTL_* variables apply as in kvraftctl, such as ETCDCTL_USERNAME and ETCDCTL_PASSWORD.
 Proxy variables such as http_proxy are ignored.
@@ -152,6 +156,15 @@ def backup(argv: list[str]) -> int:
     parser.add_argument("--data-dir", help="read this data directory instead of an endpoint")
     parser.add_argument("--wal-dir", help="WAL directory of --data-dir, if separate")
     parser.add_argument("--out", metavar="FILE", help="file to write; - is standard output")
+    parser.add_argument(
+        "--format",
+        choices=("kvraft", "etcd"),
+        default="kvraft",
+        help="etcd: the format of etcdctl snapshot save (default: kvraft)",
+    )
+    parser.add_argument(
+        "--from", dest="source", metavar="FILE", help="convert this backup; needs --format etcd"
+    )
     parser.add_argument("--backup-dir", help="write a data directory instead of a file")
     parser.add_argument("--backup-wal-dir", help="separate WAL directory for --backup-dir")
     flags = parser.parse_args(argv)
@@ -161,6 +174,12 @@ def backup(argv: list[str]) -> int:
         parser.error("specify either --out FILE or --backup-dir DIR")
     if flags.backup_dir and not flags.data_dir:
         parser.error("--backup-dir requires --data-dir")
+    if flags.format == "etcd" and flags.backup_dir:
+        parser.error("--format etcd requires --out FILE")
+    if flags.source is not None:
+        if flags.format != "etcd" or flags.data_dir or flags.endpoints or flags.discovery_srv:
+            parser.error("--from requires --format etcd, and replaces --endpoint and --data-dir")
+        return _run_reporting_errors(lambda: _convert_backup(flags))
     if flags.data_dir is None:
         return _run_reporting_errors(lambda: _backup_online(parser, flags, argv))
     if flags.backup_dir:
@@ -328,9 +347,10 @@ def _backup_online(
     timeout_s = flags.timeout or BACKUP_READ_TIMEOUT_S
     deadline_s = time.monotonic() + (flags.total_timeout or math.inf)
     source = BackupSource(endpoints, user, context, flags.local, timeout_s, deadline_s)
+    is_etcd = flags.format == "etcd"
     try:
         try:
-            info, left_out = download(source, output, progress)
+            info, left_out, store = download(source, None if is_etcd else output, progress)
         finally:
             if show_progress:
                 sys.stderr.write("\n")
@@ -343,7 +363,10 @@ def _backup_online(
             if symptom in str(error)
         )
         return _fail("\n".join([str(error), *hints]))
-    report(f"saved {flags.out}: etcd index {info.etcd_index}, raft index {info.meta.index}")
+    if store is None:
+        report(f"saved {flags.out}: etcd index {info.etcd_index}, raft index {info.meta.index}")
+    else:
+        _export(store, info, output, report, left_out)
     for omission in left_out:
         report(f"omitted {omission}")
     return 0
@@ -351,14 +374,45 @@ def _backup_online(
 
 def _backup_offline(flags: argparse.Namespace) -> int:
     output, report = _prepare_output(flags.out)
-    found = backup_file(PosixFiles(), flags.data_dir, flags.wal_dir, output)
-    replica = found.replica
-    report(
-        f"saved {flags.out}: etcd index {replica.store.index}, raft index {replica.applied_index}"
-    )
+    found = open_directory(PosixFiles(), flags.data_dir, flags.wal_dir)
+    identity, replica = found.recovered.identity, found.replica
+    info = backup_info(identity, replica, int(time.time()))
+    if flags.format == "etcd":
+        _export(replica.store, info, output, report)
+    else:
+        write_backup(identity, replica, output)
+        report(f"saved {flags.out}: etcd index {info.etcd_index}, raft index {info.meta.index}")
     if found.uncertain_entries:
         report(f"omitted {_describe_uncommitted(found)}")
     return 0
+
+
+def _convert_backup(flags: argparse.Namespace) -> int:
+    output, report = _prepare_output(flags.out)
+    if _is_etcd_database(flags.source):
+        return _fail(f"{flags.source} is already in etcd's format")
+    with _progress_line() as progress:
+        progress(f"reading {flags.source}")
+        verified = new_cluster.verify_backup(PosixFiles(), flags.source)
+    _export(verified.store, verified.info, output, report)
+    return 0
+
+
+def _export(
+    store: Store,
+    info: BackupInfo,
+    output: OutputFile,
+    report: Callable[[str], None],
+    omissions: Sequence[str] = (),
+) -> None:
+    from kvraft.tools.admin import etcd_export  # it loads the modules of v3
+
+    with _progress_line() as progress:
+        etcd_export.export(store, info, output, progress, ", and ".join(omissions))
+    revision = "no v3 data" if store.v3 is None else f"v3 revision {store.v3.keyspace.revision}"
+    report(f"saved {output.name} in etcd's format: {revision}, raft index {info.meta.index}")
+    for note in etcd_export.describe_limits(store):
+        report(f"note: {note}")
 
 
 def _backup_directory(flags: argparse.Namespace) -> int:
@@ -392,8 +446,7 @@ def _verify_file(path: str) -> int:
     info = verified.info
     rows = [("cluster id", format_id(info.cluster_id))]
     if info.created_unix_s is not None:
-        made = datetime.fromtimestamp(info.created_unix_s, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
-        rows.append(("source member", f"{format_id(info.member_id)}, {made}, {info.program}"))
+        rows.append(("source member", new_cluster.describe_origin(info)))
     rows += [
         ("raft index", f"{info.meta.index} of term {info.meta.term}"),
         ("etcd index", str(verified.etcd_index)),

@@ -12,11 +12,12 @@ import re
 import ssl
 import time
 from collections.abc import Callable, Sequence
-from contextlib import closing
+from contextlib import closing, nullcontext
 from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import unquote, urlsplit
 
 from kvraft.core.storage.backups import BackupInfo, open_state
+from kvraft.core.store.store import Store
 from kvraft.errors import KvraftError
 from kvraft.lib.http.blocking import Connection, get
 from kvraft.lib.http.message import (
@@ -71,10 +72,16 @@ class BackupSource(NamedTuple):
         return min(timeout_s, left_s)
 
 
-def download(
-    source: BackupSource, output: OutputFile, progress: Progress
-) -> tuple[BackupInfo, list[str]]:
-    """Copy a backup from the first member that sends one; also returns what the member left out.
+class Downloaded(NamedTuple):
+    """A complete and verified backup."""
+
+    info: BackupInfo
+    omissions: list[str]  # what the member left out, and how to include it
+    store: Store | None  # only if there was no output
+
+
+def download(source: BackupSource, output: OutputFile | None, progress: Progress) -> Downloaded:
+    """Copy a backup from the first member that sends one; without an output, build its store.
 
     Raises DownloadFailed, OutputError, or Corrupt or ForeignData if the response is not a backup.
     """
@@ -82,10 +89,15 @@ def download(
     for endpoint in source.endpoints:
         written = False
         try:
-            with closing(_request_backup(endpoint, source)) as connection, output.open() as write:
-                written = not output.is_atomic
+            with (
+                closing(_request_backup(endpoint, source)) as connection,
+                nullcontext(_discard) if output is None else output.open() as write,
+            ):
+                written = output is not None and not output.is_atomic
                 state = open_state(_TeeReader(source, connection, write, progress), endpoint)
-                for _ in state.chunks():
+                chunks = state.chunks()
+                store = Store.restore(chunks) if output is None else None
+                for _ in chunks:
                     pass
         except (ConnectError, ConnectionLost, DownloadFailed) as error:
             reasons.append(f"{endpoint}: {error}")
@@ -93,8 +105,13 @@ def download(
                 break
         else:
             fields = connection.response.fields
-            return state.info, [text for name, text in _OMISSIONS if header_value(fields, name)]
+            omissions = [text for name, text in _OMISSIONS if header_value(fields, name)]
+            return Downloaded(state.info, omissions, store)
     raise DownloadFailed("; ".join(reasons))
+
+
+def _discard(_: bytes) -> None:
+    pass
 
 
 def _request_backup(endpoint: str, source: BackupSource) -> Connection:

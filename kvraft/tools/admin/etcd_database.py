@@ -21,6 +21,7 @@ from kvraft.core.mvcc.messages import READ, READWRITE, AlarmMember, KeyValue
 from kvraft.core.mvcc.snapshot import SECTION_ROWS
 from kvraft.core.mvcc.store import MvccStore
 from kvraft.core.storage import etcd_buckets as etcd
+from kvraft.core.storage.etcd_snapshot import EXTRA_BUCKET, CompleteBackup, read_backup
 from kvraft.errors import Corrupt, ForeignData
 from kvraft.lib import protobuf
 from kvraft.lib.go import bbolt
@@ -29,6 +30,11 @@ from kvraft.lib.protobuf import DecodeError, M
 from kvraft.tools.admin.etcd_files import Progress
 
 _ADVICE: Final = "nothing was changed; use another snapshot, or the data of another etcd member"
+_OUTDATED: Final = (
+    "this database began as a backup of kvraft, but etcd has used it since. That backup's v2 keys,"
+    " v2 users and application state are outdated, and are not restored; they are still in the"
+    " file that kvraft wrote"
+)
 _MIB: Final = 1 << 20
 _BATCH_BYTES: Final = 4 * _MIB  # a batch takes milliseconds, and a running etcd commits every 100
 _BATCH_ITEMS: Final = 4000
@@ -49,6 +55,7 @@ class Database:
     passwordless: set[str] = field(default_factory=set)  # users whose password cannot be set
     has_checksum: bool = False
     has_invalid_meta: bool = False  # so this may be the state before the last transaction
+    backup: CompleteBackup | None = None  # if kvraft wrote the file, and etcd has not used it
     notes: list[str] = field(default_factory=list)
 
     def is_empty(self) -> bool:
@@ -109,8 +116,16 @@ class _Loader:
             if database := self._read_all():
                 database.has_checksum = has_checksum
                 database.has_invalid_meta = self._reader.has_invalid_meta
+                if EXTRA_BUCKET in self._reader.buckets:
+                    self._read_extra_bucket(database)
                 return database
         raise self._busy()
+
+    def _read_extra_bucket(self, database: Database) -> None:
+        self._progress(f"reading {self._path.name}: the v2 data")
+        database.backup = read_backup(self._reader, database.store, database.consistent_index)
+        if database.backup is None:
+            database.notes.append(_OUTDATED)
 
     def _check_buckets(self) -> None:
         """No checksum covers the names, so a corrupt one would hide its bucket."""

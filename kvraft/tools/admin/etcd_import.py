@@ -27,6 +27,7 @@ from kvraft.core.mvcc.errors import RpcError
 from kvraft.core.mvcc.messages import NOSPACE
 from kvraft.core.raft.entry import Membership, SnapshotMeta
 from kvraft.core.storage.backups import BackupInfo
+from kvraft.core.storage.etcd_snapshot import CompleteBackup
 from kvraft.core.store.errors import ErrorKind, StoreError
 from kvraft.core.store.event import rfc3339
 from kvraft.core.store.limits import MAX_PATH_DEPTH
@@ -42,6 +43,7 @@ from kvraft.tools.admin import etcd_database, etcd_files
 from kvraft.tools.admin.etcd_database import Database
 from kvraft.tools.admin.etcd_files import Entry, Identity, Log, Progress, Uint64, decode
 from kvraft.tools.admin.etcd_v3_replay import V3Replay, decode_request
+from kvraft.tools.admin.new_cluster import describe_origin
 
 _NS: Final = 1_000_000_000
 _PROGRESS_ENTRIES: Final = 20_000  # between two updates: a fraction of a second
@@ -129,6 +131,8 @@ def read(
     store = Store(state)
     if database is not None and not database.is_empty():  # else the format stays that of v2
         notes += _add_v3(store, database)
+    elif database is not None:
+        notes += database.notes
     member_id, cluster_id = log.identity or Identity()
     last = log.entries[-1] if log.entries else log.start
     users, roles = (len(replay.children(name)) for name in (model.USERS, model.ROLES))
@@ -149,6 +153,8 @@ def read_file(path: str, progress: Progress) -> Imported:
     """Read a file of `etcdctl snapshot save`, or a copy of `snap/db`. Raises as `read` does."""
     with _explaining_os_errors():
         database = etcd_database.read(Path(path), progress)
+    if database.backup is not None:
+        return _complete_backup(path, database.backup, database.has_checksum)
     store = Store()
     notes = _add_v3(store, database)
     if not database.has_checksum:
@@ -162,6 +168,20 @@ def read_file(path: str, progress: Progress) -> Imported:
     rows = [("last entry", f"index {database.consistent_index}")]
     meta = SnapshotMeta(max(1, database.consistent_index), 1, Membership((), ()))
     return Imported(store, BackupInfo(0, 0, meta, store.index, None, "etcd"), rows, notes, [], gap)
+
+
+def _complete_backup(path: str, backup: CompleteBackup, has_checksum: bool) -> Imported:
+    """Describe a file that kvraft has written in etcd's format."""
+    info = backup.info
+    rows = [
+        ("content", "a backup of kvraft, with its v2 data; etcd serves only the v3 data"),
+        ("source member", describe_origin(info)),
+        ("raft index", f"{info.meta.index} of term {info.meta.term}"),
+    ]
+    notes = [f"this backup omits {one_line(backup.omitted)}"] if backup.omitted else []
+    if not has_checksum:
+        notes.append(f"{path} has lost its checksum, so corrupt values cannot be detected")
+    return Imported(backup.store, info, rows, notes, [], "")
 
 
 @contextmanager

@@ -13,9 +13,11 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
+from datetime import UTC, datetime
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
+from kvraft.core.ids import format_id
 from kvraft.core.raft.entry import HardState, Membership, SnapshotMeta
 from kvraft.core.replica import membership
 from kvraft.core.storage import Storage
@@ -42,6 +44,7 @@ class VerifiedBackup(NamedTuple):
     etcd_index: int
     v3: MvccStore | None
     chunks: Callable[[], Generator[bytes, None, None]]  # reads it again, with `v3` as it is by then
+    store: Store
 
 
 def verify_backup(files: Files, path: str) -> VerifiedBackup:
@@ -67,7 +70,13 @@ def verify_backup(files: Files, path: str) -> VerifiedBackup:
     if not (info.meta.index and info.meta.term):
         raise Corrupt(path, 0, "the backup contains no log entry", "start a new cluster instead")
     chunks = partial(_read_chunks, files, path, store.v3)
-    return VerifiedBackup(info, found, store.index, store.v3, chunks)
+    return VerifiedBackup(info, found, store.index, store.v3, chunks, store)
+
+
+def describe_origin(info: BackupInfo) -> str:
+    """Say which member made a backup, when, and with which program."""
+    made = datetime.fromtimestamp(info.created_unix_s or 0, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
+    return f"{format_id(info.member_id)}, {made}, {info.program}"
 
 
 def _read_chunks(files: Files, path: str, v3: MvccStore | None) -> Generator[bytes, None, None]:
@@ -87,7 +96,7 @@ def backup_of(store: Store, info: BackupInfo, progress: Callable[[str], None]) -
                 yield chunk
 
     summary = summarize(chunks("computing the digest"))
-    return VerifiedBackup(info, summary, store.index, store.v3, partial(chunks, "writing"))
+    return VerifiedBackup(info, summary, store.index, store.v3, partial(chunks, "writing"), store)
 
 
 def bump_revision(v3: MvccStore, amount: int) -> None:

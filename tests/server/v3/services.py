@@ -39,6 +39,7 @@ RESPONSES = {
     "Authenticate": messages.AuthenticateResponse,
     "AuthStatus": messages.AuthStatusResponse,
     "Observe": messages.LeaderResponse,
+    "Snapshot": messages.SnapshotResponse,
 }
 EMPTY = mvcc.EmptyRequest()
 

@@ -170,6 +170,9 @@ def test_etcd_serves_the_same_state_and_keeps_working(version, seed, tmp_path):
         keys = v3("kv/range", **EVERYTHING)
         etcdctl(version, v3, "defrag")
         assert v3("kv/range", **EVERYTHING) == keys
+    ours, theirs = (run(*KVRAFT, "verify", tmp_path / name) for name in ("ours.db", "theirs.db"))
+    assert ("  keys            1\n" in ours, "outdated" in ours) == (True, False)
+    assert ("  keys            0\n" in theirs, "outdated" in theirs) == (True, True)
 
 
 @pytest.mark.parametrize("version", VERSIONS)
