@@ -8,6 +8,10 @@ when the member serves the latest revision. etcd's memory includes its mapped fi
 kvraft's disk writes come in bursts, so their amount depends on how many snapshots happen to fall
 into the overwrites. `--cycles` gives the long-run figure: it continues to overwrite, and measures
 from the end of one snapshot to the end of a later one. That figure needs no quiet machine.
+
+`--snapshots` measures the ways between the two instead, with one member. `etcdctl snapshot save`
+runs twice; the second time it is suspended until the overwrites are done. Then each server is
+restored from etcd's first file, and started. A stall is the longest wait of a probe.
 """
 
 from __future__ import annotations
@@ -19,6 +23,9 @@ import itertools
 import math
 import os
 import re
+import signal
+import subprocess
+import tempfile
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -27,17 +34,28 @@ from typing import Any, Final, NamedTuple
 import uvloop
 
 from benchmarks.grpc_client import Channel
-from benchmarks.runner import Option, Report, Servers, describe_machine, machine, progress, table
+from benchmarks.runner import (
+    MissingProgram,
+    Option,
+    Report,
+    Servers,
+    describe_machine,
+    machine,
+    progress,
+    table,
+)
 from benchmarks.v3 import (
     KV,
     LOADERS,
     SERVER_OPTIONS,
     TXN_PUTS,
     key_of,
+    probing,
     side_by_side,
     sides,
     v3_cluster,
 )
+from jepsen_like.cluster import etcd35
 from jepsen_like.cluster.members import Cluster, Member, call, wait_until
 from kvraft.core.mvcc.messages import (
     CompactionRequest,
@@ -54,6 +72,7 @@ OPTIONS: Final = {
     "overwrite": Option(300, "MB to overwrite"),
     "members": Option(3, "size of the cluster; with 1, no member catches up"),
     "cycles": Option(0, "also measure kvraft's disk writes over this many snapshot cycles"),
+    "snapshots": Option(False, "measure etcdctl snapshot save, and restores of etcd's file"),
 }
 MB: Final = 1_000_000
 VALUE_BYTES: Final = 1000
@@ -64,24 +83,25 @@ ATTEMPTS: Final = 50  # of one transaction; a busy cluster times out, or elects 
 RETRY_S: Final = 0.2
 TIMEOUT_S: Final = 600.0  # for a member to catch up; many times what etcd needs
 POLL_S: Final = 0.05
+MAX_PAUSE_S: Final = 30.0  # of the slow reader; enough for kvraft to overwrite 300 MB
 QUIET_S: Final = 0.5  # without disk writes, after which no snapshot or compaction is in progress
 # A cycle takes about the store's size in overwrites, or a fixed amount if the store is small.
 MAX_CYCLE_STORES: Final = 10
 MAX_SMALL_CYCLE_BYTES: Final = 1000 * MB
 
 
-def _proc_number(member: Member, file: str, name: str) -> int:
-    text = Path(f"/proc/{member.pid}/{file}").read_text()
+def _proc_number(pid: int, file: str, name: str) -> int:
+    text = Path(f"/proc/{pid}/{file}").read_text()
     return int(re.findall(rf"^{name}:\s+(\d+)", text, re.MULTILINE)[0])
 
 
 def disk_bytes(member: Member) -> int:
     """The bytes that the process has caused to be written to a disk; 0 on tmpfs."""
-    return _proc_number(member, "io", "write_bytes")
+    return _proc_number(member.pid, "io", "write_bytes")
 
 
 def peak_resident_bytes(member: Member) -> int:
-    return 1024 * _proc_number(member, "status", "VmHWM")
+    return 1024 * _proc_number(member.pid, "status", "VmHWM")
 
 
 def gateway(member: Member, path: str, timeout_s: float = 10.0, **request: object) -> Any:
@@ -259,11 +279,120 @@ async def measure(cluster: Cluster, options: argparse.Namespace, cycles: int) ->
     return figures
 
 
+def wait_for_exit(command: subprocess.Popen[bytes]) -> int:
+    """Return the peak RSS of a command once it has succeeded. Raises RuntimeError."""
+    peak_bytes = 0
+    while command.poll() is None:
+        with contextlib.suppress(OSError, IndexError):  # it has just exited
+            peak_bytes = 1024 * _proc_number(command.pid, "status", "VmHWM")
+        time.sleep(POLL_S / 5)
+    _, errors = command.communicate()
+    if command.returncode:
+        raise RuntimeError(f"{command.args!r} failed: {errors.decode()}")
+    return peak_bytes
+
+
+def launch(*words: object) -> subprocess.Popen[bytes]:
+    return subprocess.Popen([*map(str, words)], stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
+
+
+async def measure_saves(
+    member: Member, options: argparse.Namespace, file: Path
+) -> dict[str, float]:
+    """Fill the member, and save it to `file`; then again, to a reader that pauses."""
+    figures = {}
+    save = etcd35.BIN / "etcdctl", "--endpoints", member.client_url, "snapshot", "save"
+    channel = await Channel.open(member.client_url)
+    with contextlib.closing(channel), probing(member) as longest_wait_s:
+        writer = BulkWriter(channel, options.megabytes * MB)
+        await writer.write(writer.store_bytes)
+        await settled_disk_bytes(member)
+        figures["RSS before (MB)"] = member.resident_bytes() / MB
+        for name, target in (("save", file), ("slow reader", file.with_suffix(".slow"))):
+            progress(name)
+            await asyncio.to_thread(Path(f"/proc/{member.pid}/clear_refs").write_text, "5")  # peak
+            longest_wait_s()
+            began_s = time.monotonic()
+            with launch(*save, target) as etcdctl:
+                if target != file:
+                    await overwrite_while_paused(etcdctl, target, writer, options.overwrite * MB)
+                await asyncio.to_thread(wait_for_exit, etcdctl)
+            figures[f"{name}: time (s)"] = time.monotonic() - began_s
+            figures[f"{name}: longest stall (ms)"] = 1000 * longest_wait_s()
+            figures[f"{name}: peak RSS (MB)"] = peak_resident_bytes(member) / MB
+            figures[f"{name}: file (MB)"] = target.stat().st_size / MB
+        target.unlink()
+    return figures
+
+
+async def overwrite_while_paused(
+    etcdctl: subprocess.Popen[bytes], file: Path, writer: BulkWriter, size: int
+) -> None:
+    """Suspend etcdctl once it has received data.
+
+    etcd cannot grow its file during a snapshot, so its writes may stop. Hence the time limit.
+    """
+
+    def has_data() -> bool:
+        return etcdctl.poll() is not None or Path(f"{file}.part").stat().st_size > 0
+
+    await asyncio.to_thread(wait_until, "etcdctl receives data", has_data, TIMEOUT_S, POLL_S / 50)
+    etcdctl.send_signal(signal.SIGSTOP)
+    writes = asyncio.create_task(writer.write(size))
+    try:
+        await asyncio.wait([writes], timeout=MAX_PAUSE_S)
+    finally:
+        etcdctl.send_signal(signal.SIGCONT)
+    await writes
+
+
+def measure_restore(servers: Servers, server: str, file: Path) -> dict[str, float]:
+    """Restore a member from a snapshot, and start it."""
+    is_kvraft = server == "kvraft"
+    tool = servers.commands[server] if is_kvraft else (str(etcd35.BIN / "etcdutl"), "snapshot")
+    flags = (QUOTA_FLAG, "--enable-v3") if is_kvraft else (QUOTA_FLAG,)
+    with servers._replace(flags=flags).prepared(server, 1) as cluster:
+        (member,) = cluster.members
+        began_s = time.monotonic()
+        with launch(
+            *(*tool, "restore", file, "--name", member.name, "--data-dir", member.data_dir),
+            *("--initial-cluster", member.initial_cluster),
+            *("--initial-advertise-peer-urls", member.peer_url),
+        ) as restore:
+            peak_bytes = wait_for_exit(restore)
+        restored_s = time.monotonic()
+        member.start()
+        wait_for_revision(member, 2)
+        return {
+            "restore: time (s)": restored_s - began_s,
+            "restore: peak RSS (MB)": peak_bytes / MB,
+            "restore and start: time (s)": time.monotonic() - began_s,
+            "start: peak RSS (MB)": peak_resident_bytes(member) / MB,
+        }
+
+
+def measure_snapshots(options: argparse.Namespace, servers: Servers) -> dict[str, dict[str, float]]:
+    """Return the figures by server. With `--alone`, kvraft restores its own file."""
+    if reason := etcd35.missing():
+        raise MissingProgram(reason)
+    results = {}
+    with tempfile.TemporaryDirectory(prefix="bench-snapshot-", dir=servers.directory) as directory:
+        file = Path(directory, "snapshot.db")  # etcd's replaces that of kvraft
+        for server in sides(options, servers):
+            progress(server)
+            with v3_cluster(servers, server, 1, QUOTA_FLAG) as cluster:
+                results[server] = uvloop.run(measure_saves(cluster.members[0], options, file))
+        for server, figures in results.items():
+            progress(f"restoring {server}")
+            figures |= measure_restore(servers, server, file)
+    return results
+
+
 def run(options: argparse.Namespace, servers: Servers) -> Report:
     if options.megabytes < 1:
         raise argparse.ArgumentTypeError("--megabytes must be at least 1")
-    results = {}
-    for server in sides(options, servers):
+    results = measure_snapshots(options, servers) if options.snapshots else {}
+    for server in () if options.snapshots else sides(options, servers):
         progress(server)
         with v3_cluster(servers, server, options.members, QUOTA_FLAG) as cluster:
             cycles = options.cycles if server == "kvraft" else 0
@@ -273,5 +402,6 @@ def run(options: argparse.Namespace, servers: Servers) -> Report:
         values = {server: figures[name] for server, figures in results.items() if name in figures}
         rows.append([name, *side_by_side(values, 2, lower_is_better=True)])
     facts = machine(servers)
-    shown = table((f"cluster of {options.members}", "kvraft", "etcd", "ratio"), rows, left=1)
+    title = f"{options.megabytes} MB" if options.snapshots else f"cluster of {options.members}"
+    shown = table((title, "kvraft", "etcd", "ratio"), rows, left=1)
     return Report(f"{describe_machine(facts)}\n\n{shown}", {"machine": facts, **results})

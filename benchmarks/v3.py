@@ -279,6 +279,25 @@ def probe(url: str, pipe: Connection) -> None:
             longest_s = 0.0
 
 
+@contextlib.contextmanager
+def probing(member: Member) -> Iterator[Callable[[], float]]:
+    """Yield a function that returns the probe's longest wait, in seconds, since its last call."""
+    ours, theirs = multiprocessing.Pipe()
+    context = multiprocessing.get_context("spawn")
+    prober = context.Process(target=probe, args=(member.client_url, theirs), daemon=True)
+    prober.start()
+
+    def longest_wait_s() -> float:
+        ours.send(None)
+        return float(ours.recv())
+
+    try:
+        yield longest_wait_s
+    finally:
+        prober.kill()
+        prober.join()
+
+
 class LargeKeySpace:
     """The operations on one member with many keys, in the order in which they must run."""
 
@@ -348,18 +367,9 @@ async def large_key_space(member: Member, keys: int) -> dict[str, float | tuple[
         "delete all": work.delete,
         "compact": work.compact,
     }
-    ours, theirs = multiprocessing.Pipe()
-    context = multiprocessing.get_context("spawn")
-    prober = context.Process(target=probe, args=(member.client_url, theirs), daemon=True)
-    prober.start()
-
-    def longest_wait_s() -> float:
-        ours.send(None)
-        return float(ours.recv())
-
     figures: dict[str, float | tuple[float, float]] = {}
     empty_bytes = member.resident_bytes()
-    try:
+    with contextlib.closing(channel), probing(member) as longest_wait_s:
         for name, step in steps.items():
             progress(name)
             longest_wait_s()
@@ -367,10 +377,6 @@ async def large_key_space(member: Member, keys: int) -> dict[str, float | tuple[
             await step()
             figures[name] = time.monotonic() - began_s, longest_wait_s()
             figures.setdefault("bytes per key", (member.resident_bytes() - empty_bytes) / keys)
-    finally:
-        prober.kill()
-        prober.join()
-        channel.close()
     return figures
 
 

@@ -28,6 +28,7 @@ SHORT_RUNS = (
         marks=pytest.mark.etcd35,
     ),
     pytest.param("large_store --megabytes 2 --overwrite 2", marks=pytest.mark.etcd35),
+    pytest.param("large_store --snapshots --megabytes 2 --overwrite 2", marks=pytest.mark.etcd35),
     "replacement --megabytes 2 --link 10 --writes 1",
     "writer --bursts 1",
     "overload --seconds 0.1 --only ping --size 100",
