@@ -1,8 +1,8 @@
 """The Snapshot call, which `etcdctl snapshot save` uses: a backup in etcd's format.
 
-The file includes the v2 data, so the call gives no caller more than `server/api/backup.py` would,
-and shares its limit on concurrent backups. Every member serves it, also a learner. As in etcd it
-needs no quorum, but with a leader it has all writes that were acknowledged before the call.
+The file includes the v2 data, of which the call gives no caller more than `server/api/backup.py`
+would. It shares the limit on concurrent backups. Every member serves it, also a learner. As in etcd
+it needs no quorum, but with a leader it has all writes that were acknowledged before the call.
 """
 
 from __future__ import annotations
@@ -66,21 +66,21 @@ class SnapshotService:
             self._slots.release()
 
     def _freeze(self, call: Call) -> EtcdSnapshot:
-        """Open the view. Without auth nobody can prove to be root, and so nobody gets hashes."""
+        """Open the view. As in etcd, it has the v3 users even while auth is disabled.
+
+        Nobody can then prove to be root, so it has no v2 passwords, which etcd's would not reveal.
+        """
         backend = self._backend
-        auth = backend.store.auth
-        passwords = auth.is_enabled or not has_v2_users(backend.replica.store)
-        v3_users = auth.is_enabled or not auth.users
-        omitted = [] if passwords else ["the v2 passwords and the v2 user root"]
-        omitted += [] if v3_users else ["the v3 users"]
+        passwords = backend.store.auth.is_enabled or not has_v2_users(backend.replica.store)
+        omitted = "" if passwords else "the v2 passwords and the v2 user root"
         if omitted:
             _log.warning(
                 "auth is disabled, so the snapshot omits %s; enable auth, or run "
                 "`kvraft backup --format etcd --user root`",
-                ", and ".join(omitted),
+                omitted,
             )
-        backup = backend.member.begin_backup(passwords=passwords, v3_users=v3_users)
-        snapshot = backup.as_etcd_snapshot(", and ".join(omitted))
+        backup = backend.member.begin_backup(passwords=passwords, v3_users=True)
+        snapshot = backup.as_etcd_snapshot(omitted)
 
         def abort() -> None:
             call.end(RpcError(Code.UNAVAILABLE, _EVICTED))

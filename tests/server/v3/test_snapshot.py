@@ -79,7 +79,7 @@ async def test_the_gateway_sends_one_line_for_each_blob(tmp_path):
     assert value_in(imported([b64decode(each["blob"]) for each in results], tmp_path)) == b"v"
 
 
-async def test_only_an_administrator_gets_password_hashes(tmp_path, caplog):
+async def test_only_an_administrator_gets_v2_password_hashes(tmp_path, caplog):
     async with serving(tmp_path) as (client,):
         for name in ("root", "web"):
             await http(client, "PUT", f"/v2/auth/users/{name}", {"user": name, "password": "v2"})
@@ -89,9 +89,9 @@ async def test_only_an_administrator_gets_password_hashes(tmp_path, caplog):
         assert (tmp_path / "file").read_bytes().count(b"$2a$") == 4
 
         await client.call("Auth/AuthDisable", token=root)
-        omitted = "omits the v2 passwords and the v2 user root, and the v3 users"
+        omitted = "omits the v2 passwords and the v2 user root"
         assert (await save(client, tmp_path)).notes == [f"this backup {omitted}"]
-        assert b"$2a$" not in (tmp_path / "file").read_bytes()
+        assert (tmp_path / "file").read_bytes().count(b"$2a$") == 2  # of v3, as from etcd
         assert omitted in caplog.text
 
         await http(client, "PUT", "/v2/auth/enable")
