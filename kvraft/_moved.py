@@ -348,9 +348,11 @@ class MovedModuleImporter:
 
     def install(self) -> None:
         """Install this finder first: another would load a second copy of a module in a moved
-        package.
+        package. Only that of pyfakefs stays ahead: it uninstalls itself by removing the first one.
         """
-        sys.meta_path[:] = [self, *(finder for finder in sys.meta_path if finder is not self)]
+        others = [finder for finder in sys.meta_path if finder is not self]
+        ahead = [finder for finder in others if type(finder).__module__.startswith("pyfakefs.")]
+        sys.meta_path[:] = [*ahead, self, *(finder for finder in others if finder not in ahead)]
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
         if sys.meta_path[0] is not self:  # another hook, such as pytest's, was installed later

@@ -21,6 +21,8 @@ from concurrent.futures import CancelledError, Future, InvalidStateError
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 from importlib import import_module
+from importlib.machinery import BuiltinImporter, ModuleSpec
+from importlib.util import module_from_spec
 from inspect import isawaitable
 from typing import Any, Final
 
@@ -53,7 +55,7 @@ class BackgroundLoop:
         """Run a function in the loop and wait for it. An interrupted wait cancels the function."""
         future: Future[Any] = Future()
         try:
-            _submit_and_wait(future, partial(self.submit, function, future))
+            submit_and_wait(future, partial(self.submit, function, future))
         except BaseException:
             if future in self._pending:
                 self._call_soon(future.cancel)
@@ -104,7 +106,7 @@ class BackgroundLoop:
             if self._exited:
                 exited.cancel()
 
-        _submit_and_wait(exited, register)
+        submit_and_wait(exited, register)
         # One caller only: a signal handler could interrupt a join while that holds its lock.
         if next(self._close_counter) == 0 and _gevent() is None:
             self._loop_threads[0][1].join()
@@ -129,8 +131,8 @@ class BackgroundLoop:
         ready: Future[None] = Future()
         # `Thread.start` takes a lock that every new thread needs, so the caller must not run it.
         target = self._run if _gevent() else self._launch
-        _submit_and_wait(
-            ready, partial(_unpatched_thread_function("start_new_thread"), target, (ready,))
+        submit_and_wait(
+            ready, partial(unpatched_thread_function("start_new_thread"), target, (ready,))
         )
         ready.result()
 
@@ -194,11 +196,15 @@ class BackgroundLoop:
 
 
 class _Loop(asyncio.SelectorEventLoop):
-    """Runs executor jobs itself where thread pools do not work.
+    """Keeps real time, and runs executor jobs itself where thread pools do not work.
 
     Python shuts all pools down once the main thread has ended. Under gevent their workers would be
     greenlets of this thread, which the main thread cannot join at exit.
     """
+
+    # From a private copy of the module, which no test has patched. With a frozen clock, a call
+    # would never retry or time out.
+    time = staticmethod(module_from_spec(ModuleSpec("time", BuiltinImporter())).monotonic)
 
     def run_in_executor(  # type: ignore[override]
         self, executor: Any, func: Callable[..., Any], *args: Any
@@ -223,13 +229,13 @@ def _gevent() -> Any:
     return sys.modules["gevent"] if monkey and monkey.is_module_patched("socket") else None
 
 
-def _unpatched_thread_function(name: str) -> Any:
+def unpatched_thread_function(name: str) -> Any:
     """Return a function of `_thread`, without gevent's patches."""
     gevent = _gevent()
     return gevent.monkey.get_original("_thread", name) if gevent else getattr(_thread, name)
 
 
-def _submit_and_wait(future: Future[Any], submit: Callable[[], object]) -> None:
+def submit_and_wait(future: Future[Any], submit: Callable[[], object]) -> None:
     """Call `submit`, which passes the future to another thread, and wait until it is done.
 
     `Future.result` would take the future's lock. A signal handler that interrupted it there would
@@ -246,7 +252,7 @@ def _submit_and_wait(future: Future[Any], submit: Callable[[], object]) -> None:
             finished.wait()
         return
     # gevent runs signal handlers in its hub, which cannot yield and has to block the thread.
-    done = _unpatched_thread_function("allocate_lock")()
+    done = unpatched_thread_function("allocate_lock")()
     done.acquire()
     future.add_done_callback(lambda _: done.release())
     submit()

@@ -26,7 +26,7 @@ from kvraft.client.auth import Auth
 from kvraft.client.codec import MEMBERS, without_downgrades
 from kvraft.client.dispatch import ROUNDS, Dispatcher, Timeouts
 from kvraft.client.endpoints import Endpoints, normalize_url, origin_of
-from kvraft.client.errors import ClientError, ReadFailed, fork_error_text, reject_fork
+from kvraft.client.errors import ClientError, KeyNotFound, ReadFailed, fork_error_text, reject_fork
 from kvraft.client.http import Http, basic_authorization
 from kvraft.client.key_methods import KeyMethods
 from kvraft.client.model import MemberRecord, Result
@@ -65,6 +65,8 @@ class Client(KeyMethods):
     Values may be text, which is sent as UTF-8, or bytes. Servers return U+FFFD for each byte that
     is not valid UTF-8.
     """
+
+    _not_found_hint = ""  # set by the test servers that also have v3 keys
 
     def __init__(
         self,
@@ -266,7 +268,12 @@ class Client(KeyMethods):
     async def _perform(self, request: Request) -> Result:
         response = await self._call(request)
         with parsing(response, request.changes):
-            return await parse_result(response)
+            try:
+                return await parse_result(response)
+            except KeyNotFound as error:
+                if self._not_found_hint:
+                    error.args = (f"{error}; {self._not_found_hint}",)
+                raise
 
     async def _get_json(self, target: str, endpoint: str | None = None) -> dict[str, Any]:
         only = None if endpoint is None else [normalize_url(endpoint)]

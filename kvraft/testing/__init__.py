@@ -2,13 +2,17 @@
 
 Start with `control.py`: its `AsyncCluster` injects faults into embedded members and observers
 (`observer.py`) on the caller's event loop. `Cluster` and `Server` (`cluster.py`) run it in a
-background thread. `fakekeys.py` is a fake store for the virtual time of `virtual.py`.
+child process (`host.py`), which they call through `remote.py`. `access.py` and `certificates.py`
+set up auth and TLS. `fakekeys.py` is a fake store for the virtual time of `virtual.py`.
 
 Importing this package imports nothing else, since pytest does so in every run (see `plugin.py`).
 """
 
 from __future__ import annotations
 
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from importlib import import_module
 from typing import TYPE_CHECKING, Final
 
@@ -32,4 +36,20 @@ def __getattr__(name: str) -> object:
     module = _MODULES.get(name)
     if module is None:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(module), name)
+    with _real_file_system():
+        return getattr(import_module(module), name)
+
+
+@contextmanager
+def _real_file_system() -> Iterator[None]:
+    """Pause pyfakefs if it is active: it fakes pipes, also in modules that are imported later."""
+    pyfakefs = sys.modules.get("pyfakefs.fake_filesystem_unittest")
+    patcher = pyfakefs and getattr(pyfakefs.Patcher, "PATCHER", None)
+    if patcher is None or not getattr(patcher, "is_patching", False):
+        yield
+        return
+    patcher.pause()
+    try:
+        yield
+    finally:
+        patcher.resume()

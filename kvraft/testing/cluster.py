@@ -1,24 +1,26 @@
-"""A cluster for tests, in a background thread, with real URLs and fault injection.
+"""A cluster for tests, in a child process, with real URLs and fault injection.
 
 Calls block the calling thread, never the members. Most take a few milliseconds, so asynchronous
 tests may make them, too. Any v2 client can use `cluster.urls`, in any thread or process; with
-`enable_v3`, so can any v3 client.
+`enable_v3`, so can any v3 client. Nothing that a test patches reaches the members (`remote.py`).
 
-`close` stops the members, the clients from `client()` and the thread. The members of one cluster
-share a thread, so a busy machine causes no spurious elections.
+`close` stops the members and the clients from `client()`. The members of one cluster share a
+thread, so a busy machine causes no spurious elections.
 """
 
 from __future__ import annotations
 
-import asyncio
 import os
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import wraps
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar, cast, overload
 from urllib.parse import urlsplit
 
-from kvraft.client.loopthread import Portal, PortalOwner, SyncProxy, blocking
+from kvraft.client.loopthread import PortalOwner
+from kvraft.testing.access import Credentials, TlsMode
 from kvraft.testing.control import TICK_MS, AsyncCluster
+from kvraft.testing.hints import explain_v3_keys
+from kvraft.testing.remote import START, RemoteCluster
 
 if TYPE_CHECKING:
     from kvraft.client.client import Client
@@ -28,21 +30,45 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-def _awaitable(
+@overload
+def _blocking(
     method: Callable[Concatenate[AsyncCluster, P], Coroutine[Any, Any, T]],
-) -> Callable[Concatenate[AwaitableCluster, P], Awaitable[T]]:
-    """Wrap a method so that it runs in the cluster's thread."""
+) -> Callable[Concatenate[Cluster, P], T]: ...
+
+
+@overload
+def _blocking(
+    method: Callable[Concatenate[AsyncCluster, P], T],
+) -> Callable[Concatenate[Cluster, P], T]: ...
+
+
+def _blocking(method: Callable[..., object]) -> Callable[..., object]:
+    """Wrap a method so that it runs in the cluster's process, while the caller waits."""
 
     @wraps(method)
-    async def call(proxy: AwaitableCluster, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        future = proxy._portal.submit(method, proxy._wrapped, *args, **kwargs)
-        return await asyncio.wrap_future(future)
+    def call(cluster: Cluster, /, *args: object, **kwargs: object) -> object:
+        return cluster._remote.call(method.__name__, *args, **kwargs)
 
     return call
 
 
-class AwaitableCluster(SyncProxy[AsyncCluster]):
-    """The operations of a cluster in another thread, to be awaited in the caller's event loop."""
+def _awaitable(
+    method: Callable[Concatenate[AsyncCluster, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate[AwaitableCluster, P], Awaitable[T]]:
+    """Like `_blocking`, for `await`."""
+
+    @wraps(method)
+    async def call(cluster: AwaitableCluster, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return cast("T", await cluster._remote.call_async(method.__name__, *args, **kwargs))
+
+    return call
+
+
+class AwaitableCluster:
+    """The operations of a cluster, to be awaited in the caller's event loop."""
+
+    def __init__(self, remote: RemoteCluster) -> None:
+        self._remote = remote
 
     wait_leader = _awaitable(AsyncCluster.wait_leader)
     add_observer = _awaitable(AsyncCluster.add_observer)
@@ -56,10 +82,30 @@ class AwaitableCluster(SyncProxy[AsyncCluster]):
     partition = _awaitable(AsyncCluster.partition)
     heal = _awaitable(AsyncCluster.heal)
     advance = _awaitable(AsyncCluster.advance)
+    reset = _awaitable(AsyncCluster.reset)
 
 
-class Cluster(SyncProxy[AsyncCluster], PortalOwner):
-    """A cluster in a background thread; calls inject or heal a fault and wait for the effect.
+class _Secured(PortalOwner):
+    """What the clients of a server or cluster need with `auth` and `tls`."""
+
+    username: str | None
+    """With `auth`, "root"; otherwise None."""
+    password: str | None
+    """With `auth`, the password of root; otherwise None."""
+    ca_file: str | None
+    """With `tls`, the path of the certificate that clients have to trust; otherwise None."""
+    cert_file: str | None
+    """With `tls="mutual"`, the path of a client certificate; otherwise None."""
+    key_file: str | None
+    """With `tls="mutual"`, the path of that certificate's key; otherwise None."""
+
+    def _set_credentials(self, credentials: Credentials) -> None:
+        self._credentials = credentials
+        self.username, self.password, self.ca_file, self.cert_file, self.key_file = credentials
+
+
+class Cluster(_Secured):
+    """A cluster in a child process; calls inject or heal a fault and wait for the effect.
 
         with Cluster(3) as cluster:
             client = cluster.client()
@@ -88,6 +134,9 @@ class Cluster(SyncProxy[AsyncCluster], PortalOwner):
         tick_ms: int = TICK_MS,
         ui: str = "off",
         enable_v3: bool = False,
+        auth: bool | str = False,
+        tls: TlsMode = False,
+        quota_backend_bytes: int | None = None,
     ) -> None:
         """Start `size` members named m1, m2, ..., and wait until one of them leads.
 
@@ -95,26 +144,37 @@ class Cluster(SyncProxy[AsyncCluster], PortalOwner):
         ports; None, or 0 for a single member, picks free ones. `tick_ms`: the heartbeat interval;
         the election timeout is ten of them. `ui` and `enable_v3`: see `kvraft.Node`.
 
+        `auth`: True or a password admits only the user root, to the v3 API if that is enabled and
+        otherwise to the v2 API. `tls`: True serves https with new certificates, and "mutual" also
+        requires a client certificate. `quota_backend_bytes`: as the server's flag.
+
         Raises ControlError, and OSError for a port that is in use.
         """
-        cluster = AsyncCluster(
-            size, data_dir=data_dir, ports=ports, tick_ms=tick_ms, ui=ui, enable_v3=enable_v3
-        )
-        portal = Portal("kvraft-testing")
-        super().__init__(portal, cluster)
-        self._own_portal(portal)
+        self._remote = remote = RemoteCluster()
+        self._enable_v3 = enable_v3
         self._clients: list[SyncClient] = []
         self._shared: SyncClient | None = None
-        portal.on_close(cluster.close)
         try:
-            portal.call(cluster.start)
+            remote.call(
+                START,
+                size,
+                data_dir=None if data_dir is None else os.path.abspath(data_dir),
+                ports=ports,
+                tick_ms=tick_ms,
+                ui=ui,
+                enable_v3=enable_v3,
+                auth=auth,
+                tls=tls,
+                quota_backend_bytes=quota_backend_bytes,
+            )
+            self.members = cast("tuple[str, ...]", remote.call("members"))
+            self.urls = cast("tuple[str, ...]", remote.call("urls"))
+            self.addresses = cast("tuple[str, ...]", remote.call("addresses"))
+            self._set_credentials(cast("Credentials", remote.call("credentials")))
         except BaseException:
             self.close()
             raise
-        self.members = cluster.members
-        self.urls = cluster.urls
-        self.addresses = cluster.addresses
-        self.aio = AwaitableCluster(portal, cluster)
+        self.aio = AwaitableCluster(remote)
         """The same operations for `await`, from any event loop."""
 
     def close(self) -> None:
@@ -122,30 +182,36 @@ class Cluster(SyncProxy[AsyncCluster], PortalOwner):
         clients, self._clients = self._clients, []
         for client in clients:
             client.close()
-        super().close()
+        self._remote.close()
 
     # --- status ----------------------------------------------------------------------------
 
     @property
     def observers(self) -> tuple[str, ...]:
         """The names of all observers, running or not: ("o1",)."""
-        return self._portal.call(lambda: self._wrapped.observers)
+        return cast("tuple[str, ...]", self._remote.call("observers"))
 
     @property
     def leader(self) -> str | None:
         """The name of the member that leads a majority now; None while none does."""
-        return self._portal.call(lambda: self._wrapped.leader)
+        return cast("str | None", self._remote.call("leader"))
 
-    url = blocking(AsyncCluster.url)
-    status = blocking(AsyncCluster.status)
-    source = blocking(AsyncCluster.source)
-    index = blocking(AsyncCluster.index)
+    url = _blocking(AsyncCluster.url)
+    status = _blocking(AsyncCluster.status)
+    source = _blocking(AsyncCluster.source)
+    index = _blocking(AsyncCluster.index)
 
     def client(self, **settings: Any) -> SyncClient:
-        """Return a new `SyncClient(urls, **settings)`, which is closed with the cluster."""
+        """Return a new `SyncClient(urls, **settings)`, which is closed with the cluster.
+
+        It has the credentials for `auth` and `tls`, unless `settings` has others. It uses the v2
+        API, whose keys are separate from those of v3.
+        """
         from kvraft.client.sync import SyncClient
 
-        client = SyncClient(self.urls, **settings)
+        client = SyncClient(self.urls, **self._client_settings(settings))
+        if self._enable_v3:
+            explain_v3_keys(client._wrapped)
         self._clients.append(client)
         return client
 
@@ -158,25 +224,34 @@ class Cluster(SyncProxy[AsyncCluster], PortalOwner):
 
     def async_client(self, **settings: Any) -> Client:
         """Return a new client for the caller's event loop; close it, or use `async with`."""
-        return self._wrapped.client(**settings)
+        from kvraft.client.client import Client
+
+        client = Client(self.urls, **self._client_settings(settings))
+        if self._enable_v3:
+            explain_v3_keys(client)
+        return client
+
+    def _client_settings(self, given: dict[str, Any]) -> dict[str, Any]:
+        return self._credentials.client_settings(given, v3=self._enable_v3)
 
     # --- operations ------------------------------------------------------------------------
 
-    wait_leader = blocking(AsyncCluster.wait_leader)
-    add_observer = blocking(AsyncCluster.add_observer)
-    wait_observers = blocking(AsyncCluster.wait_observers)
-    kill = blocking(AsyncCluster.kill)
-    kill_leader = blocking(AsyncCluster.kill_leader)
-    stop = blocking(AsyncCluster.stop)
-    restart = blocking(AsyncCluster.restart)
-    pause = blocking(AsyncCluster.pause)
-    resume = blocking(AsyncCluster.resume)
-    partition = blocking(AsyncCluster.partition)
-    heal = blocking(AsyncCluster.heal)
-    advance = blocking(AsyncCluster.advance)
+    wait_leader = _blocking(AsyncCluster.wait_leader)
+    add_observer = _blocking(AsyncCluster.add_observer)
+    wait_observers = _blocking(AsyncCluster.wait_observers)
+    kill = _blocking(AsyncCluster.kill)
+    kill_leader = _blocking(AsyncCluster.kill_leader)
+    stop = _blocking(AsyncCluster.stop)
+    restart = _blocking(AsyncCluster.restart)
+    pause = _blocking(AsyncCluster.pause)
+    resume = _blocking(AsyncCluster.resume)
+    partition = _blocking(AsyncCluster.partition)
+    heal = _blocking(AsyncCluster.heal)
+    advance = _blocking(AsyncCluster.advance)
+    reset = _blocking(AsyncCluster.reset)
 
 
-class Server(PortalOwner):
+class Server(_Secured):
     """A single-member cluster, for tests that only need a server."""
 
     def __init__(
@@ -185,9 +260,24 @@ class Server(PortalOwner):
         data_dir: str | os.PathLike[str] | None = None,
         port: int = 0,
         enable_v3: bool = False,
+        auth: bool | str = False,
+        tls: TlsMode = False,
+        quota_backend_bytes: int | None = None,
     ) -> None:
-        """Start the server; by default with its data in memory, and at a free port."""
-        self.cluster = Cluster(1, data_dir=data_dir, ports=(port,), enable_v3=enable_v3)
+        """Start the server; by default with its data in memory, and at a free port.
+
+        For the other arguments see `Cluster`.
+        """
+        self.cluster = Cluster(
+            1,
+            data_dir=data_dir,
+            ports=(port,),
+            enable_v3=enable_v3,
+            auth=auth,
+            tls=tls,
+            quota_backend_bytes=quota_backend_bytes,
+        )
+        self._set_credentials(self.cluster._credentials)
         self._close_action = self.cluster.close
         (self.url,) = self.cluster.urls
         (self.address,) = self.cluster.addresses
@@ -213,6 +303,10 @@ class Server(PortalOwner):
     def advance(self, seconds: float) -> None:
         """Let time pass for TTLs and v3 leases; see `AsyncCluster.advance`."""
         self.cluster.advance(seconds)
+
+    def reset(self) -> None:
+        """Make the server as new, at the same URL; see `AsyncCluster.reset`."""
+        self.cluster.reset()
 
     def pause(self) -> None:
         """Stall the server like a process after SIGSTOP, until `resume`."""

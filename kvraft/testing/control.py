@@ -10,8 +10,11 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
+import tempfile
 from collections.abc import Iterable, Sequence
+from contextlib import ExitStack
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self
 
 from kvraft.core.raft.core import Role
@@ -21,6 +24,9 @@ from kvraft.embedded.settings import ANY_PORT
 from kvraft.errors import KvraftError
 from kvraft.lib import system
 from kvraft.lib.clock import ShiftedClock
+from kvraft.testing import access
+from kvraft.testing.access import Credentials, TlsMode
+from kvraft.testing.hints import explain_missing_v3, explain_v3_keys
 
 if TYPE_CHECKING:
     from kvraft.client.client import Client
@@ -131,10 +137,27 @@ class AsyncCluster:
         tick_ms: int = TICK_MS,
         ui: str = "off",
         enable_v3: bool = False,
+        auth: bool | str = False,
+        tls: TlsMode = False,
+        quota_backend_bytes: int | None = None,
     ) -> None:
         """Configure a cluster without starting it; the arguments are those of `Cluster`."""
         if size < 1:
             raise ControlError(f"cannot create a cluster of {size} members: it needs at least one")
+        if tls not in (False, True, "mutual"):
+            raise ControlError(f'tls: must be True, False or "mutual", not {tls!r}')
+        if auth == "" or not isinstance(auth, bool | str):
+            raise ControlError(f"auth: must be True, False or the password of root, not {auth!r}")
+        self.credentials = Credentials()
+        """What clients need with `auth` and `tls`; the files exist from `start` to `close`."""
+        if auth:
+            password = access.DEFAULT_PASSWORD if auth is True else auth
+            self.credentials = Credentials(access.ROOT, password)
+        self._tls = tls
+        self._flags: dict[str, Any] = {}  # the server's settings that `Node` takes by their names
+        if quota_backend_bytes is not None:
+            self._flags["quota_backend_bytes"] = quota_backend_bytes
+        self._temporary_files = ExitStack()
         self._ports = [0] * size if ports is None else list(ports)
         self._data_dir = data_dir
         self._tick_ms = tick_ms
@@ -142,6 +165,7 @@ class AsyncCluster:
         self._enable_v3 = enable_v3
         self._clock = ShiftedClock()
         self._reserved_ports = ReservedPorts()
+        self._observer_ports = ReservedPorts()
         self._cluster: EmbeddedCluster | None = None
         self._nodes: dict[str, Node] = {}
         self._observers: dict[str, Observer] = {}
@@ -162,17 +186,36 @@ class AsyncCluster:
         if any(node.running for node in self._nodes.values()):
             raise ControlError("the cluster is already running")
         try:
-            await self._start()
-            await self.wait_leader()
+            urls = self._reserved_ports.reserve(self._ports)
+            if self._tls:
+                self._create_certificates()
+                urls = [url.replace("http:", "https:") for url in urls]
+            await self._start(urls)
         except BaseException:
             await self.close()
             raise
 
+    async def reset(self) -> None:
+        """Replace all members with new ones, at the same URLs and with the same certificates.
+
+        Nothing else remains: no data, users, alarms, connections, watches, faults, observers or
+        advanced time. With `auth`, root has its first password again. Raises ControlError for a
+        cluster with a `data_dir`.
+        """
+        if self._data_dir is not None:
+            raise ControlError("cannot reset a cluster with a data_dir; create it without one")
+        urls = self.urls
+        await self._kill_all()
+        self._clock = ShiftedClock()
+        self._observers.clear()
+        self._blocked.clear()
+        await self._start(urls)
+
     async def close(self) -> None:
         """Kill all members and release everything; a second call does nothing."""
-        for group in (self._observers, self._nodes):  # observers reconnect until they are stopped
-            await asyncio.gather(*(one.kill() for one in group.values()))
+        await self._kill_all()
         self._reserved_ports.close()
+        self._temporary_files.close()
 
     # --- status ----------------------------------------------------------------------------
 
@@ -189,7 +232,7 @@ class AsyncCluster:
     @property
     def addresses(self) -> tuple[str, ...]:
         """The client URLs as "host:port", which gRPC clients take."""
-        return tuple(url.removeprefix("http://") for url in self.urls)
+        return tuple(url.partition("://")[2] for url in self.urls)
 
     @property
     def observers(self) -> tuple[str, ...]:
@@ -243,7 +286,10 @@ class AsyncCluster:
         """Return a new `kvraft.Client(urls, **settings)`, which the caller has to close."""
         from kvraft.client.client import Client
 
-        return Client(self.urls, **settings)
+        client = Client(self.urls, **self.credentials.client_settings(settings, v3=self._enable_v3))
+        if self._enable_v3:
+            explain_v3_keys(client)
+        return client
 
     async def wait_leader(self, timeout_s: float = LEADER_WAIT_S) -> str:
         """Wait until a member leads a majority; returns its name. Raises NoLeader."""
@@ -266,9 +312,11 @@ class AsyncCluster:
 
         if len(self._observers) == MAX_OBSERVERS:
             raise ControlError(f"cannot add an observer: the limit is {MAX_OBSERVERS}")
+        if self._tls:
+            raise ControlError("cannot add an observer to a cluster with tls; create one without")
         await self._admit_observers()
         name = f"o{len(self._observers) + 1}"
-        (url,) = self._reserved_ports.reserve([port])
+        (url,) = self._observer_ports.reserve([port])
         observer = Observer(
             name, url, self._ui, self._enable_v3, partial(self._reachable_members, name)
         )
@@ -359,6 +407,7 @@ class AsyncCluster:
         if name in self._observers:
             await self.wait_observers()
         else:
+            self._add_hints(self._nodes[name])
             await self._refresh_observers()
 
     async def pause(self, name: str | None = None) -> str:
@@ -484,8 +533,20 @@ class AsyncCluster:
 
     # --- internals -----------------------------------------------------------------------------
 
-    async def _start(self) -> None:
-        urls = self._reserved_ports.reserve(self._ports)
+    def _create_certificates(self) -> None:
+        from kvraft.testing.certificates import create_certificates  # few clusters need it
+
+        directory = tempfile.TemporaryDirectory(prefix="kvraft-tls-", ignore_cleanup_errors=True)
+        files = create_certificates(Path(self._temporary_files.enter_context(directory)))
+        self._flags.update(cert_file=files.server_cert, key_file=files.server_key)
+        self.credentials = self.credentials._replace(ca_file=files.ca)
+        if self._tls == "mutual":
+            self._flags.update(trusted_ca_file=files.ca, client_cert_auth=True)
+            self.credentials = self.credentials._replace(
+                cert_file=files.client_cert, key_file=files.client_key
+            )
+
+    async def _start(self, urls: Sequence[str]) -> None:
         cluster = EmbeddedCluster(
             len(urls),
             self._data_dir,
@@ -494,6 +555,7 @@ class AsyncCluster:
             clock=self._clock,
             ui=self._ui,
             enable_v3=self._enable_v3,
+            **self._flags,
         )
         self._cluster = cluster
         self._nodes = {node.name: node for node in cluster.nodes}
@@ -503,6 +565,22 @@ class AsyncCluster:
             if isinstance(error.__cause__, OSError):  # another process bound the port first
                 raise error.__cause__ from None
             raise
+        for node in self._active_members():
+            self._add_hints(node)
+        leader = self._nodes[await self.wait_leader()]
+        if self.credentials.password is not None:
+            enable = access.enable_v3_auth if self._enable_v3 else access.enable_v2_auth
+            await enable(leader, self.credentials.password)
+            await self._expire_under_any_leader()  # returns once all members have caught up
+
+    def _add_hints(self, node: Node) -> None:
+        if not self._enable_v3:
+            explain_missing_v3(node)
+
+    async def _kill_all(self) -> None:
+        for group in (self._observers, self._nodes):  # observers reconnect until they are stopped
+            await asyncio.gather(*(one.kill() for one in group.values()))
+        self._observer_ports.close()
 
     def _all_nodes(self) -> dict[str, Node | Observer]:
         return {**self._nodes, **self._observers}

@@ -13,10 +13,11 @@
 `kvraft_server`, `kvraft_v3_server` and `kvraft_cluster` are new for every test, keep their data in
 memory, and are torn down however the test ends. `kvraft_session_server` is one server for the whole
 session (with xdist: one per worker), and `kvraft_directory` is a separate directory on it for each
-test. `kvraft_once` runs a function once for all workers of xdist.
+test. For v3, these two are `kvraft_v3_session_server` and `kvraft_v3_clean_server`. `kvraft_once`
+runs a function once for all workers of xdist.
 
 Pytest imports this module in every run, also in projects that do not use it. So it must import
-nothing else of kvraft until a fixture is requested.
+nothing else of kvraft unless a test uses a fixture.
 """
 
 from __future__ import annotations
@@ -33,13 +34,28 @@ from typing import TYPE_CHECKING, Any, Final
 
 import pytest
 
+from kvraft.testing import _real_file_system
+
 if TYPE_CHECKING:
     from kvraft.testing.cluster import Cluster, Server
 
 _CHANNEL: Final = "kvraft_once"  # in the workerinput of a remote worker
 _PID: Final = os.getpid()
-# With their own imports, all that a member loads on first use to serve v3.
-_V3_MODULES: Final = ("kvraft.server.v3.api", "kvraft.server.http.http2_request")
+_CLUSTER: Final = "kvraft.testing.cluster"
+_SERVER_FIXTURES: Final = frozenset(
+    "kvraft_server kvraft_v3_server kvraft_cluster kvraft_session_server "
+    "kvraft_v3_session_server".split()
+)
+
+
+def pytest_collection_finish(session: pytest.Session) -> None:
+    """Start the servers' process before any test or fixture can patch what a start needs."""
+    if not session.config.getoption("collectonly") and any(
+        _SERVER_FIXTURES.intersection(getattr(item, "fixturenames", ())) for item in session.items
+    ):
+        with contextlib.suppress(Exception):  # the fixtures try again, and report the error
+            _import(session.config, "kvraft.testing.remote").running_host()
+            _import(session.config, _CLUSTER)
 
 
 @pytest.fixture
@@ -49,7 +65,7 @@ def kvraft_server(pytestconfig: pytest.Config) -> Iterator[Server]:
     See `kvraft.testing.Server`: `.url`, `.host`, `.port`, `.client()`, `.async_client()`, and
     `.advance(seconds)` for keys with a TTL.
     """
-    with _import_cluster_module(pytestconfig).Server() as server:
+    with _import(pytestconfig, _CLUSTER).Server() as server:
         yield server
 
 
@@ -60,7 +76,7 @@ def kvraft_v3_server(pytestconfig: pytest.Config) -> Iterator[Server]:
     Give a client its `.address` ("host:port"), `.url`, or `.host` and `.port`. `.advance(seconds)`
     expires leases.
     """
-    with _import_cluster_module(pytestconfig, v3=True).Server(enable_v3=True) as server:
+    with _import(pytestconfig, _CLUSTER).Server(enable_v3=True) as server:
         yield server
 
 
@@ -69,15 +85,13 @@ def kvraft_cluster(pytestconfig: pytest.Config) -> Iterator[Callable[..., Cluste
     """A factory of clusters: `cluster = kvraft_cluster(3)`; three members by default.
 
     See `kvraft.testing.Cluster` for the faults that can be injected, and for settings such as
-    `enable_v3=True`. A test may create several clusters; they are closed after the test, in reverse
-    order.
+    `enable_v3=True`, `auth=True`, `tls=True` and `quota_backend_bytes`. A test may create several
+    clusters; they are closed after the test, in reverse order.
     """
-    cluster_class = _import_cluster_module(pytestconfig).Cluster
+    cluster_class = _import(pytestconfig, _CLUSTER).Cluster
     with contextlib.ExitStack() as stack:
 
         def make(size: int = 3, **settings: Any) -> Cluster:
-            if settings.get("enable_v3"):
-                _import_cluster_module(pytestconfig, v3=True)
             cluster: Cluster = stack.enter_context(cluster_class(size, **settings))
             return cluster
 
@@ -87,8 +101,26 @@ def kvraft_cluster(pytestconfig: pytest.Config) -> Iterator[Callable[..., Cluste
 @pytest.fixture(scope="session")
 def kvraft_session_server(pytestconfig: pytest.Config) -> Iterator[Server]:
     """One server that all tests of a session share; each test should use its own keys."""
-    with _import_cluster_module(pytestconfig).Server() as server:
+    with _import(pytestconfig, _CLUSTER).Server() as server:
         yield server
+
+
+@pytest.fixture(scope="session")
+def kvraft_v3_session_server(pytestconfig: pytest.Config) -> Iterator[Server]:
+    """One v3 server that all tests of a session share; `.reset()` makes it as new.
+
+    For auth, TLS or a quota, override this fixture with one that yields your own `Server`.
+    """
+    with _import(pytestconfig, _CLUSTER).Server(enable_v3=True) as server:
+        yield server
+
+
+@pytest.fixture
+def kvraft_v3_clean_server(kvraft_v3_session_server: Server) -> Iterator[Server]:
+    """The server of `kvraft_v3_session_server`, which is reset before and after the test."""
+    kvraft_v3_session_server.reset()
+    yield kvraft_v3_session_server
+    kvraft_v3_session_server.reset()
 
 
 _directory_numbers = itertools.count(1)
@@ -189,19 +221,20 @@ def pytest_configure_node(node: Any) -> None:
         requests.setcallback(lambda args: Thread(target=serve, args=args, daemon=True).start())
 
 
-def _import_cluster_module(config: pytest.Config, *, v3: bool = False) -> Any:
-    """Import `kvraft.testing.cluster`, and v3 if needed, bypassing pytest's assertion rewriting.
+def _import(config: pytest.Config, name: str) -> Any:
+    """Import one of our modules, bypassing pytest's assertion rewriting.
 
     Pytest rewrites every module that is distributed with a plugin, which here is a whole server:
-    that would take seconds, and the members would be slower.
+    that would take seconds.
     """
+    if name in sys.modules:
+        return sys.modules[name]
     rewriting: object = config.pluginmanager.rewrite_hook
-    hooks = [finder for finder in sys.meta_path if finder is rewriting]
-    for hook in hooks:
-        sys.meta_path.remove(hook)
-    try:
-        for name in _V3_MODULES if v3 else ():
-            importlib.import_module(name)
-        return importlib.import_module("kvraft.testing.cluster")
-    finally:
-        sys.meta_path[:0] = hooks
+    with _real_file_system():
+        hooks = [finder for finder in sys.meta_path if finder is rewriting]
+        for hook in hooks:
+            sys.meta_path.remove(hook)
+        try:
+            return importlib.import_module(name)
+        finally:
+            sys.meta_path[:0] = hooks

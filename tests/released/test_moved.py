@@ -81,6 +81,16 @@ def test_a_later_import_hook_loads_no_second_copy():
     """)
 
 
+def test_the_import_hook_of_pyfakefs_stays_first():
+    run("""if True:
+        import sys
+        hook = type("Hook", (), {"__module__": "pyfakefs.x", "find_spec": lambda *_: None})()
+        sys.meta_path.insert(0, hook)
+        import kvraft.store.machine
+        assert sys.meta_path[0] is hook
+    """)
+
+
 def test_a_missing_module_is_reported_as_missing():
     with pytest.raises(ModuleNotFoundError, match="kvraft.raft.nothing"):
         import_module("kvraft.raft.nothing")

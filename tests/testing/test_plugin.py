@@ -332,7 +332,7 @@ def test_plugin_defers_heavy_imports_until_a_fixture_is_used(pytester: pytest.Py
         def test_heavy(fixture, request, pytestconfig):
             request.getfixturevalue(fixture)
             assert len(ours()) > 30
-            assert ("kvraft.core.mvcc" in ours()) == ("v3" in fixture)
+            assert "kvraft.core.mvcc" not in ours()  # only the servers' process needs it
             hook = pytestconfig.pluginmanager.rewrite_hook
             assert sys.meta_path.index(hook) == 0
             rewritten = [m for m in ours() if sys.modules[m].__spec__.loader is hook]
@@ -368,7 +368,7 @@ def test_every_fixture_has_a_description(pytester: pytest.Pytester) -> None:
     done = pytester.runpytest_inprocess("--fixtures")
     for fixture in (
         *("kvraft_server", "kvraft_cluster", "kvraft_session_server", "kvraft_directory"),
-        *("kvraft_once", "kvraft_v3_server"),
+        *("kvraft_once", "kvraft_v3_server", "kvraft_v3_session_server", "kvraft_v3_clean_server"),
     ):
         done.stdout.fnmatch_lines([f"{fixture} *kvraft*plugin.py:*", "    [A-Z]*."])
 

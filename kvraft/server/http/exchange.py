@@ -163,18 +163,26 @@ class Exchange:
 
     # --- complete responses ------------------------------------------------------------
 
-    def respond(self, status: int, headers: bytes, body: bytes, sniffed_type: bytes = b"") -> None:
+    def respond(
+        self,
+        status: int,
+        headers: bytes,
+        body: bytes,
+        sniffed_type: bytes = b"",
+        reason: bytes = b"",
+    ) -> None:
         """Respond with a complete body.
 
         `headers` are lines sorted by name; `sniffed_type` is a Content-Type that Go would have
-        derived from the body, and therefore puts after Content-Length.
+        derived from the body, and therefore puts after Content-Length. `reason` replaces the
+        standard phrase of the status.
         """
         if self._stage is GONE:
             return
         self._stream = None  # if the response was deferred
         small = len(body) <= SMALL_RESPONSE_BYTES
         bodiless = self._head_only or status == 204
-        lines = [status_line(status, self._http10), self.cors, headers, self.port.date_line]
+        lines = [status_line(status, self._http10, reason), self.cors, headers, self.port.date_line]
         length_known = small and status != 204 and not (self._head_only and not body)
         if length_known:
             lines.append(b"Content-Length: %d\r\n" % len(body))

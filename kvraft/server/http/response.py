@@ -31,8 +31,8 @@ NO_GRPC: Final = (
 )
 
 
-def status_line(status: int, http10: bool) -> bytes:
-    return b"HTTP/1.%d %d %b\r\n" % (0 if http10 else 1, status, STATUS_TEXT[status])
+def status_line(status: int, http10: bool, reason: bytes = b"") -> bytes:
+    return b"HTTP/1.%d %d %b\r\n" % (0 if http10 else 1, status, reason or STATUS_TEXT[status])
 
 
 def encode_chunk(data: bytes) -> bytes:

@@ -6,8 +6,26 @@ import pytest
 
 from jepsen_like.cluster.members import call, wait_until
 from kvraft import __version__
+from kvraft.client.loopthread import Portal, PortalOwner, SyncProxy, blocking
 from kvraft.server.webui import cluster as status
-from kvraft.testing import Cluster
+from kvraft.testing import AsyncCluster, Cluster
+
+
+class PatchableCluster(SyncProxy, PortalOwner):
+    """Three members in this process, where `monkeypatch` reaches them."""
+
+    def __init__(self) -> None:
+        super().__init__(Portal(), AsyncCluster(3, ui="read"))
+        self._own_portal(self._portal)
+        self._portal.on_close(self._wrapped.close)
+        self._portal.call(self._wrapped.start)
+        self.members = self._wrapped.members
+
+    url = blocking(AsyncCluster.url)
+    wait_leader = blocking(AsyncCluster.wait_leader)
+    kill = blocking(AsyncCluster.kill)
+    pause = blocking(AsyncCluster.pause)
+    resume = blocking(AsyncCluster.resume)
 
 
 def members(url: str) -> dict[str, dict]:
@@ -25,7 +43,7 @@ def no_delay(monkeypatch) -> None:
 
 @pytest.mark.usefixtures("no_delay")
 def test_follower_reports_all_members_and_marks_a_crashed_leader_unreachable() -> None:
-    with Cluster(3, ui="read") as cluster:
+    with PatchableCluster() as cluster:
         leader = cluster.wait_leader()
         url = cluster.url(next(name for name in cluster.members if name != leader))
         wait_until("all have reported", lambda: len(reports(url)) == 3)
@@ -47,7 +65,7 @@ def test_follower_reports_all_members_and_marks_a_crashed_leader_unreachable() -
 
 @pytest.mark.usefixtures("no_delay")
 def test_a_stalled_member_is_unresponsive() -> None:
-    with Cluster(3, ui="read") as cluster:
+    with PatchableCluster() as cluster:
         cluster.pause("m3")
         url = cluster.url("m1")
         wait_until("m3 is marked", lambda: members(url)["m3"].get("fault") == "unresponsive")
@@ -59,7 +77,7 @@ def test_reports_are_cached_across_requests(monkeypatch) -> None:
     monkeypatch.setattr(status, "REFRESH_S", 1000)
     monkeypatch.setattr(status, "MAX_AGE_S", 1000)
     monkeypatch.setattr(status, "FETCH_TIMEOUT_S", 1000)  # a failed fetch would not be repeated
-    with Cluster(3, ui="read") as cluster:
+    with PatchableCluster() as cluster:
         url = cluster.url("m1")
         wait_until("all have reported", lambda: len(reports(url)) == 3)
         clocks = {reports(url)["m2"]["clock"] for _ in range(20)}

@@ -1,0 +1,71 @@
+"""The auth and TLS options of a test cluster: what its members demand, and its clients need."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple
+
+if TYPE_CHECKING:
+    from kvraft.embedded.node import Node
+
+TlsMode = bool | Literal["mutual"]
+
+ROOT: Final = "root"
+DEFAULT_PASSWORD: Final = "secret"
+_BCRYPT_COST: Final = 4  # the minimum: a reset and a login then take a millisecond, not fifty
+
+
+class Credentials(NamedTuple):
+    """What a client needs to connect, named like the arguments of `Client`; None if not needed."""
+
+    username: str | None = None
+    password: str | None = None
+    ca_file: str | None = None
+    cert_file: str | None = None
+    key_file: str | None = None
+
+    def client_settings(self, given: dict[str, object], *, v3: bool) -> dict[str, object]:
+        """Return the arguments for a v2 client: the `given` ones, and those that they lack.
+
+        With `v3`, the user exists only in the v3 API.
+        """
+        settings: dict[str, object] = {}
+        if not v3 and "username" not in given:
+            settings.update(username=self.username, password=self.password)
+        if "tls" not in given:
+            settings.update(ca_file=self.ca_file)
+            if "cert_file" not in given:
+                settings.update(cert_file=self.cert_file, key_file=self.key_file)
+        return settings | given
+
+
+async def enable_v2_auth(leader: Node, password: str) -> None:
+    """Add the user root, and reject anonymous requests; does nothing if auth is enabled."""
+    async with leader.client(username=ROOT, password=password, timeout_s=60) as client:
+        if not await client.auth.is_enabled():
+            await client.auth.add_user(ROOT, password)
+            await client.auth.enable()
+            await client.auth.remove_role("guest")
+
+
+async def enable_v3_auth(leader: Node, password: str) -> None:
+    """Like `enable_v2_auth`, for the v3 API."""
+    # Imported lazily: few clusters need them.
+    import bcrypt
+
+    from kvraft.core.mvcc import messages
+    from kvraft.server.api.password import MAX_PASSWORD_BYTES
+
+    assert leader.running_member.v3 is not None, "started with enable_v3"
+    backend = leader.running_member.v3.backend
+    await backend.read_barrier()
+    if backend.store.auth.is_enabled:
+        return
+    salt = bcrypt.gensalt(_BCRYPT_COST, prefix=b"2a")
+    password_hash = bcrypt.hashpw(password.encode()[:MAX_PASSWORD_BYTES], salt).decode()
+    for change in (
+        messages.AuthChange(messages.USER_ADD, ROOT, password_hash=password_hash),
+        messages.AuthChange(messages.ROLE_ADD, role=ROOT),
+        messages.AuthChange(messages.USER_GRANT_ROLE, ROOT, role=ROOT),
+        messages.AuthChange(messages.AUTH_ENABLE),
+    ):
+        await backend.propose(backend.command(messages.ANONYMOUS)._replace(auth=change))
