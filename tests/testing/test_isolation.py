@@ -21,7 +21,7 @@ import pytest
 
 from jepsen_like.cluster.members import wait_until
 from kvraft.client.errors import ReadFailed
-from kvraft.core.storage import Locked
+from kvraft.errors import Locked
 from kvraft.testing import Cluster, NoLeader, Server, remote
 
 pytestmark = [pytest.mark.ci, pytest.mark.timeout(120)]
