@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Literal, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
 if TYPE_CHECKING:
     from kvraft.embedded.node import Node
@@ -23,12 +23,12 @@ class Credentials(NamedTuple):
     cert_file: str | None = None
     key_file: str | None = None
 
-    def client_settings(self, given: dict[str, object], *, v3: bool) -> dict[str, object]:
+    def client_settings(self, given: dict[str, Any], *, v3: bool) -> dict[str, Any]:
         """Return the arguments for a v2 client: the `given` ones, and those that they lack.
 
         With `v3`, the user exists only in the v3 API.
         """
-        settings: dict[str, object] = {}
+        settings: dict[str, str | None] = {}
         if not v3 and "username" not in given:
             settings.update(username=self.username, password=self.password)
         if "tls" not in given:
@@ -54,9 +54,11 @@ async def enable_v3_auth(leader: Node, password: str) -> None:
 
     from kvraft.core.mvcc import messages
     from kvraft.server.api.password import MAX_PASSWORD_BYTES
+    from kvraft.server.v3.member_backend import MemberBackend
 
     assert leader.running_member.v3 is not None, "started with enable_v3"
     backend = leader.running_member.v3.backend
+    assert isinstance(backend, MemberBackend)
     await backend.read_barrier()
     if backend.store.auth.is_enabled:
         return

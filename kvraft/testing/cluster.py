@@ -211,7 +211,7 @@ class Cluster(_Secured):
 
         client = SyncClient(self.urls, **self._client_settings(settings))
         if self._enable_v3:
-            explain_v3_keys(client._wrapped)
+            explain_v3_keys(cast("Client", client._wrapped))
         self._clients.append(client)
         return client
 

@@ -31,6 +31,7 @@ from kvraft.testing.hints import explain_missing_v3, explain_v3_keys
 if TYPE_CHECKING:
     from kvraft.client.client import Client
     from kvraft.embedded.node import Node
+    from kvraft.embedded.options import ClusterOptions
     from kvraft.testing.observer import Observer
 
 LEADER_WAIT_S: Final = 10.0  # elections take 0.1 s, or a second on a busy machine
@@ -154,7 +155,7 @@ class AsyncCluster:
             password = access.DEFAULT_PASSWORD if auth is True else auth
             self.credentials = Credentials(access.ROOT, password)
         self._tls = tls
-        self._flags: dict[str, Any] = {}  # the server's settings that `Node` takes by their names
+        self._flags: ClusterOptions = {}
         if quota_backend_bytes is not None:
             self._flags["quota_backend_bytes"] = quota_backend_bytes
         self._temporary_files = ExitStack()
@@ -538,10 +539,10 @@ class AsyncCluster:
 
         directory = tempfile.TemporaryDirectory(prefix="kvraft-tls-", ignore_cleanup_errors=True)
         files = create_certificates(Path(self._temporary_files.enter_context(directory)))
-        self._flags.update(cert_file=files.server_cert, key_file=files.server_key)
+        self._flags.update({"cert_file": files.server_cert, "key_file": files.server_key})
         self.credentials = self.credentials._replace(ca_file=files.ca)
         if self._tls == "mutual":
-            self._flags.update(trusted_ca_file=files.ca, client_cert_auth=True)
+            self._flags.update({"trusted_ca_file": files.ca, "client_cert_auth": True})
             self.credentials = self.credentials._replace(
                 cert_file=files.client_cert, key_file=files.client_key
             )

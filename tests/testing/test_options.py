@@ -141,9 +141,10 @@ def test_lease_expires_at_most_a_second_late_after_a_restart(kvraft_v3_server):
 
 
 def test_v2_auth_rejects_anonymous_clients_at_every_member(kvraft_cluster):
-    cluster = kvraft_cluster(3, auth=True)
+    cluster = kvraft_cluster(3, auth=True, tls="mutual")
+    files = {name: getattr(cluster, name) for name in ("ca_file", "cert_file", "key_file")}
     for url in cluster.urls:
-        with SyncClient(url, timeout_s=60) as anonymous, pytest.raises(Unauthorized):
+        with SyncClient(url, timeout_s=60, **files) as anonymous, pytest.raises(Unauthorized):
             anonymous.get("/")
     cluster.client(timeout_s=60).set("/a", "1")
     with pytest.raises(Unauthorized):

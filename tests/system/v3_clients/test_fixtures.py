@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sysconfig
 from pathlib import Path
 
 import pytest
@@ -19,7 +20,8 @@ PAGE = Path(__file__).parents[3] / "docs" / "testing.md"
 @pytest.fixture(autouse=True)
 def project(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
     """A project that has kvraft from this environment, and the clients from theirs."""
-    (packages,) = installed("python/lib", "pip").glob("*/site-packages")
+    version = sysconfig.get_python_version()
+    packages = installed(f"python/lib/python{version}/site-packages", "the same Python as here")
     pytester.makeconftest(f"import sys; sys.path.append({str(packages)!r})")
     pytester.makeini("[pytest]\nasyncio_default_fixture_loop_scope = function\n")
     for name in list(os.environ):  # they could redirect a client, or replace its CA
