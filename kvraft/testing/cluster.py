@@ -179,10 +179,16 @@ class Cluster(_Secured):
 
     def close(self) -> None:
         """Stop the cluster and close its clients; a second call does nothing."""
-        clients, self._clients = self._clients, []
+        self._close_clients(keep=0)
+        self._remote.close()
+
+    def _close_clients(self, *, keep: int) -> None:
+        """Close the clients from `client()`, except for the `keep` oldest ones."""
+        clients, self._clients = self._clients[keep:], self._clients[:keep]
         for client in clients:
             client.close()
-        self._remote.close()
+        if self._shared in clients:
+            self._shared = None
 
     # --- status ----------------------------------------------------------------------------
 

@@ -117,10 +117,16 @@ def kvraft_v3_session_server(pytestconfig: pytest.Config) -> Iterator[Server]:
 
 @pytest.fixture
 def kvraft_v3_clean_server(kvraft_v3_session_server: Server) -> Iterator[Server]:
-    """The server of `kvraft_v3_session_server`, which is reset before and after the test."""
-    kvraft_v3_session_server.reset()
+    """The server of `kvraft_v3_session_server`, which is reset before and after the test.
+
+    The clients that the test gets from `.client()` are closed after it.
+    """
+    cluster = kvraft_v3_session_server.cluster
+    cluster.reset()
+    earlier_clients = len(cluster._clients)
     yield kvraft_v3_session_server
-    kvraft_v3_session_server.reset()
+    cluster.reset()  # first, so that no client waits for a paused server while it closes
+    cluster._close_clients(keep=earlier_clients)
 
 
 _directory_numbers = itertools.count(1)

@@ -86,6 +86,25 @@ def test_clean_server_is_the_session_server_without_earlier_data_or_faults(
     getattr(kvraft_v3_clean_server, fault)()
 
 
+@pytest.fixture(scope="module")
+def clients(kvraft_v3_session_server):
+    """A client for the whole module, followed by those that tests have created."""
+    with kvraft_v3_session_server.client(timeout_s=60) as client:
+        yield [client]
+
+
+@pytest.mark.parametrize("run", range(2))
+def test_clean_server_closes_only_the_clients_of_earlier_tests(
+    kvraft_v3_clean_server, clients, run
+):
+    clients[0].create("/a", "1")
+    for client in clients[1:]:
+        with pytest.raises(RuntimeError, match="closed"):
+            client.get("/a")
+    clients.append(kvraft_v3_clean_server.shared_client)
+    assert clients[-1].get("/a").value == "1"
+
+
 def test_reset_heals_a_cluster_and_removes_its_observers(kvraft_cluster):
     cluster = kvraft_cluster(3)
     cluster.client(timeout_s=60).set("/a", "1")

@@ -1,4 +1,4 @@
-"""The pytest fixtures with real v3 clients, and beside the libraries that patch a test's process."""
+"""The pytest fixtures with real v3 clients, and beside libraries that patch a test's process."""
 
 from __future__ import annotations
 
