@@ -20,6 +20,7 @@ from queue import SimpleQueue
 from typing import BinaryIO, Final
 
 from kvraft.lib import system
+from kvraft.lib.program.process import raise_descriptor_limit
 from kvraft.testing.control import AsyncCluster, ControlError
 from kvraft.testing.remote import CANCEL, CLOSE, START, Request, Response
 
@@ -152,6 +153,7 @@ def main() -> None:
         os.dup2(null.fileno(), 0)
         os.dup2(null.fileno(), 1)
     os.chdir(sys.prefix)  # on Windows, a test could not delete this process's working directory
+    raise_descriptor_limit()  # macOS starts with 256
     outbox: Outbox = SimpleQueue()
     logging.getLogger().addHandler(_LogForwarder(outbox))
     threading.Thread(target=_send_all, args=(outbox, responses), daemon=True).start()
