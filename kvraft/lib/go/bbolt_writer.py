@@ -18,6 +18,7 @@ from kvraft.lib.go.bbolt import BRANCH_ELEMENT, LEAF_ELEMENT, META_PAGES, PAGE_B
 _BRANCH_CHILDREN: Final = 100  # with keys of up to 24 bytes, they fit one page
 _MIN_BRANCH_CHILDREN: Final = 2  # bbolt asserts this when it rebalances
 _MAX_UNUSED_DIVISOR: Final = 8  # a leaf gets overflow pages until at most an eighth is unused
+_PIECE_BYTES: Final = 256 << 10  # copied between two pauses; a value of 10 MB would take 10 ms
 
 Items = Iterable[tuple[bytes, bytes] | None]
 """The keys and values of a bucket, sorted by key; None marks a pause in the work."""
@@ -64,7 +65,14 @@ class Writer:
         yield from map(self._meta_page, range(META_PAGES))
         layout = _Layout()
         for node in layout.nodes(self._buckets):
-            yield b"" if node is None else _encode(node)
+            if node is None:
+                yield b""
+            elif node.page_count * PAGE_BYTES <= _PIECE_BYTES:
+                yield b"".join(_encode(node))
+            else:
+                for part in _encode(node):
+                    for start in range(0, len(part), _PIECE_BYTES):
+                        yield part[start : start + _PIECE_BYTES]
         assert layout.page_count == self._page_count, "the buckets have changed since `measure`"
 
     def _meta_page(self, page: int) -> bytes:
@@ -127,6 +135,8 @@ class _Layout:
                 held, size = [], PAGE_HEADER.size
             held.append(item)
             size += added
+            if added > _PIECE_BYTES:  # it took long to produce, and so may the next
+                yield None
         yield self._allocate(size, held, flags, [])
 
     def _branch(self, levels: list[list[_Child]], height: int, count: int) -> _Node:
@@ -148,7 +158,8 @@ class _Layout:
         return node
 
 
-def _encode(node: _Node) -> bytes:
+def _encode(node: _Node) -> list[bytes]:
+    """Return the parts of a node's pages, without copying its keys and values."""
     kind = bbolt.BRANCH_PAGE if node.children else bbolt.LEAF_PAGE
     count = len(node.children or node.items)
     parts = [PAGE_HEADER.pack(node.page, kind, count, node.page_count - 1)]
@@ -164,4 +175,4 @@ def _encode(node: _Node) -> bytes:
         offset += len(key) + len(value) - LEAF_ELEMENT.size
     parts += data
     parts.append(bytes(node.page_count * PAGE_BYTES - sum(map(len, parts))))
-    return b"".join(parts)
+    return parts
