@@ -301,6 +301,7 @@ image: $(READY)
 # micromamba, npm, PostgreSQL or etcdctl, pytest reports which tests did not run.
 v3-clients: $(READY) $(CLIENTS)/python/.ready $(if $(shell command -v npm),$(CLIENTS)/node/.ready) \
             $(if $(shell command -v micromamba),$(CLIENTS)/conda/.ready) $(if $(V3_SERVER),etcd-3.5)
+	@$(MAKE) --no-print-directory etcd-3.5 || true
 	@echo "--- pytest with real v3 clients"
 	@V3_CLIENTS="$(CURDIR)/$(CLIENTS)" PATH="$(CURDIR)/$(CLIENTS)/python/bin:$$PATH" \
 	    $(BIN)/pytest -q -n 2 $(CLIENT_TESTS) $(ARGS)

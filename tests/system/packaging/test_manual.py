@@ -30,7 +30,9 @@ FLAG: Final = re.compile(r"(?<![\w-])--([a-z][a-z0-9-]*)")
 KVRAFT: Final = re.compile(r"(?:^|[;&|]\s*|\s)(?:/opt/kvraft/bin/)?kvraft(?=\s|$)")
 TOOLS: Final = tuple(tools.COMMANDS)
 # In running text a flag may also be one of these programs'.
-OTHERS: Final = frozenset(("no-block", "roles", "embedded", "build-arg", "format", "read-only"))
+OTHERS: Final = frozenset(
+    ("no-block", "roles", "embedded", "build-arg", "format", "read-only", "learner")
+)
 
 
 def command_lines(page: Path) -> Iterator[str]:

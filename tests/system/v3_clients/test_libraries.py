@@ -61,12 +61,11 @@ def test_aetcd_suite_passes(member: Member) -> None:
     arguments = [
         "tests/integration",
         "--ignore=tests/integration/test_auth.py",  # connects to port 2379
-        # The first signals processes that it finds with pgrep; kvraft lacks the others' RPCs.
-        *("-k", "not serializable and not test_hash and not test_snapshot"),
+        *("-k", "not serializable"),  # signals processes that it finds with pgrep
     ]
     source = installed("python/aetcd", "pip")
     summary = run_suite(arguments, source, TEST_ETCD_HTTP_URL=member.client_url)
-    assert summary.startswith("58 passed")
+    assert summary.startswith("60 passed")
 
 
 def test_node_etcd3_checks_pass(member: Member, tmp_path: Path) -> None:
