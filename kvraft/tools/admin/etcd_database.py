@@ -38,6 +38,7 @@ _OUTDATED: Final = (
 _MIB: Final = 1 << 20
 _BATCH_BYTES: Final = 4 * _MIB  # a batch takes milliseconds, and a running etcd commits every 100
 _BATCH_ITEMS: Final = 4000
+_MIN_BATCH_ITEMS: Final = 100
 _MAX_ATTEMPTS: Final = 200  # at one batch, and at the whole file, while etcd keeps changing it
 _MAX_FIELDS: Final = 100_000  # of one message; a role of the largest size has 16,000
 _MAX_REVISION: Final = 1 << 62  # leaves room for any number of writes and bumps
@@ -174,9 +175,10 @@ class _Loader:
     def _stable_batch(self, start: bytes) -> _Batch:
         for attempt in range(_MAX_ATTEMPTS):
             try:
-                if attempt:
+                if not self._is_current():
                     self._reader = bbolt.Reader(self._file)
-                batch = self._read_batch(start)
+                # On a busy machine, only a smaller batch fits between two commits.
+                batch = self._read_batch(start, max(_BATCH_ITEMS >> attempt, _MIN_BATCH_ITEMS))
             except FormatError:
                 if self._is_current():
                     raise
@@ -185,14 +187,14 @@ class _Loader:
                     return batch
         raise self._busy()
 
-    def _read_batch(self, start: bytes) -> _Batch:
+    def _read_batch(self, start: bytes, max_items: int) -> _Batch:
         reader, size = self._reader, 0
         meta = _by_key(list(reader.items(etcd.META)))
         items = []
         for item in reader.items(etcd.KEYS, start):
             items.append(item)
             size += len(item[-1])
-            if size >= _BATCH_BYTES or len(items) == _BATCH_ITEMS:
+            if size >= _BATCH_BYTES or len(items) == max_items:
                 return _Batch(items, meta, None)
         return _Batch(items, meta, {name: list(reader.items(name)) for name in sorted(_TABLES)})
 
