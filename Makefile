@@ -354,10 +354,12 @@ sim-v3-timed: $(READY)
 sim-layers-timed: $(READY)
 	$(BIN)/python -m jepsen_like sim-layers --seed $(SEED) --minutes 2
 
-fuzz: $(READY) ## corrupt a small log in every way, cut the power at every step, fuzz the v3 parsers; 4 minutes
+fuzz: $(READY) ## corrupt a small log in every way, cut the power at every step, fuzz the v3 parsers; 5 minutes
 	$(BIN)/python -m jepsen_like fuzz --seed $(SEED) $(ARGS)
 	FUZZ_EXAMPLES=5000 $(BIN)/pytest -q -n $(JOBS) --slow --timeout 1200 -m hypothesis \
 	    tests/lib/test_protobuf.py tests/server/http/test_header_blocks.py tests/server/http/test_http2.py
+	FUZZ_EXAMPLES=2000 SEED=$(SEED) $(BIN)/pytest -q --slow --timeout 1200 -k fuzzed \
+	    tests/tools/admin/test_etcd_v3.py
 
 # Injects known bugs, and checks that each is caught; 2 minutes.
 mutants: $(READY)

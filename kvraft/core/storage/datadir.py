@@ -68,7 +68,7 @@ def reject_etcd_files(files: Files, data_dir: str, snap_dir: str, segments: list
     record of type 4, its running checksum.
     """
     migration = (
-        f"nothing was changed. To convert its v2 data, run kvraft restore {data_dir} --data-dir"
+        f"nothing was changed. To convert its data, run kvraft restore {data_dir} --data-dir"
         " NEW-DIR, and start kvraft with that --data-dir (see docs/operations/moving-from-etcd.md)"
     )
     with disk_errors(snap_dir):
