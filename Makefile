@@ -122,9 +122,9 @@ $(READY): $(PINNED) $(COPY)
 
 ##@ Getting started
 
-run: $(KVRAFT) ## start a three-member cluster in memory; Ctrl-C stops it
+run: $(KVRAFT) ## start a three-member cluster in memory, with v2 and v3; Ctrl-C stops it
 	@echo "--- kvraftctl, for a second terminal: $(BIN)/kvraftctl" >&2
-	@exec $(BIN)/kvraft dev $(ARGS)
+	@exec $(BIN)/kvraft dev --enable-v3 --follower-first $(ARGS)
 
 # mypy runs beside the tests. On failure it runs again, so that its errors appear last.
 test: lint ## lint, type-check and run the quick tests; 2 minutes on two cores

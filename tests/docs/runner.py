@@ -311,7 +311,8 @@ class _Run:
         """Start a server: its block shows its startup output."""
         (typed,) = markdown.typed(block)
         command = self._ports.to_real(typed.command)
-        if re.search(r"\bkvraft dev\b(?!.*--client-port)", command):
+        is_dev = re.search(r"\bkvraft dev\b(?!.*--client-port)", command)
+        if is_dev:
             command += " --client-port 0"  # the default ports may be in use
         server = Terminal(self._directory, self._environment(), command)
         self._servers.append(server)
@@ -319,6 +320,9 @@ class _Run:
         def shown() -> bool:
             lines = server.peek()
             self._ports.learn(typed.expected, lines)
+            if is_dev:  # the page may omit the banner's row of the first member
+                first = [line for line in lines if line.startswith("  m1  ")]
+                self._ports.learn(["http://127.0.0.1:2379"], first)
             return same(typed.expected, self._ports.to_documented(lines))
 
         _until(shown, STARTED_TIMEOUT_S)

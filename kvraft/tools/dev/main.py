@@ -27,6 +27,7 @@ from kvraft.tools.dev.console import status
 from kvraft.tools.dev.frontends import PROGRESS_NOTE_S, Frontend, PipeFrontend, TerminalFrontend
 from kvraft.tools.dev.settings import (
     DEFAULT_NODES,
+    DEFAULT_PORT,
     DevSettings,
     default_ports,
     describe_listener,
@@ -37,6 +38,7 @@ from kvraft.tools.dev.terminal import Screen
 
 TICK_MS: Final = 50
 """Elections within a second, and hardly any work while the cluster is idle."""
+MAX_DEMOTIONS: Final = 5  # a transfer can time out on a busy machine; a sole voter always leads
 
 
 def main(argv: Sequence[str]) -> None:
@@ -96,12 +98,22 @@ async def start_cluster(settings: DevSettings) -> AsyncCluster:
     )
     await cluster.start()
     try:
+        if settings.follower_first and count > 1:
+            await _demote(cluster, cluster.members[0])
         for port in ports[count:]:
             await cluster.add_observer(port)
     except BaseException:
         await cluster.close()
         raise
     return cluster
+
+
+async def _demote(cluster: AsyncCluster, name: str) -> None:
+    """Have another member lead, if one can."""
+    for _ in range(MAX_DEMOTIONS):
+        if await cluster.wait_leader() != name:
+            return
+        await cluster.restart(name)  # a leader that stops transfers its leadership
 
 
 def _member_count(settings: DevSettings) -> int:
@@ -133,7 +145,10 @@ def print_banner(cluster: AsyncCluster, settings: DevSettings, screen: Screen) -
     screen.line(f"{screen.bold(f'kvraft dev: {members} {kept}')} (not for production)")
     screen.line()
     urls = cluster.urls
-    screen.line(f"  {screen.bold(urls[0])}  web UI: members, keys and live changes")
+    # A follower's page can show the failover when the leader is killed.
+    followers = (one.url for one in map(cluster.status, cluster.members) if one.state == "follower")
+    web_ui_url = next(followers, urls[0])
+    screen.line(f"  {screen.bold(web_ui_url)}  web UI: members, keys and live changes")
     screen.line()
     screen.line(status(cluster).text)
     key = "/v2/keys/greeting"
@@ -144,7 +159,8 @@ def print_banner(cluster: AsyncCluster, settings: DevSettings, screen: Screen) -
         ("watch", f"curl -N '{last}{key}?wait=true&stream=true'"),
     ]
     if settings.enable_v3:
-        examples.append(("v3", f"etcdctl --endpoints {urls[0]} put greeting hello"))
+        flag = "" if settings.client_port == DEFAULT_PORT else f" --endpoints {urls[0]}"
+        examples.append(("v3", f"etcdctl{flag} put greeting hello"))
     screen.line()
     for what, words in examples:
         screen.line(f"  {screen.dim(f'{what:<6}')} {screen.bold(words)}")

@@ -48,6 +48,7 @@ class DevSettings(NamedTuple):
     json: bool = False
     observers: int = 0
     enable_v3: bool = False
+    follower_first: bool = False
 
 
 def parse(argv: Sequence[str]) -> DevSettings:
@@ -91,6 +92,11 @@ def parse(argv: Sequence[str]) -> DevSettings:
         "--enable-v3",
         action="store_true",
         help="also serve etcd's v3 API (gRPC and JSON) on the members' client ports",
+    )
+    parser.add_argument(
+        "--follower-first",
+        action="store_true",
+        help="start with m1 as a follower, so that its port survives killing the leader",
     )
     parser.add_argument(
         "--json",

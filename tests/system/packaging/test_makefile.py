@@ -44,6 +44,11 @@ def make(*words: str) -> subprocess.CompletedProcess[str]:
     )
 
 
+def test_run_serves_v3_at_a_follower_and_passes_arguments_on() -> None:
+    command = "kvraft dev --enable-v3 --follower-first --nodes 5"
+    assert command in make("-n", "run", "ARGS=--nodes 5").stdout
+
+
 def test_help_lists_10_to_16_targets() -> None:
     assert 10 <= make("help").stdout.count("\n  make ") <= 16
 

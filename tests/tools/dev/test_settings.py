@@ -113,3 +113,30 @@ async def test_enable_v3_sets_the_version_and_adds_a_banner_line(flags: list[str
             assert (await client.version())["etcdserver"].startswith("3.") == bool(flags)
     finally:
         await cluster.close()
+
+
+@pytest.mark.ci
+@pytest.mark.asyncio
+@pytest.mark.parametrize(("flags", "survivor"), [([], "m2"), (["--follower-first"], "m1")])
+async def test_advertised_web_ui_survives_killing_the_leader(flags, survivor) -> None:
+    settings, out = parse(["--client-port=0", "--enable-v3", *flags]), io.StringIO()
+    cluster = await main.start_cluster(settings)
+    try:
+        main.print_banner(cluster, settings, Screen(out, {}))
+        assert f"  {cluster.url(survivor)}  web UI" in out.getvalue()
+        await cluster.kill_leader()
+        assert cluster.status(survivor).running
+    finally:
+        await cluster.close()
+
+
+@pytest.mark.asyncio
+async def test_sole_member_leads_and_etcdctl_needs_no_flag_at_the_default_port() -> None:
+    settings = parse(["--client-port=0", "--nodes=1", "--enable-v3", "--follower-first"])
+    cluster, out = await main.start_cluster(settings), io.StringIO()
+    try:
+        main.print_banner(cluster, settings._replace(client_port=2379), Screen(out, {}))
+        assert f"  {cluster.urls[0]}  web UI" in out.getvalue()
+        assert " etcdctl put greeting hello\n" in out.getvalue()
+    finally:
+        await cluster.close()
