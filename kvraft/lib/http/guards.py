@@ -66,6 +66,16 @@ def from_browser(fields: Iterable[tuple[bytes, bytes]]) -> bool:
     return False
 
 
+def _is_from_web_ui(referer: bytes | None) -> bool:
+    path = (referer or b"").partition(b"://")[2].partition(b"/")[2]
+    return path.startswith(WEB_UI_PATH[1:])
+
+
+def web_ui_stream_headers(referer: bytes | None) -> bytes:
+    """Return the header that keeps nginx from buffering a stream, if the web UI requests it."""
+    return b"X-Accel-Buffering: no\r\n" if referer and _is_from_web_ui(referer) else b""
+
+
 class RejectionTexts(NamedTuple):
     """The bodies of 403 responses, with advice for legitimate users."""
 
@@ -149,8 +159,7 @@ class Guards:
 
     def accepts_referer(self, referer: bytes | None) -> bool:
         """False for a write from the member's own web UI while that is read-only."""
-        path = (referer or b"").partition(b"://")[2].partition(b"/")[2]
-        return not (self.web_ui_read_only and path.startswith(WEB_UI_PATH[1:]))
+        return not (self.web_ui_read_only and _is_from_web_ui(referer))
 
     def cors_headers(self, origin: bytes | None) -> bytes:
         """The CORS headers of the response to this origin.

@@ -23,6 +23,7 @@ from kvraft.core.store.errors import StoreError
 from kvraft.core.store.event import Event
 from kvraft.core.store.path import looks_clean
 from kvraft.core.store.view import DirectoryView, NameListing
+from kvraft.lib.http.guards import web_ui_stream_headers
 from kvraft.lib.program.memory import report_exhaustion
 from kvraft.server.api.access import NeededPermission
 from kvraft.server.api.errors import RAFT_INTERNAL, STORE_ERRORS, ErrorCode, error_body
@@ -428,6 +429,8 @@ class MemberConnection(ForwardingConnection):
         headers = self.member.success_headers(index)
         if watcher.stream and wants_complete_stream(self.fields):
             headers += COMPLETE_STREAM
+        elif watcher.stream:
+            headers += web_ui_stream_headers(self.field(b"referer"))
         self._forget_request()  # it may take days until there is an event
         self._write_stream_headers(200, headers)
         self._stream = stream

@@ -777,7 +777,8 @@ class HttpConnection(Exchange, asyncio.Protocol):
         if guards.needs_origin:
             self.cors = guards.cors_headers(origin)
             self._plain = self._plain and not self.cors
-        if rejection := guards.check_origin(request.method, origin, host):
+        rejection = guards.check_origin(request.method, origin, host)
+        if rejection and not self._is_harmless_post():
             self.respond(403, PLAIN_ERROR, rejection)
             return False
         changes = origin is not None and request.method in UNSAFE_METHODS
@@ -786,6 +787,16 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self.respond(403, PLAIN_ERROR, WEB_UI_READ_ONLY_TEXT)
             return False
         return True
+
+    def _is_harmless_post(self) -> bool:
+        """Whether any origin may send this request, as it may send a GET.
+
+        Behind a reverse proxy that replaces Host, the web UI's own origin looks foreign. A login
+        stores a token, so it needs a content type that other sites cannot send without CORS.
+        """
+        if self.method != b"POST" or not self.path.startswith(V3_READ_ONLY_PREFIX):
+            return False
+        return not self.path.endswith(b"/authenticate") or self.content_type == b"application/json"
 
     # --- closing -----------------------------------------------------------------------
 

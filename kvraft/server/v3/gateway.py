@@ -17,6 +17,7 @@ from kvraft.core.mvcc.errors import Code, RpcError
 from kvraft.core.mvcc.messages import TxnRequest
 from kvraft.core.mvcc.slices import Steps
 from kvraft.lib import protobuf, protobuf_json
+from kvraft.lib.http.guards import web_ui_stream_headers
 from kvraft.lib.protobuf import Message
 from kvraft.server.api.access import client_address
 from kvraft.server.http.buffers import Reservation
@@ -188,7 +189,8 @@ class GatewayCall(Call):
                 self.resume()
             else:
                 self._has_sent_headers = True
-                self._exchange.respond_with_stream(self._headers, self)
+                more_headers = web_ui_stream_headers(self._exchange.field(b"referer"))
+                self._exchange.respond_with_stream(self._headers + more_headers, self)
 
     def is_blocked(self) -> bool:
         """See `Call.is_blocked`."""

@@ -66,7 +66,8 @@ class ClusterStatus:
 
     def document(self) -> dict[str, object]:
         """Return the body of `/ui/cluster`, and start fetching the reports that are due."""
-        member, v3 = self._running.member, self._running.replica.store.v3
+        member, store = self._running.member, self._running.replica.store
+        v3 = store.v3 if self._running.v3 else None
         connected, learners = member.diagnostics.connected(), self._running.status().learners
         self._outcomes = {id_: self._outcomes[id_] for id_ in connected & self._outcomes.keys()}
         members = []
@@ -82,7 +83,9 @@ class ClusterStatus:
         return {
             "id": format_id(member.member_id),
             "members": members,
-            "v3Keys": v3.keyspace.index.live_count() if v3 and self._running.v3 else None,
+            "v2Index": store.index,
+            "v3Keys": v3.keyspace.index.live_count() if v3 else None,
+            "v3Revision": str(v3.keyspace.revision) if v3 else None,
         }
 
     async def stop(self) -> None:

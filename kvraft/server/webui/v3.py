@@ -1,4 +1,4 @@
-"""Two reads for the web UI that would take a v3 client many calls, or a transfer of all keys.
+"""Reads for the web UI that would take a v3 client many calls, or a transfer of all keys.
 
 They are methods of the JSON gateway, so they have its tokens, limits and errors. In their rows,
 64-bit integers are strings, and each byte of a key or value is one character (Latin-1).
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -25,7 +25,13 @@ if TYPE_CHECKING:
 
 MAX_LISTING_BYTES: Final = 32 << 20  # reached before MAX_NAMES only if the keys are long
 MAX_CONTENDERS: Final = 2000  # for all locks together: more than people read
+MAX_LEASES: Final = 1000  # in one response: more than people read
+KEYS_PER_LEASE: Final = 3  # listed, to tell whose lease it is
 SCANNED_BYTES_PER_US: Final = 256  # searched or encoded
+
+_LOCK_PREFIX: Final = b"/locks/"  # of etcd3gw and python-etcd3
+# aetcd takes any key, and stores a binary version 1 UUID in it.
+_is_binary_uuid: Final = re.compile(rb".{6}[\x10-\x1f].[\x80-\xbf].{7}", re.DOTALL).fullmatch
 
 
 class NamesRequest(NamedTuple):
@@ -33,6 +39,10 @@ class NamesRequest(NamedTuple):
     text: bytes = b""  # search all keys with the prefix, instead of splitting them at `/`
     in_values: bool = False
     limit: int = 0
+
+
+class LeasesRequest(NamedTuple):
+    ids: Sequence[int] = ()  # none: list the leases, with their keys
 
 
 class _Listing:
@@ -111,21 +121,61 @@ def _matches(keyspace: KeySpace, request: NamesRequest, listing: _Listing) -> St
 
 
 def _contenders(keyspace: KeySpace, call: Call, listing: _Listing) -> Steps[None]:
-    """List the keys `NAME/LEASE` of locks and elections that the caller may read."""
+    """List the keys of locks and elections that the caller may read.
+
+    etcd's own are queues of keys `NAME/LEASE`. A lock of a Python client is one key with a lease.
+    """
     revision = keyspace.revision
     for lease in list(keyspace.lease_keys):
         suffix, keys = b"/%x" % lease, [b""]
         while keys and lease in keyspace.lease_keys:
             keys = keyspace.lease_keys[lease].after(keys[-1], PAGE_KEYS)
             for key in keys:
-                if key.endswith(suffix) and (record := keyspace.index.get(key, revision)):
+                record = keyspace.index.get(key, revision)
+                if record and (key.endswith(suffix) or _is_single_key_lock(record)):
                     with suppress(RpcError):
                         call.backend.store.rights(call.caller).require_range(READ, key)
                         listing.rows.append([*_key_row(record, 0), str(record.create_revision)])
-            if listing.meter.spend(5 + len(keys) // 8):
+            if listing.meter.spend(5 + 2 * len(keys)):
                 if not listing.flush():
                     return
                 yield
+
+
+def _is_single_key_lock(record: KeyValue) -> bool:
+    return record.key.startswith(_LOCK_PREFIX) or _is_binary_uuid(record.value) is not None
+
+
+def _lease_rows(call: Call, ids: Sequence[int]) -> Steps[list[bytes]]:
+    """List `[ID, remaining TTL, granted TTL]` for those of these leases that exist.
+
+    Without IDs, list all leases whose keys the caller may read, and add the number of keys and the
+    first of them. Unlike LeaseTimeToLive, this needs no quorum.
+    """
+    store, listing = call.backend.store, _Listing(MAX_LEASES)
+    store.rights(call.caller)  # rejects a caller that is not a user
+    for lease_id in ids or list(store.leases.by_id):
+        if lease := store.leases.by_id.get(lease_id):
+            remaining_s = store.leases.remaining_s(lease, call.backend.now_ns())
+            with suppress(RpcError):
+                keys = () if ids else _keys_of_lease(call, lease_id)
+                listing.rows.append([str(lease_id), remaining_s, lease.ttl_s, *keys])
+        if listing.meter.spend(10):
+            if not listing.flush():
+                break
+            yield
+    return listing.finish(store.keyspace.revision)
+
+
+def _keys_of_lease(call: Call, lease_id: int) -> tuple[int, list[str]]:
+    """Return the number of keys and the first ones. Raises RpcError unless all are readable."""
+    store = call.backend.store
+    store.rights(call.caller).require_lease(READ, lease_id)
+    keys = store.keyspace.lease_keys.get(lease_id)
+    if keys is None:
+        return 0, []
+    first = keys.after(b"", KEYS_PER_LEASE)
+    return sum(map(len, keys.pages)), [key[:MAX_TEXT_BYTES].decode("latin-1") for key in first]
 
 
 def _read(
@@ -155,7 +205,12 @@ async def _locks(_: EmptyRequest, call: Call) -> list[bytes]:
     return await call.backend.run(_read(call, None, MAX_CONTENDERS, _contenders, call))
 
 
+async def _leases(request: LeasesRequest, call: Call) -> list[bytes]:
+    return await call.backend.run(_lease_rows(call, request.ids))
+
+
 METHODS: Final = {
+    b"ui/leases": Method(LeasesRequest, untyped(_leases)),
     b"ui/names": Method(NamesRequest, untyped(_names)),
     b"ui/locks": Method(EmptyRequest, untyped(_locks)),
 }

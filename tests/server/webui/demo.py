@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from random import Random
 from urllib.request import Request, urlopen
+from uuid import UUID
 
 from kvraft.testing import Cluster
 
@@ -41,6 +42,17 @@ def enqueue(url: str, name: str, lease: int, value: str = "") -> None:
     """Join the queue of a v3 lock or election, as `etcdctl lock` and `elect` do."""
     call(url, "v3/lease/grant", TTL=3600, ID=lease)
     put(url, f"{name}/{lease:x}", value, lease)
+
+
+def take_python_locks(url: str) -> None:
+    """Write the keys of a lock of aetcd, and of one of etcd3gw."""
+    token = UUID("5c0f6a0a-e3b1-11f0-8de9-0242ac120002")
+    for key, value, lease in (
+        ("nightly-report", token.bytes, 0xA1),
+        ("/locks/billing", str(token), 0xA2),
+    ):
+        call(url, "v3/lease/grant", TTL=3599, ID=lease)
+        put(url, key, value, lease)
 
 
 def fill_v2(cluster: Cluster) -> None:

@@ -5,14 +5,15 @@ from __future__ import annotations
 import json
 import random
 from collections import Counter
+from functools import partial
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
 import pytest
 
-from kvraft.lib.http.guards import WEB_UI_READ_ONLY_TEXT
+from kvraft.lib.http.guards import FOREIGN_ORIGIN_TEXT, WEB_UI_READ_ONLY_TEXT
 from tests.server.webui.conftest import read_only_v3, with_v3
-from tests.server.webui.demo import add_v3_users, b64, call, enqueue, put
+from tests.server.webui.demo import add_v3_users, b64, call, enqueue, put, take_python_locks
 
 
 def names(url, token="", **request):
@@ -94,6 +95,10 @@ def test_users_see_only_what_they_may_read(cluster):
     assert names(url, token, prefix=b64("apps/shop/"))["names"] == [["lock/", 1]]
     (lock,) = call(url, "v3readonly/ui/locks", token)["names"]
     assert (lock[0], lock[4]) == ("apps/shop/lock/7fffffffffffffff", str(2**63 - 1))
+    (lease,) = call(url, "v3readonly/ui/leases", token)["names"]
+    assert lease[4] == [lock[0]]
+    assert len(call(url, "v3readonly/ui/leases", token, ids=[11])["names"][0]) == 3  # no keys
+    assert b"user name is empty" in rejection(lambda: call(url, "v3readonly/ui/leases"))[1]
     assert rejection(lambda: names(url, token))[0] == 403
     assert rejection(lambda: names(url, token, prefix=b64("apps/"), text=b64("s")))[0] == 403
     assert rejection(lambda: names(url, "wrong", prefix=b64("apps/shop/")))[0] == 401
@@ -116,3 +121,47 @@ def test_a_read_only_ui_can_read_but_not_write(cluster):
     assert rejection(lambda: post("v3readonly/kv/txn", success=delete))[0] == 403
     assert rejection(lambda: post("v3readonly/kv/put", key=b64("a")))[0] == 403
     assert post("v3readonly/kv/range", key=b64("a"))["kvs"][0]["value"] == b64("1")
+
+
+@with_v3
+def test_single_key_locks_are_told_from_other_keys_with_leases(cluster):
+    (url,) = cluster.urls
+    take_python_locks(url)
+    put(url, "services/web", "sixteen letters.", lease=0xA1)
+    put(url, "/locks/readme", "no lease")
+    found = call(url, "v3readonly/ui/locks")["names"]
+    assert [row[0] for row in found] == ["nightly-report", "/locks/billing"]
+
+
+@with_v3
+def test_leases_are_listed_with_their_remaining_time_and_keys(cluster):
+    (url,) = cluster.urls
+    for lease in (1, 2):
+        call(url, "v3/lease/grant", TTL=1000, ID=lease)
+    for key in "abcd":
+        put(url, key, "", lease=1)
+    cluster.advance(400)
+    used, unused = call(url, "v3readonly/ui/leases")["names"]
+    assert 400 < used.pop(1) <= 600
+    assert (used, unused[3:]) == (["1", 1000, 4, ["a", "b", "c"]], [0, []])
+    assert [row[0] for row in call(url, "v3readonly/ui/leases", ids=["2", "3"])["names"]] == ["2"]
+
+
+@with_v3
+def test_a_foreign_origin_can_send_reads_but_neither_write_nor_see_responses(cluster):
+    (url,) = cluster.urls
+    write = {"success": [{"request_put": {"key": b64("a")}}]}
+
+    def post(path, message, content_type="text/plain"):
+        headers = {"Origin": "http://proxy.test", "Content-Type": content_type}
+        return urlopen(Request(f"{url}/{path}", json.dumps(message).encode(), headers))
+
+    with post("v3readonly/ui/names", {}) as response:
+        assert "Access-Control-Allow-Origin" not in response.headers
+    for path in ("v3/kv/txn", "v3readonly/auth/authenticate"):
+        assert rejection(partial(post, path, write)) == (403, FOREIGN_ORIGIN_TEXT)
+    assert rejection(lambda: post("v3readonly/kv/txn", write))[0] == 403
+    assert rejection(lambda: post("v3readonly/%2e%2e/v3/kv/txn", write))[0] >= 400
+    login = rejection(lambda: post("v3readonly/auth/authenticate", {}, "application/json"))
+    assert b"authentication is not enabled" in login[1]
+    assert names(url)["names"] == []

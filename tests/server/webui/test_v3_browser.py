@@ -258,3 +258,21 @@ def test_v3_link_suggests_enable_v3_if_v3_is_off(page):
     expect(page.locator("#chosen")).to_contain_text("--enable-v3")
     page.get_by_role("link", name="v2", exact=True).click()
     expect(page.locator("#chosen")).to_contain_text("No keys here yet")
+
+
+@with_v3
+def test_keys_below_the_slash_are_shown_and_counted_with_their_remaining_time(page, cluster):
+    (url,) = cluster.urls
+    call(url, "v3/lease/grant", TTL=36_000, ID=LEASE)
+    put(url, "/pods/a", "1")
+    put(url, "/pods/b", "1")
+    put(url, "session", "1", LEASE)
+    go_to(page, "!v3:")
+    expect(page.locator("#tree .name")).to_have_text(["/", "pods/", "session"])
+    expect(page.locator("#chosen")).to_contain_text("directory with 3 keys")
+    remaining = page.get_by_title(f"lease {LEASE:x}")
+    expect(remaining).to_have_text("9 h")
+    cluster.advance(7200)
+    expect(remaining).to_have_text("7 h")
+    page.get_by_role("link", name="Leases").click()
+    expect(page.get_by_role("cell")).to_have_text([f"{LEASE:x}", "7 h", "10 h", "session"])

@@ -51,6 +51,46 @@ def test_a_follower_shows_the_whole_cluster_and_a_failover(page, cluster):
     )
 
 
+@three_members
+def test_a_page_whose_member_is_gone_links_to_the_others(page, cluster):
+    go_to(page, "!locks")
+    expect(page.locator("#cluster li")).to_have_count(3)
+    cluster.kill("m1")
+    links = page.locator("#notice").get_by_role("link")
+    expect(links).to_have_text(["m2", "m3"])
+    expect(links.first).to_have_attribute("href", f"{cluster.url('m2')}/ui/#!locks")
+
+
+@with_v3
+def test_overview_counts_the_keys_of_both_apis(page, cluster):
+    index = cluster.client().set("/d/a", "1").node.modified_index
+    for value in "12":
+        demo.put(cluster.urls[0], "a", value)
+    expect(page.locator("#overview")).to_contain_text(f"v2: 2 keys and directories, index {index}")
+    expect(page.locator("#overview")).to_contain_text("v3: 1 key, revision 3")
+
+
+@pytest.mark.slow
+def test_long_names_keep_their_ends_on_a_phone(page, cluster):
+    cluster.client().set("/pods/web-frontend-production-7d9f8b6c5d-x2k4p", "1")
+    page.set_viewport_size({"width": 360, "height": 800})
+    go_to(page, "/pods/")
+    for box in ("#children", "#changes"):
+        start, end = (page.locator(f"{box} .cut > span").nth(at) for at in (0, 1))
+        expect(end).to_have_text("5d-x2k4p")
+        expect(end).to_be_in_viewport(ratio=0.99)
+        assert start.evaluate("(span) => span.scrollWidth > span.clientWidth")
+
+
+@pytest.mark.slow
+@with_v3
+def test_locks_of_python_clients_are_listed(page, cluster):
+    demo.take_python_locks(cluster.urls[0])
+    go_to(page, "!locks")
+    for name, lease in (("nightly-report", "a1"), ("/locks/billing", "a2")):
+        expect(table_row(page, name)).to_contain_text(re.compile(f"locklease {lease}TTL 5"))
+
+
 @pytest.mark.slow
 def test_observers_are_in_the_diagram_and_requests_in_the_charts(page, cluster):
     observer = cluster.add_observer()
@@ -75,7 +115,10 @@ def test_all_observers_are_counted_and_a_stalled_member_is_marked(page, cluster)
     observer = cluster.add_observer()
     other = next(name for name in cluster.members if name != cluster.source(observer))
     visit(page, cluster.url(other))
-    expect(page.get_by_role("button", name="Observers 0 of 1")).to_be_visible()
+    expect(page.get_by_role("button", name="Observers 1")).to_be_visible()
+    click(page, "Observers 1")
+    expect(page.locator("#table")).to_contain_text(f"follows {cluster.source(observer)}")
+    go_to(page, "")
     expect(node(page, observer)).to_contain_text("in sync")
     cluster.pause(other)
     expect(node(page, other)).to_contain_text("unresponsive")
@@ -263,6 +306,7 @@ VIEWS = {
     "!v3:apps/shop/": "team-checkout",
     "!v3:/registry/pods/shop-7d9f": "6b 38 73",
     "!locks": "jobs/reindex",
+    "!leases": "jobs/reindex",
     "!users": "apps/shop/*",
     "!machines": "role=worker",
     "!units": "backup.service",

@@ -65,6 +65,7 @@ export async function request(
   const authorization =
     api === "v3" ? token : user && `Basic ${btoa(utf8Bytes(`${user.name}:${user.password}`))}`;
   const headers = authorization ? { Authorization: authorization } : {};
+  if (api === "v3") headers["Content-Type"] = "application/json"; // a login behind a proxy needs it
   // `no-store` also keeps a second tab from waiting for the first tab's response.
   const response = await receive(fetch(url, { method, headers, body, signal, cache: "no-store" }));
   if (response.ok) return response;

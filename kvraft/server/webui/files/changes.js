@@ -1,6 +1,6 @@
 // The list of changes, newest first, and the history of each key.
 
-import { badge, h, hint, render, throttle } from "./dom.js";
+import { badge, h, hint, render, shortened, throttle } from "./dom.js";
 import { isDirectory } from "./paths.js";
 import { preview } from "./values.js";
 
@@ -89,7 +89,11 @@ export class Changes {
       { title: `index ${node.modifiedIndex}` },
       h("span", { class: "when" }, time === null ? "earlier" : timeFormat.format(time)),
       badge(LABELS[action] ?? action, toneOf(isDeletion, prevNode)),
-      h("button", { class: "link", onclick: () => this.open(path) }, path),
+      h(
+        "button",
+        { class: "link cut", "aria-label": path, onclick: () => this.open(path) },
+        shortened(path),
+      ),
       prevNode && value(prevNode),
       prevNode && !isDeletion ? hint("→") : null,
       !isDeletion && value(node),

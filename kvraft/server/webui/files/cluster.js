@@ -1,7 +1,7 @@
 // Polls the status of the cluster (see cluster.py), and draws the status bar.
 
 import { getJson, sleep } from "./api.js";
-import { byId, canEdit, count, h, icon, render, strong, withCode } from "./dom.js";
+import { byId, canEdit, count, h, icon, render, shortened, strong, withCode } from "./dom.js";
 
 const POLL_MS = 400; // so that a crash shows within a second
 const SLOW_MS = 1500; // as long as a member waits for another one
@@ -174,10 +174,16 @@ function drawStatusBar({ members, self, local, leader, term, outage, quotaAlarm,
   );
 }
 
+/** The URL of a member's or an observer's own web UI, if it has one. */
+export function uiUrl({ clientURLs }) {
+  const url = clientURLs.find((url) => /^https?:/.test(url));
+  return url && `${url}/ui/`;
+}
+
 /** The name of a member or an observer, as a link to its own web UI. */
 export function memberLink(member, local) {
-  const url = member !== local && member.clientURLs.find((url) => /^https?:/.test(url));
-  return url
-    ? h("a", { href: `${url}/ui/`, title: `Web UI of ${member.name}` }, member.name)
-    : strong(member.name);
+  const [href, name] = [member !== local && uiUrl(member), shortened(member.name)];
+  return href
+    ? h("a", { href, title: `Web UI of ${member.name}`, "aria-label": member.name }, name)
+    : strong(name);
 }

@@ -7,7 +7,7 @@ export const byId = (id) => document.getElementById(id);
 
 const SVG_TAGS = new Set(["svg", "path", "use"]);
 const HANDLERS = ["onclick", "onchange"];
-const nodesOf = (children) => children.flat(2).filter((child) => child != null && child !== false);
+const nodesOf = (children) => children.flat(3).filter((child) => child != null && child !== false);
 
 /**
  * An element with attributes, handlers (`onclick`), a `style` and children; null and false are left
@@ -112,6 +112,16 @@ export const strong = (text) => h("strong", null, text);
 export const button = (label, onclick, attributes) =>
   h("button", { ...attributes, onclick }, label);
 export const badge = (text, tone = "") => h("span", { class: `badge ${tone}` }, text);
+
+const TAIL = /.{8}$/su; // the end of a name, which often is all that tells it from its neighbors
+const MAX_UNCUT = 12; // characters, which fit everywhere
+
+/** The children of an element of the class `cut`, which omits the middle if it is too narrow. */
+export function shortened(name) {
+  if (name.length <= MAX_UNCUT) return name;
+  const tail = TAIL.exec(name.slice(-32))?.[0] ?? "";
+  return [name.slice(0, name.length - tail.length), tail].map((part) => h("span", null, part));
+}
 
 /** A message of the server, which puts commands between backticks. */
 export const withCode = (text) =>

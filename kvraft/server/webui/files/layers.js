@@ -1,5 +1,5 @@
 // Views that exist only while they have rows: fleet's machines and units, flannel's subnets, and
-// the observers that follow this member.
+// observers.
 
 import { getJson } from "./api.js";
 import { lagState } from "./cluster.js";
@@ -114,13 +114,33 @@ function tableView(title, subtitle, symbol, directory, columns, read) {
   return { title, subtitle, symbol, count: () => countKeys(`${directory}/`), content };
 }
 
-const readObservers = () => getJson("/v2/stats/observers");
+/** The observers of each member. The one that serves the page lists more than its report has. */
+async function readObservers(status) {
+  return Promise.all(
+    (status?.members ?? []).map(async (member) => {
+      const { observers = [], moreObservers: more = 0 } = member.report ?? {};
+      const listed =
+        member === status.local ? await getJson("/v2/stats/observers") : { observers, more };
+      return { source: member.name, ...listed };
+    }),
+  );
+}
 
-function observerItem({ name, behind, watchers, clients, clientURLs }, children) {
+function observerItem({ name, level, behind, watchers, clients, clientURLs }, children, source) {
   const [tone, state] = lagState(behind);
-  const details = [count(watchers, "watcher"), count(clients, "client"), ...clientURLs].join(", ");
+  const details = [count(watchers, "watcher"), count(clients, "client"), ...clientURLs];
+  if (level === 1) details.push(`follows ${source}`);
   const followers = children.length > 0 && h("ul", null, children);
-  return h("li", null, strong(name), " ", badge(state, tone), " ", hint(details), followers);
+  return h(
+    "li",
+    null,
+    strong(name),
+    " ",
+    badge(state, tone),
+    " ",
+    hint(details.join(", ")),
+    followers,
+  );
 }
 
 export const LAYER_VIEWS = {
@@ -150,22 +170,22 @@ export const LAYER_VIEWS = {
   ),
   observers: {
     title: "Observers",
-    subtitle:
-      "The read replicas that follow the member that responds. " +
-      "The overview has those of all members.",
+    subtitle: "Read replicas that follow a member, or another observer.",
     symbol: "eye",
-    count: () => readObservers().then(({ observers, more }) => observers.length + more),
-    async content() {
-      const { observers, more } = await readObservers();
-      if (!observers.length && !more) {
-        return h("div", { class: "card" }, emptyState("eye", "No observers follow that member"));
-      }
-      return h(
-        "ul",
-        { class: "card outline" },
-        observerNodes(observers, 1, observerItem),
-        more > 0 && h("li", { class: "hint" }, `and ${more} more`),
-      );
+    count: async (status) =>
+      (await readObservers(status)).reduce(
+        (sum, { observers, more }) => sum + observers.length + more,
+        0,
+      ),
+    async content(status) {
+      const items = (await readObservers(status)).flatMap(({ source, observers, more }) => [
+        ...observerNodes([...observers], 1, (observer, children) =>
+          observerItem(observer, children, source),
+        ),
+        ...(more ? [h("li", { class: "hint" }, `and ${more} more`)] : []),
+      ]);
+      if (!items.length) return h("div", { class: "card" }, emptyState("eye", "No observers"));
+      return h("ul", { class: "card outline" }, items);
     },
   },
 };

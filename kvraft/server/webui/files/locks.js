@@ -6,7 +6,7 @@ import * as v2 from "./v2.js";
 import * as v3 from "./v3.js";
 
 const MAX_WAITERS = 5; // listed per queue
-// Link of a queue -> {holder: its key, time: when this tab saw it change, or null}.
+// Link of a queue -> {holder: its index, time: when this tab saw it change, or null}.
 const handovers = new Map();
 
 /** The queues of the client library, `kvraftctl lock` and python-etcd. */
@@ -18,6 +18,7 @@ async function readV2(directory, kind) {
     return {
       kind,
       path: key,
+      queue: parentOf(key),
       name: parentOf(key).slice(directory.length, -1),
       who,
       createdIndex,
@@ -27,17 +28,24 @@ async function readV2(directory, kind) {
   });
 }
 
-/** The queues of `etcdctl lock` and `elect`, which differ only in that a candidate has a value. */
+/**
+ * The queues of `etcdctl lock` and `elect`, which differ only in that a candidate has a value. A
+ * lock of aetcd or etcd3gw is a single key with a random value, and has no queue.
+ */
 async function readV3() {
   const { entries } = await v3.names("locks");
-  return entries.map(({ name, value, createdIndex, lease }) => {
-    const who = value || `lease ${lease.toString(16)}`;
+  const leases = await v3.leasesOf(entries);
+  return entries.map(({ name: path, value, createdIndex, lease }) => {
+    const isQueued = path.endsWith(`/${lease.toString(16)}`);
+    const candidate = isQueued && value;
     return {
-      kind: value ? "election" : "lock",
-      path: name,
-      name: parentOf(name).slice(0, -1),
-      who,
+      kind: candidate ? "election" : "lock",
+      path,
+      queue: isQueued ? parentOf(path) : path,
+      name: isQueued ? parentOf(path).slice(0, -1) : path,
+      who: candidate || `lease ${lease.toString(16)}`,
       createdIndex,
+      ttl: leases.get(lease)?.ttl,
     };
   });
 }
@@ -48,13 +56,10 @@ export async function locksCard(space) {
   const found = (await Promise.all(reads)).flat();
   const queues = Map.groupBy(
     found.sort((a, b) => (a.createdIndex < b.createdIndex ? -1 : 1)),
-    ({ path }) => parentOf(path),
+    ({ queue }) => queue,
   );
-  const rows = [...queues.keys()]
-    .sort()
-    .map((directory) => row(space, directory, queues.get(directory)));
-  const how =
-    space === v3 ? "etcdctl lock and etcdctl elect" : "kvraftctl lock and the Python client";
+  const rows = [...queues.keys()].sort().map((queue) => row(space, queues.get(queue)));
+  const how = space === v3 ? "etcdctl, aetcd and etcd3gw" : "kvraftctl lock and the Python client";
   if (!rows.length) {
     return card(
       `${space.api} API`,
@@ -69,32 +74,33 @@ export async function locksCard(space) {
   );
 }
 
-function row(space, directory, [holder, ...waiters]) {
+function row(space, [holder, ...waiters]) {
   const link = ({ path, who }) =>
     h("a", { href: space.link(path) }, who.slice(0, 100) || nameOf(path));
   const more =
     waiters.length > MAX_WAITERS &&
     h("li", { class: "hint" }, `and ${count(waiters.length - MAX_WAITERS, "other")}`);
   const queue = waiters.slice(0, MAX_WAITERS).map((waiter) => h("li", null, link(waiter)));
+  const nobody = hint(holder.queue === holder.path ? "not recorded" : "none");
   return [
     strong(holder.name),
     badge(holder.kind, holder.kind === "election" ? "info" : ""),
     [link(holder), holder.ttl ? h("small", null, `TTL ${duration(holder.ttl)}`) : null],
-    heldSince(space, directory, holder),
-    waiters.length ? h("ol", { class: "queue" }, queue, more) : hint("none"),
+    heldSince(space, holder),
+    waiters.length ? h("ol", { class: "queue" }, queue, more) : nobody,
   ];
 }
 
 /**
  * The store has no times. A v2 lock names the time of its first request, which may precede a wait.
  */
-function heldSince(space, directory, { path, requested, createdIndex }) {
-  const id = space.link(directory);
+function heldSince(space, { queue, requested, createdIndex }) {
+  const id = space.link(queue);
   const last = handovers.get(id);
   const isWatched = performance.now() - last?.seenAt < 10000;
   const handoverTime = isWatched ? new Date() : null;
-  const time = last?.holder === path ? last.time : handoverTime;
-  handovers.set(id, { holder: path, time, seenAt: performance.now() });
+  const time = last?.holder === createdIndex ? last.time : handoverTime;
+  handovers.set(id, { holder: createdIndex, time, seenAt: performance.now() });
   const queued = h("small", null, `queued at ${space.indexName} ${createdIndex}`);
   if (time) return [`about ${time.toLocaleTimeString()}`, queued];
   return [

@@ -6,12 +6,12 @@
 import { createKey, displayName } from "./actions.js";
 import { ConnectionError, credentials, sleep } from "./api.js";
 import { Changes } from "./changes.js";
-import { pollCluster } from "./cluster.js";
+import { pollCluster, uiUrl } from "./cluster.js";
 import { login, wasPrompted } from "./dialog.js";
 import { Directories } from "./directories.js";
 import { byId, canEdit, h, icon, loadingState, render, throttle } from "./dom.js";
 import { Live } from "./live.js";
-import { overview, recordSample } from "./overview.js";
+import { countV2Keys, overview, recordSample } from "./overview.js";
 import { cleanKey, decodePath, isDirectory, parentOf, pathOf } from "./paths.js";
 import { setUpSearch } from "./search.js";
 import { Selection } from "./selection.js";
@@ -62,6 +62,14 @@ async function fail(error) {
 
 const isLost = () => lost.changes || lost.member;
 
+/** Links to the current view at the members that were reachable until now. */
+function linksToOtherMembers() {
+  const others = status?.members.filter((one) => one !== status.local && !one.fault && uiUrl(one));
+  if (!others?.length) return [];
+  const links = others.map((one) => h("a", { href: uiUrl(one) + location.hash }, one.name));
+  return [h("span", { class: "buttons" }, "Continue at", links)];
+}
+
 /** Mark the display as stale while the connection is lost. */
 function setConnected(connection, isConnected) {
   const wasLost = isLost();
@@ -71,6 +79,7 @@ function setConnected(connection, isConnected) {
     notify(
       `Connection lost. Showing data as of ${new Date().toLocaleTimeString()}. Reconnecting …`,
       "warn",
+      ...linksToOtherMembers(),
     );
   } else if (wasLost && !isLost()) {
     notify("");
@@ -142,6 +151,7 @@ function useSpace(space) {
 
 function drawOverview() {
   if (document.body.dataset.view !== "overview") return;
+  if (status) countV2Keys(status);
   const create = () => selection.run(() => createKey(directories.space, directories.space.root));
   render(
     byId("overview"),
@@ -200,6 +210,7 @@ async function route() {
 async function offerV3({ v3Keys }) {
   byId("apis").hidden = v3Keys === null && directories.space === v2;
   if (v3Keys === null || views.spaces.includes(v3)) return;
+  document.querySelector("nav [data-view=leases]").hidden = false;
   views.spaces = [v2, v3];
   views.refresh();
   const root = directories.space === v2 && (await directories.load(v2.root).catch(() => null));
@@ -247,7 +258,7 @@ pollCluster((latest, isConnected) => {
   if (!status) return;
   recordSample(status);
   offerV3(status);
-  views.setObservers(status);
+  views.setStatus(status);
   drawOverview();
 });
 await route();

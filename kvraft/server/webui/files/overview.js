@@ -16,12 +16,18 @@ import {
   table,
   withCode,
 } from "./dom.js";
+import { countKeys } from "./v2.js";
 
 const WINDOW_S = 60; // of the charts
 const SAMPLE_S = 1;
 const MAX_ELECTIONS = 6;
 const QUOTA_WARNING = 0.8; // as in the members' logs
 
+const MAX_COUNTED_BYTES = 64 << 20; // of v2 keys: a count visits all of them
+const MAX_COUNT_PAUSE_MS = 5000; // a slow network must not leave the count outdated
+const COUNT_IDLE_FACTOR = 20; // the pause after a count, relative to its duration
+
+const v2Keys = { count: null, index: null, nextAt: 0 };
 const samples = []; // {time, requests, latency, v2, v3}, oldest first
 const counters = new Map(); // by member ID: its last report, and the rates since the one before
 
@@ -50,6 +56,28 @@ export function recordSample({ members, self, isConnected }) {
   while (time - samples[0].time > WINDOW_S) samples.shift();
 }
 
+/** Count the v2 keys again if they have changed. The count is null without access to all keys. */
+export async function countV2Keys({ self, v2Index }) {
+  const startedAt = performance.now();
+  if (v2Index === v2Keys.index || startedAt < v2Keys.nextAt) return;
+  v2Keys.nextAt = Infinity;
+  const isSmall = self?.report.memory.v2.bytes <= MAX_COUNTED_BYTES;
+  v2Keys.count = isSmall ? await countKeys("/", true).catch(() => null) : null;
+  v2Keys.index = v2Index;
+  const now = performance.now();
+  v2Keys.nextAt = now + Math.min(MAX_COUNT_PAUSE_MS, COUNT_IDLE_FACTOR * (now - startedAt));
+}
+
+/** The size and the position of each key space. A member of an earlier release omits some. */
+function keyFacts({ v2Index, v3Keys, v3Revision }) {
+  const nodes =
+    v2Keys.count > 1 ? `${number(v2Keys.count)} keys and directories` : count(v2Keys.count, "key");
+  return [
+    v2Index && `v2: ${v2Keys.count === null ? "" : `${nodes}, `}index ${v2Index}`,
+    v3Revision && `v3: ${count(v3Keys, "key")}, revision ${v3Revision}`,
+  ];
+}
+
 export function overview(status, action) {
   const { members, self, local, leader, observerCount, isConnected } = status;
   const alarms = alarmsOf(status);
@@ -59,7 +87,12 @@ export function overview(status, action) {
   const viewpoint =
     self &&
     (local ? `served by ${self.name}` : `as seen by ${self.name}, through a proxy or an observer`);
-  const facts = [count(members.length, "member"), count(observerCount, "observer"), viewpoint];
+  const facts = [
+    count(members.length, "member"),
+    count(observerCount, "observer"),
+    ...keyFacts(status),
+    viewpoint,
+  ].filter(Boolean);
   const memory = Object.entries(self?.report.memory ?? {});
   const followers = members
     .filter((member) => member !== leader)

@@ -16,6 +16,7 @@ import {
   hint,
   icon,
   loadingState,
+  number,
   pageHeader,
   render,
   throttle,
@@ -37,6 +38,21 @@ const POLL_MS = 1000; // for what causes no event: hidden v2 keys, refreshed TTL
 const MAX_POLLED_KEYS = 2000; // a larger hidden directory is read only once, to spare the member
 const MAX_VERSIONS = 50; // listed of one key
 
+/** v3 counts all keys below a directory; v2 knows only its children. */
+function describe({ entries, complete, isV3 }) {
+  const start = complete ? "directory with" : "directory with more than";
+  const directories = entries.filter(({ name }) => isDirectory(name));
+  const keys = entries.length - directories.length;
+  if (isV3)
+    return `${start} ${count(
+      directories.reduce((sum, { size }) => sum + size, keys),
+      "key",
+    )}`;
+  if (!directories.length) return `${start} ${count(keys, "key")}`;
+  const noun = directories.length === 1 ? "subdirectory" : "subdirectories";
+  return `${start} ${keys ? `${count(keys, "key")} and ` : ""}${number(directories.length)} ${noun}`;
+}
+
 export class Selection {
   path = null; // null while another view is shown
   #directories;
@@ -46,6 +62,7 @@ export class Selection {
   #hasNamesake = false; // a missing v3 key is also the name of a directory
   #needsFocus = false; // the focused element has been removed
   #pendingReads = 0;
+  #isReadingLeases = false;
   #editor = null;
   #options = {}; // what the user has chosen for this key: isRaw, isWhole, and the index of a diff
   #box = byId("details");
@@ -91,6 +108,9 @@ export class Selection {
     this.#options = {};
     this.#redraw();
     await this.reload();
+    if (this.path === null || !this.#directories.get(this.path)?.isV3) return;
+    this.draw();
+    this.#readLeases();
   }
 
   /**
@@ -159,6 +179,8 @@ export class Selection {
         (this.#node?.lease && this.#node.size < MAX_FORMATTED)
       )
         this.reload();
+    } else if (space.api === "v3") {
+      await this.#readLeases();
     } else if (isHidden && this.table.list.rows.length <= MAX_POLLED_KEYS) {
       this.reload({ isFresh: true });
     } else {
@@ -169,6 +191,17 @@ export class Selection {
         Object.assign(entry, { ttl: node?.ttl, readAt: node?.readAt });
       }
     }
+  }
+
+  /** Renewals cause no events, so the leases in the table are polled; the visible ones first. */
+  async #readLeases() {
+    if (this.#isReadingLeases) return;
+    this.#isReadingLeases = true;
+    const { rows, visibleRows } = this.table.list;
+    const entries = rows.length <= MAX_POLLED_KEYS ? [...visibleRows, ...rows] : visibleRows;
+    const leases = await this.#space.leasesOf(entries);
+    this.#isReadingLeases = false;
+    if (entries.some(({ lease }) => lease)) this.table.setLeases(leases);
   }
 
   // --- rendering -------------------------------------------------------------------------
@@ -243,9 +276,8 @@ export class Selection {
     const { indexName } = this.#space;
     const left = secondsLeft(node);
     const expiry = left > 0 ? `expires in ${count(left, "second")}` : "expires now";
-    const moreThan = directory?.complete ? "" : "more than ";
     return [
-      directory && `directory with ${moreThan}${count(directory.entries.length, "key")}`,
+      directory && describe(directory),
       !directory &&
         (node.bytes || isText(node.value)) &&
         byteSize(node.size ?? new Blob([node.value]).size),

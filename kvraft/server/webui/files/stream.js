@@ -39,8 +39,11 @@ export async function follow(api, user, listener, signal) {
         listener.denied();
         return;
       }
-      listener.connected(error.isV3Off === true);
-      waitMs = RETRY_MS;
+      // A reverse proxy cuts idle streams, so a long one gets a second try without a warning.
+      if (Date.now() - openedAt <= STABLE_MS) {
+        listener.connected(error.isV3Off === true);
+        waitMs = RETRY_MS;
+      }
     }
     if (Date.now() - openedAt > STABLE_MS) backoffMs = RETRY_MS;
     await sleep(waitMs);

@@ -2,25 +2,32 @@
 
 import { secondsLeft } from "./api.js";
 import { isRecent } from "./directories.js";
-import { ascending, button, count, duration, h, hint, icon, render } from "./dom.js";
+import { ascending, button, count, duration, h, hint, icon, render, shortened } from "./dom.js";
 import { VirtualList } from "./list.js";
 import { isDirectory } from "./paths.js";
 import { preview } from "./values.js";
 
 const NAME = {
   title: "Name",
-  cell: ({ name }) => [icon(isDirectory(name) ? "folder" : "file"), h("span", null, name)],
+  cell: ({ name }) => [
+    icon(isDirectory(name) ? "folder" : "file"),
+    h("span", { class: "cut", title: name }, shortened(name)),
+  ],
 };
 const VALUE = { title: "Value", sortKey: ({ value }) => value ?? "", cell: valueCell };
+// A v2 entry has its own TTL, and a v3 entry that of its lease.
 const TTL = {
   title: "TTL",
-  sortKey: ({ ttl, readAt }) => (ttl === undefined ? Infinity : readAt + 1000 * ttl),
-  cell: (entry) => (entry.ttl === undefined ? "" : duration(secondsLeft(entry))),
-};
-const LEASE = {
-  title: "Lease",
-  sortKey: ({ lease }) => lease || Infinity,
-  cell: ({ lease }) => (lease ? lease.toString(16) : ""),
+  sortKey(entry, leases) {
+    const { ttl, readAt } = leases.get(entry.lease) ?? entry;
+    return ttl === undefined ? Infinity : readAt + 1000 * ttl;
+  },
+  cell(entry, leases) {
+    const left = secondsLeft(leases.get(entry.lease) ?? entry);
+    if (!entry.lease) return left === null ? "" : duration(left);
+    const title = `lease ${entry.lease.toString(16)}`;
+    return h("span", { title }, left === null ? "…" : duration(left));
+  },
 };
 const INDEX = {
   title: "Index",
@@ -29,7 +36,7 @@ const INDEX = {
 };
 const COLUMNS = {
   v2: [NAME, VALUE, TTL, INDEX],
-  v3: [NAME, VALUE, LEASE, { ...INDEX, title: "Revision" }],
+  v3: [NAME, VALUE, TTL, { ...INDEX, title: "Revision" }],
 };
 
 function valueCell({ name, value, size }) {
@@ -41,6 +48,7 @@ export class DirectoryTable {
   #directory = null;
   #version = 0; // of the directory when it was sorted
   #columns = [];
+  #leases = new Map(); // of the v3 entries, by ID
   #order = { column: 0, isDescending: false };
 
   constructor(box, open) {
@@ -66,12 +74,18 @@ export class DirectoryTable {
     else this.#update();
   }
 
+  /** Show the remaining time of these leases. */
+  setLeases(leases) {
+    this.#leases = leases;
+    if (this.#columns[this.#order.column] === TTL) this.#update();
+    else this.list.draw();
+  }
+
   #update() {
     const [box, directory] = [this.list.box, this.#directory];
     const api = directory?.isV3 ? "v3" : "v2";
     this.#columns = COLUMNS[api];
     box.hidden = !directory?.entries.length;
-    box.className = `card ${api}`;
     box.setAttribute("aria-rowcount", (directory?.entries.length ?? 0) + 1);
     render(
       box.firstElementChild,
@@ -83,7 +97,7 @@ export class DirectoryTable {
   #sort(entries) {
     const { sortKey } = this.#columns[this.#order.column];
     const sorted = sortKey
-      ? entries.toSorted((a, b) => ascending(sortKey(a), sortKey(b)))
+      ? entries.toSorted((a, b) => ascending(sortKey(a, this.#leases), sortKey(b, this.#leases)))
       : entries;
     return this.#order.isDescending ? sorted.toReversed() : sorted;
   }
@@ -106,7 +120,13 @@ export class DirectoryTable {
       "aria-rowindex": index + 2,
       class: isRecent(entry) && "changed",
     };
-    const cells = this.#columns.map(({ cell }) => h("div", { role: "gridcell" }, cell(entry)));
+    const cells = this.#columns.map((column) =>
+      h(
+        "div",
+        { role: "gridcell", "aria-label": column === NAME && entry.name },
+        column.cell(entry, this.#leases),
+      ),
+    );
     return h("div", { ...properties, onclick: () => this.open(entry) }, cells);
   }
 }

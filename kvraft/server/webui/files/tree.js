@@ -2,7 +2,7 @@
 
 import { login } from "./dialog.js";
 import { isRecent } from "./directories.js";
-import { button, byId, h, icon, number, render } from "./dom.js";
+import { button, byId, h, icon, number, render, shortened } from "./dom.js";
 import { VirtualList } from "./list.js";
 import { ancestorsOf, isDirectory, parentOf } from "./paths.js";
 
@@ -11,6 +11,7 @@ const pathOfRow = ({ parent, entry }) => parent + entry.name;
 export class Tree {
   #directories;
   #expanded;
+  #preopened = null; // a directory that is expanded without a click
   #results = null; // the entries that a search has found
   #isRootDenied = false;
 
@@ -35,14 +36,18 @@ export class Tree {
   /** Show another key space. */
   use(directories) {
     this.#directories = directories;
-    this.#expanded = new Set([directories.space.root]);
+    // Most v3 keys start with a slash. In v2, that is the root anyway.
+    this.#preopened = directories.space.api === "v3" ? "/" : null;
+    this.#expanded = new Set([directories.space.root, "/"]);
     this.#isRootDenied = false;
     this.showResults(null);
   }
 
   /** The topmost readable directory: the root, unless the user has limited access. */
   get top() {
-    const loaded = [...this.#expanded].filter((path) => this.#directories.get(path));
+    const loaded = [...this.#expanded].filter(
+      (path) => path !== this.#preopened && this.#directories.get(path),
+    );
     return loaded.sort((a, b) => a.length - b.length)[0] ?? this.#directories.space.root;
   }
 
@@ -55,6 +60,7 @@ export class Tree {
     for (const ancestor of ancestorsOf(path, this.#directories.space.root)) {
       this.#expanded.add(ancestor);
     }
+    if (path.startsWith("/")) this.#preopened = null;
     // A click may have collapsed it.
     if (isDirectory(path) && path !== this.list.cursor) this.#expanded.add(path);
     this.list.cursor = path;
@@ -126,9 +132,11 @@ export class Tree {
       "aria-posinset": index + 1,
       "aria-setsize": siblings,
       "aria-expanded": isExpandable && String(this.#expanded.has(path)),
-      onclick: () => {
+      onclick: ({ target }) => {
         this.list.moveTo(path);
-        if (isExpandable) this.#toggle(path);
+        // The first click on a directory shows its contents, even if it is already expanded.
+        const staysOpen = path === this.#preopened && !target.closest(".chevron");
+        if (isExpandable && !staysOpen) this.#toggle(path);
         this.open(path);
       },
     };
@@ -137,10 +145,17 @@ export class Tree {
       icon(isDirectory(path) ? "folder" : "file"),
     ];
     const counter = size !== undefined && h("span", { class: "size" }, number(size));
-    return h("div", properties, symbols, h("span", { class: "name" }, label), counter);
+    return h(
+      "div",
+      properties,
+      symbols,
+      h("span", { class: "name cut" }, shortened(label)),
+      counter,
+    );
   }
 
   #toggle(path) {
+    if (path === this.#preopened) this.#preopened = null;
     if (!this.#expanded.delete(path)) this.#expanded.add(path);
     this.load();
   }

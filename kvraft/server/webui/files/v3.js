@@ -9,6 +9,7 @@ import { encodePath, isDirectory } from "./paths.js";
 const OUT_OF_RANGE = 11; // the revision has been compacted
 const FIRST_PAGE = 1000; // names of a directory that are shown while the rest loads
 const MAX_REVISIONS = 20; // that are read for a key: each takes a request
+const MAX_LEASES = 1000; // in one request, as in v3.py
 const tokens = new WeakMap(); // credentials -> token
 const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
 
@@ -131,18 +132,30 @@ export function checkLogin(user) {
 
 // --- reads ---------------------------------------------------------------------------------
 
-/** The remaining and the granted TTL of a lease; nothing without a quorum, which it needs. */
-async function leaseTimes(lease) {
-  try {
-    const { TTL = 0, grantedTTL } = await call(
-      "lease/timetolive",
-      { ID: lease },
-      { signal: AbortSignal.timeout(1000) },
-    );
-    return { ttl: Number(TTL), grantedTtl: Number(grantedTTL), readAt: Date.now() };
-  } catch {
-    return {};
-  }
+/**
+ * The leases with these IDs, as `{id, ttl, grantedTtl, readAt}`. Without IDs, all leases, each also
+ * with its `keyCount` and its first `keys`.
+ */
+export async function readLeases(ids) {
+  if (ids?.length === 0) return { leases: [], complete: true };
+  const { names: rows, complete } = await call("ui/leases", { ids });
+  const readAt = Date.now();
+  const leases = rows.map(([id, ttl, grantedTtl, keyCount, keys]) => ({
+    id: BigInt(id),
+    ttl,
+    grantedTtl,
+    readAt,
+    keyCount,
+    keys: keys?.map(pathOfKey),
+  }));
+  return { leases, complete };
+}
+
+/** The leases of the first of these nodes, by ID; none if they cannot be read. */
+export async function leasesOf(nodes) {
+  const ids = [...new Set(nodes.map(({ lease }) => lease).filter(Boolean))].slice(0, MAX_LEASES);
+  const { leases } = await readLeases(ids).catch(() => ({ leases: [] }));
+  return new Map(leases.map((lease) => [lease.id, lease]));
 }
 
 async function readAt(path, revision) {
@@ -152,7 +165,7 @@ async function readAt(path, revision) {
 
 export async function read(path) {
   const node = await readAt(path, 0);
-  return node?.lease ? { ...node, ...(await leaseTimes(node.lease)) } : node;
+  return node && { ...node, ...(await leasesOf([node])).get(node.lease) };
 }
 
 /** The versions before `node`, newest first, back to the key's creation or the last compaction. */

@@ -15,6 +15,7 @@ import {
   render,
 } from "./dom.js";
 import { LAYER_VIEWS } from "./layers.js";
+import { leasesCard } from "./leases.js";
 import { locksCard } from "./locks.js";
 import { usersCard } from "./users.js";
 import * as v2 from "./v2.js";
@@ -26,7 +27,7 @@ const COUNT_MS = 15000; // between checks for which layers have rows
 export class Views {
   spaces = [v2];
   #counts = {};
-  #observers = {}; // by the status of the cluster: its `own` and `all`
+  #status = null; // of the cluster
   #name = null;
   #timer = 0;
   #views = {
@@ -34,6 +35,11 @@ export class Views {
       title: "Locks and elections",
       subtitle: "The oldest client in a queue holds it.",
       content: () => this.#perApi(locksCard),
+    },
+    leases: {
+      title: "Leases",
+      subtitle: "A lease deletes its keys unless a client renews it in time.",
+      content: leasesCard,
     },
     users: {
       title: "Users and roles",
@@ -65,7 +71,9 @@ export class Views {
   async refresh() {
     const [name, startedAt] = [this.#name, performance.now()];
     if (!this.titleOf(name)) return;
-    const content = document.hidden ? null : await this.#views[name].content().catch(errorCard);
+    const content = document.hidden
+      ? null
+      : await this.#views[name].content(this.#status).catch(errorCard);
     if (name !== this.#name) return;
     if (content) this.#draw(content);
     clearTimeout(this.#timer);
@@ -79,20 +87,20 @@ export class Views {
     if (document.hidden) return;
     await Promise.all(
       Object.entries(LAYER_VIEWS).map(
-        async ([name, view]) => (this.#counts[name] = await view.count().catch(() => 0)),
+        async ([name, view]) =>
+          (this.#counts[name] = await view.count(this.#status).catch(() => 0)),
       ),
     );
     this.#drawNavigation();
   }
 
-  /**
-   * The view lists one member's observers. Its item counts all, and so stays if they change their
-   * source.
-   */
-  setObservers({ self, observerCount: all }) {
-    const [last, own] = [this.#observers, self?.report.observers.length];
-    this.#observers = { own, all };
-    if (own !== last.own || all !== last.all) this.countLayers();
+  /** Take the latest status of the cluster, which lists its observers. */
+  setStatus(status) {
+    const connected = (of) => String(of?.members.map(({ report }) => report?.observers.length));
+    const [isFirst, hasChanged] = [!this.#status, connected(status) !== connected(this.#status)];
+    this.#status = status;
+    if (hasChanged) this.countLayers();
+    if (isFirst && this.#name === "observers") this.refresh();
   }
 
   #perApi(read) {
@@ -110,12 +118,7 @@ export class Views {
   }
 
   #drawNavigation() {
-    const { observers = 0 } = this.#counts;
-    const counts = {
-      ...this.#counts,
-      observers:
-        observers < this.#observers.all ? `${observers} of ${this.#observers.all}` : observers,
-    };
+    const counts = this.#counts;
     const item = ([name, { title, symbol }]) =>
       button([icon(symbol), `${title} `, badge(counts[name])], () => (location.hash = `!${name}`), {
         "data-view": name,
