@@ -12,7 +12,7 @@ import asyncio
 import random
 import socket
 from collections.abc import Callable
-from functools import cache
+from functools import cache, partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.core.replica.replica import ReplicaSettings
@@ -28,6 +28,7 @@ from kvraft.server.http.listener import Listener, listen
 from kvraft.server.monitoring.status import RaftStatus, status_of
 from kvraft.server.runtime.disk_queue import AdaptiveQueue, MakeQueue, ThreadQueue
 from kvraft.server.runtime.member import Member
+from kvraft.server.runtime.wal_retention import retained_snapshots
 from kvraft.server.webui.routes import MemberRoutes, add_web_ui
 
 if TYPE_CHECKING:
@@ -53,6 +54,7 @@ class MemberConfig(NamedTuple):
     make_queue: MakeQueue  # for snapshots and other files
     make_log_queue: MakeQueue
     max_observers: int = 0
+    wal_retention_s: int = 0  # 0: only the two counts decide; else the storage has real files
     slow_request_ms: int = 0  # 0: slow requests are not logged
     enable_pprof: bool = False
     corrupt_check_interval_s: float = 0  # 0: no checks
@@ -73,6 +75,7 @@ def member_config(settings: ServerSettings, certificates: Certificates) -> Membe
         ui=settings.ui,
         max_snapshots=settings.max_snapshots,
         max_wals=settings.max_wals,
+        wal_retention_s=settings.wal_retention_s,
         make_queue=ThreadQueue,
         make_log_queue=AdaptiveQueue,
         max_observers=settings.max_observers,
@@ -118,6 +121,8 @@ class RunningMember:
             config.log_clock,
         )
         opened.recovered.entries.clear()  # or they would stay in memory until the member stops
+        if config.wal_retention_s:
+            opened.storage.retained_snapshots = partial(retained_snapshots, config.wal_retention_s)
         self.member = Member(
             identity,
             self.replica,

@@ -182,6 +182,8 @@ class Storage:
         self._paths = paths
         self._held_handles, self.remarks = locks
         """Warnings about the file system that do not prevent a start."""
+        self.retained_snapshots: Callable[[str], list[int]] | None = None
+        """Takes the snapshot directory; `purge` spares these indices and the log after them."""
         self._wal = log
         self._writer_numbers = count(1)
         self._mutex = Lock()  # around the log: a snapshot is recorded while batches are saved
@@ -359,7 +361,10 @@ class Storage:
         need, and the log after index `keep_after`. Returns the removed paths.
         """
         with disk_errors(self._paths.data):
-            removed = self._purge_snapshots(max_snapshots) if max_snapshots else []
+            spared = self.retained_snapshots(self._paths.snap) if self.retained_snapshots else []
+            if spared:
+                keep_after = min(spared if keep_after is None else [*spared, keep_after])
+            removed = self._purge_snapshots(max_snapshots, spared) if max_snapshots else []
             return removed + (self._purge_segments(max_wals, keep_after) if max_wals else [])
 
     def check_paths(self) -> None:
@@ -406,15 +411,15 @@ class Storage:
                 self._remove(self._paths.snap, [file.path])
             raise
 
-    def _purge_snapshots(self, keep: int) -> list[str]:
+    def _purge_snapshots(self, keep: int, spared: list[int]) -> list[str]:
         directory = self._paths.snap
         recorded = self._wal.snapshots
         if not recorded:
             return []
         newest = recorded[-1].index
         found = snapshots.snapshot_names(self._files.list_dir(directory))
-        old = [f"{directory}/{name.file_name()}" for name in found if name.index <= newest]
-        removed = old[: -max(keep, SNAPSHOTS_KEPT)]
+        old = [name for name in found if name.index <= newest][: -max(keep, SNAPSHOTS_KEPT)]
+        removed = [f"{directory}/{name.file_name()}" for name in old if name.index not in spared]
         self._remove(directory, removed)
         return removed
 

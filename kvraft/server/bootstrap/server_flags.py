@@ -163,6 +163,12 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
             ),
             _number("max-snapshots", 5, "Snapshot files to keep; 0 keeps all"),
             _number("max-wals", 5, "WAL files to keep; 0 keeps all"),
+            _time(
+                "wal-retention",
+                0,
+                "s",
+                "Also keep the files that kvraft log needs to reach back this far, such as 24h",
+            ),
             _number(
                 "max-observers",
                 64,

@@ -109,6 +109,7 @@ class ServerSettings(NamedTuple):
     initial_cluster_token: str
     max_snapshots: int
     max_wals: int
+    wal_retention_s: int
     max_observers: int
     cors: tuple[str, ...]
     host_whitelist: tuple[str, ...]
@@ -327,6 +328,7 @@ def build_settings(flags: FlagSet, has_etcd3_flags: bool) -> ServerSettings:
         proxy_dial_timeout_ms=flags.number("proxy-dial-timeout"),
         proxy_write_timeout_ms=flags.number("proxy-write-timeout"),
         proxy_read_timeout_ms=flags.number("proxy-read-timeout"),
+        wal_retention_s=flags.number("wal-retention"),
         max_behind_s=flags.number("max-behind"),
         log_level=server_flags.LOG_LEVELS[level],
         log_outputs=_log_outputs(flags),
