@@ -18,6 +18,9 @@ from collections.abc import Callable
 from kvraft.core.raft.entry import Entry
 from kvraft.core.raft.log import RaftLog
 
+LogReader = Callable[[int], Callable[[], list[Entry]]]
+"""Reads evicted entries back from the disk; see `Storage.log_reader`."""
+
 
 class Backlog:
     """The position of one receiver that is catching up, and the entries read back for it."""
@@ -58,6 +61,12 @@ class Backlog:
             if first != self.next_read:
                 self.next_read, self.reader = first, None
         return None
+
+    def open_reader(self, log_reader: LogReader) -> Callable[[], list[Entry]]:
+        """Return the function that reads the entries for `fill`; it continues the last read."""
+        if self.reader is None:
+            self.reader = log_reader(self.next_read)
+        return self.reader
 
     def fill(self, stored: list[Entry], commit: int) -> bool:
         """Take the entries that `reader` returned. False if they skip one that is needed."""

@@ -18,7 +18,6 @@ WALL_STAMP_INTERVAL_MS: Final = 500  # how much older than an entry its time in 
 
 # --- peers -------------------------------------------------------------------------------
 MAX_INCOMING_SNAPSHOTS: Final = 2  # received, but not installed yet: the current and the next
-IDLE_COMMIT_TICKS: Final = 2  # without a write, until the commit index is synced: a whole interval
 DISK_FULL_RETRY_MS: Final = 1000  # how soon a write is tried again on a full disk
 
 # --- storage -----------------------------------------------------------------------------

@@ -143,7 +143,6 @@ class ReadyLoop:
         self._max_wals = max_wals
         self._purge_deferred = False
         self._unsaved_hard_state: HardState | None = None
-        self._idle_ticks = 0  # since that state has changed
         self._snapshot_backoff_s = 0.0  # before the next attempt; 0 if the last one had space
 
     def work(self) -> bool:
@@ -173,9 +172,9 @@ class ReadyLoop:
 
     def _persist(self, persist: Persist) -> None:
         if not persist.sync:
-            # A commit index alone need not be durable: it is written with the next batch, or once
-            # the writes pause.
-            self._unsaved_hard_state, self._idle_ticks = persist.hard_state, 0
+            # A commit index alone need not be durable: it is written with the next batch, or with
+            # the next tick.
+            self._unsaved_hard_state = persist.hard_state or self._unsaved_hard_state
             self._persisted(persist)
             return
         self._unsaved_hard_state = None
@@ -222,27 +221,21 @@ class ReadyLoop:
         self._replica.transfer_leadership()
 
     def save_commit_index(self) -> None:
-        """Record the commit index if nothing else has been written since; called on each tick.
+        """Write the commit index if no batch was written since the last tick; called on each tick.
 
-        A restart can then apply more at once. When the writes pause, it is synced once: the tools
-        that read the directory would otherwise not see the last write until there is another.
+        That is one sync when the writes pause. Without it, the tools that read the directory would
+        not see the last write until there is another.
         """
-        state = self._unsaved_hard_state
-        if state is None:
-            return
-        self._idle_ticks += 1
-        is_idle = self._idle_ticks >= limits.IDLE_COMMIT_TICKS
-        if is_idle:
-            self._unsaved_hard_state = None
-        self._runtime.write_log(
-            partial(self._storage.save, state, [], is_idle), _raise_unless_disk_full
-        )
+        state, self._unsaved_hard_state = self._unsaved_hard_state, None
+        if state is not None:
+            self._runtime.write_log(
+                partial(self._storage.save, state, [], True), _raise_unless_disk_full
+            )
 
     def _read_back(self, backlog: Backlog) -> None:
         """Read evicted entries; not in the log's queue, where that would delay syncs."""
-        if backlog.reader is None:
-            backlog.reader = self._storage.log_reader(backlog.next_read)
-        self._runtime.write_files(backlog.reader, partial(self._on_read_back, backlog))
+        read = backlog.open_reader(self._storage.log_reader)
+        self._runtime.write_files(read, partial(self._on_read_back, backlog))
 
     def _on_read_back(
         self, backlog: Backlog, entries: list[Entry] | None, error: BaseException | None

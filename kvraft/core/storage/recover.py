@@ -25,6 +25,7 @@ Ramnatthan Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storag
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import NamedTuple
 
 from kvraft.core.raft.entry import Entry, EntryKind, SnapshotMeta
@@ -146,6 +147,14 @@ class _Replay:
         self.evicted = None
         self.state = adopted_state(self.state, meta)
 
+    def take(self, last: int) -> list[Entry]:
+        """Remove and return the entries up to index `last`."""
+        taken = self.entries[: max(0, last - self.base)]
+        if taken:
+            del self.entries[: len(taken)]
+            self.base, self.base_term = taken[-1].index, taken[-1].term
+        return taken
+
     def evict(self, snapshot: SnapshotMeta | None) -> None:
         """Evict the committed entries after the snapshot, except for the last entry of the log."""
         index, term = (0, 0) if snapshot is None else (snapshot.index, snapshot.term)
@@ -213,6 +222,33 @@ def recover(files: Files, wal_dir: str, snap_dir: str, *, evict: bool = False) -
         orphans=orphans,
         notes=notes,
     )
+
+
+def committed_entries(
+    files: Files, wal_dir: str, names: list[SegmentName], last: int
+) -> Iterator[Entry]:
+    """Yield the entries of consecutive segments up to `last`, which must be committed.
+
+    Replaced entries are left out. The index jumps where a received snapshot has replaced the log.
+    Only one segment is in memory at a time. Raises Corrupt or ForeignData.
+    """
+    replay: _Replay | None = None
+    previous: Segment | None = None
+    for name in names:
+        segment = read_segment(files, wal_dir, name)
+        if replay is None or previous is None:
+            replay = _Replay(segment.head)
+        else:
+            _check_continuity(previous, segment, replay)
+            replay.state = segment.head.state
+        for record in segment.scan.records[1:]:
+            _replay_or_raise(segment.path, record, replay)
+            yield from replay.take(min(replay.state.commit, last))
+            if replay.base >= last:
+                return
+        previous = segment = _without_contents(segment)
+    if replay is not None:
+        yield from replay.take(last)
 
 
 def first_needed_segment(names: list[SegmentName], index: int) -> int:
@@ -305,8 +341,7 @@ def _replay(
         _replay_segment(segment, replay)
         if evict and segment is not last:
             replay.evict(base)
-        # Without its contents, so that they are freed before the next segment is read.
-        previous = segment = segment._replace(data=b"", scan=segment.scan._replace(records=[]))
+        previous = segment = _without_contents(segment)
     if replay is None:
         raise _log_gap_error(wal_dir, index, 0, context)
     _check_tail(last, replay)
@@ -322,6 +357,11 @@ def _replay(
         del replay.entries[: index - replay.base]
         replay.base, replay.base_term = base.index, base.term
     return replay
+
+
+def _without_contents(segment: Segment) -> Segment:
+    """Drop a segment's contents, so that they are freed before the next one is read."""
+    return segment._replace(data=b"", scan=segment.scan._replace(records=[]))
 
 
 def _check_orphans(
@@ -361,12 +401,16 @@ def _check_continuity(previous: Segment, segment: Segment, replay: _Replay) -> N
 
 def _replay_segment(segment: Segment, replay: _Replay) -> None:
     for record in segment.scan.records[1:]:
-        try:
-            problem = _replay_record(record, replay)
-        except (TypeError, ValueError, IndexError) as error:
-            raise _unreadable_record_error(segment.path, record, error) from error
-        if problem:
-            raise Corrupt(segment.path, record.offset, problem, DAMAGED)
+        _replay_or_raise(segment.path, record, replay)
+
+
+def _replay_or_raise(path: str, record: Record, replay: _Replay) -> None:
+    try:
+        problem = _replay_record(record, replay)
+    except (TypeError, ValueError, IndexError) as error:
+        raise _unreadable_record_error(path, record, error) from error
+    if problem:
+        raise Corrupt(path, record.offset, problem, DAMAGED)
 
 
 def _replay_record(record: Record, replay: _Replay) -> str:

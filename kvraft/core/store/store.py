@@ -75,6 +75,7 @@ class Store:
         "app_state_parts",
         "node_count",
         "now_ns",
+        "on_event",
         "restored_bytes",
         "root",
         "stats",
@@ -92,6 +93,8 @@ class Store:
         self.node_count = state.node_count  # in the tree, or removed from it and not yet freed
         self.expiry_delays = Histogram(EXPIRY_DELAY_BOUNDS_S)  # delay of expirations, in log time
         self.hub = WatcherHub()
+        # For `kvraft log`: gets each event, and the node that it has removed, with all below it.
+        self.on_event: Callable[[Event, Node | None], None] | None = None
         self.machine: Machine | None = None
         self.max_depth = MAX_PATH_DEPTH  # raised to replay the log of etcd, which has no limit
         self.v3: MvccStore | None = state.v3  # the separate key space, once the cluster has it
@@ -751,6 +754,8 @@ class Store:
         self.history.append(event)
         if self.hub.count and not event.refresh:
             self.hub.publish(event, removed)
+        if self.on_event is not None:
+            self.on_event(event, removed)
         return event
 
     def _find(self, path: bytes) -> tuple[Directory, bytes, bytes, Node]:

@@ -17,6 +17,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.core.ids import format_id, parse_id
+from kvraft.core.raft.backlog import LogReader
 from kvraft.core.raft.entry import (
     ConfChange,
     ConfChangeKind,
@@ -34,7 +35,7 @@ from kvraft.lib.net.dns_cache import DNS_CACHE
 from kvraft.lib.program import logs
 from kvraft.server.bootstrap.limits import PROBE_BODY_BYTES
 from kvraft.server.bootstrap.peer_documents import LEADER_PATH, fetch
-from kvraft.server.bootstrap.replay import LogReader, last_index, members_at
+from kvraft.server.bootstrap.replay import last_index, members_at
 
 if TYPE_CHECKING:
     from kvraft.core.replica.outcomes import MemberInfo

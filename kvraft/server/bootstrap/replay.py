@@ -7,14 +7,13 @@ that a start would reach, and entries are interpreted in only one place.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
 from hashlib import sha256
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from msgpack import unpackb
 
-from kvraft.core.raft.backlog import Backlog
+from kvraft.core.raft.backlog import Backlog, LogReader
 from kvraft.core.raft.entry import Entry, EntryKind
 from kvraft.core.replica import membership
 from kvraft.core.replica.authorization import RECORD_OPS
@@ -34,9 +33,6 @@ if TYPE_CHECKING:
     from kvraft.core.replica.outcomes import MemberInfo
     from kvraft.core.replica.replica import Replica
     from kvraft.core.storage import Recovered
-
-LogReader = Callable[[int], Callable[[], list[Entry]]]
-"""Reads evicted entries back from the disk; see `Storage.log_reader`."""
 
 _ELECTION_TICKS: Final = 10  # arbitrary: replay never ticks
 _CONFIG: Final = ReplicaSettings(
@@ -88,6 +84,15 @@ def replay(
             replica.persisted(work.persist)
         replica.apply(work.committed)
     return replica
+
+
+def apply_next(replica: Replica, entry: Entry) -> None:
+    """Continue a `replay` that has applied its whole log with one more committed entry."""
+    core, entries = replica.core, [entry]
+    core.log.append_durable(entries)
+    while replica.applied_index < entry.index:  # a large v3 command takes several slices
+        core.commit = core.delivered = entry.index
+        replica.apply(entries)
 
 
 def members_at(
@@ -193,8 +198,7 @@ def _read_back(backlog: Backlog, commit: int, log_reader: LogReader | None) -> N
     """Load the next evicted entries into a backlog that waits for them. Raises StorageError."""
     assert log_reader is not None, "evicted entries need a reader"
     backlog.needs_read = False
-    backlog.reader = backlog.reader or log_reader(backlog.next_read)
-    if not backlog.fill(backlog.reader(), commit):
+    if not backlog.fill(backlog.open_reader(log_reader)(), commit):
         raise StorageError(
             f"entry {backlog.next_read} was purged while the log was read; try again"
         )
