@@ -16,7 +16,7 @@ from typing import NoReturn
 
 from kvraft.lib.versions import version_text
 
-TOOLS = ("backup", "restore", "verify")
+TOOLS = ("backup", "log", "restore", "restore-keys", "verify")
 """Subcommands for operators, in `kvraft/tools/admin`."""
 DEV = "dev"
 """The subcommand that runs a cluster in one process."""

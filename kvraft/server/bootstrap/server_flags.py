@@ -41,6 +41,8 @@ usage: kvraft [flags]           start a cluster member or a proxy
        kvraft lab               simulate the hosts of a CoreOS guide on this machine
        kvraft backup, kvraft verify, kvraft restore
                                 create, verify and restore backups; see their --help
+       kvraft log DATA-DIR      list who changed which key, and when
+       kvraft restore-keys      write some keys of a backup to a running cluster
 """
 
 EXAMPLES: Final = """\

@@ -1,7 +1,8 @@
-"""Commands for operators: `kvraft backup`, `verify`, `restore` and `--check`.
+"""Commands for operators: `kvraft backup`, `verify`, `restore`, `log` and others.
 
-Start with `commands`, which has the first three; `download` fetches a backup from a running member,
+Start with `commands`, which has the commands; `download` fetches a backup from a running member,
 `new_cluster` restores one, and `etcd_import` reads etcd's directory or snapshot in its place.
 `etcd_export` writes a backup in etcd's format. `check` validates a configuration without starting a
-member.
+member. To undo a mistake, `retained_log` replays an earlier moment, `changes` lists what happened,
+and `key_copy` writes keys back.
 """

@@ -1,4 +1,4 @@
-"""The commands `kvraft backup`, `kvraft verify` and `kvraft restore`.
+"""The commands `kvraft backup`, `verify`, `restore`, `log` and `restore-keys`.
 
 Exit codes: 0 for success, 1 for a failure or corruption, 2 for invalid usage. Results go to stdout;
 errors and their remedies go to stderr.
@@ -50,9 +50,14 @@ from kvraft.tools.admin.download import (
     DownloadFailed,
     download,
 )
+from kvraft.tools.admin.retained_log import Moment, RetainedLog, parse_moment, undated_note
 
 if TYPE_CHECKING:
+    import ssl
+
     from kvraft.core.mvcc.store import MvccStore
+    from kvraft.core.replica.replica import Replica
+    from kvraft.core.storage import Identity
     from kvraft.core.store.store import Store
     from kvraft.tools.admin.etcd_import import Imported
 
@@ -93,6 +98,9 @@ Save a cluster's keys, users and roles to a file, or copy a data directory.
     kvraft backup --endpoint http://10.0.0.1:2379 --local --out m.backup
   Back up the data directory of a running or stopped member:
     kvraft backup --data-dir /var/lib/kvraft --out m.backup
+  Back up an earlier state; kvraft log shows the raft index and the time of each change:
+    kvraft backup --data-dir /var/lib/kvraft --until 41 --out before.backup
+    kvraft backup --data-dir /var/lib/kvraft --until 2026-03-01T14:05:00Z --out before.backup
   Copy a data directory with new IDs, as etcdctl does; start it with --force-new-cluster:
     kvraft backup --data-dir /var/lib/kvraft --backup-dir /backup/kvraft
   Write a file that etcdutl snapshot restore accepts too; etcd serves only its v3 data:
@@ -131,6 +139,28 @@ To serve v3 data, add --enable-v3.
 A restore sets the v3 revision back. To make watchers and caches notice, add
     --bump-revision 1000000000 --mark-compacted
 """
+_LOG_HELP: Final = """\
+List the changes in a member's log, oldest first. Nothing is modified, so the member may be running.
+
+    kvraft log /var/lib/kvraft --key /app
+    kvraft log /var/lib/kvraft --since 2026-03-01T14:00:00Z --json
+
+INDEX is a raft index, as in the first column, and not an etcd index or a revision. TIME is in
+RFC 3339. Both limits are inclusive. To undo the change at raft index 42:
+
+    kvraft backup --data-dir /var/lib/kvraft --until 41 --out before.backup
+    kvraft restore-keys before.backup /app --endpoint http://10.0.0.1:2379
+"""
+_RESTORE_KEYS_HELP: Final = """\
+Write some keys of a backup to a running cluster. No key is deleted, and without --overwrite, no
+existing key is changed.
+
+    kvraft restore-keys before.backup /app --endpoint http://10.0.0.1:2379
+    kvraft restore-keys before.backup /app --endpoint https://10.0.0.1:2379 \\
+        --ca-file ca.pem --user root
+
+The ETCDCTL_* variables apply as in kvraft backup.
+"""
 
 
 def backup(argv: list[str]) -> int:
@@ -155,6 +185,9 @@ def backup(argv: list[str]) -> int:
     )
     parser.add_argument("--data-dir", help="read this data directory instead of an endpoint")
     parser.add_argument("--wal-dir", help="WAL directory of --data-dir, if separate")
+    _add_moment(
+        parser, "--until", "save --data-dir as it was after this raft index, or at this time"
+    )
     parser.add_argument("--out", metavar="FILE", help="file to write; - is standard output")
     parser.add_argument(
         "--format",
@@ -176,6 +209,8 @@ def backup(argv: list[str]) -> int:
         parser.error("--backup-dir requires --data-dir")
     if flags.format == "etcd" and flags.backup_dir:
         parser.error("--format etcd requires --out FILE")
+    if flags.until is not None and not (flags.data_dir and flags.out):
+        parser.error("--until requires --data-dir DIR and --out FILE")
     if flags.source is not None:
         if flags.format != "etcd" or flags.data_dir or flags.endpoints or flags.discovery_srv:
             parser.error("--from requires --format etcd, and replaces --endpoint and --data-dir")
@@ -261,9 +296,51 @@ def restore(argv: list[str]) -> int:
     return _run_reporting_errors(partial(_restore, flags, settings))
 
 
+def log(argv: list[str]) -> int:
+    parser = _new_parser("log", _LOG_HELP)
+    parser.add_argument("data_dir", metavar="DATA-DIR", help="data directory of any member")
+    parser.add_argument("--wal-dir", help="WAL directory of DATA-DIR, if separate")
+    parser.add_argument(
+        "--key",
+        dest="prefix",
+        metavar="PREFIX",
+        type=os.fsencode,
+        help="list only the changes of keys that begin with PREFIX",
+    )
+    _add_moment(parser, "--since", "begin at this raft index or time")
+    _add_moment(parser, "--until", "end at this raft index or time")
+    parser.add_argument("--values", action="store_true", help="show the values that were written")
+    parser.add_argument("--json", action="store_true", help="print one JSON object per line")
+    return _run_reporting_errors(partial(_list_changes, parser.parse_args(argv)))
+
+
+def restore_keys(argv: list[str]) -> int:
+    parser = _new_parser("restore-keys", _RESTORE_KEYS_HELP)
+    parser.add_argument("source", metavar="FILE", help="a backup or a .snap file of kvraft")
+    parser.add_argument(
+        "prefix",
+        metavar="PREFIX",
+        type=os.fsencode,
+        help="in v2, a key or a directory; in v3, the beginning of the keys",
+    )
+    for names, metavar, text in _CONNECTION_FLAGS:
+        parser.add_argument(*names.split(), metavar=metavar, default="", help=text)
+    parser.add_argument("--api", choices=("v2", "v3"), help="write only this API's keys")
+    parser.add_argument("--overwrite", action="store_true", help="also write the keys that exist")
+    parser.add_argument(
+        "--ttl",
+        choices=("left", "drop"),
+        default="left",
+        help="left: keep the expiry time or the lease; drop: never expire (default: left)",
+    )
+    return _run_reporting_errors(partial(_restore_keys, parser, parser.parse_args(argv)))
+
+
 COMMANDS: Final[dict[str, Callable[[list[str]], int]]] = {
     "backup": backup,
+    "log": log,
     "restore": restore,
+    "restore-keys": restore_keys,
     "verify": verify,
 }
 
@@ -315,16 +392,17 @@ def _prepare_output(name: str) -> tuple[OutputFile, Callable[[str], None]]:
     return output, _print_error if output.is_stdout else _print
 
 
-def _backup_online(
-    parser: argparse.ArgumentParser, flags: argparse.Namespace, argv: Sequence[str]
-) -> int:
+def _connection(
+    parser: argparse.ArgumentParser, flags: argparse.Namespace
+) -> tuple[list[str], str, ssl.SSLContext | None]:
+    """Return the endpoints, the user with the password, and the TLS context. May prompt."""
+
     def flag(name: str) -> str:
         return str(getattr(flags, name.replace("-", "_"), ""))
 
     endpoints = _resolve_endpoints(parser, flag)
     tls_files = options.tls_files(flag, options.for_endpoints(os.environ, endpoints))
     context = command_context(*tls_files) if any(tls_files) else None
-    output, report = _prepare_output(flags.out)
     # A user in a URL is more specific than a variable.
     user = options.user(flag, {} if any("@" in url for url in endpoints) else os.environ)
     if user and ":" not in user:
@@ -336,6 +414,14 @@ def _backup_online(
             # As in kvraftctl: the variable may be meant for another cluster, or for a terminal.
             _print_error(f"warning: not logging in as {user}: ETCDCTL_PASSWORD is not set")
             user = ""
+    return endpoints, user, context
+
+
+def _backup_online(
+    parser: argparse.ArgumentParser, flags: argparse.Namespace, argv: Sequence[str]
+) -> int:
+    output, report = _prepare_output(flags.out)
+    endpoints, user, context = _connection(parser, flags)
     show_progress = sys.stderr.isatty()
 
     def progress(total: int, took_s: float) -> None:
@@ -374,17 +460,34 @@ def _backup_online(
 
 def _backup_offline(flags: argparse.Namespace) -> int:
     output, report = _prepare_output(flags.out)
-    found = open_directory(PosixFiles(), flags.data_dir, flags.wal_dir)
-    identity, replica = found.recovered.identity, found.replica
+    if flags.until is None:
+        found = open_directory(PosixFiles(), flags.data_dir, flags.wal_dir)
+        identity, replica = found.recovered.identity, found.replica
+        notes = [f"omitted {_describe_uncommitted(found)}"] if found.uncertain_entries else []
+    else:
+        identity, replica, notes = retry_on_corruption(partial(_state_until, flags))
     info = backup_info(identity, replica, int(time.time()))
     if flags.format == "etcd":
         _export(replica.store, info, output, report)
     else:
         write_backup(identity, replica, output)
         report(f"saved {flags.out}: etcd index {info.etcd_index}, raft index {info.meta.index}")
-    if found.uncertain_entries:
-        report(f"omitted {_describe_uncommitted(found)}")
+    for note in notes:
+        report(note)
     return 0
+
+
+def _state_until(flags: argparse.Namespace) -> tuple[Identity, Replica, list[str]]:
+    """Replay a data directory up to --until; also return what the user should know about that."""
+    retained = RetainedLog(PosixFiles(), flags.data_dir, flags.wal_dir, [flags.until])
+    retained.check_retained(flags.until)
+    replica, omits_machine = retained.state_at(retained.index_at(flags.until))
+    notes = list(retained.remarks)
+    if count := retained.undated_after(flags.until):
+        notes.append(undated_note(count))
+    if omits_machine:
+        notes.append("omitted the state of the application's state machine")
+    return retained.identity, replica, notes
 
 
 def _convert_backup(flags: argparse.Namespace) -> int:
@@ -700,6 +803,48 @@ def _restore(flags: argparse.Namespace, settings: server_settings.ServerSettings
         _print_error(
             "note: this is a single-member cluster; use --initial-cluster for more members"
         )
+    return 0
+
+
+# --- log and restore-keys -------------------------------------------------------------------
+
+
+def _add_moment(parser: argparse.ArgumentParser, name: str, text: str) -> None:
+    def parse(word: str) -> Moment:
+        try:
+            return parse_moment(word)
+        except ValueError as error:
+            raise argparse.ArgumentTypeError(f"{word!r}: {error}") from None
+
+    parser.add_argument(name, metavar="INDEX|TIME", type=parse, help=text)
+
+
+def _list_changes(flags: argparse.Namespace) -> int:
+    from kvraft.tools.admin.changes import Listing, Query  # it loads the messages of v3
+
+    try:
+        notes = Listing(PosixFiles(), Query(**vars(flags))).write()
+        sys.stdout.flush()
+    except BrokenPipeError:  # as in `| head`; later flushes must not fail again
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        return 0
+    for note in notes:
+        _print_error(note)
+    return 0
+
+
+def _restore_keys(parser: argparse.ArgumentParser, flags: argparse.Namespace) -> int:
+    from kvraft.tools.admin import key_copy  # it loads asyncio's client
+
+    target = key_copy.Target(*_connection(parser, flags), flags.overwrite, flags.ttl == "drop")
+    store = new_cluster.verify_backup(PosixFiles(), flags.source).store
+    outcomes = key_copy.copy_keys(store, flags.prefix, flags.api, target)
+    if not outcomes:
+        return _fail(f"{flags.source} has no such keys; check the prefix, or use an earlier backup")
+    for api, counts in outcomes.items():
+        for outcome in key_copy.Outcome:
+            if counts[outcome] or outcome is key_copy.Outcome.RESTORED:
+                _print(f"{api} keys {outcome}: {counts[outcome]}")
     return 0
 
 

@@ -1,0 +1,121 @@
+"""`kvraft restore-keys`, and the whole undo on running members."""
+
+import asyncio
+import json
+
+import pytest
+
+from kvraft.core.mvcc import messages as m
+from kvraft.core.store.request import Op, Request
+from kvraft.tools.admin.changes import walk
+from tests.cli.conftest import closed_url
+from tests.server.transport.authority import Authority
+from tests.server.v3.services import serving
+from tests.server.v3.test_auth import protect
+from tests.support.scripted import Stub, http_response
+from tests.tools.admin.recorded import RecordedCluster
+from tests.tools.admin.test_commands import run  # noqa: F401
+from tests.tools.admin.test_v3 import quick_hashes  # noqa: F401
+
+pytestmark = pytest.mark.ci
+
+
+@pytest.fixture
+def tool(run):  # noqa: F811
+    return lambda *words: asyncio.to_thread(run, *words)
+
+
+async def back_up_before_deletion(tool, member, prefix, file):
+    """Wait until the member's directory shows the deletion; return its line of the log."""
+    while True:
+        lines = (await tool("log", member.data_dir, "--key", prefix, "--json")).out.splitlines()
+        if lines and (deletion := json.loads(lines[-1]))["operation"] == "delete":
+            break
+    words = ("--data-dir", member.data_dir, "--until", deletion["index"] - 1, "--out", file)
+    assert (await tool("backup", *words)).code == 0
+    return deletion
+
+
+async def write(client, op, path, value=b"", **fields):
+    done = asyncio.get_running_loop().create_future()
+    client.member.member.propose(Request(op, path, value, **fields), done.set_result)
+    await done
+
+
+@pytest.mark.asyncio
+async def test_v2_keys_return_with_their_bytes_and_ttls_and_later_writes_stay(tmp_path, tool):
+    """On a follower, whose directory shows the last write although no other one follows it."""
+    async with serving(tmp_path, 3) as (leader, follower, _):
+
+        def tree():
+            nodes = walk(b"/", leader.member.replica.store.root)
+            return {path: (getattr(n, "value", None), bool(n.expiration_ns)) for path, n in nodes}
+
+        for path in (b"/app/_hidden/a", b"/app/\xff ?%2F+\n", b"/app/changed", b"/apple"):
+            await write(leader, Op.SET, path, b"\xfe\x00+&" + path)
+        await write(leader, Op.SET, b"/app/empty", directory=True)
+        await write(leader, Op.SET, b"/app/session", directory=True, ttl_seconds=900)
+        await write(leader, Op.SET, b"/app/session/key", ttl_seconds=600)
+        expected, file = tree(), tmp_path / "before"
+        await write(leader, Op.DELETE, b"/app", recursive=True)
+        await back_up_before_deletion(tool, follower.member, "/app", file)
+        await write(leader, Op.SET, b"/app/changed", b"later")
+        await write(leader, Op.DELETE, b"/apple")
+        del expected[b"/apple"]
+
+        words = ("restore-keys", file, "/app", "--endpoints", leader.member.url)
+        result = await tool(*words)
+        assert result.out == "v2 keys restored: 3\nv2 keys left alone because they exist: 1\n"
+        assert tree() == expected | {b"/app/changed": (b"later", False)}
+        assert (await tool(*words, "--overwrite")).code == 0
+        assert tree() == expected
+        assert "has no such keys" in (await tool(*words, "--api", "v3")).err
+
+
+@pytest.mark.asyncio
+async def test_v3_keys_return_with_their_leases_under_auth(tmp_path, tool):
+    async with serving(tmp_path) as (client,):
+        keys = {b"app/\xff\0": 0, b"app/leased": 1, b"app/revoked": 2, b"app/changed": 0}
+        for lease in (1, 2):
+            await client.grant(600, lease)
+        for key, lease in keys.items():
+            await client.put(key, b"\xfe" + key, lease)
+        root, app = await protect(client)
+
+        async def found():
+            response = await client.call("KV/Range", m.RangeRequest(b"a", b"b"), token=root)
+            return {kv.key: (kv.value, kv.lease) for kv in response.kvs}
+
+        expected, file = await found(), tmp_path / "before"
+        await client.call("KV/DeleteRange", m.DeleteRangeRequest(b"app/", b"app0"), token=app)
+        await client.call("KV/Compact", m.CompactionRequest(6), token=root)
+        assert (await back_up_before_deletion(tool, client.member, "app/", file))["user"] == "app"
+        await client.call("Lease/LeaseRevoke", m.LeaseRef(2), token=root)
+        await client.call("KV/Put", m.PutRequest(b"app/changed", b"later"), token=root)
+        expected[b"app/changed"] = (b"later", 0)
+        revoked_value, _ = expected.pop(b"app/revoked")
+
+        words = ("restore-keys", file, "app/", "-C", f"{closed_url()},{client.member.url}")
+        assert "user name is empty" in (await tool(*words)).err
+        assert "cannot log in as app" in (await tool(*words, "--user", "app:wrong")).err
+        assert "lease has ended (see --ttl): 1" in (await tool(*words, "-u", "app:secret")).out
+        assert await found() == expected
+        assert (await tool(*words, "-u", "app:secret", "--ttl", "drop")).code == 0
+        assert await found() == expected | {b"app/revoked": (revoked_value, 0)}
+
+
+def test_expired_keys_are_skipped_and_tls_and_v2_credentials_are_used(tmp_path, run):  # noqa: F811
+    cluster, file = RecordedCluster(tmp_path / "data"), tmp_path / "before"
+    cluster.v2(Op.SET, b"/gone", directory=True, ttl_seconds=60)  # in 2020
+    cluster.v2(Op.SET, b"/gone/key")
+    cluster.v2(Op.SET, b"/key")
+    cluster.storage.close()
+    run("backup", "--data-dir", cluster.path, "--out", file)
+    authority = Authority(tmp_path)
+    client = authority.issue("client")
+    tls = ("--cacert", authority.file, "--cert", client.cert_file, "--key", client.key_file)
+    response = http_response(201, b'{"node":{}}')
+    with Stub(lambda _: response, authority.server_context(auth=True)) as stub:
+        result = run("restore-keys", file, "/", "-C", stub.url, *tls, "--user", "u:p")
+        assert [seen.headers["authorization"] for seen in stub.seen] == ["Basic dTpw"]
+    assert "restored: 1\nv2 keys skipped because their TTL or lease has ended" in result.out
