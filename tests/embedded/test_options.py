@@ -21,7 +21,7 @@ ANY = "http://127.0.0.1:0"
 NOT_EMBEDDED = """
     ca_file check config_file debug discovery_fallback enable_v2 log_format log_level log_outputs
     log_package_levels logger max_behind peer_ca_file proxy proxy_dial_timeout proxy_failure_wait
-    proxy_read_timeout proxy_refresh_interval proxy_write_timeout version
+    proxy_read_timeout proxy_refresh_interval proxy_write_timeout version wal_retention
 """.split()
 
 

@@ -7,11 +7,11 @@ are those of the files, which a restart does not change.
 
 from __future__ import annotations
 
-import os
 import time
 from typing import Final
 
 from kvraft.core.storage.snapshots import snapshot_names
+from kvraft.lib.files import PosixFiles
 
 PARTS: Final = 8  # of the period: that many more snapshots, and an eighth more log than it needs
 
@@ -21,10 +21,11 @@ def retained_snapshots(retention_s: int, snap_dir: str) -> list[int]:
 
     The first is older than the period, or else 0, for the beginning of the log. Raises OSError.
     """
+    files = PosixFiles()
     begin_s = time.time() - retention_s
     kept, last_part = [0], None
-    for name in snapshot_names(os.listdir(snap_dir)):
-        written_s = os.stat(f"{snap_dir}/{name.file_name()}").st_mtime
+    for name in snapshot_names(files.list_dir(snap_dir)):
+        written_s = files.modified_s(f"{snap_dir}/{name.file_name()}")
         part = written_s * PARTS // retention_s
         if part != last_part:
             kept = [name.index] if written_s <= begin_s else [*kept, name.index]

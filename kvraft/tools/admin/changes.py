@@ -8,7 +8,6 @@ Invariant: nothing is read from the values of auth records, from password hashes
 
 from __future__ import annotations
 
-import io
 import json
 import sys
 from base64 import b64encode
@@ -297,8 +296,6 @@ class Listing:
 
         Raises Corrupt, ForeignData, DiskFailed or OSError.
         """
-        if isinstance(sys.stdout, io.TextIOWrapper):  # the locale may lack a key's characters
-            sys.stdout.reconfigure(errors="backslashreplace")
         log = retry_on_corruption(self._write_rest)
         notes = [*dict.fromkeys(log.remarks), *self._notes, log.describe()]
         if not self._last_listed:
@@ -339,4 +336,6 @@ class Listing:
             sys.stdout.write(_HEADER + "\n")
         self._last_listed = entry.index
         line = _json_line if self._query.json else _text_line
-        sys.stdout.write(line(entry, stamp, change) + "\n")
+        encoding = sys.stdout.encoding or "utf-8"  # it may lack a key's characters
+        text = line(entry, stamp, change).encode(encoding, "backslashreplace").decode(encoding)
+        sys.stdout.write(text + "\n")

@@ -304,7 +304,7 @@ def log(argv: list[str]) -> int:
         "--key",
         dest="prefix",
         metavar="PREFIX",
-        type=os.fsencode,
+        type=_key_bytes,
         help="list only the changes of keys that begin with PREFIX",
     )
     _add_moment(parser, "--since", "begin at this raft index or time")
@@ -320,7 +320,7 @@ def restore_keys(argv: list[str]) -> int:
     parser.add_argument(
         "prefix",
         metavar="PREFIX",
-        type=os.fsencode,
+        type=_key_bytes,
         help="in v2, a key or a directory; in v3, the beginning of the keys",
     )
     for names, metavar, text in _CONNECTION_FLAGS:
@@ -809,6 +809,11 @@ def _restore(flags: argparse.Namespace, settings: server_settings.ServerSettings
 # --- log and restore-keys -------------------------------------------------------------------
 
 
+def _key_bytes(word: str) -> bytes:
+    """Return the bytes of an argument, which need not be text."""
+    return word.encode(sys.getfilesystemencoding(), sys.getfilesystemencodeerrors())
+
+
 def _add_moment(parser: argparse.ArgumentParser, name: str, text: str) -> None:
     def parse(word: str) -> Moment:
         try:
@@ -826,7 +831,9 @@ def _list_changes(flags: argparse.Namespace) -> int:
         notes = Listing(PosixFiles(), Query(**vars(flags))).write()
         sys.stdout.flush()
     except BrokenPipeError:  # as in `| head`; later flushes must not fail again
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        with suppress(OSError):
+            sys.stdout.close()
+        sys.stdout = sys.stderr
         return 0
     for note in notes:
         _print_error(note)

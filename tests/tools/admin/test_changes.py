@@ -162,7 +162,7 @@ def test_listing_continues_with_a_warning_after_a_purge(cluster, log, monkeypatc
     assert (result.code, "was purged before it could be read" in result.err) == (0, True)
 
 
-def test_commands_of_a_state_machine_break_neither_log_nor_backup(tmp_path, rows, run):  # noqa: F811
+def test_state_machine_breaks_neither_log_nor_backup(tmp_path, rows, run):  # noqa: F811
     class Machine:
         def apply(self, command, index):
             return None

@@ -144,7 +144,7 @@ def test_error_names_the_oldest_moment_and_that_one_works(cluster, until, tmp_pa
     assert int(index) <= until(time).index
 
 
-def test_changes_without_a_time_count_only_before_an_earlier_stamp(cluster, until, run):  # noqa: F811
+def test_undated_changes_count_only_before_an_earlier_stamp(cluster, until, run):  # noqa: F811
     """As a leader of 0.4.0 writes them: it stamps only for TTLs, and without its wall clock."""
     begin_ns, last = cluster.clock.wall_ns(), cluster[1].applied_index
     requests = [
