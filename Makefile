@@ -39,7 +39,7 @@ BIOME := build/biome-$(BIOME_VERSION)/node_modules/.bin/biome
 # default `make ci` accepts a machine without root or Debian's programs; `make nightly` does not.
 CI_PARTS      := test lint-js test-ci compiled mutants sim-fixed cover-core
 NIGHTLY_PARTS := sim-timed sim-v3-timed sim-layers-timed test-nightly v3-clients newest-python \
-                 jepsen-half fuzz
+                 wine jepsen-half fuzz
 RUN_PARTS = MAKE=$(MAKE) $(BIN)/python -m tests.support.runner $@
 # `make nightly` sets these from the date.
 MATRIX_SEED ?= 1
@@ -50,6 +50,8 @@ CLIENT_TESTS := tests/system/v3_clients
 # Under root, Patroni runs as the user postgres, who cannot run a Python in root's home directory.
 CLIENT_PYTHON ?= $(shell /usr/bin/python3 -c 'import ensurepip, sys; assert sys.version_info >= (3, 11); \
     print(sys.executable)' 2>/dev/null || echo $(PYTHON))
+# Where `make wine` keeps Windows' Python and Wine's files; several checkouts may share it.
+WINE_DIR ?= build/wine
 # The percentage of the core's lines and branches that its own tests must reach.
 CORE_COVERAGE := 90
 # Extra arguments for the target's program: pytest, a benchmark or a fault test.
@@ -96,13 +98,15 @@ help:
 	@awk -F ':.*## ' '/^##@ / { print "\n" substr($$0, 5) } \
 	    /^[a-z-]+:.*## / { printf "  make %-9s%s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-# $(call install,DIRECTORY,PYTHON,REQUIREMENT). The lock serializes concurrent runs of make.
+# $(call install,DIRECTORY,PYTHON,REQUIREMENT). The lock serializes concurrent runs of make; the
+# shell's descriptor holds it. macOS has no flock command.
 # setuptools, which builds the package in an environment of its own, is pinned through
 # PIP_BUILD_CONSTRAINT; before pip 25.3, through PIP_CONSTRAINT.
 define install
 	@$(2) -c 'import sys; sys.exit(sys.version_info < (3, 11))' \
 	    || { echo "kvraft needs Python 3.11 or newer; say PYTHON=/path/to/it" >&2; exit 1; }
-	@exec 9<Makefile && flock 9 && $(2) -m venv $(1) \
+	@exec 9<Makefile && $(2) -c 'import fcntl; fcntl.flock(9, fcntl.LOCK_EX)' \
+	    && $(2) -m venv $(1) \
 	    && PIP_CONSTRAINT=$(CURDIR)/constraints.txt PIP_BUILD_CONSTRAINT=$(CURDIR)/constraints.txt \
 	    $(1)/bin/python -m pip install --quiet --disable-pip-version-check $(EDITABLE) '$(3)'
 endef
@@ -305,6 +309,12 @@ v3-clients: $(READY) $(CLIENTS)/python/.ready $(if $(shell command -v npm),$(CLI
 	@echo "--- pytest with real v3 clients"
 	@V3_CLIENTS="$(CURDIR)/$(CLIENTS)" PATH="$(CURDIR)/$(CLIENTS)/python/bin:$$PATH" \
 	    $(BIN)/pytest -q -n 2 $(CLIENT_TESTS) $(ARGS)
+
+# The fixtures, the client and `kvraft dev` on the Windows build of Python; installs 1.5 GB.
+wine: $(READY)
+	@echo "--- pytest under Wine"
+	@.ci/wine $(WINE_DIR) -m pytest -q -n $(CORES) --dist worksteal -p no:cacheprovider \
+	    -m 'not linux and not unix' $(or $(ARGS),tests/system/portable tests/testing)
 
 # Only the source archive of aetcd has its tests.
 $(CLIENTS)/python/.ready: $(CLIENT_TESTS)/requirements.txt

@@ -14,6 +14,7 @@ import os
 import sys
 from typing import NoReturn
 
+from kvraft.lib import system
 from kvraft.lib.versions import version_text
 
 TOOLS = ("backup", "log", "restore", "restore-keys", "verify")
@@ -34,6 +35,7 @@ def main(argv: list[str] | None = None) -> None:
         sys.stdout.write(version_text())
         sys.exit()
     if words and words[0] in TOOLS:
+        system.exit_if(system.unix_only(f"kvraft {words[0]}"))
         from kvraft.tools.admin.commands import COMMANDS
 
         sys.exit(COMMANDS[words[0]](words[1:]))
@@ -42,6 +44,7 @@ def main(argv: list[str] | None = None) -> None:
 
         dev(words[1:])
     if words and words[0] == LAB:
+        system.exit_if(system.linux_only("kvraft lab"))
         from kvraft.tools.lab.main import main as lab
 
         lab(words[1:])
@@ -61,6 +64,7 @@ def _serve(words: list[str]) -> NoReturn:
         if words and not words[0].startswith("-") and sys.stderr.isatty():
             print(f"hint: {_suggestion(words) or _HINT}", file=sys.stderr)
         sys.exit(status)
+    system.exit_if(system.unix_only("kvraft: a server", 'run "kvraft dev", or use WSL'))
     if sys.flags.optimize:
         sys.exit("kvraft: cannot run with -O: assertions protect the data; run Python without -O")
     if outcome.check:

@@ -151,6 +151,8 @@ def _split_command_line(parser: Parser, words: Sequence[str]) -> tuple[Sequence[
     command_line = [word.encode("utf-8", "surrogateescape") for word in words[end + 1 :]]
     if not command_line and not {"-h", "--help"} & set(words):
         parser.error("missing COMMAND: put it after `--`, as in `lock nightly -- report`")
+    if command_line and (problem := system.linux_only(parser.prog)):
+        raise Failure(f"{problem}\n", OWN_USAGE)
     if command_line and not shutil.which(command_line[0]):
         name = words[end + 1]
         if found := shutil.which(command_line[0], os.F_OK):

@@ -21,6 +21,7 @@ import pytest
 from hypothesis import settings
 
 from jepsen_like.cluster.members import Member
+from kvraft.lib import system
 from kvraft.testing.virtual import VirtualLoop
 from tests.support import forkserver, tiers
 from tests.support.compiled import COMPILED, REPLACES_COMPILED, GuardedMonkeyPatch
@@ -120,6 +121,8 @@ def load_profile(*, slow: bool) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     # A shell ignores SIGINT in background jobs; tests could not interrupt their subprocesses.
     signal.signal(signal.SIGINT, signal.default_int_handler)
+    if system.MACOS:  # its temporary directory is too deep for the path of a Unix socket
+        os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", "/tmp")
     if config.getoption("--tier") in ("nightly", "release"):
         config.option.slow = True
     config.stash[LEFT_OUT] = set()
@@ -129,6 +132,10 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    if not system.LINUX and collection_path in tiers.LINUX_DIRECTORIES:
+        if config.getoption("--tier"):  # otherwise, they may not have been asked for
+            config.stash[LEFT_OUT].add(f"the tests of {collection_path.name}: they need Linux")
+        return True
     is_quick = config.getoption("--tier") == "quick"
     return (is_quick and not tiers.may_have_quick_tests(collection_path)) or None
 

@@ -9,12 +9,10 @@ port free when it restarts.
 
 from __future__ import annotations
 
-import fcntl
 import http.client
 import json
 import os
 import random
-import resource
 import signal
 import socket
 import ssl
@@ -27,6 +25,8 @@ import urllib.parse
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import IO, Any, Final, NamedTuple, Self, TypeVar
+
+from kvraft.lib import system
 
 LOCALHOST: Final = "127.0.0.1"
 KVRAFT: Final = (sys.executable, "-m", "kvraft")
@@ -118,7 +118,7 @@ def take_port(port: int) -> bool:
     if not _reserve(port):
         return False
     with socket.socket() as probe:
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        system.reuse_address(probe)
         try:
             probe.bind(("127.0.0.1", port))
         except OSError:
@@ -137,12 +137,13 @@ def _reserve(port: int) -> bool:
 
 def lock_number(kind: str, number: int) -> int | None:
     """Lock a number until the returned file is closed; None if another process has it."""
-    directory = Path(tempfile.gettempdir()) / f"kvraft-{kind}-{os.getuid()}"
+    user = "own" if system.WINDOWS else os.getuid()  # there, each user has another directory
+    directory = Path(tempfile.gettempdir()) / f"kvraft-{kind}-{user}"
     directory.mkdir(mode=0o700, exist_ok=True)
     # Not inherited by servers, which outlive a test that fails.
-    handle = os.open(directory / str(number), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    handle = os.open(directory / str(number), os.O_RDWR | os.O_CREAT, 0o600)
     try:
-        fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        system.try_lock(handle)
     except BlockingIOError:
         os.close(handle)
         return None
@@ -182,6 +183,8 @@ def wait_until(
 
 def raise_file_limit() -> int:
     """Raise the open file limit of this process and its children to the maximum; return it."""
+    import resource  # late, because tests on Windows import this module
+
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     return hard if hard != resource.RLIM_INFINITY else sys.maxsize

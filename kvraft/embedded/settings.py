@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.core.replica.limits import DEFAULT_SNAPSHOT_COUNT
 from kvraft.embedded.options import NodeOptions, flag_text, parse_options
+from kvraft.lib import system
 from kvraft.lib.net.urls import UrlError, format_url, normalize_url, parse_address
 from kvraft.server.bootstrap import settings as server_settings
 from kvraft.server.bootstrap.settings import ServerSettings
@@ -145,6 +146,8 @@ def _check_own_arguments(given: NodeArguments) -> None:
             f"initial_cluster_state: must be 'new' or 'existing', "
             f"not {given.initial_cluster_state!r}"
         )
+    if given.data_dir and (problem := system.unix_only("data_dir", "omit it to run in memory")):
+        raise ValueError(problem)
     if given.ui not in MODES:
         raise ValueError(f"ui: must be one of {', '.join(MODES)}, not {given.ui!r}")
     longest = server_settings.MAX_ELECTION_MS

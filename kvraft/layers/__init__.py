@@ -7,3 +7,8 @@
 
 Each is a separate command; start with its `main` module.
 """
+
+from kvraft.lib import system
+
+# Here, because their modules cannot even be imported on Windows.
+system.exit_if(system.unix_only("Running confd, flannel, fleet or cloud-config"))

@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Final, Protocol, TextIO
 if TYPE_CHECKING:
     import asyncio
     import signal
+    import subprocess
 
 LINUX: Final[bool] = sys.platform == "linux"
 MACOS: Final[bool] = sys.platform == "darwin"
@@ -38,6 +39,12 @@ def unix_only(feature: str, advice: str = "use WSL or a Linux container") -> str
 def linux_only(feature: str) -> str:
     """Return the error message for a feature that needs Linux; empty on Linux."""
     return "" if LINUX else f"{feature} needs Linux; use a Linux container or virtual machine"
+
+
+def exit_if(problem: str) -> None:
+    """Exit with status 1 if `unix_only` or `linux_only` has returned a message."""
+    if problem:
+        sys.exit(problem)
 
 
 def machine() -> str:
@@ -66,6 +73,17 @@ def at_fork(*, after_in_child: Callable[[], object]) -> None:
     """Call a function in the child after each fork; Windows never forks."""
     if not WINDOWS:
         os.register_at_fork(after_in_child=after_in_child)
+
+
+def start_process(words: list[bytes], environment: dict[bytes, bytes]) -> subprocess.Popen[bytes]:
+    """Start a command without input. Windows takes only text, so it gets the bytes decoded."""
+    import subprocess
+
+    if not WINDOWS:
+        return subprocess.Popen(words, stdin=subprocess.DEVNULL, env=environment)
+    arguments = [word.decode(errors="replace") for word in words]
+    variables = {os.fsdecode(key): raw.decode(errors="replace") for key, raw in environment.items()}
+    return subprocess.Popen(arguments, stdin=subprocess.DEVNULL, env=variables)
 
 
 def descriptor_limit() -> int:
@@ -149,6 +167,7 @@ def die_by(number: int) -> None:
 # --- files and consoles ------------------------------------------------------------------
 
 _LOCK_RETRY_S: Final = 0.01
+_INTERRUPT_DELAY_S: Final = 0.5  # Ctrl-C ends a read from a console before its signal arrives
 _ENABLE_ECHO_INPUT: Final = 4  # a mode of a Windows console
 
 if sys.platform == "darwin":
@@ -183,7 +202,9 @@ if sys.platform == "win32":
 
         try:
             msvcrt.locking(handle, msvcrt.LK_NBLCK, 1)
-        except PermissionError:
+        except OSError as error:
+            if error.errno not in (errno.EACCES, 0):  # Wine sets no errno
+                raise
             raise BlockingIOError(errno.EAGAIN, os.strerror(errno.EAGAIN)) from None
 
     @contextlib.contextmanager
@@ -274,13 +295,34 @@ else:
             termios.tcsetattr(handle, termios.TCSADRAIN, before)
 
 
+def read_console(stdin: TextIO, on_line: Callable[[str], None], on_eof: Callable[[], None]) -> None:
+    """Pass the lines of a Windows console to the running loop, which cannot poll a console."""
+    import asyncio
+    import threading
+
+    loop = asyncio.get_running_loop()
+    # Python aborts at exit if a thread is waiting in a buffered stream.
+    raw = getattr(stdin.buffer, "raw", stdin.buffer)
+
+    def read() -> None:
+        with contextlib.suppress(OSError, RuntimeError):  # the console or the loop is closed
+            while line := raw.readline():
+                loop.call_soon_threadsafe(on_line, line.decode("utf-8", "replace").rstrip("\r\n"))
+            time.sleep(_INTERRUPT_DELAY_S)
+            loop.call_soon_threadsafe(on_eof)
+
+    threading.Thread(target=read, name="console", daemon=True).start()
+
+
 # --- sockets -----------------------------------------------------------------------------
 
+CAN_RESERVE_PORTS: Final = LINUX
+"""Whether a server can listen on a port to which an idle socket is bound, with `reuse_address`."""
 READABLE: Final[int] = getattr(select, "POLLIN", 1)
 WRITABLE: Final[int] = getattr(select, "POLLOUT", 4)
 _SELECT_MAX_SOCKETS: Final = 500  # `select` on Windows takes 512 at once
 _SELECT_TURN_S: Final = 0.001  # with more sockets than that, the pause between rounds over them
-# `os.strerror` on Windows calls all errors of sockets "Unknown error".
+# The texts of Linux. macOS words some differently, and Windows calls them all "Unknown error".
 _SOCKET_ERRORS: Final = {
     errno.EADDRINUSE: "Address already in use",
     errno.EADDRNOTAVAIL: "Cannot assign requested address",
@@ -304,8 +346,8 @@ _ERRNO_BY_WINERROR: Final = {
 
 
 def strerror(number: int) -> str:
-    """Like `os.strerror`, also for the errors of sockets on Windows."""
-    return (WINDOWS and _SOCKET_ERRORS.get(number)) or os.strerror(number)
+    """Like `os.strerror`, with the same texts for the errors of sockets on every system."""
+    return _SOCKET_ERRORS.get(number) or os.strerror(number)
 
 
 def socket_errno(error: OSError) -> int | None:

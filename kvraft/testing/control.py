@@ -104,7 +104,7 @@ class ReservedPorts:
                 why = f"cannot listen on {_HOST}:{port}: {error.strerror or error}"
                 raise OSError(error.errno, why) from error
             urls.append(f"http://{_HOST}:{sock.getsockname()[1]}")
-        if not system.LINUX:
+        if not system.CAN_RESERVE_PORTS:
             self.close()
         return urls
 

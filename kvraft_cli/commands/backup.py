@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.core.storage import PosixFiles
 from kvraft.errors import KvraftError
+from kvraft.lib import system
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, SUCCESS, Failure
 from kvraft.server.runtime.backup import backup_directory
 from kvraft_cli.output import format_log_line, os_error_text
@@ -40,6 +41,8 @@ class BackupPaths(NamedTuple):
 
 
 def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
+    if problem := system.unix_only("kvraftctl backup"):
+        raise Failure(f"{problem}\n", BAD_ARGUMENTS)
     names = ("data-dir", "wal-dir", "backup-dir", "backup-wal-dir")
     try:
         back_up(BackupPaths(*(flags.text(name) for name in names)))

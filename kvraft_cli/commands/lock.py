@@ -22,15 +22,8 @@ from kvraft.client.lock import LOCKS
 from kvraft.client.lock_queue import queue_nodes
 from kvraft.client.operations import rewrite
 from kvraft.client.refresher import RETRY_PAUSE_S
+from kvraft.lib import system
 from kvraft.lib.program import process_tree
-from kvraft.lib.program.supervisor import (
-    DEADLINE_POLL_S,
-    FATAL,
-    FORWARDED,
-    Supervisor,
-    catch_signals,
-    exit_as,
-)
 from kvraft_cli.extra_command import (
     CommandFailed,
     Parser,
@@ -40,6 +33,16 @@ from kvraft_cli.extra_command import (
     parse_key,
     print_line,
 )
+
+if not system.WINDOWS:  # there, only help and completion load this module
+    from kvraft.lib.program.supervisor import (
+        DEADLINE_POLL_S,
+        FATAL,
+        FORWARDED,
+        Supervisor,
+        catch_signals,
+        exit_as,
+    )
 
 if TYPE_CHECKING:
     from kvraft.client.client import Client

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kvraft.client.codec import object_of
 from kvraft.client.errors import ClientError
+from kvraft.lib import system
 from kvraft.lib.http.message import MAX_RESPONSE_BYTES, ConnectError, ConnectionLost, encode_request
 from kvraft.lib.net.addresses import host_header, path_prefix
 from kvraft.lib.quoting import escape_controls
@@ -76,7 +77,7 @@ def add_arguments(parser: Parser) -> None:
 async def run(context: Context, settings: Settings) -> int:
     async with open_pool(context.tls_files()) as pool:
         poller = _Poller(context, pool)
-        if settings.once or settings.json or not context.stdout.isatty():
+        if settings.once or settings.json or system.WINDOWS or not context.stdout.isatty():
             await poller.poll()
             await asyncio.sleep(settings.interval)
             rows = await poller.poll()

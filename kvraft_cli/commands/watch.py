@@ -8,12 +8,12 @@ from __future__ import annotations
 import errno
 import os
 import signal
-import subprocess
 import threading
 from collections.abc import Callable, Iterator
 from typing import Final
 
 from kvraft.client.codec import KeysResponse, wait_query
+from kvraft.lib import system
 from kvraft.lib.cli.errors import (
     BAD_ARGUMENTS,
     SUCCESS,
@@ -121,14 +121,14 @@ def end_on_interrupt(code: int = SUCCESS) -> None:
 
 def _start_command(command: list[str], variables: dict[str, str]) -> None:
     """Start a command without waiting for it. Raises Failure if that is impossible."""
-    environment = dict(os.environb)
+    environment = {os.fsencode(name): os.fsencode(value) for name, value in os.environ.items()}
     for name, value in variables.items():
         # a variable cannot hold a zero byte; what follows it would be lost in any case
         text = value.partition("\0")[0]
         environment[name.encode()] = text.encode("utf-8", "surrogateescape")
     words = [word.encode("utf-8", "surrogateescape") for word in command]
     try:
-        process = subprocess.Popen(words, stdin=subprocess.DEVNULL, env=environment)
+        process = system.start_process(words, environment)
     except OSError as error:
         raise Failure(start_error_text(command[0], error), BAD_ARGUMENTS) from None
     # Reap the child, or it remains a zombie.

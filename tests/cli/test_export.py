@@ -6,6 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import SimpleNamespace
 
+import pytest
+
 from kvraft_cli.commands import export
 from tests.cli.conftest import on_one_terminal
 
@@ -62,6 +64,7 @@ def test_a_failed_export_keeps_the_old_file(source, tmp_path, monkeypatch):
     assert path.read_text() == "the export of yesterday"
 
 
+@pytest.mark.linux
 def test_export_writes_through_pipes_symlinks_and_devices(source, tmp_path):
     pipe, link, link_target = tmp_path / "pipe", tmp_path / "link", tmp_path / "behind"
     os.mkfifo(pipe)

@@ -78,6 +78,7 @@ def test_closed_output_pipe_exits_with_sigpipe():
 
 
 @pytest.mark.ci
+@pytest.mark.linux
 def test_write_error_on_stdout_is_reported():
     with Path("/dev/full").open("wb") as full:
         process = start("help", stdout=full, stderr=subprocess.PIPE)

@@ -102,6 +102,7 @@ def test_starting_and_stopping_100_clusters_leaks_no_resources(
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("where", ["memory", "disk"])
+@pytest.mark.linux
 async def test_stopped_node_leaves_no_threads_files_or_timers(where: str, tmp_path: Path) -> None:
     loop = asyncio.get_running_loop()
     data_dir = None if where == "memory" else tmp_path

@@ -78,6 +78,7 @@ def test_file_name_of_maximum_length_can_be_written(tmp_path, name):
     assert os.listdir(tmp_path) == [name]
 
 
+@pytest.mark.linux
 def test_errors_name_the_destination(tmp_path):
     (tmp_path / "loop").symlink_to("loop")
     for name, text in (

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from jepsen_like.cluster import etcd35, released
+from kvraft.lib import system
 
 ROOT = Path(__file__).parents[2]
 TIERS = ("quick", "ci", "nightly", "release")
@@ -52,6 +53,8 @@ QUICK_FILES = [
         "packaging/test_compiled.py",
     )
 ]
+# Other systems cannot even import some of these.
+LINUX_DIRECTORIES = [ROOT / "tests/layers", ROOT / "tests/tools/lab"]
 
 
 def tier_of(item: pytest.Item) -> str:
@@ -89,6 +92,10 @@ def missing_requirements() -> dict[str, str]:
     }
     reasons["etcd35"] = etcd35.missing()
     reasons["released"] = released.missing()
+    if not system.LINUX:
+        reasons["linux"] = "they need Linux"
+    if system.WINDOWS:
+        reasons["unix"] = "they need a data directory, a fork or another feature of Unix"
     if "V3_CLIENTS" not in os.environ:
         reasons["v3clients"] = "run them with `make v3-clients`"
     if "BUILD_IMAGE" not in os.environ:

@@ -23,6 +23,7 @@ from kvraft.layers.confd.logger import log
 from kvraft.layers.confd.resource import Group, Resource, ResourceError, find, group_resources, load
 from kvraft.layers.confd.settings import ConfdSettings
 from kvraft.layers.confd.update import Lock, RunSettings, Updater, read_group
+from kvraft.lib import system
 from kvraft.lib.program.flags import Exit
 
 if TYPE_CHECKING:
@@ -46,6 +47,8 @@ def main(argv: Sequence[str] | None = None) -> NoReturn:
     options = settings.parse(sys.argv[1:] if argv is None else argv, os.environ, toml.load)
     if isinstance(options, Exit):
         options.exit()
+    if options.exec:
+        system.exit_if(system.linux_only("kvraft-confd -exec"))
     logger.configure(options.log_level)
     for remark in options.remarks:
         log.warning("%s", remark)

@@ -21,6 +21,7 @@ from kvraft.layers.flannel import diagnostics, settings
 from kvraft.layers.flannel.daemon import Daemon
 from kvraft.layers.flannel.kernel import Kernel
 from kvraft.layers.flannel.settings import FlannelSettings
+from kvraft.lib import system
 from kvraft.lib.program import daemon, logs, process
 from kvraft.lib.program.daemon import Server, Shutdown
 from kvraft.lib.program.flags import Exit
@@ -32,6 +33,7 @@ def main(argv: list[str] | None = None) -> None:
     options = settings.parse(sys.argv[1:] if argv is None else argv, os.environ)
     if isinstance(options, Exit):
         options.exit()
+    system.exit_if(system.linux_only("kvraft-flanneld"))
     level = logging.DEBUG if options.v else logging.INFO
     logs.configure(level, formatter=process.log_formatter("text", os.environ))
     process.prepare()

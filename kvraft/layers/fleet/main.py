@@ -27,6 +27,7 @@ from kvraft.layers.fleet.daemon import Daemon
 from kvraft.layers.fleet.machine import local_machine_id
 from kvraft.layers.fleet.records import KeyLayout
 from kvraft.layers.fleet.settings import BackendKind, FleetSettings
+from kvraft.lib import system
 from kvraft.lib.program import daemon, logs, process
 from kvraft.lib.program.daemon import Server, Shutdown
 from kvraft.lib.program.flags import Exit
@@ -48,6 +49,7 @@ def main(argv: list[str] | None = None) -> None:
     config = settings.parse(args, os.environ, _read_config_file)
     if isinstance(config, Exit):
         config.exit()
+    system.exit_if(system.linux_only("kvraft-fleetd"))
     logs.configure(_log_level(config), formatter=process.log_formatter("text", os.environ))
     process.prepare()
     logs.emit(config.log_messages)

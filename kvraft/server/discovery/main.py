@@ -13,6 +13,7 @@ import sys
 from functools import partial
 from typing import Final
 
+from kvraft.lib import system
 from kvraft.lib.net.urls import Address, format_url, join_host_port
 from kvraft.lib.program import daemon, logs, process
 from kvraft.lib.program.daemon import Server, Shutdown
@@ -40,6 +41,7 @@ def main(argv: list[str] | None = None) -> None:
     outcome = settings.parse(sys.argv[1:] if argv is None else argv, os.environ)
     if isinstance(outcome, Exit):
         outcome.exit()
+    system.exit_if(system.unix_only("kvraft-discovery"))
     if sys.flags.optimize:
         sys.exit("kvraft-discovery: cannot run with -O: assertions protect the data")
     logs.configure(formatter=process.log_formatter("text", os.environ))

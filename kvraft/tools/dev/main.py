@@ -45,6 +45,9 @@ def main(argv: Sequence[str]) -> None:
     """Run the command, and exit the process."""
     settings = parse(argv)
     process.prepare()
+    process.raise_descriptor_limit()
+    if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.errors == "strict":
+        sys.stdout.reconfigure(errors="backslashreplace")  # a code page lacks most characters
     logs.configure(logging.ERROR)
     screen = Screen(sys.stdout or io.StringIO(), os.environ)
     # With nohup, or in the background, Ctrl-C is ignored, and must stay so.

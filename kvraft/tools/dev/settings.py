@@ -10,6 +10,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from kvraft.lib import system
 from kvraft.lib.net.urls import MAX_PORT
 
 MAX_NODES: Final = 9  # more members only make writes slower
@@ -107,6 +108,8 @@ def parse(argv: Sequence[str]) -> DevSettings:
     found = parser.parse_args(argv)
     if found.data_dir == "":
         parser.error("argument --data-dir: must not be empty")
+    if found.data_dir:
+        system.exit_if(system.unix_only("kvraft dev: --data-dir", "omit it to run in memory"))
     return DevSettings(**vars(found))
 
 
@@ -147,7 +150,7 @@ def port_is_free(port: int) -> bool:
         try:
             with closing(socket.socket(family)) as probe:
                 # Like a server, ignore lingering connections of a process that has exited.
-                probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                system.reuse_address(probe)
                 probe.bind((host, port))
                 probe.listen(1)
         except OSError as error:
@@ -159,7 +162,7 @@ def port_is_free(port: int) -> bool:
 def describe_listener(port: int) -> str:
     """Return the name and pid of the process that listens on the port, if they are visible."""
     sockets = {f"socket:[{inode}]" for inode in _listening_inodes(port)}
-    for process in Path("/proc").glob("[0-9]*"):
+    for process in Path("/proc").glob("[0-9]*") if system.LINUX else ():
         try:
             if any(str(handle.readlink()) in sockets for handle in (process / "fd").iterdir()):
                 return f"{(process / 'comm').read_text().strip()} (process {process.name})"

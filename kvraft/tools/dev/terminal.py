@@ -13,9 +13,10 @@ import contextlib
 import os
 import re
 import signal
-import termios
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, TextIO
+
+from kvraft.lib import system
 
 HISTORY_LINES: Final = 500
 # A key is a character or an escape sequence; an incomplete sequence waits for more input.
@@ -199,8 +200,8 @@ class Screen:
 
     def __init__(self, out: TextIO, environ: Mapping[str, str]) -> None:
         self._out = out
-        self.terminal = out.isatty() and environ.get("TERM") != "dumb"
-        """Whether a line can be edited here."""
+        self.terminal = out.isatty() and environ.get("TERM") != "dumb" and not system.WINDOWS
+        """Whether we can edit a line here. A Windows console does that itself."""
         self._colour = self.terminal and not environ.get("NO_COLOR")
         self._prompt_visible = False
         self._input_state = ("", 0)
@@ -318,10 +319,14 @@ class Keyboard:
     def start(self) -> None:
         """Start reading, if standard input is a terminal."""
         try:
-            if self._stdin is None or not self._stdin.isatty():
+            if self._stdin is None or not system.is_terminal(self._stdin):
                 return
             self._fd = self._stdin.fileno()
         except (OSError, ValueError):  # closed
+            return
+        if system.WINDOWS:  # it has no background jobs
+            self._on_ready()
+            system.read_console(self._stdin, self._on_line, self._on_eof)
             return
         if self._on_keys is not None:  # a shell that resumes a job may set its own modes
             self._loop.add_signal_handler(signal.SIGCONT, self._check_foreground)
@@ -335,6 +340,8 @@ class Keyboard:
         if self._on_keys is not None:
             self._loop.remove_signal_handler(signal.SIGCONT)
         if self._saved_modes is not None and self._in_foreground():
+            import termios
+
             with contextlib.suppress(termios.error):
                 termios.tcsetattr(self._fd, termios.TCSADRAIN, self._saved_modes)
 
@@ -355,6 +362,8 @@ class Keyboard:
         """Have the terminal deliver every key at once, if there is an `on_keys`."""
         if self._on_keys is None:
             return
+        import termios
+
         with contextlib.suppress(termios.error):  # the terminal is gone
             modes = termios.tcgetattr(self._fd)
             if self._saved_modes is None:

@@ -29,6 +29,7 @@ def owner_connection(port):
         yield client
 
 
+@pytest.mark.linux
 def test_only_connections_of_the_user_are_admitted():
     with socket.create_server(("127.0.0.1", 0)) as listening, open_netlink() as kernel:
         with owner_connection(listening.getsockname()[1]) as client:
@@ -46,6 +47,7 @@ def test_only_connections_of_the_user_are_admitted():
             accepted.close()
 
 
+@pytest.mark.linux
 def test_missing_sock_diag_raises_peer_user_unavailable(monkeypatch):
     """Otherwise all clients would be rejected with a misleading error."""
     for number in (0, 99):  # a netlink family without socket information, and an invalid one
@@ -80,6 +82,7 @@ async def response_to_owner(user):
 
 
 @pytest.mark.parametrize("run", [asyncio.run, uvloop.run])
+@pytest.mark.linux
 def test_gated_server_responds_only_to_its_user(run):
     assert run(response_to_owner(OWNER)) == b"hello"
     assert run(response_to_owner(OTHER)) == b""

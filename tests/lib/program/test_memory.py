@@ -57,6 +57,7 @@ def test_cgroup_limits_are_compared_with_memory_that_cannot_be_freed(
 @pytest.mark.parametrize(
     ("kind", "ratio"), [(resource.RLIMIT_AS, 0.9), (resource.RLIMIT_DATA, 0.5)]
 )
+@pytest.mark.linux
 def test_nearest_limit_compares_usage_with_rlimits(tmp_path, monkeypatch, kind, ratio):
     (tmp_path / "proc/self").mkdir(parents=True)
     (tmp_path / "proc/self/statm").write_text("90 1 1 1 0 50 0\n")
@@ -69,6 +70,7 @@ def test_nearest_limit_compares_usage_with_rlimits(tmp_path, monkeypatch, kind, 
     ("limits_mb", "available_mb"),
     [((1000, 900), 750), ((1000, 700), 700), ((200, 700), 50)],
 )
+@pytest.mark.linux
 def test_available_bytes_excludes_unused_address_space(
     tmp_path, monkeypatch, limits_mb, available_mb
 ):

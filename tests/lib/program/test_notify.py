@@ -75,6 +75,7 @@ def test_each_state_change_is_sent_once(manager, tmp_path):
     assert manager.is_empty()
 
 
+@pytest.mark.linux
 def test_abstract_socket_is_supported():
     name = f"kvraft-test-{os.getpid()}"
     manager = Manager("\0" + name)

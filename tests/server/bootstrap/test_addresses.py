@@ -68,6 +68,7 @@ def test_wildcard_skips_the_family_that_another_url_binds(port):
     assert bound_hosts(ListenGroup([any6]), ListenGroup([any4])) == [[["::"]], [["0.0.0.0"]]]
 
 
+@pytest.mark.linux
 def test_repeated_address_is_bound_once(port, names):
     names |= {"a": ["127.0.0.1", "127.0.0.1"], "b": ["127.0.0.1", "127.0.0.2"]}
     number = f"http://127.0.0.1:{port}"
@@ -124,6 +125,7 @@ def test_bind_fails_if_any_address_of_the_host_is_in_use(busy, port, names):
     assert len(hosts_of(f"http://both:{port}")[0]) == 2, "the failed binds left no socket open"
 
 
+@pytest.mark.linux
 def test_port_0_binds_the_same_port_on_all_addresses_of_a_host(names):
     names["both"] = ["127.0.0.1", "127.0.0.2", "::1"]
     (bound,) = asyncio.run(addresses.bind_all(ListenGroup(["http://both:0", "http://127.0.0.1:0"])))
@@ -134,6 +136,7 @@ def test_port_0_binds_the_same_port_on_all_addresses_of_a_host(names):
     assert first[0] != second[0]
 
 
+@pytest.mark.linux
 def test_port_0_avoids_ports_that_are_taken_at_one_address(monkeypatch, names):
     names["both"] = ["127.0.0.1", "127.0.0.2"]
     bind, refused = addresses._bind, []
@@ -175,6 +178,7 @@ def test_unknown_host_and_invalid_port_are_rejected(names):
         hosts_of("http://127.0.0.1:99999")
 
 
+@pytest.mark.linux
 def test_ipv6_zone_is_passed_to_bind(port):
     with pytest.raises(OSError, match="lo") as caught:
         hosts_of(f"http://[fe80::1%25lo]:{port}")  # lo has no such address, but it is a zone

@@ -291,6 +291,7 @@ async def test_a_handshake_has_a_deadline(authority, monkeypatch):
 
 
 @pytest.mark.parametrize("has_begun", [False, True])
+@pytest.mark.linux
 async def test_client_handshake_timeout_is_not_logged_as_a_certificate_problem(
     has_begun, authority, caplog, monkeypatch
 ):

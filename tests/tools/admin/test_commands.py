@@ -548,6 +548,7 @@ def test_error_responses_of_members_are_explained(run, tmp_path, server):
 
 @pytest.mark.ci
 @pytest.mark.parametrize("source", ["--endpoint", "--data-dir"])
+@pytest.mark.linux
 def test_standard_output_gets_the_backup_and_nothing_else(tmp_path, saved, server, source):
     server.act = sends(backup_response(saved.read_bytes()))
     place = server.url if source == "--endpoint" else tmp_path / "d"

@@ -77,6 +77,7 @@ def test_default_client_ports_are_derived_from_the_first_port() -> None:
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "", "::1"])
+@pytest.mark.linux
 def test_port_in_use_is_detected_and_its_process_named(host: str) -> None:
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     with closing(socket.create_server((host, 0), family=family)) as taken:
@@ -89,6 +90,7 @@ def test_port_in_use_is_detected_and_its_process_named(host: str) -> None:
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("taken", [0, 1, 2, 3])
+@pytest.mark.linux
 async def test_any_port_in_use_prevents_startup(
     monkeypatch: pytest.MonkeyPatch, taken: int
 ) -> None:

@@ -1,0 +1,76 @@
+"""macOS and Windows, imitated by hiding what they lack. `make wine` runs a real Windows Python."""
+
+import errno
+import os
+import re
+import runpy
+import subprocess
+import sys
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from kvraft.lib import system
+
+ROOT = Path(__file__).parents[2]
+SUITE = ROOT / "tests/system/portable"
+
+imitating = pytest.mark.linux
+each_system = pytest.mark.parametrize("platform", ["darwin", "win32"])
+
+
+def run_suite(platform, name, directory):
+    """Run one file of the portable tests; with no other plugins, pytest starts much faster."""
+    paths = [ROOT / "tests/support/other_system", os.environ.get("PYTHONPATH"), ROOT]
+    environment = os.environ | {
+        "OTHER_SYSTEM": platform,
+        "PYTHONPATH": os.pathsep.join(map(str, filter(None, paths))),
+        "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
+    }
+    options = "-q --noconftest --assert=plain -p kvraft.testing.plugin -p no:cacheprovider -c"
+    command = [sys.executable, "-m", "pytest", *options.split(), os.devnull, SUITE / name]
+    command += ["--rootdir", SUITE, "--basetemp", directory]
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+@imitating
+@each_system
+def test_library_works_without_the_features_of_linux(platform, tmp_path):
+    run_suite(platform, "test_library.py", tmp_path)
+
+
+@pytest.mark.ci
+@imitating
+@each_system
+def test_commands_work_or_explain_what_they_need(platform, tmp_path):
+    run_suite(platform, "test_commands.py", tmp_path)
+
+
+def test_only_one_module_detects_the_system():
+    detection = re.compile(r"sys\.platform(?!\})|os\.name\b|platform\.system")
+    found = [path for path in ROOT.glob("kvraft*/**/*.py") if detection.search(path.read_text())]
+    assert found == [ROOT / "kvraft/lib/system.py"]
+
+
+@pytest.mark.parametrize("number", [None, errno.ENOTSUP, errno.EIO])
+def test_macos_flushes_the_drive_cache_where_the_file_system_can(monkeypatch, number):
+    calls = []
+
+    def fcntl(handle, command):
+        calls.append(command)
+        if number:
+            raise OSError(number, os.strerror(number))
+
+    monkeypatch.setitem(sys.modules, "fcntl", SimpleNamespace(fcntl=fcntl, F_FULLFSYNC="full"))
+    monkeypatch.setattr(os, "fsync", lambda handle: calls.append("plain"))
+    with monkeypatch.context() as patch:
+        patch.setattr(sys, "platform", "darwin")
+        sync_data = runpy.run_path(system.__file__)["sync_data"]
+    if number == errno.EIO:  # after a failed sync, a second one may report success wrongly
+        with pytest.raises(OSError, match="Input/output error"):
+            sync_data(3)
+    else:
+        sync_data(3)
+    assert calls == (["full", "plain"] if number == errno.ENOTSUP else ["full"])
