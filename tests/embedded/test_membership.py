@@ -9,7 +9,7 @@ import kvraft
 from jepsen_like.cluster.members import free_ports
 from kvraft import Cluster, Node
 from kvraft.embedded.errors import NodeRemoved, NodeStopped, StartFailed
-from kvraft.server.bootstrap import admission, initial_state, replica_builder
+from kvraft.server.bootstrap import admission, initial_state, limits, replica_builder
 from kvraft.server.running_member import RunningMember
 from tests.core.replica.machines import Adder
 from tests.embedded.test_leaks import descriptors
@@ -30,6 +30,11 @@ async def founder(**options):
         yield node
     finally:
         await node.kill()  # `stop` would offer the leadership to members that have stopped
+
+
+def wait_patiently_for_withdrawal(monkeypatch):
+    monkeypatch.setattr(admission, "WITHDRAWAL_TIMEOUT_S", TIMEOUT_S)
+    monkeypatch.setattr(limits, "BOOTSTRAP_PROBE_S", TIMEOUT_S)
 
 
 async def names(node):
@@ -102,7 +107,7 @@ async def test_running_node_without_client_url_is_not_replaced_by_its_namesake()
     [(admission, "_reserve_name"), (admission, "admit"), (RunningMember, "start")],
 )
 async def test_cancelled_join_leaves_nothing_behind(tmp_path, monkeypatch, on_disk, owner, step):
-    monkeypatch.setattr(admission, "WITHDRAWAL_TIMEOUT_S", TIMEOUT_S)
+    wait_patiently_for_withdrawal(monkeypatch)
     original = getattr(owner, step)
 
     async def cancelled_after(*arguments):
@@ -132,12 +137,31 @@ async def test_cancelled_join_leaves_nothing_behind(tmp_path, monkeypatch, on_di
 
 @pytest.mark.ci
 @pytest.mark.asyncio
+async def test_cancelled_join_does_not_wait_for_an_unreachable_cluster(tmp_path, monkeypatch):
+    connections = []
+
+    @asynccontextmanager
+    async def connect(*arguments):
+        connections.append(arguments)
+        raise asyncio.CancelledError
+        yield
+
+    monkeypatch.setattr(admission, "_connect", connect)
+    node = Node(tmp_path / "b", peer_url=ANY, join=f"http://127.0.0.1:{free_ports(1)[0]}")
+    with pytest.raises(asyncio.CancelledError):
+        await node.start()
+    assert len(connections) == 1
+    assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.ci
+@pytest.mark.asyncio
 async def test_node_that_cannot_create_its_log_is_removed_again(tmp_path, monkeypatch):
     def fail(*_):
         raise kvraft.errors.DiskFull("no space left")
 
     async with founder() as first:
-        monkeypatch.setattr(admission, "WITHDRAWAL_TIMEOUT_S", TIMEOUT_S)
+        wait_patiently_for_withdrawal(monkeypatch)
         monkeypatch.setattr(initial_state, "_create_storage", fail)
         with pytest.raises(kvraft.errors.DiskFull):
             await Node(tmp_path, name="b", peer_url=ANY, join=first.client_url).start()

@@ -129,6 +129,9 @@ async def withdraw(settings: ServerSettings, context: ContextSource) -> None:
 
     A member that was added but never started would count against the next addition.
     """
+    probes = (running_cluster.is_listening(url, limits.BOOTSTRAP_PROBE_S) for url in settings.join)
+    if not any(await asyncio.gather(*probes)):
+        return  # a client would retry until the timeout
     key, holder = _reservation(settings)
     with suppress(KvraftError, TimeoutError):
         async with asyncio.timeout(WITHDRAWAL_TIMEOUT_S), _connect(settings, context) as client:

@@ -247,7 +247,7 @@ async def query_peer(
 ) -> RemoteCluster | None:
     """Fetch a peer's view of its cluster; None if it is unreachable or responds invalidly."""
     try:
-        if not await _is_listening(url, timeout_s):
+        if not await is_listening(url, timeout_s):
             return None
         # The peer is up. Its response may stop a member that has lost its data from voting again,
         # so a slow response is worth waiting for.
@@ -257,7 +257,8 @@ async def query_peer(
         return None
 
 
-async def _is_listening(url: str, timeout_s: float) -> bool:
+async def is_listening(url: str, timeout_s: float) -> bool:
+    """Whether a TCP connection to this URL succeeds in time."""
     try:
         _, writer = await connect_streams(server_address(url), timeout_s)
     except OSError:
@@ -325,7 +326,7 @@ async def serves_at(identity: Identity, urls: Iterable[str], context: ContextSou
     hello = Hello(identity.cluster_id, identity.member_id, identity.member_id)
     for url in urls:
         with suppress(OSError, HandshakeError):
-            if await _is_listening(url, limits.BOOTSTRAP_PROBE_S):
+            if await is_listening(url, limits.BOOTSTRAP_PROBE_S):
                 await _try_stream(url, hello, context)
                 return True
     return False
