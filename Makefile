@@ -310,11 +310,13 @@ v3-clients: $(READY) $(CLIENTS)/python/.ready $(if $(shell command -v npm),$(CLI
 	@V3_CLIENTS="$(CURDIR)/$(CLIENTS)" PATH="$(CURDIR)/$(CLIENTS)/python/bin:$$PATH" \
 	    $(BIN)/pytest -q -n 2 $(CLIENT_TESTS) $(ARGS)
 
-# The fixtures, the client and `kvraft dev` on the Windows build of Python; installs 1.5 GB.
+# The fixtures, the client and `kvraft dev` on the Windows build of Python; installs 900 MB.
+# Under Wine 8, opening a TLS channel of grpcio crashes the process.
 wine: $(READY)
 	@echo "--- pytest under Wine"
 	@.ci/wine $(WINE_DIR) -m pytest -q -n $(CORES) --dist worksteal -p no:cacheprovider \
-	    -m 'not linux and not unix' $(or $(ARGS),tests/system/portable tests/testing)
+	    -m 'not linux and not unix' -k 'not tls_serves_python_and_grpc' \
+	    $(or $(ARGS),tests/system/portable tests/testing)
 
 # Only the source archive of aetcd has its tests.
 $(CLIENTS)/python/.ready: $(CLIENT_TESTS)/requirements.txt

@@ -101,7 +101,7 @@ class ReservedPorts:
             try:
                 sock.bind((_HOST, port))
             except OSError as error:
-                why = f"cannot listen on {_HOST}:{port}: {error.strerror or error}"
+                why = f"cannot listen on {_HOST}:{port}: {system.strerror(error.errno or 0)}"
                 raise OSError(error.errno, why) from error
             urls.append(f"http://{_HOST}:{sock.getsockname()[1]}")
         if not system.CAN_RESERVE_PORTS:

@@ -32,6 +32,8 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         selector = _Selector()
         selector.loop = self
         super().__init__(selector)
+        # asyncio runs timers early by this much, which on Windows is 16 ms and would stop time.
+        self._clock_resolution = 1e-9
 
     def time(self) -> float:
         return self.now_s

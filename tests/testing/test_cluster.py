@@ -133,6 +133,7 @@ def test_server_supports_kill_pause_and_advancing_time() -> None:
         assert server.shared_client.get("/b").value == "2"
 
 
+@pytest.mark.unix
 def test_server_with_a_data_directory_keeps_its_data(tmp_path: Path) -> None:
     with Server(data_dir=str(tmp_path)) as server:
         server.shared_client.set("/a", "1")

@@ -291,6 +291,7 @@ async def test_advance_waits_for_a_follower_without_a_known_leader() -> None:
         assert not replica.store.has_ttls()
 
 
+@pytest.mark.unix
 async def test_removed_members_stay_stopped_and_the_cluster_stays_available(tmp_path: Path) -> None:
     # Use m2: a request on a connection to a member that has just stopped would get no response.
     async with (
@@ -346,6 +347,7 @@ async def test_given_ports_are_used_and_a_port_in_use_is_an_error() -> None:
         assert await cluster.wait_leader() == "m1"
 
 
+@pytest.mark.linux
 async def test_port_taken_just_before_listen_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     """Another socket is bound to the same port, and listens before the member does."""
     with closing(socket.socket()) as rival:

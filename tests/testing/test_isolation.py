@@ -22,10 +22,10 @@ import pytest
 from jepsen_like.cluster.members import wait_until
 from kvraft.client.errors import ReadFailed
 from kvraft.errors import Locked
+from kvraft.lib import system
 from kvraft.testing import Cluster, NoLeader, Server, remote
 
 pytestmark = [pytest.mark.ci, pytest.mark.timeout(120)]
-needs_fork = pytest.mark.skipif(not hasattr(os, "fork"), reason="this system cannot fork")
 
 
 def is_refused(port):
@@ -96,14 +96,14 @@ def test_operations_work_while_standard_functions_are_broken(tmp_path, monkeypat
         patches.enter_context(mock.patch.dict(os.environ, PYTHONHOME="/nowhere", clear=True))
         for name in names.split():
             patches.enter_context(mock.patch(name, side_effect=AssertionError(name)))
-        with Cluster(3, data_dir="data", enable_v3=True) as cluster:
+        with Cluster(3, data_dir=None if system.WINDOWS else "data", enable_v3=True) as cluster:
             killed = cluster.kill_leader()
             leader = cluster.wait_leader()
             cluster.restart(killed)
             cluster.advance(60)
     remote.running_host().stop()
     assert leader != killed
-    assert (tmp_path / "data" / "m1").is_dir()
+    assert (tmp_path / "data" / "m1").is_dir() != system.WINDOWS
 
 
 def test_calls_let_other_greenlets_run_under_gevent():
@@ -123,7 +123,7 @@ def test_calls_let_other_greenlets_run_under_gevent():
 # --- forks --------------------------------------------------------------------------------
 
 
-@needs_fork
+@pytest.mark.unix
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 def test_kill_and_restart_work_while_a_forked_child_is_alive(kvraft_server):
     context = multiprocessing.get_context("fork")
@@ -166,7 +166,7 @@ def test_servers_exit_when_the_test_process_dies():
     assert not os.path.exists(ca_file)
 
 
-@needs_fork
+@pytest.mark.unix
 def test_forked_child_does_not_keep_the_servers_of_a_dead_parent_alive():
     script = """if True:
         import os, socket, warnings
@@ -208,6 +208,7 @@ def test_death_of_the_servers_process_is_reported_and_the_next_server_starts(mon
     remote.running_host().stop()
 
 
+@pytest.mark.unix
 def test_garbage_collected_server_releases_its_directory(tmp_path):
     server = Server(data_dir=tmp_path)
     with pytest.raises(Locked):

@@ -119,6 +119,7 @@ def test_reset_heals_a_cluster_and_removes_its_observers(kvraft_cluster):
     assert cluster.add_observer() == "o1"
 
 
+@pytest.mark.unix
 def test_reset_never_deletes_a_data_directory(tmp_path):
     with Server(data_dir=tmp_path) as server:
         server.client(timeout_s=60).set("/a", "1")
@@ -142,6 +143,7 @@ def test_v3_auth_admits_only_root_also_after_a_reset(auth, password):
             server.reset()
 
 
+@pytest.mark.unix
 def test_advance_expires_tokens(tmp_path):
     for _ in range(2):  # the second start finds auth enabled
         with Server(enable_v3=True, auth=True, data_dir=tmp_path) as server:

@@ -306,6 +306,7 @@ def test_kvraft_once_runs_again_after_a_failure(pytester: pytest.Pytester) -> No
     pytester.runpytest_subprocess("-W", "error").assert_outcomes(passed=1)
 
 
+@pytest.mark.linux
 def test_failing_tests_leak_no_threads_or_descriptors(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(REMAINS)
     done = pytester.runpytest_subprocess("-W", "error")

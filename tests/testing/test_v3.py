@@ -121,6 +121,7 @@ async def test_restarting_an_in_memory_v3_cluster_leaks_no_tasks() -> None:
 
 
 @pytest.mark.ci
+@pytest.mark.unix
 def test_v3_data_survives_a_restart_with_v3_disabled(tmp_path: Path) -> None:
     for start, enable_v3 in enumerate((False, True, False, True)):
         with kvraft.SyncNode(
@@ -135,6 +136,7 @@ def test_v3_data_survives_a_restart_with_v3_disabled(tmp_path: Path) -> None:
                 assert "--enable-v3" in call(url, "POST", "/v3/kv/put").body["message"]
 
 
+@pytest.mark.unix
 def test_cluster_starts_while_an_absent_member_delays_v3_activation(tmp_path: Path) -> None:
     with kvraft.SyncCluster(3, tmp_path) as cluster:
         added = {"peerURLs": [memory_peer_url("m9")]}

@@ -13,6 +13,7 @@ from kvraft.lib import system
 from kvraft.lib.net.addresses import server_address
 from kvraft.lib.net.sockets import connect, connect_streams
 from kvraft.server.http.listener import close_after_pending_accepts, listen
+from kvraft.testing import Server
 from tests.server.transport.authority import Authority
 from tests.support.loops import TIMEOUT_S
 
@@ -69,6 +70,13 @@ async def test_nodes_replicate_over_tcp():
         assert (await b.get("/a", quorum=True)).value == "x" * 200_000
     finally:
         await asyncio.gather(a.stop(), b.stop())
+
+
+@pytest.mark.parametrize("tls", [True, "mutual"])
+def test_fixture_serves_tls_with_auth(tls):
+    with Server(enable_v3=True, tls=tls, auth=True) as server:
+        server.restart()
+        assert server.client(timeout_s=TIMEOUT_S).set("/a", "1").value == "1"
 
 
 def test_own_event_loop_serves_more_sockets_than_select_takes():
