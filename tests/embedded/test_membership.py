@@ -86,6 +86,17 @@ async def test_node_joins_with_tls_and_auth_and_receives_the_snapshot(tmp_path, 
 
 @pytest.mark.ci
 @pytest.mark.asyncio
+async def test_joined_node_is_ready_only_once_it_votes():
+    # The leader promotes at a heartbeat, so this leaves time to observe the learner.
+    async with founder(heartbeat_interval=300) as first:
+        options = {"name": "b", "peer_url": ANY, "join": first.client_url, **TIMING}
+        async with Node(**options) as second:
+            await second.wait_ready(TIMEOUT_S)
+            assert not second.running_member.member.is_learner
+
+
+@pytest.mark.ci
+@pytest.mark.asyncio
 async def test_running_node_without_client_url_is_not_replaced_by_its_namesake():
     async with founder() as first:
         options = {"name": "b", "peer_url": ANY, "join": [first.client_url], **TIMING}
