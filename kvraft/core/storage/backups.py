@@ -183,7 +183,9 @@ def open_state(files: FileReader, path: str) -> SavedState:
         raise Corrupt(path, 0, "the file is empty", _ADVICE)
     for magic, program in _COMPRESSORS.items():
         if prefix.startswith(magic):
-            raise ForeignData(f"{path} is compressed with {program}; decompress it first")
+            raise ForeignData(
+                f"{path} is not a kvraft backup: it is compressed with {program}; decompress it"
+            )
     if _ETCD_FILE.match(prefix):
         raise ForeignData(
             f"{path} is a file of etcd that has only a part of its data; specify etcd's data"

@@ -15,7 +15,7 @@ DIAL_POLL_S: Final = 0.01  # while input waits for a connection; a dial takes a 
 DUPLEX_TARGETS: Final = frozenset(
     prefix + path
     for prefix in (*V3_PREFIXES, V3_READ_ONLY_PREFIX)
-    for path in (b"watch", b"lease/keepalive", b"election/observe")
+    for path in (b"watch", b"lease/keepalive", b"election/observe", b"maintenance/snapshot")
 )
 
 
