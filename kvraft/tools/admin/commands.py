@@ -316,7 +316,7 @@ def log(argv: list[str]) -> int:
 
 def restore_keys(argv: list[str]) -> int:
     parser = _new_parser("restore-keys", _RESTORE_KEYS_HELP)
-    parser.add_argument("source", metavar="FILE", help="a backup or a .snap file of kvraft")
+    parser.add_argument("source", metavar="FILE", help="a backup, or a snapshot of kvraft or etcd")
     parser.add_argument(
         "prefix",
         metavar="PREFIX",
@@ -844,7 +844,11 @@ def _restore_keys(parser: argparse.ArgumentParser, flags: argparse.Namespace) ->
     from kvraft.tools.admin import key_copy  # it loads asyncio's client
 
     target = key_copy.Target(*_connection(parser, flags), flags.overwrite, flags.ttl == "drop")
-    store = new_cluster.verify_backup(PosixFiles(), flags.source).store
+    if _is_etcd_database(flags.source):
+        with _progress_line() as progress:
+            store = _read_etcd(flags.source, None, progress).store
+    else:
+        store = new_cluster.verify_backup(PosixFiles(), flags.source).store
     outcomes = key_copy.copy_keys(store, flags.prefix, flags.api, target)
     if not outcomes:
         return _fail(f"{flags.source} has no such keys; check the prefix, or use an earlier backup")

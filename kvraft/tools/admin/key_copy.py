@@ -9,13 +9,14 @@ from __future__ import annotations
 import asyncio
 import json
 import math
+import re
 import time
 from base64 import b64encode
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from enum import StrEnum
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
-from urllib.parse import quote, urlencode
+from urllib.parse import quote
 
 from kvraft.client.codec import FORM, JSON, KEYS
 from kvraft.client.http import AttemptFailed, Http
@@ -38,7 +39,9 @@ if TYPE_CHECKING:
 
 CONCURRENCY: Final = 32  # requests in flight: they share syncs, and leave room for other clients
 TIMEOUT_S: Final = 15  # for one request: longer than a member waits for a leader
-_V2_CONFLICTS: Final = (102, 104, 105)  # not a file, not a directory, key exists
+_NOT_A_FILE, _NOT_A_DIRECTORY, _KEY_EXISTS = 102, 104, 105  # error codes of v2
+# Escaping more than these bytes could triple the size of a value, beyond the limit of a form.
+_FORM_SYNTAX: Final = re.compile(rb"[%&+;]")
 
 T = TypeVar("T")
 
@@ -52,6 +55,7 @@ class Outcome(StrEnum):
 
     RESTORED = "restored"
     EXISTS = "left alone because they exist"
+    BLOCKED = "not restored because a key has replaced a directory, or the reverse"
     EXPIRED = "skipped because their TTL or lease has ended (see --ttl)"
 
 
@@ -144,20 +148,24 @@ class _Writer:
     async def write_v2(self, found: tuple[bytes, Node]) -> Outcome:
         """Write a key or a directory; a directory must precede its children."""
         path, node = found
-        form: dict[str, object] = {"value": node.value} if type(node) is File else {"dir": "true"}
-        if "dir" in form or not self._target.overwrite:
-            form["prevExist"] = "false"
+        form = b"dir=true"
+        if type(node) is File:
+            form = b"value=" + _FORM_SYNTAX.sub(lambda byte: b"%%%02X" % ord(byte[0]), node.value)
+        if type(node) is not File or not self._target.overwrite:
+            form += b"&prevExist=false"
         ttl_s = None
         if node.expiration_ns and not self._target.drop_ttl:
-            form["ttl"] = ttl_s = math.ceil(node.expiration_ns / 1e9 - time.time())
+            ttl_s = math.ceil(node.expiration_ns / 1e9 - time.time())
+            form += b"&ttl=%d" % ttl_s
         is_expired = ttl_s is not None and ttl_s <= 0
         if is_expired or path.rpartition(b"/")[0] in self._expired_directories:
             self._expired_directories.add(path)
             return Outcome.EXPIRED
-        request = Request("PUT", KEYS + quote(path), urlencode(form).encode(), FORM)
-        response = await self._send(request)
-        if response.get("errorCode") in _V2_CONFLICTS:
+        response = await self._send(Request("PUT", KEYS + quote(path), form, FORM))
+        if response.get("errorCode") == _KEY_EXISTS:
             return Outcome.EXISTS
+        if response.get("errorCode") in (_NOT_A_FILE, _NOT_A_DIRECTORY):
+            return Outcome.BLOCKED
         _require("node", response, f"write {printable(path)}")
         return Outcome.RESTORED
 

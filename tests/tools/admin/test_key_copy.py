@@ -119,3 +119,31 @@ def test_expired_keys_are_skipped_and_tls_and_v2_credentials_are_used(tmp_path, 
         result = run("restore-keys", file, "/", "-C", stub.url, *tls, "--user", "u:p")
         assert [seen.headers["authorization"] for seen in stub.seen] == ["Basic dTpw"]
     assert "restored: 1\nv2 keys skipped because their TTL or lease has ended" in result.out
+
+
+@pytest.mark.asyncio
+async def test_keys_return_from_a_snapshot_in_the_format_of_etcd(tmp_path, tool):
+    async with serving(tmp_path) as (client,):
+        await client.put(b"/app/key", b"value", 0)
+        await write(client, Op.SET, b"/app/key", b"value")
+        file, endpoint = tmp_path / "snapshot.db", ("-C", client.member.url)
+        assert (await tool("backup", "--format", "etcd", "--out", file, *endpoint)).code == 0
+        await client.call("KV/DeleteRange", m.DeleteRangeRequest(b"/app/key"))
+        await write(client, Op.DELETE, b"/app", recursive=True)
+        result = await tool("restore-keys", file, "/app", *endpoint)
+        assert result.out == "v2 keys restored: 1\nv3 keys restored: 1\n"
+
+
+@pytest.mark.asyncio
+async def test_a_large_v2_value_returns_and_a_blocked_key_is_reported(tmp_path, tool):
+    async with serving(tmp_path) as (client,):
+        value = bytes(range(256)) + b"%41" + b"/" * 4_000_000
+        await write(client, Op.SET, b"/app/large", value)
+        await write(client, Op.SET, b"/app/directory/key")
+        file, endpoint = tmp_path / "before", ("-C", client.member.url)
+        assert (await tool("backup", "--out", file, *endpoint)).code == 0
+        await write(client, Op.DELETE, b"/app", recursive=True)
+        await write(client, Op.SET, b"/app/directory", b"now a key")
+        result = await tool("restore-keys", file, "/app", *endpoint)
+        assert "restored: 1\nv2 keys not restored because a key has replaced" in result.out
+        assert client.member.replica.store.get(b"/app/large").value == value
