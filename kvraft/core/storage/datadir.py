@@ -233,7 +233,8 @@ class Storage:
         ]
         if rest:
             reason = f"the log is missing, but {rest[0]} shows that the directory held a member"
-            raise Corrupt(paths.wal, 0, reason, advice.DAMAGED.replace(advice.DATA_DIR, paths.data))
+            remedy = f"if the member has a --wal-dir, specify it; {advice.DAMAGED}"
+            raise Corrupt(paths.wal, 0, reason, remedy.replace(advice.DATA_DIR, paths.data))
         return False
 
     @classmethod

@@ -225,3 +225,10 @@ def test_until_combines_with_the_format_of_etcd(tmp_path, run):  # noqa: F811
 def test_until_needs_a_data_directory(run):  # noqa: F811
     result = run("backup", "--endpoint", "http://127.0.0.1:1", "--until", 5, "--out", "x")
     assert (result.code, "--until requires --data-dir" in result.err) == (2, True)
+
+
+def test_a_forgotten_wal_dir_is_the_first_advice(tmp_path, until):
+    snapshots = tmp_path / "data/member/snap"
+    snapshots.mkdir(parents=True)
+    (snapshots / f"{1:016x}-{9:016x}.snap").touch()
+    assert "held a member; if the member has a --wal-dir, specify it" in until(9).err
