@@ -169,7 +169,7 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
                 "wal-retention",
                 0,
                 "s",
-                "Also keep the files that kvraft log needs to reach back this far, such as 24h",
+                "Seconds of history to keep for kvraft log, or a duration such as 24h",
             ),
             _number(
                 "max-observers",
