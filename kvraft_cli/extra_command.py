@@ -41,6 +41,7 @@ from kvraft.lib.cli.errors import OWN_USAGE, Failure, Usage
 from kvraft.lib.cli.flags import Command
 from kvraft.lib.cli.tls import TlsFiles, make_context
 from kvraft.lib.go.durations import parse_seconds
+from kvraft.lib.system import loops
 from kvraft_cli.table import PROGRAM
 
 if TYPE_CHECKING:
@@ -134,7 +135,7 @@ def _run(command: Command, context: Context, words: Sequence[str]) -> int:
         parser.set_defaults(command=command_line)
     settings = parser.parse_args(words)
     try:
-        with asyncio.Runner(loop_factory=system.new_event_loop) as runner:
+        with asyncio.Runner(loop_factory=loops.new_event_loop) as runner:
             code: int = runner.run(_import_command(command).run(context, settings))
             return code
     except BrokenPipeError:

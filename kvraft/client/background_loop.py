@@ -27,7 +27,7 @@ from inspect import isawaitable
 from typing import Any, Final
 
 from kvraft.client.errors import fork_error_text, reject_fork
-from kvraft.lib import system
+from kvraft.lib.system import loops
 
 
 class BackgroundLoop:
@@ -148,7 +148,7 @@ class BackgroundLoop:
         thread = threading.current_thread()
         try:
             # On exit the runner cancels all other tasks and waits for them.
-            with asyncio.Runner(loop_factory=lambda: _Loop(system.new_selector())) as runner:
+            with asyncio.Runner(loop_factory=lambda: _Loop(loops.new_selector())) as runner:
                 runner.run(self._serve(ready))
         except BaseException as error:
             if ready.done():

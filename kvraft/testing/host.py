@@ -19,8 +19,8 @@ from logging.handlers import QueueHandler
 from queue import SimpleQueue
 from typing import BinaryIO, Final
 
-from kvraft.lib import system
 from kvraft.lib.program.process import raise_descriptor_limit
+from kvraft.lib.system import loops
 from kvraft.testing.control import AsyncCluster, ControlError
 from kvraft.testing.remote import CANCEL, CLOSE, START, Request, Response
 
@@ -157,5 +157,5 @@ def main() -> None:
     outbox: Outbox = SimpleQueue()
     logging.getLogger().addHandler(_LogForwarder(outbox))
     threading.Thread(target=_send_all, args=(outbox, responses), daemon=True).start()
-    asyncio.SelectorEventLoop(system.new_selector()).run_until_complete(_serve(requests, outbox))
+    asyncio.SelectorEventLoop(loops.new_selector()).run_until_complete(_serve(requests, outbox))
     os._exit(0)  # the threads are blocked on the pipes

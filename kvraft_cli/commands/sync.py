@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kvraft.client.client import Client
 from kvraft.client.errors import ClientError, KeyNotFound, NotADirectory
-from kvraft.lib import system
 from kvraft.lib.go.durations import parse_whole
+from kvraft.lib.system import loops
 from kvraft_cli.commands.diff import format_difference
 from kvraft_cli.extra_command import (
     EXIT_DIFFERENT,
@@ -356,7 +356,7 @@ class _SyncRun:
                 self._main_task.cancel()
             self._stop_requested.set()
 
-        with system.handling_signals(loop, (signal.SIGINT, signal.SIGTERM), end):
+        with loops.handling_signals(loop, (signal.SIGINT, signal.SIGTERM), end):
             yield
 
     # --- what is shown ------------------------------------------------------------------

@@ -8,6 +8,7 @@ from __future__ import annotations
 import errno
 import os
 import signal
+import subprocess
 import threading
 from collections.abc import Callable, Iterator
 from typing import Final
@@ -128,7 +129,8 @@ def _start_command(command: list[str], variables: dict[str, str]) -> None:
         environment[name.encode()] = text.encode("utf-8", "surrogateescape")
     words = [word.encode("utf-8", "surrogateescape") for word in command]
     try:
-        process = system.start_process(words, environment)
+        arguments, env = system.command_line(words, environment)
+        process = subprocess.Popen(arguments, stdin=subprocess.DEVNULL, env=env)
     except OSError as error:
         raise Failure(start_error_text(command[0], error), BAD_ARGUMENTS) from None
     # Reap the child, or it remains a zombie.

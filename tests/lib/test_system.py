@@ -51,7 +51,7 @@ def test_commands_work_or_explain_what_they_need(platform, tmp_path):
 def test_only_one_module_detects_the_system():
     detection = re.compile(r"sys\.platform(?!\})|os\.name\b|platform\.system")
     found = [path for path in ROOT.glob("kvraft*/**/*.py") if detection.search(path.read_text())]
-    assert found == [ROOT / "kvraft/lib/system.py"]
+    assert found == [ROOT / "kvraft/lib/system/__init__.py"]
 
 
 @pytest.mark.parametrize("number", [None, errno.ENOTSUP, errno.EIO])

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, TypeVar
 from kvraft.lib import system
 from kvraft.lib.net.blocking import DIAL_STAGGER_S
 from kvraft.lib.net.dns_cache import DNS_CACHE
+from kvraft.lib.system import loops
 
 if TYPE_CHECKING:
     import socket
@@ -49,7 +50,7 @@ async def connect(
     except OSError:
         DNS_CACHE.mark_stale(address.host)
         raise
-    system.deliver_bytes(transport)
+    loops.deliver_bytes(transport)
     return transport, protocol
 
 

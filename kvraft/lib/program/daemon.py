@@ -24,6 +24,7 @@ from kvraft.lib.files import has_terminal
 from kvraft.lib.program import logs, memory, process
 from kvraft.lib.program.notify import Notifier
 from kvraft.lib.program.process import ExitStatus, StartRefused, count_descriptors
+from kvraft.lib.system import loops
 
 HANGUP_S: Final = 2  # wait after SIGHUP: the terminal or shell exits just after it
 HANGUP_POLL_S: Final = 0.05  # how often that is checked
@@ -105,7 +106,7 @@ async def run(start: Start, signals: Sequence[signal.Signals] = SHUTDOWN_SIGNALS
     memory.exit_on_exhaustion(loop)
     shutdown = Shutdown()
     for number in signals:
-        system.on_signal(loop, number, partial(shutdown.begin, number))
+        loops.on_signal(loop, number, partial(shutdown.begin, number))
     hangup = Hangup()
     hangup.handle(lambda: None)  # there is nothing to reload yet
     notifier = Notifier(os.environ)

@@ -59,7 +59,9 @@ def event_loop_runner() -> Callable[[Coroutine[Any, Any, T]], T]:
 def _run_on_selector_loop(program: Coroutine[Any, Any, T]) -> T:
     import asyncio
 
-    with asyncio.Runner(loop_factory=system.new_event_loop) as runner:
+    from kvraft.lib.system import loops
+
+    with asyncio.Runner(loop_factory=loops.new_event_loop) as runner:
         return runner.run(program)
 
 

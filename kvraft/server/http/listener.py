@@ -33,6 +33,7 @@ from kvraft.lib import system
 from kvraft.lib.http.slots import accept_slack, listen_backlog
 from kvraft.lib.http.user_gate import ProtocolFactory, with_gate_if_configured
 from kvraft.lib.net.urls import join_host_port
+from kvraft.lib.system import loops
 from kvraft.server.http.limits import LINGER_TIMEOUT_S, PARSE_SLICE_BYTES
 from kvraft.server.transport.tls import ContextSource, handshaking_socket
 
@@ -119,7 +120,7 @@ async def close_after_pending_accepts(listeners: Sequence[Listener]) -> None:
     loop = asyncio.get_running_loop()
     for listener in listeners:
         for sock in listener.sockets:
-            system.remove_reader(loop, sock)
+            loops.remove_reader(loop, sock)
     for _ in range(_TURNS_TO_ACCEPT):
         await asyncio.sleep(0)
     for listener in listeners:
@@ -139,13 +140,13 @@ class PlainListener:
         self._loop = loop
         self._factory = factory
         self._backlog = backlog
-        self._servers: list[system.Server] = []
+        self._servers: list[loops.Server] = []
         self._waiting: tuple[socket.socket, ...] = ()  # while paused
 
     async def open(self, sockets: Sequence[socket.socket]) -> None:
         """Accept connections on the sockets. Raises OSError."""
         for sock in sockets:
-            server = await system.create_server(self._loop, self._factory, sock, self._backlog)
+            server = await loops.create_server(self._loop, self._factory, sock, self._backlog)
             self._servers.append(server)
 
     @property
@@ -216,7 +217,7 @@ class TlsListener:
         self._closed = False
         self.sockets = sockets
         for sock in sockets:
-            system.add_reader(loop, sock, self._accept, sock)
+            loops.add_reader(loop, sock, self._accept, sock)
 
     def close(self) -> None:
         """Stop accepting, and drop connections that have not completed their handshake."""
@@ -224,7 +225,7 @@ class TlsListener:
             return
         self._closed = True
         for sock in self.sockets:
-            system.remove_reader(self._loop, sock)
+            loops.remove_reader(self._loop, sock)
             sock.close()
         for pending in [*self._waiting, *self._ready]:
             self._drop(pending)
@@ -238,11 +239,11 @@ class TlsListener:
     def pause(self) -> None:
         """Stop accepting; handshakes in progress continue."""
         for sock in self.sockets:
-            system.remove_reader(self._loop, sock)
+            loops.remove_reader(self._loop, sock)
 
     async def resume(self) -> None:
         for sock in self.sockets:
-            system.add_reader(self._loop, sock, self._accept, sock)
+            loops.add_reader(self._loop, sock, self._accept, sock)
 
     # --- 1: waiting for the first message --------------------------------------------------
 
@@ -257,7 +258,7 @@ class TlsListener:
                     continue  # an error of that one connection: the next may succeed
                 # Trying again at once would fail again, and keep the loop busy.
                 self._failures.accept_failed(error)
-                system.remove_reader(self._loop, sock)
+                loops.remove_reader(self._loop, sock)
                 self._loop.call_later(ACCEPT_RETRY_S, self._accept_again, sock)
                 return
             accepted.setblocking(False)
@@ -272,7 +273,7 @@ class TlsListener:
 
     def _accept_again(self, sock: socket.socket) -> None:
         if not self._closed:
-            system.add_reader(self._loop, sock, self._accept, sock)
+            loops.add_reader(self._loop, sock, self._accept, sock)
 
     def _peek(self, pending: _PendingConnection) -> None:
         """Check whether the ClientHello is complete, without consuming it."""
@@ -282,7 +283,7 @@ class TlsListener:
         except (BlockingIOError, InterruptedError):
             if not pending.has_reader:
                 pending.has_reader = True
-                system.add_reader(self._loop, pending.sock, self._peek, pending)
+                loops.add_reader(self._loop, pending.sock, self._peek, pending)
             self._sweep_later()
             return
         except OSError:
@@ -319,7 +320,7 @@ class TlsListener:
         pending.deadline_s = math.inf
         pending.timer = self._loop.call_later(LINGER_TIMEOUT_S, self._drop, pending)
         pending.has_reader = True
-        system.add_reader(self._loop, pending.sock, self._discard_input, pending)
+        loops.add_reader(self._loop, pending.sock, self._discard_input, pending)
 
     def _discard_input(self, pending: _PendingConnection) -> None:
         try:
@@ -334,7 +335,7 @@ class TlsListener:
     def _unwatch(self, pending: _PendingConnection) -> None:
         if pending.has_reader:
             pending.has_reader = False
-            system.remove_reader(self._loop, pending.sock)
+            loops.remove_reader(self._loop, pending.sock)
         if pending.timer is not None:
             pending.timer.cancel()
             pending.timer = None

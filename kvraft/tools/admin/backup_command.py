@@ -16,6 +16,7 @@ from kvraft.client import options
 from kvraft.core.ids import format_id
 from kvraft.core.storage import PosixFiles
 from kvraft.core.storage.backups import BackupInfo
+from kvraft.core.store.store import Store
 from kvraft.lib.go.durations import parse_seconds
 from kvraft.lib.output_file import OutputError, OutputFile
 from kvraft.server.runtime.backup import (
@@ -51,7 +52,6 @@ from kvraft.tools.admin.retained_log import RetainedLog, undated_note
 if TYPE_CHECKING:
     from kvraft.core.replica.replica import Replica
     from kvraft.core.storage import Identity
-    from kvraft.core.store.store import Store
 
 _MIB: Final = 1 << 20
 # Hints: a substring of the error, the remedy, and the flags that apply it.
@@ -179,10 +179,15 @@ def _backup_online(
     timeout_s = flags.timeout or BACKUP_READ_TIMEOUT_S
     deadline_s = time.monotonic() + (flags.total_timeout or math.inf)
     source = BackupSource(endpoints, user, context, flags.local, timeout_s, deadline_s)
-    is_etcd = flags.format == "etcd"
+    stores: list[Store] = []
     try:
         try:
-            info, left_out, store = download(source, None if is_etcd else output, progress)
+            if flags.format == "etcd":
+                info, left_out = download(
+                    source, None, progress, lambda chunks: stores.append(Store.restore(chunks))
+                )
+            else:
+                info, left_out = download(source, output, progress)
         finally:
             if show_progress:
                 sys.stderr.write("\n")
@@ -195,10 +200,10 @@ def _backup_online(
             if symptom in str(error)
         )
         return fail("\n".join([str(error), *hints]))
-    if store is None:
-        report(f"saved {flags.out}: etcd index {info.etcd_index}, raft index {info.meta.index}")
+    if stores:
+        _export(stores[-1], info, output, report, left_out)
     else:
-        _export(store, info, output, report, left_out)
+        report(f"saved {flags.out}: etcd index {info.etcd_index}, raft index {info.meta.index}")
     for omission in left_out:
         report(f"omitted {omission}")
     return 0

@@ -11,13 +11,12 @@ import math
 import re
 import ssl
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, nullcontext
 from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import unquote, urlsplit
 
 from kvraft.core.storage.backups import BackupInfo, open_state
-from kvraft.core.store.store import Store
 from kvraft.errors import KvraftError
 from kvraft.lib.http.blocking import Connection, get
 from kvraft.lib.http.message import (
@@ -72,17 +71,15 @@ class BackupSource(NamedTuple):
         return min(timeout_s, left_s)
 
 
-class Downloaded(NamedTuple):
-    """A complete and verified backup."""
+def download(
+    source: BackupSource,
+    output: OutputFile | None,
+    progress: Progress,
+    consume: Callable[[Iterator[bytes]], object] | None = None,
+) -> tuple[BackupInfo, list[str]]:
+    """Copy a backup from the first member that sends one; also returns what the member left out.
 
-    info: BackupInfo
-    omissions: list[str]  # what the member left out, and how to include it
-    store: Store | None  # only if there was no output
-
-
-def download(source: BackupSource, output: OutputFile | None, progress: Progress) -> Downloaded:
-    """Copy a backup from the first member that sends one; without an output, build its store.
-
+    `consume` receives the chunks, and is called again if another member has to send them.
     Raises DownloadFailed, OutputError, or Corrupt or ForeignData if the response is not a backup.
     """
     reasons = []
@@ -96,7 +93,8 @@ def download(source: BackupSource, output: OutputFile | None, progress: Progress
                 written = output is not None and not output.is_atomic
                 state = open_state(_TeeReader(source, connection, write, progress), endpoint)
                 chunks = state.chunks()
-                store = Store.restore(chunks) if output is None else None
+                if consume is not None:
+                    consume(chunks)
                 for _ in chunks:
                     pass
         except (ConnectError, ConnectionLost, DownloadFailed) as error:
@@ -105,8 +103,7 @@ def download(source: BackupSource, output: OutputFile | None, progress: Progress
                 break
         else:
             fields = connection.response.fields
-            omissions = [text for name, text in _OMISSIONS if header_value(fields, name)]
-            return Downloaded(state.info, omissions, store)
+            return state.info, [text for name, text in _OMISSIONS if header_value(fields, name)]
     raise DownloadFailed("; ".join(reasons))
 
 

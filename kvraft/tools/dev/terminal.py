@@ -17,6 +17,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, TextIO
 
 from kvraft.lib import system
+from kvraft.lib.system import loops
 
 HISTORY_LINES: Final = 500
 # A key is a character or an escape sequence; an incomplete sequence waits for more input.
@@ -326,7 +327,7 @@ class Keyboard:
             return
         if system.WINDOWS:  # it has no background jobs
             self._on_ready()
-            system.read_console(self._stdin, self._on_line, self._on_eof)
+            loops.read_console(self._stdin, self._on_line, self._on_eof)
             return
         if self._on_keys is not None:  # a shell that resumes a job may set its own modes
             self._loop.add_signal_handler(signal.SIGCONT, self._check_foreground)

@@ -5,6 +5,7 @@ inherit both. Sockets and event loops remain those of Linux.
 """
 
 import asyncio
+import ctypes  # noqa: F401 (before the platform changes)
 import errno
 import fcntl
 import importlib
@@ -17,6 +18,7 @@ import subprocess
 import sys
 import time
 from functools import partial
+from types import ModuleType
 
 LINUX_ONLY = {
     os: """fdatasync sched_getaffinity sched_setaffinity pidfd_open pipe2 posix_fadvise eventfd
@@ -92,7 +94,9 @@ def imitate(platform):
         sys.modules.update(dict.fromkeys(UNIX_MODULES))
     # Other packages would load libraries that Linux does not have.
     real, sys.platform = sys.platform, platform
+    sys.modules["msvcrt"] = ModuleType("msvcrt")  # only real consoles and locks use it
     system = importlib.import_module("kvraft.lib.system")
+    del sys.modules["msvcrt"]
     sys.platform = real
     system.CAN_RESERVE_PORTS = True  # or a concurrent test could take the port of a killed member
 

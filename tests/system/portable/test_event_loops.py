@@ -12,6 +12,7 @@ from jepsen_like.cluster.members import free_ports
 from kvraft.lib import system
 from kvraft.lib.net.addresses import server_address
 from kvraft.lib.net.sockets import connect, connect_streams
+from kvraft.lib.system import loops
 from kvraft.server.http.listener import close_after_pending_accepts, listen
 from kvraft.testing import Server
 from tests.server.transport.authority import Authority
@@ -81,7 +82,7 @@ def test_fixture_serves_tls_with_auth(tls):
 
 def test_own_event_loop_serves_more_sockets_than_select_takes():
     system.raise_descriptor_limit(2000)
-    loop = system.new_event_loop()
+    loop = loops.new_event_loop()
     with ExitStack() as stack:
         stack.callback(loop.close)
         socks = [stack.enter_context(socket.socket(type=socket.SOCK_DGRAM)) for _ in range(600)]

@@ -4,8 +4,8 @@ The client, `kvraftctl`, the fixtures, members in memory and `kvraft dev` run on
 get from here whatever one of the systems lacks. Other features start by calling `unix_only` or
 `linux_only`, and may then use that system's calls directly.
 
-Every `kvraftctl` command loads this module, so functions import what only they need. It is never
-compiled, since mypyc would keep only the branches of the system that it runs on.
+`loops` has what needs asyncio, which would slow down the start of every `kvraftctl` command. The
+package is never compiled, since mypyc would keep only the branches of the system that it runs on.
 """
 
 from __future__ import annotations
@@ -14,17 +14,20 @@ import contextlib
 import errno
 import os
 import select
-import selectors
+import signal
 import socket
 import sys
 import time
-from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Final, Protocol, TextIO
+from collections.abc import Callable, Iterator
+from typing import Final, Protocol, TextIO
 
-if TYPE_CHECKING:
-    import asyncio
-    import signal
-    import subprocess
+if sys.platform == "win32":
+    import ctypes
+    import msvcrt
+else:
+    import fcntl
+    import resource
+    import termios
 
 LINUX: Final[bool] = sys.platform == "linux"
 MACOS: Final[bool] = sys.platform == "darwin"
@@ -75,23 +78,21 @@ def at_fork(*, after_in_child: Callable[[], object]) -> None:
         os.register_at_fork(after_in_child=after_in_child)
 
 
-def start_process(words: list[bytes], environment: dict[bytes, bytes]) -> subprocess.Popen[bytes]:
-    """Start a command without input. Windows takes only text, so it gets the bytes decoded."""
-    import subprocess
-
+def command_line(
+    words: list[bytes], environment: dict[bytes, bytes]
+) -> tuple[list[bytes], dict[bytes, bytes]] | tuple[list[str], dict[str, str]]:
+    """Return arguments and variables for `subprocess`; Windows takes only text."""
     if not WINDOWS:
-        return subprocess.Popen(words, stdin=subprocess.DEVNULL, env=environment)
+        return words, environment
     arguments = [word.decode(errors="replace") for word in words]
     variables = {os.fsdecode(key): raw.decode(errors="replace") for key, raw in environment.items()}
-    return subprocess.Popen(arguments, stdin=subprocess.DEVNULL, env=variables)
+    return arguments, variables
 
 
 def descriptor_limit() -> int:
     """Return how many files and sockets this process may have open, or NO_LIMIT."""
     if WINDOWS:
         return NO_LIMIT
-    import resource
-
     soft, _hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     return NO_LIMIT if soft == resource.RLIM_INFINITY else soft
 
@@ -100,8 +101,6 @@ def raise_descriptor_limit(wanted: int) -> None:
     """Raise `descriptor_limit` towards `wanted`, as far as the system allows."""
     if WINDOWS:
         return
-    import resource
-
     _soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if hard != resource.RLIM_INFINITY:
         wanted = min(wanted, hard)
@@ -115,38 +114,7 @@ def peak_memory_bytes() -> int:
     """Return the largest resident size of this process so far; 0 on Windows."""
     if WINDOWS:
         return 0
-    import resource
-
     return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if MACOS else 1024)
-
-
-@contextlib.contextmanager
-def handling_signals(
-    loop: asyncio.AbstractEventLoop, numbers: Iterable[signal.Signals], handle: Callable[[], object]
-) -> Iterator[None]:
-    """Call `handle` on the loop for each of these signals, until the block ends."""
-    import signal
-
-    with contextlib.ExitStack() as stack:
-        for number in numbers:
-            if WINDOWS:
-                stack.callback(signal.signal, number, signal.getsignal(number))
-            else:
-                stack.callback(loop.remove_signal_handler, number)
-            on_signal(loop, number, handle)
-        yield
-
-
-def on_signal(
-    loop: asyncio.AbstractEventLoop, number: signal.Signals, handle: Callable[[], object]
-) -> None:
-    """Call `handle` on the loop whenever the signal arrives. Call this in the main thread."""
-    if not WINDOWS:
-        loop.add_signal_handler(number, handle)
-        return
-    import signal
-
-    signal.signal(number, lambda *_: loop.is_closed() or loop.call_soon_threadsafe(handle))
 
 
 def die_by(number: int) -> None:
@@ -154,8 +122,6 @@ def die_by(number: int) -> None:
 
     On Windows, exit with the code by which a shell reports that signal.
     """
-    import signal
-
     if WINDOWS:
         os._exit(128 + number)
     # The signal may be inherited as ignored (in a shell's background job) or as blocked.
@@ -167,15 +133,12 @@ def die_by(number: int) -> None:
 # --- files and consoles ------------------------------------------------------------------
 
 _LOCK_RETRY_S: Final = 0.01
-_INTERRUPT_DELAY_S: Final = 0.5  # Ctrl-C ends a read from a console before its signal arrives
 _ENABLE_ECHO_INPUT: Final = 4  # a mode of a Windows console
 
 if sys.platform == "darwin":
 
     def sync_file(handle: int) -> None:
         """Flush a file or directory through the drive's cache, which `fsync` omits on macOS."""
-        import fcntl
-
         try:
             fcntl.fcntl(handle, fcntl.F_FULLFSYNC)
         except OSError as error:
@@ -198,8 +161,6 @@ if sys.platform == "win32":
 
     def try_lock(handle: int) -> None:
         """Lock an open file exclusively. Raises BlockingIOError if it is locked."""
-        import msvcrt
-
         try:
             msvcrt.locking(handle, msvcrt.LK_NBLCK, 1)
         except OSError as error:
@@ -210,8 +171,6 @@ if sys.platform == "win32":
     @contextlib.contextmanager
     def locked(handle: int) -> Iterator[None]:
         """Wait for the exclusive lock of an open file, and hold it until the block ends."""
-        import msvcrt
-
         while True:  # the waiting call of Windows gives up after ten seconds
             with contextlib.suppress(BlockingIOError):
                 try_lock(handle)
@@ -237,32 +196,22 @@ if sys.platform == "win32":
             _set_console_mode(handle, before)
 
     def _console_mode(handle: int) -> int | None:
-        import ctypes
-        import msvcrt
-
         console, mode = ctypes.c_void_p(msvcrt.get_osfhandle(handle)), ctypes.c_ulong()
         found = ctypes.windll.kernel32.GetConsoleMode(console, ctypes.byref(mode))
         return mode.value if found else None
 
     def _set_console_mode(handle: int, mode: int) -> None:
-        import ctypes
-        import msvcrt
-
         ctypes.windll.kernel32.SetConsoleMode(ctypes.c_void_p(msvcrt.get_osfhandle(handle)), mode)
 
 else:
 
     def try_lock(handle: int) -> None:
         """Lock an open file exclusively. Raises BlockingIOError if it is locked."""
-        import fcntl
-
         fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
     @contextlib.contextmanager
     def locked(handle: int) -> Iterator[None]:
         """Wait for the exclusive lock of an open file, and hold it until the block ends."""
-        import fcntl
-
         fcntl.flock(handle, fcntl.LOCK_EX)  # unlike lockf, it also excludes threads
         try:
             yield
@@ -279,8 +228,6 @@ else:
 
         `by_key` also turns off line buffering, and Ctrl-Z, which would leave the terminal so.
         """
-        import termios
-
         before = termios.tcgetattr(handle)
         quiet = termios.tcgetattr(handle)
         quiet[3] &= ~termios.ECHO
@@ -293,25 +240,6 @@ else:
             yield
         finally:
             termios.tcsetattr(handle, termios.TCSADRAIN, before)
-
-
-def read_console(stdin: TextIO, on_line: Callable[[str], None], on_eof: Callable[[], None]) -> None:
-    """Pass the lines of a Windows console to the running loop, which cannot poll a console."""
-    import asyncio
-    import threading
-
-    loop = asyncio.get_running_loop()
-    # Python aborts at exit if a thread is waiting in a buffered stream.
-    raw = getattr(stdin.buffer, "raw", stdin.buffer)
-
-    def read() -> None:
-        with contextlib.suppress(OSError, RuntimeError):  # the console or the loop is closed
-            while line := raw.readline():
-                loop.call_soon_threadsafe(on_line, line.decode("utf-8", "replace").rstrip("\r\n"))
-            time.sleep(_INTERRUPT_DELAY_S)
-            loop.call_soon_threadsafe(on_eof)
-
-    threading.Thread(target=read, name="console", daemon=True).start()
 
 
 # --- sockets -----------------------------------------------------------------------------
@@ -405,13 +333,13 @@ class _SelectPoller:
         readers = [handle for handle, events in self._events.items() if events & READABLE]
         writers = [handle for handle, events in self._events.items() if events & WRITABLE]
         try:
-            readable, writable = _select(readers, writers, timeout_ms and timeout_ms / 1000)
+            readable, writable = select_sockets(readers, writers, timeout_ms and timeout_ms / 1000)
         except OSError:  # `poll` reports a closed socket as an event
             return list(self._events.items())
         return [(one, READABLE) for one in readable] + [(one, WRITABLE) for one in writable]
 
 
-def _select(
+def select_sockets(
     readers: list[int], writers: list[int], timeout_s: float | None
 ) -> tuple[list[int], list[int]]:
     """Return the readable and the writable sockets. With many sockets it may return early."""
@@ -429,142 +357,3 @@ def _select(
     if len(starts) > 1 and not (readable or writable or timeout_s == 0):
         time.sleep(_SELECT_TURN_S)
     return readable, list(writable)
-
-
-# --- event loops -------------------------------------------------------------------------
-# Our own loops are selector loops everywhere. But on Windows, a client or a node may also run on
-# the application's default loop, the proactor, which cannot tell when a socket is readable.
-
-_READER_POLL_S: Final = 0.01  # on the proactor, the longest wait for a new connection's accept
-_ACCEPTS_PER_POLL: Final = 64  # about a millisecond of work
-_reader_timers: Final[dict[int, asyncio.TimerHandle]] = {}  # by socket
-
-
-class _WindowsSelector(selectors.SelectSelector):
-    """The default selector fails with more than 512 sockets, and takes its event loop down."""
-
-    def _select(
-        self, readers: set[int], writers: set[int], _: object, timeout_s: float | None
-    ) -> tuple[list[int], list[int], list[int]]:
-        return *_select(list(readers), list(writers), timeout_s), []
-
-
-def new_selector() -> selectors.BaseSelector:
-    """Return the best selector for an `asyncio.SelectorEventLoop`."""
-    return _WindowsSelector() if WINDOWS else selectors.DefaultSelector()
-
-
-def new_event_loop() -> asyncio.AbstractEventLoop:
-    """Return the best event loop of this system: uvloop's, if that is installed."""
-    try:
-        import uvloop
-    except ImportError:
-        import asyncio
-
-        return asyncio.SelectorEventLoop(new_selector())
-    return uvloop.new_event_loop()
-
-
-def _is_proactor(loop: asyncio.AbstractEventLoop) -> bool:
-    from asyncio.proactor_events import BaseProactorEventLoop
-
-    return isinstance(loop, BaseProactorEventLoop)
-
-
-def add_reader(
-    loop: asyncio.AbstractEventLoop, sock: socket.socket, read: Callable[..., object], *args: object
-) -> None:
-    """Like `loop.add_reader`. On the proactor, a timer checks the socket."""
-    if not (WINDOWS and _is_proactor(loop)):
-        loop.add_reader(sock, read, *args)
-        return
-    poller = new_poller()
-    poller.register(sock.fileno(), READABLE)
-
-    def check() -> None:
-        _reader_timers[sock.fileno()] = loop.call_later(_READER_POLL_S, check)
-        if poller.poll(0):
-            read(*args)
-
-    remove_reader(loop, sock)
-    _reader_timers[sock.fileno()] = loop.call_later(0, check)
-
-
-def remove_reader(loop: asyncio.AbstractEventLoop, sock: socket.socket) -> None:
-    """Undo `add_reader`, before the socket is closed; also stops a server from accepting."""
-    if not (WINDOWS and _is_proactor(loop)):
-        loop.remove_reader(sock)
-    elif timer := _reader_timers.pop(sock.fileno(), None):
-        timer.cancel()
-
-
-def deliver_bytes(transport: asyncio.BaseTransport) -> None:
-    """Make a new transport pass `bytes` to its protocols; the proactor's may pass a `bytearray`.
-
-    Converting in each protocol would slow down all other systems.
-    """
-    if WINDOWS and (deliver := getattr(transport, "_data_received", None)):
-        vars(transport)["_data_received"] = lambda data, size: deliver(bytes(data or b""), size)
-
-
-class Server(Protocol):
-    """What is needed of an `asyncio.Server`."""
-
-    @property
-    def sockets(self) -> tuple[socket.socket, ...]: ...
-
-    def close(self) -> None: ...
-
-
-async def create_server(
-    loop: asyncio.AbstractEventLoop,
-    factory: Callable[[], asyncio.BaseProtocol],
-    sock: socket.socket,
-    backlog: int,
-) -> Server:
-    """Like `loop.create_server`, for a socket that already listens."""
-    if WINDOWS and _is_proactor(loop):
-        return _ProactorServer(loop, factory, sock)
-    return await loop.create_server(factory, sock=sock, backlog=backlog)
-
-
-class _ProactorServer:
-    """Accepts without the proactor's own server.
-
-    That one stops for good if a client resets its connection early, and binds its socket to the
-    loop in such a way that a duplicate cannot be served again after a pause.
-    """
-
-    def __init__(
-        self,
-        loop: asyncio.AbstractEventLoop,
-        factory: Callable[[], asyncio.BaseProtocol],
-        sock: socket.socket,
-    ) -> None:
-        self._loop = loop
-        self._factory = factory
-        self._starting: set[asyncio.Task[None]] = set()  # the loop holds tasks only weakly
-        self.sockets: tuple[socket.socket, ...] = (sock,)
-        sock.setblocking(False)
-        add_reader(loop, sock, self._accept, sock)
-
-    def close(self) -> None:
-        for sock in self.sockets:
-            remove_reader(self._loop, sock)
-            sock.close()
-        self.sockets = ()
-
-    def _accept(self, sock: socket.socket) -> None:
-        with contextlib.suppress(OSError):  # nobody else is waiting; otherwise the next poll tries
-            for _ in range(_ACCEPTS_PER_POLL):
-                task = self._loop.create_task(self._serve(sock.accept()[0]))
-                self._starting.add(task)
-                task.add_done_callback(self._starting.discard)
-
-    async def _serve(self, sock: socket.socket) -> None:
-        try:
-            transport, _ = await self._loop.connect_accepted_socket(self._factory, sock)
-        except OSError:  # the client has already gone
-            sock.close()
-        else:
-            deliver_bytes(transport)
