@@ -60,7 +60,7 @@ def _configure_stream(stream: TextIO | None, number: int) -> TextIO:
 
 
 def _die_by(number: int) -> NoReturn:
-    from kvraft.lib import system  # `--help` does not need it
+    from kvraft.lib.system import signals  # a normal exit does not need it
 
-    system.die_by(number)
+    signals.die_by(number)
     os._exit(128 + number)

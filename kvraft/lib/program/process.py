@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 from kvraft.lib import limits, system
 from kvraft.lib.files import PosixFiles, descriptor_identity, fill_standard_streams
 from kvraft.lib.program.logs import LineFormatter, LogLine, formatter_for
+from kvraft.lib.system import signals
 
 if TYPE_CHECKING:
     import asyncio
@@ -109,7 +110,7 @@ def die_by(number: signal.Signals) -> None:
     logging.shutdown()
     if os.getpid() == 1:
         os._exit(0)
-    system.die_by(number)
+    signals.die_by(number)
 
 
 def _dump_stacks_and_exit(_number: int, _frame: FrameType | None) -> None:

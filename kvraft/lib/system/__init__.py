@@ -4,8 +4,9 @@ The client, `kvraftctl`, the fixtures, members in memory and `kvraft dev` run on
 get from here whatever one of the systems lacks. Other features start by calling `unix_only` or
 `linux_only`, and may then use that system's calls directly.
 
-`loops` has what needs asyncio, which would slow down the start of every `kvraftctl` command. The
-package is never compiled, since mypyc would keep only the branches of the system that it runs on.
+`loops` and `signals` have what needs asyncio or `signal`, which would slow down the start of every
+`kvraftctl` command. The package is never compiled, since mypyc would keep only the branches of the
+system that it runs on.
 """
 
 from __future__ import annotations
@@ -14,7 +15,6 @@ import contextlib
 import errno
 import os
 import select
-import signal
 import socket
 import sys
 import time
@@ -115,19 +115,6 @@ def peak_memory_bytes() -> int:
     if WINDOWS:
         return 0
     return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if MACOS else 1024)
-
-
-def die_by(number: int) -> None:
-    """Die of a signal, so that the parent sees it. Returns only in pid 1, which is immune.
-
-    On Windows, exit with the code by which a shell reports that signal.
-    """
-    if WINDOWS:
-        os._exit(128 + number)
-    # The signal may be inherited as ignored (in a shell's background job) or as blocked.
-    signal.signal(number, signal.SIG_DFL)
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, {number})
-    os.kill(os.getpid(), number)
 
 
 # --- files and consoles ------------------------------------------------------------------

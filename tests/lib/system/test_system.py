@@ -13,7 +13,7 @@ import pytest
 
 from kvraft.lib import system
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 SUITE = ROOT / "tests/system/portable"
 
 imitating = pytest.mark.linux
