@@ -186,7 +186,7 @@ class Housekeeping:
         if self._may_have_leases():
             return self._log_time_stamp(wall_ns)
         # Log time never goes back. Without this 0, one start with a wrong clock would leave it
-        # wrong for good, even in a cluster that has no TTLs at that moment.
+        # wrong permanently, even in a cluster that has no TTLs at that moment.
         return Request.sync(0, wall_ns=max(wall_ns, 0))
 
     def _may_have_leases(self) -> bool:

@@ -108,7 +108,7 @@ async def create_server(
 class _ProactorServer:
     """Accepts without the proactor's own server.
 
-    That one stops for good if a client resets its connection early, and binds its socket to the
+    That one stops permanently if a client resets its connection early, and binds its socket to the
     loop in such a way that a duplicate cannot be served again after a pause.
     """
 
