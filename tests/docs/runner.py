@@ -193,7 +193,6 @@ class _Run:
             "LANG": "C.UTF-8",
             "TERM": "dumb",
             "COLUMNS": "80",
-            "ETCDCTL_API": "2",
             "ETCDCTL_ENDPOINTS": url,
             "PYTHONPATH": str(ROOT),
         }

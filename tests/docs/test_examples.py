@@ -18,7 +18,7 @@ import pytest
 
 from tests.docs import markdown
 from tests.docs.playground import Playground
-from tests.docs.runner import ROOT, pages, run_page
+from tests.docs.runner import ROOT, is_run, pages, run_page
 
 # Languages of blocks that are only shown: diagrams, responses, files of other programs.
 SHOWN_ONLY: Final = ("", "text", "json", "yaml", "ini", "dockerfile", "http", "{toctree}")
@@ -35,9 +35,17 @@ def playground() -> Iterator[Playground]:
         yield cluster
 
 
+def runs_etcdctl(page: Path) -> bool:
+    parsed = markdown.parse(page.read_text("utf-8"))
+    lines = (line for block in parsed.blocks if is_run(parsed, block) for line in block.text)
+    return any(re.match(r"(?:\$ (?:.*[ (])?)?etcdctl ", line) for line in lines)
+
+
 def example(page: Path) -> object:
-    """A page, and how long it may take."""
-    marks = (pytest.mark.slow, pytest.mark.timeout(600)) if page.name in LONG else ()
+    """A page, how long it may take, and whether it needs etcdctl."""
+    marks = [pytest.mark.slow, pytest.mark.timeout(600)] if page.name in LONG else []
+    if runs_etcdctl(page):
+        marks.append(pytest.mark.etcdctl)
     return pytest.param(page, id=str(page.relative_to(ROOT)), marks=marks)
 
 
