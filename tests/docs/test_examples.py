@@ -24,7 +24,7 @@ from tests.docs.runner import ROOT, is_run, pages, run_page
 SHOWN_ONLY: Final = ("", "text", "json", "yaml", "ini", "dockerfile", "http", "{toctree}")
 DIRECTIVES: Final = ("{eval-rst}", "{include}", "{toctree}")
 # Pages with programs that start whole machines.
-LONG: Final = ("lab.md",)
+LONG: Final = ("lab.md", "coreos.md")
 # Pages that tell their readers to type the examples into `python -m asyncio`.
 TYPED_IN: Final = ("client.md", "cookbook.md", "embedding.md")
 

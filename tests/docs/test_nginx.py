@@ -1,4 +1,4 @@
-"""The nginx examples of confd.md, with the real nginx as their `check_cmd`."""
+"""The nginx examples of confd.md and the guide, with the real nginx as their `check_cmd`."""
 
 from __future__ import annotations
 
@@ -17,7 +17,8 @@ from kvraft.layers.confd.resource import load
 from kvraft.layers.confd.update import RunSettings, Updater, read_group
 from tests.layers.confd.fakes import FakeStore
 
-PAGE = (Path(__file__).parents[2] / "docs" / "confd.md").read_text()
+DOCS = Path(__file__).parents[2] / "docs"
+PAGES = (DOCS / "guide" / "coreos.md").read_text() + (DOCS / "confd.md").read_text()
 NGINX = shutil.which("nginx", path=f"{os.environ['PATH']}:/usr/sbin")
 # The compiled-in paths of logs and temporary files belong to the system's nginx.
 WRAPPER = """#!/bin/sh
@@ -32,9 +33,9 @@ pytestmark = pytest.mark.skipif(not NGINX, reason="needs nginx (Debian: nginx-li
 
 @pytest.fixture(autouse=True)
 def _examples(tmp_path, monkeypatch):
-    """Save the files of the page in the working directory, and put nginx on the path."""
+    """Save the files of the pages in the working directory, and put nginx on the path."""
     monkeypatch.chdir(tmp_path)
-    for name, text in re.findall(r"<!-- file: (\S+) -->\n```\w+\n(.*?)```", PAGE, re.DOTALL):
+    for name, text in re.findall(r"<!-- file: (\S+) -->\n```\w+\n(.*?)```", PAGES, re.DOTALL):
         Path(name).parent.mkdir(parents=True, exist_ok=True)
         Path(name).write_text(text)
     home = tmp_path / "nginx"
