@@ -3,8 +3,8 @@
     PUT /tickets/CUSTOMER    returns the customer's number; a new customer gets the next one
     GET /tickets             returns all numbers
 
-Each process is one member of the cluster, and any of them serves both requests. docs/embedding.md
-shows how to create the certificates and start the processes.
+Each process is one member of the cluster, and any of them serves both requests.
+docs/guide/embedding.md shows how to create the certificates and start the processes.
 """
 
 from __future__ import annotations

@@ -26,7 +26,7 @@ DIRECTIVES: Final = ("{eval-rst}", "{include}", "{toctree}")
 # Pages with programs that start whole machines.
 LONG: Final = ("lab.md", "coreos.md")
 # Pages that tell their readers to type the examples into `python -m asyncio`.
-TYPED_IN: Final = ("client.md", "cookbook.md", "embedding.md")
+TYPED_IN: Final = ("guide/python.md", "cookbook.md", "embedding.md")
 
 
 @pytest.fixture(scope="module")

@@ -14,7 +14,7 @@ from tests.system.v3_clients.support import installed
 pytest_plugins = "pytester"
 pytestmark = [pytest.mark.v3clients, pytest.mark.timeout(300)]
 
-PAGE = Path(__file__).parents[3] / "docs" / "testing.md"
+DOCS = Path(__file__).parents[3] / "docs"
 
 
 @pytest.fixture(autouse=True)
@@ -29,11 +29,42 @@ def project(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
             monkeypatch.delenv(name)
 
 
-def test_examples_of_the_manual_pass(pytester: pytest.Pytester) -> None:
-    for block in markdown.parse(PAGE.read_text()).blocks:
-        if block.mark == "file" and "import etcd3gw" in block.text:
+@pytest.mark.parametrize(
+    ("page", "arguments", "passed"),
+    [("guide/testing.md", (), 6), ("testing.md", ("test_secure.py",), 2)],
+)
+def test_examples_of_the_manual_pass(
+    pytester: pytest.Pytester, page: str, arguments: tuple[str, ...], passed: int
+) -> None:
+    for block in markdown.parse((DOCS / page).read_text()).blocks:
+        if block.mark == "file":
             (pytester.path / block.argument).write_text("\n".join(block.text))
-    pytester.runpytest_subprocess().assert_outcomes(passed=6)
+    pytester.runpytest_subprocess(*arguments).assert_outcomes(passed=passed)
+
+
+def test_gateway_client_sees_a_lease_expire_and_outlives_its_test(
+    pytester: pytest.Pytester,
+) -> None:
+    pytester.makepyfile(
+        """
+        import etcd3gw, pytest
+
+        @pytest.fixture(scope="session")
+        def client(kvraft_v3_session_server):
+            return etcd3gw.client(kvraft_v3_session_server.host, kvraft_v3_session_server.port)
+
+        def test_lease_expires(kvraft_v3_clean_server, client):
+            client.put("session", "alice", lease=client.lease(ttl=60))
+            assert client.get("session") == [b"alice"]
+            kvraft_v3_clean_server.advance(61)
+            assert client.get("session") == []
+
+        @pytest.mark.parametrize("name", ["alice", "bob"])
+        def test_first_owner(kvraft_v3_clean_server, client, name):
+            assert client.create("owner", name)
+        """
+    )
+    pytester.runpytest_subprocess().assert_outcomes(passed=3)
 
 
 def test_clients_outlive_resets_and_learn_of_a_wrong_fixture(pytester: pytest.Pytester) -> None:
