@@ -39,6 +39,7 @@ if TYPE_CHECKING:
 GC_THRESHOLD_OBJECTS = 20_000  # young objects that trigger a collection: about 2 ms
 GC_CHECK_INTERVAL_S = 0.05
 GC_BUSY_INTERVAL_S = 0.01  # while objects are created quickly: the threshold can take only 20 ms
+GC_CHECKS_PER_COUNT = 10  # an exact count visits the young objects, which takes up to 0.5 ms
 
 _log = logs.logger("etcdserver")
 _main_log = logs.logger("etcdmain")
@@ -229,6 +230,7 @@ class GarbageCollector:
         """Create an inactive collector. `pauses` records the seconds that each collection takes."""
         self._pauses = pauses
         self._young = 0  # objects at the last check
+        self._checks = 0
         self._handle: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
@@ -249,6 +251,11 @@ class GarbageCollector:
     def _collect_if_due(self) -> None:
         young = gc.get_count()[0]
         is_busy, self._young = abs(young - self._young) > GC_THRESHOLD_OBJECTS // 10, young
+        self._checks += 1
+        if young <= GC_THRESHOLD_OBJECTS and self._checks % GC_CHECKS_PER_COUNT == 0:
+            # Python's counter also subtracts the old objects that are freed. While keys are
+            # overwritten it stays low, although the whole store may become young.
+            young = len(gc.get_objects(0))
         if young > GC_THRESHOLD_OBJECTS:
             began_s = monotonic()
             gc.collect(0)

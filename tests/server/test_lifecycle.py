@@ -40,6 +40,24 @@ async def test_young_garbage_is_collected_between_requests(monkeypatch: pytest.M
     assert gc.isenabled()
 
 
+@pytest.mark.asyncio
+async def test_young_objects_that_replace_old_ones_are_collected_in_batches(monkeypatch) -> None:
+    monkeypatch.setattr(lifecycle, "GC_CHECK_INTERVAL_S", 0.001)
+    records = [Exception() for _ in range(2 * lifecycle.GC_THRESHOLD_OBJECTS)]
+    collector = GarbageCollector()
+    collector.start()
+    try:
+        freed = asyncio.Event()
+        weakref.finalize(Cycle(), freed.set)
+        for position in range(len(records)):
+            records[position] = Exception()
+        assert gc.get_count()[0] < lifecycle.GC_THRESHOLD_OBJECTS
+        await asyncio.wait_for(freed.wait(), 10)
+    finally:
+        collector.stop()
+        gc.unfreeze()
+
+
 @pytest.mark.ci
 @pytest.mark.asyncio
 async def test_no_collection_runs_below_the_threshold(monkeypatch: pytest.MonkeyPatch) -> None:
