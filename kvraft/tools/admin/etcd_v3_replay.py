@@ -154,7 +154,7 @@ class V3Replay:
         else:
             store.rights(Caller(header.user)).require_root()
             try:
-                self._change_auth(header, request)
+                self._change_auth(entry, header, request)
             except RpcError as error:
                 if error.code != Code.RESOURCE_EXHAUSTED:
                     raise
@@ -220,7 +220,7 @@ class V3Replay:
         finish(transaction.delete_lease_keys(lease_id))
         store.leases.remove(lease_id)
 
-    def _change_auth(self, header: _Header, request: Request) -> None:
+    def _change_auth(self, entry: Entry, header: _Header, request: Request) -> None:
         """The auth revision must count as etcd's does, or later requests would look outdated."""
         auth, passwordless = self._store.auth, self._database.passwordless
         if request.auth_enable is not None:
@@ -242,7 +242,7 @@ class V3Replay:
             if granted.role not in auth.user(granted.user).roles:
                 auth.change(AuthChange(messages.USER_GRANT_ROLE, granted.user, granted.role))
         elif request.role_grant_permission is not None:
-            self._grant_permission(*request.role_grant_permission)
+            self._grant_permission(entry, *request.role_grant_permission)
         elif (revoked := request.role_revoke_permission) is not None:
             change = AuthChange(messages.ROLE_REVOKE_PERMISSION, role=revoked.role)
             permission = Permission(key=revoked.key, range_end=revoked.range_end)
@@ -256,7 +256,7 @@ class V3Replay:
             if fields is not None:
                 auth.change(AuthChange(action, **fields._asdict()))
 
-    def _grant_permission(self, role: str, new: Permission | None) -> None:
+    def _grant_permission(self, entry: Entry, role: str, new: Permission | None) -> None:
         auth = self._store.auth
         if new is None:
             raise RpcError(*errors.PERMISSION_NOT_GIVEN)
@@ -266,10 +266,17 @@ class V3Replay:
         if not (is_valid or self._is_before_3_5):
             raise RpcError(*errors.INVALID_AUTH_MANAGEMENT)
         permissions = list(auth.role(role).permissions)
-        # etcd looks for the same range only in the first permission with that key.
-        first = next((each for each in permissions if each.key == new.key), None)
-        if first is not None and first.range_end == new.range_end:
-            permissions[permissions.index(first)] = new
+        # etcd looks for the same range only in the first permission with that key. Its sort is
+        # unstable, so in a large role, which one is first depends on the Go version of its build.
+        same_key = [each for each in permissions if each.key == new.key]
+        same_range = [each for each in same_key if each.range_end == new.range_end]
+        if same_range != same_key and any(each != new for each in same_range):
+            self._database.notes.append(
+                f"check the permissions of the v3 role {role!r}: entry {entry.raft_index} grants a"
+                " range again, and the log does not show whether etcd kept the earlier grant"
+            )
+        if same_key and same_key[0].range_end == new.range_end:
+            permissions[permissions.index(same_key[0])] = new
         else:
             permissions.append(new)
         auth.put_role(Role(role, tuple(sorted(permissions, key=lambda each: each.key))))

@@ -29,6 +29,10 @@ KEYS = [b"a", b"a/1", b"a/2", b"b", b"b/\xff\0", b"c", b"d"]
 USERS, ROLES = ["ann", "bob", "eve"], ["red", "green", "blue"]
 PASSWORDS = ["one", "two"]
 MISSING_LEASE = 999_999
+MAX_THREADS = 4
+# With more permissions in a role, the result of a repeated grant depends on Go's unstable sort.
+# The log does not show it, so the import reports such a grant instead.
+STABLY_SORTED = 12
 ALARM = {"memberID": 7, "alarm": "NOSPACE"}
 ETCD_34 = ETCD, "etcdctl", "etcdctl"
 ETCD_35 = etcd35.COMMAND, etcd35.BIN / "etcdctl", etcd35.BIN / "etcdutl"
@@ -121,6 +125,10 @@ class History:
             "disable": (1, {}),
         }
         (path,) = rng.choices(list(changes), [weight for weight, _ in changes.values()])
+        if path == "role/grant":
+            found = self.send("root", "auth/role/get", role=role)
+            if found is None or len(found.get("perm", [])) > STABLY_SORTED - MAX_THREADS:
+                return
         if self.send(caller, f"auth/{path}", **changes[path][1]) is None or "able" in path:
             self.send.gateways.clear()
         self.send.gateways.pop(user, None)
@@ -231,8 +239,8 @@ def read(directory):
                 pytest.mark.skipif(not shutil.which("etcd"), reason="etcd is not installed"),
             ],
         ),
-        pytest.param(ETCD_34, 400, 4, id="3.4", marks=pytest.mark.realetcd),
-        pytest.param(ETCD_35, 400, 4, id="3.5", marks=pytest.mark.etcd35),
+        pytest.param(ETCD_34, 400, MAX_THREADS, id="3.4", marks=pytest.mark.realetcd),
+        pytest.param(ETCD_35, 400, MAX_THREADS, id="3.5", marks=pytest.mark.etcd35),
     ],
 )
 def test_random_history_survives_the_move_to_kvraft_and_back(

@@ -358,6 +358,15 @@ def test_transaction_that_only_recent_releases_deny_is_reported(replay, version,
     assert f"entry 3 is {outcome}" in "\n".join(found.notes)
 
 
+@pytest.mark.parametrize(("other_key", "is_uncertain"), [(b"a", True), (b"c", False)])
+def test_repeated_grant_is_reported_if_another_range_has_its_key(replay, other_key, is_uncertain):
+    grants = m.Permission(m.READ, other_key), m.Permission(m.READ, b"a", b"b")
+    requests = (logged(role_grant_permission=v3.GrantRequest("app", each)) for each in grants)
+    found = replay(logged(auth_disable=m.EmptyRequest()), *requests)
+    assert set(found.store.v3.auth.roles["app"].permissions) == set(grants)
+    assert ("the v3 role 'app': entry 5 " in "\n".join(found.notes)) == is_uncertain
+
+
 @pytest.mark.ci
 def test_logged_passwords_get_the_same_hash_on_all_members(replay, tmp_path):
     first = replay(
