@@ -6,7 +6,7 @@ import argparse
 import sys
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvraft.core.storage import PosixFiles
 from kvraft.tools.admin import new_cluster
@@ -23,9 +23,6 @@ from kvraft.tools.admin.cli import (
     read_etcd,
     run_reporting_errors,
 )
-
-if TYPE_CHECKING:
-    pass
 
 _LOG_HELP: Final = """\
 List the changes in a member's log, oldest first. Nothing is modified, so the member may be running.
@@ -130,4 +127,9 @@ def _restore_keys(parser: argparse.ArgumentParser, flags: argparse.Namespace) ->
         for outcome in key_copy.Outcome:
             if counts[outcome] or outcome is key_copy.Outcome.RESTORED:
                 print_line(f"{api} keys {outcome}: {counts[outcome]}")
+    if any(counts[key_copy.Outcome.BLOCKED] for counts in outcomes.values()):
+        return fail(
+            "some keys were not restored; remove the keys or directories that have replaced them, "
+            "and run this command again"
+        )
     return 0

@@ -146,4 +146,5 @@ async def test_a_large_v2_value_returns_and_a_blocked_key_is_reported(tmp_path, 
         await write(client, Op.SET, b"/app/directory", b"now a key")
         result = await tool("restore-keys", file, "/app", *endpoint)
         assert "restored: 1\nv2 keys not restored because a key has replaced" in result.out
+        assert result.code == 1
         assert client.member.replica.store.get(b"/app/large").value == value
