@@ -33,6 +33,7 @@ class ClusterOptions(TypedDict, total=False):
     election_timeout: Duration
     max_snapshots: int | None
     max_wals: int | None
+    wal_retention: Duration
     max_observers: int | None
     cors: Words
     host_whitelist: Words

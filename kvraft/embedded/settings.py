@@ -168,8 +168,9 @@ def _check_combinations(
     for keyword, text in options.items():
         if keyword.startswith(_NEED_PEER_URL) and text != "False" and not has_peer_port:
             raise ValueError(f"{keyword}: requires peer_url; in a Cluster, peer_sockets=True")
-    if "wal_dir" in options and given.data_dir is None:
-        raise ValueError("wal_dir: requires data_dir")
+    for keyword in ("wal_dir", "wal_retention"):
+        if keyword in options and given.data_dir is None:
+            raise ValueError(f"{keyword}: requires data_dir")
     has_ticks = given.tick_ms is not None or given.election_ticks != ELECTION_TICKS
     if has_ticks and _has_server_timing(options):
         raise ValueError(

@@ -247,3 +247,20 @@ def test_blocking_node_joins_reads_and_leaves():
             assert not node.running
         first.read_barrier()
         assert [member.name for member in first.members()] == ["m1"]
+
+
+@pytest.mark.ci
+@pytest.mark.asyncio
+async def test_node_that_joined_without_the_state_machine_recovers_with_it(tmp_path):
+    async with founder(state_machine=Adder) as first:
+        options = {"name": "b", "join": first.client_url, **TIMING}
+        options["peer_url"] = f"http://127.0.0.1:{free_ports(1)[0]}"
+        second = Node(tmp_path, **options)
+        await second.start()
+        await second.wait_ready(TIMEOUT_S)
+        command = asyncio.create_task(first.submit(b"1"))
+        await until(lambda: not second.running)
+        await second.kill()
+        async with Node(tmp_path, state_machine=Adder, **options) as second:
+            assert await command == 1
+            assert await second.submit(b"2") == 3

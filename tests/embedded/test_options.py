@@ -21,7 +21,7 @@ ANY = "http://127.0.0.1:0"
 NOT_EMBEDDED = """
     ca_file check config_file debug discovery_fallback enable_v2 log_format log_level log_outputs
     log_package_levels logger max_behind peer_ca_file proxy proxy_dial_timeout proxy_failure_wait
-    proxy_read_timeout proxy_refresh_interval proxy_write_timeout version wal_retention
+    proxy_read_timeout proxy_refresh_interval proxy_write_timeout version
 """.split()
 
 
@@ -82,6 +82,7 @@ def test_unusable_keyword_raises_type_error(make, options, text):
         ({"peer_url": ANY, "listen_peer_urls": "ftp://a:1"}, "^listen_peer_urls: .*scheme"),
         ({"peer_url": ANY, "initial_cluster": {"default": "a"}}, "^initial_cluster: "),
         ({"wal_dir": "wal"}, "^wal_dir: requires data_dir"),
+        ({"wal_retention": "24h"}, "^wal_retention: requires data_dir"),
         ({"join": ANY}, "^join: requires peer_url"),
         ({"join": ANY, "peer_url": "http://0.0.0.0:0"}, "set initial_advertise_peer_urls"),
         ({"join": ANY, "peer_url": ANY, "discovery_srv": "a"}, "join together with discovery_srv"),
@@ -134,6 +135,12 @@ async def test_log_is_kept_in_wal_dir(tmp_path, peer_url):
     assert list((tmp_path / "wal").glob("*.wal"))
     async with node:
         assert (await node.get("/a", quorum=True)).value == "1"
+
+
+@pytest.mark.asyncio
+async def test_wal_retention_reaches_the_member(tmp_path):
+    async with Node(tmp_path, wal_retention="24h") as node:
+        assert node.running_member.config.wal_retention_s == 86400
 
 
 @pytest.mark.ci
