@@ -36,7 +36,7 @@ from kvraft.lib.files import FileReader, unreadable_error
 FORMAT: Final = 1
 SUFFIX: Final = ".backup"
 _ADVICE: Final = "download the backup again, or use an older one"
-_UNSUPPORTED: Final = "unsupported backup format; use the kvraft version that wrote it"
+UNSUPPORTED: Final = "unsupported backup format; use the kvraft version that wrote it"
 _TAG_BYTES: Final = len(MAGIC) + 1
 _COMPRESSORS: Final = {
     b"\x1f\x8b": "gzip",
@@ -84,7 +84,7 @@ def decode_info(payload: bytes) -> BackupInfo:
     except (TypeError, ValueError) as error:
         raise ValueError(f"invalid header: {error}") from error
     if version != FORMAT:
-        raise ValueError(_UNSUPPORTED)
+        raise ValueError(UNSUPPORTED)
     for number in (cluster, member, etcd_index, created):
         if type(number) is not int or number < 0:
             raise ValueError(f"invalid header: expected a number, got {number!r}")
@@ -155,7 +155,7 @@ class BackupReader(FrameReader):
         except ValueError as error:
             raise self.corrupt(str(error)) from error
         if kind != BackupFrameKind.HEADER:
-            raise self.corrupt(_UNSUPPORTED)
+            raise self.corrupt(UNSUPPORTED)
 
 
 class _SnapshotState(snapshots.SnapshotReader):

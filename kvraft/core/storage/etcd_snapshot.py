@@ -30,7 +30,7 @@ from kvraft.core.mvcc.slices import Steps
 from kvraft.core.mvcc.snapshot import MvccView, Section
 from kvraft.core.mvcc.store import MvccStore
 from kvraft.core.storage import etcd_buckets as etcd
-from kvraft.core.storage.backups import BackupInfo, decode_info, encode_info
+from kvraft.core.storage.backups import UNSUPPORTED, BackupInfo, decode_info, encode_info
 from kvraft.core.storage.etcd_buckets import REVISION_NAME, SEPARATOR, UINT64
 from kvraft.core.store.errors import CorruptSnapshot
 from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
@@ -273,7 +273,7 @@ def read_backup(reader: Reader, v3: MvccStore, consistent_index: int) -> Complet
     offset, _ = reader.buckets[EXTRA_BUCKET]
     fields = {key: value for _, key, value in reader.items(EXTRA_BUCKET, _FORMAT_KEY)}
     if fields.get(_FORMAT_KEY) != UINT64.pack(FORMAT):
-        raise FormatError(offset, "unsupported backup format; use the kvraft version that wrote it")
+        raise FormatError(offset, UNSUPPORTED)
     restorer = Restorer()
     try:
         info = decode_info(fields.get(_INFO_KEY, b""))
