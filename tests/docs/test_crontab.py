@@ -15,11 +15,13 @@ from typing import Final
 
 import pytest
 
+from tests.docs import markdown
 from tests.docs.runner import ROOT
 
-PAGE: Final = ROOT / "docs" / "operations" / "backup.md"
+PAGE: Final = ROOT / "docs" / "guide" / "operating.md"
 CRONTAB: Final = re.compile(r"^ *(?:[\d*/,-]+ ){5}(?P<user>\w+) (?P<command>.+)$", re.MULTILINE)
-MAKE_DIRECTORY: Final = re.compile(r"^(?:mkdir|install) .*/backup$", re.MULTILINE)
+INSTALL: Final = re.compile(r"^\$ (install .*/backup)$", re.MULTILINE)
+CREDENTIALS: Final = ("admin.env", "root.password", "members-ca.pem", "client.pem", "client.key")
 # A stand-in for the program, which the crontab's user may not be able to read.
 PROGRAM: Final = """\
 #!/bin/sh
@@ -46,13 +48,19 @@ def machine() -> Iterator[Path]:
 def test_nightly_backup_job_saves_silently_and_deletes_old_backups(machine: Path) -> None:
     text = PAGE.read_text("utf-8")
     (line,) = CRONTAB.finditer(text)
-    user, command = line["user"], line["command"].replace(r"\%", "%")
-    directory = MAKE_DIRECTORY.findall(text)[0]
+    user, command = line["user"], line["command"]
+    install = "\n".join(INSTALL.findall(text))
     if os.geteuid() != 0:  # only root can become another user
-        directory, user = directory.replace(f"-o {user}", ""), getpass.getuser()
+        install, user = install.replace(f"-o {user}", ""), getpass.getuser()
     absolute_paths = re.compile(r"(?<![\w.])/(?=opt/|backup\b)")
+    (script,) = (block for block in markdown.parse(text).blocks if block.argument == "backup.sh")
+    (machine / "backup.sh").write_text(absolute_paths.sub(f"{machine}/", "\n".join(script.text)))
+    for name in CREDENTIALS:
+        (machine / name).touch(0o600)
 
-    subprocess.run(["sh", "-c", absolute_paths.sub(f"{machine}/", directory)], check=True)
+    subprocess.run(
+        ["sh", "-ec", absolute_paths.sub(f"{machine}/", install)], cwd=machine, check=True
+    )
     backups = machine / "backup"
     for age_days in (20, 2):
         old = backups / f"kvraft-{age_days}.backup"
@@ -71,6 +79,6 @@ def test_nightly_backup_job_saves_silently_and_deletes_old_backups(machine: Path
     )
 
     assert (done.returncode, done.stdout + done.stderr) == (0, "")  # cron would mail it
-    new, kept = sorted(backups.iterdir(), key=os.path.getsize, reverse=True)
+    new, kept = sorted(backups.glob("*.backup"), key=os.path.getsize, reverse=True)
     assert re.fullmatch(r"kvraft-\d{4}-\d\d-\d\d\.backup", new.name)
     assert kept.name == "kvraft-2.backup"

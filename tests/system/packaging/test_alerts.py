@@ -130,8 +130,7 @@ def test_alerts_on_common_metrics_skip_etcd_and_other_programs(tmp_path: Path) -
     run_promtool(tmp_path, tests)
 
 
-@pytest.mark.parametrize("page", ["monitoring.md", "production.md"])
-def test_documented_prometheus_job_name_matches_etcd_alerts(page: str) -> None:
-    text = (PACKAGING.parent / "docs/operations" / page).read_text()
+def test_documented_prometheus_job_name_matches_etcd_alerts() -> None:
+    text = (PACKAGING.parent / "docs/guide/operating.md").read_text()
     (job,) = re.findall(r"job_name: (\S+)", text)
     assert "etcd" in job
