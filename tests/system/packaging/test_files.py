@@ -117,12 +117,16 @@ def test_systemd_accepts_the_units(unit: Path, tmp_path: Path) -> None:
     assert rated.returncode == 0, rated.stdout
 
 
-def env_file(*, tls: bool = False, proxy: bool = False, join: bool = False) -> dict[str, str]:
+def env_file(
+    *, v3: bool = False, tls: bool = False, proxy: bool = False, join: bool = False
+) -> dict[str, str]:
     """The variables of kvraft.env, with the selected optional sections uncommented."""
     text = (PACKAGING / "systemd" / "kvraft.env").read_text()
     before, _, rest = text.partition("# --- with TLS")
     tls_part, _, rest = rest.partition("# --- a proxy")
     proxy_part, _, join_part = rest.partition("# --- a member that joins")
+    if v3:
+        before = before.replace("#ETCD", "ETCD")
     if tls:
         before = before.replace("http://", "https://") + tls_part.replace("#ETCD", "ETCD")
     if proxy:
@@ -138,6 +142,10 @@ def test_env_file_is_valid_with_each_optional_section() -> None:
     assert config.name in config.initial_cluster
     assert config.initial_cluster[config.name] == config.initial_advertise_peer_urls
     assert len(accepted(env_file(join=True)).join) == 3
+    assert not config.enable_v3
+    config = accepted(env_file(v3=True))
+    assert config.enable_v3
+    assert config.quota_bytes
     config = accepted(env_file(tls=True))
     assert config.client_tls.client_cert_auth
     assert config.peer_tls.client_cert_auth
