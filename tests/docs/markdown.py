@@ -166,6 +166,7 @@ VARYING: Final = tuple(
         (r"\b[0-9a-f]{32}\b", "<token>"),
         (r"\b[0-9a-f]{64}\b", "<digest>"),
         (r"\b(raft index +)\d+", r"\1<index>"),
+        (r"^ +\d+(  <time>)", r"<index>\1"),  # of `kvraft log`
         (r"\b\d+(?:\.\d+)?(?: ?(?:ms|µs|us)| ?s(?:econds)?)\b", "<duration>"),
         (r"/tmp/[\w.-]+", "<directory>"),
         (r"\bisLeader=(?:true|false)\b", "isLeader=<yes or no>"),

@@ -1,12 +1,13 @@
-"""The migration page works as written, there and back, with TLS and both kinds of auth.
+"""The migration guide works as written, there and back, with TLS and both kinds of auth.
 
-Each machine is a directory. The page's paths and addresses are mapped to it; `systemctl`, `scp`
-and `chown` are stand-ins.
+Each machine is a directory. The page's paths and addresses are mapped to it; `systemctl`, `scp`,
+`chown` and `apt` are stand-ins.
 """
 
 import json
 import os
 import re
+import shutil
 import subprocess
 import sys
 from itertools import groupby
@@ -22,11 +23,14 @@ from tests.docs.runner import ROOT
 
 pytestmark = [pytest.mark.etcd35, pytest.mark.timeout(600)]
 
-PAGE = ROOT / "docs" / "operations" / "moving-from-etcd.md"
+PAGE = ROOT / "docs" / "guide" / "moving-from-etcd.md"
 PATH = os.pathsep.join([str(etcd35.BIN), str(Path(sys.executable).parent), os.environ["PATH"]])
 TIMEOUT_S = 90
+# Password hashing is slow on a busy machine. etcdctl and kvraftctl both read these.
+PATIENCE = {"ETCDCTL_DIAL_TIMEOUT": "30s", "ETCDCTL_COMMAND_TIMEOUT": "30s"}
 STAND_INS = """
 set -e
+apt() { test "$1" = install; }
 chown() { test -d "$3"; }
 scp() { cp "$1" "$2" "$SITE/${3%%:*}${3#*:}"; }
 """
@@ -34,6 +38,7 @@ SERVICES = {  # command, settings, data directory
     "etcd": ((str(etcd35.BIN / "etcd"),), "etc/default/etcd", "var/lib/etcd/default"),
     "kvraft": (KVRAFT, "etc/kvraft/kvraft.env", "var/lib/kvraft"),
 }
+DIRECTORIES = ("etc/default", "etc/etcd/tls", "etc/kvraft", "var/backups", "var/lib/etcd")
 TLS = "--cacert ca.pem --cert client.pem --key client-key.pem"
 V2_TLS = "--ca-file ca.pem --cert-file client.pem --key-file client-key.pem"
 
@@ -45,7 +50,7 @@ class Machine(Member):
         super().__init__((), address, site, tuple(free_ports(2)))
         self.root = site / address
         self.client_url, self.peer_url = (f"https://{LOCALHOST}:{port}" for port in self.ports)
-        for directory in ("etc/default", "etc/kvraft", "var/backups", "var/lib/etcd"):
+        for directory in DIRECTORIES:
             (self.root / directory).mkdir(parents=True)
 
     def arguments(self):
@@ -58,7 +63,7 @@ class Machine(Member):
         self.command, settings, data = SERVICES[service]
         lines = (self.root / settings).read_text().split()
         self.environment = dict(line.split("=", 1) for line in lines)
-        self.environment["ETCD_DATA_DIR"] = str(self.root / data)
+        self.environment.setdefault("ETCD_DATA_DIR", str(self.root / data))  # as the unit does
         self.start()
 
 
@@ -75,11 +80,12 @@ class Site:
             issued.cert_chain_pems[0].write_to_path(root / f"{name}.pem")
             issued.private_key_pem.write_to_path(root / f"{name}-key.pem")
 
-    def configure(self, added_for_kvraft):
+    def configure_etcd(self):
         members = ",".join(f"m{n}={each.peer_url}" for n, each in enumerate(self.machines))
         for number, machine in enumerate(self.machines):
             settings = {
                 "NAME": f"m{number}",
+                "DATA_DIR": machine.root / SERVICES["etcd"][2],
                 "INITIAL_CLUSTER": members,
                 "LISTEN_CLIENT_URLS": machine.client_url,
                 "ADVERTISE_CLIENT_URLS": machine.client_url,
@@ -88,21 +94,21 @@ class Site:
                 "ENABLE_V2": "true",
                 "ELECTION_TIMEOUT": "3000",  # no elections on a busy machine
             }
+            tls = machine.root / "etc/etcd/tls"
             for port in ("", "PEER_"):
-                settings[f"{port}CERT_FILE"] = self.root / "server.pem"
-                settings[f"{port}KEY_FILE"] = self.root / "server-key.pem"
-                settings[f"{port}TRUSTED_CA_FILE"] = self.root / "ca.pem"
+                settings[f"{port}CERT_FILE"] = shutil.copy(self.root / "server.pem", tls)
+                settings[f"{port}KEY_FILE"] = shutil.copy(self.root / "server-key.pem", tls)
+                settings[f"{port}TRUSTED_CA_FILE"] = shutil.copy(self.root / "ca.pem", tls)
                 settings[f"{port}CLIENT_CERT_AUTH"] = "true"
             text = "".join(f"ETCD_{name}={value}\n" for name, value in settings.items())
             (machine.root / SERVICES["etcd"][1]).write_text(text)
-            (machine.root / SERVICES["kvraft"][1]).write_text(text + added_for_kvraft)
 
     def shell(self, script, directory=None):
         script = script.replace("https://10.0.0.1:2379", self.machines[0].client_url)
         return subprocess.run(
             ["bash", "-c", STAND_INS + script],
             cwd=directory or self.root,
-            env={"PATH": PATH, "SITE": str(self.root)},
+            env={"PATH": PATH, "SITE": str(self.root), **PATIENCE},
             capture_output=True,
             text=True,
             timeout=TIMEOUT_S,
@@ -121,7 +127,7 @@ class Site:
                 script = re.sub(r"(?<= )/(?=etc/|var/)", f"{machine.root}/", script)
             done = self.shell(script, machine and machine.root)
             assert done.returncode == 0, (script, done.stdout, done.stderr)
-            output += done.stdout
+            output += done.stdout.replace(str(machine.root), "") if machine else done.stdout
         return output
 
     def on_each(self, lines):
@@ -129,17 +135,22 @@ class Site:
         return [self.run(lines, machine) for machine in self.machines]
 
     def move(self, blocks, rank):
-        """Stop, restore and start; `rank` orders the members by the output of `verify`."""
+        """Stop, restore and start; `rank` orders the members by the output of `verify`.
+
+        Returns what the first machine has printed in the first two steps.
+        """
         stop, copy, restore, start = blocks
-        ranks = [rank(output) for output in self.on_each(stop)]
+        verified = self.on_each(stop)
+        ranks = [rank(output) for output in verified]
         self.run(copy, self.machines[ranks.index(max(ranks))])
-        self.on_each(restore)
+        restored = self.on_each(restore)
         self.on_each(start)
         self.wait_until_healthy()
+        return verified[0], restored[0]
 
     def v3(self, command, user="root:v3secret", member=0):
         options = f"--endpoints {self.machines[member].client_url} {TLS} --user {user}"
-        done = self.shell(f"etcdctl {options} --dial-timeout 30s --command-timeout 30s {command}")
+        done = self.shell(f"etcdctl {options} {command}")
         return done.stdout if done.returncode == 0 else done.stderr
 
     def v2(self, command, user="root:secret"):
@@ -192,7 +203,16 @@ def fill(site):
         "auth enable",
     ):
         assert "Error" not in site.v3(command), command
-    for command in ("set /old one", "user add root:secret", "auth enable"):
+    for command in (
+        "set /old one",
+        "user add root:secret",
+        "role add app",
+        "role grant app --path '/app/*' --readwrite",
+        "user add web:password",
+        "user grant web --roles app",
+        "auth enable",
+        "role remove guest",
+    ):
         assert "Error" not in site.v2(command), command
     return lease
 
@@ -205,6 +225,22 @@ def check_v3(site, expected, lease):
     assert site.v3("put app/k newer", "app:password") == "OK\n"
 
 
+def check_v2_auth(site):
+    assert "Insufficient credentials" in site.v2("get /old", "root:wrong")
+    assert "Insufficient credentials" in site.v2("get /old", "web:password")
+    assert site.v2("set /app/k v", "web:password") == "v\n"
+    assert site.v2("role list").split() == ["app", "root"]
+
+
+def check_output(shown, printed):
+    """The page shows the output of one run, whose numbers and IDs differ from this one's."""
+    shown, printed = (
+        [re.sub(r"\b(?:\d+|[0-9a-f]{12,16})\b", "0", line) for line in lines]
+        for lines in (shown, printed.splitlines())
+    )
+    assert markdown.same(shown, printed), printed
+
+
 def last_entry(output):
     term, index = re.search(r"last entry +term (\d+), index (\d+)", output).groups()
     return int(term), int(index)
@@ -215,27 +251,38 @@ def committed(output):
 
 
 def test_three_members_move_to_kvraft_and_back(site):
-    setting, *blocks, export, import_ = (
-        block.text for block in markdown.parse(PAGE.read_text()).blocks
-    )
-    there, back = blocks[:4], blocks[4:]
-    site.configure("\n".join(setting))
+    blocks = markdown.parse(PAGE.read_text()).blocks
+    prepare, *steps, add_v2 = (block.text for block in blocks if block.language == "sh")
+    there, (check_health, save_v2), back = steps[:4], steps[4:6], steps[6:]
+    variables = [line for line in check_health if line.startswith("export ")]
+    shown = [block.text for block in blocks if block.language == "text"]
+    site.configure_etcd()
     site.on_each(back[-1])
     site.wait_until_healthy()
     lease = fill(site)
 
     expected = site.v3_state()
-    site.move(there, last_entry)
+    site.on_each(prepare)
+    printed = site.move(there, last_entry)
+    site.run(check_health)
     check_v3(site, expected, lease)
+    check_v2_auth(site)
     assert site.v2("get /old") == "one\n"
-    assert "Insufficient credentials" in site.v2("get /old", "root:wrong")
     assert site.v2("set /new two") == "two\n"
 
-    site.run(export)
+    site.run(variables + save_v2)
+    saved = (site.root / "v2-auth.txt").read_text()
+    assert "User: web\nRoles:  app\n" in saved
+    assert "Role: app\nKV Read:\n\t/app/*\n" in saved
     assert site.v3("put app/last write") == "OK\n"
     expected = site.v3_state()
-    site.move(back, committed)
+    verified, _ = site.move(back, committed)
+    site.run(check_health)
     check_v3(site, expected, lease)
     assert "Key not found" in site.v2("get /old")
-    site.run([line for line in export if line.startswith("export ")] + import_)
+    site.run(variables + add_v2)
     assert [site.v2(f"get {key}") for key in ("/old", "/new")] == ["one\n", "two\n"]
+    check_v2_auth(site)
+
+    for lines, output in zip(shown, (*printed, verified), strict=True):
+        check_output(lines, output)
