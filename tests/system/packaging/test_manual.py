@@ -25,7 +25,11 @@ from tests.system.packaging.test_files import (
 )
 
 DOCS: Final = ROOT / "docs"
-PAGES: Final = [*sorted((DOCS / "operations").glob("*.md")), DOCS / "members.md", DOCS / "proxy.md"]
+OPERATIONS: Final = [
+    *sorted((DOCS / "operations").glob("*.md")),
+    *(DOCS / f"guide/{name}.md" for name in "production operating moving-from-etcd undo".split()),
+]
+PAGES: Final = [*OPERATIONS, DOCS / "members.md", DOCS / "proxy.md"]
 FLAG: Final = re.compile(r"(?<![\w-])--([a-z][a-z0-9-]*)")
 KVRAFT: Final = re.compile(r"(?:^|[;&|]\s*|\s)(?:/opt/kvraft/bin/)?kvraft(?=\s|$)")
 TOOLS: Final = tuple(tools.COMMANDS)
@@ -110,7 +114,7 @@ def test_documented_packaging_files_exist(page: Path) -> None:
 
 def test_shell_blocks_name_the_machine_to_run_on() -> None:
     place = re.compile(r"# (?:anywhere|on each|on each client machine|on 10\.0\.0\.[1-4])\n")
-    for page in sorted((DOCS / "operations").glob("*.md")):
+    for page in OPERATIONS:
         for block in re.findall(r"^```sh\n(.*?)^```$", page.read_text(), re.DOTALL | re.MULTILINE):
             assert place.match(block), f"{page.name}: {block}"
 
@@ -158,10 +162,6 @@ def test_readme_speeds_match_the_benchmarks_page() -> None:
     compiled = {" ".join(case): f"{float(ratio):.1f}" for *case, ratio, _ in cells}
     builds = (compiled, plain)
     readme = (ROOT / "README.md").read_text()
-    rows = [
-        [f"{build['3, leader PUT 32']} to {build['3, follower PUT 32']}" for build in builds],
-        [build["3, leader PUT 1"] for build in builds],
-        [build["1 GET 32"] for build in builds],
-    ]
-    shown = re.findall(r"^  \| .*(?:write|read).* \| (.+) \| (.+) \|$", readme, re.MULTILINE)
-    assert shown == [tuple(row) for row in rows]
+    cases = "3, leader PUT 32", "3, leader PUT 1", "1 GET 32"
+    shown = re.findall(r"^\| .*(?:write|read).* \| ([\d.]+) \| ([\d.]+) \|$", readme, re.MULTILINE)
+    assert shown == [tuple(build[case] for build in builds) for case in cases]
