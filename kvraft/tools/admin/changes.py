@@ -289,6 +289,7 @@ class Listing:
         self._files, self._query = files, query
         self._position: int | None = None  # the last entry that was examined
         self._last_listed = 0  # the index of the last change that was printed
+        self._last_deletion = 0  # among those; it is the most likely mistake
         self._notes: list[str] = []
 
     def write(self) -> list[str]:
@@ -298,12 +299,14 @@ class Listing:
         """
         log = retry_on_corruption(self._write_rest)
         notes = [*dict.fromkeys(log.remarks), *self._notes, log.describe()]
-        if not self._last_listed:
+        index = self._last_deletion or self._last_listed
+        if not index:
             notes.insert(0, "no changes found")
-        elif self._last_listed > log.first and not self._query.json:
+        elif index > log.first and not self._query.json:
+            change = "the last deletion" if self._last_deletion else "the last of these changes"
             notes.append(
-                "to save the store as it was just before the last of these changes, run kvraft "
-                f"backup with --until {self._last_listed - 1}"
+                f"to save the store as it was just before {change}, run kvraft backup with "
+                f"--until {index - 1}"
             )
         return notes
 
@@ -335,6 +338,8 @@ class Listing:
         if not (self._last_listed or self._query.json):
             sys.stdout.write(_HEADER + "\n")
         self._last_listed = entry.index
+        if change.operation == "delete" and change.key is not None:
+            self._last_deletion = entry.index
         line = _json_line if self._query.json else _text_line
         encoding = sys.stdout.encoding or "utf-8"  # it may lack a key's characters
         text = line(entry, stamp, change).encode(encoding, "backslashreplace").decode(encoding)

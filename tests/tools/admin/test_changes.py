@@ -61,6 +61,14 @@ def test_text_names_index_time_and_user_and_the_index_before(cluster, log):
     assert f"--until {index - 1}\n" in result.err
 
 
+def test_hint_names_the_last_deletion_or_else_the_last_change(cluster, log):
+    cluster.v2(Op.SET, b"/app/a")
+    deletion = cluster.v2(Op.DELETE, b"/app/a")
+    later = cluster.v2(Op.SET, b"/app/b")
+    assert log("--key", "/app").err.endswith(f"--until {deletion - 1}\n")
+    assert log("--key", "/app/b").err.endswith(f"--until {later - 1}\n")
+
+
 def test_v2_deletions_and_expiries_match_the_keys_that_they_removed(cluster, rows):
     for path in (b"/d/x", b"/d/_hidden/y"):
         cluster.v2(Op.SET, path)
