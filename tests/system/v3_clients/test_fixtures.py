@@ -31,7 +31,7 @@ def project(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.parametrize(
     ("page", "arguments", "passed"),
-    [("guide/testing.md", (), 6), ("testing.md", ("test_secure.py",), 2)],
+    [("guide/testing.md", (), 7), ("testing.md", ("test_secure.py",), 1)],
 )
 def test_examples_of_the_manual_pass(
     pytester: pytest.Pytester, page: str, arguments: tuple[str, ...], passed: int
