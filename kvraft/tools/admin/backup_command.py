@@ -230,9 +230,10 @@ def _backup_offline(flags: argparse.Namespace) -> int:
 
 def _state_until(flags: argparse.Namespace) -> tuple[Identity, Replica, list[str]]:
     """Replay a data directory up to --until; also return what the user should know about that."""
-    retained = RetainedLog(PosixFiles(), flags.data_dir, flags.wal_dir, [flags.until])
-    retained.check_retained(flags.until)
-    replica, omits_machine = retained.state_at(retained.index_at(flags.until))
+    with progress_line() as progress:
+        retained = RetainedLog(PosixFiles(), flags.data_dir, flags.wal_dir, [flags.until], progress)
+        retained.check_retained(flags.until)
+        replica, omits_machine = retained.state_at(retained.index_at(flags.until))
     notes = list(retained.remarks)
     if count := retained.undated_after(flags.until):
         notes.append(undated_note(count))

@@ -11,7 +11,7 @@ from __future__ import annotations
 import json
 import sys
 from base64 import b64encode
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from datetime import timedelta
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -285,8 +285,8 @@ def _json_line(entry: Entry, stamp: Stamp, change: Change) -> str:
 class Listing:
     """One run of `kvraft log`. If the member purges a file meanwhile, it continues after that."""
 
-    def __init__(self, files: Files, query: Query) -> None:
-        self._files, self._query = files, query
+    def __init__(self, files: Files, query: Query, progress: Callable[[str], None]) -> None:
+        self._files, self._query, self._progress = files, query, progress
         self._position: int | None = None  # the last entry that was examined
         self._last_listed = 0  # the index of the last change that was printed
         self._last_deletion = 0  # among those; it is the most likely mistake
@@ -314,7 +314,8 @@ class Listing:
         query, before = self._query, self._query.since
         if before is not None:
             before = before - 1 if isinstance(before, int) else before - timedelta(microseconds=1)
-        log = RetainedLog(self._files, query.data_dir, query.wal_dir, (before, query.until))
+        moments = before, query.until
+        log = RetainedLog(self._files, query.data_dir, query.wal_dir, moments, self._progress)
         after = self._position or (0 if before is None else log.index_at(before))
         last = log.last if query.until is None else min(log.last, log.index_at(query.until))
         replica, entries = log.open(after, last)
@@ -335,6 +336,7 @@ class Listing:
     def _print(self, entry: Entry, stamp: Stamp, change: Change) -> None:
         if not self._query.values and change.value is not None:
             change = change._replace(value=None)
+        self._progress("")  # both streams may be the same terminal
         if not (self._last_listed or self._query.json):
             sys.stdout.write(_HEADER + "\n")
         self._last_listed = entry.index

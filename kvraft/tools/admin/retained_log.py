@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_right
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -33,6 +33,7 @@ if TYPE_CHECKING:
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _RFC_3339: Final = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:\d\d)")
 _MAX_CLOCK_SKEW: Final = timedelta(seconds=1)  # a time that is further ahead has not come yet
+PROGRESS_ENTRIES = 10_000  # between two reports: a fraction of a second
 
 Moment = int | datetime
 """The argument of --since and --until: a raft index, or a time."""
@@ -123,7 +124,12 @@ class RetainedLog:
     """One look at a data directory. `first` and `last` are the indices that a replay can reach."""
 
     def __init__(
-        self, files: Files, data_dir: str, wal_dir: str | None, moments: Iterable[Moment | None]
+        self,
+        files: Files,
+        data_dir: str,
+        wal_dir: str | None,
+        moments: Iterable[Moment | None],
+        progress: Callable[[str], None],
     ) -> None:
         """Read the whole log once, and find the `moments` in it.
 
@@ -131,6 +137,8 @@ class RetainedLog:
         """
         self._files, self._paths = files, Paths.of(data_dir, wal_dir)
         self._machine = _NoMachine()
+        self._progress = progress
+        progress(f"checking {data_dir}")
         self.identity, self.last = self._read_end()
         self.remarks: list[str] = []  # about corrupt files that shorten the period
         self.first_time: datetime | None = None  # the earliest one from `first` on
@@ -231,6 +239,12 @@ class RetainedLog:
             wal.segment_names(self._files.list_dir(self._paths.wal))
         )
 
+    def _read(self, activity: str, names: list[wal.SegmentName], last: int) -> Iterator[Entry]:
+        for entry in recover.committed_entries(self._files, self._paths.wal, names, last):
+            if entry.index % PROGRESS_ENTRIES == 0:
+                self._progress(f"{activity} the log: raft index {entry.index} of {last}")
+            yield entry
+
     def _survey(self) -> int:
         """Note the times of the log, and return the index after which it is complete."""
         names = self._segments()
@@ -248,7 +262,7 @@ class RetainedLog:
         self._cutoffs = {time: _Cutoff(time) for time in self._cutoffs}
         stamp, complete_after, index = Stamp(), 0, 0
         without_time = sorted(self._stamps, reverse=True)
-        for entry in recover.committed_entries(self._files, self._paths.wal, names, self.last):
+        for entry in self._read("reading", names, self.last):
             if entry.index != index + 1:
                 stamp, complete_after = Stamp(), entry.index - 1
             index, stamp = entry.index, stamp.after(entry)
@@ -285,7 +299,7 @@ class RetainedLog:
         names = self._segments()
         names = names[max(0, recover.first_needed_segment(names, base)) :]
         stamp, index = self._stamps[base], base
-        for entry in recover.committed_entries(self._files, self._paths.wal, names, last):
+        for entry in self._read("replaying", names, last):
             if entry.index == index + 1:
                 index, stamp = entry.index, stamp.after(entry)
                 yield entry, stamp

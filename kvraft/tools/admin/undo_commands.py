@@ -97,7 +97,8 @@ def _list_changes(flags: argparse.Namespace) -> int:
     from kvraft.tools.admin.changes import Listing, Query  # it loads the messages of v3
 
     try:
-        notes = Listing(PosixFiles(), Query(**vars(flags))).write()
+        with progress_line() as progress:
+            notes = Listing(PosixFiles(), Query(**vars(flags)), progress).write()
         sys.stdout.flush()
     except BrokenPipeError:  # as in `| head`; later flushes must not fail again
         with suppress(OSError):

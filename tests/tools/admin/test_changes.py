@@ -69,6 +69,16 @@ def test_hint_names_the_last_deletion_or_else_the_last_change(cluster, log):
     assert log("--key", "/app/b").err.endswith(f"--until {later - 1}\n")
 
 
+def test_progress_is_shown_only_on_a_terminal(cluster, log, run, tmp_path, monkeypatch):  # noqa: F811
+    monkeypatch.setattr("kvraft.tools.admin.retained_log.PROGRESS_ENTRIES", 1)
+    last = cluster.v2(Op.SET, b"/a")
+    assert "\r" not in log().err
+    monkeypatch.setattr("sys.stderr.isatty", lambda: True)
+    saved = run("backup", "--data-dir", cluster.path, "--until", last, "--out", tmp_path / "b")
+    for result in (log(), saved):
+        assert f"replaying the log: raft index {last} of {last}\r\x1b[K" in result.err
+
+
 def test_v2_deletions_and_expiries_match_the_keys_that_they_removed(cluster, rows):
     for path in (b"/d/x", b"/d/_hidden/y"):
         cluster.v2(Op.SET, path)
