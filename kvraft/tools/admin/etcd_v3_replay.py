@@ -143,7 +143,7 @@ class V3Replay:
                 self._authorize_txn(entry, header, txn)
             finish(transaction.txn(txn))
         elif request.lease_revoke is not None:
-            self._revoke(header, request.lease_revoke.id, transaction)
+            self._revoke(entry, header, request.lease_revoke.id, transaction)
         elif request.lease_grant is not None:
             self._grant(request.lease_grant)
         elif request.compaction is not None:  # as for alarms, etcd authorizes it before logging it
@@ -174,9 +174,12 @@ class V3Replay:
             if alarm.alarm in (messages.NOSPACE, _CORRUPT):
                 alarms.append(alarm)
 
+    def _is_outdated(self, header: _Header) -> bool:
+        """Whether users or roles have changed since the request was proposed."""
+        return self._store.auth.is_enabled and header.auth_revision < self._store.auth.revision
+
     def _require_current(self, header: _Header) -> None:
-        """etcd rejects a request if users or roles have changed since it was proposed."""
-        if self._store.auth.is_enabled and header.auth_revision < self._store.auth.revision:
+        if self._is_outdated(header):
             raise RpcError(*errors.INVALID_TOKEN)
 
     def _authorize(self, header: _Header, txn: TxnRequest) -> None:
@@ -206,7 +209,9 @@ class V3Replay:
             raise RpcError(*errors.LEASE_EXISTS)
         self._store.leases.renew(request.id, max(request.ttl, _MIN_TTL_S))
 
-    def _revoke(self, header: _Header, lease_id: int, transaction: Transaction) -> None:
+    def _revoke(
+        self, entry: Entry, header: _Header, lease_id: int, transaction: Transaction
+    ) -> None:
         """An expiry is a revocation by root."""
         store = self._store
         self._check_alarms(False)
@@ -217,6 +222,15 @@ class V3Replay:
             if not rights.is_root:
                 self._require_current(header)
                 rights.require_lease(messages.WRITE, lease_id)
+            elif self._is_outdated(header):
+                outcome = "omitted" if self._is_before_3_5 else "applied"
+                self._database.notes.append(
+                    f"entry {entry.raft_index} is {outcome}:"
+                    f" root revoked the lease {lease_id:x} while users or roles changed, which"
+                    " only older releases of etcd reject"
+                )
+                if self._is_before_3_5:
+                    raise RpcError(*errors.INVALID_TOKEN)
         finish(transaction.delete_lease_keys(lease_id))
         store.leases.remove(lease_id)
 

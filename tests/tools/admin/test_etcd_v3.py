@@ -358,6 +358,14 @@ def test_transaction_that_only_recent_releases_deny_is_reported(replay, version,
     assert f"entry 3 is {outcome}" in "\n".join(found.notes)
 
 
+@pytest.mark.parametrize(("version", "outcome"), [(b"3.4.0", "omitted"), (b"3.5.0", "applied")])
+def test_outdated_revocation_by_root_depends_on_the_release(replay, version, outcome):
+    requests = logged(role_grant_permission=GRANT_X), logged(lease_revoke=m.LeaseRef(7))
+    found = replay(*requests, version=version)
+    assert (b"leased" in keys_of(found.store)) == (outcome == "omitted")
+    assert f"entry 4 is {outcome}" in "\n".join(found.notes)
+
+
 @pytest.mark.parametrize(("other_key", "is_uncertain"), [(b"a", True), (b"c", False)])
 def test_repeated_grant_is_reported_if_another_range_has_its_key(replay, other_key, is_uncertain):
     grants = m.Permission(m.READ, other_key), m.Permission(m.READ, b"a", b"b")
