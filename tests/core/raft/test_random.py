@@ -294,6 +294,6 @@ def test_cluster_is_safe_and_recovers_under_random_faults(first: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("first", range(1000, 4000, 500))
+@pytest.mark.parametrize("first", range(1000, 4000, 100))
 def test_cluster_is_safe_and_recovers_with_many_more_seeds(first: int) -> None:
-    run_seeds(range(first, first + 500))
+    run_seeds(range(first, first + 100))
