@@ -18,4 +18,6 @@ def test_etcd_35_responds_like_etcd_34_or_like_kvraft(tmp_path):
             mask = step.get("mask", [])
             response = send(url, step | {"mask": [*mask, "message"] if "both" in mask else mask})
             expected = [step["response"], step.get("ours", step["response"])]
+            if "progress_request" in step.get("body", ""):  # etcd responds from two goroutines
+                expected.append([step["response"][0], *reversed(step["response"][1:])])
             assert comparable(response) in list(map(comparable, expected)), f"line {number}"
