@@ -69,7 +69,7 @@ def test_hint_names_the_last_deletion_or_else_the_last_change(cluster, log):
     assert log("--key", "/app/b").err.endswith(f"--until {later - 1}\n")
 
 
-def test_progress_is_shown_only_on_a_terminal(cluster, log, run, tmp_path, monkeypatch):  # noqa: F811
+def test_progress_is_only_for_a_terminal(cluster, log, run, tmp_path, monkeypatch):  # noqa: F811
     monkeypatch.setattr("kvraft.tools.admin.retained_log.PROGRESS_ENTRIES", 1)
     last = cluster.v2(Op.SET, b"/a")
     assert "\r" not in log().err
