@@ -117,6 +117,7 @@ def requirements():
     return dict(re.findall(r"^([\w-]+) >= ([\d.]+)", config["options"]["install_requires"], re.M))
 
 
+@pytest.mark.ci
 def test_imported_packages_match_install_requires(imported):
     """Our installation must not depend on what another package happens to require."""
     packages = {
