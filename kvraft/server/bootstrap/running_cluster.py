@@ -53,6 +53,11 @@ _log = logger("etcdserver")
 OLDEST_VERSION = "2.2.0"
 """The oldest cluster version that this version can join."""
 
+_ETCD_CLUSTER: Final = (
+    "kvraft cannot be added to a cluster of etcd members; stop all of them, and move the data with "
+    "`kvraft restore`"
+)
+
 
 class JoinError(KvraftError):
     """This member cannot join; the message is for the operator."""
@@ -86,6 +91,8 @@ class RemoteCluster(NamedTuple):
     def data_lost(self, member_id: int) -> JoinError:
         """Build the error for a member that has run before, but has no data."""
         own, urls = format_id(member_id), ",".join(self.client_urls(member_id)) or "CLIENT-URL"
+        if self.callers is None:
+            return JoinError(f"member {own} has already been bootstrapped by etcd. {_ETCD_CLUSTER}")
         return JoinError(
             f"member {own} has already been bootstrapped, but its data directory is empty; correct"
             f" --data-dir or, if the data is lost, replace the member: start it with"
@@ -152,10 +159,7 @@ def require_compatible(remote: RemoteCluster) -> None:
     ):
         raise JoinError("incomptible with current running cluster")
     if remote.callers is None:
-        raise JoinError(
-            "kvraft cannot be added to a cluster of etcd members; start a separate kvraft "
-            "cluster and copy the keys"
-        )
+        raise JoinError(_ETCD_CLUSTER)
 
 
 async def _find_own_member(

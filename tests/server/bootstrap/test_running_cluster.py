@@ -121,6 +121,15 @@ async def test_join_error_names_the_cause(peer, change, text):
         await running_cluster.join(flags(peer.url), "own", None)
 
 
+async def test_taking_the_place_of_an_etcd_member_suggests_a_restore(peer):
+    peer.is_kvraft = False
+    seen = await already_bootstrapped(5, [peer.url], 5, None)
+    text = str(seen.data_lost(5))
+    assert "has already been bootstrapped by etcd" in text
+    assert "kvraft restore" in text
+    assert "--join" not in text
+
+
 async def test_join_of_a_removed_member_raises_removed_error(peer):
     peer.stream = b"HTTP/1.1 410 Gone\r\nContent-Length: 0\r\n\r\n"
     with pytest.raises(RemovedError):
