@@ -7,7 +7,7 @@ import pytest
 from kvraft import DidNotHappen, SyncClient
 from kvraft.lib.http.redirect import redirect_url
 from kvraft.server.bootstrap.discovery_client import DiscoveryClient, ServiceUnreachable
-from tests.cli.test_session import session
+from tests.cli.test_session import close_transports, session  # noqa: F401
 from tests.support.scripted import RESULT, Scripted, Stub, http_response, responds, sends
 
 # In Latin-1, bytes of these characters are line ends or spaces.
