@@ -200,6 +200,7 @@ async def test_pending_checks_are_limited_per_user_and_per_address(
     other = asyncio.ensure_future(check(passwords, "other", "h", b"right"))
     held.go.release(2 * MAX_PASSWORD_JOBS_PER_OWNER + 1)
     assert await other is True
+    await until(lambda: passwords.jobs == 0)  # another thread may finish an earlier job later
     assert not passwords._jobs_by_owner
 
 
