@@ -33,6 +33,7 @@ from jepsen_like.cluster.members import (
     release_ports,
     wait_until,
 )
+from kvraft.lib.program import process_tree
 
 TTL_S: Final = 20  # the minimum that Patroni accepts
 TIMEOUT_S: Final = 120.0  # for databases that are copied on a busy machine
@@ -103,7 +104,13 @@ class Database:
         self.process = None
         pid_file = self.file.parent / self.name / "postmaster.pid"
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-            os.kill(int(pid_file.read_text().split()[0]), signal.SIGKILL)
+            postmaster = int(pid_file.read_text().split()[0])
+            # Its children would outlive it, and keep changing the data directory.
+            os.kill(postmaster, signal.SIGSTOP)
+            pids = [postmaster, *process_tree.descendants(postmaster)]
+            for pid in pids:
+                process_tree.send(pid, signal.SIGKILL)
+            wait_until("PostgreSQL has exited", lambda: not any(map(process_tree.is_alive, pids)))
 
     def state(self) -> dict[str, Any]:
         """The state that Patroni reports; empty while Patroni does not respond."""
