@@ -209,6 +209,7 @@ WELL_FORMED = {
 }
 
 
+@pytest.mark.ci
 def test_discovery_service_connections_do_not_leak() -> None:
     async def main() -> None:
         async with World() as world:
@@ -223,6 +224,7 @@ def test_discovery_service_connections_do_not_leak() -> None:
     run(main)
 
 
+@pytest.mark.ci
 def test_peer_connections_do_not_leak() -> None:
     handshake = upgrade_request(STREAM_PATH, "127.0.0.1", HELLO)
     behaviors = BEHAVIORS | {

@@ -261,6 +261,7 @@ def test_suggested_snapshot_commands_succeed(start_member, tmp_path):
 
 
 @pytest.mark.parametrize("command", ["ls", "member list", "cluster-health", "top --once"])
+@pytest.mark.ci
 def test_hints_for_tls_name_the_missing_flags(tmp_path, command):
     authority = Authority(tmp_path)
     server = authority.issue("server", "127.0.0.1")

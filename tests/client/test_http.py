@@ -69,6 +69,7 @@ def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
 
 
 @pytest.mark.asyncio
+@pytest.mark.ci
 async def test_password_is_not_sent_after_a_downgrade_to_http(authority: Authority) -> None:
     async with Scripted() as clear, Scripted(tls=authority.server_context()) as server:
         access: dict[str, Any] = {"username": "u", "password": "p", "tls": authority.context()}
@@ -105,6 +106,7 @@ async def test_tls_can_be_configured_by_files_or_by_context(authority: Authority
 
 
 @pytest.mark.asyncio
+@pytest.mark.ci
 async def test_request_is_not_delivered_if_either_side_fails_tls_verification(
     authority: Authority, tmp_path: Path
 ) -> None:
@@ -167,6 +169,7 @@ async def test_custom_connector_gets_its_connections_back_and_stays_open() -> No
 
 
 @pytest.mark.asyncio
+@pytest.mark.ci
 async def test_custom_connector_uses_the_tls_settings_of_each_client(tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     async with Scripted(tls=authority.server_context()) as server, aiohttp.TCPConnector() as one:

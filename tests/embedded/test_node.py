@@ -27,6 +27,7 @@ from tests.support.loops import each_loop
 
 
 @each_loop
+@pytest.mark.ci
 async def test_data_on_disk_survives_stop_and_kill(tmp_path: Path) -> None:
     for ending in ("stop", "kill"):
         node = Node(tmp_path / "data", name="alone")
@@ -67,6 +68,7 @@ async def test_data_directory_in_use_raises_locked(tmp_path: Path) -> None:
 
 
 @pytest.mark.asyncio
+@pytest.mark.ci
 async def test_disk_error_stops_the_node_and_fails_its_calls(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -134,6 +136,7 @@ async def test_pending_calls_fail_when_the_node_is_killed() -> None:
 
 
 @pytest.mark.asyncio
+@pytest.mark.ci
 async def test_a_node_joins_a_running_cluster_by_its_peer_urls(tmp_path: Path) -> None:
     one, two = (f"http://127.0.0.1:{port}" for port in free_ports(2))
     options: dict[str, Any] = {"tick_ms": 10, "client_url": "http://127.0.0.1:0"}
@@ -190,6 +193,7 @@ async def test_commands_are_applied_to_every_members_state_machine() -> None:
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("snapshot_count", [10, 10_000])
+@pytest.mark.ci
 async def test_state_machine_is_restored_from_snapshot_and_log(
     tmp_path: Path, snapshot_count: int
 ) -> None:

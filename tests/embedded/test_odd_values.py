@@ -120,6 +120,7 @@ async def test_cluster_survives_odd_arguments() -> None:
             await assert_restarts(node)
 
 
+@pytest.mark.ci
 def test_sync_node_survives_odd_arguments() -> None:
     rng = random.Random(SEED)
     with SyncNode(state_machine=Adder) as node, node.client() as client:

@@ -41,6 +41,7 @@ async def test_young_garbage_is_collected_between_requests(monkeypatch: pytest.M
 
 
 @pytest.mark.asyncio
+@pytest.mark.ci
 async def test_young_objects_that_replace_old_ones_are_collected_in_batches(monkeypatch) -> None:
     monkeypatch.setattr(lifecycle, "GC_CHECK_INTERVAL_S", 0.001)
     records = [Exception() for _ in range(2 * lifecycle.GC_THRESHOLD_OBJECTS)]

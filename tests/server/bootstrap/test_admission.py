@@ -265,6 +265,7 @@ async def test_join_waits_until_the_first_member_is_up(monkeypatch):
         assert (await _admit(cluster.url)).identity.cluster_id == CLUSTER
 
 
+@pytest.mark.ci
 async def test_check_admission_reports_an_unreachable_cluster_without_raising():
     assert "connection refused" in await admission.check_admission(
         _settings(closed_url()), no_context

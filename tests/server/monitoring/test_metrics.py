@@ -317,6 +317,7 @@ async def test_last_saved_index_is_set_after_a_restart(member: Running) -> None:
 
 
 @pytest.mark.asyncio
+@pytest.mark.ci
 async def test_members_in_one_process_have_separate_metrics(tmp_path: Path) -> None:
     async with steady(3, tmp_path) as cluster:
         leader = await cluster.leader()

@@ -113,6 +113,7 @@ async def test_follower_with_a_flipped_bit_is_detected_and_stops(
     assert f"the data of member {victim.member.member_id:x} differs" in line
 
 
+@pytest.mark.ci
 async def test_a_difference_in_the_v3_keys_is_found(cluster: Cluster) -> None:
     leader = await fill_and_get_leader(cluster)
     victim = cluster.others(leader)[0]
@@ -123,6 +124,7 @@ async def test_a_difference_in_the_v3_keys_is_found(cluster: Cluster) -> None:
     await until(lambda: bool(victim.fatal))
 
 
+@pytest.mark.ci
 async def test_corrupt_leader_stops_itself(cluster: Cluster) -> None:
     leader = await fill_and_get_leader(cluster)
     corrupt(leader, "k0")
@@ -134,6 +136,7 @@ async def test_corrupt_leader_stops_itself(cluster: Cluster) -> None:
     assert not any(member.fatal for member in others)
 
 
+@pytest.mark.ci
 async def test_without_a_majority_no_member_stops(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -191,6 +194,7 @@ async def test_a_leader_that_steps_down_stops_waiting(
         assert await asyncio.wait_for(comparing, corruption.CHECK_TIMEOUT_S / 4) is None
 
 
+@pytest.mark.ci
 async def test_digests_of_other_versions_are_not_compared(cluster: Cluster) -> None:
     leader = await fill_and_get_leader(cluster)
     newer = cluster.others(leader)[0]
@@ -222,6 +226,7 @@ async def test_checks_repeat_periodically_under_writes(cluster: Cluster) -> None
     assert not any(m.member.metrics.check_failures or m.fatal for m in cluster.members)
 
 
+@pytest.mark.ci
 async def test_follower_stops_only_on_a_valid_report_from_the_current_leader(
     cluster: Cluster,
 ) -> None:

@@ -652,6 +652,7 @@ async def test_an_unexpected_error_in_a_background_task_stops_the_member(
         assert repr(member.fatal[0]) == "KeyError('unexpected')"
 
 
+@pytest.mark.ci
 async def test_all_members_report_the_same_leader_term_and_voters(tmp_path: Path) -> None:
     async with steady(3, tmp_path) as cluster:
         leader = await cluster.leader()

@@ -82,6 +82,7 @@ async def test_a_majority_of_a_new_cluster_reports_readiness_once_it_serves_v3(t
         assert await probe(first, "/readyz?exclude=linearizable_read") == (200, "ok\n")
 
 
+@pytest.mark.ci
 async def test_health_has_the_bodies_of_etcd_3(tmp_path):
     async with serving(tmp_path, quota_bytes=1000) as [client]:
         assert await probe(client.member, "/health?serializable=true") == HEALTHY

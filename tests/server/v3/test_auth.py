@@ -163,6 +163,7 @@ async def test_a_token_expires_unless_a_call_or_an_open_stream_uses_it(tmp_path)
             await client.call("KV/Put", PUT, token=token)
 
 
+@pytest.mark.ci
 async def test_a_stream_ends_when_a_watcher_loses_its_permission(tmp_path):
     create = mvcc.WatchRequest(mvcc.WatchCreateRequest(b"app/k"))
     denied = "rpc error: code = PermissionDenied desc = etcdserver: permission denied"
@@ -183,6 +184,7 @@ async def test_a_stream_ends_when_a_watcher_loses_its_permission(tmp_path):
         assert (await stale.receive()).cancel_reason.endswith(errors.INVALID_TOKEN[1])
 
 
+@pytest.mark.ci
 async def test_a_waiting_lock_that_loses_its_permission_removes_its_key(tmp_path):
     contenders = mvcc.RangeRequest(b"app/lock/", b"app/lock0")
     async with serving(tmp_path) as [client]:
@@ -214,6 +216,7 @@ async def test_wrong_logins_get_one_error_and_no_password_is_logged(tmp_path, ca
     assert "guess" not in caplog.text
 
 
+@pytest.mark.ci
 async def test_the_gateway_takes_a_token_in_the_authorization_header(tmp_path):
     async with serving(tmp_path) as [client]:
         await protect(client)
@@ -304,6 +307,7 @@ async def test_enabling_v3_auth_beside_v2_auth_gains_no_rights(tmp_path, caplog)
 @pytest.mark.parametrize(
     "change", [("POST", "/v2/members", NEW_MEMBER), ("PUT", "/v2/auth/roles/r", {"role": "r"})]
 )
+@pytest.mark.ci
 async def test_change_authorized_just_before_v3_auth_is_enabled_is_rejected(tmp_path, change):
     async with serving(tmp_path) as [client]:
         assert await status_as(client, None, "PUT", "/v2/auth/users/root", V2_ROOT) == 201

@@ -40,6 +40,7 @@ async def test_a_lock_is_granted_in_the_order_of_requests_on_all_members(tmp_pat
 
 
 @pytest.mark.parametrize("method", ["Lock/Lock", "Election/Campaign"])
+@pytest.mark.ci
 async def test_a_canceled_call_deletes_its_key_and_its_successor_still_waits(tmp_path, method):
     async with serving(tmp_path) as [client]:
         _, second, third = await contend([client], method, dict.fromkeys([1, 2, 3], 900))
@@ -66,6 +67,7 @@ async def test_a_late_cancellation_does_not_take_the_lock_from_the_retry(tmp_pat
         assert (await leader.get(b"n/2")).total == 1
 
 
+@pytest.mark.ci
 async def test_lock_winner_rewrites_a_key_written_by_an_abandoned_call(tmp_path):
     async with serving(tmp_path) as [client]:
         _, retry = await contend([client], "Lock/Lock", {1: 900, 2: 900})
@@ -86,6 +88,7 @@ async def test_expired_leases_release_the_lock_and_fail_their_waiting_calls(tmp_
         assert (await third.receive()).key == b"n/3"
 
 
+@pytest.mark.ci
 async def test_observe_sends_every_value_of_every_leader(tmp_path):
     async with serving(tmp_path, max_txn_ops=1) as [client]:
         observer = await client.open("Election/Observe", LeaderRequest(b"n"))

@@ -65,6 +65,7 @@ async def test_the_metrics_of_the_etcd_mixin_are_exported_or_explained(tmp_path)
     )
 
 
+@pytest.mark.ci
 async def test_calls_and_keys_are_counted(tmp_path):
     async with serving(tmp_path, quota_bytes=6000) as (client,):
         await client.grant(600, 7)

@@ -26,6 +26,7 @@ async def test_a_progress_response_follows_all_events_up_to_its_revision(tmp_pat
         assert (progress.watch_id, progress.header.revision, progress.events) == (-1, 4, ())
 
 
+@pytest.mark.ci
 async def test_watchers_of_the_same_key_get_events_according_to_their_options(tmp_path):
     async with serving(tmp_path) as [client]:
         await client.put(b"k")
@@ -56,6 +57,7 @@ async def test_progress_notifications_are_sent_only_on_request(tmp_path):
             notified += response.header.revision == 2
 
 
+@pytest.mark.ci
 async def test_a_large_revision_is_split_only_for_watchers_that_allow_fragments(tmp_path):
     async with serving(tmp_path, max_request_bytes=61_000) as [client]:
         for number in range(12):

@@ -302,6 +302,7 @@ def test_unreachable_existing_cluster_is_an_error(place):
     assert "cannot fetch cluster info from peer urls" in text
 
 
+@pytest.mark.ci
 def test_unreachable_join_url_is_only_a_warning(place):
     found = _examine(place, "--join", closed_url())
     assert "connection refused" in _only_finding(WARNING, found, "cannot add this member now")

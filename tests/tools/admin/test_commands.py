@@ -586,6 +586,7 @@ def suggested_command(failed):
     return shlex.split(failed.err.split("`")[-2])[1:]
 
 
+@pytest.mark.ci
 def test_tls_flags_and_variables_are_those_of_kvraftctl(run, tmp_path, saved, monkeypatch):
     authority = Authority(tmp_path)
     client = authority.issue("client")

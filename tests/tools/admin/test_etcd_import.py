@@ -132,6 +132,7 @@ def test_all_restored_members_have_the_same_cluster_id_and_data(run, samples, tm
 
 
 @pytest.mark.parametrize("corrupt", [lambda data: flipped(data, 5000), lambda data: b""])
+@pytest.mark.ci
 def test_import_replays_the_log_if_the_snapshot_is_corrupt(run, samples, tmp_path, corrupt):
     copy = shutil.copytree(samples / "2.3-snapshot", tmp_path / "etcd")
     intact = run("verify", copy)

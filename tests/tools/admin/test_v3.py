@@ -70,6 +70,7 @@ def test_a_restore_keeps_everything_but_the_tokens(saved, tmp_path):
 
 
 @pytest.mark.asyncio
+@pytest.mark.ci
 async def test_a_token_is_bound_to_its_cluster_id(tmp_path, monkeypatch):
     """A copy of a data directory has the tokens in its log, under a new cluster ID."""
     async with serving(tmp_path) as (client,):
@@ -82,6 +83,7 @@ async def test_a_token_is_bound_to_its_cluster_id(tmp_path, monkeypatch):
 
 
 @pytest.mark.asyncio
+@pytest.mark.ci
 async def test_backup_includes_users_only_for_root_while_auth_is_disabled(tmp_path):
     file = tmp_path / "backup"
     async with serving(tmp_path) as (client,):
@@ -92,6 +94,7 @@ async def test_backup_includes_users_only_for_root_while_auth_is_disabled(tmp_pa
             assert f"disabled, {users} users, 1 roles" in run("verify", file)
 
 
+@pytest.mark.ci
 def test_revision_bump_compacts_history_and_changes_the_cluster_id(saved, tmp_path):
     run("restore", saved[0], "--data-dir", tmp_path / "a")
     run("restore", saved[0], "--data-dir", tmp_path / "b", *BUMP)

@@ -88,6 +88,7 @@ def test_invalid_document_error_has_line_and_cause():
         assert error_message(text) == reason
 
 
+@pytest.mark.ci
 def test_size_and_depth_limits_apply_while_parsing():
     """Each of these would fill the memory or the stack if it was read to its end."""
     many = "a: [\n" + "a,\n" * 2_000_000 + "]"

@@ -86,6 +86,7 @@ def test_tagged_scalars_are_converted_or_rejected():
             tagged(tag + kind, text)
 
 
+@pytest.mark.ci
 def test_long_numbers_resolve_in_linear_time():
     """Quadratic steps would need hours for these."""
     digits = "9" * 1_000_000

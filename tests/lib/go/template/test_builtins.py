@@ -106,6 +106,7 @@ def test_slice_keeps_the_list_type():
 
 
 @given(st.text(), st.text())
+@pytest.mark.ci
 def test_strings_are_ordered_by_bytes(first, second):
     assert call("lt", first, second) == (first.encode() < second.encode())
     assert call("ge", first, second) == (first.encode() >= second.encode())

@@ -178,6 +178,7 @@ def calls_in(work):
         "{{define `u`}} {{end}}{{template `u`}}",
     ],
 )
+@pytest.mark.ci
 def test_render_cost_is_linear_in_template_size(piece):
     assert calls_in(lambda: render(piece * 500)) < 11 * calls_in(lambda: render(piece * 50))
 
