@@ -172,7 +172,6 @@ VARYING: Final = tuple(
         (r"\bisLeader=(?:true|false)\b", "isLeader=<yes or no>"),
         # of `kvraft dev`: the columns are as wide as the ports, and any member may win an election
         (r"^(\s*m\d  http://\S+) +(?:leader|follower) +term \d+, index \d+", r"\1 <role>"),
-        (r"^(\s*m\d  http://\S+) +(\w+) +term \d+, index \d+", r"\1 \2"),
         (r'^Killed (m\d); "start \1"', "Killed <member>"),
         (r"^m\d is the leader in term \d+", "<member> leads"),
     )
