@@ -212,13 +212,18 @@ class DirectoryView(FrozenTree):
         turns out to be long.
         """
         self._budget = max_nodes
-        self._first_piece = next(self._pieces)
-        if self._first_piece.endswith(
-            b"\n"
-        ):  # the only bare newline of a document is its last byte
-            return self._first_piece
+        piece = next(self._pieces)
+        if piece.endswith(b"\n"):  # the only bare newline of a document is its last byte
+            self.close()
+            return piece
+        self._first_piece = piece
         self.open()
         return None
+
+    def close(self) -> None:
+        """Also drop the generator: it refers to this view, and the cycle would keep the values."""
+        self._pieces = iter(())
+        super().close()
 
     def json_chunks(self, max_nodes: int) -> Iterator[bytes]:
         """Yield the document in slices of at most `max_nodes` nodes, then close the view.
