@@ -20,6 +20,7 @@ from typing import Final, Generic, NamedTuple, Protocol, TypeVar
 
 from kvraft.lib import system
 from kvraft.lib.limits import ACCEPT_SLACK, MAX_CLIENT_CONNECTIONS, RESERVED_DESCRIPTORS
+from kvraft.lib.program.memory import report_exhaustion
 
 LISTEN_BACKLOG: Final = 1024  # connections the kernel completes while the loop is busy
 HEAD_TIMEOUT_S: Final = 30  # from the first byte to complete headers: defeats slow senders
@@ -124,10 +125,10 @@ class ConnectionSlots(Generic[C]):
             self._timer = None
 
     def _tick(self) -> None:
+        self._timer = self.loop.call_later(1.0, self._tick)  # first, in case the rest fails
         self._refresh()
         self._choose_timeouts()
         self.sweep()
-        self._timer = self.loop.call_later(1.0, self._tick)
 
     def _refresh(self) -> None:
         """Update the values that are cached for a second."""
@@ -161,7 +162,12 @@ class ConnectionSlots(Generic[C]):
         now_s = self.now_s
         connections = list(islice(rest, SWEEP_SLICE))
         for connection in connections:
-            connection.check_deadline(now_s)
+            try:
+                connection.check_deadline(now_s)
+            except Exception as error:
+                report_exhaustion(error)
+                self._log.exception("closing a connection whose timeouts cannot be checked")
+                self.loop.call_soon(connection.abort)  # which may fail too
         if len(connections) == SWEEP_SLICE:
             self.loop.call_soon(self._sweep_slice, rest)
         else:

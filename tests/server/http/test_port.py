@@ -72,6 +72,19 @@ def test_idle_and_slow_clients_time_out_sooner_near_the_connection_limit(wire):
     assert wire.port.timeouts is NORMAL_TIMEOUTS
 
 
+def test_timeouts_continue_after_a_check_has_failed(wire, caplog):
+    wire.port.start()
+    broken, idle = wire.client(), wire.client()
+    broken.connection.pause_writing()
+    broken.transport.get_write_buffer_size = lambda: 1 // 0
+    wire.loop.advance(1.1)
+    assert broken.transport.aborted
+    assert "ZeroDivisionError" in caplog.text
+    broken.hang_up()
+    wire.loop.advance(slots.IDLE_TIMEOUT_S + 2)
+    assert idle.closed
+
+
 def test_new_connections_evict_idle_ones(wire):
     wire.port.start()
     wire.port.max_connections = 4
