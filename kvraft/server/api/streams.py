@@ -12,7 +12,9 @@ from collections import deque
 from time import monotonic as now
 from typing import TYPE_CHECKING, Final
 
+from kvraft.core.store.limits import WATCH_QUEUE
 from kvraft.server.api.limits import LISTING_COST_US, VIEW_SLICE_NODES
+from kvraft.server.http.scheduling import BYTES_PER_US
 
 if TYPE_CHECKING:
     from kvraft.core.store.event import Event
@@ -21,29 +23,35 @@ if TYPE_CHECKING:
     from kvraft.server.api.service import Service
     from kvraft.server.http.exchange import Exchange
 
-WAKE_COST_US: Final = 10  # of delivering an event
+WAKE_COST_US: Final = 10  # of one write of events, apart from their bytes
 SHARED_WRITE_BYTES: Final = 16384  # events of a watch that leave together: a few dozen small ones
 
 
 class WatchResponse:
     """Delivers the events of one watcher to one client; the watcher's owner."""
 
-    __slots__ = ("_exchange", "_service", "_watcher")
+    __slots__ = ("_exchange", "_is_deferred", "_service", "_watcher")
     is_open_ended = True
 
     def __init__(self, exchange: Exchange, service: Service, watcher: Watcher) -> None:
         self._exchange = exchange
         self._service = service  # not its store: that may be replaced by a received snapshot
         self._watcher = watcher
+        self._is_deferred = False
 
     def watch_ready(self, watcher: Watcher) -> None:
         """Schedule delivery: the watcher has new events, or has been dropped."""
         budget = self._exchange.port.budget
-        if budget.full:
-            budget.later(self._wake)
-        else:
-            budget.spend(WAKE_COST_US)
+        # A client that keeps up must not lose its watch because the member has deferred it.
+        if not budget.full or len(watcher.events) > WATCH_QUEUE // 2:
             self._wake()
+        elif not self._is_deferred:
+            self._is_deferred = True
+            budget.later(self._wake_deferred)
+
+    def _wake_deferred(self) -> None:
+        self._is_deferred = False
+        self._wake()
 
     def _wake(self) -> None:
         if self._watcher.owner is self and not self._exchange.paused:
@@ -59,11 +67,12 @@ class WatchResponse:
         watcher = self._watcher
         events = watcher.events
         while events:
+            bodies = _pop_batch(events, batch_bytes if watcher.stream else 0)
+            exchange.port.budget.spend(WAKE_COST_US + sum(map(len, bodies)) // BYTES_PER_US)
+            exchange.chunks(bodies)
             if not watcher.stream:
-                exchange.chunk(events.popleft().body())
                 self._complete()
                 return
-            exchange.chunks(_pop_batch(events, batch_bytes))
             if exchange.paused:
                 return
         if watcher.overflowed:
@@ -154,7 +163,7 @@ class Listing:
         budget = self._exchange.port.budget
         if budget.full:
             self._scheduled = True
-            budget.later(self._step)
+            budget.later(self._step, is_bulk=True)
             return
         budget.spend(LISTING_COST_US)
         data = next(self._chunks, None)

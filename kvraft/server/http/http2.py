@@ -332,6 +332,7 @@ class Http2Connection(asyncio.Protocol):
 
     def eof_received(self) -> bool:
         self._flush()
+        self._stop_serving()
         return False
 
     def pause_writing(self) -> None:
@@ -438,6 +439,9 @@ class Http2Connection(asyncio.Protocol):
 
     def _parse(self) -> None:
         if self.writer.is_closed:
+            return
+        if self.transport.is_closing():  # `connection_lost` follows, perhaps much later
+            self._stop_serving()
             return
         flushes, self.writer.is_flush_due = not self.writer.is_flush_due, True
         try:

@@ -5,36 +5,54 @@ request a megabyte at the same moment would delay heartbeats by a second, and co
 leadership. So the time of expensive work is estimated in microseconds, and work is deferred once
 the budget of an iteration is spent. Small requests are not counted, but wait with the others.
 
-Invariants: while jobs are deferred, an iteration is scheduled that runs them in order; the output
-of each connection is sent in the order in which it was given.
+Bulk work, such as listings and ranges, has a queue of its own, and the two queues alternate in
+going first. So an event or a renewal does not wait for the reads that were queued before it.
+
+Invariants: an iteration ends whatever its jobs do, since each has a minimum cost, and a job that
+they queue waits for the next one; while jobs are deferred, an iteration is scheduled; the output of
+each connection is sent in the order in which it was given.
 """
 
 from __future__ import annotations
 
-from asyncio import AbstractEventLoop, Semaphore
+from asyncio import AbstractEventLoop, Future, Semaphore
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from kvraft.server.http.exchange import Exchange
 
 TURN_US: Final = 10_000  # budget of one loop iteration: half of the longest permitted stall
+JOB_COST_US: Final = 2  # of a deferred job, beside what it spends itself
+WAKEUP_COST_US: Final = 100  # a waiting task continues: about 50 per iteration
 BYTES_PER_US: Final = 210  # of large values that are parsed or encoded: 2 MiB per iteration
 SHARE_TURNS: Final = 16  # calls of a connection in the budget's queue: about one iteration's work
 SHARE_LONG_JOBS: Final = 4  # of a connection: half of those that a member runs at once
 MAX_OUTBOX: Final = 64  # responses sent together: a millisecond of requests
 
 
+class _Queue:
+    """The deferred jobs of one priority."""
+
+    def __init__(self) -> None:
+        self.jobs: deque[Callable[[], None]] = deque()
+        self.retries: deque[Callable[[], None]] = deque()  # these go first
+
+    def size(self) -> int:
+        return len(self.retries) + len(self.jobs)
+
+
 class LoopBudget:
     """The budget of the current iteration of one event loop."""
 
-    __slots__ = ("_jobs", "_loop", "_retries", "_scheduled", "_spent_us", "full")
-
     def __init__(self, loop: AbstractEventLoop) -> None:
         self._loop = loop
-        self._jobs: deque[Callable[[], None]] = deque()
-        self._retries: deque[Callable[[], None]] = deque()
+        self._ordinary = _Queue()
+        self._bulk = _Queue()
+        self._bulk_goes_first = False
+        self._has_woken_tasks = False
         self._spent_us = 0
         self._scheduled = False
         self.full = False  # read before any work begins
@@ -50,19 +68,28 @@ class LoopBudget:
         """Count the time that it takes to handle so many bytes, rounded up."""
         self.spend((size + BYTES_PER_US - 1) // BYTES_PER_US)
 
-    def later(self, job: Callable[[], None]) -> None:
+    def later(self, job: Callable[[], None], *, is_bulk: bool = False) -> None:
         """Run the job in a later iteration."""
-        self._jobs.append(job)
+        (self._bulk if is_bulk else self._ordinary).jobs.append(job)
         self._schedule()
 
-    def retry(self, job: Callable[[], None]) -> None:
-        """As `later`, but ahead of the queue: others have used up the job's last turn."""
-        self._retries.append(job)
+    def turn(self, *, is_bulk: bool, is_retry: bool) -> Future[None]:
+        """As `later`, for a task. `is_retry`: other tasks have used up its last turn."""
+        turn: Future[None] = self._loop.create_future()
+        queue = self._bulk if is_bulk else self._ordinary
+        (queue.retries if is_retry else queue.jobs).append(partial(self._wake_task, turn))
         self._schedule()
+        return turn
+
+    def _wake_task(self, turn: Future[None]) -> None:
+        if not turn.done():
+            self.spend(WAKEUP_COST_US)  # first, so that the budget is reset before the task runs
+            self._has_woken_tasks = True
+            turn.set_result(None)
 
     def is_contended(self) -> bool:
         """Whether jobs are waiting for a later iteration."""
-        return bool(self._jobs or self._retries)
+        return self._ordinary.size() + self._bulk.size() > 0
 
     def _schedule(self) -> None:
         if not self._scheduled:
@@ -73,22 +100,46 @@ class LoopBudget:
         self._scheduled = False
         self._spent_us = 0
         self.full = False
-        jobs, retries = self._jobs, self._retries
         try:
-            # The other half is for new requests, which may be cheap.
-            while (retries or jobs) and self._spent_us <= TURN_US // 2:
-                (retries or jobs).popleft()()
+            if self._has_woken_tasks:  # they run in this iteration, and need its budget
+                self._has_woken_tasks = False
+            elif self.is_contended():
+                self._run_jobs()
         finally:
-            if retries or jobs:
+            if self.is_contended():
                 self._schedule()
+
+    def _run_jobs(self) -> None:
+        """Spend half of the budget; the other half is for new requests, which may be cheap."""
+        due = [(self._ordinary, self._ordinary.size()), (self._bulk, self._bulk.size())]
+        if self._bulk_goes_first:
+            due.reverse()
+        self._bulk_goes_first = not self._bulk_goes_first
+        for queue, count in due:
+            for _ in range(count):
+                if self._spent_us > TURN_US // 2:
+                    return
+                self.spend(JOB_COST_US)
+                (queue.retries or queue.jobs).popleft()()
+
+
+class Slots:
+    """A limit on concurrent tasks, which applies to bulk work and to other work separately."""
+
+    def __init__(self, count: int) -> None:
+        self._ordinary = Semaphore(count)
+        self._bulk = Semaphore(count)
+
+    def of(self, is_bulk: bool) -> Semaphore:
+        return self._bulk if is_bulk else self._ordinary
 
 
 class Share:
     """Queues the calls of one connection, so that thousands of them delay only each other."""
 
     def __init__(self) -> None:
-        self.turns = Semaphore(SHARE_TURNS)
-        self.long_jobs = Semaphore(SHARE_LONG_JOBS)
+        self.turns = Slots(SHARE_TURNS)
+        self.long_jobs = Slots(SHARE_LONG_JOBS)
 
 
 class Outbox:

@@ -32,7 +32,7 @@ from kvraft.core.mvcc.slices import Steps, advance, collect
 from kvraft.core.replica import replica as causes
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.lib import protobuf
-from kvraft.server.http.scheduling import Share
+from kvraft.server.http.scheduling import Share, Slots
 
 if TYPE_CHECKING:
     from kvraft.core.mvcc.store import MvccStore
@@ -47,7 +47,6 @@ MIN_TXN_FIELDS: Final = 40_000  # 64 nested transactions of 64 puts in both bran
 FIELDS_PER_TXN_OP: Final = 20  # a compare and two operations; applies if --max-txn-ops is raised
 MAX_LONG_JOBS: Final = 8  # reads of several slices at once; each holds its response in memory
 MEASURED_WEIGHT: Final = 2.5  # a margin on measured work: 4 ms of it use up an iteration's budget
-WAKEUP_COST_US: Final = 100  # a waiting call continues: about 50 per iteration
 MAX_ENABLE_WAIT_S: Final = 4.0  # for members that have not started; etcdctl gives up after 5 s
 START_POLL_S: Final = 0.002  # while calls wait for the start, for at most the request timeout
 
@@ -71,7 +70,7 @@ class Backend:
         self.trusts_common_name = config.trusts_common_name  # a certificate may name the user
         self.call_count = 0  # in progress
         self._renewing: set[bytes] = set()  # tokens whose renewal is in progress
-        self._long_jobs = asyncio.Semaphore(MAX_LONG_JOBS)
+        self._long_jobs = Slots(MAX_LONG_JOBS)
         self._header = b""  # the last one that was encoded, as a field of a response
         self._header_revision = self._header_term = -1
         self._watch_response: object = None  # the last one with that header, and its encoding
@@ -249,15 +248,18 @@ class Backend:
 
     # --- long work -------------------------------------------------------------------------
 
-    async def run(self, steps: Steps[T], share: Share | None = None) -> T:
-        """Run the slices of a job, pausing whenever the iteration's budget is spent."""
+    async def run(self, steps: Steps[T], share: Share | None = None, *, is_bulk: bool = True) -> T:
+        """Run the slices of a job, pausing whenever the iteration's budget is spent.
+
+        The jobs of watches and locks are not bulk work, and so do not wait for clients' reads.
+        """
         slots: list[asyncio.Semaphore] = []  # that it holds, since it is a long job
         results: list[T] = []
         slices = collect(steps, results)
         try:
             while True:
                 if self.port.budget.full:
-                    await self.wait_for_turn(None if slots else share)
+                    await self.wait_for_turn(None if slots else share, is_bulk=is_bulk)
                 began_s = perf_counter()
                 try:
                     advance(slices)
@@ -266,7 +268,7 @@ class Backend:
                 if results:
                     return results[0]
                 if not slots:
-                    for slot in (share.long_jobs, self._long_jobs) if share else (self._long_jobs,):
+                    for slot in self._long_job_slots(share, is_bulk):
                         await slot.acquire()
                         slots.append(slot)
         finally:
@@ -275,29 +277,27 @@ class Backend:
             if not results:
                 steps.close()
 
-    def would_queue_long_job(self, share: Share | None) -> bool:
+    def _long_job_slots(self, share: Share | None, is_bulk: bool) -> list[asyncio.Semaphore]:
+        of_member = self._long_jobs.of(is_bulk)
+        return [of_member] if share is None else [share.long_jobs.of(is_bulk), of_member]
+
+    def would_queue_long_job(self, share: Share | None, is_bulk: bool) -> bool:
         """True if `run` would make a job of several slices wait for others."""
-        return self._long_jobs.locked() or (share is not None and share.long_jobs.locked())
+        return any(slot.locked() for slot in self._long_job_slots(share, is_bulk))
 
     def charge(self, began_s: float) -> None:
         """Count the time since this reading of `perf_counter` against the iteration's budget."""
         self.port.budget.spend(int((perf_counter() - began_s) * 1e6 * MEASURED_WEIGHT))
 
-    async def wait_for_turn(self, share: Share | None = None) -> None:
+    async def wait_for_turn(self, share: Share | None = None, *, is_bulk: bool = False) -> None:
         """Wait until the iteration's budget has room. Calls with one `share` queue as one."""
         if share is not None and self.port.budget.full:
-            async with share.turns:
-                await self.wait_for_turn()
-        enqueue = self.port.budget.later
+            async with share.turns.of(is_bulk):
+                await self.wait_for_turn(is_bulk=is_bulk)
+        is_retry = False
         while self.port.budget.full:
-            turn: asyncio.Future[None] = self.port.loop.create_future()
-            enqueue(partial(self._give_turn, turn))
-            await turn
-            enqueue = self.port.budget.retry
-
-    def _give_turn(self, turn: asyncio.Future[None]) -> None:
-        self.port.budget.spend(WAKEUP_COST_US)
-        complete(turn, None)
+            await self.port.budget.turn(is_bulk=is_bulk, is_retry=is_retry)
+            is_retry = True
 
 
 def message_prefix(size: int) -> bytes:

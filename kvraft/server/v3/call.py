@@ -515,10 +515,17 @@ class Call:
                 if len(pieces) > 1:
                     self._count_encoding(sum(map(len, pieces)))
             else:
-                pieces = await self.backend.run(self._compute_and_encode(result), self.share)
+                if isinstance(result, tuple):  # it is bulk work only if one slice is not enough
+                    await self.backend.wait_for_turn(self.share)
+                steps = self._compute_and_encode(result)
+                pieces = await self.backend.run(steps, self.share, is_bulk=self._is_bulk())
         finally:
             self._encoding_memory.resize(0)
         self._write(pieces)
+
+    def _is_bulk(self) -> bool:
+        """False for watches, renewals and locks, even if a response is large."""
+        return not (self.method.is_streaming or self.method.may_block)
 
     def count_records(self, count: int) -> None:
         """Count records of a result until it is encoded; raise RpcError if there is no room."""
@@ -568,7 +575,7 @@ class Call:
         response = result if isinstance(result, tuple) else (yield from result)
         if type(response) is not HealthResponse:
             response = self._with_complete_header(response)
-        must_queue = self.backend.would_queue_long_job(self.share)
+        must_queue = self.backend.would_queue_long_job(self.share, self._is_bulk())
         pieces = self._encode_if_short(response) if must_queue else []
         if not pieces:
             if must_queue:

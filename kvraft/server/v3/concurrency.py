@@ -110,7 +110,7 @@ class ElectionReads:
         validate_range(request)
         if not request.serializable:
             await self._backend.read_barrier()
-        return await self._backend.run(self._kv.read(request, call.caller))
+        return await self._backend.run(self._kv.read(request, call.caller), is_bulk=False)
 
 
 class Contenders:

@@ -225,7 +225,7 @@ class GatewayCall(Call):
             if chunk:
                 exchange.chunk(chunk)
             if budget.full and self._queue:
-                budget.later(self.resume)
+                budget.later(self.resume, is_bulk=self._is_bulk())
                 return
         if self._is_complete and not self._queue:
             self._release()

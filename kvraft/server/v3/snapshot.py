@@ -98,7 +98,7 @@ class SnapshotService:
             self._backend.charge(began_s)
             if blob:
                 await call.send([message])
-            await self._backend.wait_for_turn(call.share)
+            await self._backend.wait_for_turn(call.share, is_bulk=True)
             began_s = perf_counter()
 
 

@@ -92,15 +92,18 @@ class WatchService:
         hub = self._hub
         if hub is None or self._dispatch is not None or not hub.needs_dispatch():
             return
-        self._dispatch = dispatch = hub.dispatch()
         # The first slice runs at once, so that events share a write with the responses.
+        if not self._backend.port.budget.full:
+            self._dispatch_slice(hub)
+        if self._dispatch is not None or hub.needs_dispatch():
+            self._changed.set()
+
+    def _dispatch_slice(self, hub: WatchHub) -> None:
         began_s = perf_counter()
-        is_done = not self._backend.port.budget.full and advance(dispatch)
-        if is_done:
+        self._dispatch = dispatch = self._dispatch or hub.dispatch()
+        if advance(dispatch):
             self._dispatch = None
         self._backend.charge(began_s)
-        if not is_done or hub.needs_dispatch():
-            self._changed.set()
 
     def counts(self) -> tuple[int, int]:
         """Return the numbers of streams and of watchers, including those of waiting locks."""
@@ -112,9 +115,10 @@ class WatchService:
             await self._changed.wait()
             self._changed.clear()
             while self._hub is not None and (self._dispatch or self._hub.needs_dispatch()):
-                self._dispatch = self._dispatch or self._hub.dispatch()
-                await self._backend.run(self._dispatch)
-                self._dispatch = None
+                if self._backend.port.budget.full:
+                    await self._backend.wait_for_turn()  # but for no slot: all watchers need this
+                else:
+                    self._dispatch_slice(self._hub)
 
     async def notify_forever(self) -> None:
         """Have each stream send its progress notifications, once per configured interval."""
@@ -159,7 +163,8 @@ class WatchService:
                 request = requests.poll()
                 responses = [] if request is None else await self._handle(call, session, request)
                 if session.has_work():
-                    responses += await backend.run(session.next_responses(), call.share)
+                    steps = session.next_responses()
+                    responses += await backend.run(steps, call.share, is_bulk=False)
                 elif notified != self._notification_round:
                     notified = self._notification_round
                     responses += session.progress_notifications()
@@ -173,7 +178,7 @@ class WatchService:
                     await call.wait_until_unblocked()
                 while not sender.is_authorized():
                     sender.auth_revision = backend.store.auth.revision
-                    await backend.run(self._reauthorize(session, call.caller))
+                    await backend.run(self._reauthorize(session, call.caller), is_bulk=False)
                 for response in responses:
                     await call.send(response)
 
@@ -220,7 +225,7 @@ class WatchService:
             responses = session.handle(WatchRequest(request))
             while not any(response.events or response.canceled for response in responses):
                 if session.has_work():
-                    responses = await self._backend.run(session.next_responses())
+                    responses = await self._backend.run(session.next_responses(), is_bulk=False)
                 else:
                     woken.clear()
                     await woken.wait()

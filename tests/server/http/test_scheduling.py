@@ -2,8 +2,9 @@
 
 import pytest
 
+from kvraft.core.store.limits import WATCH_QUEUE
 from kvraft.core.store.request import Op, Request
-from kvraft.server.http.scheduling import TURN_US
+from kvraft.server.http.scheduling import JOB_COST_US, TURN_US
 from tests.support.raw_http import get, parse_responses
 
 KEY = b"/v2/keys/large"
@@ -48,6 +49,44 @@ def test_a_job_that_fails_does_not_hold_up_the_others(wire):
     assert done == [2]
 
 
+@pytest.mark.parametrize("is_bulk", [False, True])
+def test_a_job_that_requeues_itself_runs_once_per_iteration(wire, is_bulk):
+    budget, runs = wire.port.budget, []
+
+    def job():
+        runs.append(None)
+        if len(runs) < 10:
+            budget.later(job, is_bulk=is_bulk)
+
+    budget.later(job)
+    for count in range(1, 11):
+        wire.loop.run(1)
+        assert len(runs) == count
+
+
+def test_jobs_that_spend_nothing_are_spread_over_iterations(wire):
+    count, runs = TURN_US // JOB_COST_US, []
+    for _ in range(count):
+        wire.port.budget.later(lambda: runs.append(None))
+    wire.loop.run(1)
+    assert 0 < len(runs) < count
+    wire.loop.run()
+    assert len(runs) == count
+
+
+def test_bulk_jobs_and_other_jobs_alternate(wire):
+    budget, order = wire.port.budget, []
+
+    def job(is_bulk):
+        order.append(is_bulk)
+        budget.spend(TURN_US)
+
+    for is_bulk in [True] * 3 + [False] * 3:
+        budget.later(lambda is_bulk=is_bulk: job(is_bulk), is_bulk=is_bulk)
+    wire.loop.run()
+    assert order == [False, True] * 3
+
+
 def test_large_responses_are_spread_over_iterations(wire):
     wire.service.store.apply(Request(Op.SET, b"/large", b"v" * 1_000_000))
     clients = [wire.client() for _ in range(10)]
@@ -72,14 +111,37 @@ def test_a_client_may_hang_up_while_its_request_is_deferred(wire):
     assert client.take() == b""
 
 
+def publish(wire, value):
+    wire.service.store.apply(Request(Op.SET, b"/large", value))
+    for watcher in wire.service.store.take_woken():
+        watcher.owner.watch_ready(watcher)
+
+
+def test_a_large_event_reaches_its_watchers_over_several_iterations(wire):
+    clients = [wire.client() for _ in range(10)]
+    for client in clients:
+        client.round_trip(get(KEY + b"?wait=true"))
+    publish(wire, b"v" * 1_000_000)
+    for count in (3, 5, 7, 9, 10):
+        assert sum(bool(client.transport.sent) for client in clients) == count
+        wire.loop.run(1)
+
+
+def test_a_deferred_watcher_does_not_overflow(wire, client):
+    client.round_trip(get(KEY + b"?wait=true&stream=true"))
+    wire.port.budget.spend(TURN_US + 1)
+    for _ in range(3 * WATCH_QUEUE):
+        publish(wire, b"x")
+    wire.loop.run()
+    assert client.take().count(b'"action"') == 3 * WATCH_QUEUE
+
+
 def test_a_watcher_that_is_deferred_gets_its_event_later(wire):
     client, gone = wire.client(), wire.client()
     for each in (client, gone):
         each.round_trip(get(KEY + b"?wait=true"))
     wire.port.budget.spend(TURN_US + 1)
-    wire.service.store.apply(Request(Op.SET, b"/large", b"x"))
-    for watcher in wire.service.store.take_woken():
-        watcher.owner.watch_ready(watcher)
+    publish(wire, b"x")
     gone.hang_up()
     assert client.take() == b""
     wire.loop.run()

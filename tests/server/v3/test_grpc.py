@@ -18,7 +18,13 @@ from kvraft.server.http.limits import MAX_BUFFERED_BODY_BYTES, MAX_UNSENT_BYTES
 from kvraft.server.http.scheduling import SHARE_LONG_JOBS, TURN_US, Share
 from kvraft.server.v3.backend import MAX_LONG_JOBS
 from kvraft.server.v3.call import MAX_CALLS, RECORD_BYTES
-from kvraft.server.v3.messages import CampaignRequest, HealthRequest, LeaderRequest
+from kvraft.server.v3.messages import (
+    CampaignRequest,
+    HealthRequest,
+    LeaderRequest,
+    LockResponse,
+    UnlockRequest,
+)
 from tests.server.http import frames
 from tests.server.v3.transports import without_leaks
 from tests.support.loops import until
@@ -189,7 +195,7 @@ async def test_nested_transactions_at_the_operation_limit_succeed(server, count,
 async def test_long_txn_is_decoded_in_slices(server, tail, status):
     client = server.connect(Client)
     await client.put(b"")
-    slots = client.protocol.share.long_jobs
+    slots = client.protocol.share.long_jobs.of(is_bulk=True)
     for _ in range(SHARE_LONG_JOBS):
         await slots.acquire()
     reads = [mvcc.RequestOp(request_range=mvcc.RangeRequest(b"k"))] * 60
@@ -292,7 +298,7 @@ async def test_calls_aborted_at_any_step_release_their_resources(server, ending)
             client.send_only(*map(frames.reset, streams if ending == "reset" else [0]))
         await server.released()
     # A canceled task releases its slot when it runs next.
-    await until(lambda: server.backend._long_jobs._value == MAX_LONG_JOBS)
+    await until(lambda: server.backend._long_jobs.of(is_bulk=True)._value == MAX_LONG_JOBS)
 
 
 @pytest.mark.ci
@@ -382,7 +388,7 @@ async def test_read_only_txn_is_aborted_early_if_response_buffers_are_full(serve
 async def test_unencoded_txn_results_count_toward_the_response_buffers(server):
     client = server.connect(Client)
     await put_keys(client, 100)
-    slots = client.protocol.share.long_jobs
+    slots = client.protocol.share.long_jobs.of(is_bulk=True)
     for _ in range(SHARE_LONG_JOBS):
         await slots.acquire()
     write = mvcc.RequestOp(request_put=mvcc.PutRequest(b"a"))
@@ -406,7 +412,7 @@ async def test_waiting_request_counts_toward_buffered_bytes(server):
 async def test_queued_large_responses_hold_no_memory_and_delay_no_other_connection(server):
     flood, other = server.connect(Client), server.connect(Client)
     await other.put(bytes(200_000))
-    slots = flood.protocol.share.long_jobs
+    slots = flood.protocol.share.long_jobs.of(is_bulk=True)
     for _ in range(SHARE_LONG_JOBS):
         await slots.acquire()
     streams = [flood.open(RANGE, GET) for _ in range(2 * MAX_LONG_JOBS)]
@@ -415,6 +421,44 @@ async def test_queued_large_responses_hold_no_memory_and_delay_no_other_connecti
     assert await other.status(other.open(RANGE, GET)) == OK
     slots.release()
     assert [await flood.status(stream) for stream in streams] == [OK] * len(streams)
+
+
+@pytest.mark.ci
+async def test_events_and_lock_handovers_need_no_slot_of_bulk_reads(server):
+    client = server.connect(Client)
+    watches = [client.open(WATCH, CREATE) for _ in range(100)]
+    locks = [client.open(LOCK, framed(CampaignRequest(b"l"))) for _ in range(2)]
+    await until(lambda: all(client.payloads(stream, h2.DATA) for stream in (*watches, locks[0])))
+    for slots in server.backend._long_job_slots(client.protocol.share, True):
+        while not slots.locked():
+            await slots.acquire()
+    await client.put(bytes(150_000))
+    for stream in watches:
+        await until(lambda stream=stream: len(client.messages(stream, mvcc.WatchResponse)) == 2)
+    [held] = client.messages(locks[0], LockResponse)
+    client.open("/v3lockpb.Lock/Unlock", framed(UnlockRequest(held.key)))
+    assert await client.status(locks[1]) == OK
+
+
+@pytest.mark.ci
+async def test_a_small_call_overtakes_queued_bulk_reads(server):
+    client, slices = server.connect(Client), []
+
+    def read():
+        while True:
+            server.port.budget.spend(TURN_US + 1)
+            slices.append(None)
+            yield
+
+    reads = [asyncio.ensure_future(server.backend.run(read())) for _ in range(500)]
+    await asyncio.sleep(0)
+    stream = client.open(RANGE, framed(mvcc.RangeRequest(b"k", serializable=True)))
+    while not client.payloads(stream, h2.DATA):  # noqa: ASYNC110 - it counts iterations
+        await asyncio.sleep(0)
+    assert len(slices) < 50
+    for task in reads:
+        task.cancel()
+    await asyncio.wait(reads)
 
 
 @pytest.mark.ci
