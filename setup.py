@@ -39,7 +39,7 @@ COMPILED: Final = """
     kvraft/server/monitoring/metrics kvraft/server/monitoring/peer_stats
     kvraft/server/transport/codec kvraft/server/transport/hub kvraft/server/transport/limits
     kvraft/server/transport/listener
-    kvraft/server/http/buffers
+    kvraft/server/http/buffers kvraft/server/http/tls_transport
     kvraft/server/http/connection kvraft/server/http/exchange kvraft/server/http/limits
     kvraft/server/http/paused kvraft/server/http/port kvraft/server/http/response
     kvraft/server/http/router kvraft/server/http/scheduling kvraft/server/http/target

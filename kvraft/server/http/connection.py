@@ -45,6 +45,7 @@ from kvraft.server.http.target import (
     normalize_start,
     origin_form,
 )
+from kvraft.server.http.tls_transport import half_close
 
 if TYPE_CHECKING:
     from kvraft.server.http.port import Port
@@ -216,7 +217,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
     def attach(self, transport: asyncio.Transport) -> None:
         """Start serving, without taking a slot of the port."""
         self.transport = transport
-        # Only now: after a failed TLS handshake, no `connection_lost` would break this cycle.
+        # Only now is a `connection_lost` certain, which breaks this cycle.
         self._set_parser(HttpRequestParser(self))
         self._last_activity_s = self.port.now_s
 
@@ -245,7 +246,8 @@ class HttpConnection(Exchange, asyncio.Protocol):
             return False  # also after the last response, when the queue is empty
         self._stage = Stage.DRAINING
         self._input_ended = True
-        return self.transport.can_write_eof()
+        self._probe_later()
+        return True
 
     def pause_writing(self) -> None:
         """Pause responses and count the unsent bytes: the client reads too slowly."""
@@ -257,6 +259,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
 
     def resume_writing(self) -> None:
         self.paused = False
+        self._last_activity_s = self.port.now_s
         self._unsent_memory.resize(0)
         if self._stream is not None:
             self._stream.resume()
@@ -302,13 +305,16 @@ class HttpConnection(Exchange, asyncio.Protocol):
     def check_deadline(self, now_s: float) -> None:
         """Close the connection if it is past its deadline; called about once a second."""
         timeouts = self.port.timeouts
-        responded = self._stage >= Stage.LINGERING
-        if responded and not self.transport.get_write_buffer_size():
-            expired = now_s - self._last_activity_s > LINGER_TIMEOUT_S
-        elif responded or self.paused:
+        is_busy = self._active or bool(self._waiting)
+        unsent_bytes = 0 if is_busy and not self.paused else self.transport.get_write_buffer_size()
+        if self.port.counts_as_progress(self._unsent_memory.size_bytes, unsent_bytes):
+            self._last_activity_s = now_s
+        self._unsent_memory.resize(unsent_bytes)
+        if unsent_bytes or self.paused:
             expired = now_s - self._last_activity_s > timeouts.stall_s
-            self._unsent_memory.resize(self.transport.get_write_buffer_size())
-        elif self._active or self._waiting:
+        elif self._stage >= Stage.LINGERING:
+            expired = now_s - self._last_activity_s > LINGER_TIMEOUT_S
+        elif is_busy:
             return
         elif self._receiving_request or self._partial_start:
             limit_s = (
@@ -319,16 +325,10 @@ class HttpConnection(Exchange, asyncio.Protocol):
             expired = now_s - self._request_started_s > limit_s
         else:
             expired = now_s - self._last_activity_s > timeouts.idle_s
-        if not expired:
-            if timeouts.evicts_idle and self.is_evictable():
-                self.port.evictable.append(self)
-        elif self._stage == Stage.LINGERING and not self.transport.can_write_eof():
-            # TLS has no half-close: only now does the client see the end of the output.
-            self._stage = Stage.CLOSING
-            self._last_activity_s = now_s
-            self.transport.close()
-        else:
+        if expired:
             self.abort()
+        elif timeouts.evicts_idle and not unsent_bytes and self.is_evictable():
+            self.port.evictable.append(self)
 
     # --- receiving ---------------------------------------------------------------------
 
@@ -838,8 +838,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         if self._reading_paused:
             self._reading_paused = False
             self.transport.resume_reading()
-        if not (self._input_pending or self.body_is_open):
-            self._stage = Stage.CLOSING
+        if self._input_pending or self.body_is_open:
+            half_close(self.transport)
+        else:
             self.transport.close()
-        elif self.transport.can_write_eof():
-            self.transport.write_eof()

@@ -21,6 +21,10 @@ from kvraft.server.http.response import JSON, LAST_CHUNK, message, status_line
 if TYPE_CHECKING:
     from kvraft.server.http.port import Port
 
+FIRST_PROBE_DELAY_S: Final = 0.02  # most responses are complete by then; it doubles up to 1.3 s
+
+_RESPONSE_START: Final = b"HTTP/1."
+
 
 class Stage(IntEnum):
     """The stages of closing a connection; they only advance."""
@@ -28,8 +32,7 @@ class Stage(IntEnum):
     OPEN = 0
     DRAINING = 1  # pending requests are served; later input is discarded
     LINGERING = 2  # the last response is being sent
-    CLOSING = 3  # and the transport closes after it
-    GONE = 4
+    GONE = 3
 
 
 GONE: Final = Stage.GONE
@@ -60,8 +63,10 @@ class Exchange:
         "_head_only",
         "_http10",
         "_input_ended",
+        "_is_deferred",
         "_outbox",
         "_plain",
+        "_probe_count",
         "_stage",
         "_stream",
         "body",
@@ -107,6 +112,8 @@ class Exchange:
         # The connection.
         self.paused = False
         self._input_ended = False  # the client has half-closed
+        self._is_deferred = False  # from `defer_response` until the response begins
+        self._probe_count = 0  # its bytes that `_probe` has sent ahead
         self._stage = Stage.OPEN
         self._stream: Stream | None = None
 
@@ -145,6 +152,9 @@ class Exchange:
     def _write(self, data: bytes) -> None:
         """Send immediately, but after the responses in the outbox."""
         self._outbox.flush()
+        if self._is_deferred:
+            data = data[self._probe_count :]
+            self._is_deferred, self._probe_count = False, 0
         self.transport.write(data)
 
     def respond_with_stream(self, headers: bytes, stream: Stream) -> None:
@@ -263,6 +273,23 @@ class Exchange:
     def defer_response(self, stream: Stream) -> None:
         """The response comes later; `stream` is notified if the client disconnects first."""
         self._stream = stream
+        self._is_deferred = True
+
+    def _probe_later(self) -> None:
+        self.port.loop.call_later(FIRST_PROBE_DELAY_S * (1 << self._probe_count), self._probe)
+
+    def _probe(self) -> None:
+        """Find out whether a client that has ended its input still waits for a deferred response.
+
+        Only a write tells a half-close from a close: a closed socket responds with a reset, and the
+        next write fails. So this sends ahead, one by one, the bytes that begin every response.
+        """
+        byte = _RESPONSE_START[self._probe_count : self._probe_count + 1]
+        if byte and self._is_deferred and self._stage is Stage.DRAINING:
+            self._outbox.flush()
+            self._probe_count += 1
+            self.transport.write(byte)
+            self._probe_later()
 
     def relay_headers(
         self, status: bytes, headers: bytes, has_length: bool, body: bytes = b""

@@ -99,6 +99,7 @@ from kvraft.server.http.limits import (
 )
 from kvraft.server.http.response import NO_GRPC
 from kvraft.server.http.scheduling import BYTES_PER_US, Share
+from kvraft.server.http.tls_transport import half_close
 
 if TYPE_CHECKING:
     from kvraft.server.http.port import Port
@@ -295,7 +296,7 @@ class Http2Connection(asyncio.Protocol):
         self._final_stream = -1  # after the final GOAWAY: the last stream that is served
         self._output_responses = 0  # see `write_if_batch_is_full`
         self._parse_scheduled = False
-        self._transport_memory = Reservation(port.response_buffers)  # while writing is paused
+        self._transport_memory = Reservation(port.response_buffers)  # what the client has not read
         self._idle_frames = self._resets = 0
         self._active_s = port.now_s
 
@@ -342,6 +343,7 @@ class Http2Connection(asyncio.Protocol):
 
     def resume_writing(self) -> None:
         self.writer.is_paused = False
+        self._active_s = self.port.now_s
         self._transport_memory.resize(0)
         self.writer.schedule_flush()
         self._schedule_parse()
@@ -383,15 +385,20 @@ class Http2Connection(asyncio.Protocol):
         self._idle_frames = 0
         self._resets = max(0, self._resets - RESETS_PER_S)
         timeouts = self.port.timeouts
+        unsent_bytes = self.transport.get_write_buffer_size()
+        if self.port.counts_as_progress(self._transport_memory.size_bytes, unsent_bytes):
+            self._active_s = now_s
+        self._transport_memory.resize(unsent_bytes)
         waited_s = now_s - self._active_s
         if self.writer.is_closed or self.writer.is_paused:
-            if waited_s > (timeouts.stall_s if self.writer.is_paused else LINGER_TIMEOUT_S):
+            is_sending = self.writer.is_paused or unsent_bytes > 0
+            if waited_s > (timeouts.stall_s if is_sending else LINGER_TIMEOUT_S):
                 self.abort()
         elif self._streams:
             self._active_s = now_s
         elif waited_s > (timeouts.idle_s if self.reader.has_settings else timeouts.head_s):
             self.drain()
-        elif timeouts.evicts_idle:
+        elif timeouts.evicts_idle and not unsent_bytes:
             self.port.evictable.append(self)
         is_full = self.port.response_buffers.is_full()
         stall_s = FULL_STALL_TIMEOUT_S if is_full else timeouts.stall_s
@@ -697,13 +704,7 @@ class Http2Connection(asyncio.Protocol):
         if not self.reads:
             self.reads = True
             self.transport.resume_reading()
-        if not self.transport.can_write_eof():
-            self.transport.close()
-            return
-        try:
-            self.transport.write_eof()
-        except OSError:  # the client has closed already, as gRPC's does after a GOAWAY
-            self.transport.abort()
+        half_close(self.transport)
 
     def _stop_serving(self) -> None:
         self.reader.close()

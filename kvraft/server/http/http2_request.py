@@ -172,9 +172,6 @@ class Http2Request:
         if not self._stream.is_ending:
             self._stream.reset(INTERNAL_ERROR)
 
-    def can_write_eof(self) -> bool:
-        return True
-
     def pause_reading(self) -> None:
         self._reads = False
 

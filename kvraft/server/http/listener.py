@@ -35,7 +35,8 @@ from kvraft.lib.http.user_gate import ProtocolFactory, with_gate_if_configured
 from kvraft.lib.net.urls import join_host_port
 from kvraft.lib.system import loops
 from kvraft.server.http.limits import LINGER_TIMEOUT_S, PARSE_SLICE_BYTES
-from kvraft.server.transport.tls import ContextSource, handshaking_socket
+from kvraft.server.http.tls_transport import TlsTransport
+from kvraft.server.transport.tls import ContextSource
 
 TLS_WAITING: Final = 1024  # connections without a hello; beyond it the oldest is dropped
 TLS_QUEUE: Final = 256  # complete hellos waiting their turn: half a second of work
@@ -45,7 +46,6 @@ TLS_ACCEPTS_PER_TURN: Final = 64  # connections accepted per loop iteration: abo
 TLS_HELLO_TIMEOUT_S: Final = 10  # from the connection to a complete first message
 TLS_HANDSHAKE_TIMEOUT_S: Final = 10  # and from there to the end of the handshake
 TLS_SLOW_HANDSHAKE_S: Final = 1  # an older handshake is cancelled if others are waiting
-TLS_CLOSE_TIMEOUT_S: Final = 2  # time for the other side to confirm the close
 MAX_HELLO_BYTES: Final = 16384 + 5  # the first message: one record of TLS, with its header
 ACCEPT_RETRY_S: Final = 1  # pause after an accept for which there was no descriptor or memory
 HANDSHAKE_LOG_S: Final = 1  # failed handshakes within it share one line
@@ -402,26 +402,39 @@ class TlsListener:
 
     async def _handshake(self, pending: _PendingConnection) -> None:
         pending.handshake_started = True
-        handshaking_socket.set(pending.sock)
         began_s, had_closed = self._loop.time(), system.peer_has_closed(pending.sock)
         try:
-            await self._loop.connect_accepted_socket(
-                self._factory,
-                pending.sock,
-                ssl=self._context(),
-                ssl_handshake_timeout=TLS_HANDSHAKE_TIMEOUT_S,
-                ssl_shutdown_timeout=TLS_CLOSE_TIMEOUT_S,
-            )
+            error = await self._start_tls(pending.sock)
         except asyncio.CancelledError:
             if self._closed:
                 raise
             self._failures.add(
                 pending.address, "slow TLS handshake dropped to make room for others"
             )
-        except OSError as error:  # ssl.SSLError and TimeoutError are of this kind
+            return
+        if error is not None:
             # A client that distrusts the certificate closes after it has seen it, and at once.
             was_slow = had_closed or self._loop.time() - began_s >= TLS_SLOW_HANDSHAKE_S
             self._failures.add(pending.address, _handshake_error_text(error, was_slow=was_slow))
+
+    async def _start_tls(self, sock: socket.socket) -> OSError | None:
+        """Hand the socket to the loop, and return why its handshake has failed, if it has."""
+        tls = TlsTransport(self._loop, self._context(), self._factory)
+        try:
+            await self._loop.connect_accepted_socket(lambda: tls, sock)
+        except OSError as error:  # the client has already gone
+            sock.close()
+            return error.with_traceback(None)
+        try:
+            async with asyncio.timeout(TLS_HANDSHAKE_TIMEOUT_S):
+                return await tls.handshake
+        except TimeoutError:
+            return TimeoutError(
+                f"SSL handshake is taking longer than {TLS_HANDSHAKE_TIMEOUT_S} seconds"
+            )
+        finally:
+            if tls.handshake.cancelled():
+                tls.abort()
 
 
 def _is_hello_complete(data: bytes) -> bool:

@@ -142,6 +142,14 @@ class Port(ConnectionSlots[PortConnection]):
         super()._refresh()
         self.date_line = b"Date: %b\r\n" % http_date().encode()
 
+    def counts_as_progress(self, earlier_unsent_bytes: int, unsent_bytes: int) -> bool:
+        """Whether a client has read enough since the last sweep to restart its timeout.
+
+        Under pressure it must have read everything, or a trickle could hold scarce memory forever.
+        """
+        is_enough = not (unsent_bytes and self.timeouts.evicts_idle)
+        return is_enough and unsent_bytes < earlier_unsent_bytes
+
     def _is_under_pressure(self) -> bool:
         return (
             super()._is_under_pressure()

@@ -11,12 +11,10 @@ Invariant: whatever the files contain, `reload_if_changed` replaces everything o
 from __future__ import annotations
 
 import logging
-import socket
 import ssl
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from contextvars import ContextVar
 from typing import Any, Final, NamedTuple
 
 from kvraft.lib.files import PosixFiles
@@ -32,10 +30,6 @@ from kvraft.lib.net.tls import (
 from kvraft.server.transport.limits import CERTIFICATE_NOTICE_S
 
 ContextSource = Callable[[], ssl.SSLContext]
-handshaking_socket: Final[ContextVar[socket.socket | None]] = ContextVar(
-    "handshaking", default=None
-)
-"""The accepted socket that the current task is about to give to the event loop."""
 
 _log = logging.getLogger("kvraft.tls")
 _files = PosixFiles()
@@ -69,17 +63,14 @@ class TlsFiles(NamedTuple):
 
 
 class _ServerObject(ssl.SSLObject):
-    """The server end of a connection, which differs from OpenSSL's in two ways.
+    """The server end of a connection, which never resumes a session.
 
-    It sends the alert of a failed handshake: event loops drop OpenSSL's alert, so the client would
-    see only a closed connection. And it never resumes a session, which would admit a client whose
-    certificate has since expired. Tickets are off; but below TLS 1.3 OpenSSL also caches sessions,
-    and Python cannot disable that.
+    That would admit a client whose certificate has since expired. Tickets are off; but below TLS
+    1.3 OpenSSL also caches sessions, and Python cannot disable that.
     """
 
     incoming: ssl.MemoryBIO
     outgoing: ssl.MemoryBIO
-    socket: socket.socket | None
     hello: bytes | None = b""
     """The ClientHello; None once the server has responded to it."""
 
@@ -98,14 +89,6 @@ class _ServerObject(ssl.SSLObject):
             if not self.session_reused or hello is None:
                 raise
             self._restart_handshake(hello)
-        except ssl.SSLError:
-            alert = self.outgoing.read()
-            if alert and self.socket is not None:
-                try:
-                    self.socket.send(alert)
-                except OSError:
-                    pass  # the client is gone
-            raise
 
     def _restart_handshake(self, hello: bytes) -> None:
         """Make OpenSSL drop the session that it was about to resume, and process the hello again.
@@ -136,12 +119,11 @@ class _ServerContext(ssl.SSLContext):
         server_hostname: str | bytes | None = None,
         session: ssl.SSLSession | None = None,
     ) -> ssl.SSLObject:
-        """See `ssl.SSLContext.wrap_bio`; called by event loops."""
+        """See `ssl.SSLContext.wrap_bio`."""
         connection = super().wrap_bio(incoming, outgoing, server_side, server_hostname, session)
         assert isinstance(connection, _ServerObject)
         connection.incoming = incoming
         connection.outgoing = outgoing
-        connection.socket = handshaking_socket.get()
         return connection
 
 

@@ -99,9 +99,6 @@ class FakeTransport:
         self.writes += 1
         self.sent += data
 
-    def can_write_eof(self) -> bool:
-        return True
-
     def write_eof(self) -> None:
         self.eof_sent = True
 

@@ -130,6 +130,27 @@ async def test_listener_serves_with_and_without_tls(authority):
             assert (open_port.made[0].get_extra_info("ssl_object") is None) == (context is None)
 
 
+@pytest.mark.ci
+async def test_large_messages_pass_through_the_buffers_of_openssl_in_slices(authority):
+    """These buffers never shrink, so an idle connection would keep its largest message."""
+    sizes, context = [], tls(authority)()
+
+    class Measured(context.sslobject_class):
+        def read(self, size):
+            sizes.append(self.incoming.pending)
+            return super().read(size)
+
+        def write(self, data):
+            sizes.append(self.outgoing.pending + len(data))
+            return super().write(data)
+
+    context.sslobject_class = Measured
+    async with port(context) as open_port:
+        connection, message = await open_port.connect(authority.context()), os.urandom(1 << 20)
+        assert await connection.echoed(message) == message
+    assert max(sizes) <= 32 << 10
+
+
 async def test_a_resumed_port_takes_the_waiting_connections(authority):
     context = authority.context()
     async with port(tls(authority)) as open_port:

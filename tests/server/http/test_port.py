@@ -1,54 +1,36 @@
 """Limits that hold for all clients together, and the shorter timeouts near them."""
 
+import pytest
+
 from kvraft.lib import limits as shared_limits
 from kvraft.lib.http import slots
 from kvraft.lib.http.slots import NORMAL_TIMEOUTS, PRESSURE_TIMEOUTS, connection_cap
-from kvraft.server.http.limits import LINGER_TIMEOUT_S
 from tests.support.raw_http import FORM_TYPE, get, parse_responses, put, request
 
 KEY = b"/v2/keys/a"
 
 
-class TlsTransport:
-    """A TLS transport, which does not support half-close."""
-
-    def __init__(self, client):
-        self.client = client
-
-    def __getattr__(self, name):
-        return getattr(self.client.transport, name)
-
-    def can_write_eof(self):
-        return False
-
-    def write_eof(self):
-        raise NotImplementedError
-
-
-def tls_client(wire):
-    client = wire.client()
-    client.connection.transport = TlsTransport(client)
-    return client
-
-
-def test_rejected_tls_client_has_time_to_read_its_response(wire):
+@pytest.mark.parametrize("connection", [b"close", b"keep-alive"])
+def test_a_client_times_out_only_once_it_stops_reading(wire, client, connection):
     wire.port.start()
-    client = tls_client(wire)
-    client.send(get(b"/a b"))
-    assert client.take().startswith(b"HTTP/1.1 400 ")
-    assert not client.closed, "closing with unread input would discard the response"
-    client.send(b"more of the same")
-    while not client.transport.closed:
-        wire.loop.advance(0.5)
-    assert not client.transport.aborted, "it closes gracefully first"
-    wire.loop.advance(LINGER_TIMEOUT_S + 2)
-    assert client.transport.aborted, "it aborts if the client does not close"
+    client.send(get(KEY, b"Connection: " + connection))
+    for unsent in (3000, 2000, 1000):
+        client.transport.unsent = unsent
+        wire.loop.advance(slots.STALL_TIMEOUT_S - 5)
+        assert (client.transport.aborted, wire.port.unsent_bytes) == (False, unsent)
+    wire.loop.advance(10)
+    assert client.transport.aborted
 
 
-def test_tls_connection_closes_right_after_its_last_response(wire):
-    client = tls_client(wire)
-    client.send(get(KEY, b"Connection: close"))
-    assert client.transport.closed
+def test_under_pressure_reading_a_little_does_not_extend_the_timeout(wire, client):
+    wire.port.max_connections = 1
+    wire.port.start()
+    client.send(get(KEY))
+    for second in range(slots.PRESSURE_STALL_TIMEOUT_S + 2):
+        client.transport.unsent = 1000 - second
+        wire.loop.advance(1)
+        assert not wire.port.make_room(), "an eviction would truncate the response"
+    assert client.transport.aborted
 
 
 def test_idle_and_slow_clients_time_out_sooner_near_the_connection_limit(wire):

@@ -1,0 +1,229 @@
+"""The server side of TLS, as a transport that behaves like the TCP transport below it.
+
+The TLS transports of asyncio and uvloop do not: their shutdown timeout also limits the flush, their
+buffer size omits the output that TCP has queued, they cannot half-close, and they keep a buffer as
+large as the largest write. This one queues nothing. It encrypts and decrypts at once, and leaves
+buffering and flow control to TCP. So with and without TLS:
+
+    close           sends all output, however long that takes; the owner aborts a stalled client
+    abort           drops the output
+    write_eof       ends the output, and reading continues
+    eof_received    reports close_notify or the end of the TCP stream; True keeps the output open
+    is_closing      is true from a close, an abort or an error on; `connection_lost` comes later
+
+A client that omits close_notify cannot cause a truncated request to be served, because all
+protocols here frame their requests.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, Final, cast
+
+# OpenSSL's memory buffers never shrink, so data passes through them in slices.
+RECORD_BYTES: Final = 16 << 10  # the largest plaintext of a record
+INPUT_SLICE_BYTES: Final = 32 << 10  # each slice that ends within a record costs an exception
+CLOSE_NOTIFY_TIMEOUT_S: Final = 2  # for the client to confirm a close, once the output is sent
+
+_NO_PROTOCOL: Final = asyncio.Protocol()
+
+
+def half_close(transport: asyncio.Transport) -> None:
+    """End the output of any transport; asyncio's `write_eof` raises if the client has gone."""
+    try:
+        transport.write_eof()
+    except OSError:
+        transport.abort()
+
+
+class TlsTransport(asyncio.Protocol):
+    """The protocol of a TCP transport, and the transport of the protocol from `factory`."""
+
+    _tcp: asyncio.Transport
+
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, context: ssl.SSLContext, factory: Callable[[], Any]
+    ) -> None:
+        self.handshake: asyncio.Future[OSError | None] = loop.create_future()  # None: success
+        self._loop = loop
+        self._factory = factory
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
+        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
+        self._protocol: Any = _NO_PROTOCOL  # from the end of the handshake to `connection_lost`
+        self._certificate: object = None  # the client's; decoding it takes longer than a request
+        self._reads = True
+        self._input_ended = False
+        self._owes_eof = False  # the protocol has not been told that the input has ended
+        self._output_ended = False
+        self._is_closing = False
+        self._close_timer: asyncio.TimerHandle | None = None
+
+    # --- the protocol of the TCP transport -------------------------------------------------
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._tcp = cast(asyncio.Transport, transport)
+
+    def data_received(self, data: bytes) -> None:
+        if self._input_ended:
+            return
+        pieces: list[bytes] = []
+        try:
+            for start in range(0, len(data), INPUT_SLICE_BYTES):
+                self._incoming.write(data[start : start + INPUT_SLICE_BYTES])
+                self._decrypt(pieces)
+        except ssl.SSLError as error:
+            self._send_records()  # the alert
+            self._end_handshake(error.with_traceback(None))  # which would refer to this object
+            self.abort()
+            return
+        self._send_records()
+        if pieces and not self._is_closing:
+            self._protocol.data_received(b"".join(pieces))
+        self._report_eof()
+
+    def _decrypt(self, pieces: list[bytes]) -> None:
+        """Continue the handshake, then append all complete records. Raises ssl.SSLError."""
+        try:
+            if self._protocol is _NO_PROTOCOL:
+                self._tls.do_handshake()
+                self._start_protocol()
+            while self._incoming.pending and not self._input_ended:
+                if piece := self._tls.read(RECORD_BYTES):
+                    pieces.append(piece)
+                else:
+                    self._end_input()
+        except ssl.SSLWantReadError:
+            pass  # the rest of the record is still on its way
+        except ssl.SSLZeroReturnError:  # close_notify, after ours
+            self._end_input()
+
+    def _start_protocol(self) -> None:
+        self._certificate = self._tls.getpeercert()
+        self._end_handshake(None)
+        self._protocol = self._factory()
+        self._protocol.connection_made(self)
+
+    def _end_handshake(self, error: OSError | None) -> None:
+        if not self.handshake.done():
+            self.handshake.set_result(error)
+
+    def _send_records(self) -> None:
+        records = self._outgoing.read()
+        if records and not (self._output_ended or self._tcp.is_closing()):
+            self._tcp.write(records)
+
+    def eof_received(self) -> bool:
+        self._end_input()
+        self._report_eof()
+        return True
+
+    def _end_input(self) -> None:
+        if not self._input_ended:
+            self._input_ended = self._owes_eof = True
+
+    def _report_eof(self) -> None:
+        """As with TCP, a protocol that has paused reading learns of the end when it resumes."""
+        if self._owes_eof and self._reads:
+            self._owes_eof = False
+            if self.is_closing() or self._protocol is _NO_PROTOCOL:
+                self._tcp.close()
+            elif not self._protocol.eof_received():
+                self.close()
+
+    def pause_writing(self) -> None:
+        self._protocol.pause_writing()
+
+    def resume_writing(self) -> None:
+        self._protocol.resume_writing()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._is_closing = self._output_ended = True
+        self._end_handshake(ConnectionResetError(*(exc.args if exc else ())))
+        if self._close_timer is not None:
+            self._close_timer.cancel()
+            self._close_timer = None
+        protocol, self._protocol = self._protocol, _NO_PROTOCOL
+        protocol.connection_lost(exc)
+
+    # --- the transport of the protocol -----------------------------------------------------
+
+    def write(self, data: bytes) -> None:
+        """Send data; no effect once the output has ended."""
+        if self._output_ended or self._tcp.is_closing():
+            return
+        records: list[bytes] = []
+        start = 0
+        while start < len(data):
+            start += self._tls.write(data[start : start + RECORD_BYTES])
+            records.append(self._outgoing.read())
+        self._tcp.write(b"".join(records))
+
+    def write_eof(self) -> None:
+        if self._output_ended or self._tcp.is_closing():
+            return
+        with suppress(ssl.SSLError):  # it would go on to wait for the client's close_notify
+            self._tls.unwrap()
+        self._send_records()
+        self._output_ended = True
+        half_close(self._tcp)
+
+    def close(self) -> None:
+        """Close after the output.
+
+        Reading continues meanwhile: if the client's close_notify met a closed socket, the kernel
+        would reset the connection, and drop the rest of the output.
+        """
+        if self.is_closing():
+            return
+        self._is_closing = True
+        self.write_eof()
+        if self._input_ended:
+            self._tcp.close()
+        else:
+            self.resume_reading()
+            self._close_timer = self._loop.call_later(CLOSE_NOTIFY_TIMEOUT_S, self._close_if_sent)
+
+    def _close_if_sent(self) -> None:
+        if self._tcp.get_write_buffer_size():
+            self._close_timer = self._loop.call_later(CLOSE_NOTIFY_TIMEOUT_S, self._close_if_sent)
+        else:
+            self._tcp.close()
+
+    def abort(self) -> None:
+        self._is_closing = True
+        self._tcp.abort()
+
+    def is_closing(self) -> bool:
+        return self._is_closing or self._tcp.is_closing()
+
+    def pause_reading(self) -> None:
+        if not self._is_closing:
+            self._reads = False
+            self._tcp.pause_reading()
+
+    def resume_reading(self) -> None:
+        self._reads = True
+        self._tcp.resume_reading()
+        if self._owes_eof:
+            self._loop.call_soon(self._report_eof)
+
+    def get_write_buffer_size(self) -> int:
+        return self._tcp.get_write_buffer_size()
+
+    def set_write_buffer_limits(self, high: int) -> None:
+        self._tcp.set_write_buffer_limits(high)
+
+    def get_protocol(self) -> Any:
+        return self._protocol
+
+    def set_protocol(self, protocol: Any) -> None:
+        self._protocol = protocol
+
+    def get_extra_info(self, name: str) -> Any:
+        if name == "peercert":
+            return self._certificate
+        return self._tls if name == "ssl_object" else self._tcp.get_extra_info(name)
