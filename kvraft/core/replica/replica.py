@@ -81,6 +81,7 @@ from kvraft.core.replica.renewals import RenewalLookahead
 from kvraft.core.replica.retention import LogRetention
 from kvraft.core.store import limits as store_limits
 from kvraft.core.store.errors import MalformedCommand, MalformedRequest, StoreError
+from kvraft.core.store.limits import WATCH_BURST
 from kvraft.core.store.machine import Applied
 from kvraft.core.store.request import Op, Request, decode_request, encode_request, op_of
 
@@ -506,6 +507,8 @@ class Replica:
         self.proposals.begin_completing(self.clock.monotonic_ns())
         for entry in committed:
             assert entry.index == self.applied_index + 1, "hole in the applied entries"
+            if not entry.index % WATCH_BURST:
+                self._wake_v2_watchers()
             if entry.term != self.applied_term:
                 self.applied_term = entry.term
                 self.proposals.requeue_lost(entry.term)
@@ -850,11 +853,14 @@ class Replica:
         learners = self.core.membership.learners
         self.members = membership.members_from_records(self.store.records(), learners)
 
-    def _wake_watchers(self) -> None:
+    def _wake_v2_watchers(self) -> None:
         for watcher in self.store.take_woken():
             owner = watcher.owner
             if owner is not None:
                 owner.watch_ready(watcher)
+
+    def _wake_watchers(self) -> None:
+        self._wake_v2_watchers()
         if self.store.v3 is not None:
             self.on_v3_change()
 

@@ -8,6 +8,7 @@ from typing import Final
 HISTORY_EVENTS: Final = 1000  # as etcd 2.3; clients rely on error 401 beyond it
 MAX_PATH_DEPTH: Final = 128  # components of a key: ample; depth slows down lookups
 WATCH_QUEUE: Final = 100  # undelivered events per watcher; as etcd 2.3
+WATCH_BURST: Final = WATCH_QUEUE // 2  # entries applied between wake-ups, so that their events fit
 GET_INLINE_NODES: Final = 2000  # a larger response is streamed in slices: 3 ms of loop time
 
 # --- the memory of objects without their names and values, as the quota counts it --------

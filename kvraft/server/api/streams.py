@@ -12,7 +12,7 @@ from collections import deque
 from time import monotonic as now
 from typing import TYPE_CHECKING, Final
 
-from kvraft.core.store.limits import WATCH_QUEUE
+from kvraft.core.store.limits import WATCH_BURST, WATCH_QUEUE
 from kvraft.server.api.limits import LISTING_COST_US, VIEW_SLICE_NODES
 from kvraft.server.http.scheduling import BYTES_PER_US
 
@@ -43,7 +43,7 @@ class WatchResponse:
         """Schedule delivery: the watcher has new events, or has been dropped."""
         budget = self._exchange.port.budget
         # A client that keeps up must not lose its watch because the member has deferred it.
-        if not budget.full or len(watcher.events) > WATCH_QUEUE // 2:
+        if not budget.full or len(watcher.events) + WATCH_BURST >= WATCH_QUEUE:
             self._wake()
         elif not self._is_deferred:
             self._is_deferred = True

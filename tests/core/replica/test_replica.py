@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from types import SimpleNamespace
 
 import pytest
 
@@ -14,6 +15,7 @@ from kvraft.core.replica import replica as replica_module
 from kvraft.core.replica.forwarder import Forward, ForwardReply, ForwardVerdict
 from kvraft.core.replica.log_time import LogTime
 from kvraft.core.store.event import Event
+from kvraft.core.store.limits import WATCH_QUEUE
 from kvraft.core.store.request import Op, Request, decode_request
 from kvraft.core.store.store import Store
 from tests.core.replica.replicas import (
@@ -64,6 +66,20 @@ def test_a_write_is_acknowledged_when_a_majority_has_it_on_disk(cluster: Cluster
     assert not completion.outcomes, "committed, but the leader itself would lose it"
     cluster.write(1)
     assert isinstance(completion.outcome, Event)
+
+
+def test_a_batch_of_many_writes_does_not_overflow_a_watcher_that_keeps_up() -> None:
+    cluster, delivered = led_by_one(1), []
+
+    def deliver(watcher):
+        delivered.extend(watcher.events)
+        watcher.events.clear()
+
+    cluster[1].store.watch(b"/a", False, True, 0).owner = SimpleNamespace(watch_ready=deliver)
+    for _ in range(3 * WATCH_QUEUE):
+        cluster.put(1, b"/a")
+    cluster.settle()
+    assert len(delivered) == 3 * WATCH_QUEUE
 
 
 def test_a_follower_forwards_writes_and_responds_once_it_has_applied_them() -> None:
