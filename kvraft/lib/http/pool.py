@@ -226,7 +226,10 @@ class Pool:
         timeout_s: float | None,
         task: asyncio.Task[Connection],
     ) -> None:
-        still_wanted = self._dials.pop(handler, None) is not None
+        # After `cancel`, the handler may already be waiting for a dial of another endpoint.
+        still_wanted = self._dials.get(handler) is task
+        if still_wanted:
+            del self._dials[handler]
         if task.cancelled():
             return
         error = task.exception()

@@ -202,3 +202,32 @@ async def test_request_cancelled_while_connecting_is_not_sent(member):
         await handler.end()
         assert not gone.finished.is_set()
     assert len(member.seen) == 1
+
+
+@pytest.mark.parametrize("outcome", ["pending", "refused", "connected"])
+async def test_abandoned_dial_does_not_affect_the_next_dial_of_its_handler(member, outcome):
+    """A proxy reuses the handler when it fails over, before the first dial's callback has run."""
+    member.act = sends(OK)
+    handler, loop = RecordingHandler(), asyncio.get_running_loop()
+
+    def fail_over():
+        opened.cancel(handler)
+        opened.send(member.url, handler, REQUEST)
+
+    async def dial(endpoint, factory):
+        if endpoint == member.url:
+            return (await opened.connect(endpoint, factory))[1]
+        if outcome == "connected":
+            _, connection = await opened.connect(member.url, factory)
+            loop.call_soon(fail_over)
+            return connection
+        loop.call_soon(fail_over)
+        if outcome == "pending":
+            await loop.create_future()
+        raise ConnectionRefusedError
+
+    opened = Pool(default_context, dial=dial)
+    opened.send("http://abandoned:1", handler, REQUEST)
+    assert await handler.end() == b"{}"
+    assert [connection.endpoint for connection in opened.connections] == [member.url]
+    await opened.close()
