@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from kvraft.embedded.sync import SyncCluster as SyncCluster
     from kvraft.embedded.sync import SyncNode as SyncNode
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"
 
 _moved.MovedModuleImporter().install()
 

@@ -13,7 +13,13 @@ import sys
 from pathlib import Path
 from typing import Final
 
-RELEASES: Final = {"0.1.0": "eae3917", "0.2.0": "1cd5379", "0.3.0": "59d648a2", "0.4.0": "af418de3"}
+RELEASES: Final = {
+    "0.1.0": "eae3917",
+    "0.2.0": "1cd5379",
+    "0.3.0": "59d648a2",
+    "0.4.0": "af418de3",
+    "0.5.0": "324327e4",
+}
 """The commit of each release, oldest first."""
 WITHOUT_V3: Final = tuple(RELEASES.values())[:3]
 COMMIT: Final = RELEASES["0.1.0"]

@@ -1,8 +1,8 @@
-"""The v3 keys, leases, users and tokens of 0.4.0, in its data and during a rolling upgrade.
+"""The v3 keys, leases, users and tokens of each release, in its data and during a rolling upgrade.
 
-`af418de3/data.tar.xz` has a data directory and a backup that this commit wrote, with what its
-server and `kvraft verify` reported. It was made by `python -m tests.released.test_v3_upgrade`, and
-must never be made again.
+`COMMIT/data.tar.xz` has a data directory and backups that this commit wrote, with what its server
+and `kvraft verify` reported. `python -m tests.released.test_v3_upgrade` makes the archive of the
+newest release. An archive must never be made again.
 """
 
 from __future__ import annotations
@@ -24,10 +24,17 @@ from tests.released.test_format_2 import V3, YEARS_S, call, contents, fill
 from tests.released.test_released import Start, run_kvraft, start  # noqa: F401
 from tests.released.test_upgrade import restart, run_under_leader, wait_for_corruption_check
 
-COMMIT: Final = released.RELEASES["0.4.0"]
-ARCHIVE: Final = Path(__file__).with_name(COMMIT) / "data.tar.xz"
+COMMITS: Final = [one for one in released.RELEASES.values() if one not in released.WITHOUT_V3]
+SOURCES: Final = [
+    *((commit, source) for commit in COMMITS for source in ("m1.data", "all.backup")),
+    *((commit, "etcd.db") for commit in COMMITS[1:]),  # 0.4.0 could not write etcd's format
+]
 PASSWORDS: Final = {"root": ROOT_PASSWORD, "app": "battery staple"}
 APP_KEYS: Final = {"key": b"app/", "range_end": b"app0"}
+
+
+def archive_of(commit: str) -> Path:
+    return Path(__file__).with_name(commit) / "data.tar.xz"
 
 
 def log_in(member: Member, name: str) -> str:
@@ -72,14 +79,14 @@ def digests(command: tuple[str, ...], place: Path) -> list[str]:
 
 
 @pytest.fixture
-def stored(tmp_path: Path) -> Path:
-    with tarfile.open(ARCHIVE) as packed:
+def stored(commit: str, tmp_path: Path) -> Path:
+    with tarfile.open(archive_of(commit)) as packed:
         packed.extractall(tmp_path / "stored", filter="tar")
     return tmp_path / "stored"
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize("source", ["m1.data", "all.backup"])
+@pytest.mark.parametrize(("commit", "source"), SOURCES)
 def test_released_data_keeps_its_keys_leases_and_users(
     source: str,
     stored: Path,
@@ -88,6 +95,7 @@ def test_released_data_keeps_its_keys_leases_and_users(
     expected, data_dir = json.loads((stored / "expected.json").read_text()), stored / source
     if source == "all.backup":
         assert digests(KVRAFT, stored) == expected["digests"]
+    if source != "m1.data":
         run_kvraft("restore", stored / source, "--data-dir", data_dir := stored / "restored")
     member = start(data_dir, V3)
     assert contents_with_auth(member) == expected["contents"]
@@ -97,9 +105,10 @@ def test_released_data_keeps_its_keys_leases_and_users(
 @pytest.mark.slow
 @pytest.mark.released
 @pytest.mark.timeout(300)
-def test_a_cluster_with_v3_auth_is_upgraded_member_by_member(tmp_path: Path) -> None:
+@pytest.mark.parametrize("commit", COMMITS)
+def test_a_cluster_with_v3_auth_is_upgraded_member_by_member(commit: str, tmp_path: Path) -> None:
     """Each version leads the mixed cluster, and accepts the tokens that the other has issued."""
-    released.unpack(tmp_path / "old", COMMIT)
+    released.unpack(tmp_path / "old", commit)
     with Cluster(released.command(tmp_path / "old"), 3, tmp_path) as cluster:
         members, written = cluster.members, []
         for member in members:
@@ -126,9 +135,9 @@ def test_a_cluster_with_v3_auth_is_upgraded_member_by_member(tmp_path: Path) -> 
             assert call(member, "kv/range", tokens[0], **APP_KEYS)["count"] == str(len(written))
 
 
-def make_archive() -> None:
+def make_archive(commit: str) -> None:
     with tempfile.TemporaryDirectory() as name:
-        released.unpack((place := Path(name)) / "old", COMMIT)
+        released.unpack((place := Path(name)) / "old", commit)
         command = released.command(place / "old")
         with Cluster(command, 1, place) as cluster:
             (member,) = cluster.members
@@ -142,14 +151,16 @@ def make_archive() -> None:
             found = contents_with_auth(member)
             member.terminate()
         assert list(member.data_dir.glob("member/snap/*.snap"))
-        backup = ("backup", "--data-dir", member.data_dir, "--out", place / "all.backup")
-        subprocess.run([*command, *backup], check=True)
+        backup = ("backup", "--data-dir", member.data_dir, "--out")
+        subprocess.run([*command, *backup, place / "all.backup"], check=True)
+        subprocess.run([*command, *backup, place / "etcd.db", "--format", "etcd"], check=True)
         expected = {"contents": found, "digests": digests(command, place)}
         (place / "expected.json").write_text(json.dumps(expected))
-        with tarfile.open(ARCHIVE, "x:xz") as packed:
-            for part in ("m1.data", "all.backup", "expected.json"):
+        archive_of(commit).parent.mkdir()
+        with tarfile.open(archive_of(commit), "x:xz") as packed:
+            for part in ("m1.data", "all.backup", "etcd.db", "expected.json"):
                 packed.add(place / part, part)
 
 
 if __name__ == "__main__":
-    make_archive()
+    make_archive(COMMITS[-1])
