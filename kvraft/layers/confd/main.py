@@ -11,6 +11,7 @@ import select
 import signal
 import sys
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import nullcontext
 from typing import TYPE_CHECKING, Final, NoReturn
 
 from kvraft.errors import CallerError, KvraftError
@@ -22,7 +23,7 @@ from kvraft.layers.confd.errors import RETRY_S, KeySkipped
 from kvraft.layers.confd.logger import log
 from kvraft.layers.confd.resource import Group, Resource, ResourceError, find, group_resources, load
 from kvraft.layers.confd.settings import ConfdSettings
-from kvraft.layers.confd.update import Lock, RunSettings, Updater, read_group
+from kvraft.layers.confd.update import Lock, RunSettings, Updater, read_group, update_watchdog
 from kvraft.lib import system
 from kvraft.lib.program.flags import Exit
 
@@ -153,7 +154,8 @@ def _run_each(options: ConfdSettings, backend: Backend, updater: Updater) -> Kvr
     groups, last = _load_groups(options)
     for group in groups:
         try:
-            updater.make(group, read_group(backend, group)[0])
+            with nullcontext() if options.onetime else update_watchdog():
+                updater.make(group, read_group(backend, group)[0])
         except KvraftError as error:
             log.error("%s", error)
             if options.onetime or not isinstance(error, KeySkipped):

@@ -22,7 +22,10 @@ from kvraft.layers.confd.logger import log
 from kvraft.layers.confd.resource import Group, Resource, check_group
 from kvraft.layers.confd.staged_file import ReloadMarker
 from kvraft.lib.go.template import TemplateError
+from kvraft.lib.program import watchdog
 
+# Large templates take seconds. One that is merely slow must finish, since a restart would not help.
+UPDATE_CPU_LIMIT_S: Final = 300
 LOCK_TTL_S: Final = 30  # how long a crashed machine can block other machines
 
 
@@ -51,6 +54,11 @@ class RunSettings(NamedTuple):
 
 def _no_lock() -> None:
     """Do nothing: this is the `check_lock` of a group that needs no lock."""
+
+
+def update_watchdog() -> AbstractContextManager[object]:
+    """Abort the process if reading and rendering one group spins."""
+    return watchdog.cpu_limit(UPDATE_CPU_LIMIT_S, "an update")
 
 
 def read_group(backend: Backend, group: Group) -> tuple[list[Listing], int]:

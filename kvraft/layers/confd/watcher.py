@@ -27,7 +27,7 @@ from kvraft.layers.confd.backends.listing import Backend, Change, Closed, Listin
 from kvraft.layers.confd.errors import RETRY_S, retry_delay_s
 from kvraft.layers.confd.logger import log
 from kvraft.layers.confd.resource import Group
-from kvraft.layers.confd.update import Updater, read_group
+from kvraft.layers.confd.update import Updater, read_group, update_watchdog
 
 SHUTDOWN_GRACE_S: Final = 2.0  # for runs in progress at shutdown; most take milliseconds
 
@@ -160,7 +160,7 @@ class GroupWatcher:
     def _run(self, progress: Progress, listings: list[Listing] | None = None) -> Progress:
         index = retry_s = None
         try:
-            with self.running:
+            with self.running, update_watchdog():
                 if self._ended.is_set():
                     raise Closed
                 if listings is None:

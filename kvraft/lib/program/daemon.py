@@ -21,7 +21,7 @@ from typing import Any, Final
 from kvraft.errors import StorageError
 from kvraft.lib import system
 from kvraft.lib.files import has_terminal
-from kvraft.lib.program import logs, memory, process
+from kvraft.lib.program import logs, memory, process, watchdog
 from kvraft.lib.program.notify import Notifier
 from kvraft.lib.program.process import ExitStatus, StartRefused, count_descriptors
 from kvraft.lib.system import loops
@@ -100,8 +100,16 @@ Start = Callable[[Shutdown], Coroutine[Any, Any, Server]]
 """Starts the server, or raises StartRefused; the server uses the `Shutdown` for later errors."""
 
 
-async def run(start: Start, signals: Sequence[signal.Signals] = SHUTDOWN_SIGNALS) -> ExitStatus:
-    """Run a server until one of the signals or a failure ends it."""
+async def run(
+    start: Start,
+    signals: Sequence[signal.Signals] = SHUTDOWN_SIGNALS,
+    *,
+    abort_if_hung: bool = True,
+) -> ExitStatus:
+    """Run a server until one of the signals or a failure ends it.
+
+    `abort_if_hung` applies between startup and shutdown, which may block the loop for long.
+    """
     loop = asyncio.get_running_loop()
     memory.exit_on_exhaustion(loop)
     shutdown = Shutdown()
@@ -132,11 +140,11 @@ async def run(start: Start, signals: Sequence[signal.Signals] = SHUTDOWN_SIGNALS
         notifier.status(" ".join(line.text for line in refusal.lines))
         notifier.close()
         return refusal.code
-    return await _serve(server, shutdown, notifier, hangup)
+    return await _serve(server, shutdown, notifier, hangup, abort_if_hung)
 
 
 async def _serve(
-    server: Server, shutdown: Shutdown, notifier: Notifier, hangup: Hangup
+    server: Server, shutdown: Shutdown, notifier: Notifier, hangup: Hangup, abort_if_hung: bool
 ) -> ExitStatus:
     reporter = StatusReporter(server, notifier)
 
@@ -147,6 +155,8 @@ async def _serve(
 
     hangup.handle(reload)
     reporter.start()
+    if abort_if_hung:
+        await watchdog.watch_loop(until=shutdown.future)
     exit_status = _log_shutdown(await shutdown.future)
     notifier.stopping()
     if isinstance(exit_status, signal.Signals):

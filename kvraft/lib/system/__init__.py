@@ -4,9 +4,9 @@ The client, `kvraftctl`, the fixtures, members in memory and `kvraft dev` run on
 get from here whatever one of the systems lacks. Other features start by calling `unix_only` or
 `linux_only`, and may then use that system's calls directly.
 
-`loops` and `signals` have what needs asyncio or `signal`, which would slow down the start of every
-`kvraftctl` command. The package is never compiled, since mypyc would keep only the branches of the
-system that it runs on.
+`loops`, `signals` and `cpu_timer` have what needs asyncio, `signal` or ctypes, which would slow
+down the start of every `kvraftctl` command. The package is never compiled, since mypyc would keep
+only the branches of the system that it runs on.
 """
 
 from __future__ import annotations

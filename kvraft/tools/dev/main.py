@@ -52,7 +52,9 @@ def main(argv: Sequence[str]) -> None:
     screen = Screen(sys.stdout or io.StringIO(), os.environ)
     # With nohup, or in the background, Ctrl-C is ignored, and must stay so.
     signals = [one for one in SHUTDOWN_SIGNALS if signal.getsignal(one) is not signal.SIG_IGN]
-    process.run_to_end(daemon.run(partial(_start, settings, screen, sys.stdin), signals))
+    start = partial(_start, settings, screen, sys.stdin)
+    # Nothing would restart it, and an abort would not restore the terminal.
+    process.run_to_end(daemon.run(start, signals, abort_if_hung=False))
 
 
 async def _start(

@@ -37,6 +37,7 @@ from kvraft.lib.http.message import (
     Headers,
     encode_end_to_end_headers,
 )
+from kvraft.lib.program import watchdog
 
 if TYPE_CHECKING:
     from contextlib import AbstractContextManager
@@ -59,6 +60,7 @@ class _ClientThread:
 
         self.client = client
         self.portal = Portal("confd-client")
+        self.portal.submit(watchdog.watch_loop)
         self.blocking = SyncClient.within(self.portal, client)
 
 

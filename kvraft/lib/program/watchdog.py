@@ -1,0 +1,54 @@
+"""Aborts a daemon that spins, so that any supervisor can restart it.
+
+Only the CPU time of the watched thread counts. So a process survives SIGSTOP, a suspend, a hung
+disk and the work of other threads, and a thread that is blocked forever is not detected.
+
+Never use this in a process that belongs to an application.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, suppress
+from typing import TYPE_CHECKING, Any, Final
+
+if TYPE_CHECKING:
+    from asyncio import Future
+
+# The member's WatchdogSec, so that this ends no process that systemd would let live.
+LOOP_CPU_LIMIT_S: Final = 30
+RESET_INTERVAL_S: Final = 1.0  # a small part of that limit, and no load for an idle process
+
+
+@contextmanager
+def cpu_limit(limit_s: float, subject: str) -> Iterator[Callable[[], None]]:
+    """Abort the process if this thread uses that much CPU time inside the block.
+
+    Yields a function that resets the count. Does nothing on a system without CPU timers.
+    """
+    timer = None
+    # Python may be built without ctypes, and a sandbox may forbid timers.
+    with suppress(ImportError, OSError, ValueError):
+        from kvraft.lib.system import cpu_timer
+
+        if cpu_timer.SUPPORTED:
+            timer = cpu_timer.AbortTimer(
+                f"kvraft watchdog: {subject} is hung after {limit_s} s of CPU time, exiting"
+            )
+    if timer is None:
+        yield lambda: None
+        return
+    with closing(timer):
+        timer.arm(limit_s)
+        yield lambda: timer.arm(limit_s)
+
+
+async def watch_loop(until: Future[Any] | None = None) -> None:
+    """Abort the process if the running loop spins in one iteration; by default until canceled."""
+    import asyncio  # confd often runs without it, and then starts faster
+
+    until = until or asyncio.Future()
+    with cpu_limit(LOOP_CPU_LIMIT_S, "the event loop") as reset:
+        while not until.done():
+            await asyncio.wait((until,), timeout=RESET_INTERVAL_S)
+            reset()
