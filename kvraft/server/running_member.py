@@ -19,6 +19,7 @@ from kvraft.core.replica.replica import ReplicaSettings
 from kvraft.lib.clock import SystemClock
 from kvraft.lib.http.guards import Guards
 from kvraft.lib.net.urls import format_url, parse_address
+from kvraft.lib.program.background import logged_task
 from kvraft.lib.program.logs import logger
 from kvraft.server.api.client_port import ClientPort
 from kvraft.server.bootstrap import addresses, replica_builder
@@ -177,7 +178,7 @@ class RunningMember:
         if config.certificates is not None:
             config.certificates.start()
         if self._follow_up is not None:
-            self._follow_up_task = asyncio.create_task(self._follow_up(self.member))
+            self._follow_up_task = logged_task(self._follow_up(self.member), "startup follow-up")
 
     def campaign(self, *, first: bool = False) -> None:
         """Start an election without waiting for the timeout, if there cannot be a leader yet.

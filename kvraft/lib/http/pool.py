@@ -248,12 +248,13 @@ class Pool:
             handler.on_error(ConnectError(task.result().loss_reason))
 
     def _sweep(self) -> None:
-        now_s = self._loop.time()
-        for connection in list(self.connections):
-            connection.check_deadline(now_s)
         self._timer = None
         if self.connections:
             self._timer = self._loop.call_later(POOL_SWEEP_S, self._sweep)
+        # Last, so that an exception in a handler does not end all timeouts.
+        now_s = self._loop.time()
+        for connection in list(self.connections):
+            connection.check_deadline(now_s)
 
 
 class BufferingHandler:

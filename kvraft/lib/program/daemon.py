@@ -22,6 +22,7 @@ from kvraft.errors import StorageError
 from kvraft.lib import system
 from kvraft.lib.files import has_terminal
 from kvraft.lib.program import logs, memory, process, watchdog
+from kvraft.lib.program.background import log_errors, logged_task
 from kvraft.lib.program.notify import Notifier
 from kvraft.lib.program.process import ExitStatus, StartRefused, count_descriptors
 from kvraft.lib.system import loops
@@ -236,16 +237,17 @@ class StatusReporter:
     def _tick(self) -> None:
         loop = asyncio.get_running_loop()
         now_s = loop.time()
-        self._report(now_s)
+        with log_errors("status report"):
+            self._report(now_s)
         if now_s >= self._next_descriptor_check_s:
             self._next_descriptor_check_s = now_s + _DESCRIPTOR_CHECK_S
-            self._descriptor_check = loop.create_task(self._check_descriptors(), name="descriptors")
-        if now_s >= self._next_memory_check_s:
-            self._next_memory_check_s = now_s + (_REPEAT_WARNING_S if _warn_of_memory() else 0)
-        logs.flush_repeats()
+            self._descriptor_check = logged_task(self._check_descriptors(), "descriptors")
         self._timer = loop.call_later(
             _WAITING_TICK_S if self._awaiting_ready else _TICK_S, self._tick
         )
+        logs.flush_repeats()
+        if now_s >= self._next_memory_check_s:
+            self._next_memory_check_s = now_s + (_REPEAT_WARNING_S if _warn_of_memory() else 0)
 
     def _report(self, now_s: float) -> None:
         if not self._notifier.connected:

@@ -20,6 +20,7 @@ from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.store.errors import StoreError
 from kvraft.core.store.event import Event
 from kvraft.core.store.request import Op, Request
+from kvraft.lib.program.background import log_errors
 from kvraft.server.api.errors import RAFT_INTERNAL, STORE_ERRORS, ErrorCode
 from kvraft.server.api.params import Params
 from kvraft.server.api.service import ClientAuthorizer, Service
@@ -80,11 +81,13 @@ class StartupQueue:
         if self._service.accepting():
             self._waiting = deque()
             for _, resume, _ in waiting:
-                resume()
+                with log_errors("held request"):
+                    resume()
             return
         now = self._loop.time()
         while waiting and waiting[0][0] <= now:
-            waiting.popleft()[2].on_error(RAFT_INTERNAL, TIMED_OUT, 0)
+            with log_errors("held request"):
+                waiting.popleft()[2].on_error(RAFT_INTERNAL, TIMED_OUT, 0)
         if waiting:
             self._poll_later()
 

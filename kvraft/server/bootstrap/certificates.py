@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from kvraft.lib.program.background import log_errors
 from kvraft.lib.program.logs import DedupLogger, logger
 from kvraft.server.transport.tls import Tls, TlsFiles, prepare
 
@@ -79,8 +80,10 @@ class Certificates:
                     await self._reload_requested.wait()
             self._reload_requested.clear()
             for tls in self._watched_sides():
-                await asyncio.to_thread(tls.reload_if_changed)
-            self._problem_log.update(*self.problems())
+                with log_errors("certificate reload"):
+                    await asyncio.to_thread(tls.reload_if_changed)
+            with log_errors("certificate check"):
+                self._problem_log.update(*self.problems())
 
 
 def proxy_peer_urls(settings: ServerSettings) -> tuple[str, ...]:

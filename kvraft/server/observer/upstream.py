@@ -12,6 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from kvraft.lib.http.message import ConnectError, ConnectionLost
+from kvraft.lib.program.background import logged_task
 from kvraft.server.http.response import V3_PREFIXES
 from kvraft.server.proxy.forwarder import SAFE_METHODS, ForwardedRequest
 from kvraft.server.proxy.main import get
@@ -159,7 +160,9 @@ class _ReadYourWritesForwarding(ForwardedRequest):
                 key_index=int(key_index[1]) if key_index else 0,
             )
         else:
-            self._index_query = loop.create_task(self._query_commit_index(connection.endpoint))
+            self._index_query = logged_task(
+                self._query_commit_index(connection.endpoint), "commit index query"
+            )
 
     def _timeout_s(self) -> float:
         """Return how long the response may be held.

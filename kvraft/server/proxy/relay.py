@@ -14,6 +14,7 @@ import asyncio
 from typing import TYPE_CHECKING, Final, cast
 
 from kvraft.lib.program import logs
+from kvraft.lib.program.background import logged_task
 from kvraft.server.http.http2_frames import PREFACE, READ_ONLY_PREFACE, RELAYED_PREFACE
 
 if TYPE_CHECKING:
@@ -59,7 +60,7 @@ class Relay(asyncio.Protocol):
             self.abort()
         elif len(self._input) >= len(PREFACE) and self._dial is None:
             self.set_reading(False)
-            self._dial = self._port.loop.create_task(self._connect())
+            self._dial = logged_task(self._connect(), "relay dial")
 
     async def _connect(self) -> None:
         for endpoint in self._context.director.available():

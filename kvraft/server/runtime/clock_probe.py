@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 from kvraft.core.ids import format_id
 from kvraft.core.replica import limits as replica_limits
 from kvraft.lib.go.durations import go_duration
+from kvraft.lib.program.background import log_errors
 from kvraft.lib.program.logs import logger
 from kvraft.lib.program.process import count_descriptors
 from kvraft.server.bootstrap import limits as start_limits
@@ -82,13 +83,15 @@ class ClockProbe:
 
     async def _count_descriptors(self) -> None:
         while True:
-            self._metrics.descriptors = await asyncio.to_thread(count_descriptors)
+            with log_errors("descriptor count"):
+                self._metrics.descriptors = await asyncio.to_thread(count_descriptors)
             await asyncio.sleep(DESCRIPTORS_REFRESH_S)
 
     async def _probe_members(self) -> None:
         while True:
             await asyncio.sleep(PROBE_INTERVAL_S)
-            await self.probe_round()
+            with log_errors("clock probe"):
+                await self.probe_round()
 
     async def probe_round(self) -> None:
         """Probe each other member once, and warn of large clock differences."""

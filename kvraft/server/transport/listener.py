@@ -19,6 +19,7 @@ from urllib.parse import unquote_to_bytes
 import httptools
 
 from kvraft.lib.clock import http_date
+from kvraft.lib.program.background import logged_task
 from kvraft.server.transport import limits
 from kvraft.server.transport.codec import FrameDecoder, MalformedFrame
 from kvraft.server.transport.handshake import (
@@ -310,7 +311,7 @@ class PeerConnection(asyncio.Protocol):
         if rest:
             reader.feed_data(rest)
         writer = asyncio.StreamWriter(transport, protocol, reader, asyncio.get_running_loop())
-        self._task = asyncio.create_task(self._member.receive_snapshot(reader, writer))
+        self._task = logged_task(self._member.receive_snapshot(reader, writer), "snapshot download")
         self._task.add_done_callback(partial(self._end_snapshot, writer))
 
     def _end_snapshot(self, writer: asyncio.StreamWriter, _task: asyncio.Task[None]) -> None:

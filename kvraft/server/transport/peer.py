@@ -18,6 +18,7 @@ from kvraft.lib.net.addresses import ServerAddress, server_address
 from kvraft.lib.net.dns_cache import DNS_CACHE
 from kvraft.lib.net.sockets import connect, connect_streams
 from kvraft.lib.net.tls import openssl_error_text, remote_alert
+from kvraft.lib.program.background import logged_task
 from kvraft.lib.program.memory import report_exhaustion
 from kvraft.server.transport import limits
 from kvraft.server.transport.handshake import (
@@ -117,7 +118,7 @@ class Peer:
         self._context = context
         self._election_ms = election_ms
         self._reported_failures: set[str] = set()
-        self._task = asyncio.create_task(self._keep_connected(), name=f"peer-{hello.to:x}")
+        self._task = logged_task(self._keep_connected(), f"peer-{hello.to:x}")
 
     @property
     def connected(self) -> bool:
@@ -141,7 +142,7 @@ class Peer:
         """Find out now whether the member's port refuses connections."""
         address, running = self._last_address, self._probe_task
         if address is not None and (running is None or running.done()):
-            self._probe_task = asyncio.create_task(self._probe(address))
+            self._probe_task = logged_task(self._probe(address), "peer probe")
 
     async def close(self) -> None:
         """Stop reconnecting, and close the connection once all frames are sent."""
@@ -169,20 +170,24 @@ class Peer:
             url = self.urls[attempt % len(self.urls)]
             attempt += 1
             try:
-                await self._stay_connected(url)
-            except (OSError, TimeoutError, HandshakeError) as error:
-                self._report_failure(f"{url}: {describe_failure(error)}")
-                if isinstance(error, ConnectionRefusedError) and self.last_working_url in ("", url):
-                    self._on_refused(self.member_id)
-                if isinstance(error, HandshakeError):
-                    # The cached address may belong to another machine by now.
-                    DNS_CACHE.mark_stale(server_address(url).host)
-                    if error.status == STATUS_REMOVED:
-                        self._on_removed(self.member_id)
+                await self._try_url(url)
             except Exception as error:  # this task must not end: nothing else reconnects
                 report_exhaustion(error)
                 self._report_failure(f"{url}: unexpected error: {error!r}")
             await asyncio.sleep(limits.PEER_RECONNECT_MS / 1000)
+
+    async def _try_url(self, url: str) -> None:
+        try:
+            await self._stay_connected(url)
+        except (OSError, TimeoutError, HandshakeError) as error:
+            self._report_failure(f"{url}: {describe_failure(error)}")
+            if isinstance(error, ConnectionRefusedError) and self.last_working_url in ("", url):
+                self._on_refused(self.member_id)
+            if isinstance(error, HandshakeError):
+                # The cached address may belong to another machine by now.
+                DNS_CACHE.mark_stale(server_address(url).host)
+                if error.status == STATUS_REMOVED:
+                    self._on_removed(self.member_id)
 
     async def _stay_connected(self, url: str) -> None:
         protocol = await dial(

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 from kvraft import __version__
 from kvraft.core.ids import format_id
 from kvraft.core.replica.quota import keys_limit_bytes
+from kvraft.lib.program.background import logged_task
 from kvraft.server.api.request_metrics import OTHER
 from kvraft.server.bootstrap.peer_documents import REPORT_PATH, NotServed
 from kvraft.server.transport.handshake import HandshakeError
@@ -97,7 +98,7 @@ class ClusterStatus:
         fetched_s, outcome = self._outcomes.get(member_id, (float("-inf"), {}))
         age_s = monotonic() - fetched_s
         if age_s >= REFRESH_S and member_id not in self._fetches:
-            self._fetches[member_id] = asyncio.create_task(self._fetch(member_id))
+            self._fetches[member_id] = logged_task(self._fetch(member_id), "member report")
         return outcome if age_s < MAX_AGE_S else {}
 
     async def _fetch(self, member_id: int) -> None:

@@ -231,3 +231,17 @@ async def test_abandoned_dial_does_not_affect_the_next_dial_of_its_handler(membe
     assert await handler.end() == b"{}"
     assert [connection.endpoint for connection in opened.connections] == [member.url]
     await opened.close()
+
+
+@pytest.mark.ci
+async def test_timeouts_continue_after_an_exception_in_a_handler(member):
+    member.act, reported = never_respond, []
+    asyncio.get_running_loop().set_exception_handler(lambda _, context: reported.append(context))
+    async with pool(response_timeout_ms=1) as opened:
+        faulty, later = RecordingHandler(), RecordingHandler()
+        faulty.on_error = lambda _: 1 / 0
+        opened.send(member.url, faulty, REQUEST, open_ended=False)
+        await until(lambda: bool(reported))
+        opened.send(member.url, later, REQUEST, open_ended=False)
+        with pytest.raises(ReadTimeout):
+            await later.end()

@@ -186,3 +186,15 @@ async def test_handshake_announces_the_peer_urls(port: Port) -> None:
         await until(lambda: len(port.member.callers) == 2)
     urls = [caller.peer_urls for caller in port.member.callers]
     assert urls == [(), ("http://a:1", "https://b:2")]
+
+
+async def test_peer_retries_after_an_exception_while_it_handles_a_failure(port, monkeypatch):
+    def refuse_once(*_):
+        monkeypatch.setattr(peer, "dial", dial)
+        raise ConnectionRefusedError
+
+    monkeypatch.setattr(peer, "dial", refuse_once)
+    monkeypatch.setattr(peer, "describe_failure", lambda _: 1 / 0)
+    async with running_peer(port.url) as sender:
+        await until(lambda: sender.peer.connected)
+        assert "ZeroDivisionError" in sender.states[0][1]
