@@ -7,6 +7,7 @@ little. (etcd-2.3.8.md, sections 2, 5 and 12.)
 
 # Annotations are not postponed: `NamedTuple` would compile them at each start.
 import json
+import re
 from collections.abc import Callable, Collection, Iterable
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
@@ -170,7 +171,7 @@ def valid_text(text: str | None) -> str:
     """Replace lone surrogates, as Go does: JSON can spell them, but they cannot be encoded."""
     if not text or text.isascii():
         return text or ""
-    return "".join(["\ufffd" if "\ud800" <= c <= "\udfff" else c for c in text])
+    return re.sub("[\ud800-\udfff]", "\ufffd", text)
 
 
 # --- errors -------------------------------------------------------------------------------

@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple
-from urllib.parse import quote, urlencode
+from urllib.parse import quote, quote_plus, urlencode
 
 from kvraft.client.codec import FORM, JSON, KEYS, NEW_ONLY
 
@@ -23,6 +23,9 @@ Value = str | bytes
 
 _SAFE: Final = "/:@!$&'()*+,=-._~"  # not escaped in a path, like letters and digits
 _NO_STATUS: Final[frozenset[int]] = frozenset()
+# For each byte: the first, second and third character of its escape in a form, or NUL.
+_PADDED_ESCAPES: Final = "".join(quote_plus(bytes([byte])).ljust(3, "\0") for byte in range(256))
+_ESCAPE_COLUMNS: Final = [_PADDED_ESCAPES[column::3].encode() for column in range(3)]
 
 
 class Request(NamedTuple):
@@ -96,17 +99,25 @@ def _format_index(name: str, index: int) -> str:
     return str(index)
 
 
+def escape_form_value(value: bytes) -> bytes:
+    """As `quote_plus`, which runs Python code for each byte, and takes seven times as long."""
+    padded = bytearray(3 * len(value))
+    for column, table in enumerate(_ESCAPE_COLUMNS):
+        padded[column::3] = value.translate(table)
+    return bytes(padded.translate(None, b"\0"))
+
+
 def _encode_form(
     value: bytes | None = None, ttl: int | None = None, prev_value: Value | None = None
 ) -> bytes:
-    fields: list[tuple[str, bytes | str]] = []
+    fields = []
     if value is not None:
-        fields.append(("value", value))
+        fields.append(b"value=" + escape_form_value(value))
     if ttl is not None:
-        fields.append(("ttl", _format_ttl(ttl)))
+        fields.append(b"ttl=" + _format_ttl(ttl).encode())
     if prev_value is not None:
-        fields.append(("prevValue", value_bytes(prev_value)))
-    return urlencode(fields).encode("ascii")
+        fields.append(b"prevValue=" + escape_form_value(value_bytes(prev_value)))
+    return b"&".join(fields)
 
 
 def get(

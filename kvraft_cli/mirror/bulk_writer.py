@@ -11,11 +11,10 @@ import asyncio
 import re
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple, TypeAlias
-from urllib.parse import quote_plus
 
 from kvraft.client.codec import KEYS
 from kvraft.client.errors import OutcomeUnknown
-from kvraft.client.requests import key_target
+from kvraft.client.requests import escape_form_value, key_target, value_bytes
 from kvraft.client.responses import Disposition, classify
 from kvraft.lib.http.client_connection import Connection
 from kvraft.lib.http.message import MAX_ERROR_BODY_BYTES, ConnectError, ConnectionLost
@@ -59,7 +58,7 @@ def put(key: str, entry: Entry, ttl_s: int | None, *, new: bool) -> Put:
     if entry.value is not None:
         value = entry.value
         if not _PLAIN_VALUE(value):
-            value = quote_plus(value, errors="surrogateescape")
+            value = escape_form_value(value_bytes(value)).decode()
         form = f"value={value}"
     if ttl_s is not None:
         form = f"ttl={ttl_s}&{form}" if form else f"ttl={ttl_s}"
