@@ -26,7 +26,7 @@ from kvraft.server.api.errors import (
     ErrorCode,
 )
 from kvraft.server.http.limits import PARSE_SLICE_BYTES
-from kvraft.server.http.target import PERCENT, is_well_escaped, percent_decode
+from kvraft.server.http.target import IN_FORM, PERCENT, percent_decode
 
 MAX_PARAMETERS: Final = 1000  # pairs of a query or form: 15 are known; a thousand take 1 ms
 MAX_CONTENT_TYPE_BYTES: Final = 4096  # a type and its parameters: 100 bytes are usual
@@ -115,8 +115,8 @@ def get_params(query: bytes) -> Params:
 
 def parse_params(query: bytes, form: bytes, method: bytes) -> Params:
     """Parse and validate the query and the form body of a request."""
-    if not query and form[:6] == b"value=" and is_plain(form):
-        return Params(form[6:])
+    if not query and form[:6] == b"value=" and not (_AMPERSAND in form or _SEMICOLON in form):
+        return Params(_decode(form[6:]))
     steps = read_params(query, form, method)
     while True:
         try:
@@ -165,15 +165,13 @@ def _collect_fields(text: bytes, fields: dict[bytes, bytes]) -> Generator[None, 
 
 def _decode(text: bytes) -> bytes:
     """Decode a name or a value, or a part of one that ends between two escapes."""
-    escaped = PERCENT in text
-    if escaped and not is_well_escaped(text):
+    decoded = percent_decode(text, IN_FORM) if PERCENT in text else text.replace(b"+", b" ")
+    if decoded is None:
         wrong = _BAD_ESCAPE(text)
         assert wrong is not None
         cause = f"invalid URL escape {quote(wrong[0].decode('utf-8', 'surrogateescape'))}"
         raise BadParameters(INVALID_FORM, cause.encode())
-    if _PLUS in text:
-        text = text.replace(b"+", b" ")
-    return percent_decode(text) if escaped else text
+    return decoded
 
 
 def _decode_long(text: bytes) -> Generator[None, None, bytes]:

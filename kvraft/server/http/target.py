@@ -18,24 +18,20 @@ MAX_PATH_SEGMENTS: Final = 4096  # slashes in a path; bounds the work of cleanin
 MAX_REDIRECT_BYTES: Final = 64 << 10  # a path and query that are sent back in a cleaner form: 2 ms
 
 PERCENT: Final = ord("%")  # an int: searching for one byte as `bytes` raises an error internally
-_HEX_DIGITS: Final = b"0123456789abcdefABCDEF"
-# Turns each hexadecimal digit into an `h`.
-_HEX_TO_H: Final = bytes.maketrans(_HEX_DIGITS + b"h", b"h" * len(_HEX_DIGITS) + b".")
+IN_PATH: Final = bytes.maketrans(b"%", b"=")
+IN_FORM: Final = bytes.maketrans(b"%+", b"= ")
 
 
-def is_well_escaped(text: bytes) -> bool:
-    """Whether two hexadecimal digits follow each percent sign."""
-    shape = text.translate(_HEX_TO_H)
-    return shape.count(b"%hh") == shape.count(b"%")
-
-
-def percent_decode(text: bytes) -> bytes:
-    """Decode well-formed percent escapes, of which a form may have three million.
+def percent_decode(text: bytes, notation: bytes = IN_PATH) -> bytes | None:
+    """Decode percent escapes, of which a form may have three million; None if one is malformed.
 
     Python's own decoder is written in Python. Quoted-printable is the same notation with another
-    sign, and `binascii` decodes it 20 times as fast.
+    sign, and `binascii` decodes it 20 times as fast. It accepts any input. But without line breaks,
+    only a well-formed escape shortens the text by two bytes.
     """
-    return a2b_qp(text.replace(b"=", b"=3D").replace(b"%", b"="))
+    escaped = text.replace(b"=", b"%3D").replace(b"\r", b"%0D").replace(b"\n", b"%0A")
+    decoded = a2b_qp(escaped.translate(notation))
+    return decoded if len(decoded) == len(escaped) - 2 * escaped.count(PERCENT) else None
 
 
 PARSER_METHODS: Final = frozenset(
@@ -116,9 +112,10 @@ def origin_form(target: bytes) -> bytes | None:
 def decode_path(path: bytes) -> bytes | None:
     """Decode the escapes of a path; None if one is malformed or the path is too deep."""
     if PERCENT in path:
-        if not is_well_escaped(path):
+        decoded = percent_decode(path)
+        if decoded is None:
             return None
-        path = percent_decode(path)
+        path = decoded
     return path if path.count(b"/") <= MAX_PATH_SEGMENTS else None
 
 

@@ -9,9 +9,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvraft.server.http.target import (
+    IN_FORM,
     clean_path,
     decode_path,
-    is_well_escaped,
     normalize_request_line,
     origin_form,
     percent_decode,
@@ -84,14 +84,13 @@ def test_redirects_match_go():
 def test_decoding_inverts_escaping(data):
     for safe in ("", "/", "=_ \r\n"):
         text = quote_from_bytes(data, safe=safe).encode("latin-1")
-        assert is_well_escaped(text)
         assert percent_decode(text) == data
 
 
-@given(st.text(alphabet="%%%=\r\n _.0aFhg\x00\xff", max_size=12))
+@given(st.text(alphabet="%%%+=\r\n _.0aFhg\x00\xff", max_size=12))
 def test_percent_decoding_matches_urllib(text):
     data = text.encode("latin-1")
     well = re.search(rb"%(?![0-9A-Fa-f]{2})", data) is None
-    assert is_well_escaped(data) == well
-    if well:
-        assert percent_decode(data) == unquote_to_bytes(data)
+    assert percent_decode(data) == (unquote_to_bytes(data) if well else None)
+    spaced = data.replace(b"+", b" ")
+    assert percent_decode(data, IN_FORM) == (unquote_to_bytes(spaced) if well else None)
