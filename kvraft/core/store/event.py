@@ -10,11 +10,12 @@ etcd-2.3.8.md, section 5.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from datetime import date
 from typing import Final
 
 from kvraft.core.store.node import EventNode, File
-from kvraft.lib.go.json_encoding import escape
+from kvraft.lib.go.json_encoding import PLACEHOLDER, escape, fill_in_slices
 
 _NS: Final = 1_000_000_000
 _DAY_NS: Final = 86_400 * _NS
@@ -61,10 +62,35 @@ COMPARE_AND_DELETE: Final = b"compareAndDelete"
 EXPIRE: Final = b"expire"
 
 
+class LongBody:
+    """A document that is encoded a slice at a time, once for all its readers."""
+
+    def __init__(self, slices: Iterator[bytes]) -> None:
+        self.pieces: list[bytes] = []
+        self._slices = slices
+
+    def advance(self) -> int:
+        """Encode the next piece, and return its size; 0 once `pieces` is complete."""
+        piece = next(self._slices, b"")
+        if piece:
+            self.pieces.append(piece)
+        return len(piece)
+
+
 class Event:
     """One successful change of one key."""
 
-    __slots__ = ("_body", "action", "index", "node", "path", "prev", "refresh", "time_ns")
+    __slots__ = (
+        "_body",
+        "_long_body",
+        "action",
+        "index",
+        "node",
+        "path",
+        "prev",
+        "refresh",
+        "time_ns",
+    )
 
     def __init__(
         self,
@@ -84,6 +110,7 @@ class Event:
         self.refresh = refresh  # only the ttl was renewed: watchers are not notified
         self.time_ns = time_ns  # log time at the change
         self._body: bytes | None = None
+        self._long_body: LongBody | None = None
 
     @property
     def created(self) -> bool:
@@ -104,24 +131,43 @@ class Event:
         """The JSON document, newline included."""
         body = self._body
         if body is None:
-            key = escape(self.path)
-            prev = self.prev
-            now_ns = self.time_ns
-            body = b'{"action":"%b","node":%b' % (self.action, self._node_json(key))
-            if prev is None:
-                body += b"}\n"
-            else:
-                body += b',"prevNode":%b}\n' % _event_node_json(key, prev, now_ns)
-            self._body = body
+            body = self._body = self._document(None)
         return body
+
+    def value_bytes(self) -> int:
+        """The size of the values in the document; large ones must be encoded in slices."""
+        node, prev = self.node, self.prev
+        size = len(node.value) if type(node) is File else 0
+        return size + len(prev.value) if type(prev) is File else size
+
+    def body_slices(self) -> Iterator[bytes]:
+        """The document in pieces, which are not cached."""
+        values: list[bytes] = []
+        return fill_in_slices(self._document(values), values)
+
+    def long_body(self) -> LongBody:
+        """The document in pieces, which are cached."""
+        if self._long_body is None:
+            self._long_body = LongBody(self.body_slices())
+        return self._long_body
+
+    def _document(self, values: list[bytes] | None) -> bytes:
+        key, now_ns = escape(self.path), self.time_ns
+        node = (
+            self._removed_json(key)
+            if self.node is None
+            else node_json(key, self.node, now_ns, values)
+        )
+        if self.prev is None:
+            return b'{"action":"%b","node":%b}\n' % (self.action, node)
+        prev = node_json(key, self.prev, now_ns, values)
+        return b'{"action":"%b","node":%b,"prevNode":%b}\n' % (self.action, node, prev)
 
     def no_value_body(self) -> bytes:
         """The document for a request with `noValueOnSuccess`."""
         return b'{"action":"%b"}\n' % self.action
 
-    def _node_json(self, key: bytes) -> bytes:
-        if self.node is not None:
-            return _event_node_json(key, self.node, self.time_ns)
+    def _removed_json(self, key: bytes) -> bytes:
         removed = self.prev
         assert removed is not None, "a removal event lacks the removed node"
         # As in etcd, an expired directory is not marked as a directory.
@@ -134,13 +180,21 @@ class Event:
         )
 
 
-def _event_node_json(key: bytes, node: EventNode, now_ns: int) -> bytes:
-    content = b'"value":"%b"' % escape(node.value) if type(node) is File else b'"dir":true'
-    expiration_ns = node.expiration_ns
-    return b'{"key":"%b",%b%b,"modifiedIndex":%d,"createdIndex":%d}' % (
+def node_json(key: bytes, node: EventNode, now_ns: int, values: list[bytes] | None = None) -> bytes:
+    """Encode a node whose key is already escaped.
+
+    With `values`, return a template for `fill_in_slices`, and append the value to that list.
+    """
+    lifetime = lifetime_json(node.expiration_ns, now_ns) if node.expiration_ns else b""
+    if type(node) is not File:
+        fields = (key, lifetime, node.modified, node.created)
+        return b'{"key":"%b","dir":true%b,"modifiedIndex":%d,"createdIndex":%d}' % fields
+    if values is not None:
+        values.append(node.value)
+    return b'{"key":"%b","value":"%b"%b,"modifiedIndex":%d,"createdIndex":%d}' % (
         key,
-        content,
-        lifetime_json(expiration_ns, now_ns) if expiration_ns else b"",
+        escape(node.value) if values is None else PLACEHOLDER,
+        lifetime,
         node.modified,
         node.created,
     )
@@ -148,6 +202,13 @@ def _event_node_json(key: bytes, node: EventNode, now_ns: int) -> bytes:
 
 def lifetime_json(expiration_ns: int, now_ns: int) -> bytes:
     """Encode the fields `expiration` and `ttl` of an expiring node, each after a comma."""
+    return expiration_json(expiration_ns) + ttl_json(expiration_ns, now_ns)
+
+
+def expiration_json(expiration_ns: int) -> bytes:
+    return b',"expiration":"%b"' % rfc3339(expiration_ns)
+
+
+def ttl_json(expiration_ns: int, now_ns: int) -> bytes:
     left = remaining_seconds(expiration_ns, now_ns)
-    ttl = b',"ttl":%d' % left if left else b""
-    return b',"expiration":"%b"%b' % (rfc3339(expiration_ns), ttl)
+    return b',"ttl":%d' % left if left else b""

@@ -34,16 +34,16 @@ from kvraft.core.store.records import RecordListener, ServerRecords
 from kvraft.core.store.request import Op, Request
 from kvraft.core.store.snapshot import PAUSE_CHUNK, Restorer, SnapshotView, StoreState
 from kvraft.core.store.view import (
+    GET_DOCUMENT,
     DirectoryView,
     FrozenTree,
     NameListing,
     NameQuery,
     OpenViews,
     Reclaimer,
-    file_json,
 )
 from kvraft.core.store.watch import Watcher, WatcherHub
-from kvraft.lib.go.json_encoding import escape
+from kvraft.lib.go.json_encoding import ESCAPE_SLICE_BYTES, escape
 
 if TYPE_CHECKING:
     from kvraft.core.mvcc.store import MvccStore
@@ -219,10 +219,9 @@ class Store:
             self.stats.gets_fail += 1
             raise
         self.stats.gets_success += 1
-        if type(node) is File:
-            key = escape(clean(path))
-            return b'{"action":"get","node":%b}\n' % file_json(key, node, now_ns)
-        assert type(node) is Directory
+        if type(node) is File and len(node.value) <= ESCAPE_SLICE_BYTES:
+            prefix = escape(clean(path)[: -len(node.name)])
+            return GET_DOCUMENT % self._views.file_cache.json(prefix, node, now_ns)
         view = DirectoryView(self._views, node, clean(path), recursive, sorted_, now_ns)
         document = view.open_unless_small(GET_INLINE_NODES)
         if document is not None:

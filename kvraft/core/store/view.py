@@ -19,16 +19,18 @@ from itertools import islice
 from operator import attrgetter
 from typing import Any, NamedTuple
 
-from kvraft.core.store.event import lifetime_json, remaining_seconds
+from kvraft.core.store.event import lifetime_json, node_json, remaining_seconds
+from kvraft.core.store.file_cache import FileCache
 from kvraft.core.store.limits import RECLAIM_BACKLOG, SORT_RUN_NODES, VIEW_CHUNK_BYTES
 from kvraft.core.store.node import Directory, File, Node, size_of
 from kvraft.core.store.path import is_below
 from kvraft.core.store.ttl import Expirations
-from kvraft.lib.go.json_encoding import escape
+from kvraft.lib.go.json_encoding import ESCAPE_SLICE_BYTES, escape, fill_in_slices
 
 _BATCH_NODES = 256  # taken from a directory at once; limits what is held, not what is read
 _REFERENCE_BYTES = 8  # of a node in a list
 _SAVED_BYTES = 200  # of a saved directory, beside those references
+GET_DOCUMENT = b'{"action":"get","node":%b}\n'
 PREVIEW_BYTES = 80  # of a value in a listing of names: one line of a table
 
 
@@ -44,12 +46,13 @@ class SavedDirectory:
 
 
 class OpenViews:
-    """The open views of one store."""
+    """The open views of one store, and what they share."""
 
-    __slots__ = ("_open", "epoch", "garbage", "index", "removed_bytes")
+    __slots__ = ("_open", "epoch", "file_cache", "garbage", "index", "removed_bytes")
 
     def __init__(self) -> None:
         self.epoch = 0  # of the latest view; directories created later carry it
+        self.file_cache = FileCache()
         self.garbage: list[list[Any]] = []  # lists too long to be freed at once
         self.index = 0  # the store's, when it last opened a view
         self.removed_bytes = 0  # of all nodes so far that left the tree while a view may show them
@@ -186,12 +189,12 @@ class _Level:
 
 
 class DirectoryView(FrozenTree):
-    """The response to a get of a directory, as a JSON document in pieces."""
+    """The response to a get of a directory or of a large value, as a JSON document in pieces."""
 
     def __init__(
         self,
         views: OpenViews,
-        directory: Directory,
+        node: Node,
         path: bytes,
         recursive: bool,
         sorted_: bool,
@@ -203,7 +206,10 @@ class DirectoryView(FrozenTree):
         self._now_ns = now_ns
         self._budget = 0
         self._first_piece: bytes | None = None
-        self._pieces = self._document(directory)
+        if isinstance(node, File):
+            self._pieces = _file_slices(GET_DOCUMENT, escape(path), node, now_ns)
+        else:
+            self._pieces = self._document(node)
 
     def open_unless_small(self, max_nodes: int) -> bytes | None:
         """Return the whole document if it has at most `max_nodes` nodes; else open the view.
@@ -245,42 +251,41 @@ class DirectoryView(FrozenTree):
         stack = [
             self._begin_directory(pieces, b"" if self.path == b"/" else escape(self.path), root)
         ]
-        nodes = size = 0
+        cache, nodes, size = self._views.file_cache, 0, 0
         while stack:
             level = stack[-1]
-            node = next(level.entries, _END)
-            if node is _END:
+            for node in level.entries:
+                if node is None or nodes >= self._budget or size >= VIEW_CHUNK_BYTES:
+                    yield b"".join(pieces)
+                    pieces = []
+                    nodes = size = 0
+                    if node is None:
+                        continue
+                nodes += 1
+                if node.name[0] == _UNDERSCORE:
+                    continue
+                pieces.append(b"," if level.opened else b',"nodes":[')
+                level.opened = True
+                if isinstance(node, Directory):
+                    child = self._begin_directory(pieces, level.prefix + escape(node.name), node)
+                    size += len(child.prefix)
+                    if self._recursive:
+                        stack.append(child)
+                        break
+                    pieces.append(child.tail)
+                elif len(node.value) <= ESCAPE_SLICE_BYTES:
+                    piece = cache.json(level.prefix, node, self._now_ns)
+                    pieces.append(piece)
+                    size += len(piece)
+                else:
+                    key = level.prefix + escape(node.name)
+                    for piece in _file_slices(b"%b", key, node, self._now_ns):
+                        yield b"".join([*pieces, piece])
+                        pieces = []
+                    nodes = size = 0
+            else:
                 pieces.append(b"]" + level.tail if level.opened else level.tail)
                 stack.pop()
-                continue
-            if node is None or nodes >= self._budget or size >= VIEW_CHUNK_BYTES:
-                yield b"".join(pieces)
-                pieces = []
-                nodes = size = 0
-                if node is None:
-                    continue
-            name = node.name
-            nodes += 1
-            if name[0] == _UNDERSCORE:
-                continue
-            if level.opened:
-                pieces.append(b",")
-            else:
-                pieces.append(b',"nodes":[')
-                level.opened = True
-            key = level.prefix + escape(name)
-            if type(node) is File:
-                piece = file_json(key, node, self._now_ns)
-                pieces.append(piece)
-                size += len(piece)
-            else:
-                assert type(node) is Directory
-                child = self._begin_directory(pieces, key, node)
-                size += len(key)
-                if self._recursive:
-                    stack.append(child)
-                else:
-                    pieces.append(child.tail)
         pieces.append(b"}\n")
         yield b"".join(pieces)
 
@@ -300,7 +305,6 @@ class DirectoryView(FrozenTree):
 
 
 _NAME = attrgetter("name")
-_END: Node = Directory(b"", 0, 0, 0, 0)
 _UNDERSCORE = ord("_")
 
 
@@ -310,23 +314,10 @@ def _pop_all(run: list[Node]) -> Iterator[Node]:
         yield run.pop()
 
 
-def file_json(key: bytes, file: File, now_ns: int) -> bytes:
-    """The JSON object of a file whose key is already escaped."""
-    expiration_ns = file.expiration_ns
-    if expiration_ns:
-        return b'{"key":"%b","value":"%b"%b,"modifiedIndex":%d,"createdIndex":%d}' % (
-            key,
-            escape(file.value),
-            lifetime_json(expiration_ns, now_ns),
-            file.modified,
-            file.created,
-        )
-    return b'{"key":"%b","value":"%b","modifiedIndex":%d,"createdIndex":%d}' % (
-        key,
-        escape(file.value),
-        file.modified,
-        file.created,
-    )
+def _file_slices(around: bytes, key: bytes, file: File, now_ns: int) -> Iterator[bytes]:
+    """Encode a file with a large value, within the format `around`."""
+    values: list[bytes] = []
+    return fill_in_slices(around % node_json(key, file, now_ns, values), values)
 
 
 class Reclaimer:

@@ -62,6 +62,10 @@ class Watcher:
         self.owner: WatcherOwner | None = None  # serves the client
         self.woken = False  # already in the hub's list
 
+    def has_queued(self, count: int) -> bool:
+        """Whether so many events wait, apart from those that were found in the history."""
+        return len(self.events) >= count and self.events[-count].index > self.start_index
+
     def matches_history(self, event: Event) -> bool:
         """True if an event of the history is for this watcher.
 
@@ -154,14 +158,11 @@ class WatcherHub:
     def _deliver(self, watcher: Watcher, event: Event) -> None:
         if event.index < watcher.since_index:
             return
-        events = watcher.events
-        # Events that the registration found in the history do not count against the queue: it is
-        # over-full only if its last WATCH_QUEUE events are all newer.
-        if len(events) >= WATCH_QUEUE and events[-WATCH_QUEUE].index > watcher.start_index:
+        if watcher.has_queued(WATCH_QUEUE):
             watcher.overflowed = True
             self.remove(watcher)
         else:
-            events.append(event)
+            watcher.events.append(event)
             if not watcher.stream:
                 self.remove(watcher)
         self.wake(watcher)

@@ -11,46 +11,84 @@ of a directory once for all its children.
 from __future__ import annotations
 
 import json
-import re
+from collections.abc import Iterator
 from typing import Final
 
-# Maps every byte that may need escaping to another byte. Translating a string without such bytes
-# returns the same object, and is several times faster than any search.
-_PLAIN: Final = bytes(
-    0x21 if byte < 0x20 or byte > 0x7F or byte in b'"\\<>&' else byte for byte in range(256)
-)
-_SPECIAL: Final = re.compile(rb'[\x00-\x1f"\\<>&]|\xe2\x80[\xa8\xa9]')
-_STRAY: Final = re.compile(f"[{chr(0xDC80)}-{chr(0xDCFF)}]")
+ESCAPE_SLICE_BYTES: Final = 64 << 10  # escaped at once: 0.2 ms for JSON, 3 ms for random bytes
+PLACEHOLDER: Final = b"\0"  # for a string in a template; it never occurs in JSON
+
+_SHORT_BYTES: Final = 256  # up to here, the check with `_MARK_SPECIAL` is the faster one
+_QUOTE: Final = ord('"')
+_BACKSLASH: Final = ord("\\")
 _ESCAPES: Final[dict[bytes, bytes]] = {
     **{bytes([byte]): b"\\u%04x" % byte for byte in (*range(0x20), *b"<>&")},
-    b'"': b'\\"',
-    b"\\": b"\\\\",
     b"\n": b"\\n",
     b"\r": b"\\r",
     b"\t": b"\\t",
-    "\u2028".encode(): b"\\u2028",
-    "\u2029".encode(): b"\\u2029",
 }
+_NOT_IN_ESCAPES: Final = bytes(range(256)).translate(None, b"".join(_ESCAPES))
+# Maps every byte that may need escaping to another byte. Translating a string without such bytes
+# returns the same object, and is several times faster than any search.
+_MARK_SPECIAL: Final = bytes(
+    0x21 if byte < 0x20 or byte > 0x7F or byte in b'"\\<>&' else byte for byte in range(256)
+)
 
 
 def escape(text: bytes) -> bytes:
-    """Escape a string for JSON, without the quotes."""
-    if text.translate(_PLAIN) is text:
+    """Escape a string for JSON, without the quotes. Python runs only once per kind of byte."""
+    if len(text) <= _SHORT_BYTES and text.translate(_MARK_SPECIAL) is text:
         return text
-    escaped = _SPECIAL.sub(_escape_one, text)
-    if escaped.isascii():
-        return escaped
+    special = text.translate(None, _NOT_IN_ESCAPES)
+    if _BACKSLASH in text:
+        text = text.replace(b"\\", b"\\\\")
+    if _QUOTE in text:
+        text = text.replace(b'"', b'\\"')
+    while special:
+        byte = special[:1]
+        text = text.replace(byte, _ESCAPES[byte])
+        special = special.translate(None, byte)
+    return text if text.isascii() else _escape_non_ascii(text)
+
+
+def _escape_non_ascii(text: bytes) -> bytes:
     try:
-        escaped.decode()
+        decoded = text.decode()
     except UnicodeDecodeError:
-        # Every undecodable byte becomes one lone surrogate, which valid UTF-8 never holds.
-        decoded = escaped.decode(errors="surrogateescape")
-        return _STRAY.sub(r"\\ufffd", decoded).encode()
-    return escaped
+        # Each undecodable byte becomes a lone surrogate, which the encoder replaces with a `?`.
+        decoded = text.replace(b"?", PLACEHOLDER).decode("utf-8", "surrogateescape")
+        text = decoded.encode("utf-8", "replace").replace(b"?", b"\\ufffd")
+        text = text.replace(PLACEHOLDER, b"?")
+    if "\u2028" in decoded or "\u2029" in decoded:
+        text = text.replace(b"\xe2\x80\xa8", b"\\u2028").replace(b"\xe2\x80\xa9", b"\\u2029")
+    return text
 
 
-def _escape_one(match: re.Match[bytes]) -> bytes:
-    return _ESCAPES[match.group()]
+def fill_in_slices(
+    template: bytes, texts: list[bytes], slice_bytes: int = ESCAPE_SLICE_BYTES
+) -> Iterator[bytes]:
+    """Yield the template with an escaped text for each PLACEHOLDER; no piece is empty."""
+    parts = template.split(PLACEHOLDER)
+    piece, size = parts[0], 0
+    for number, text in enumerate(texts):
+        start = 0
+        while start < len(text):
+            if size >= slice_bytes:
+                yield piece
+                piece, size = b"", 0
+            end = _end_of_character(text, start + slice_bytes - size)
+            piece += escape(text[start:end])
+            size += end - start
+            start = end
+        piece += parts[number + 1]
+    yield piece
+
+
+def _end_of_character(text: bytes, position: int) -> int:
+    """Skip UTF-8's continuation bytes, of which a character has at most three."""
+    limit = min(position + 3, len(text))
+    while position < limit and text[position] & 0xC0 == 0x80:
+        position += 1
+    return min(position, limit)
 
 
 def go_json(value: object) -> bytes:

@@ -23,7 +23,7 @@ from kvraft.server.api.service import Service
 from kvraft.server.api.status_routes import add_status_routes
 from kvraft.server.http.exchange import Exchange
 from kvraft.server.http.port import Port
-from kvraft.server.http.response import JSON, METRICS, status_line
+from kvraft.server.http.response import JSON, LAST_CHUNK, METRICS, status_line
 from kvraft.server.http.router import Router
 
 MAX_FORM_BYTES: Final = 10 << 20  # a form body; what Go 1.19 allows
@@ -131,9 +131,10 @@ class ClientPort(Port):
             self.serves_reads = self._upstream.is_current()
             self.cluster_header += self._upstream.age_header()
         self.error_start = b"%b%bX-Etcd-Index: " % (JSON, self.cluster_header)
-        rest = (
-            b"%bX-Etcd-Index: %%d\r\nX-Raft-Index: %%d\r\nX-Raft-Term: %%d\r\n"
-            b"%bContent-Length: %%d\r\n\r\n%%b"
-        ) % (JSON + self.cluster_header, self.date_line)
-        self.ok_template = status_line(200, False) + rest
-        self.created_template = status_line(201, False) + rest
+        indices = b"X-Etcd-Index: %d\r\nX-Raft-Index: %d\r\nX-Raft-Term: %d\r\n"
+        headers = JSON + self.cluster_header + indices + self.date_line
+        with_length = headers + b"Content-Length: %d\r\n\r\n%b"
+        chunked = headers + b"Transfer-Encoding: chunked\r\n\r\n%x\r\n%b\r\n" + LAST_CHUNK
+        self.ok_template = status_line(200, False) + with_length
+        self.created_template = status_line(201, False) + with_length
+        self.chunked_ok_template = status_line(200, False) + chunked

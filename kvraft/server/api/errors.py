@@ -6,11 +6,12 @@ the constants below (etcd-2.3.8.md, section 12).
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.store.errors import ErrorKind
-from kvraft.lib.go.json_encoding import escape
+from kvraft.lib.go.json_encoding import PLACEHOLDER, escape, fill_in_slices
 
 
 class ErrorCode(NamedTuple):
@@ -61,13 +62,19 @@ STORE_ERRORS: Final = {
     ErrorKind.PATH_TOO_DEEP: INVALID_FIELD,
     ErrorKind.QUOTA_EXCEEDED: QUOTA_EXCEEDED,
 }
+_WITH_CAUSE: Final = b'%b,"cause":"%b","index":%d}\n'
 
 
 def error_body(code: ErrorCode, cause: bytes, index: int) -> bytes:
     """The document of an error; an empty cause is left out."""
     if cause:
-        return b'%b,"cause":"%b","index":%d}\n' % (code.start, escape(cause), index)
+        return _WITH_CAUSE % (code.start, escape(cause), index)
     return b'%b,"index":%d}\n' % (code.start, index)
+
+
+def error_slices(code: ErrorCode, cause: bytes, index: int) -> Iterator[bytes]:
+    """As `error_body`, for a long cause: that of a failed comparison has both values."""
+    return fill_in_slices(_WITH_CAUSE % (code.start, PLACEHOLDER, index), [cause])
 
 
 def failure_text(problem: Unavailable) -> str:

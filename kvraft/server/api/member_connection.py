@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import logging
 from bisect import bisect_left
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from time import monotonic as now
 from typing import TYPE_CHECKING, Final
 
@@ -21,13 +21,22 @@ from kvraft.core.auth.permission import GUEST_BITS, SWITCH_BIT
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.store.errors import StoreError
 from kvraft.core.store.event import Event
+from kvraft.core.store.limits import VIEW_CHUNK_BYTES
 from kvraft.core.store.path import looks_clean
 from kvraft.core.store.view import DirectoryView, NameListing
+from kvraft.lib.go.json_encoding import ESCAPE_SLICE_BYTES
 from kvraft.lib.http.guards import web_ui_stream_headers
 from kvraft.lib.program.memory import report_exhaustion
 from kvraft.server.api.access import NeededPermission
-from kvraft.server.api.errors import RAFT_INTERNAL, STORE_ERRORS, ErrorCode, error_body
+from kvraft.server.api.errors import (
+    RAFT_INTERNAL,
+    STORE_ERRORS,
+    ErrorCode,
+    error_body,
+    error_slices,
+)
 from kvraft.server.api.keys import put_request
+from kvraft.server.api.limits import JSON_BYTES_PER_US, VIEW_SLICE_NODES
 from kvraft.server.api.params import FORM, BadParameters, cached_get_params, is_plain, parse_params
 from kvraft.server.api.request_metrics import (
     DURATION_BUCKETS_S,
@@ -40,7 +49,8 @@ from kvraft.server.api.request_metrics import (
     WATCH,
     kind_of_get,
 )
-from kvraft.server.api.streams import Listing, WatchResponse
+from kvraft.server.api.streams import SlicedResponse, WatchResponse
+from kvraft.server.http.buffers import Reservation
 from kvraft.server.http.connection import HttpConnection, ParsedRequest
 from kvraft.server.http.exchange import GONE, Exchange, Stream
 from kvraft.server.http.limits import SMALL_INPUT_BYTES, SMALL_RESPONSE_BYTES
@@ -56,6 +66,7 @@ if TYPE_CHECKING:
 
 MAX_CACHED_HEADERS: Final = 256  # distinct sets of headers; a client has a few
 MAX_CACHED_HEADER_BYTES: Final = 1024  # per set: what clients send is shorter
+SHORT_BODY_BYTES: Final = 16 << 10  # is encoded and copied in well under a millisecond
 
 log = logging.getLogger("kvraft.etcdhttp")
 
@@ -324,12 +335,14 @@ class MemberConnection(ForwardingConnection):
 
     def on_read(self, index: int, body: bytes) -> None:
         """Respond to a read."""
-        if self._plain and len(body) <= SMALL_RESPONSE_BYTES and self._stage is not GONE:
-            service = self._service
+        if self._plain and len(body) <= SHORT_BODY_BYTES and self._stage is not GONE:
+            service, template = self._service, self.member.ok_template
+            if len(body) > SMALL_RESPONSE_BYTES:
+                template = self.member.chunked_ok_template
+                self._budget.spend(len(body) // JSON_BYTES_PER_US)
             self._outbox.put(
                 self,
-                self.member.ok_template
-                % (index, service.applied_index, service.applied_term, len(body), body),
+                template % (index, service.applied_index, service.applied_term, len(body), body),
             )
             took_s = now() - self._began_s
             if took_s <= FIRST_BUCKET_S:
@@ -340,14 +353,32 @@ class MemberConnection(ForwardingConnection):
                 self._count_duration(took_s)
             self._finish()
         else:
+            self._budget.spend(len(body) // JSON_BYTES_PER_US)
             self.respond(200, self.member.success_headers(index), body)
 
     def on_write(self, result: Event | StoreError | Unavailable) -> None:
         """Respond to a write."""
-        if type(result) is Event:
-            self._respond_with_event(result, result.body())
-        else:
+        if type(result) is not Event:
             self._respond_with_failure(result)
+        elif self._needs_slices(size := result.value_bytes()):
+            status = 201 if result.created else 200
+            headers = self.member.success_headers(result.index)
+            self._respond_in_slices(status, headers, result.body_slices(), size)
+        else:
+            self._respond_with_event(result, result.body())
+
+    def _needs_slices(self, text_bytes: int) -> bool:
+        """Many writes complete in one iteration, so the limit is lower once its budget is spent."""
+        return text_bytes > (SHORT_BODY_BYTES if self._budget.full else ESCAPE_SLICE_BYTES)
+
+    def _respond_in_slices(
+        self, status: int, headers: bytes, slices: Iterator[bytes], text_bytes: int
+    ) -> None:
+        memory = Reservation(self.port.response_buffers)
+        memory.add(text_bytes)
+        self.respond_with_stream(
+            headers, SlicedResponse(self, status, slices, memory.close), status
+        )
 
     def on_write_no_value(self, result: Event | StoreError | Unavailable) -> None:
         """Respond to a write with `noValueOnSuccess`."""
@@ -373,6 +404,7 @@ class MemberConnection(ForwardingConnection):
                 self._record_slow_request(took_s, 0.0)
             self._finish()
         else:
+            self._budget.spend(len(body) // JSON_BYTES_PER_US)
             status = 201 if event.created else 200
             self.respond(status, self.member.success_headers(event.index), body)
 
@@ -385,6 +417,12 @@ class MemberConnection(ForwardingConnection):
 
     def on_error(self, code: ErrorCode, cause: bytes, index: int) -> None:
         """Respond with an error code."""
+        if self._needs_slices(len(cause)):
+            headers = b"%b%d\r\n" % (self.member.error_start, index)
+            self._respond_in_slices(
+                code.status, headers, error_slices(code, cause, index), len(cause)
+            )
+            return
         body = error_body(code, cause, index)
         if self._plain and len(body) <= SMALL_RESPONSE_BYTES and self._stage is not GONE:
             port = self.member
@@ -408,16 +446,10 @@ class MemberConnection(ForwardingConnection):
         self, index: int, view: DirectoryView | NameListing, more_headers: bytes = b""
     ) -> None:
         """Respond to a read whose document is too long to be built at once."""
-        headers = more_headers + self.member.success_headers(index)
-        if self._stage is GONE or self._head_only:
-            view.close()
-            self._write_stream_headers(200, headers)
-            self._count_response(200)
-            self._finish()
-            return
-        self._write_stream_headers(200, headers)
-        self._stream = stream = Listing(self, view, self.port.loop)
-        stream.resume()
+        self._budget.spend(VIEW_CHUNK_BYTES // JSON_BYTES_PER_US)  # for its first slice
+        stream = SlicedResponse(self, 200, view.json_chunks(VIEW_SLICE_NODES), view.close)
+        view.on_evict = stream.abort
+        self.respond_with_stream(more_headers + self.member.success_headers(index), stream)
 
     def on_watch(self, index: int, watcher: Watcher) -> None:
         """Respond with the events of a watcher as they occur."""

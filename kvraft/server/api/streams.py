@@ -1,4 +1,4 @@
-"""Streamed responses: watches, and listings that are too long for one loop iteration.
+"""Streamed responses: watches, and documents that are too long for one loop iteration.
 
 Each writes only while the client keeps up. Events not yet written stay in the watcher's bounded
 queue. If that overflows, its contents are still delivered and the response is ended properly, so
@@ -7,18 +7,17 @@ that the client notices (etcd-2.3.8.md, sections 10 and 15).
 
 from __future__ import annotations
 
-from asyncio import AbstractEventLoop
 from collections import deque
+from collections.abc import Callable, Iterator
 from time import monotonic as now
 from typing import TYPE_CHECKING, Final
 
 from kvraft.core.store.limits import WATCH_BURST, WATCH_QUEUE
-from kvraft.server.api.limits import LISTING_COST_US, VIEW_SLICE_NODES
-from kvraft.server.http.scheduling import BYTES_PER_US
+from kvraft.lib.go.json_encoding import ESCAPE_SLICE_BYTES
+from kvraft.server.api.limits import JSON_BYTES_PER_US, LISTING_COST_US
 
 if TYPE_CHECKING:
     from kvraft.core.store.event import Event
-    from kvraft.core.store.view import DirectoryView, NameListing
     from kvraft.core.store.watch import Watcher
     from kvraft.server.api.service import Service
     from kvraft.server.http.exchange import Exchange
@@ -30,24 +29,23 @@ SHARED_WRITE_BYTES: Final = 16384  # events of a watch that leave together: a fe
 class WatchResponse:
     """Delivers the events of one watcher to one client; the watcher's owner."""
 
-    __slots__ = ("_exchange", "_is_deferred", "_service", "_watcher")
-    is_open_ended = True
+    __slots__ = ("_exchange", "_is_deferred", "_sent_pieces", "_service", "_watcher")
 
     def __init__(self, exchange: Exchange, service: Service, watcher: Watcher) -> None:
         self._exchange = exchange
         self._service = service  # not its store: that may be replaced by a received snapshot
         self._watcher = watcher
+        self._sent_pieces = 0  # of the first event, if that is large
         self._is_deferred = False
 
+    @property
+    def is_open_ended(self) -> bool:
+        """False for a long poll that has its event, and only has to write it."""
+        return self._watcher.stream or not self._watcher.events
+
     def watch_ready(self, watcher: Watcher) -> None:
-        """Schedule delivery: the watcher has new events, or has been dropped."""
-        budget = self._exchange.port.budget
-        # A client that keeps up must not lose its watch because the member has deferred it.
-        if not budget.full or len(watcher.events) + WATCH_BURST >= WATCH_QUEUE:
-            self._wake()
-        elif not self._is_deferred:
-            self._is_deferred = True
-            budget.later(self._wake_deferred)
+        """Deliver now or later: the watcher has new events, or has been dropped."""
+        self._wake()
 
     def _wake_deferred(self) -> None:
         self._is_deferred = False
@@ -66,11 +64,22 @@ class WatchResponse:
         exchange = self._exchange
         watcher = self._watcher
         events = watcher.events
+        budget = exchange.port.budget
         while events:
-            bodies = _pop_batch(events, batch_bytes if watcher.stream else 0)
-            exchange.port.budget.spend(WAKE_COST_US + sum(map(len, bodies)) // BYTES_PER_US)
-            exchange.chunks(bodies)
-            if not watcher.stream:
+            # A client that keeps up must not lose its watch because the member has deferred it.
+            if budget.full and not watcher.has_queued(WATCH_QUEUE - WATCH_BURST):
+                if not self._is_deferred:
+                    self._is_deferred = True
+                    budget.later(self._wake_deferred)
+                return
+            if _is_large(events[0]):
+                size = self._continue_large_event(events)
+            else:
+                bodies = _pop_batch(events, batch_bytes)
+                size = sum(map(len, bodies))
+                exchange.chunks(bodies)
+            budget.spend(WAKE_COST_US + size // JSON_BYTES_PER_US)
+            if not (watcher.stream or events):
                 self._complete()
                 return
             if exchange.paused:
@@ -81,6 +90,18 @@ class WatchResponse:
             else:
                 self.shut_down()
 
+    def _continue_large_event(self, events: deque[Event]) -> int:
+        """Encode or write one piece, and return its size. Some clients need one chunk per event."""
+        body, number = events[0].long_body(), self._sent_pieces
+        if size := body.advance():
+            return size
+        self._sent_pieces += 1
+        if self._sent_pieces == len(body.pieces):
+            self._sent_pieces = 0
+            events.popleft()
+        self._exchange.long_chunk(body.pieces, number)
+        return len(body.pieces[number])
+
     def _complete(self) -> None:
         """End the response; later events are not for this client."""
         self.abandon()
@@ -88,8 +109,9 @@ class WatchResponse:
 
     def shut_down(self) -> None:
         """Abort, as etcd does: a complete response without an event is not a JSON document."""
-        self.abandon()
-        self._exchange.abort_response()
+        if self.is_open_ended:
+            self.abandon()
+            self._exchange.abort_response()
 
     def abandon(self) -> None:
         """Take the watcher off the store's list."""
@@ -97,41 +119,36 @@ class WatchResponse:
         self._service.store.unwatch(self._watcher)
 
 
+def _is_large(event: Event) -> bool:
+    return event.value_bytes() > ESCAPE_SLICE_BYTES
+
+
 def _pop_batch(events: deque[Event], batch_bytes: int) -> list[bytes]:
     """Take the events for one write, since a write costs more than a small event."""
     bodies = [events.popleft().body()]
     size = len(bodies[0])
-    while events and size < batch_bytes:
+    while events and size < batch_bytes and not _is_large(events[0]):
         bodies.append(events.popleft().body())
         size += len(bodies[-1])
     return bodies
 
 
-class Listing:
-    """Writes a frozen view of the tree, one slice per loop iteration."""
+class SlicedResponse:
+    """Writes a long document, one slice per loop iteration."""
 
-    __slots__ = (
-        "_chunks",
-        "_client_s",
-        "_exchange",
-        "_loop",
-        "_scheduled",
-        "_paused_since_s",
-        "_view",
-    )
     is_open_ended = False
 
     def __init__(
-        self, exchange: Exchange, view: DirectoryView | NameListing, loop: AbstractEventLoop
+        self, exchange: Exchange, status: int, slices: Iterator[bytes], release: Callable[[], None]
     ) -> None:
+        """`release` frees what the slices are made from, such as a frozen view of the tree."""
         self._exchange = exchange
-        self._view: DirectoryView | NameListing | None = view
-        self._loop = loop
-        self._chunks = view.json_chunks(VIEW_SLICE_NODES)
+        self._status = status
+        self._slices = slices
+        self._release: Callable[[], None] | None = release
         self._scheduled = False
         self._paused_since_s = 0.0  # when the client stopped reading; 0 while it reads
         self._client_s = 0.0  # time spent waiting for the client to read
-        view.on_evict = self._abort
 
     def resume(self) -> None:
         """Continue in the next loop iteration."""
@@ -140,37 +157,35 @@ class Listing:
             self._paused_since_s = 0.0
         if not self._scheduled:
             self._scheduled = True
-            self._loop.call_soon(self._step)
+            self._exchange.port.loop.call_soon(self._step)
 
     def shut_down(self) -> None:
         """Keep writing to the end, since a truncated document is useless."""
 
     def abandon(self) -> None:
-        """Release the view."""
-        view = self._view
-        if view is not None:
-            self._view = None
-            view.close()
+        release, self._release = self._release, None
+        if release is not None:
+            release()
 
-    def _abort(self) -> None:
+    def abort(self) -> None:
         self.abandon()
         self._exchange.abort_response()
 
     def _step(self) -> None:
         self._scheduled = False
-        if self._view is None:
+        if self._release is None:
             return
         budget = self._exchange.port.budget
         if budget.full:
             self._scheduled = True
             budget.later(self._step, is_bulk=True)
             return
-        budget.spend(LISTING_COST_US)
-        data = next(self._chunks, None)
+        data = next(self._slices, None)
         if data is None:
             self.abandon()
-            self._exchange.end_stream(self._client_s)
+            self._exchange.end_stream(self._client_s, self._status)
             return
+        budget.spend(max(LISTING_COST_US, len(data) // JSON_BYTES_PER_US))
         if data:
             self._exchange.chunk(data)
         if self._exchange.paused:

@@ -157,15 +157,15 @@ class Exchange:
             self._is_deferred, self._probe_count = False, 0
         self.transport.write(data)
 
-    def respond_with_stream(self, headers: bytes, stream: Stream) -> None:
+    def respond_with_stream(self, headers: bytes, stream: Stream, status: int = 200) -> None:
         """Respond with the output of a stream."""
         if self._stage is GONE:
             stream.abandon()
             return
-        self._write_stream_headers(200, headers)
+        self._write_stream_headers(status, headers)
         if self._head_only:
             stream.abandon()
-            self._count_response(200)
+            self._count_response(status)
             self._finish()
             return
         self._stream = stream
@@ -256,12 +256,21 @@ class Exchange:
         # One write: `writelines` of Python 3.12.0 to 3.12.8 has no flow control.
         self._write(pieces[0] if len(pieces) == 1 else b"".join(pieces))
 
-    def end_stream(self, client_s: float = 0.0) -> None:
+    def long_chunk(self, pieces: list[bytes], number: int) -> None:
+        """Write one of the pieces that together form a single chunk."""
+        data = pieces[number]
+        if not self._http10 and number == 0:
+            data = b"%x\r\n%b" % (sum(map(len, pieces)), data)
+        if not self._http10 and number == len(pieces) - 1:
+            data += b"\r\n"
+        self._write(data)
+
+    def end_stream(self, client_s: float = 0.0, status: int = 200) -> None:
         """Complete a stream; `client_s` is how long the client kept it waiting."""
         self._stream = None
         if not self._http10:
             self._write(LAST_CHUNK)
-        self._count_response(200, client_s)
+        self._count_response(status, client_s)
         self._finish()
 
     def abort_response(self) -> None:

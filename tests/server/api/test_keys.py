@@ -104,7 +104,7 @@ def test_long_listings_are_streamed(wire, client):
     client.send(get(b"/v2/keys/d?sorted=true") + get(b"/version"))
     client.connection.pause_writing()
     client.connection.pause_writing()
-    assert wire.loop.run() <= 2, "one slice and its callback may be pending"
+    assert wire.loop.run() <= 3, "one slice, and the resets of the budget around it"
     wire.service.store.apply(Request(Op.SET, b"/d/new", b"v"))
     client.connection.resume_writing()
     assert wire.loop.run() > 1

@@ -3,9 +3,13 @@
 import asyncio
 import json
 
+import pytest
+
 from kvraft.core.store import limits
 from kvraft.core.store.request import Op, Request
 from kvraft.core.store.store import Store
+from kvraft.lib.go.json_encoding import ESCAPE_SLICE_BYTES, escape
+from kvraft.server.http.scheduling import TURN_US
 from tests.support.loops import until
 from tests.support.raw_http import get, parse_response, put, unchunk
 
@@ -208,3 +212,53 @@ def test_unfinished_requests_are_aborted_at_the_drain_timeout(wire, client):
     client.send(put(KEY, b"value=1"))
     asyncio.run(wire.port.drain(0))
     assert client.transport.aborted
+
+
+LARGE = '<a href="é">\n'.encode() * (ESCAPE_SLICE_BYTES // 4)
+
+
+@pytest.mark.parametrize("target", [STREAM, KEY + b"?wait=true"])
+def test_a_large_event_is_one_chunk_of_several_writes(wire, client, target):
+    client.round_trip(get(target))
+    wire.port.budget.spend(TURN_US)
+    write(wire, LARGE)
+    write(wire, b"next", b"/b")
+    if target != STREAM:
+        assert client.connection.eof_received(), "a long poll that has its event is completed"
+    wire.loop.run()
+    body = wire.service.store.history.slots[-2].body()
+    end = b"" if target == STREAM else b"0\r\n\r\n"
+    assert client.take() == b"%x\r\n%b\r\n%b" % (len(body), body, end)
+    assert client.transport.writes > 4
+
+
+def test_large_and_small_events_keep_their_order(wire, client):
+    client.round_trip(get(STREAM))
+    client.connection.pause_writing()
+    values = [b"1", LARGE, b"2", b"3", LARGE]
+    for value in values:
+        write(wire, value)
+    client.connection.resume_writing()
+    wire.loop.run()
+    assert lines(client.take()) == [value.decode() for value in values]
+
+
+def test_every_response_with_a_large_value_is_encoded_in_slices(wire, client):
+    def response_to(sent):
+        client.transport.writes = 0
+        client.send(sent)
+        wire.loop.run()
+        assert client.transport.writes > 4
+        assert (wire.port.unsent_bytes, wire.service.store.views.any_open()) == (0, False)
+        response = parse_response(client.take())
+        return response.status, response.body
+
+    value, history = escape(LARGE), wire.service.store.history.slots
+    node = b'{"key":"/a","value":"%b","modifiedIndex":4,"createdIndex":4}' % value
+    assert response_to(put(KEY, b"value=" + LARGE)) == (201, history[-1].body())
+    assert response_to(get(KEY)) == (200, b'{"action":"get","node":%b}\n' % node)
+    listing = b'{"action":"get","node":{"dir":true,"nodes":[%b]}}\n' % node
+    assert response_to(get(b"/v2/keys/")) == (200, listing)
+    error = b'{"errorCode":101,"message":"Compare failed","cause":"[x != %b]","index":4}\n' % value
+    assert response_to(put(KEY, b"prevValue=x")) == (412, error)
+    assert response_to(put(KEY, b"value=1&ttl=5")) == (200, history[-1].body())

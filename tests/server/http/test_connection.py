@@ -199,15 +199,17 @@ def test_request_state_does_not_leak_into_the_next_response(wire):
 
 def test_large_responses_are_chunked_for_http_1_1(wire, client):
     for size in (SMALL_RESPONSE_BYTES, 200_000):
-        client.round_trip(put(KEY, b"value=" + b"v" * size))
-        chunked = client.request(get(KEY))
+        client.send(put(KEY, b"value=" + b"v" * size) + get(KEY))
+        wire.loop.run()
+        _, chunked = parse_responses(client.take())
         assert chunked.headers[b"Transfer-Encoding"] == b"chunked"
         assert len(chunked.body) > size
         head = client.request(request(b"HEAD", KEY))
         assert not {b"Content-Length", b"Transfer-Encoding"} & head.headers.keys()
         old = wire.client()
-        plain = old.round_trip(b"GET %b HTTP/1.0\r\nConnection: keep-alive\r\n\r\n" % KEY)
-        head_lines, _, body = plain.partition(b"\r\n\r\n")
+        old.send(b"GET %b HTTP/1.0\r\nConnection: keep-alive\r\n\r\n" % KEY)
+        wire.loop.run()
+        head_lines, _, body = old.take().partition(b"\r\n\r\n")
         assert body == chunked.body
         assert b"Connection" not in head_lines
         assert old.transport.closed
@@ -369,11 +371,12 @@ def test_too_many_headers_return_431(client):
 
 
 @pytest.mark.ci
-def test_form_size_is_limited(client):
+def test_form_size_is_limited(wire, client):
     def send(size):
         data = put(KEY, b"value=" + b"v" * (size - 6))
         for start in range(0, len(data), 1 << 20):
             client.send(data[start : start + (1 << 20)])
+        wire.loop.run()
         return client.response()
 
     assert send(MAX_FORM_BYTES).status == 201

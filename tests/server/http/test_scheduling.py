@@ -88,15 +88,15 @@ def test_bulk_jobs_and_other_jobs_alternate(wire):
 
 
 def test_large_responses_are_spread_over_iterations(wire):
-    wire.service.store.apply(Request(Op.SET, b"/large", b"v" * 1_000_000))
-    clients = [wire.client() for _ in range(10)]
+    wire.service.store.apply(Request(Op.SET, b"/large", b"v" * 60_000))
+    clients = [wire.client() for _ in range(20)]
     for client in clients:
         client.connection.data_received(get(KEY))
     responded = [bool(client.transport.sent) for client in clients]
-    assert responded == [True] * 3 + [False] * 7, "three megabytes, then the next iteration"
-    assert not clients[9].transport.reading, "deferred connections stop reading"
+    assert responded == [True] * 10 + [False] * 10, "600 KB, then the next iteration"
+    assert not clients[-1].transport.reading, "deferred connections stop reading"
     wire.loop.run(1)
-    assert sum(bool(client.transport.sent) for client in clients) == 5
+    assert sum(bool(client.transport.sent) for client in clients) == 15
     wire.loop.run()
     assert all(len(parse_responses(client.take())) == 1 for client in clients)
     assert all(client.transport.reading for client in clients)
@@ -118,11 +118,11 @@ def publish(wire, value):
 
 
 def test_a_large_event_reaches_its_watchers_over_several_iterations(wire):
-    clients = [wire.client() for _ in range(10)]
+    clients = [wire.client() for _ in range(30)]
     for client in clients:
         client.round_trip(get(KEY + b"?wait=true"))
-    publish(wire, b"v" * 1_000_000)
-    for count in (3, 5, 7, 9, 10):
+    publish(wire, b"v" * 60_000)
+    for count in (14, 21, 28, 30):
         assert sum(bool(client.transport.sent) for client in clients) == count
         wire.loop.run(1)
 
