@@ -122,6 +122,8 @@ class BackupResponse:
         self._working = False
         if self._backup is None:
             return
+        if part.exception() is not None:
+            self._abort()  # frees its slot; the loop logs the error that `result` raises
         self._exchange.chunk(part.result())
         if not self._exchange.paused:
             self.resume()
