@@ -19,10 +19,11 @@ from typing import TYPE_CHECKING, Final, Protocol
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.store.errors import StoreError
 from kvraft.core.store.event import Event
+from kvraft.core.store.node import size_of
 from kvraft.core.store.request import Op, Request
 from kvraft.lib.program.background import log_errors
 from kvraft.server.api.errors import RAFT_INTERNAL, STORE_ERRORS, ErrorCode
-from kvraft.server.api.params import Params
+from kvraft.server.api.params import NO_PARAMS, Params
 from kvraft.server.api.service import ClientAuthorizer, Service
 from kvraft.server.http.scheduling import LoopBudget
 
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
 MAX_WAITING_FOR_START: Final = 10_000  # requests held back until the member has caught up
 START_WAIT_S: Final = 7  # then error 300, as for any request that times out
 START_POLL_MS: Final = 10  # between checks whether the member has caught up
+BULK_READ_BYTES: Final = 64 << 10  # in the store; a smaller read takes under a millisecond
 
 TIMED_OUT: Final = b"etcdserver: request timed out"
 
@@ -159,8 +161,8 @@ class Keys:
     def get_plain(self, path: bytes, handler: ResultHandler) -> None:
         """Read a key locally without parameters, the most common request."""
         service = self._service
-        if not service.accepting():
-            self._startup.hold(lambda: self.get_plain(path, handler), handler)
+        if not service.accepting() or self._budget.is_contended():
+            self.get(path, NO_PARAMS, handler)
             return
         store = service.store
         store.count_auth_lookup()
@@ -209,6 +211,20 @@ class Keys:
         service.propose(request, done, handler.authorizer)
 
     def _read(self, path: bytes, params: Params, handler: ResultHandler) -> None:
+        """A large read lets the waiting events and small requests go first."""
+        if self._budget.is_contended() and self._is_large(path):
+            read = partial(self._read_now, path, params, handler)
+            self._budget.later(partial(_reauthorize, path, params, handler, read), is_bulk=True)
+        else:
+            self._read_now(path, params, handler)
+
+    def _is_large(self, path: bytes) -> bool:
+        try:
+            return size_of(self._service.store.get(path)) > BULK_READ_BYTES
+        except StoreError:
+            return False
+
+    def _read_now(self, path: bytes, params: Params, handler: ResultHandler) -> None:
         service = self._service
         store = service.store
         if params.recursive:
@@ -235,12 +251,8 @@ class Keys:
             self._budget.later(partial(self._read_after_barrier, path, params, handler, problem))
         elif problem is not None:
             handler.on_error(RAFT_INTERNAL, problem.cause.encode(), 0)
-        elif handler.authorizer is None:
-            self._read(path, params, handler)
         else:
-            handler.authorizer.reauthorize_read(
-                path, params, partial(self._read, path, params, handler)
-            )
+            _reauthorize(path, params, handler, partial(self._read, path, params, handler))
 
     def _watch(self, path: bytes, params: Params, handler: ResultHandler) -> None:
         store = self._service.store
@@ -250,6 +262,16 @@ class Keys:
             handler.on_error(STORE_ERRORS[error.kind], error.cause, error.index)
             return
         handler.on_watch(watcher.start_index, watcher)
+
+
+def _reauthorize(
+    path: bytes, params: Params, handler: ResultHandler, read: Callable[[], None]
+) -> None:
+    """Continue a read that has waited, unless its client has lost the permission meanwhile."""
+    if handler.authorizer is None:
+        read()
+    else:
+        handler.authorizer.reauthorize_read(path, params, read)
 
 
 def put_request(path: bytes, params: Params) -> Request:

@@ -126,4 +126,4 @@ class _LongForm:
             exchange.on_error(bad.code, bad.cause, 0)
         else:
             budget.spend(LISTING_COST_US)  # it takes as long as a slice of a listing
-            budget.later(self.read)
+            budget.later(self.read, is_bulk=True)

@@ -51,6 +51,7 @@ class LoopBudget:
         self._loop = loop
         self._ordinary = _Queue()
         self._bulk = _Queue()
+        self._job_count = 0  # of both queues
         self._bulk_goes_first = False
         self._has_woken_tasks = False
         self._spent_us = 0
@@ -71,6 +72,7 @@ class LoopBudget:
     def later(self, job: Callable[[], None], *, is_bulk: bool = False) -> None:
         """Run the job in a later iteration."""
         (self._bulk if is_bulk else self._ordinary).jobs.append(job)
+        self._job_count += 1
         self._schedule()
 
     def turn(self, *, is_bulk: bool, is_retry: bool) -> Future[None]:
@@ -78,6 +80,7 @@ class LoopBudget:
         turn: Future[None] = self._loop.create_future()
         queue = self._bulk if is_bulk else self._ordinary
         (queue.retries if is_retry else queue.jobs).append(partial(self._wake_task, turn))
+        self._job_count += 1
         self._schedule()
         return turn
 
@@ -89,7 +92,7 @@ class LoopBudget:
 
     def is_contended(self) -> bool:
         """Whether jobs are waiting for a later iteration."""
-        return self._ordinary.size() + self._bulk.size() > 0
+        return self._job_count > 0
 
     def _schedule(self) -> None:
         if not self._scheduled:
@@ -120,6 +123,7 @@ class LoopBudget:
                 if self._spent_us > TURN_US // 2:
                     return
                 self.spend(JOB_COST_US)
+                self._job_count -= 1
                 (queue.retries or queue.jobs).popleft()()
 
 

@@ -102,6 +102,18 @@ def test_large_responses_are_spread_over_iterations(wire):
     assert all(client.transport.reading for client in clients)
 
 
+def test_a_small_read_overtakes_queued_listings(wire):
+    for number in range(10):
+        wire.service.store.apply(Request(Op.SET, b"/large/%d" % number, b"v" * 10_000))
+    *listers, small = [wire.client() for _ in range(41)]
+    for client in listers:
+        client.connection.data_received(get(KEY))
+    assert small.request(get(KEY + b"/0")).status == 200
+    assert sum(bool(client.transport.sent) for client in listers) < 10
+    wire.loop.run()
+    assert all(len(parse_responses(client.take())) == 1 for client in listers)
+
+
 def test_a_client_may_hang_up_while_its_request_is_deferred(wire):
     wire.port.budget.spend(TURN_US + 1)
     client = wire.client()
