@@ -37,9 +37,9 @@ BIOME_VERSION := 2.6.11
 BIOME := build/biome-$(BIOME_VERSION)/node_modules/.bin/biome
 # The parts of the two slower tiers, in order. ALLOW names the parts that may skip tests. By
 # default `make ci` accepts a machine without root or Debian's programs; `make nightly` does not.
-CI_PARTS      := test lint-js test-ci compiled mutants sim-fixed cover-core
+CI_PARTS      := test lint-js test-ci compiled soak mutants sim-fixed cover-core
 NIGHTLY_PARTS := sim-timed sim-v3-timed sim-layers-timed test-nightly v3-clients newest-python \
-                 wine jepsen-half fuzz
+                 wine jepsen-half soak-kill fuzz
 RUN_PARTS = MAKE=$(MAKE) $(BIN)/python -m tests.support.runner $@
 # `make nightly` sets these from the date.
 MATRIX_SEED ?= 1
@@ -150,10 +150,10 @@ check: lint ## lint, type-check and test the changes since main; a minute
 	@$(MAKE) --no-print-directory -j2 types touched
 
 ci: ALLOW ?= test-ci
-ci: $(READY) ## `make test`, then all other required checks, also on the compiled build; 20 minutes
+ci: $(READY) ## `make test`, then all other required checks, also on the compiled build; 22 minutes
 	@$(RUN_PARTS) $(CI_PARTS) --allow $(ALLOW) $(ARGS)
 
-nightly: $(READY) ## run what `make ci` omits, with new seeds; an hour, resumable
+nightly: $(READY) ## run what `make ci` omits, with new seeds; 70 minutes, resumable
 	@.ci/install nightly
 	@$(RUN_PARTS) $(NIGHTLY_PARTS) --new-seeds --allow $(ALLOW) $(ARGS)
 
@@ -385,6 +385,13 @@ jepsen: $(READY) $(NEEDS.$(firstword $(ARGS))) $(if $(IS_MATRIX),$(if $(filter %
 jepsen-half: library
 	$(BIN)/python -m jepsen_like run --build compiled --minutes 15 \
 	    --part $(MATRIX_HALF)/2 --seed $(MATRIX_SEED)
+
+# Untidy clients on compiled servers; 2 minutes.
+soak: library
+	$(BIN)/python -m jepsen_like soak --build compiled --seed $(SEED) $(ARGS)
+
+soak-kill: library
+	$(BIN)/python -m jepsen_like soak --build compiled --seed $(SEED) --minutes 10 --kill $(ARGS)
 
 # A CoreOS guide from start to finish, on five hosts; ARGS='--kill 10' kills one of them.
 story: $(READY)

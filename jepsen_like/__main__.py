@@ -38,6 +38,10 @@ COMMANDS: Final[dict[str, tuple[str, str]]] = {
         "jepsen_like.faults.registry",
         "list the fault matrix, and which faults can run on this machine",
     ),
+    "soak": (
+        "jepsen_like.soak.command",
+        "check that untidy clients cannot hang, starve or bloat a server",
+    ),
     "sim": ("jepsen_like.sim.command", "simulate clusters under faults, one per seed"),
     "sim-layers": (
         "jepsen_like.sim.layers.command",

@@ -86,7 +86,11 @@ def recovery(ends_ns: list[int], healed_ns: list[int]) -> str:
 def _logs(test_run: TestRun) -> str:
     logs = [member.log_file for member in test_run.cluster.members]
     logs += [daemon.log_file for daemon in test_run.cluster.daemons]
-    files = [file for file in logs if file.exists()]
+    return check_logs([file for file in logs if file.exists()])
+
+
+def check_logs(files: list[Path]) -> str:
+    """Raise Violation if a process has logged a traceback."""
     lines = 0
     for file in files:
         text = file.read_text(errors="replace")

@@ -99,20 +99,6 @@ def _part(text: str) -> plan.Part:
     return plan.Part(int(match[1]), int(match[2]))
 
 
-def _choose_build(requested: str | None) -> str | None:
-    """The members' build; None if the requested one is unavailable. Prints the reason."""
-    if requested == builds.PLAIN:
-        return requested
-    reason = builds.missing_compiled()
-    if not reason:
-        return builds.COMPILED
-    if requested:
-        print(f"{reason}; run `make jepsen` to build it, or use --build plain", file=sys.stderr)
-        return None
-    print(f"{reason}, so the plain build runs; `make jepsen` builds and tests the compiled one")
-    return builds.PLAIN
-
-
 def run(options: argparse.Namespace) -> int:
     try:
         listing = "faults"
@@ -139,7 +125,7 @@ def run(options: argparse.Namespace) -> int:
         where = " in this part" if is_part else ""
         print(f"none of these faults applies to a cluster of that size{where}", file=sys.stderr)
         return USAGE_ERROR
-    build = _choose_build(options.build)
+    build = builds.choose(options.build)
     if build is None:
         return USAGE_ERROR
     out = options.out or Path("build") / f"jepsen-{datetime.now():%Y%m%d-%H%M%S}-{options.seed}"

@@ -1,7 +1,7 @@
 """The options, the loop and the result table of the commands with a workload of their own.
 
-`control`, `fanout`, `upgrades`, `migrate` and `idle-cost` each give a list of runs. A run is one
-workload under one fault on one server, and becomes one row of the table.
+`control`, `fanout`, `upgrades`, `migrate`, `idle-cost` and `soak` each give a list of runs. A run
+is one workload under one fault on one server, and becomes one row of the table.
 """
 
 from __future__ import annotations

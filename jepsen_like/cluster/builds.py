@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import sys
 from pathlib import Path
 from typing import Final
 
@@ -26,6 +27,20 @@ def missing_compiled(root: Path = ROOT) -> str:
     if os.path.getmtime(newest) > os.path.getmtime(stamp):
         return f"the compiled build in {COMPILED_TREE} is older than {newest.relative_to(root)}"
     return ""
+
+
+def choose(requested: str | None) -> str | None:
+    """The members' build; None if the requested one is unavailable. Prints the reason."""
+    if requested == PLAIN:
+        return requested
+    reason = missing_compiled()
+    if not reason:
+        return COMPILED
+    if requested:
+        print(f"{reason}; run `make jepsen` to build it, or use --build plain", file=sys.stderr)
+        return None
+    print(f"{reason}, so the plain build runs; `make jepsen` builds and tests the compiled one")
+    return PLAIN
 
 
 def environment(build: str) -> dict[str, str]:
