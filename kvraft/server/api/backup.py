@@ -122,9 +122,12 @@ class BackupResponse:
         self._working = False
         if self._backup is None:
             return
-        if part.exception() is not None:
-            self._abort()  # frees its slot; the loop logs the error that `result` raises
-        self._exchange.chunk(part.result())
+        try:
+            data = part.result()
+        except Exception:
+            self._abort()  # or its client would wait forever, and keep a slot
+            raise
+        self._exchange.chunk(data)
         if not self._exchange.paused:
             self.resume()
 
