@@ -5,6 +5,7 @@ import pytest
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.store.request import Op, Request
 from kvraft.server.api.backup import MAX_BACKUPS
+from tests.server.api.wire import FakeFuture
 from tests.support.raw_http import get
 
 PATH = b"/v2/admin/backup"
@@ -65,6 +66,13 @@ def test_evicted_backup_is_released_and_left_incomplete(wire, client):
     wire.loop.run()
     assert (backup.closed, client.closed) == (1, True)
     assert not client.take().endswith(b"0\r\n\r\n")
+
+
+def test_a_backup_that_cannot_be_encoded_is_released(wire, client, monkeypatch):
+    monkeypatch.setattr(FakeFuture, "result", lambda _: 1 // 0)
+    with pytest.raises(ZeroDivisionError):
+        run(wire, client, get(PATH))
+    assert (wire.service.backups[0].closed, client.closed) == (1, True)
 
 
 def test_concurrent_backups_are_limited(wire):
