@@ -61,6 +61,7 @@ export PYTHONDONTWRITEBYTECODE :=
 
 # Extra prerequisites of individual benchmarks and fault tests.
 NEEDS.plots        := $(PLOTS)
+NEEDS.workloads    := etcd-3.5
 NEEDS.v3           := etcd-3.5
 NEEDS.v3_watch     := etcd-3.5
 NEEDS.large_store  := etcd-3.5
@@ -397,7 +398,7 @@ soak-kill: library
 story: $(READY)
 	@$(BIN)/python -m tests.tools.lab.story $(ARGS)
 
-bench: $(READY) $(NEEDS.$(firstword $(ARGS))) ## compare speed with a real etcd; 8 minutes; ARGS=--help lists the other benchmarks
+bench: $(READY) $(NEEDS.$(or $(filter-out -%,$(firstword $(ARGS))),$(if $(filter --help --etcd --alone,$(ARGS)),,workloads))) ## compare speed with etcd 3.5; 5 minutes; ARGS=--help lists the other benchmarks
 	@$(BIN)/python -m benchmarks $(ARGS) $(OPTIONS.$(firstword $(ARGS)))
 
 # Only plots need matplotlib, so it is installed on first use.

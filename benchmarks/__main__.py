@@ -16,11 +16,14 @@ from typing import Any, Final
 from benchmarks.runner import MissingProgram, Option, Report, Servers, write_json
 from jepsen_like.cluster.members import ETCD, KVRAFT
 
-DEFAULT: Final = "compare"
+DEFAULT: Final = "workloads"
+# Without a name, these options select `compare`, which was the default up to 0.5.0.
+COMPARE_FLAGS: Final = {"--quick", "--only", "--connections", "--sizes", "--keys", "--check"}
 USAGE_ERROR: Final = 2
 # Modules of this package. Only the chosen one is imported: `plots` needs matplotlib.
 BENCHMARKS: Final = {
-    "compare": "throughput, latency and memory (the default)",
+    "workloads": "real clients' requests, with TLS, auth and leases (the default)",
+    "compare": "throughput and latency of small v2 requests, and memory",
     "writer": "latency of a single writer, and its floor",
     "v3": "throughput of the v3 API, and pauses with a million keys",
     "v3_watch": "v3 events to many watchers, and watchers that resume",
@@ -66,7 +69,8 @@ def add_option(parser: argparse.ArgumentParser, name: str, option: Option) -> No
 
 
 def main(arguments: Sequence[str]) -> int:
-    name, *words = arguments if arguments and arguments[0][:1] != "-" else (DEFAULT, *arguments)
+    default = "compare" if COMPARE_FLAGS & {word.split("=")[0] for word in arguments} else DEFAULT
+    name, *words = arguments if arguments and arguments[0][:1] != "-" else (default, *arguments)
     listing = "\n".join(f"  {each:<13}{summary}" for each, summary in BENCHMARKS.items())
     parser = argparse.ArgumentParser(
         prog=f"python -m benchmarks {name if name in BENCHMARKS else 'NAME'}",

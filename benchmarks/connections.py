@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import ssl
 import time
 from collections.abc import Callable, Sequence
 from typing import Final, Self, cast
@@ -39,7 +40,7 @@ class CountingConnection(asyncio.Protocol):
     def __init__(self, group: ConnectionGroup) -> None:
         self.group = group
         self.has_response = False
-        self.tail = b""  # the last byte, since an event's end may come in two pieces
+        self.tail = b""  # the last bytes, since an event's marker may come in two pieces
         self.events = 0
         self.transport: asyncio.Transport | None = None
 
@@ -57,8 +58,8 @@ class CountingConnection(asyncio.Protocol):
             self.has_response, self.tail = True, b""
             self.group.on_response(headers)
         data = self.tail + data
-        self.tail = data[-1:]
-        count = data.count(EVENT_END)
+        self.tail = data[1 - len(self.group.marker) :]
+        count = data.count(self.group.marker)
         if count:
             self.events += count
             self.group.on_events(self, count)
@@ -71,11 +72,18 @@ class ConnectionGroup:
     """Connections spread round-robin over one or more servers; closed when the context exits."""
 
     def __init__(
-        self, addresses: Sequence[tuple[str, int]], count: int, request: bytes = b""
+        self,
+        addresses: Sequence[tuple[str, int]],
+        count: int,
+        request: bytes = b"",
+        tls: ssl.SSLContext | None = None,
+        marker: bytes = EVENT_END,
     ) -> None:
         self.addresses = addresses
         self.count = count
         self.request = request
+        self.tls = tls
+        self.marker = marker  # occurs once in each event
         self.connections: list[CountingConnection] = []
         self.responses = 0
         self.lost = 0  # ended by the server, or broken
@@ -111,7 +119,12 @@ class ConnectionGroup:
             sock.setsockopt(socket.IPPROTO_IP, IP_BIND_ADDRESS_NO_PORT, 1)
             sock.bind((f"127.0.0.{1 + number // PER_ADDRESS}", 0))
             await loop.sock_connect(sock, self.addresses[number % len(self.addresses)])
-            _, one = await loop.create_connection(lambda: CountingConnection(self), sock=sock)
+            _, one = await loop.create_connection(
+                lambda: CountingConnection(self),
+                sock=sock,
+                ssl=self.tls,
+                server_hostname="" if self.tls else None,
+            )
         except BaseException:
             sock.close()
             raise

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import ssl
 import struct
 from collections.abc import Callable
 from itertools import count
@@ -33,8 +34,8 @@ def prefixed(message: bytes) -> bytes:
 class _Call:
     """An open stream. Without `on_data`, it collects its response."""
 
-    def __init__(self, request: bytes, on_data: Callable[[bytes], None] | None) -> None:
-        self.unsent = memoryview(prefixed(request))
+    def __init__(self, messages: bytes, on_data: Callable[[bytes], None] | None) -> None:
+        self.unsent = memoryview(messages)
         self.credit = 0  # the stream's window, relative to the initial window
         self.is_unary = on_data is None
         self.parts: list[bytes] = []
@@ -47,6 +48,8 @@ class Channel(asyncio.Protocol):
 
     def __init__(self, authority: str) -> None:
         self._authority = authority
+        self._scheme = "http"
+        self._metadata: list[tuple[str, str]] = []
         self._encoder = Encoder()
         self._blocks: dict[str, bytes] = {}
         self._ids = count(1, 2)
@@ -60,11 +63,12 @@ class Channel(asyncio.Protocol):
         self._table_size: asyncio.Future[int] = self._loop.create_future()
 
     @classmethod
-    async def open(cls, url: str) -> Self:
+    async def open(cls, url: str, tls: ssl.SSLContext | None = None, token: str = "") -> Self:
         target = urlsplit(url)
         _, channel = await asyncio.get_running_loop().create_connection(
-            lambda: cls(target.netloc), target.hostname or "", target.port or 0
+            lambda: cls(target.netloc), target.hostname or "", target.port or 0, ssl=tls
         )
+        channel._scheme, channel._metadata = target.scheme, [("token", token)] if token else []
         channel._encoder.header_table_size = await channel._table_size
         return channel
 
@@ -86,11 +90,17 @@ class Channel(asyncio.Protocol):
 
         With `on_data` the stream stays open, and the callback gets the payload of each DATA frame.
         """
+        return self.stream(path, prefixed(request), on_data)
+
+    def stream(
+        self, path: str, messages: bytes, on_data: Callable[[bytes], None] | None = None
+    ) -> asyncio.Future[bytes]:
+        """Like `call`, for any number of messages that already have their prefixes."""
         if self.transport.is_closing():
             raise ConnectionError("the connection is closed")
         stream, headers = self.request(path, b"")
         self._send(headers)
-        call = self._calls[stream] = self._sending[stream] = _Call(request, on_data)
+        call = self._calls[stream] = self._sending[stream] = _Call(messages, on_data)
         self._send_requests()
         return call.response
 
@@ -122,9 +132,10 @@ class Channel(asyncio.Protocol):
         block = self._blocks.get(path)
         if block is None:
             fields = [
-                *((":method", "POST"), (":scheme", "http"), (":path", path)),
+                *((":method", "POST"), (":scheme", self._scheme), (":path", path)),
                 *((":authority", self._authority), ("content-type", "application/grpc")),
                 *(("user-agent", "grpc-go/1.59.0"), ("te", "trailers"), ("grpc-timeout", "60S")),
+                *self._metadata,
             ]
             self._blocks.clear()  # new table entries shift the indices
             block = self._encoder.encode(fields)

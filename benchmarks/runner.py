@@ -96,7 +96,11 @@ class Servers(NamedTuple):
 
 
 def in_rounds(
-    sides: Iterable[str], rounds: int, sample: Callable[[str], Iterable[tuple[K, T]]]
+    sides: Iterable[str],
+    rounds: int,
+    sample: Callable[[str], Iterable[tuple[K, T]]],
+    *,
+    quiet: bool = False,
 ) -> dict[K, dict[str, list[T]]]:
     """Collect samples by case and side; `sample(side)` yields one for each case.
 
@@ -106,7 +110,8 @@ def in_rounds(
     order = list(sides)
     for number in range(1, rounds + 1):
         for side in order:
-            progress(f"round {number} of {rounds}: {side}")
+            if not quiet:
+                progress(f"round {number} of {rounds}: {side}")
             for case, value in sample(side):
                 samples.setdefault(case, {}).setdefault(side, []).append(value)
         order.reverse()
