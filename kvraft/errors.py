@@ -92,3 +92,14 @@ class DiskFailed(StorageError):
 
 class DiskFull(StorageError, OverloadError):
     """No space is left; everything acknowledged is intact and the call may be repeated."""
+
+
+def drop_tracebacks(error: BaseException | None) -> None:
+    """Release the frames of an expected error, and of the errors that led to it.
+
+    A future, task or stream keeps its error, whose traceback has the frames that waited for it. So
+    they form a reference cycle, which a server may never free.
+    """
+    while error is not None:
+        error.__traceback__ = None
+        error = error.__context__

@@ -90,6 +90,7 @@ class Connection(asyncio.Protocol):
     )
 
     transport: asyncio.Transport
+    _parser: ResponseParser
 
     def __init__(self, pool: Pool, endpoint: str, loop: asyncio.AbstractEventLoop) -> None:
         self.endpoint = endpoint
@@ -105,7 +106,6 @@ class Connection(asyncio.Protocol):
         self._headers_delivered = False  # `on_headers` has been called
         self._no_response_bytes_yet = True
         self._request_to_resend = b""  # a safe request, until the server responds
-        self._parser = ResponseParser()
         self._input_poller: system.Poller | None = None
         self.loss_reason = ""  # why the connection closed, once it has
         self.on_close: Callable[[], None] | None = None  # called when the connection closes
@@ -181,6 +181,8 @@ class Connection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         # uvloop's transports do not derive from asyncio's, they only behave like them.
         self.transport = cast(asyncio.Transport, transport)
+        # Not earlier: `connection_lost` closes it, and is not called after a failed TLS handshake.
+        self._parser = ResponseParser()
         sock = transport.get_extra_info("socket")
         if sock is not None:  # an in-process connection has no socket
             self._input_poller = system.new_poller()

@@ -12,6 +12,7 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, Final, TypeVar
 
+from kvraft.errors import drop_tracebacks
 from kvraft.lib.http.blocking import enable_keepalive
 from kvraft.lib.http.client_connection import Connection, ResponseHandler
 from kvraft.lib.http.message import (
@@ -98,6 +99,7 @@ class Pool:
         finally:
             if not handler.finished:
                 self.cancel(handler)
+            del handler  # its future keeps the error, whose traceback has this frame
 
     async def open(
         self, endpoint: str, request: bytes, timeout_s: float, *, safe: bool = True
@@ -233,6 +235,7 @@ class Pool:
         if task.cancelled():
             return
         error = task.exception()
+        drop_tracebacks(error)
         if not still_wanted:
             if error is None:
                 task.result().abort()

@@ -160,7 +160,7 @@ class DnsCache:
         try:
             return self._resolve(host)
         except OSError as error:
-            return error
+            return error.with_traceback(None)  # its frames would refer to it
 
     def _store(self, host: str, found: list[AddrInfoType]) -> None:
         self._entries.pop(host, None)

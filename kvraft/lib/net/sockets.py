@@ -11,6 +11,7 @@ import ssl
 from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeVar
 
+from kvraft.errors import drop_tracebacks
 from kvraft.lib import system
 from kvraft.lib.net.blocking import DIAL_STAGGER_S
 from kvraft.lib.net.dns_cache import DNS_CACHE
@@ -72,6 +73,7 @@ async def _connect_first(addresses: list[AddrInfoType]) -> socket.socket:
     try:
         return await start_connection(addresses, happy_eyeballs_delay=DIAL_STAGGER_S)
     except OSError as error:
+        drop_tracebacks(error)
         number = system.socket_errno(error)
         if number is None:
             raise

@@ -381,10 +381,6 @@ class AccessControl:
             run()
             return
 
-        def reject_unauthorized() -> None:
-            text = INSUFFICIENT_CREDENTIALS if self.auth.enabled else V3_ROOT_REQUIRED
-            exchange.respond_message(401, text)
-
         def authorize(user: User) -> None:
             if ROOT in (user.roles or ()):
                 by_v2 = self.auth.enabled
@@ -396,14 +392,20 @@ class AccessControl:
                     excerpt(user.name),
                     excerpt(exchange.path),
                 )
-                reject_unauthorized()
+                self._reject_non_root(exchange)
 
         header = authorization(exchange)
         if not header:
-            reject_unauthorized()
+            self._reject_non_root(exchange)
             return
-        rejections = _Rejections(reject_unauthorized, lambda: exchange.respond_message(503, BUSY))
+        rejections = _Rejections(
+            lambda: self._reject_non_root(exchange), lambda: exchange.respond_message(503, BUSY)
+        )
         self._authenticate(exchange, header, authorize, rejections, self._cluster_user)
+
+    def _reject_non_root(self, exchange: MemberConnection) -> None:
+        text = INSUFFICIENT_CREDENTIALS if self.auth.enabled else V3_ROOT_REQUIRED
+        exchange.respond_message(401, text)
 
     def _has_root_certificate(self, exchange: MemberConnection) -> bool:
         """Whether the client's certificate names an administrator; v3 users need no password."""

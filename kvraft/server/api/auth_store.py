@@ -198,7 +198,7 @@ class AuthStore:
         if name == model.ROOT and self.enabled:
             done(AuthError(403, "auth: Cannot delete root user while auth is enabled."))
             return
-        missing = AuthError(404, f"auth: User {name} does not exist")
+        missing = f"auth: User {name} does not exist"
         self._delete(model.user_record(name), missing, f"deleted user {name}", done, authorizer)
 
     def put_role(
@@ -237,7 +237,7 @@ class AuthStore:
         if name == model.ROOT:
             done(model.root_role_error())
             return
-        missing = AuthError(404, f"auth: Role {name} doesn't exist.")
+        missing = f"auth: Role {name} doesn't exist."
         self._delete(model.role_record(name), missing, f"deleted role {name}", done, authorizer)
 
     def enable(self, done: Done, authorizer: ChangeAuthorizer | None = None) -> None:
@@ -311,7 +311,7 @@ class AuthStore:
     def _delete(
         self,
         name: bytes,
-        missing: AuthError,
+        missing: str,
         line: str,
         done: Done,
         authorizer: ChangeAuthorizer | None,
@@ -320,7 +320,7 @@ class AuthStore:
 
         def derive(record: bytes | None) -> None:
             if record is None:
-                raise missing
+                raise AuthError(404, missing)
 
         def finished(problem: Problem) -> None:
             if problem is None:

@@ -42,11 +42,10 @@ def index() -> str:
 def threads() -> str:
     """The stack of each thread."""
     names = {thread.ident: thread.name for thread in threading.enumerate()}
-    parts = []
-    for ident, frame in sys._current_frames().items():
-        stack = "".join(traceback.format_stack(frame))
-        parts.append(f"thread {names.get(ident, '?')} ({ident}):\n{stack}")
-    return "\n".join(parts)
+    return "\n".join(  # a local variable with this function's own frame would be a cycle
+        f"thread {names.get(ident, '?')} ({ident}):\n{''.join(traceback.format_stack(frame))}"
+        for ident, frame in sys._current_frames().items()
+    )
 
 
 def tasks() -> str:

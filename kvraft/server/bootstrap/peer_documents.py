@@ -10,6 +10,7 @@ import json
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.core.replica.outcomes import MemberInfo
+from kvraft.errors import drop_tracebacks
 from kvraft.lib.http.message import ResponseParser, header_value
 from kvraft.lib.net.addresses import server_address
 from kvraft.lib.net.sockets import connect_streams
@@ -67,6 +68,9 @@ async def fetch(url: str, path: str, context: ContextSource | None, max_bytes: i
             raise NotServed(f"status {response.status}")
         cluster_id = header_value(response.fields, b"x-etcd-cluster-id") or b""
         return PeerDocument(cluster_id.decode("latin-1"), response.take_body())
+    except OSError as error:
+        drop_tracebacks(error)
+        raise
     finally:
         response.close()
         writer.close()

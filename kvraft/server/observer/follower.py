@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 from kvraft.core.raft.message import MalformedMessage
 from kvraft.core.replica.ready_loop import MAX_READY_PER_ITERATION
 from kvraft.core.store.errors import CorruptSnapshot
+from kvraft.errors import drop_tracebacks
 from kvraft.lib.net.addresses import server_address
 from kvraft.lib.net.sockets import connect_streams
 from kvraft.lib.program.logs import logger
@@ -93,6 +94,7 @@ class SourceFollower:
         try:
             await self._follow(url)
         except _FAILURES as error:
+            drop_tracebacks(error)
             suggested = _suggested_sources(error)
             if self.search.url:
                 _log.warning("lost the connection to source %s: %s", url, _describe_failure(error))

@@ -222,6 +222,8 @@ class CallForwarder:
                     )
                 finally:
                     context.health.pending.leave(pending)
+                    # They refer to the task, which keeps this frame if it is canceled.
+                    del pending, deadline
         except TimeoutError:
             raise ConnectionLost("the member is unresponsive") from None
         context.metrics.record_handled(b"POST", b"%d" % response.status, loop.time() - began_s)

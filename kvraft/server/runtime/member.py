@@ -377,14 +377,14 @@ class Member:
     def confirm_quorum(self, done: Callable[[bool], None]) -> None:
         pending_callbacks = [done]
 
-        def finish(healthy: bool) -> None:
+        def finish(outcome: object, timed_out: bool = False) -> None:
             if pending_callbacks:
                 timer.cancel()
-                pending_callbacks.pop()(healthy)
+                pending_callbacks.pop()(not (timed_out or isinstance(outcome, Unavailable)))
 
         loop = asyncio.get_running_loop()
-        timer = loop.call_later(HEALTH_TIMEOUT_MS / 1000, finish, False)
-        self.read_barrier(lambda outcome: finish(not isinstance(outcome, Unavailable)))
+        timer = loop.call_later(HEALTH_TIMEOUT_MS / 1000, finish, None, True)
+        self.read_barrier(finish)
 
     @property
     def write_rejection_reason(self) -> str:

@@ -16,7 +16,7 @@ from kvraft.core.replica import limits as replica_limits
 from kvraft.core.store.errors import CorruptSnapshot
 from kvraft.core.store.snapshot import Restorer
 from kvraft.core.store.store import Store
-from kvraft.errors import DiskFull, StorageError
+from kvraft.errors import DiskFull, StorageError, drop_tracebacks
 from kvraft.lib.program.logs import logger
 from kvraft.lib.program.memory import report_exhaustion
 from kvraft.server.runtime.frames import frame_from_wire
@@ -60,6 +60,7 @@ class SnapshotTransfers:
             if not await links.send_snapshot(message, chunks):
                 return False
         except (OSError, TimeoutError, HandshakeError, StorageError) as error:
+            drop_tracebacks(error)
             if self._send_errors.get(message.to) != str(error):
                 self._send_errors[message.to] = str(error)
                 _log.warning("cannot send a snapshot to member %x: %s", message.to, error)
@@ -79,6 +80,7 @@ class SnapshotTransfers:
             try:
                 await acknowledge_snapshot(writer)
             except (OSError, TimeoutError) as error:
+                drop_tracebacks(error)
                 _log.warning("cannot acknowledge a snapshot from the leader: %s", error)
 
     async def receive(self, parts: AsyncIterator[InstallSnapshot | bytes]) -> bool:
@@ -92,6 +94,7 @@ class SnapshotTransfers:
                 await _cancel(previous)
             message, store = await self._read(parts)
         except DiskFull as error:
+            drop_tracebacks(error)
             if not self._no_space_logged:
                 _log.error("no space for a snapshot from the leader: %s; waiting for space", error)
             self._no_space_logged = True
@@ -99,6 +102,7 @@ class SnapshotTransfers:
             await asyncio.sleep(replica_limits.SNAPSHOT_RETRY_S)
             return False
         except (OSError, TimeoutError, MalformedFrame, CorruptSnapshot) as error:
+            drop_tracebacks(error)
             _log.warning("cannot receive a snapshot from the leader: %s", error)
             return False
         except Exception as error:

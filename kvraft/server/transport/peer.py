@@ -14,6 +14,7 @@ import ssl
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, TypeVar, cast
 
+from kvraft.errors import drop_tracebacks
 from kvraft.lib.net.addresses import ServerAddress, server_address
 from kvraft.lib.net.dns_cache import DNS_CACHE
 from kvraft.lib.net.sockets import connect, connect_streams
@@ -118,6 +119,7 @@ class Peer:
         self._context = context
         self._election_ms = election_ms
         self._reported_failures: set[str] = set()
+        self._task: asyncio.Task[None] | None
         self._task = logged_task(self._keep_connected(), f"peer-{hello.to:x}")
 
     @property
@@ -147,6 +149,7 @@ class Peer:
     async def close(self) -> None:
         """Stop reconnecting, and close the connection once all frames are sent."""
         tasks = [task for task in (self._task, self._probe_task) if task is not None]
+        self._task = self._probe_task = None  # a canceled task keeps its frames, and so this peer
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
@@ -161,8 +164,8 @@ class Peer:
                 return
             except TimeoutError:
                 return
-            except OSError:
-                continue
+            except OSError as error:
+                drop_tracebacks(error)
 
     async def _keep_connected(self) -> None:
         attempt = 0
@@ -180,6 +183,7 @@ class Peer:
         try:
             await self._stay_connected(url)
         except (OSError, TimeoutError, HandshakeError) as error:
+            drop_tracebacks(error)
             self._report_failure(f"{url}: {describe_failure(error)}")
             if isinstance(error, ConnectionRefusedError) and self.last_working_url in ("", url):
                 self._on_refused(self.member_id)

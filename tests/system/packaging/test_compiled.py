@@ -22,6 +22,7 @@ ROOT = Path(__file__).parents[3]
 PLAIN_BASES = {"Enum", "IntEnum", "NamedTuple", "Protocol"}  # which mypyc leaves to Python
 
 
+FUNCTION = ast.FunctionDef | ast.AsyncFunctionDef
 TRY = ast.Try | ast.TryStar
 SUSPENSION = ast.Await | ast.Yield | ast.YieldFrom | ast.AsyncFor | ast.AsyncWith
 
@@ -146,6 +147,17 @@ def lazy_generator_expressions(tree: ast.AST) -> list[int]:
     ]
 
 
+def captured_local_functions(tree: ast.AST) -> list[int]:
+    found = []
+    for outer in ast.walk(tree):
+        if isinstance(outer, FUNCTION):
+            _, *inner = (n for n in ast.walk(outer) if isinstance(n, FUNCTION | ast.Lambda))
+            used = {getattr(node, "id", "") for function in inner for node in ast.walk(function)}
+            if any(isinstance(node, FUNCTION) and node.name in used for node in inner):
+                found.append(outer.lineno)
+    return found
+
+
 def report(trees, find, *arguments) -> set[str]:
     return {f"{path}: {found}" for path, tree in trees.items() for found in find(tree, *arguments)}
 
@@ -176,9 +188,15 @@ def test_no_generator_expression_is_relied_on_to_be_lazy(trees) -> None:
     assert report(trees, lazy_generator_expressions) == set()
 
 
+def test_no_local_function_is_used_by_another(trees) -> None:
+    """mypyc stores it in the environment that all of them refer to, which is a reference cycle."""
+    assert report(trees, captured_local_functions) == set()
+
+
 @pytest.mark.parametrize(
     ("find", "source"),
     [
+        (captured_local_functions, "def a():\n def b(): pass\n return lambda: b()"),
         (suspensions_in_handlers, "try: await a\nexcept BaseException:\n await b\n raise"),
         (suspensions_in_handlers, "try: a\nfinally: yield"),
         (float_tuple_constants, "BOUNDS_S: Final = (0.5, 1.0)"),
