@@ -62,7 +62,6 @@ class Store:
     __slots__ = (
         "_above_root",
         "_expirations",
-        "_handlers",
         "_views",
         "_reclaimer",
         "_records",
@@ -110,19 +109,6 @@ class Store:
         # A clean path splits into an empty name and its components, so a walk can start here.
         self._above_root = Directory(b"", 0, 0, 0, 0)
         self._above_root.children[b""] = self.root
-        self._handlers: dict[int, Callable[[Request], Event | None]] = {
-            Op.SET: self._set,
-            Op.CREATE: self._create,
-            Op.UPDATE: self._update,
-            Op.COMPARE_AND_SWAP: self._compare_and_swap,
-            Op.DELETE: self._delete,
-            Op.COMPARE_AND_DELETE: self._compare_and_delete,
-            Op.CREATE_IN_ORDER: self._create_in_order,
-            Op.SYNC: self._sync,
-            Op.PUT_RECORD: self._put_record,
-            Op.DELETE_RECORD: self._delete_record,
-            Op.CHECK: lambda _: None,
-        }
 
     @staticmethod
     def restore(chunks: Iterable[bytes]) -> Store:
@@ -136,7 +122,7 @@ class Store:
 
     def apply(self, request: Request) -> Event | None:
         """Apply one request; None for a SYNC or CHECK. Raises StoreError if it is rejected."""
-        return self._handlers[request.op](request)
+        return _HANDLERS[request.op](self, request)
 
     def attach(self, machine: Machine | None) -> None:
         """Pass commands to this machine, after restoring it from the snapshot's state.
@@ -355,6 +341,7 @@ class Store:
         if not old._views.any_open():
             self.node_count += old.count_nodes()
             self._reclaimer.add(b"", old.root)
+            self._reclaimer.add_expirations(old._expirations)
 
     def _replay_history(self, watcher: Watcher, since_index: int) -> None:
         for event in self.history.since(since_index, self.index):
@@ -809,3 +796,19 @@ class Store:
     def _expiration_ns(self, ttl_seconds: int) -> int:
         """Return the expiration of a ttl that starts now; it may wrap to 0, which means never."""
         return wrap64(self.now_ns + ttl_seconds * _NS)
+
+
+# Not bound methods in each store: that cycle would keep a store that a snapshot has replaced.
+_HANDLERS: Final[dict[int, Callable[[Store, Request], Event | None]]] = {
+    Op.SET: Store._set,
+    Op.CREATE: Store._create,
+    Op.UPDATE: Store._update,
+    Op.COMPARE_AND_SWAP: Store._compare_and_swap,
+    Op.DELETE: Store._delete,
+    Op.COMPARE_AND_DELETE: Store._compare_and_delete,
+    Op.CREATE_IN_ORDER: Store._create_in_order,
+    Op.SYNC: Store._sync,
+    Op.PUT_RECORD: Store._put_record,
+    Op.DELETE_RECORD: Store._delete_record,
+    Op.CHECK: lambda _store, _request: None,
+}

@@ -51,6 +51,17 @@ class Expirations:
             if not bucket:
                 del self._buckets[node.expiration_ns]
 
+    def release(self, budget: int) -> int:
+        """Free up to `budget` entries of a replaced store; return the rest of the budget."""
+        heap, buckets = self._heap, self._buckets
+        while heap and budget > 0:
+            budget -= 1
+            if bucket := buckets.get(heap[-1]):
+                bucket.popitem()
+            else:
+                buckets.pop(heap.pop(), None)
+        return budget
+
     def earliest_ns(self) -> int | None:
         """Return the earliest expiration; None if there is none."""
         heap = self._heap

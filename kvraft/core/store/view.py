@@ -330,13 +330,14 @@ class Reclaimer:
     that show it; nothing visible to a client or another member depends on the progress.
     """
 
-    __slots__ = ("_epoch", "_expirations", "_views", "_removed", "_stack", "freed")
+    __slots__ = ("_epoch", "_expirations", "_views", "_removed", "_replaced", "_stack", "freed")
 
     def __init__(self, views: OpenViews, expirations: Expirations) -> None:
         self.freed = 0  # nodes freed so far, not counting the removed directories themselves
         self._views = views
         self._expirations = expirations
         self._removed: deque[tuple[int, bytes, Directory]] = deque()
+        self._replaced: list[Expirations] = []
         self._stack: list[tuple[bytes, Directory]] = []  # within the directory being freed
         self._epoch = 0  # when that was removed; later views do not show it
 
@@ -346,9 +347,15 @@ class Reclaimer:
         if len(self._removed) > RECLAIM_BACKLOG:
             self.step(RECLAIM_BACKLOG)
 
+    def add_expirations(self, expirations: Expirations) -> None:
+        """Queue the expirations of a store that a snapshot has replaced."""
+        self._replaced.append(expirations)
+
     def step(self, budget: int) -> bool:
         """Free at most `budget` nodes; True if more could be freed at once."""
         budget = self._free_lists(budget)
+        while self._replaced and (budget := self._replaced[-1].release(budget)) > 0:
+            self._replaced.pop()
         while budget > 0 and (self._stack or self._next_directory()):
             path, directory = self._stack[-1]
             children = directory.children
@@ -366,7 +373,7 @@ class Reclaimer:
                 if not children:
                     self._stack.pop()
                     budget -= 1  # an empty directory is work, too
-        return bool(self._stack or self._views.garbage or self._removed)
+        return bool(self._stack or self._views.garbage or self._removed or self._replaced)
 
     def _next_directory(self) -> bool:
         if not self._removed:

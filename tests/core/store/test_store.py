@@ -14,7 +14,7 @@ import pytest
 
 from kvraft.core.store.limits import EXPIRE_BATCH, MAX_PATH_DEPTH
 from kvraft.core.store.request import Op
-from kvraft.core.store.store import Store
+from kvraft.core.store.store import _HANDLERS, Store
 from tests.core.store.drive import (
     NOW,
     NS,
@@ -446,9 +446,9 @@ def test_stats_counters_have_a_fixed_order(store: Store) -> None:
     )
 
 
-def test_every_operation_has_a_handler(store: Store) -> None:
+def test_every_operation_has_a_handler() -> None:
     for op in set(Op) - {Op.COMMAND, Op.V3}:  # those go to the machine and to `Store.v3`
-        assert op in store._handlers
+        assert op in _HANDLERS
 
 
 def test_nodes_are_counted_until_they_are_freed(store: Store) -> None:
@@ -471,6 +471,19 @@ def test_nodes_are_counted_until_they_are_freed(store: Store) -> None:
     while successor.reclaim(1):
         pass
     assert successor.count_nodes() == 4
+
+
+def test_expirations_of_a_replaced_store_are_freed_in_slices(store: Store) -> None:
+    for number in range(20):
+        put(store, b"/%d" % number, ttl_seconds=1 + number % 2)
+    successor = copy_of(store)
+    successor.take_over(store)
+    assert successor.reclaim(10)
+    assert store.has_ttls()
+    while successor.reclaim(10):
+        pass
+    assert not store.has_ttls()
+    assert successor.has_ttls()
 
 
 def test_expiry_delay_is_recorded(store: Store) -> None:
