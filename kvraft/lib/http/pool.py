@@ -213,8 +213,10 @@ class Pool:
                 transport, connection = await connect(
                     address, factory, self._dial_timeout_s, context
                 )
-        except TimeoutError:
-            DNS_CACHE.mark_stale(address.host)
+        except OSError as error:
+            drop_tracebacks(error)
+            if isinstance(error, TimeoutError):
+                DNS_CACHE.mark_stale(address.host)
             raise
         enable_keepalive(transport.get_extra_info("socket"), self._write_timeout_ms)
         return transport, connection
@@ -235,7 +237,6 @@ class Pool:
         if task.cancelled():
             return
         error = task.exception()
-        drop_tracebacks(error)
         if not still_wanted:
             if error is None:
                 task.result().abort()

@@ -68,6 +68,7 @@ class _StreamProtocol(asyncio.Protocol):
                 if not self.accepted.done():
                     self.accepted.set_result(None)
         except HandshakeError as error:
+            drop_tracebacks(error)
             self._fail(error)
 
     def connection_lost(self, exc: Exception | None) -> None:
