@@ -36,30 +36,13 @@ KINDS: Final = ("get", "quorum", "put")
 
 KIND_NAMES: Final = {"get": "GET", "quorum": "quorum GET", "put": "PUT"}
 HEADER: Final = (
-    *("members", "request", "conns", "kvraft/s", "etcd/s", "ratio", "goal"),
-    *("p50 ms", "etcd", "p99 ms", "etcd", "ratio", "goal", "CPU s/1000", "etcd"),
+    *("members", "request", "conns", "kvraft/s", "etcd/s", "ratio"),
+    *("p50 ms", "etcd", "p99 ms", "etcd", "ratio", "CPU s/1000", "etcd"),
 )
-# A bar is a required minimum; a goal is a target that is only reported. Each bar is (kind, minimum
-# ratio to etcd, cluster sizes). One connection is disk-bound, so it has no bar.
+# Each bar is (kind, minimum ratio to etcd, cluster sizes).
+# One connection is disk-bound, so it has no bar.
 BARS: Final = (("get", 1.0, (1, 3)), ("quorum", 1.0, (3,)), ("put", 0.8, (1, 3)))
 BAR_CONNECTIONS: Final = (32, 256)
-# Target throughput relative to etcd, by case name.
-GOALS: Final = {
-    "get:1:32": 2.5,
-    "get:1:256": 2.0,
-    "quorum:1:32": 4.0,
-    "quorum:3/leader:32": 5.0,
-    "quorum:3/follower:32": 5.0,
-    "put:1:1": 1.7,
-    "put:1:32": 2.5,
-    "put:1:256": 1.8,
-    "put:3/leader:1": 1.5,
-    "put:3/leader:32": 3.0,
-    "put:3/leader:256": 2.2,
-    "put:3/follower:32": 1.8,
-    "put:3/follower:256": 2.2,
-}
-P99_GOAL: Final = 0.6  # maximum p99 relative to etcd, in each of these cases
 
 OPTIONS: Final = {
     # Together with the starts, the defaults take about 8 minutes on two cores.
@@ -160,7 +143,7 @@ def run(options: argparse.Namespace, servers: Servers) -> Report:
         "cases": lines,
         "memory_bytes_per_key": memory,
     }
-    text, missed = [as_table(result), *missed_goals(result)], missed_bars(result)
+    text, missed = [as_table(result)], missed_bars(result)
     if missed and not options.check:
         text += ["", *missed]
     return Report("\n".join(text), result, missed if options.check else ())
@@ -189,7 +172,6 @@ def as_table(result: Mapping[str, Any]) -> str:
 
 def row(case: Mapping[str, Any]) -> tuple[str, ...]:
     ours, theirs = case["kvraft"], case["etcd"]
-    goal = GOALS.get(case["name"])
     return (
         "1" if case["members"] == 1 else f"{case['members']}, at {case['at']}",
         KIND_NAMES[case["kind"]],
@@ -197,35 +179,14 @@ def row(case: Mapping[str, Any]) -> tuple[str, ...]:
         f"{ours['requests_per_s']:.0f}",
         f"{theirs['requests_per_s']:.0f}",
         f"{case['ratio']:.2f}",
-        "" if goal is None else f"{goal:.1f}",
         f"{ours['p50_ms']:.2f}",
         f"{theirs['p50_ms']:.2f}",
         f"{ours['p99_ms']:.2f}",
         f"{theirs['p99_ms']:.2f}",
-        f"{p99_ratio(case):.2f}",
-        "" if goal is None else f"{P99_GOAL:.1f}",
+        f"{ours['p99_ms'] / theirs['p99_ms']:.2f}",
         f"{ours['cpu_s_per_1000']:.3f}",
         f"{theirs['cpu_s_per_1000']:.3f}",
     )
-
-
-def p99_ratio(case: Mapping[str, Any]) -> float:
-    return float(case["kvraft"]["p99_ms"] / case["etcd"]["p99_ms"])
-
-
-def missed_goals(result: Mapping[str, Any]) -> list[str]:
-    """The closing list: every measured case that falls short of its goal, or that none does."""
-    cases = [case for case in result["cases"] if case["name"] in GOALS]
-    short = []
-    for case in cases:
-        name, ratio, p99 = case["name"], case["ratio"], p99_ratio(case)
-        if ratio < GOALS[name]:
-            short.append(f"* {name}: {ratio:.2f} x etcd's requests/s, goal {GOALS[name]:.1f}")
-        if p99 > P99_GOAL:
-            short.append(f"* {name}: p99 {p99:.2f} x etcd's, goal at most {P99_GOAL:.1f}")
-    if not short:
-        return ["", "All goals are met."] if cases else []
-    return ["", f"Missed goals ({len(short)} of {2 * len(cases)}):", "", *short]
 
 
 def missed_bars(result: Mapping[str, Any]) -> list[str]:

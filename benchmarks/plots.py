@@ -70,7 +70,7 @@ USUAL_CONNECTIONS: Final = 32  # along the two other scales
 
 OPTIONS: Final = {
     "from": Option(None, "plot the figures in this file instead of measuring"),
-    "out": Option(Path("docs/plots"), "directory for the charts"),
+    "out": Option(Path("build/plots"), "directory for the charts"),
     "connections": Option(
         (1, 4, 16, 64, 256, 1024),
         "numbers of connections to measure; an empty list skips this chart",

@@ -80,17 +80,8 @@ OPTIONS: Final = {
     "keys": Option(1_000_000, "size of the large key space; 0 skips it"),
 }
 
-# Target throughput relative to etcd, by kind and callers; 1 for the others. It is only reported.
-GOALS: Final = {
-    ("range", 1): 1.5,
-    ("range", 32): 3.0,
-    ("txn", 32): 2.0,
-    ("put", 1): 1.2,
-    ("put", 32): 2.0,
-    ("put-connections", 32): 2.0,
-}
 HEADER: Final = (
-    *("members", "request", "callers", "kvraft/s", "etcd/s", "ratio", "goal"),
+    *("members", "request", "callers", "kvraft/s", "etcd/s", "ratio"),
     *("p99 ms", "etcd", "CPU µs", "etcd"),
 )
 WARM_UP_S: Final = 0.15
@@ -250,11 +241,8 @@ def throughput(options: argparse.Namespace, servers: Servers, names: Sequence[st
             {server: result[figure] for server, result in results.items()}
             for figure in ("per_s", "p99_ms", "cpu_us")
         )
-        goal = GOALS.get((case.kind, case.callers), 1)
         row = [str(case.members), case.kind, str(case.callers), *side_by_side(rate, 0)]
-        rows.append(
-            [*row, f"{goal:.1f}", *side_by_side(p99_ms, 2)[:2], *side_by_side(cpu_us, 0)[:2]]
-        )
+        rows.append([*row, *side_by_side(p99_ms, 2)[:2], *side_by_side(cpu_us, 0)[:2]])
         if rate["kvraft"] < rate.get("etcd", 0):
             failures.append(f"{case.name()}: throughput is lower than etcd's")
     how = (

@@ -35,7 +35,7 @@ from benchmarks.runner import (
     progress,
     table,
 )
-from benchmarks.v3 import SERVER_OPTIONS, side_by_side, sides
+from benchmarks.v3 import SERVER_OPTIONS, sides
 from benchmarks.workload_client import HTTP1_TLS, Caller, Client, drive
 from benchmarks.workload_rows import MAIN_ROWS, ROWS, Keys, Request, Row, gateway
 from jepsen_like.cluster.members import LOCALHOST, Cluster
@@ -211,6 +211,14 @@ def compare(row: Row, targets: Mapping[str, Deployment], options: argparse.Names
     return figures
 
 
+def ratio(row: Row, figures: Figures, server: str) -> float:
+    """How many times faster than etcd the server is."""
+    # A handshake costs the client more than it costs etcd, so rates would hide the difference.
+    if row.reconnects:
+        return figures["etcd"]["cpu_us"] / figures[server]["cpu_us"]
+    return figures[server]["per_s"] / figures["etcd"]["per_s"]
+
+
 def cells(row: Row, figures: Figures) -> dict[str, str]:
     """One line of the table, by the columns' titles."""
     rate, cpu_us, load = (
@@ -218,16 +226,19 @@ def cells(row: Row, figures: Figures) -> dict[str, str]:
         for name in ("per_s", "cpu_us", "client_load")
     )
     line = {"Request": row.name, "Callers": str(row.callers)}
-    line |= zip(("kvraft/s", "etcd/s", "Ratio"), side_by_side(rate, 0), strict=True)
-    if "plain" in figures:
-        line["Plain ratio"] = side_by_side(rate | {"kvraft": rate["plain"]}, 0)[2]
+    line |= {f"{server}/s": f"{rate[server]:,.0f}" for server in rate if server != "plain"}
+    for server, title in (("kvraft", "Ratio"), ("plain", "Plain ratio")):
+        if server in figures and "etcd" in figures:
+            line[title] = f"{ratio(row, figures, server):.2f}"
     line |= {f"CPU µs: {server}": f"{each:,.0f}" for server, each in cpu_us.items()}
     return line | {"Client load": f"{max(load.values()):.0%}"}
 
 
 def summary(results: Mapping[str, Figures], server: str) -> str:
     """The geometric mean of the main rows' ratios, and the worst of all rows."""
-    ratios = {name: each[server]["per_s"] / each["etcd"]["per_s"] for name, each in results.items()}
+    ratios = {
+        row.name: ratio(row, results[row.name], server) for row in ROWS if row.name in results
+    }
     parts = []
     if main := [ratios[row.name] for row in MAIN_ROWS if row.name in ratios]:
         mean = statistics.geometric_mean(main)
@@ -253,7 +264,7 @@ def select_rows(pattern: str) -> list[Row]:
     try:
         selected = [row for row in ROWS if re.search(pattern, row.name)]
     except re.error as error:
-        raise argparse.ArgumentTypeError(f"--rows is no regular expression: {error}") from error
+        raise argparse.ArgumentTypeError(f"--rows is not a regular expression: {error}") from error
     if not selected:
         names = "".join(f"\n  {row.name}" for row in ROWS)
         raise argparse.ArgumentTypeError(f"no row matches {pattern!r}; the rows are:{names}")

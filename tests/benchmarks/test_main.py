@@ -10,11 +10,12 @@ from pathlib import Path
 import pytest
 
 from benchmarks.__main__ import BENCHMARKS, main
-from benchmarks.compare import CONNECTIONS, GOALS, Case, all_cases, missed_bars
+from benchmarks.compare import Case, missed_bars
 from benchmarks.runner import in_rounds, medians, percentile
 from jepsen_like.cluster import etcd35
 
 SHORT_RUNS = (
+    pytest.param("--rounds 1 --seconds 0.1", marks=pytest.mark.etcd35),
     "--quick --only put,1 --sizes 1 --connections 1 --keys 2000",
     pytest.param(
         "v3 --rounds 1 --seconds 0.1 --sizes 1 --callers 2 --keys 1000",
@@ -123,7 +124,3 @@ def test_percentiles_are_values_that_were_measured() -> None:
 def test_missed_throughput_target_is_detected(ratio: float, case: Case, missed: bool) -> None:
     line = {"name": case.name(), **case._asdict(), "ratio": ratio}
     assert bool(missed_bars({"cases": [line]})) is missed
-
-
-def test_every_goal_names_a_measured_case() -> None:
-    assert set(GOALS) <= {case.name() for case in all_cases((1, 3), CONNECTIONS, "")}

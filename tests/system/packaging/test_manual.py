@@ -156,12 +156,10 @@ def test_fleetd_settings_and_defaults_match_its_usage() -> None:
 
 def test_readme_speeds_match_the_benchmarks_page() -> None:
     text = (DOCS / "benchmarks.md").read_text()
-    row = r"^\| (\d[^|]*) \| ([^|]+) \| (\d+) \| \S+ \| \S+ \| ([\d.]+) \| ([\d.]+) \|"
-    cells = re.findall(row, text, re.MULTILINE)
-    plain = {" ".join(case): ratio for *case, _, ratio in cells}
-    compiled = {" ".join(case): f"{float(ratio):.1f}" for *case, ratio, _ in cells}
-    builds = (compiled, plain)
+    row = r"^\| ([^|]+?) +\|(?: +[\d,]+ \|){3} +([\d.]+) \| +([\d.]+) \|"
+    measured = {name: ratios for name, *ratios in re.findall(row, text, re.MULTILINE)}
     readme = (ROOT / "README.md").read_text()
-    cases = "3, leader PUT 32", "3, leader PUT 1", "1 GET 32"
-    shown = re.findall(r"^\| .*(?:write|read).* \| ([\d.]+) \| ([\d.]+) \|$", readme, re.MULTILINE)
-    assert shown == [tuple(build[case] for build in builds) for case in cases]
+    cells = re.findall(r"^\| ([^|]+) \| ([\d.]+) \| ([\d.]+) \|$", readme, re.MULTILINE)
+    shown = {name: ratios for name, *ratios in cells if name in measured}
+    assert shown or not measured
+    assert shown == {name: [f"{float(ratio):.1f}" for ratio in measured[name]] for name in shown}
