@@ -95,8 +95,11 @@ class WatchService:
         # The first slice runs at once, so that events share a write with the responses.
         if not self._backend.port.budget.full:
             self._dispatch_slice(hub)
-        if self._dispatch is not None or hub.needs_dispatch():
+        if self._has_work(hub):
             self._changed.set()
+
+    def _has_work(self, hub: WatchHub) -> bool:
+        return self._dispatch is not None or hub.needs_dispatch()
 
     def _dispatch_slice(self, hub: WatchHub) -> None:
         began_s = perf_counter()
@@ -114,7 +117,7 @@ class WatchService:
         while True:
             await self._changed.wait()
             self._changed.clear()
-            while self._hub is not None and (self._dispatch or self._hub.needs_dispatch()):
+            while self._hub is not None and self._has_work(self._hub):
                 if self._backend.port.budget.full:
                     await self._backend.wait_for_turn()  # but for no slot: all watchers need this
                 else:
