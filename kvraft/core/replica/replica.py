@@ -42,7 +42,7 @@ from kvraft.core.raft.message import (
     VoteReply,
 )
 from kvraft.core.raft.ready import Persist
-from kvraft.core.replica import changes, limits, membership, quota
+from kvraft.core.replica import changes, limits, membership, quota, v3_entries
 from kvraft.core.replica.authorization import AuthChanges, Authorization, may_change_auth
 from kvraft.core.replica.changes import ChangeReply, ChangeRequest
 from kvraft.core.replica.digests import CHECK_FRAMES, CheckFrame, CheckListener
@@ -313,7 +313,10 @@ class Replica:
 
     def submit_v3(self, command: bytes, done: CommandDone, *, timed: bool) -> None:
         """Propose a command for the v3 store, which must exist; `done` is called exactly once."""
-        self._propose(Request.v3(command, timed=timed), done)
+        request_id = self._next_request_id = (self._next_request_id + 1) & _MAX_UINT64
+        payload, now_ns = v3_entries.encode(request_id, command, timed), self.clock.monotonic_ns()
+        pending = PendingWrite(payload, timed, done, now_ns, may_change_auth(payload))
+        self._enqueue(request_id, pending)
 
     def _propose(
         self, request: Request, done: Done | CommandDone, authorizer: Authorizer | None = None
@@ -522,6 +525,11 @@ class Replica:
                 continue
             if not entry.data:
                 continue
+            if (command := v3_entries.short_command(entry.data)) is not None:
+                request_id = v3_entries.request_id(entry.data) if self.proposals else 0
+                if self._apply_v3(request_id, command, entry.data):
+                    continue
+                break
             try:
                 request_id, request = decode_request(entry.data)
             except MalformedCommand as malformed:
@@ -531,9 +539,6 @@ class Replica:
                 if request.op != Op.V3:
                     self._apply_internal(request_id, request, entry.data)
                 elif not self._apply_v3(request_id, request.value, entry.data):
-                    self.applied_index -= 1
-                    self.core.applied_to(self.applied_index)
-                    self.core.redeliver()
                     break
                 continue
             try:
@@ -702,7 +707,7 @@ class Replica:
         return membership.members_without_v3(self.members, self.store.get_record)
 
     def _apply_v3(self, request_id: int, command: bytes, entry: bytes) -> bool:
-        """Apply a slice of a v3 entry; False if more slices are needed."""
+        """Apply a slice of a v3 entry; False if it needs more, and will be delivered again."""
         store = self.store
         if not command:
             if not self.members_without_v3():  # one may have restarted without it meanwhile
@@ -714,9 +719,13 @@ class Replica:
         responds = self.proposals.has(request_id)
         outcome = store.v3.apply(command, responds=responds)
         if outcome is None:
+            self.applied_index -= 1
+            self.core.applied_to(self.applied_index)
+            self.core.redeliver()
             return False
         if responds:
-            self.proposals.complete(request_id, Applied(outcome, None, self.applied_index), entry)
+            applied = tuple.__new__(Applied, (outcome, None, self.applied_index))  # for speed
+            self.proposals.complete(request_id, applied, entry)
         return True
 
     # --- changes of the membership --------------------------------------------------------
