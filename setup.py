@@ -48,7 +48,7 @@ COMPILED: Final = """
     kvraft/server/api/params kvraft/server/api/request_metrics kvraft/server/api/service
     kvraft/server/api/streams kvraft/server/api/v3_metrics
     kvraft/lib/protobuf kvraft/core/mvcc/* kvraft/server/http/header_blocks kvraft/server/http/http2
-    kvraft/server/http/http2_flow kvraft/server/http/http2_frames
+    kvraft/server/http/http2_flow kvraft/server/http/http2_frames kvraft/lib/protobuf_json
     kvraft/server/v3/backend kvraft/server/v3/call kvraft/server/v3/gateway kvraft/server/v3/grpc
     kvraft/server/v3/kv kvraft/server/v3/watch kvraft/server/v3/member_backend
     kvraft/server/observer/v3_backend

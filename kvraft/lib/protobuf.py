@@ -21,6 +21,7 @@ message or raises DecodeError.
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from collections.abc import Callable, Generator, Sequence
 from functools import lru_cache
 from types import UnionType
@@ -41,6 +42,8 @@ MAX_DEPTH: Final = 100  # of nested messages, as in Google's parsers: each level
 SLICE_BYTES: Final = 16 << 10  # encoded between two pauses: at most 700 small messages, 2 ms
 SLICE_FIELDS: Final = 1000  # decoded between two pauses: 1 ms
 LIST_ITEM_BYTES: Final = 256  # assumed for each item, to give up on a long list before encoding it
+RUN_ITEMS: Final = 500  # of a list, encoded from a template between two pauses: 1 ms
+RUN_BYTES: Final = 64 << 10  # of those items; their copies still fit into the CPU's cache
 
 INT64: Final = 0
 UINT64: Final = 1
@@ -99,6 +102,18 @@ class Field(NamedTuple):
     json_number: bool = False  # a 32-bit integer, which JSON does not quote
 
 
+class ListTemplate:
+    """A faster encoder for the lists of one message class; see `Schema.template`."""
+
+    @abstractmethod
+    def encode(self, items: Sequence[Value], at: int, room: int, tag: bytes) -> list[bytes]:
+        """Encode a *run* of items from this position on: at most RUN_ITEMS, in about `room` bytes.
+
+        Each becomes a field with this tag, or a JSON object if the tag is empty. The run may end
+        before any item, even the first.
+        """
+
+
 class FieldSchema:
     """How one attribute is encoded."""
 
@@ -109,6 +124,7 @@ class FieldSchema:
         self.position = position
         self.default = default
         self.name = options.name or name
+        self.json_name = self.name.encode()
         self.number = options.number or position + 1
         self.enum = options.enum
         self.json_number = options.json_number
@@ -121,7 +137,7 @@ class FieldSchema:
         )
         self.is_varint = self.kind <= ENUM
         self.tag_number = self.number << 3 | (_VARINT if self.is_varint else _LENGTH_DELIMITED)
-        self.tag = _varint(self.tag_number)
+        self.tag = varint(self.tag_number)
         self._schema: Schema | None = None
 
     def schema(self) -> Schema:
@@ -129,6 +145,11 @@ class FieldSchema:
         if self._schema is None:
             self._schema = schema_of(self.message)
         return self._schema
+
+    def encode_run(self, items: Value, at: int, room: int, tag: bytes) -> list[bytes]:
+        """As `ListTemplate.encode`; the run is empty unless this is a list with a template."""
+        template = self.schema().template if self.repeated and self.kind == MESSAGE else None
+        return [] if template is None else template.encode(items, at, room, tag)
 
 
 class Schema:
@@ -147,6 +168,7 @@ class Schema:
         for field in self.fields:
             self.by_tag[field.tag_number] = field
         self.has_lists = any(field.repeated for field in self.fields)
+        self.template: ListTemplate | None = None  # set by the module that defines it
 
 
 _schemas: Final[dict[object, Schema]] = {}
@@ -193,12 +215,25 @@ def encode_in_slices(
             if not value and (value is None or field.kind != MESSAGE):
                 continue
             value = (value,)
-        for item in value:
-            if field.kind != MESSAGE or not may_be_large(item):
-                size += _put_field(out, field, item, _UNLIMITED)
+        at = 0
+        while at < len(value):
+            if run := field.encode_run(value, at, RUN_BYTES, field.tag):
+                out.append(b"".join(run))
+                size += len(out[-1])
+                at += len(run)
+                run.clear()  # this copy is not counted, so it must not outlast a pause
+            elif field.kind != MESSAGE or not may_be_large(value[at]):
+                item, first = value[at], len(out)
+                item_size = _put_field(out, field, item, _UNLIMITED)
+                count = _count_repeats(value, at, SLICE_BYTES // item_size)
+                if count > 1:
+                    out[first:] = [b"".join(out[first:]) * count]
+                size += item_size * count
+                at += count
             else:
-                inner = yield from encode_in_slices(item, on_slice)
-                start = field.tag + _varint(sum(map(len, inner)))
+                inner = yield from encode_in_slices(value[at], on_slice)
+                at += 1
+                start = field.tag + varint(sum(map(len, inner)))
                 out += [start, inner[0]] if len(inner) == 1 else [start]
                 size += len(start) + len(inner[0])
                 if len(inner) > 1:
@@ -212,6 +247,14 @@ def encode_in_slices(
                 yield
     pieces.append(b"".join(out))
     return pieces
+
+
+def _count_repeats(items: Sequence[Value], at: int, limit: int) -> int:
+    """Count how often one object occurs in a row, as the responses to the puts of a Txn do."""
+    item, count, limit = items[at], 1, min(limit, len(items) - at)
+    while count < limit and items[at + count] is item:
+        count += 1
+    return count
 
 
 def may_be_large(message: Message) -> bool:
@@ -237,8 +280,12 @@ def _put_message(out: list[bytes], schema: Schema, message: Message, room: int, 
         if field.repeated:
             if LIST_ITEM_BYTES * len(value) > room:
                 return room
-            for item in value:
-                size += _put_field(out, field, item, room - size)
+            run = field.encode_run(value, 0, room - size, field.tag)
+            for data in run:
+                out.append(data)
+                size += len(data)
+            for at in range(len(run), len(value)):
+                size += _put_field(out, field, value[at], room - size)
                 if size >= room:
                     break
         elif field.kind == MESSAGE or value:
@@ -256,16 +303,16 @@ def _put_field(out: list[bytes], field: FieldSchema, value: Value, room: int) ->
         at = len(out)
         out.append(b"")
         size = _put_message(out, field.schema(), value, room, 0)
-        out[at] = length = _BYTE[size] if size < 0x80 else _varint(size)
+        out[at] = length = _BYTE[size] if size < 0x80 else varint(size)
         return len(tag) + len(length) + size
     if kind <= ENUM:
         number: int = value
-        data = _varint(number) if 0 <= number < _SHORT else _long_varint(value)
+        data = varint(number) if 0 <= number < _SHORT else _long_varint(value)
         out.append(data)
         return len(tag) + len(data)
     data = value if kind == BYTES else value.encode()
     size = len(data)
-    length = _BYTE[size] if size < 0x80 else _varint(size)
+    length = _BYTE[size] if size < 0x80 else varint(size)
     out.append(length)
     out.append(data)
     return len(tag) + len(length) + size
@@ -273,15 +320,17 @@ def _put_field(out: list[bytes], field: FieldSchema, value: Value, room: int) ->
 
 @lru_cache(maxsize=256)  # the same member and cluster ids are in every response
 def _long_varint(number: int) -> bytes:
-    return _varint(number & _UINT64_MASK)
+    return varint(number & _UINT64_MASK)
 
 
-def _varint(number: int) -> bytes:
-    start = b""
-    while number > 0x7F:
-        start += _BYTE[number & 0x7F | 0x80]
-        number >>= 7
-    return start + _BYTE[number]
+def varint(number: int) -> bytes:
+    """Encode a number that is not negative."""
+    if number < 0x80:
+        return _BYTE[number]
+    first = _BYTE[number & 0x7F | 0x80]
+    if number < 0x4000:
+        return first + _BYTE[number >> 7]
+    return b"%b%b%b" % (first, _BYTE[number >> 7 & 0x7F | 0x80], varint(number >> 14))
 
 
 # --- decoding --------------------------------------------------------------------------------
@@ -433,11 +482,11 @@ class Decoder(Generic[M]):
         raise DecodeError("unexpected end of the message" if at >= end else "integer overflow")
 
 
-def _number(field: FieldSchema, varint: int) -> object:
+def _number(field: FieldSchema, number: int) -> object:
     if field.kind == BOOL:
-        return varint != 0
-    is_negative = varint >= _SHORT and field.kind != UINT64 and varint >> 63
-    return varint - (1 << 64) if is_negative else varint
+        return number != 0
+    is_negative = number >= _SHORT and field.kind != UINT64 and number >> 63
+    return number - (1 << 64) if is_negative else number
 
 
 def _text(field: FieldSchema, data: bytes) -> str:

@@ -24,6 +24,7 @@ from kvraft.lib.protobuf import (
     FieldSchema,
     M,
     Message,
+    Schema,
     TooManyFields,
     TrailingData,
     Value,
@@ -31,54 +32,144 @@ from kvraft.lib.protobuf import (
 )
 
 SLICE_MESSAGES: Final = 300  # decoded between two pauses: 1 ms
+BASE64_SLICE_BYTES: Final = 3 << 16  # encoded between two pauses: 0.4 ms, and without padding
 
-_URL_SAFE: Final = str.maketrans("-_", "+/")
-_NUMBER: Final = re.compile(r" *-?[0-9]+(\.[0-9]+)?([eE][-+]?[0-9]{1,9})? *")
+_URL_SAFE: Final = bytes.maketrans(b"-_", b"+/")
+_NOT_PUNCTUATION: Final = bytes(range(256)).translate(None, b",{[")
+_NUMBER: Final = re.compile(r" *+-?[0-9]++(\.[0-9]++)?([eE][-+]?[0-9]{1,9})? *+")
 _SURROGATE: Final = re.compile(r"[\ud800-\udfff]")
 _BLANKS: Final = re.compile(r"[ \t\r\n]*")
 _DECODER: Final = json.JSONDecoder(parse_float=Decimal)  # a float would round a lease ID
+
+
+def encode_if_small(message: Message, first: int = 0) -> bytes | None:
+    """As `protobuf.encode_if_small`; the fields have no braces around them."""
+    return _encode_fields(schema_of(type(message)), message, protobuf.SLICE_BYTES, first)
+
+
+def _encode_fields(schema: Schema, message: Message, room: int, first: int) -> bytes | None:
+    """Give up and return None if the fields need `room` bytes or more."""
+    out: list[bytes] = []
+    for field in schema.fields:
+        value: Value = message[field.position]
+        if value is field.default or field.position < first or _is_omitted(field, value):
+            continue
+        text = _encode_list(field, value, room) if field.repeated else _encode(field, value, room)
+        if text is None:
+            return None
+        out.append(b'"%b":%b' % (field.json_name, text))
+        room -= len(out[-1])
+    return b",".join(out) if room > 0 else None
+
+
+def _encode_list(field: FieldSchema, items: Value, room: int) -> bytes | None:
+    if protobuf.LIST_ITEM_BYTES * len(items) > room:
+        return None
+    out = field.encode_run(items, 0, room, b"")
+    room -= sum([len(each) for each in out])
+    for at in range(len(out), len(items)):
+        text = _encode(field, items[at], room)
+        if text is None:
+            return None
+        out.append(text)
+        room -= len(text)
+    return b"[%b]" % b",".join(out)
+
+
+def _encode(field: FieldSchema, value: Value, room: int) -> bytes | None:
+    if field.kind == protobuf.MESSAGE:
+        fields = _encode_fields(field.schema(), value, room, 0)
+        return None if fields is None else b"{%b}" % fields
+    return _encode_scalar(field, value) if field.is_varint or len(value) < room else None
+
+
+def _is_omitted(field: FieldSchema, value: Value) -> bool:
+    return not value and (value is None or field.repeated or field.kind != protobuf.MESSAGE)
 
 
 def encode_in_slices(
     message: Message, on_slice: Callable[[int], None] | None = None
 ) -> Generator[None, None, list[bytes]]:
     """Encode a message as one JSON object, in the way of `protobuf.encode_in_slices`."""
-    pieces: list[bytes] = []
-    out = bytearray()
-    yield from _put_message(message, out, pieces, on_slice)
-    pieces.append(bytes(out))
-    return pieces
+    out = _Output(on_slice)
+    yield from _put_message(out, message)
+    return [*out.pieces, b"".join(out.parts)]
 
 
-def _put_message(
-    message: Message,
-    out: bytearray,
-    pieces: list[bytes],
-    on_slice: Callable[[int], None] | None,
-) -> Generator[None, None, None]:
-    out += b"{"
+class _Output:
+    """Collects the text of each slice into one piece."""
+
+    def __init__(self, on_slice: Callable[[int], None] | None) -> None:
+        self.pieces: list[bytes] = []
+        self.parts: list[bytes] = []
+        self._size = 0
+        self._on_slice = on_slice
+
+    def add(self, text: bytes) -> None:
+        self.parts.append(text)
+        self._size += len(text)
+
+    def end_slice(self) -> bool:
+        """End the slice if it is full; then the caller must yield."""
+        if self._size < protobuf.SLICE_BYTES:
+            return False
+        if self._on_slice is not None:
+            self._on_slice(self._size)
+        self.pieces.append(b"".join(self.parts))
+        self.parts, self._size = [], 0
+        return True
+
+
+def _put_message(out: _Output, message: Message) -> Generator[None, None, None]:
+    out.add(b"{")
     comma = b""
     for field in schema_of(type(message)).fields:
         value: Value = message[field.position]
-        if not value and (value is None or field.repeated or field.kind != protobuf.MESSAGE):
+        if _is_omitted(field, value):
             continue
-        out += b'%b"%b":%b' % (comma, field.name.encode(), b"[" * field.repeated)
-        comma = b""
-        for item in value if field.repeated else (value,):
-            out += comma
-            comma = b","
-            if field.kind == protobuf.MESSAGE:
-                yield from _put_message(item, out, pieces, on_slice)
+        out.add(b'%b"%b":%b' % (comma, field.json_name, b"[" if field.repeated else b""))
+        comma, at = b",", 0
+        items: Value = value if field.repeated else [value]
+        while at < len(items):
+            if at:
+                out.add(comma)
+            if count := _put_at_once(out, field, items, at):
+                at += count - 1
+            elif field.kind == protobuf.MESSAGE:
+                yield from _put_message(out, items[at])
             else:
-                out += _encode_scalar(field, item)
-            if len(out) >= protobuf.SLICE_BYTES:
-                if on_slice is not None:
-                    on_slice(len(out))
-                pieces.append(bytes(out))
-                out.clear()
+                yield from _put_base64(out, items[at])
+            at += 1
+            if out.end_slice():
                 yield
-        out += b"]" * field.repeated
-    out += b"}"
+        if field.repeated:
+            out.add(b"]")
+    out.add(b"}")
+
+
+def _put_at_once(out: _Output, field: FieldSchema, items: Value, at: int) -> int:
+    """Add and count some items from this position on; none if the first may need slices."""
+    if run := field.encode_run(items, at, protobuf.RUN_BYTES, b""):
+        out.add(b",".join(run))
+        return len(run)
+    item = items[at]
+    if field.kind == protobuf.MESSAGE and protobuf.may_be_large(item):
+        return 0
+    is_string = field.kind == protobuf.STRING  # only names, which are short
+    text = _encode_scalar(field, item) if is_string else _encode(field, item, BASE64_SLICE_BYTES)
+    if text is None:
+        return 0
+    out.add(text)
+    return 1
+
+
+def _put_base64(out: _Output, data: bytes) -> Generator[None, None, None]:
+    out.add(b'"')
+    for start in range(0, len(data), BASE64_SLICE_BYTES):
+        out.add(b2a_base64(data[start : start + BASE64_SLICE_BYTES], newline=False))
+        if out.end_slice():
+            yield
+    out.add(b'"')
 
 
 def _encode_scalar(field: FieldSchema, value: Value) -> bytes:
@@ -120,8 +211,8 @@ def _decode_documents(
     message: type[M], data: bytes, max_fields: int, messages: list[M]
 ) -> Generator[None, None, None]:
     """Append to `messages`. Yields before each message at any depth, and after each document."""
-    field_count = sum(map(data.count, (b",", b"{", b"[")))
-    text = data.decode("utf-8-sig", "replace")
+    field_count = len(data.translate(None, _NOT_PUNCTUATION))
+    text = data.decode("utf-8", "replace").removeprefix("\ufeff")
     at = _skip_blanks(text, 0)
     while at < len(text):
         if field_count + len(messages) > max_fields:  # a document may be a bare `null`
@@ -216,7 +307,9 @@ def _decode_base64(field: FieldSchema, value: object) -> bytes:
     if type(value) is list and all(type(item) is int and 0 <= item < 256 for item in value):
         return bytes(value)
     if type(value) is str and value.isascii():
-        text = value.replace("\n", "").replace("\r", "").translate(_URL_SAFE)
+        text = value
+        if "-" in text or "_" in text or "\n" in text or "\r" in text:
+            text = text.encode().translate(_URL_SAFE, b"\r\n").decode()
         try:
             return a2b_base64(text + "=" * (-len(text) % 4), strict_mode=True)
         except ValueError:

@@ -228,3 +228,8 @@ def test_any_json_value_is_decoded_or_rejected(name, value):
     for message in decoded:
         assert from_json(encoded(protobuf_json, message)[0]) == [message]
         assert encoded(protobuf, message)[0] == protobuf.encode(message)
+
+
+def test_a_list_that_repeats_an_object_is_encoded_in_slices():
+    message = Sample(colors=[0, *[1] * 20_000, 0, 0, 1])
+    assert encoded(protobuf, message) == (protobuf.encode(message), 2)

@@ -39,7 +39,10 @@ class Rights:
 
     def require_range(self, access: int, key: bytes, range_end: bytes = b"") -> None:
         """Require READ or WRITE for the keys that a request's `key` and `range_end` name."""
-        self.require_interval(access, key, interval_end(key, range_end))
+        if range_end:
+            self.require_interval(access, key, interval_end(key, range_end))
+        elif not self.is_root:
+            self._advance(access, key)
 
     def require_interval(self, access: int, start: bytes, end: bytes | None) -> None:
         """The roles together must cover all of it; of an empty interval, its start."""
@@ -54,10 +57,12 @@ class Rights:
     def require_lease(self, access: int, lease_id: int) -> None:
         """Check all keys of a lease, in one step for each permission that covers some."""
         keys = None if self.is_root else self._keyspace.lease_keys.get(lease_id)
-        position: bytes | None = b""
-        while keys is not None and position is not None:
-            key = keys.first_from(position)
-            position = None if key is None else self._advance(access, key)
+        if keys is None:
+            return
+        key: bytes | None = keys.pages[0][0]
+        while key is not None:
+            end = self._advance(access, key)
+            key = None if end is None or end > keys.pages[-1][-1] else keys.first_from(end)
 
     def _advance(self, access: int, key: bytes) -> bytes | None:
         """Require a key, and return the end of a permitted interval that contains it."""

@@ -8,7 +8,7 @@ Invariant: events are in the order of their writing, and a batch never holds par
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 from kvraft.core.mvcc.intervals import Interval, is_single_key
@@ -21,6 +21,8 @@ RESPONSE_REVISIONS: Final = 1000  # of one response, as in etcd
 RESPONSE_BYTES: Final = 512 << 10  # no further revision is added; clients accept 4 MiB by default
 READ_REVISIONS: Final = 1 << 16  # searched for one response, while the stream's other watchers wait
 EVENT_OVERHEAD_BYTES: Final = 64  # an upper limit for the encoding beside keys and values
+SHARED_EVENTS: Final = 128  # kept for the next watcher: those of a full Txn
+SHARED_BYTES: Final = 2 * RESPONSE_BYTES  # of those; a full response exceeds its limit a little
 EVENT_COST_US: Final = 2  # building one event
 
 
@@ -94,6 +96,11 @@ def fragments(response: WatchResponse, max_bytes: int) -> Steps[list[WatchRespon
         if meter.spend(1):
             yield
     return [response._replace(events=part, fragment=part is not parts[-1]) for part in parts]
+
+
+def may_be_kept(events: Sequence[Event]) -> bool:
+    """True if the events are few and small enough to be kept for the next watcher."""
+    return len(events) <= SHARED_EVENTS and sum(_size_of(each) for each in events) <= SHARED_BYTES
 
 
 def _event(keyspace: KeySpace, record: KeyValue, prev_kv_after: int | None) -> Event:

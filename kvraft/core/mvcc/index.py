@@ -95,16 +95,25 @@ class Page:
         self.live = len(self.records(0, len(keys), modified))  # keys that are not deleted
         self._counted_at = 0  # clients page through one past revision, and each page is counted
         self._counted = 0
+        self._found_at = 0  # by the last `find`
 
     def find(self, key: bytes) -> int:
         """Return the position of a key, or -1.
 
         In a large store, each step of a binary search would miss the CPU's caches twice.
         """
+        # A put looks its key up twice, and a deletion visits keys in their order.
+        keys, at = self.keys, self._found_at
+        if at < len(keys) and keys[at] is key:
+            return at
+        if at + 1 < len(keys) and keys[at + 1] is key:
+            self._found_at = at + 1
+            return at + 1
         fingerprint = _fingerprint(key)
         at = self._fingerprints.find(fingerprint)
-        while at >= 0 and self.keys[at] != key:
+        while at >= 0 and keys[at] != key:
             at = self._fingerprints.find(fingerprint, at + 1)
+        self._found_at = max(at, 0)
         return at
 
     def insert(self, record: KeyValue) -> None:
@@ -171,6 +180,15 @@ class KeyIndex:
     def live_count(self) -> int:
         """Return the number of keys that are not deleted."""
         return sum(page.live for page in self._pages)
+
+    def is_short(self, start: bytes, end: bytes | None, max_keys: int) -> bool:
+        """True if an interval lies within one page, and has at most so many keys."""
+        number = self._page_of(start)
+        keys = self._pages[number].keys
+        at = bisect_left(keys, start) + max_keys
+        if at >= len(keys) and number + 1 == len(self._bounds):
+            return True
+        return end is not None and end <= (keys[at] if at < len(keys) else self._bounds[number + 1])
 
     def spans(
         self, start: bytes, end: bytes | None, max_keys: int

@@ -21,6 +21,8 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from typing import Final, NamedTuple
 
+from kvraft.lib.protobuf import new_message
+
 MAX_TTL_S: Final = 9_000_000_000  # as etcd
 RECONNECT_GRACE_NS: Final = 1_000_000_000  # added to a restarted TTL: the default election timeout
 
@@ -82,7 +84,8 @@ class Leases:
             self.renewals += 1
         else:
             self.grants += 1
-        self.put(Lease(self.clock.now_ns + ttl_s * _NS, lease_id, ttl_s, self.clock.epoch))
+        deadline_ns, epoch = self.clock.now_ns + ttl_s * _NS, self.clock.epoch
+        self.put(new_message(Lease, (deadline_ns, lease_id, ttl_s, epoch)))
 
     def put(self, lease: Lease) -> None:
         """Add a lease, or replace the one with its id."""

@@ -19,7 +19,7 @@ from heapq import merge
 from itertools import islice
 from typing import Any, Final, TypeVar
 
-from kvraft.core.mvcc.messages import KeysOnly
+from kvraft.core.mvcc.messages import KeysOnly, KeyValue
 
 SLICE_US: Final = 600  # estimated for plain Python, 1 us per item; 8 slices may run in a row
 BATCH: Final = 128  # records handled between two looks at the meter
@@ -91,7 +91,7 @@ def release(message: Sequence[object]) -> Steps[None]:
             while field:
                 del field[-8 * SLICE_US :]
                 yield
-        elif isinstance(field, (list, tuple)):
+        elif isinstance(field, (list, tuple)) and type(field) is not KeyValue:
             yield from release(field)
         elif type(field) is KeysOnly:
             yield from release((field.records,))

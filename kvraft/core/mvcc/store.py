@@ -36,10 +36,11 @@ from kvraft.core.mvcc.messages import (
     header_at,
 )
 from kvraft.core.mvcc.slices import BATCH, Meter, Steps, advance
+from kvraft.core.mvcc.templates import RenewalTemplate
 from kvraft.core.mvcc.transaction import Transaction
 from kvraft.core.mvcc.validation import all_operations
 from kvraft.lib import protobuf
-from kvraft.lib.protobuf import Message
+from kvraft.lib.protobuf import Message, new_message
 
 if TYPE_CHECKING:
     from kvraft.core.mvcc.snapshot import MvccView
@@ -49,9 +50,11 @@ LEASE_BYTES: Final = 512  # the memory of a lease and its set of keys; part of f
 MAX_ALARMS: Final = 64  # clients may name any member id; more than a cluster has members
 EXPIRE_LEASES: Final = 1000  # expiries proposed per tick: some 10 ms; the next tick continues
 COMMAND_COST_US: Final = 15  # the work of decoding a small command (see `slices`)
+RENEWAL_COST_US: Final = 6  # of one that fits the template of the previous one
 DECODED_BYTES_PER_US: Final = 16  # of a command with many small fields
 MAX_DECODING_US: Final = 500  # a longer command has large values, or is decoded in slices
 
+_NO_RESPONSE: Final = LeaseResponse()  # for a renewal whose client waits on another member
 _ANY_FIELD_COUNT: Final = 1 << 30  # no limit when applying: the proposer has checked the request
 
 
@@ -67,6 +70,8 @@ class MvccStore:
         self._meter = Meter()
         self._unfinished: Steps[None] | None = None  # the rest of a partly applied command
         self._response: Message | RpcError | None = None  # left by `_execute` for `apply`
+        self._renewal = RenewalTemplate(Command())  # of the last one: they come in batches
+        self._header = header_at(0)  # of its response
         self._replaced: list[KeySpace] = []  # key spaces that a snapshot replaced, until freed
 
     @property
@@ -87,10 +92,18 @@ class MvccStore:
         Raises protobuf.DecodeError.
         """
         steps = self._unfinished
-        if steps is None:
-            steps = self._execute(payload, responds)
         self._unfinished = None
         try:
+            if steps is None:
+                lease_id = self._renewal.lease_id(payload)
+                if lease_id and not self._meter.spend(RENEWAL_COST_US):
+                    if self.auth.is_enabled:
+                        self.rights(self._renewal.caller).require_lease(messages.WRITE, lease_id)
+                    return self._renew(lease_id, responds)
+                steps = self._execute(payload, responds)
+                if lease_id:  # the slice is used up
+                    self._unfinished = steps
+                    return None
             if not advance(steps):
                 self._unfinished = steps
                 return None
@@ -145,10 +158,8 @@ class MvccStore:
     def _execute_without_keys(self, command: Command) -> Message:
         header = header_at(self.keyspace.revision)
         if command.keep_alive is not None:
-            lease = self.leases.by_id.get(command.keep_alive.id)
-            if lease is not None:
-                self.leases.renew(lease.id, lease.ttl_s)
-            return LeaseResponse(header, command.keep_alive.id, 0 if lease is None else lease.ttl_s)
+            self._renewal = RenewalTemplate(command)
+            return self._renew(command.keep_alive.id, responds=True)
         if command.grant is not None:
             self._check_quota(command, LEASE_BYTES)
             return self._grant(command.grant)
@@ -161,6 +172,17 @@ class MvccStore:
         elif command.token is not None and command.caller is not None:
             self.auth.use_token(command.token, command.caller, self.leases.clock.stamp_ns)
         return EmptyResponse(header)
+
+    def _renew(self, lease_id: int, responds: bool) -> LeaseResponse:
+        lease, ttl = self.leases.by_id.get(lease_id), 0
+        if lease is not None:
+            ttl = lease.ttl_s
+            self.leases.renew(lease_id, ttl)
+        if not responds:
+            return _NO_RESPONSE
+        if self._header.revision != self.keyspace.revision:
+            self._header = header_at(self.keyspace.revision)
+        return new_message(LeaseResponse, (self._header, lease_id, ttl))
 
     def _check_quota(self, command: Command, added_bytes: int) -> None:
         """Set the NOSPACE alarm if this exceeds the quota; reject growth while any alarm is set."""

@@ -217,8 +217,10 @@ class Transaction:
                 yield
 
     def _delete(self, key: bytes) -> None:
-        self.revision = self._write_revision
-        self._keyspace.append(KeyValue(key, mod_revision=self.revision))
+        self.revision = mod_revision = self._write_revision
+        create_revision = version = lease = 0
+        fields = (key, create_revision, mod_revision, version, b"", lease)
+        self._keyspace.append(new_message(KeyValue, fields))
 
     # --- Txn -------------------------------------------------------------------------------
 

@@ -91,7 +91,7 @@ def _validate_shape(request: TxnRequest, max_ops: int) -> None:
             _validate_shape(op.request_txn, max_ops - longest)
 
 
-def _reject_duplicates(ops: Sequence[RequestOp]) -> tuple[set[bytes], list[DeleteRangeRequest]]:
+def _reject_duplicates(ops: Sequence[RequestOp]) -> tuple[list[bytes], list[DeleteRangeRequest]]:
     """Check that no two operations of a branch can change a key twice; return its writes.
 
     Deletes may overlap, and the two branches of a nested transaction exclude each other.
@@ -99,18 +99,17 @@ def _reject_duplicates(ops: Sequence[RequestOp]) -> tuple[set[bytes], list[Delet
     put_by: dict[bytes, int] = {}  # the position of the operation that puts a key
     deletes: list[tuple[int, DeleteRangeRequest]] = []
     for position, op in enumerate(ops):
-        keys = set() if op.request_put is None else {op.request_put.key}
-        if op.request_delete_range is not None:
+        if op.request_put is not None:
+            _claim(put_by, op.request_put.key, position)
+        elif op.request_delete_range is not None:
             deletes.append((position, op.request_delete_range))
         elif op.request_txn is not None:
             for branch in (op.request_txn.success, op.request_txn.failure):
                 branch_keys, branch_deletes = _reject_duplicates(branch)
-                keys |= branch_keys
+                for key in branch_keys:
+                    _claim(put_by, key, position)
                 deletes += [(position, delete) for delete in branch_deletes]
-        for key in keys:
-            if put_by.setdefault(key, position) != position:
-                raise RpcError(*errors.DUPLICATE_KEY)
-    put_keys = sorted(put_by)
+    put_keys = sorted(put_by) if deletes else []
     owners = [put_by[key] for key in put_keys]
     for position, delete in deletes:
         end = interval_end(delete.key, delete.range_end)
@@ -118,4 +117,9 @@ def _reject_duplicates(ops: Sequence[RequestOp]) -> tuple[set[bytes], list[Delet
         covered = owners[bisect_left(put_keys, delete.key) : high]
         if covered.count(position) != len(covered):
             raise RpcError(*errors.DUPLICATE_KEY)
-    return set(put_by), [delete for _, delete in deletes]
+    return list(put_by), [delete for _, delete in deletes]
+
+
+def _claim(put_by: dict[bytes, int], key: bytes, position: int) -> None:
+    if put_by.setdefault(key, position) != position:
+        raise RpcError(*errors.DUPLICATE_KEY)

@@ -25,7 +25,7 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from kvraft.core.mvcc import errors
-from kvraft.core.mvcc.events import EventBatch, Selection, fragments, read_events
+from kvraft.core.mvcc.events import EventBatch, Selection, fragments, may_be_kept, read_events
 from kvraft.core.mvcc.index import interval_end
 from kvraft.core.mvcc.intervals import Interval, IntervalSet
 from kvraft.core.mvcc.keyspace import KeySpace
@@ -43,7 +43,6 @@ MAX_WATCHERS: Final = 100_000  # per member; each takes about 0.7 KB
 MAX_WATCH_KEY_BYTES: Final = 64 << 20  # the keys of all watchers: 600 bytes for each
 FEW_WATCHERS: Final = 64  # a stream with fewer may exceed these limits, despite another's flood,
 FEW_WATCHERS_FACTOR: Final = 1.2  # by this factor
-SHARED_EVENTS: Final = 16  # of the last read, which are kept for the next watcher
 REMOVE_COST_US: Final = 4  # of one watcher
 WAKE_COST_US: Final = 10  # of one session, which may send its events at once
 
@@ -378,7 +377,7 @@ class WatchSession:
             finally:
                 keyspace.unpin(first)
             read = _Read(watcher.selection, first, last, batch)
-            hub.last_read = read if len(batch.events) <= SHARED_EVENTS else None
+            hub.last_read = read if may_be_kept(batch.events) else None
         self._advance(watcher, read.batch)
         if not read.batch.events:
             return []

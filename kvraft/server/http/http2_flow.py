@@ -172,7 +172,7 @@ class FlowControl:
             return  # SETTINGS has shrunk the window
         piece, start = queue[0], stream.sent_bytes
         size = min(len(piece) - start, MAX_FRAME_BYTES, stream.send_window, self._send_window)
-        self._send_frame(stream, piece[start : start + size])
+        self._send_frame(stream, memoryview(piece)[start : start + size])
         stream.sent_bytes += size
         if stream.sent_bytes == len(piece):
             queue.popleft()
@@ -183,7 +183,7 @@ class FlowControl:
             stream.queue = None
         stream.on_dequeued(size)
 
-    def _send_frame(self, stream: StreamFlow, data: bytes) -> None:
+    def _send_frame(self, stream: StreamFlow, data: bytes | memoryview) -> None:
         self._writer.send_data(stream.id, data)
         self._slice_bytes -= len(data) + FRAME_OVERHEAD_BYTES
         self._send_window -= len(data)

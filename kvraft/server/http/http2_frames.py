@@ -209,11 +209,11 @@ class FrameWriter:
         self.must_declare_table = False  # the client has set the size of its HPACK table
         self._loop = loop
         self._flush: Callable[[], None] | None = flush
-        self._output: list[bytes] = []
+        self._output: list[bytes | memoryview] = []
         self._ping_timer: TimerHandle | None = None
         self._bytes_since_ping = 0
 
-    def send(self, kind: int, flags: int, stream_id: int, payload: bytes) -> None:
+    def send(self, kind: int, flags: int, stream_id: int, payload: bytes | memoryview) -> None:
         """Add a frame, whose payload must be within MAX_FRAME_BYTES."""
         if not self.is_closed:
             self._output.append(frame_header(kind, flags, stream_id, len(payload)))
@@ -232,7 +232,7 @@ class FrameWriter:
             for kind, frame_flags, fragment in split_block(block, flags):
                 self.send(kind, frame_flags, stream_id, fragment)
 
-    def send_data(self, stream_id: int, data: bytes) -> None:
+    def send_data(self, stream_id: int, data: bytes | memoryview) -> None:
         """Add a DATA frame that flow control has permitted."""
         if self._ping_timer is not None:
             self._bytes_since_ping += len(data)

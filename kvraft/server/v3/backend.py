@@ -19,6 +19,7 @@ from kvraft.core.ids import format_id
 from kvraft.core.mvcc import errors
 from kvraft.core.mvcc.auth import Token
 from kvraft.core.mvcc.errors import Code, RpcError
+from kvraft.core.mvcc.events import may_be_kept
 from kvraft.core.mvcc.messages import (
     ANONYMOUS,
     Caller,
@@ -31,7 +32,7 @@ from kvraft.core.mvcc.messages import (
 from kvraft.core.mvcc.slices import Steps, advance, collect
 from kvraft.core.replica import replica as causes
 from kvraft.core.replica.outcomes import Unavailable
-from kvraft.lib import protobuf
+from kvraft.lib import protobuf, protobuf_json
 from kvraft.server.http.scheduling import Share, Slots
 
 if TYPE_CHECKING:
@@ -55,6 +56,18 @@ _UNKNOWN_TOKEN: Final = Caller("", password_revision=-1)  # no user has it, so c
 T = TypeVar("T")
 
 
+class LastEncoded:
+    """What the next response in the same encoding is likely to repeat."""
+
+    def __init__(self) -> None:
+        self.header = b""  # as a field of a response
+        self.revision = self.term = -1  # of that header
+        self.watch_response: object = None  # it has that header
+        self.watch_message = b""  # its result of `encode_if_small`
+        self.large_watch_response: object = None  # with its complete header
+        self.large_watch_pieces: list[bytes] = []
+
+
 class Backend:
     """A store, a client port, and the means to catch up with the cluster."""
 
@@ -71,10 +84,7 @@ class Backend:
         self.call_count = 0  # in progress
         self._renewing: set[bytes] = set()  # tokens whose renewal is in progress
         self._long_jobs = Slots(MAX_LONG_JOBS)
-        self._header = b""  # the last one that was encoded, as a field of a response
-        self._header_revision = self._header_term = -1
-        self._watch_response: object = None  # the last one with that header, and its encoding
-        self._watch_message = b""
+        self._last_binary, self._last_json = LastEncoded(), LastEncoded()
 
     # --- what members and observers do differently ------------------------------------------
 
@@ -123,23 +133,30 @@ class Backend:
         """Return the complete header of a response at this revision."""
         return ResponseHeader(self.cluster_id(), self.member_id, revision, self.replica.core.term)
 
-    def encode_if_small(self, response: tuple[Any, ...]) -> bytes:
-        """Return a response as a gRPC message with a complete header; empty if it is large."""
+    def last_encoded(self, is_binary: bool) -> LastEncoded:
+        """Return what the calls with this encoding share."""
+        return self._last_binary if is_binary else self._last_json
+
+    def encode_if_small(self, response: tuple[Any, ...], is_binary: bool) -> bytes:
+        """Return a gRPC message or JSON object with a complete header; empty if it is large."""
         header: ResponseHeader = response[0]
-        term = self.replica.core.term
-        if header.revision != self._header_revision or term != self._header_term:
-            self._header_revision, self._header_term = header.revision, term
+        last, term = self.last_encoded(is_binary), self.replica.core.term
+        if header.revision != last.revision or term != last.term:
+            last.revision, last.term, last.watch_response = header.revision, term, None
             only_header = EmptyResponse(self.header(header.revision))
-            self._header, self._watch_response = protobuf.encode(only_header), None
+            last.header = _encode_fields(only_header, 0, is_binary) or b""
         is_watch = type(response) is WatchResponse
-        if is_watch and response == self._watch_response:
-            return self._watch_message
-        rest = protobuf.encode_if_small(response, 1)
+        if is_watch and response == last.watch_response:
+            return last.watch_message
+        rest = _encode_fields(response, 1, is_binary)
         if rest is None:
-            return b""
-        message = message_prefix(len(self._header) + len(rest)) + self._header + rest
-        if is_watch:
-            self._watch_response, self._watch_message = response, message
+            message = b""
+        elif is_binary:
+            message = b"%b%b%b" % (message_prefix(len(last.header) + len(rest)), last.header, rest)
+        else:
+            message = b"{%b%b%b}" % (last.header, b"," if rest else b"", rest)
+        if is_watch and is_shared(response):
+            last.watch_response, last.watch_message = response, message
         return message
 
     def local_header(self) -> ResponseHeader:
@@ -298,6 +315,17 @@ class Backend:
         while self.port.budget.full:
             await self.port.budget.turn(is_bulk=is_bulk, is_retry=is_retry)
             is_retry = True
+
+
+def _encode_fields(message: protobuf.Message, first: int, is_binary: bool) -> bytes | None:
+    if is_binary:
+        return protobuf.encode_if_small(message, first)
+    return protobuf_json.encode_if_small(message, first)
+
+
+def is_shared(response: protobuf.Message) -> bool:
+    """True for a watch response that other streams may send too, and that may be kept for them."""
+    return isinstance(response, WatchResponse) and may_be_kept(response.events)
 
 
 def message_prefix(size: int) -> bytes:

@@ -42,7 +42,7 @@ from kvraft.core.mvcc.messages import (
     TxnRequest,
     WatchResponse,
 )
-from kvraft.core.mvcc.slices import Steps, finish, release
+from kvraft.core.mvcc.slices import Steps, release
 from kvraft.core.mvcc.transaction import record_count
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.lib.http.slots import PRESSURE_THRESHOLD
@@ -61,7 +61,7 @@ from kvraft.server.api.v3_metrics import CANCELED, OK, MethodMetrics
 from kvraft.server.http.buffers import Reservation
 from kvraft.server.http.limits import HEAVY_BYTES
 from kvraft.server.http.scheduling import Share
-from kvraft.server.v3.backend import Backend, complete, unavailable
+from kvraft.server.v3.backend import Backend, complete, is_shared, unavailable
 from kvraft.server.v3.member_backend import MemberBackend, Outcome, response_of
 from kvraft.server.v3.messages import HealthResponse
 
@@ -496,17 +496,29 @@ class Call:
         if backend.port.budget.full or not isinstance(result, tuple):  # a `Message` is a tuple
             return False
         began_s = perf_counter()
-        pieces: list[bytes] = []
-        if not self.is_binary:
-            has_only_header = not any(result[1:])
-            pieces = finish(self._compute_and_encode(result)) if has_only_header else []
-        elif message := backend.encode_if_small(result):
-            self.method.metrics.sent_bytes += len(message)
-            pieces = [message]
-        if pieces:
-            self._write(pieces)
+        if message := self._encode_if_small(result):
+            self._write([message])
         backend.charge(began_s)
-        return bool(pieces)
+        return bool(message)
+
+    def _encode_if_small(self, response: Message) -> bytes:
+        message = self.backend.encode_if_small(response, self.is_binary)
+        if message and self.method.is_streaming and not self.is_binary:
+            message = b'{"result":%b}\n' % message
+        self.method.metrics.sent_bytes += len(message)
+        return message
+
+    async def send_all(self, responses: list[Message]) -> None:
+        """As `send` for each of these small responses; gRPC messages share one frame."""
+        if not (self.is_binary and responses):
+            for response in responses:
+                await self.send(response)
+            return
+        await self.backend.wait_for_turn(self.share)
+        began_s = perf_counter()
+        self._write([b"".join([self._encode_if_small(each) for each in responses])])
+        self.backend.charge(began_s)
+        await self.wait_until_unblocked()
 
     async def _send(self, result: Result) -> None:
         try:
@@ -575,6 +587,13 @@ class Call:
         response = result if isinstance(result, tuple) else (yield from result)
         if type(response) is not HealthResponse:
             response = self._with_complete_header(response)
+        last = self.backend.last_encoded(self.is_binary)
+        if type(response) is WatchResponse and response == last.large_watch_response:
+            size = sum(map(len, last.large_watch_pieces))
+            self._count_encoding(size)
+            self.method.metrics.sent_bytes += size
+            self.backend.port.budget.spend_on_bytes(size)
+            return last.large_watch_pieces
         must_queue = self.backend.would_queue_long_job(self.share, self._is_bulk())
         pieces = self._encode_if_short(response) if must_queue else []
         if not pieces:
@@ -582,7 +601,9 @@ class Call:
                 yield  # `Backend.run` queues a job after its first slice
             pieces = yield from self._encode(response)
         self.method.metrics.sent_bytes += sum(map(len, pieces))
-        if len(pieces) > LARGE_RESPONSE_PIECES:
+        if len(pieces) > 1 and is_shared(response):
+            last.large_watch_response, last.large_watch_pieces = response, pieces
+        elif len(pieces) > LARGE_RESPONSE_PIECES:
             yield from release(response)
         return pieces
 

@@ -67,30 +67,43 @@ class GrpcCall(Call):
         self._stream = stream
         self._encoding = headers.get(b"grpc-encoding", b"")
         self._request_bytes = 0  # of the decoded request, until the method asks for the next
-        self._input: bytes | bytearray = b""  # a frame that is one message needs no buffer
+        self._input = b""
+        self._at = 0  # where its next message begins
+        self._later_input: bytearray | None = None  # collected until it completes a message
         self._last_input_s = backend.port.now_s
         self._has_request = False
         self._has_sent_headers = False
 
     def data_received(self, data: bytes, ended: bool) -> None:
-        if self._input:
-            self._buffer().extend(data)
-        else:
+        if self._later_input is not None:
+            self._later_input.extend(data)
+        elif not self._input:
             self._input = data
+        elif data:
+            self._later_input = bytearray(data)
         self.input_ended = ended
         self.wake()
 
-    def _buffer(self) -> bytearray:
-        if not isinstance(self._input, bytearray):
-            self._input = bytearray(self._input)
-        return self._input
+    def _has_input(self) -> bool:
+        return len(self._input) > 0 or self._later_input is not None
+
+    def _fill(self, size: int) -> bool:
+        """Have so many unread bytes in `_input`; False if they have not arrived."""
+        missing, later = self._at + size - len(self._input), self._later_input
+        if missing <= 0:
+            return True
+        if later is None or len(later) < missing:
+            return False
+        parts: list[bytes | bytearray] = [self._input[self._at :], later]
+        self._input, self._at, self._later_input = b"".join(parts), 0, None
+        return True
 
     def drained(self) -> None:
         self.wake()
 
     def check_deadline(self, now_s: float) -> None:
         """Also end a call whose request message has not arrived completely in time."""
-        if not self._input and (self._has_request or self.method.is_streaming):
+        if not self._has_input() and (self._has_request or self.method.is_streaming):
             self._last_input_s = now_s
         if now_s - self._last_input_s > self.backend.port.timeouts.request_s:
             self.end(RpcError(Code.DEADLINE_EXCEEDED, "timed out waiting for the request message"))
@@ -109,41 +122,42 @@ class GrpcCall(Call):
         return common_name(self._stream.connection.transport)
 
     def _may_have_request(self) -> bool:
-        return bool(self._request_bytes or self._input)
+        return self._request_bytes > 0 or self._has_input()
 
     def _take_request(self) -> Message | LongTxn | None:
-        buffer = self._input
         if self._request_bytes:
             self._stream.count_input(-self._request_bytes)
             self._request_bytes = 0
-        if len(buffer) >= _PREFIX_BYTES:
-            size = buffer[1] << 24 | buffer[2] << 16 | buffer[3] << 8 | buffer[4]
-            is_compressed = buffer[0] != 0
+        if self._fill(_PREFIX_BYTES):
+            buffer, at = self._input, self._at
+            size = buffer[at + 1] << 24 | buffer[at + 2] << 16 | buffer[at + 3] << 8
+            size |= buffer[at + 4]
             if size > self.backend.max_message_bytes:
                 raise message_too_large(size, self.backend.max_message_bytes)
-            end = _PREFIX_BYTES + size
-            if len(buffer) >= end:
-                if isinstance(buffer, bytes) and len(buffer) == end:
-                    data, self._input = buffer[_PREFIX_BYTES:], b""
-                else:
-                    data = bytes(buffer[_PREFIX_BYTES:end])
-                    del self._buffer()[:end]
-                self._stream.consumed(end)
-                self.method.metrics.received_bytes += end
-                self._has_request = True
-                self._last_input_s = self.backend.port.now_s
-                if is_compressed:
-                    data = decompress(self._encoding, data, self.backend.max_message_bytes)
-                    if not self._stream.has_room_for(len(data)):
-                        raise RpcError(*TOO_MANY_REQUESTS)
-                request = self._decode_binary(data)
-                if memory := memory_of(request, len(data)):
-                    self._request_bytes = memory
-                    self._stream.count_input(memory)
-                return request
-        if buffer and self.input_ended:
+            if self._fill(_PREFIX_BYTES + size):
+                return self._take_message(_PREFIX_BYTES + size, is_compressed=buffer[at] != 0)
+        if self._has_input() and self.input_ended:
             raise RpcError(Code.INTERNAL, "grpc: the last message is truncated")
         return None
+
+    def _take_message(self, size: int, *, is_compressed: bool) -> Message | LongTxn:
+        data = self._input[self._at + _PREFIX_BYTES : self._at + size]
+        self._at += size
+        if 2 * self._at >= len(self._input):  # consumed input is not counted, so keep little
+            self._input, self._at = self._input[self._at :], 0
+        self._stream.consumed(size)
+        self.method.metrics.received_bytes += size
+        self._has_request = True
+        self._last_input_s = self.backend.port.now_s
+        if is_compressed:
+            data = decompress(self._encoding, data, self.backend.max_message_bytes)
+            if not self._stream.has_room_for(len(data)):
+                raise RpcError(*TOO_MANY_REQUESTS)
+        request = self._decode_binary(data)
+        if memory := memory_of(request, len(data)):
+            self._request_bytes = memory
+            self._stream.count_input(memory)
+        return request
 
     def _on_barrier(self, problem: Unavailable | None) -> None:
         super()._on_barrier(problem)

@@ -6,10 +6,12 @@ import asyncio
 import math
 import secrets
 from functools import partial
+from time import perf_counter
 from typing import Final
 
 from kvraft.core.mvcc import errors, validation
 from kvraft.core.mvcc.errors import RpcError
+from kvraft.core.mvcc.index import interval_end
 from kvraft.core.mvcc.leases import MAX_TTL_S
 from kvraft.core.mvcc.messages import (
     READ,
@@ -30,13 +32,17 @@ from kvraft.core.mvcc.messages import (
     TxnRequest,
     TxnResponse,
 )
-from kvraft.core.mvcc.slices import Steps
+from kvraft.core.mvcc.slices import Steps, finish
+from kvraft.core.mvcc.templates import RenewalTemplate
+from kvraft.core.store.machine import Applied
+from kvraft.lib.protobuf import Message
 from kvraft.server.v3.backend import Backend
 from kvraft.server.v3.call import Call, Read, RequestStream, Write
 from kvraft.server.v3.member_backend import MemberBackend, Outcome, response_of
 
 MAX_PIPELINED_RENEWALS: Final = 256  # of one stream that share a batch of the log
-RENEWAL_COST_US: Final = 40  # of proposing and applying one
+RENEWAL_COST_US: Final = 15  # of proposing and applying one
+SHORT_RANGE_KEYS: Final = 64  # are read without a task; the response to more is never small
 TRIM_POLL_S: Final = 0.02  # while a physical compaction waits; a fifth of the default tick
 MIN_TTL_ELECTIONS: Final = 1.5  # as etcd: a shorter lease could not be renewed across an election
 
@@ -48,9 +54,9 @@ class KvReads:
         self._backend = backend
 
     def range(self, request: RangeRequest, call: Call) -> Read:
-        """Serve Range; a single key is read without slices."""
+        """Serve Range; a few keys are read without slices."""
         validation.validate_range(request)
-        read = self.read if request.range_end else self._get
+        read = self._read_interval if request.range_end else self._get
         return Read(not request.serializable, partial(read, request, call.caller))
 
     def _get(self, request: RangeRequest, caller: Caller) -> RangeResponse:
@@ -58,6 +64,18 @@ class KvReads:
         if store.auth.is_enabled:
             store.rights(caller).require_range(READ, request.key, b"")
         return store.get(request)
+
+    def _read_interval(
+        self, request: RangeRequest, caller: Caller
+    ) -> RangeResponse | Steps[RangeResponse]:
+        backend, steps = self._backend, self.read(request, caller)
+        index, end = backend.store.keyspace.index, interval_end(request.key, request.range_end)
+        if backend.port.budget.full or not index.is_short(request.key, end, SHORT_RANGE_KEYS):
+            return steps
+        began_s = perf_counter()
+        response = finish(steps)
+        backend.charge(began_s)
+        return response
 
     def read(self, request: RangeRequest, caller: Caller) -> Steps[RangeResponse]:
         """Looks up the store only when the job starts: a snapshot may replace it until then."""
@@ -99,6 +117,18 @@ class KvReads:
         """Serve LeaseLeases, linearizably."""
         await self._backend.read_barrier()
         return self._backend.store.list_leases(call.caller)
+
+
+class _Renewal:
+    """A proposed renewal; cheaper than a future."""
+
+    def __init__(self, call: Call) -> None:
+        self.outcome: Outcome | None = None
+        self._call = call
+
+    def complete(self, outcome: Outcome) -> None:
+        self.outcome = outcome
+        self._call.wake()
 
 
 class KvWrites:
@@ -157,16 +187,36 @@ class KvWrites:
         """Serve LeaseKeepAlive: respond in order, with TTL 0 for a lease that has ended."""
         while True:
             await self._backend.wait_for_turn(call.share)
-            renewals: list[asyncio.Future[Outcome]] = []
-            while (
-                len(renewals) < MAX_PIPELINED_RENEWALS and (request := requests.poll()) is not None
-            ):
-                command = self._backend.command(call.caller)._replace(keep_alive=request)
-                renewals.append(self._backend.submit(command))
-            self._backend.port.budget.spend(RENEWAL_COST_US * len(renewals))
-            for renewal in renewals:
-                await call.send(response_of(await renewal))
+            renewals = self._propose_renewals(requests, call)
             if not renewals:
                 if call.input_ended:
                     return
                 await call.wait()
+            ready: list[Message] = []
+            for renewal in renewals:
+                if not _has_succeeded(renewal):  # the earlier ones must not wait, or fail with it
+                    await call.send_all(ready)
+                    ready = []
+                while (outcome := renewal.outcome) is None:
+                    await call.wait()
+                ready.append(response_of(outcome))
+            await call.send_all(ready)
+
+    def _propose_renewals(self, requests: RequestStream[LeaseRef], call: Call) -> list[_Renewal]:
+        """Propose the requests that have arrived, as far as the iteration's budget allows."""
+        backend, budget = self._backend, self._backend.port.budget
+        renewals: list[_Renewal] = []
+        template: RenewalTemplate | None = None
+        while (request := requests.poll()) is not None:
+            template = template or RenewalTemplate(backend.command(call.caller))
+            renewal = _Renewal(call)
+            backend.submit_encoded(template.encode(request), renewal.complete, timed=True)
+            renewals.append(renewal)
+            if budget.full or len(renewals) == MAX_PIPELINED_RENEWALS:
+                break
+        budget.spend(RENEWAL_COST_US * len(renewals))
+        return renewals
+
+
+def _has_succeeded(renewal: _Renewal) -> bool:
+    return isinstance(renewal.outcome, Applied) and type(renewal.outcome.result) is not RpcError

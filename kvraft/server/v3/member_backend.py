@@ -80,10 +80,13 @@ class MemberBackend(Backend):
 
         If the command is too large, this raises RpcError instead.
         """
-        payload = protobuf.encode(command)
+        timed = not (command.grant is None and command.keep_alive is None and command.token is None)
+        self.submit_encoded(protobuf.encode(command), done, timed)
+
+    def submit_encoded(self, payload: bytes, done: Callable[[Outcome], None], timed: bool) -> None:
+        """As `submit_with`. `timed`: the command starts a TTL."""
         if len(payload) > self.config.max_request_bytes:
             raise RpcError(*errors.REQUEST_TOO_LARGE)
-        timed = not (command.grant is None and command.keep_alive is None and command.token is None)
         self.member.submit_v3(payload, done, timed=timed)
 
     async def propose(self, command: Command) -> Any:

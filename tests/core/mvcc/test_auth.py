@@ -201,3 +201,12 @@ def test_deleting_a_role_visits_only_its_holders():
         assert each.auth.users["app"].roles == ("1",)
         each.auth.users = dict(dict.items(each.auth.users))
     assert store.auth._size_bytes == Store.restore(chunks(store)).v3.auth._size_bytes
+
+
+def test_each_renewal_of_a_batch_is_authorized(store):
+    for _ in range(100):  # more than a slice
+        assert command(store, caller=ROOT, keep_alive=m.LeaseRef(1)).ttl == 60
+    assert command(store, caller=APP, keep_alive=m.LeaseRef(1)) == DENIED
+    assert command(store, caller=APP, keep_alive=m.LeaseRef(99)).ttl == 0
+    assert command(store, caller=APP, keep_alive=m.LeaseRef(1)) == DENIED
+    assert store.leases.renewals == 100

@@ -12,3 +12,13 @@ def test_keys_with_equal_fingerprints_are_distinguished(monkeypatch):
         keys.add(record)
     assert [keys.get(record.key, 2) for record in records] == records
     assert keys.get(b"d", 2) is None
+
+
+def test_a_short_interval_has_few_keys_of_one_page():
+    keys = index.KeyIndex()
+    for number in range(1100):
+        keys.add(KeyValue(b"%04d" % number, 2, 2, 1))
+    for start, end in [(b"0010", b"0020"), (b"0505", b"0512"), (b"1090", None)]:
+        assert keys.is_short(start, end, 10)
+    for start, end in [(b"0010", b"0021"), (b"0505", b"0513"), (b"0505", None), (b"1089", None)]:
+        assert not keys.is_short(start, end, 10)

@@ -9,7 +9,7 @@ import pytest_asyncio
 
 from kvraft.core.mvcc import errors
 from kvraft.lib.http.guards import Guards
-from kvraft.server.v3.gateway import MAX_CHUNK_BYTES
+from kvraft.server.v3.gateway import BINARY_RESPONSE, MAX_CHUNK_BYTES
 from tests.server.http.frames import Transport
 from tests.server.v3.transports import without_leaks
 from tests.support.loops import until
@@ -122,6 +122,20 @@ async def test_http_1_0_watch_response_is_not_chunked(server):
     await until(lambda: b"events" in watcher.sent)
     lines = watcher.sent.partition(b"\r\n\r\n")[2].splitlines()
     assert ["events" in json.loads(line)["result"] for line in lines] == [False, True]
+
+
+@pytest.mark.parametrize("size", [1, 30_000])
+async def test_watchers_share_an_event_only_within_their_encoding(server, size):
+    first, binary, last, writer = (server.connect(Client) for _ in range(4))
+    await first.watch()
+    create = b'{"create_request":{"key":"aw=="}}'
+    binary.protocol.data_received(post(b"watch", create, b"Accept: " + BINARY_RESPONSE))
+    await until(lambda: binary.sent)
+    await last.watch()
+    value = b"value" * size
+    await writer.request(put(value))
+    end = b'"value":"%b"}}]}}\n\r\n' % b64encode(value)
+    await until(lambda: end in first.sent and end in last.sent and value in binary.sent)
 
 
 async def test_a_waiting_call_ends_at_its_deadline(server):

@@ -1,0 +1,86 @@
+"""The templates give the same bytes as the generic codecs."""
+
+from __future__ import annotations
+
+from base64 import b64encode
+from collections.abc import Sequence
+from random import Random
+from typing import NamedTuple
+
+import pytest
+
+from kvraft.core.mvcc.messages import Caller, Command, KeysOnly, KeyValue, LeaseRef, RangeResponse
+from kvraft.core.mvcc.slices import finish
+from kvraft.core.mvcc.templates import RenewalTemplate
+from kvraft.lib import protobuf, protobuf_json
+
+
+class GenericRecord(KeyValue):
+    """A subclass has no template."""
+
+
+class GenericResponse(NamedTuple):
+    unused: int = 0
+    kvs: Sequence[GenericRecord] = ()
+
+
+def draw_number(random):
+    """Prefer the numbers at which a varint grows."""
+    boundary = (1 << 7 * random.randrange(9)) - random.randrange(3)
+    return random.choice([boundary, random.getrandbits(random.randrange(64))])
+
+
+def draw_record(random):
+    sizes = [0, 1, 2, 127, 128, random.randrange(200), random.randrange(70_000)]
+    key, value = map(random.randbytes, random.choices(sizes, [9, 9, 9, 9, 9, 99, 1], k=2))
+    create, mod, version, lease = (draw_number(random) for _ in range(4))
+    mod, lease = random.choice([mod, create]), random.choice([lease, 0])
+    return KeyValue(key, create, mod, version, value, lease)
+
+
+@pytest.mark.parametrize("codec", [protobuf, protobuf_json])
+@pytest.mark.parametrize("seed", range(3))
+def test_records_are_encoded_as_without_a_template(codec, seed):
+    random = Random(seed)
+    for count in (0, 1, 2, 5, 10, 20, 300):
+        records = [draw_record(random) for _ in range(count)]
+        for kvs in (records, KeysOnly(records)):
+            ours, generic = RangeResponse(kvs=kvs), GenericResponse(kvs=list(kvs))
+            expected = b"".join(finish(codec.encode_in_slices(generic)))
+            assert b"".join(finish(codec.encode_in_slices(ours))) == expected
+            assert codec.encode_if_small(ours) == codec.encode_if_small(generic)
+
+
+@pytest.mark.parametrize("codec", [protobuf, protobuf_json])
+@pytest.mark.parametrize(("count", "size"), [(10_000, 0), (200, 2000)])
+def test_records_are_encoded_in_slices(codec, count, size):
+    response = RangeResponse(kvs=[KeyValue(b"k", 1, 1, 1, bytes(size))] * count)
+    pieces = finish(codec.encode_in_slices(response))
+    assert len(pieces) >= 5
+    assert max(map(len, pieces)) < 2 * protobuf.RUN_BYTES
+
+
+def test_a_large_value_becomes_base64_in_slices():
+    value = Random(0).randbytes(1_000_000)
+    response = RangeResponse(kvs=[KeyValue(b"k", 1, 1, 1, value)])
+    pieces = finish(protobuf_json.encode_in_slices(response))
+    assert b"".join(pieces).endswith(b'"version":"1","value":"%b"}]}' % b64encode(value))
+    assert max(map(len, pieces)) < 2 * protobuf_json.BASE64_SLICE_BYTES
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_renewals_are_encoded_and_decoded_as_without_a_template(seed):
+    random = Random(seed)
+    for _ in range(300):
+        caller = random.choice([None, Caller(), Caller("app", draw_number(random))])
+        command = Command(draw_number(random), random.getrandbits(64), caller=caller)
+        template, request = RenewalTemplate(command), LeaseRef(draw_number(random))
+        payload = template.encode(request)
+        assert payload == protobuf.encode(command._replace(keep_alive=request))
+        assert template.lease_id(payload) == max(request.id, 0)
+        assert not template.lease_id(protobuf.encode(command._replace(revoke=request)))
+        at = random.randrange(len(payload))
+        other = payload[:at] + random.randbytes(random.randrange(3)) + payload[at + 1 :]
+        if lease_id := template.lease_id(other):
+            expected = command._replace(keep_alive=LeaseRef(lease_id))
+            assert protobuf.decode(Command, other, 99) == expected
