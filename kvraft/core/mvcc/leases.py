@@ -89,11 +89,15 @@ class Leases:
 
     def put(self, lease: Lease) -> None:
         """Add a lease, or replace the one with its id."""
-        old = self.by_id.get(lease.id)
+        # Leases with one TTL are renewed in turn: each moves from the front to the end.
+        old, ordered = self.by_id.get(lease.id), self._by_deadline
         if old is not None:
-            del self._by_deadline[bisect_left(self._by_deadline, old)]
+            del ordered[0 if ordered[0] is old else bisect_left(ordered, old)]
         self.by_id[lease.id] = lease
-        insort(self._by_deadline, lease)
+        if ordered and lease < ordered[-1]:
+            insort(ordered, lease)
+        else:
+            ordered.append(lease)
 
     def remove(self, lease_id: int) -> None:
         """Remove a lease, which must exist; the caller deletes its keys."""
