@@ -197,26 +197,27 @@ def decode_all(message: type[M], data: bytes, max_fields: int) -> list[M]:
 
 
 def decode_in_slices(message: type[M], data: bytes, max_fields: int) -> Generator[None, None, M]:
-    """Decode the first document, which must exist. Yields after each slice of work."""
+    """Decode the first document; none counts as `{}`. Yields after each slice of work."""
     messages: list[M] = []
     for count, _ in enumerate(_decode_documents(message, data, max_fields, messages)):
         if messages:
             break
-        if count % SLICE_MESSAGES == 0:
+        if count < 2 or count % SLICE_MESSAGES == 0:  # the first two steps read the whole text
             yield
-    return messages[0]
+    return messages[0] if messages else message()
 
 
 def _decode_documents(
     message: type[M], data: bytes, max_fields: int, messages: list[M]
 ) -> Generator[None, None, None]:
-    """Append to `messages`. Yields before each message at any depth, and after each document."""
+    """Append to `messages`. Yields around each document, and before each message in it."""
     field_count = len(data.translate(None, _NOT_PUNCTUATION))
     text = data.decode("utf-8", "replace").removeprefix("\ufeff")
     at = _skip_blanks(text, 0)
     while at < len(text):
         if field_count + len(messages) > max_fields:  # a document may be a bare `null`
             raise TooManyFields("the message has too many fields")
+        yield
         try:
             document, end = _parse_document(text, at)
             messages.append((yield from _decode_message(message, document, protobuf.MAX_DEPTH)))

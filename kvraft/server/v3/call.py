@@ -113,8 +113,8 @@ class Write:
         self.command = command
 
 
-class LongTxn:
-    """Stands for a `TxnRequest` with so many fields that it is decoded in slices."""
+class LongRequest:
+    """Stands for a request with so many fields, or so much JSON, that it is decoded in slices."""
 
     def __init__(self, decoding: Steps[Message]) -> None:
         self.decoding = decoding
@@ -191,7 +191,7 @@ class Call:
         """Return the client's IP address."""
 
     @abstractmethod
-    def _take_request(self) -> Message | LongTxn | None:
+    def _take_request(self) -> Message | LongRequest | None:
         """Consume and return the next request; None if it has not arrived completely.
 
         Raises RpcError if it is too large or truncated, and DecodeError if it is invalid. After new
@@ -256,13 +256,13 @@ class Call:
             else:
                 self._spawn(self._admit())
 
-    def _decode_binary(self, data: bytes) -> Message | LongTxn:
-        """Return the request in a message, or a `LongTxn`. Raises DecodeError."""
+    def _decode_binary(self, data: bytes) -> Message | LongRequest:
+        """Return the request in a message, or a `LongRequest`. Raises DecodeError."""
         message = self.method.request
         max_fields = self.backend.max_fields_of(message)
         decoder = Decoder(message, data, max_fields)
         request = decoder.advance(LONG_TXN_FIELDS if message is TxnRequest else max_fields + 1)
-        return LongTxn(decoder.finish_in_slices()) if request is None else request
+        return LongRequest(decoder.finish_in_slices()) if request is None else request
 
     def end(self, error: RpcError | None) -> None:
         """Stop the method, and send the call's status."""
@@ -351,18 +351,18 @@ class Call:
             if request is None:
                 return
             self._awaits_request = False
-            if isinstance(request, LongTxn):
-                self._task = self.backend.port.loop.create_task(self._serve_long_txn(request))
+            if isinstance(request, LongRequest):
+                self._task = self.backend.port.loop.create_task(self._serve_long_request(request))
             else:
                 self._carry_out(self.method.handler(request, self))
         except Exception as failure:
             self._fail(failure)
 
-    async def _serve_long_txn(self, txn: LongTxn) -> None:
-        """Decode a long Txn in slices; then validate it and propose it, in separate turns."""
+    async def _serve_long_request(self, long: LongRequest) -> None:
+        """Decode a request in slices; then validate it and propose it, in separate turns."""
         backend = self.backend
         try:
-            request = await backend.run(txn.decoding, self.share)
+            request = await backend.run(long.decoding, self.share)
             await backend.wait_for_turn(self.share)
             began_s = perf_counter()
             plan = self.method.handler(request, self)
@@ -458,7 +458,7 @@ class Call:
         """True while the method is in `wait`, and nothing has woken or stopped it."""
         return self._waiter is not None and not self.has_ended
 
-    def _poll(self) -> Message | LongTxn | None:
+    def _poll(self) -> Message | LongRequest | None:
         """Return the next request if it has arrived; else None."""
         if not self._may_have_request():
             return None
@@ -470,7 +470,7 @@ class Call:
         finally:
             self.backend.charge(began_s)
 
-    def _poll_required(self) -> Message | LongTxn | None:
+    def _poll_required(self) -> Message | LongRequest | None:
         """Like `_poll`, but raise RpcError if the input has ended without a request."""
         request = self._poll()
         if request is None and self.input_ended:
@@ -636,9 +636,9 @@ def _rpc_error_for(error: DecodeError) -> RpcError:
     return RpcError(Code.INVALID_ARGUMENT, f"cannot decode the request: {error}")
 
 
-def memory_of(request: Message | LongTxn, size: int) -> int:
+def memory_of(request: Message | LongRequest, size: int) -> int:
     """Estimate what a decoded request of this size takes while its call is in progress."""
     if size <= UNCOUNTED_REQUEST_BYTES:
         return 0
-    has_lists = isinstance(request, LongTxn) or may_be_large(request)
+    has_lists = isinstance(request, LongRequest) or may_be_large(request)
     return size + (min(DECODED_FACTOR * size, MAX_DECODED_BYTES) if has_lists else 0)

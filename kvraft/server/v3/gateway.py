@@ -22,7 +22,7 @@ from kvraft.lib.protobuf import Message
 from kvraft.server.api.access import client_address
 from kvraft.server.http.buffers import Reservation
 from kvraft.server.http.response import JSON, STATUS_TEXT
-from kvraft.server.v3.call import Call, LongTxn, Method, memory_of
+from kvraft.server.v3.call import Call, LongRequest, Method, memory_of
 from kvraft.server.v3.grpc import encode_message, message_too_large
 
 if TYPE_CHECKING:
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 MAX_CHUNK_BYTES: Final = 4 << 20  # a larger response is split into chunks: 2 ms of copying each
 JSON_OVERHEAD_BYTES: Final = 64 << 10  # names and punctuation, beside the base64 of a message
 LONG_TXN_OBJECTS: Final = 1000  # of JSON, decoded in 4 ms; a Txn without nesting has 640
+LONG_BODY_BYTES: Final = 512 << 10  # decoded in 4 ms, if it is full of escapes
 
 BINARY_REQUEST: Final = b"application/x-kvraft-protobuf"  # in Content-Type: one plain message
 BINARY_RESPONSE: Final = b"application/x-kvraft-grpc"  # in Accept: length-prefixed messages
@@ -72,7 +73,7 @@ class GatewayCall(Call):
         self.is_open_ended = method.is_streaming or method.may_block
         self._exchange = exchange
         self._calls = calls
-        self._requests: deque[Message | LongTxn] = deque()
+        self._requests: deque[Message | LongRequest] = deque()
         self._has_request = False
         self._has_new_input = True
         self._input = bytearray(exchange.body)  # not yet decoded
@@ -124,7 +125,7 @@ class GatewayCall(Call):
         size = exchange.port.max_body_bytes if exchange.body_too_large else len(self._input)
         return message_too_large(size * 3 // 4, min(limit, size * 3 // 4 - 1))
 
-    def _take_request(self) -> Message | LongTxn | None:
+    def _take_request(self) -> Message | LongRequest | None:
         if self._has_new_input and not self._requests:
             self._has_new_input = False
             self._read_input()
@@ -146,7 +147,7 @@ class GatewayCall(Call):
             self._requests.extend(requests)
             self._request_memory.resize(memory_of(requests[0], len(body)))
 
-    def _decode(self, body: bytes) -> tuple[Sequence[Message | LongTxn], bytes]:
+    def _decode(self, body: bytes) -> tuple[Sequence[Message | LongRequest], bytes]:
         """Return the complete requests, and the rest of an open body."""
         request = self.method.request
         max_fields = self.backend.max_fields_of(request)
@@ -154,8 +155,11 @@ class GatewayCall(Call):
             if self._has_request or not self.input_ended:
                 return [], body
             return [self._decode_binary(body)], b""
-        if request is TxnRequest and self.input_ended and body.count(b"{") > LONG_TXN_OBJECTS:
-            return [LongTxn(protobuf_json.decode_in_slices(request, body, 2 * max_fields))], b""
+        is_long = len(body) > LONG_BODY_BYTES or (
+            request is TxnRequest and body.count(b"{") > LONG_TXN_OBJECTS
+        )
+        if is_long and self.input_ended and not self.method.is_streaming:
+            return [LongRequest(protobuf_json.decode_in_slices(request, body, 2 * max_fields))], b""
         try:
             return protobuf_json.decode_all(request, body, 2 * max_fields), b""
         except protobuf.TrailingData as trailing:

@@ -13,7 +13,7 @@ from kvraft.lib.protobuf import Message
 from kvraft.server.api.access import client_address, common_name
 from kvraft.server.http.http2 import GRPC_HEADERS, PREFACE, READ_ONLY_PREFACE, Stream, grpc_status
 from kvraft.server.v3.backend import Backend, message_prefix
-from kvraft.server.v3.call import Call, LongTxn, Method, memory_of
+from kvraft.server.v3.call import Call, LongRequest, Method, memory_of
 from kvraft.server.v3.compression import decompress
 
 MAX_QUEUED_BYTES: Final = 16 << 10  # of a stream's responses, before its method has to wait
@@ -124,7 +124,7 @@ class GrpcCall(Call):
     def _may_have_request(self) -> bool:
         return self._request_bytes > 0 or self._has_input()
 
-    def _take_request(self) -> Message | LongTxn | None:
+    def _take_request(self) -> Message | LongRequest | None:
         if self._request_bytes:
             self._stream.count_input(-self._request_bytes)
             self._request_bytes = 0
@@ -140,7 +140,7 @@ class GrpcCall(Call):
             raise RpcError(Code.INTERNAL, "grpc: the last message is truncated")
         return None
 
-    def _take_message(self, size: int, *, is_compressed: bool) -> Message | LongTxn:
+    def _take_message(self, size: int, *, is_compressed: bool) -> Message | LongRequest:
         data = self._input[self._at + _PREFIX_BYTES : self._at + size]
         self._at += size
         if 2 * self._at >= len(self._input):  # consumed input is not counted, so keep little
