@@ -197,7 +197,8 @@ class ResponseParser:
 
     def close(self) -> None:
         """Release the underlying parser; the parsed headers and body stay available."""
-        del self._parser, self._feed
+        if hasattr(self, "_parser"):  # else it is closed already
+            del self._parser, self._feed
 
     # --- parse results ------------------------------------------------------------------
 

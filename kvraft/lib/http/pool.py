@@ -202,7 +202,15 @@ class Pool:
     # --- internals ---------------------------------------------------------------------
 
     async def _connect_by_tcp(self, endpoint: str, factory: Callable[[], Connection]) -> Connection:
-        return (await self.connect(endpoint, factory))[1]
+        connection = factory()
+        try:
+            await self.connect(endpoint, lambda: connection)
+        except BaseException:
+            if connection in self.connections:
+                # If canceled just after `connection_made`, uvloop closes without telling it.
+                connection.connection_lost(None)
+            raise
+        return connection
 
     async def connect(self, endpoint: str, factory: Callable[[], P]) -> tuple[asyncio.Transport, P]:
         """Connect any protocol, with this pool's TLS context and timeouts. Raises OSError."""

@@ -1,6 +1,7 @@
 """The connection pool: reuse, response timeouts and incomplete responses."""
 
 import asyncio
+import socket
 from contextlib import asynccontextmanager
 
 import pytest
@@ -10,7 +11,7 @@ from kvraft.lib.http.message import ConnectionLost, ReadTimeout
 from kvraft.lib.http.pool import Pool
 from kvraft.lib.net.tls import default_context
 from tests.server.proxy.fakes import OK, TIMEOUT_S, never_respond
-from tests.support.loops import until
+from tests.support.loops import LOOPS, until
 from tests.support.scripted import breaks, sends
 
 pytestmark = pytest.mark.asyncio
@@ -245,3 +246,22 @@ async def test_timeouts_continue_after_an_exception_in_a_handler(member):
         opened.send(member.url, later, REQUEST, open_ended=False)
         with pytest.raises(ReadTimeout):
             await later.end()
+
+
+@pytest.mark.parametrize("loop", LOOPS)
+async def test_a_dial_that_is_canceled_at_any_step_leaves_no_connection(loop):
+    async def cancel_dials(url):
+        for steps in range(12):
+            async with pool() as opened:
+                opened.send(url, handler := RecordingHandler(), REQUEST)
+                for _ in range(steps):
+                    await asyncio.sleep(0)
+                opened.cancel(handler)
+                await until(lambda opened=opened: not opened.connections)
+
+    def run():
+        server = socket.create_server(("127.0.0.1", 0))
+        with server, asyncio.Runner(loop_factory=LOOPS[loop]) as runner:
+            runner.run(cancel_dials(f"http://127.0.0.1:{server.getsockname()[1]}"))
+
+    await asyncio.to_thread(run)
