@@ -24,6 +24,7 @@ WHOLE_BUILD = (
     "tests/system/conformance/test_admin.py",
     "tests/system/conformance/test_keys.py",
     "tests/system/conformance/test_v3.py",
+    "tests/system/garbage/test_routes.py",
     "tests/system/integration/test_smoke.py",
     "tests/system/integration/test_snapshot_transfer.py",
     "tests/system/packaging/test_compiled.py",
