@@ -39,7 +39,10 @@ if TYPE_CHECKING:
 GC_THRESHOLD_OBJECTS = 20_000  # young objects that trigger a collection: about 2 ms
 GC_CHECK_INTERVAL_S = 0.05
 GC_BUSY_INTERVAL_S = 0.01  # while objects are created quickly: the threshold can take only 20 ms
-GC_CHECKS_PER_COUNT = 10  # an exact count visits the young objects, which takes up to 0.5 ms
+GC_COUNT_INTERVAL_S = 0.25  # how long garbage accumulates; each count may cost a collection
+GC_IDLE_OBJECTS = 200  # fewer young objects are left alone, so that an idle server does not collect
+GC_FREEZE_OBJECTS = 5_000  # survivors, which each collection visits again: about 0.5 ms
+GC_FREEZE_PAUSE_S = 0.003  # a few long lists take as long to visit as many objects
 
 _log = logs.logger("etcdserver")
 _main_log = logs.logger("etcdmain")
@@ -219,9 +222,10 @@ class GarbageCollector:
     """Replaces the automatic garbage collector, whose pauses would stall the event loop.
 
     A full collection visits every object: with a million keys that is most of a second, several
-    election timeouts. The request path creates no reference cycles, so young objects are collected
-    in small batches between requests, and the survivors are frozen. Cycles that outlive one batch
-    are never freed; only rare paths (connection setup, errors) create any, and they are small.
+    election timeouts. So young objects are collected in small batches between requests, and the
+    survivors are frozen once there are many. A cycle that is frozen is never freed, so no route may
+    create one (`tests/system/garbage`). In case one does, time also triggers a collection: a few
+    objects can hold many bytes.
 
     An application that embeds a member keeps its own collector.
     """
@@ -230,7 +234,7 @@ class GarbageCollector:
         """Create an inactive collector. `pauses` records the seconds that each collection takes."""
         self._pauses = pauses
         self._young = 0  # objects at the last check
-        self._checks = 0
+        self._count_at_s = 0.0
         self._handle: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
@@ -251,15 +255,21 @@ class GarbageCollector:
     def _collect_if_due(self) -> None:
         young = gc.get_count()[0]
         is_busy, self._young = abs(young - self._young) > GC_THRESHOLD_OBJECTS // 10, young
-        self._checks += 1
-        if young <= GC_THRESHOLD_OBJECTS and self._checks % GC_CHECKS_PER_COUNT == 0:
+        if young > GC_THRESHOLD_OBJECTS:
+            self._collect()
+        elif monotonic() >= self._count_at_s:
+            self._count_at_s = monotonic() + GC_COUNT_INTERVAL_S
             # Python's counter also subtracts the old objects that are freed. While keys are
             # overwritten it stays low, although the whole store may become young.
-            young = len(gc.get_objects(0))
-        if young > GC_THRESHOLD_OBJECTS:
-            began_s = monotonic()
-            gc.collect(0)
-            gc.freeze()
-            if self._pauses is not None:
-                self._pauses.observe(monotonic() - began_s)
+            if len(gc.get_objects(0)) > GC_IDLE_OBJECTS:
+                self._collect()
         self._schedule(GC_BUSY_INTERVAL_S if is_busy else GC_CHECK_INTERVAL_S)
+
+    def _collect(self) -> None:
+        began_s = monotonic()
+        gc.collect()  # of the objects that are not frozen
+        if monotonic() - began_s > GC_FREEZE_PAUSE_S or len(gc.get_objects()) > GC_FREEZE_OBJECTS:
+            gc.freeze()
+        self._young, self._count_at_s = 0, began_s + GC_COUNT_INTERVAL_S
+        if self._pauses is not None:
+            self._pauses.observe(monotonic() - began_s)

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import math
 import weakref
 
 import pytest
 
 from kvraft.server import lifecycle
 from kvraft.server.lifecycle import GarbageCollector
+from tests.support.loops import until
 
 
 class Cycle:
@@ -54,6 +56,41 @@ async def test_young_objects_that_replace_old_ones_are_collected_in_batches(monk
             records[position] = Exception()
         assert gc.get_count()[0] < lifecycle.GC_THRESHOLD_OBJECTS
         await asyncio.wait_for(freed.wait(), 10)
+    finally:
+        collector.stop()
+        gc.unfreeze()
+
+
+@pytest.mark.asyncio
+async def test_few_cycles_are_freed_even_if_they_outlive_a_collection(monkeypatch) -> None:
+    monkeypatch.setattr(lifecycle, "GC_COUNT_INTERVAL_S", 0.001)
+    monkeypatch.setattr(lifecycle, "GC_FREEZE_PAUSE_S", math.inf)
+    collector = GarbageCollector()
+    collector.start()
+    try:
+        survivors = [Cycle()]
+        survivor = weakref.ref(survivors[0])
+        for _ in range(2):
+            garbage = weakref.WeakSet(Cycle() for _ in range(lifecycle.GC_IDLE_OBJECTS))
+            await until(lambda garbage=garbage: not garbage)
+            survivors.clear()
+        assert survivor() is None
+    finally:
+        collector.stop()
+        gc.unfreeze()
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize(
+    ("count", "pause_s"), [(lifecycle.GC_FREEZE_OBJECTS, math.inf), (lifecycle.GC_IDLE_OBJECTS, 0)]
+)
+async def test_survivors_are_frozen_if_many_or_slow_to_visit(monkeypatch, count, pause_s) -> None:
+    monkeypatch.setattr(lifecycle, "GC_FREEZE_PAUSE_S", pause_s)
+    collector = GarbageCollector()
+    collector.start()
+    try:
+        survivors = [Cycle() for _ in range(count)]
+        await until(lambda: id(survivors) not in map(id, gc.get_objects()))
     finally:
         collector.stop()
         gc.unfreeze()
