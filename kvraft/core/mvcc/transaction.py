@@ -198,8 +198,10 @@ class Transaction:
         end = interval_end(request.key, request.range_end)
         for page, low, high in self._index.spans(request.key, end, BATCH):
             records = page.records(low, high, self.revision)
-            for record in records:
-                self._delete(record.key)
+            # A page finds its own key objects without a search; a recreated key has another.
+            is_whole = len(records) == high - low
+            for key in page.keys[low:high] if is_whole else [each.key for each in records]:
+                self._delete(key)
             deleted += len(records)
             if request.prev_kv and self._responds:
                 previous += records
