@@ -88,11 +88,12 @@ class Page:
     def __init__(
         self, keys: list[bytes], versions: list[Versions], fingerprints: str, modified: int
     ) -> None:
+        """All keys count as live, unless the caller corrects that."""
         self.keys = keys
         self.versions = versions
         self._fingerprints = fingerprints  # one for each key
         self.modified = modified  # no later revision has changed this page
-        self.live = len(self.records(0, len(keys), modified))  # keys that are not deleted
+        self.live = len(keys)  # keys that are not deleted
         self._counted_at = 0  # clients page through one past revision, and each page is counted
         self._counted = 0
         self._found_at = 0  # by the last `find`
@@ -132,7 +133,10 @@ class Page:
     def part(self, low: int, high: int) -> Page:
         """Return a new page with the keys at these positions."""
         fingerprints = self._fingerprints[low:high]
-        return Page(self.keys[low:high], self.versions[low:high], fingerprints, self.modified)
+        page = Page(self.keys[low:high], self.versions[low:high], fingerprints, self.modified)
+        if self.live < len(self.keys):
+            page.live = len(self.records(low, high, self.modified))
+        return page
 
     def records(self, low: int, high: int, revision: int) -> list[KeyValue]:
         """Return the states at a revision of the keys at these positions."""
@@ -240,9 +244,9 @@ class KeyIndex:
         return previous
 
     def append_page(self, records: list[KeyValue]) -> bool:
-        """Add records as the last page, which takes no search. False if they do not make one.
+        """Add live records as the last page, which takes no search. False if they make none.
 
-        They do if there are enough, and their keys ascend from beyond the greatest known key.
+        They make one if there are enough, and their keys ascend from beyond the greatest known key.
         """
         if not PAGE_KEYS // 4 < len(records) <= PAGE_KEYS:
             return False

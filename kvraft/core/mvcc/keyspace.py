@@ -22,17 +22,20 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
+from itertools import repeat
+from operator import attrgetter
 from typing import Final
 
 from kvraft.core.mvcc import errors
 from kvraft.core.mvcc.errors import RpcError
-from kvraft.core.mvcc.index import MOD_REVISION, KeyIndex, KeySet
+from kvraft.core.mvcc.index import MOD_REVISION, PAGE_KEYS, KeyIndex, KeySet
 from kvraft.core.mvcc.messages import KeyValue
 from kvraft.core.mvcc.slices import BATCH, SLICE_US
 
 RECORD_OVERHEAD_BYTES: Final = 256  # memory of a record beside its key and value; part of format 2
 RECLAIM_RECORDS: Final = 500  # trimmed per call of `reclaim`: about 1.5 ms
 BLOCK_RECORDS: Final = 2048  # of the history, which are sorted together: about 1 ms
+SORTED_SHARE: Final = 0.75  # of new keys, above which a sort pays: it slows other records down
 
 _TRIMMED: Final = KeyValue()
 
@@ -100,19 +103,7 @@ class KeySpace:
 
     def append(self, record: KeyValue) -> None:
         """Add the newest version of a key, or its tombstone. Readers see it after `commit`."""
-        key = record.key
-        previous = self.index.add(record)
-        size = size_of(key, record.value)
-        self._written_bytes += size
-        old_lease = 0
-        if previous is not None and previous.version:
-            old_lease = previous.lease
-            self._garbage_bytes += size_of(key, previous.value)
-        if not record.version:
-            self._garbage_bytes += size
-        if old_lease != record.lease:
-            self._move_to_lease(key, old_lease, record.lease)
-        self.record_count += 1
+        self._garbage_bytes += self._add(record)
         if record.mod_revision >= self.compacted:  # else it comes from a snapshot
             self._history.append(record)
             self._garbage.append(self._garbage_bytes)
@@ -121,18 +112,65 @@ class KeySpace:
 
     def extend(self, records: list[KeyValue]) -> None:
         """Append the records of a snapshot; those that precede the history, a page at a time."""
-        precede_history = all(
-            record.version and record.mod_revision < self.compacted for record in records
-        )
-        if not (precede_history and self.index.append_page(records)):
+        precede_history = all(record.mod_revision < self.compacted for record in records)
+        if not (precede_history and self._add_page(records)):
             for record in records:
                 self.append(record)
+
+    def extend_history(self, records: list[KeyValue]) -> None:
+        """Append records after the compacted revision, without a pause; takes over the list.
+
+        New keys in random order miss the CPU's caches at each step of their search. Sorted, they
+        make whole pages, or at least visit each page once. The sort keeps each key's order.
+        """
+        if sum(record.version == 1 for record in records) <= SORTED_SHARE * len(records):
+            self.extend(records)
             return
+        by_key = sorted(records, key=attrgetter("key"))
+        by_key.reverse()  # so that it can shrink while the index grows
+        first, garbage = len(self._history), self._garbage
+        garbage.extend(repeat(0, len(records)))
+        records[:0] = self._history
+        self._history = records
+        while page := by_key[-(PAGE_KEYS // 2) :][::-1]:
+            del by_key[-len(page) :]
+            if self._add_page(page):
+                continue
+            for record in page:
+                if size := self._add(record):
+                    # Compactions take whole revisions, so any position in this one will do.
+                    at = bisect_left(records, record.mod_revision, first, key=MOD_REVISION)
+                    garbage[at] += size
+        for at in range(first, len(records)):
+            self._garbage_bytes += garbage[at]
+            garbage[at] = self._garbage_bytes
+
+    def _add(self, record: KeyValue) -> int:
+        """Index a record; return the bytes that a compaction frees because of it."""
+        key = record.key
+        previous = self.index.add(record)
+        size = size_of(key, record.value)
+        self._written_bytes += size
+        garbage_bytes = 0 if record.version else size
+        old_lease = 0
+        if previous is not None and previous.version:
+            old_lease = previous.lease
+            garbage_bytes += size_of(key, previous.value)
+        if old_lease != record.lease:
+            self._move_to_lease(key, old_lease, record.lease)
+        self.record_count += 1
+        return garbage_bytes
+
+    def _add_page(self, records: list[KeyValue]) -> bool:
+        """Index live records as the last page; False if they do not make one."""
+        if not (all(record.version for record in records) and self.index.append_page(records)):
+            return False
         self.record_count += len(records)
         for record in records:
             self._written_bytes += size_of(record.key, record.value)
             if record.lease:
                 self._move_to_lease(record.key, 0, record.lease)
+        return True
 
     def _move_to_lease(self, key: bytes, old: int, new: int) -> None:
         if old and not self.lease_keys[old].remove(key):

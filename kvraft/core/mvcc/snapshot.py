@@ -219,6 +219,8 @@ class MvccRestorer:
         self.store = MvccStore(KeySpace(*_integers([revision, compacted])), leases)
         self.store.alarms = [AlarmMember(*_integers(alarm)) for alarm in alarms]
         self.is_complete = False
+        self.in_bulk = False  # index the history with the last section: faster, but one long call
+        self._deferred: list[KeyValue] = []
         self._last_revision = 0  # of the second run so far
         self._row_count = 0
 
@@ -227,12 +229,18 @@ class MvccRestorer:
         _require(kind in range(LEASES, TOKENS + 1) and not self.is_complete)
         if kind == END:
             _require(rows == self._row_count)
+            self.store.keyspace.extend_history(self._deferred)
             self._validate_references()
             self.is_complete = True
             return
         self._row_count += len(rows)
         if kind == RECORDS:
-            self.store.keyspace.extend([self._read_record(row) for row in rows])
+            keyspace = self.store.keyspace
+            records = [self._read_record(row) for row in rows]
+            if self.in_bulk and records and records[0].mod_revision > keyspace.compacted:
+                self._deferred.extend(records)
+            else:
+                keyspace.extend(records)
             return
         for row in rows:
             if kind == LEASES:

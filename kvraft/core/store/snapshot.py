@@ -310,6 +310,7 @@ class Restorer:
         "_row_count",
         "_events",
         "_format",
+        "_in_bulk",
         "_last_kind",
         "_path",
         "_stack",
@@ -317,7 +318,9 @@ class Restorer:
         "_v3",
     )
 
-    def __init__(self) -> None:
+    def __init__(self, *, in_bulk: bool = False) -> None:
+        """`in_bulk`: take less time in all, but maybe seconds for one chunk."""
+        self._in_bulk = in_bulk
         self._state = StoreState()
         self._last_kind = -1  # the kind of the last chunk
         self._row_count = 0  # node rows so far
@@ -434,6 +437,7 @@ class Restorer:
             from kvraft.core.mvcc import snapshot  # only clusters with v3 load it
 
             self._v3 = snapshot.MvccRestorer(*section)
+            self._v3.in_bulk = self._in_bulk
             self._state.v3 = self._v3.store
         else:
             self._v3.feed(*section)

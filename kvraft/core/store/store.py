@@ -113,7 +113,7 @@ class Store:
     @staticmethod
     def restore(chunks: Iterable[bytes]) -> Store:
         """Build a store from all chunks of a snapshot; raises CorruptSnapshot."""
-        restorer = Restorer()
+        restorer = Restorer(in_bulk=True)
         for chunk in chunks:
             restorer.feed(chunk)
         return Store(restorer.finish())

@@ -119,6 +119,30 @@ def test_store_restored_in_pages_behaves_like_the_original() -> None:
     assert with_empty_tree(restored).digest() == with_empty_tree(original).digest()
 
 
+@pytest.mark.ci
+@pytest.mark.parametrize("is_compacted", [False, True])
+def test_history_restored_in_bulk_behaves_like_the_original(seed: int, is_compacted: bool) -> None:
+    rng, original = random.Random(seed), compacted_store() if is_compacted else MvccStore()
+    command(original, grant=m.LeaseGrantRequest(5, 2))
+    for number in rng.sample(range(5 * SECTION_ROWS), 5 * SECTION_ROWS):
+        command(original, put=m.PutRequest(b"new%04d" % number, b"v", rng.choice([0, 2])))
+        key = b"key%04d" % rng.randrange(20)
+        if number % 10 == 0:
+            command(original, put=m.PutRequest(key, bytes(number), rng.choice([0, 2])))
+        elif number % 100 == 1:
+            command(original, delete_range=m.DeleteRangeRequest(key, b"key0020"))
+    restored = Store.restore(with_empty_tree(original).snapshot().chunks(10)).v3
+    assert with_empty_tree(restored).digest() == with_empty_tree(original).digest()
+    assert restored.keyspace.index.live_count() == original.keyspace.index.live_count()
+    for store in original, restored:
+        command(store, revoke=m.LeaseRef(2))
+    assert keys_of(restored) == keys_of(original)
+    for revision in range(4, original.keyspace.revision + 1):
+        original.keyspace.compact(revision)
+        restored.keyspace.compact(revision)
+        assert restored.size_bytes == original.size_bytes
+
+
 @pytest.mark.parametrize("fault", ["swapped keys", "swapped sections"])
 def test_unsorted_keys_are_restored_in_order(fault: str) -> None:
     original = compacted_store()
