@@ -26,10 +26,12 @@ from kvraft.core.storage.advice import DAMAGED
 from kvraft.core.storage.record import HEADER_BYTES, OVERHEAD_BYTES, Framer, Unframer
 from kvraft.core.storage.wal import decode_meta, encode_meta, parse_hex_pair, unpack
 from kvraft.errors import Corrupt
+from kvraft.lib import system
 from kvraft.lib.files import (
     TEMPORARY_SUFFIX,
     FileReader,
     Files,
+    PosixFiles,
     discard,
     disk_error,
     unreadable_error,
@@ -104,7 +106,7 @@ class FrameReader:
             raise self.corrupt(
                 "the file is truncated" if cut_off else "record with a wrong checksum"
             )
-        return header.kind, payload
+        return header.kind, bytes(payload)
 
     def payloads(
         self, chunk_kind: int, on_payload: Callable[[bytes], None] | None = None
@@ -140,6 +142,9 @@ class FrameReader:
 
 FORMAT: Final = 1
 SUFFIX: Final = ".snap"
+# Handed to the disk at once, so that it works while the next chunks are made, and little is left
+# for the sync. A multiple of the page cache's largest unit, so that nothing is written twice.
+WRITEBACK_BYTES: Final = 8 << 20
 
 
 class SnapshotFrameKind(IntEnum):
@@ -218,7 +223,10 @@ class SnapshotFile:
         """Append one chunk. Any StorageError has already discarded the file."""
         if len(chunk) > MAX_SNAPSHOT_CHUNK_BYTES:
             raise ValueError(f"snapshot chunk of {len(chunk)} bytes")
+        start = self._framer.offset // WRITEBACK_BYTES * WRITEBACK_BYTES
         self._append(SnapshotFrameKind.CHUNK, chunk)
+        if self._framer.offset >= start + WRITEBACK_BYTES and isinstance(self._files, PosixFiles):
+            system.start_writeback(self._handle, start, WRITEBACK_BYTES)
         self._chunks += 1
         self._total_bytes += len(chunk)
 

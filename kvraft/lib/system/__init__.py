@@ -144,6 +144,14 @@ sync_data: Final[Callable[[int], None]] = sync_file if MACOS or WINDOWS else os.
 """Like `sync_file`, but may omit timestamps. On Linux it has no Python wrapper."""
 
 
+def start_writeback(handle: int, offset: int, size: int) -> None:
+    """Begin to flush a part of a file that was just written. Only a later sync reports errors."""
+    if sys.platform == "linux":
+        # Python lacks sync_file_range. This advice also starts the writes, and keeps dirty pages.
+        with contextlib.suppress(OSError):
+            os.posix_fadvise(handle, offset, size, os.POSIX_FADV_DONTNEED)
+
+
 if sys.platform == "win32":
 
     def try_lock(handle: int) -> None:

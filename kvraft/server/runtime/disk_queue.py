@@ -36,13 +36,13 @@ class DiskQueue:
 
     async def run(self, job: DiskJob) -> Any:
         """Submit `job`, and wait for its result."""
-        return await self._submit_as_future(job)
+        return await self.submit_as_future(job)
 
     async def close(self) -> None:
         """Finish the submitted jobs, and accept no more."""
-        await self._submit_as_future(lambda: None)
+        await self.submit_as_future(lambda: None)
 
-    def _submit_as_future(self, job: DiskJob) -> asyncio.Future[Any]:
+    def submit_as_future(self, job: DiskJob) -> asyncio.Future[Any]:
         future = self._loop.create_future()
 
         def finished(result: Any, error: BaseException | None) -> None:
@@ -79,7 +79,7 @@ class ThreadQueue(DiskQueue):
 
     async def close(self) -> None:
         if self._worker.is_alive():
-            last = self._submit_as_future(lambda: None)
+            last = self.submit_as_future(lambda: None)
             self._jobs.put(None)
             await last
             self._worker.join()  # the thread has finished its last job

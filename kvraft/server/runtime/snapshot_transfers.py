@@ -128,15 +128,21 @@ class SnapshotTransfers:
         run, meta, restorer = self._disk.run, message.meta, Restorer()
         # The job that creates the file also runs if this task is canceled while it waits for it.
         files: list[SnapshotWriter] = []
+        writes: list[asyncio.Future[None]] = []  # one, while the next chunk arrives and is decoded
         try:
             await run(lambda: files.append(self._storage.snapshot_writer(meta)))
             async for chunk in parts:
                 assert type(chunk) is bytes, "chunks follow the message"
-                await run(partial(files[0].write, chunk))
                 restorer.feed(chunk)
+                if writes:
+                    await writes.pop()
+                writes.append(self._disk.submit_as_future(partial(files[0].write, chunk)))
             store = Store(restorer.finish())
+            await writes.pop()
             await run(files[0].seal)
         except BaseException:
+            if writes:
+                writes.pop().cancel()
             await run(lambda: files[0].abort() if files else None)
             raise
         return message, store

@@ -8,6 +8,8 @@ import pytest
 from kvraft.core.raft.entry import SnapshotMeta
 from kvraft.core.raft.message import InstallSnapshot
 from kvraft.core.storage import Storage
+from kvraft.core.storage.datadir import SnapshotWriter
+from kvraft.errors import DiskFailed
 from tests.server.inprocess import running
 from tests.server.runtime.test_driver import snapshot_files
 from tests.support.loops import until
@@ -74,3 +76,18 @@ async def test_error_while_receiving_is_fatal_only_for_a_broken_invariant(
         assert snapshot_files(member) == []
         assert member.fatal == [error] * is_fatal
         assert ("failed unexpectedly: KeyError(1)" in caplog.text) is not is_fatal
+
+
+@pytest.mark.parametrize("position", [0, -1])
+async def test_failed_write_of_any_chunk_is_fatal(tmp_path, monkeypatch, position):
+    def write(_, chunk):
+        if chunk is chunks[position]:
+            raise DiskFailed("broken")
+
+    async with running(1, tmp_path) as cluster:
+        member = await cluster.leader()
+        chunks = list(member.replica.store.snapshot().chunks(100))
+        monkeypatch.setattr(SnapshotWriter, "write", write)
+        assert not await receive(member, chunks)
+        assert snapshot_files(member) == []
+        assert [str(error) for error in member.fatal] == ["broken"]
