@@ -14,7 +14,7 @@ from kvraft.core.raft.entry import NO_STATE
 from kvraft.core.raft.settings import RaftSettings
 from kvraft.core.storage.datadir import Storage
 from kvraft.core.storage.wal import Identity
-from kvraft.core.store.store import Store
+from kvraft.server.bootstrap.initial_state import load_data
 from kvraft.server.bootstrap.replica_builder import build_replica, initial_entries
 
 if TYPE_CHECKING:
@@ -59,12 +59,7 @@ def recover(member: Member) -> None:
         Storage.create(
             files, DATA_DIR, identity, entries, state, segment_bytes=config.segment_bytes
         ).close()
-    member.storage, recovered = Storage.open(
-        files, DATA_DIR, segment_bytes=config.segment_bytes, evict=True
-    )
-    store = Store()
-    if recovered.snapshot is not None:
-        store = Store.restore(member.storage.read_snapshot(recovered.snapshot))
+    member.storage, recovered, store = load_data(files, DATA_DIR, None, config.segment_bytes)
     cluster.ledger.recovered(member, recovered)
     member.cluster_id = recovered.identity.cluster_id
     member.recovered_commit = recovered.hard_state.commit

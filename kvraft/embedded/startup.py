@@ -22,6 +22,7 @@ from kvraft.core.storage import Identity, PosixFiles, Recovered, Storage, wal
 from kvraft.core.storage.datadir import Paths, next_start
 from kvraft.core.storage.memory import MemoryFiles
 from kvraft.core.storage.wal import WAL_SEGMENT_BYTES
+from kvraft.core.store.store import Store
 from kvraft.embedded.errors import StartFailed
 from kvraft.embedded.options import in_keywords
 from kvraft.embedded.settings import NodeSettings, memory_peer_url
@@ -39,9 +40,9 @@ from kvraft.server.bootstrap.discovery_errors import ClusterFull
 from kvraft.server.bootstrap.initial_state import (
     OpenedMember,
     cluster_mismatch_warning,
+    load_data,
     open_member,
     reconcile,
-    restore,
 )
 from kvraft.server.monitoring.port import MonitoringPort
 from kvraft.server.running_member import MemberConfig, RunningMember, bound_url, member_config
@@ -92,10 +93,8 @@ def open_storage(
 ) -> OpenedMember:
     """Open or create the data. Raises StorageError; Locked if it is in use."""
     if Storage.exists(files, data_dir, wal_dir):
-        storage, recovered = Storage.open(
-            files, data_dir, wal_dir, segment_bytes=segment_bytes, evict=True
-        )
-        return _restore_member(files, data_dir, storage, recovered, (), initial.known_members)
+        loaded = load_data(files, data_dir, wal_dir, segment_bytes)
+        return _opened_member(files, data_dir, *loaded, (), initial.known_members)
     for directory in filter(None, (data_dir, wal_dir)):
         make_dirs(files, directory)
     identity, entries, state, initial_member_ids, known_members = initial
@@ -103,7 +102,9 @@ def open_storage(
         files, data_dir, identity, entries, state, wal_dir, segment_bytes=segment_bytes
     )
     recovered = Recovered(identity, state, None, entries, [])
-    return _restore_member(files, data_dir, storage, recovered, initial_member_ids, known_members)
+    return _opened_member(
+        files, data_dir, storage, recovered, Store(), initial_member_ids, known_members
+    )
 
 
 def reopen_storage(files: Files, data_dir: str, wal_dir: str | None) -> OpenedMember | None:
@@ -114,25 +115,25 @@ def reopen_storage(files: Files, data_dir: str, wal_dir: str | None) -> OpenedMe
     """
     if not Storage.exists(files, data_dir, wal_dir):
         return None
-    storage, recovered = Storage.open(files, data_dir, wal_dir, evict=True)
+    storage, recovered, store = load_data(files, data_dir, wal_dir)
     if recovered.snapshot is None and not recovered.entries:
         storage.close()
         return None
-    return _restore_member(files, data_dir, storage, recovered, (), ())
+    return _opened_member(files, data_dir, storage, recovered, store, (), ())
 
 
-def _restore_member(
+def _opened_member(
     files: Files,
     data_dir: str,
     storage: Storage,
     recovered: Recovered,
+    store: Store,
     initial_member_ids: tuple[int, ...],
     known_members: tuple[MemberInfo, ...],
 ) -> OpenedMember:
     for remark in storage.remarks:
         _log.warning("%s", remark)
     try:
-        store = restore(storage, recovered)
         start = next_start(files, data_dir, int(time.time()))
     except BaseException:
         storage.close()

@@ -23,7 +23,8 @@ Invariants:
     readable from the page cache and yet not be on the disk.
   - A snapshot is durable, and then recorded in the log, before anything older is removed; two
     snapshots are kept, and the log from the older one on.
-  - Nothing is changed before the whole state has been read and validated.
+  - Nothing is repaired or removed before the whole state has been read and validated. Only the
+    copy of the last segment, which has the same records, may precede the reading of the snapshot.
 """
 
 from __future__ import annotations
@@ -293,11 +294,14 @@ class Storage:
         *,
         segment_bytes: int = WAL_SEGMENT_BYTES,
         evict: bool = False,
+        verify: bool = True,
     ) -> tuple[Storage, Recovered]:
         """Recover the state of a stopped member. Safe to repeat after a crash at any point; if it
         refuses the data, it has changed nothing.
 
         `evict`: leave most of a long log on the disk, where a running member can read it back.
+        `verify`: if False, the snapshot is verified only before a repair. The caller must then read
+        all of it before any other call, and open the storage again with `verify` if that fails.
         """
         paths = Paths.of(data_dir, wal_dir)
         if not cls.exists(files, data_dir, wal_dir):
@@ -306,7 +310,8 @@ class Storage:
             make_dirs(files, paths.snap)
         locks = _lock_and_clean(files, paths)
         with _release_on_error(files, paths, locks[0]):
-            plan = recover.recover(files, paths.wal, paths.snap, evict=evict)
+            verify = verify or files.exists(paths.marker)
+            plan = recover.recover(files, paths.wal, paths.snap, evict=evict, verify=verify)
             log = _repair(files, paths, plan, segment_bytes)
         return cls(files, paths, locks, log), recovered(plan)
 

@@ -52,6 +52,9 @@ HEAD_BYTES: Final = _HEAD.size
 HEADER_BYTES: Final = _HEADER.size
 OVERHEAD_BYTES: Final = HEADER_BYTES + len(_END_MARK)
 BLOCK_BYTES: Final = 512  # the smallest unit in which a disk loses or keeps a write
+_VIEW_BYTES: Final = 256  # a copy of a shorter payload takes less memory than a view
+
+Payload = bytes | memoryview
 
 _pack_head = _HEAD.pack
 _pack_checksums = _CHECKSUMS.pack
@@ -72,7 +75,7 @@ class Record(NamedTuple):
     kind: int
     position: int
     offset: int
-    payload: bytes
+    payload: Payload  # a view keeps the whole file in memory
 
 
 class FrameHeader(NamedTuple):
@@ -136,13 +139,13 @@ class Unframer:
         """Decode a frame header; None unless it is valid at the current offset."""
         return _header_at(memoryview(data), 0, self.seed + self.offset)
 
-    def accept(self, header: FrameHeader, head: bytes, rest: bytes) -> bytes | None:
+    def accept(self, header: FrameHeader, head: bytes, rest: Payload) -> Payload | None:
         """Verify `rest` (payload and mark) and the chain; return the payload, None if invalid."""
         payload = rest[: header.length]
         chain = crc32(head[:HEAD_BYTES], self.chain)
         if (
             len(rest) != header.length + len(_END_MARK)
-            or not rest.endswith(_END_MARK)
+            or rest[-1] != _END_MARK[0]
             or crc32(payload) != header.crc
             or chain != header.chain
         ):
@@ -166,9 +169,9 @@ def scan(data: bytes, max_payload_bytes: int) -> Scan:
             break
         start = offset + HEADER_BYTES
         head = bytes(view[offset : offset + HEAD_BYTES])
-        payload = unframer.accept(
-            header, head, data[start : start + header.length + len(_END_MARK)]
-        )
+        stop = start + header.length + len(_END_MARK)
+        rest: Payload = data[start:stop] if header.length < _VIEW_BYTES else view[start:stop]
+        payload = unframer.accept(header, head, rest)
         if payload is None:
             break
         records.append(Record(header.kind, header.position, offset, payload))

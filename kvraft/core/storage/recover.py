@@ -26,7 +26,7 @@ Ramnatthan Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storag
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from kvraft.core.raft.entry import Entry, EntryKind, SnapshotMeta
 from kvraft.core.raft.log import RaftLog
@@ -48,6 +48,8 @@ from kvraft.core.storage.wal import (
 )
 from kvraft.errors import Corrupt, ForeignData
 from kvraft.lib.files import Files, unreadable_error
+
+EVICTION_BYTES: Final = 1 << 20  # of log between evictions: reused memory causes no page faults
 
 
 class Segment(NamedTuple):
@@ -174,12 +176,19 @@ class _Replay:
         self.base, self.base_term = last, batch[-1].term
 
 
-def recover(files: Files, wal_dir: str, snap_dir: str, *, evict: bool = False) -> RecoveryPlan:
-    """Read the log and snapshots; raises Corrupt or ForeignData on any inconsistency."""
+def recover(
+    files: Files, wal_dir: str, snap_dir: str, *, evict: bool = False, verify: bool = True
+) -> RecoveryPlan:
+    """Read the log and snapshots; raises Corrupt or ForeignData on any inconsistency.
+
+    The options are those of `Storage.open`.
+    """
     names = consecutive_segments(segment_names(files.list_dir(wal_dir)))
     last = read_segment(files, wal_dir, names[-1])
     recorded = _recorded_snapshots(last)
     found = snapshots.snapshot_names(files.list_dir(snap_dir))
+    newest = recorded[-1].index if recorded else 0
+    orphans = [name for name in found if name.index > newest]
     bad: list[SnapshotMeta] = []
     notes: list[str] = []
     base: SnapshotMeta | None = None
@@ -188,7 +197,8 @@ def recover(files: Files, wal_dir: str, snap_dir: str, *, evict: bool = False) -
             notes.append(f"snapshot {snapshots.snapshot_name(meta)} is missing")
             continue
         try:
-            snapshots.verify(files, snap_dir, last.head.identity.cluster_id, meta)
+            if verify or notes or orphans or last.scan.tail is Tail.TORN:
+                snapshots.verify(files, snap_dir, last.head.identity.cluster_id, meta)
         except Corrupt as error:
             bad.append(meta)
             notes.append(f"corrupted snapshot file {error.path}: {error.reason}; set aside")
@@ -196,8 +206,6 @@ def recover(files: Files, wal_dir: str, snap_dir: str, *, evict: bool = False) -
         base = meta
         break
     replay = _replay(files, wal_dir, names, last, base, "; ".join(notes), evict)
-    newest = recorded[-1].index if recorded else 0
-    orphans = [name for name in found if name.index > newest]
     _check_orphans(files, snap_dir, orphans, replay.last_index, last.head.identity.cluster_id)
     if base is not None:
         replay.state = replay.state._replace(commit=max(replay.state.commit, base.index))
@@ -246,6 +254,7 @@ def committed_entries(
             yield from replay.take(min(replay.state.commit, last))
             if replay.base >= last:
                 return
+            del record  # it may be a view of the whole segment
         previous = segment = _without_contents(segment)
     if replay is not None:
         yield from replay.take(last)
@@ -338,9 +347,7 @@ def _replay(
         else:
             _check_continuity(previous, segment, replay)
             replay.state = segment.head.state
-        _replay_segment(segment, replay)
-        if evict and segment is not last:
-            replay.evict(base)
+        _replay_segment(segment, replay, base, evict and segment is not last)
         previous = segment = _without_contents(segment)
     if replay is None:
         raise _log_gap_error(wal_dir, index, 0, context)
@@ -399,9 +406,17 @@ def _check_continuity(previous: Segment, segment: Segment, replay: _Replay) -> N
         raise Corrupt(previous.path, previous.scan.end, reason, DAMAGED)
 
 
-def _replay_segment(segment: Segment, replay: _Replay) -> None:
+def _replay_segment(
+    segment: Segment, replay: _Replay, base: SnapshotMeta | None, evict: bool
+) -> None:
+    evicted_at = 0
     for record in segment.scan.records[1:]:
         _replay_or_raise(segment.path, record, replay)
+        if evict and record.offset - evicted_at > EVICTION_BYTES:
+            replay.evict(base)
+            evicted_at = record.offset
+    if evict:
+        replay.evict(base)
 
 
 def _replay_or_raise(path: str, record: Record, replay: _Replay) -> None:

@@ -42,7 +42,7 @@ import msgpack
 
 from kvraft.core.raft.entry import Entry, HardState, Membership, SnapshotMeta
 from kvraft.core.storage.advice import file_gone
-from kvraft.core.storage.record import Framer
+from kvraft.core.storage.record import Framer, Payload
 from kvraft.errors import DiskFailed, DiskFull
 from kvraft.lib.files import Files, disk_error, write_all, write_atomically
 from kvraft.lib.limits import ENTRY_OVERHEAD_BYTES, MAX_FRAME_BYTES, PACKER_BYTES
@@ -152,7 +152,7 @@ def encode_head(head: SegmentHead) -> bytes:
     return cast(bytes, msgpack.packb(fields))
 
 
-def decode_head(payload: bytes) -> SegmentHead:
+def decode_head(payload: Payload) -> SegmentHead:
     """Invert `encode_head`; raises ValueError or TypeError for any other format."""
     fields = unpack(payload)
     if not fields or fields[0] != FORMAT:
@@ -184,7 +184,7 @@ def decode_snapshot(fields: list[object]) -> SnapshotRecord:
     return SnapshotRecord(decode_meta(fields[3]), fields[4] is True)
 
 
-def unpack(payload: bytes) -> list[object]:
+def unpack(payload: Payload) -> list[object]:
     """Decode a payload; raises ValueError or TypeError unless it is a list."""
     fields = msgpack.unpackb(payload, strict_map_key=True)
     if not isinstance(fields, list):

@@ -65,6 +65,7 @@ class WalReader:
         """Decode the next records of a segment; None if it has no further valid one."""
         unframer, start = self._unframer, self._unframer.offset
         data = self._read_block(f"{self._directory}/{name.file_name()}")
+        view = memoryview(data)
         entries: list[Entry] = []
         for _ in range(READ_RECORDS):
             at = unframer.offset - start
@@ -72,7 +73,7 @@ class WalReader:
             header = unframer.header(head)
             if header is None:
                 break
-            rest = data[at + HEADER_BYTES : at + OVERHEAD_BYTES + header.length]
+            rest = view[at + HEADER_BYTES : at + OVERHEAD_BYTES + header.length]
             payload = unframer.accept(header, head, rest)
             if payload is None:  # also if it continues beyond this block
                 break

@@ -20,9 +20,10 @@ from kvraft.core.replica import membership
 from kvraft.core.replica.outcomes import MemberInfo
 from kvraft.core.storage import PosixFiles, Recovered, Storage
 from kvraft.core.storage.datadir import next_start
+from kvraft.core.storage.wal import WAL_SEGMENT_BYTES
 from kvraft.core.store.errors import CorruptSnapshot
 from kvraft.core.store.store import Store
-from kvraft.errors import DiskFull, Locked, StorageError
+from kvraft.errors import Corrupt, DiskFull, Locked, StorageError
 from kvraft.lib.files import disk_errors
 from kvraft.lib.program import logs
 from kvraft.lib.program.process import StartRefused, start_refused
@@ -69,10 +70,11 @@ class OpenedMember(NamedTuple):
 
 
 class _OpenedStorage(NamedTuple):
-    """The state of a member before its snapshot has been read."""
+    """The state of a member before its settings are compared with its data."""
 
     storage: Storage
     recovered: Recovered
+    store: Store
     initial_member_ids: tuple[int, ...] = ()
     known_members: tuple[MemberInfo, ...] = ()
     follow_up: FollowUp | None = None
@@ -116,12 +118,11 @@ async def _open(
         found = await _create_cluster(files, settings, context)
     else:
         found = await _join(files, settings, context, peer_sockets)
-    storage, recovered, initial_member_ids, known_members, follow_up = found
+    storage, recovered, store, initial_member_ids, known_members, follow_up = found
     for remark in storage.remarks:
         _log.warning("%s", remark)
     try:
         _delete_seed(files, settings.data_dir)
-        store = restore(storage, recovered)
         opened = OpenedMember(
             storage, recovered, store, 0, initial_member_ids, known_members, follow_up
         )
@@ -193,25 +194,23 @@ async def _reopen(files: Files, settings: ServerSettings) -> _OpenedStorage:
     if settings.discovery_srv:
         _log.warning('DNS SRV discovery %s "%s"', ignored, wal_dir)
     logs.emit(server_settings.describe(settings, bootstrapping=False))
-    storage, recovered = await _open_storage_with_retry(files, settings)
-    for note in recovered.repaired:
-        _log.warning("%s", note)
+    storage, recovered, store = await _open_storage_with_retry(files, settings)
     if settings.force_new_cluster:
-        return _OpenedStorage(storage, recovered)
+        return _OpenedStorage(storage, recovered, store)
     own, cluster = (format_id(i) for i in recovered.identity)
     commit = recovered.hard_state.commit
     _log.info("restarting member %s in cluster %s at commit index %d", own, cluster, commit)
-    return _OpenedStorage(storage, recovered)
+    return _OpenedStorage(storage, recovered, store)
 
 
 async def _open_storage_with_retry(
     files: Files, settings: ServerSettings
-) -> tuple[Storage, Recovered]:
+) -> tuple[Storage, Recovered, Store]:
     """Open the storage, retrying while the disk is full: a start copies the end of the log."""
-    waiting = False
+    waiting, warn = False, partial(_log.warning, "%s")
     while True:
         try:
-            return Storage.open(files, settings.data_dir, settings.wal_dir, evict=True)
+            return load_data(files, settings.data_dir, settings.wal_dir, on_repair=warn)
         except DiskFull as error:
             if not waiting:
                 _log.error("%s; startup will continue once there is space", error)
@@ -238,6 +237,35 @@ async def _has_moved(
     from kvraft.server.bootstrap import running_cluster  # rarely needed
 
     return await running_cluster.has_moved(settings, recovered.identity, recorded, context)
+
+
+def load_data(
+    files: Files,
+    data_dir: str,
+    wal_dir: str | None = None,
+    segment_bytes: int = WAL_SEGMENT_BYTES,
+    on_repair: Callable[[str], None] = lambda _: None,
+) -> tuple[Storage, Recovered, Store]:
+    """Open a stopped member's storage, and restore its store. Raises StorageError.
+
+    The snapshot is verified while it is restored, so it is read once. If it is corrupt, a second
+    attempt verifies first, and so falls back to an older one. Restoring within `Storage.open` would
+    need memory for the store and for whole log segments at the same time.
+    """
+    verify = False
+    while True:
+        storage, recovered = Storage.open(
+            files, data_dir, wal_dir, segment_bytes=segment_bytes, evict=True, verify=verify
+        )
+        try:
+            for note in recovered.repaired:
+                on_repair(note)
+            return storage, recovered, restore(storage, recovered)
+        except BaseException as error:
+            storage.close()
+            if verify or not isinstance(error, Corrupt):
+                raise
+        verify = True
 
 
 def restore(storage: Storage, recovered: Recovered) -> Store:
@@ -345,7 +373,7 @@ def _bootstrap(
     entries, hard_state = replica_builder.initial_entries(cluster.members)
     storage = _create_storage(files, settings, cluster.identity, entries, hard_state)
     recovered = Recovered(cluster.identity, hard_state, None, entries, [])
-    return _OpenedStorage(storage, recovered, tuple(member.id for member in cluster.members))
+    return _OpenedStorage(storage, recovered, Store(), tuple(one.id for one in cluster.members))
 
 
 async def _join(
@@ -378,7 +406,7 @@ async def _join(
         raise start_refused(str(error)) from error
     storage = _create_storage(files, settings, joined.identity, [], NO_STATE)
     recovered = Recovered(joined.identity, NO_STATE, None, [], [])
-    return _OpenedStorage(storage, recovered, known_members=joined.members, follow_up=follow_up)
+    return _OpenedStorage(storage, recovered, Store(), (), joined.members, follow_up)
 
 
 def may_bootstrap(settings: ServerSettings) -> bool:

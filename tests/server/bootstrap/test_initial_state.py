@@ -5,9 +5,14 @@ import logging
 
 import pytest
 
-from kvraft.core.storage import PosixFiles
+from jepsen_like.sim.storage.history import DATA, IDENTITY, MEMBERS, SNAP, WAL
+from kvraft.core.raft.entry import HardState, SnapshotMeta
+from kvraft.core.storage import PosixFiles, Storage
+from kvraft.core.store.store import Store
+from kvraft.errors import Corrupt
 from kvraft.lib.program.process import StartRefused
-from kvraft.server.bootstrap.initial_state import open_member
+from kvraft.server.bootstrap.initial_state import load_data, open_member
+from tests.core.storage.fakedisk import FIRST, STATE, FakeDisk, entry
 from tests.server.bootstrap.helpers import no_context, parsed
 from tests.server.inprocess import FaultyFiles
 from tests.support.loops import until
@@ -140,3 +145,55 @@ async def test_failed_startup_releases_the_data_directory_lock(tmp_path):
     assert "not a number" in text
     starts.unlink()
     await _open(_settings(tmp_path))
+
+
+def _disk_with_snapshots():
+    """Two snapshots, without the log before them."""
+    disk = FakeDisk()
+    storage = Storage.create(disk, DATA, IDENTITY, FIRST, STATE, segment_bytes=1)
+    for index in (2, 3):
+        storage.save(HardState(1, 0, index), entry(index), True)
+        writer = storage.snapshot_writer(SnapshotMeta(index, 1, MEMBERS))
+        for chunk in Store().snapshot().chunks(10):
+            writer.write(chunk)
+        writer.commit()
+    storage.purge(1, 1)
+    storage.close()
+    return disk, disk.paths(SNAP, ".snap")
+
+
+async def test_intact_snapshot_is_read_once():
+    disk, (_, newest) = _disk_with_snapshots()
+    opened, open_read = [], disk.open_read
+    disk.open_read = lambda path: opened.append(path) or open_read(path)
+    load_data(disk, DATA)
+    assert [path for path in opened if path.endswith(".snap")] == [newest]
+
+
+@pytest.mark.parametrize("position", [0, 100, -1])
+async def test_corrupt_snapshot_is_replaced_by_the_older_one(position):
+    disk, (_, newest) = _disk_with_snapshots()
+    disk.flip(newest, position)
+    notes = []
+    _, recovered, _ = load_data(disk, DATA, on_repair=notes.append)
+    assert (recovered.snapshot.index, recovered.entries) == (2, entry(3))
+    assert disk.paths(SNAP, ".broken") == [f"{newest}.broken"]
+    assert len(notes) == 1
+
+
+@pytest.mark.parametrize("repair", ["none", "torn tail", "orphan", "marker"])
+async def test_nothing_is_repaired_without_an_intact_snapshot(repair):
+    disk, snapshots = _disk_with_snapshots()
+    for path in snapshots:
+        disk.flip(path, -1)
+    if repair == "torn tail":
+        last = disk.paths(WAL, ".wal")[-1]
+        disk.put(last, disk.contents(last) + b"kvR")
+    elif repair != "none":
+        disk.put(
+            f"{SNAP}/{1:016x}-{9:016x}.snap" if repair == "orphan" else f"{DATA}/incomplete", b""
+        )
+    before = disk.state()
+    with pytest.raises(Corrupt, match="corrupted snapshot file"):
+        load_data(disk, DATA)
+    assert disk.state() == before
