@@ -46,7 +46,7 @@ ROLES: Final = ("leader", "follower", "proxy", "observer")
 CLIENTS: Final = 48  # at a time: enough to exhaust the budget of a loop iteration
 SHARES: Final = 3  # of the combinations; each gets one round without auth, and one with it
 KILL_EVERY: Final = 3  # rounds; a kill excuses broken connections, so most have none
-POLLS: Final = 500  # their responses are more than twice `usage.GROWTH_BYTES`
+POLLS: Final = 500  # their responses are about twice the memory of a new server
 SERVICE_REPEATS: Final = 5  # of the few cases of discovery and fleet, so that they overlap
 
 
@@ -100,7 +100,7 @@ class Soak:
             for _ in range(POLLS):
                 connection.call(request)
         after = usage.peak_bytes(server.process)
-        if after > before + usage.GROWTH_BYTES:
+        if after > before * usage.GROWTH_FACTOR:
             raise Violation(
                 f"one polling client took {name} from {before // MB} to {after // MB} MB"
             )

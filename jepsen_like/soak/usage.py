@@ -19,7 +19,9 @@ from kvraft.server.bootstrap.sizing import BASE_BYTES, DATA_FACTOR
 
 MB: Final = 1_000_000
 WARM_UP_ROUNDS: Final = 3  # in which the heap of a new process reaches its working size
-GROWTH_BYTES: Final = 40 * MB  # the allocator keeps a varying part of a round's buffers
+# The log in memory grows and shrinks, and the allocator keeps what was freed. Without a leak, that
+# adds up to 30% in ten minutes.
+GROWTH_FACTOR: Final = 1.5
 SETTLE_S: Final = 60.0  # far below the servers' idle timeout, which would hide a leaked connection
 SAMPLE_S: Final = 0.3  # 30 ticks of the CPU clock
 IDLE_SHARE: Final = 0.1  # of a core; heartbeats take about 0.01
@@ -54,7 +56,7 @@ def check_memory(name: str, rounds: Sequence[int], peak: int, data_bytes: int) -
     limit = BASE_BYTES + DATA_FACTOR * data_bytes
     if peak > limit:
         raise Violation(f"{name} used {peak // MB} MB; the sizing rule allows {limit // MB} MB")
-    if min(rounds[-2:]) > max(rounds[:WARM_UP_ROUNDS]) + GROWTH_BYTES:
+    if min(rounds[-2:]) > max(rounds[:WARM_UP_ROUNDS]) * GROWTH_FACTOR:
         raise Violation(f"{name} grows from round to round: {[one // MB for one in rounds]} MB")
 
 
