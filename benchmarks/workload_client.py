@@ -30,6 +30,8 @@ def tls_context(protocol: str) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     # Verifying the benchmark's own certificate would only take CPU time from the servers.
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    # What Go's and OpenSSL's clients offer first, unless the host's configuration changes it.
+    context.set_ecdh_curve("X25519")
     context.set_alpn_protocols([protocol])
     return context
 

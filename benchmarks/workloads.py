@@ -211,11 +211,8 @@ def compare(row: Row, targets: Mapping[str, Deployment], options: argparse.Names
     return figures
 
 
-def ratio(row: Row, figures: Figures, server: str) -> float:
+def ratio(figures: Figures, server: str) -> float:
     """How many times faster than etcd the server is."""
-    # A handshake costs the client more than it costs etcd, so rates would hide the difference.
-    if row.reconnects:
-        return figures["etcd"]["cpu_us"] / figures[server]["cpu_us"]
     return figures[server]["per_s"] / figures["etcd"]["per_s"]
 
 
@@ -229,16 +226,14 @@ def cells(row: Row, figures: Figures) -> dict[str, str]:
     line |= {f"{server}/s": f"{rate[server]:,.0f}" for server in rate if server != "plain"}
     for server, title in (("kvraft", "Ratio"), ("plain", "Plain ratio")):
         if server in figures and "etcd" in figures:
-            line[title] = f"{ratio(row, figures, server):.2f}"
+            line[title] = f"{ratio(figures, server):.2f}"
     line |= {f"CPU µs: {server}": f"{each:,.0f}" for server, each in cpu_us.items()}
     return line | {"Client load": f"{max(load.values()):.0%}"}
 
 
 def summary(results: Mapping[str, Figures], server: str) -> str:
     """The geometric mean of the main rows' ratios, and the worst of all rows."""
-    ratios = {
-        row.name: ratio(row, results[row.name], server) for row in ROWS if row.name in results
-    }
+    ratios = {row.name: ratio(results[row.name], server) for row in ROWS if row.name in results}
     parts = []
     if main := [ratios[row.name] for row in MAIN_ROWS if row.name in ratios]:
         mean = statistics.geometric_mean(main)

@@ -10,7 +10,7 @@ import pytest
 from benchmarks import workload_rows as rows
 from benchmarks.__main__ import main
 from benchmarks.workload_client import Client, HttpConnection, drive
-from benchmarks.workloads import as_text, ratio
+from benchmarks.workloads import as_text
 from kvraft.core.mvcc.messages import DeleteRangeResponse, LeaseResponse
 from kvraft.lib.protobuf import encode
 
@@ -45,12 +45,6 @@ def test_error_status_ends_the_run() -> None:
 
     with pytest.raises(ConnectionError, match="status 503"):
         asyncio.run(drive([call], [rows.gateway_put(rows.FEW, 0)]))
-
-
-def test_new_connections_are_compared_by_cpu_time() -> None:
-    (row,) = (row for row in rows.ROWS if row.reconnects)
-    figures = {"kvraft": {"per_s": 9, "cpu_us": 4}, "etcd": {"per_s": 9, "cpu_us": 2}}
-    assert ratio(row, figures, "kvraft") == 0.5
 
 
 def test_mean_covers_the_main_rows_and_the_worst_row_may_be_any() -> None:
