@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 
     from kvraft.lib.net.addresses import ServerAddress
 
+_SETUP_ITERATIONS = 3  # of the loop: the task starts, the transport starts, the task continues
+
 _ProtocolT = TypeVar("_ProtocolT", bound=asyncio.BaseProtocol)
 
 
@@ -45,14 +47,44 @@ async def connect(
         async with asyncio.timeout(timeout_s + DIAL_STAGGER_S * (len(addresses) - 1)):
             sock = await _connect_first(addresses)
         async with asyncio.timeout(timeout_s):
-            transport, protocol = await loop.create_connection(
-                factory, sock=sock, ssl=context, server_hostname=name
-            )
+            opening = loop.create_connection(factory, sock=sock, ssl=context, server_hostname=name)
+            if context is not None:
+                opening = _cancel_late(loop.create_task(opening))
+            transport, protocol = await opening
     except OSError:
         DNS_CACHE.mark_stale(address.host)
         raise
     loops.deliver_bytes(transport)
     return transport, protocol
+
+
+async def _cancel_late(
+    task: asyncio.Task[tuple[asyncio.Transport, _ProtocolT]],
+) -> tuple[asyncio.Transport, _ProtocolT]:
+    """Await a TLS connection, and pass a cancellation on only once its TCP transport is set up.
+
+    Before that, uvloop would close the transport under the handshake, which logs a fatal error.
+    """
+    try:
+        await asyncio.wait((task,))
+        return task.result()
+    except asyncio.CancelledError:
+        task.add_done_callback(_discard_connection)
+        for _ in range(_SETUP_ITERATIONS):
+            await asyncio.sleep(0)
+        task.cancel()
+        await asyncio.wait((task,))
+        raise
+    finally:
+        task.cancel()  # in case of a second cancellation
+        del task  # it keeps its error, whose traceback has this frame
+
+
+def _discard_connection(task: asyncio.Task[tuple[asyncio.Transport, _ProtocolT]]) -> None:
+    if not task.cancelled():
+        drop_tracebacks(task.exception())
+        if task.exception() is None:
+            task.result()[0].abort()
 
 
 async def connect_streams(
