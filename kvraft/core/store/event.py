@@ -12,10 +12,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from datetime import date
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from kvraft.core.store.node import EventNode, File
 from kvraft.lib.go.json_encoding import PLACEHOLDER, escape, fill_in_slices
+
+if TYPE_CHECKING:
+    from kvraft.core.store.file_cache import FileCache
 
 _NS: Final = 1_000_000_000
 _DAY_NS: Final = 86_400 * _NS
@@ -134,6 +137,16 @@ class Event:
             body = self._body = self._document(None)
         return body
 
+    def body_from(self, cache: FileCache) -> bytes:
+        """As `body`, but share the encoded values with reads, and with the key's next change."""
+        node, prev = self.node, self.prev
+        if self._body is None and type(node) is File and type(prev) is File:
+            prefix = escape(self.path[: -len(node.name)])
+            old = cache.json(prefix, prev, self.time_ns)
+            cache.discard(prev)
+            self._body = self._around(cache.json(prefix, node, self.time_ns), old)
+        return self.body()
+
     def value_bytes(self) -> int:
         """The size of the values in the document; large ones must be encoded in slices."""
         node, prev = self.node, self.prev
@@ -158,9 +171,12 @@ class Event:
             if self.node is None
             else node_json(key, self.node, now_ns, values)
         )
-        if self.prev is None:
+        prev = b"" if self.prev is None else node_json(key, self.prev, now_ns, values)
+        return self._around(node, prev)
+
+    def _around(self, node: bytes, prev: bytes) -> bytes:
+        if not prev:
             return b'{"action":"%b","node":%b}\n' % (self.action, node)
-        prev = node_json(key, self.prev, now_ns, values)
         return b'{"action":"%b","node":%b,"prevNode":%b}\n' % (self.action, node, prev)
 
     def no_value_body(self) -> bytes:

@@ -1,4 +1,4 @@
-"""The JSON of recently read files, since clients poll directories in which few keys change.
+"""The JSON of recently used files, since clients poll directories in which few keys change.
 
 A file is immutable and has one path, so an entry never becomes wrong, and writes need not know of
 this cache. An entry keeps its file alive, so its size includes the file's.
@@ -36,16 +36,25 @@ class FileCache:
             file.created,
         )
 
+    def discard(self, file: File) -> None:
+        """Make room: this file has been replaced."""
+        if text := self._texts.pop(file, None):
+            self.size_bytes -= _entry_bytes(file, text)
+
     def _add(self, key: bytes, file: File) -> bytes:
         if file.expiration_ns:
             expiration = expiration_json(file.expiration_ns)
             text = b'{"key":"%b","value":"%b"%b' % (key, escape(file.value), expiration)
         else:
             text = node_json(key, file, 0)
-        size = ENTRY_BYTES + size_of(file) + len(text)
+        size = _entry_bytes(file, text)
         if self.size_bytes + size > MAX_CACHE_BYTES:
             self._texts.clear()
             self.size_bytes = 0
         self._texts[file] = text
         self.size_bytes += size
         return text
+
+
+def _entry_bytes(file: File, text: bytes) -> int:
+    return ENTRY_BYTES + size_of(file) + len(text)

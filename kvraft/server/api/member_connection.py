@@ -37,7 +37,13 @@ from kvraft.server.api.errors import (
 )
 from kvraft.server.api.keys import put_request
 from kvraft.server.api.limits import JSON_BYTES_PER_US, VIEW_SLICE_NODES
-from kvraft.server.api.params import FORM, BadParameters, cached_get_params, is_plain, parse_params
+from kvraft.server.api.params import (
+    FORM,
+    BadParameters,
+    cached_get_params,
+    parse_params,
+    sole_value,
+)
 from kvraft.server.api.request_metrics import (
     DURATION_BUCKETS_S,
     FIRST_BUCKET_S,
@@ -66,6 +72,7 @@ if TYPE_CHECKING:
 
 MAX_CACHED_HEADERS: Final = 256  # distinct sets of headers; a client has a few
 MAX_CACHED_HEADER_BYTES: Final = 1024  # per set: what clients send is shorter
+UNCACHED_VALUE_BYTES: Final = 512  # of an event; escaping so little costs less than caching it
 SHORT_BODY_BYTES: Final = 16 << 10  # is encoded and copied in well under a millisecond
 
 log = logging.getLogger("kvraft.etcdhttp")
@@ -226,6 +233,8 @@ class MemberConnection(ForwardingConnection):
     def _cache_headers(self, method: bytes) -> None:
         """Let later requests with exactly these headers skip the parser."""
         body_bytes = self._body_bytes
+        if body_bytes > SMALL_INPUT_BYTES:
+            return
         if self._credentials or bool(body_bytes) != (method == b"PUT"):
             return
         if self._forward is not None and (body_bytes or not self.member.serves_reads):
@@ -276,7 +285,7 @@ class MemberConnection(ForwardingConnection):
         if method != b"PUT" or self._request_content_type != FORM or len(body) != self._body_bytes:
             return False
         self.auth_records = GUEST_BITS if guarded else SWITCH_BIT
-        if not query and body[:6] == b"value=" and is_plain(body):
+        if not query and (value := sole_value(body)) is not None:
             if guarded and not self._is_allowed(path[8:], write=True):
                 return False
             self._active = self._plain = True
@@ -284,7 +293,7 @@ class MemberConnection(ForwardingConnection):
             self._kind = PUT
             self._received_counts[PUT] += 1
             self._began_s = now()
-            self._keys.set_plain(path[8:], body[6:], self)
+            self._keys.set_plain(path[8:], value, self)
             return True
         try:
             params = parse_params(query, body, method)
@@ -364,6 +373,8 @@ class MemberConnection(ForwardingConnection):
             status = 201 if result.created else 200
             headers = self.member.success_headers(result.index)
             self._respond_in_slices(status, headers, result.body_slices(), size)
+        elif size > UNCACHED_VALUE_BYTES:
+            self._respond_with_event(result, result.body_from(self._service.store.views.file_cache))
         else:
             self._respond_with_event(result, result.body())
 

@@ -115,8 +115,8 @@ def get_params(query: bytes) -> Params:
 
 def parse_params(query: bytes, form: bytes, method: bytes) -> Params:
     """Parse and validate the query and the form body of a request."""
-    if not query and form[:6] == b"value=" and not (_AMPERSAND in form or _SEMICOLON in form):
-        return Params(_decode(form[6:]))
+    if not query and (value := sole_value(form)) is not None:
+        return Params(value)
     steps = read_params(query, form, method)
     while True:
         try:
@@ -135,9 +135,11 @@ def read_params(query: bytes, form: bytes, method: bytes) -> Generator[None, Non
     return validate(fields, method)
 
 
-def is_plain(form: bytes) -> bool:
-    """Whether a form of one pair needs no decoding."""
-    return not (_AMPERSAND in form or PERCENT in form or _PLUS in form or _SEMICOLON in form)
+def sole_value(form: bytes) -> bytes | None:
+    """Return the value of a valid form that has nothing else; otherwise None."""
+    if form[:6] != b"value=" or _AMPERSAND in form or _SEMICOLON in form:
+        return None
+    return percent_decode(form[6:], IN_FORM) if PERCENT in form or _PLUS in form else form[6:]
 
 
 def _collect_fields(text: bytes, fields: dict[bytes, bytes]) -> Generator[None, None, None]:

@@ -5,6 +5,8 @@ import random
 from kvraft.core.store.event import node_json
 from kvraft.core.store.file_cache import MAX_CACHE_BYTES, FileCache
 from kvraft.core.store.node import File
+from kvraft.core.store.request import Op, Request
+from kvraft.core.store.store import Store
 from kvraft.lib.go.json_encoding import escape
 
 SECOND = 10**9
@@ -29,3 +31,16 @@ def test_the_cache_is_emptied_when_it_is_full():
         cache.json(b"/", File(b"a", value, index, 1, 0), 0)
         assert cache.size_bytes <= MAX_CACHE_BYTES
     assert cache.json(b"/", first, 0) is not text
+
+
+def test_an_overwrite_has_the_same_document_and_replaces_its_entry():
+    rng, store, cache = random.Random(1), Store(), FileCache()
+    store.apply(Request(Op.SET, b"/<d>/k", b""))
+    for _ in range(100):
+        op, ttl = rng.choice([Op.SET, Op.UPDATE]), rng.choice([None, 5])
+        refresh = ttl is not None and rng.random() < 0.5
+        event = store.apply(
+            Request(op, b"/<d>/k", rng.randbytes(9), refresh=refresh, ttl_seconds=ttl)
+        )
+        assert event.body_from(cache) == b"".join(event.body_slices())
+        assert 0 < cache.size_bytes < 600
