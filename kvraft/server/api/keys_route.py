@@ -98,7 +98,7 @@ def _form_params(exchange: MemberConnection, serve: KeysRoute) -> Params | None:
             raise BadParameters(INVALID_FORM, problem)
     if len(form) <= PARSE_SLICE_BYTES:
         return parse_params(exchange.query, form, exchange.method)
-    _LongForm(exchange, form, serve).read()
+    exchange.port.budget.later(_LongForm(exchange, form, serve).read, is_bulk=True)
     return None
 
 

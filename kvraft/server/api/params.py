@@ -132,6 +132,8 @@ def read_params(query: bytes, form: bytes, method: bytes) -> Generator[None, Non
     for text in (form, query):
         if text:
             yield from _collect_fields(text, fields)
+        if len(text) > PARSE_SLICE_BYTES:
+            yield  # the value has just been copied, and proposing it copies it again
     return validate(fields, method)
 
 

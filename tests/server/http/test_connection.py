@@ -398,6 +398,7 @@ def test_unfinished_bodies_share_one_buffer_limit(wire):
     second.send(b"v" * 60_000)
     assert second.take().startswith(b"HTTP/1.1 503 ")
     first.send(b"v" * 30_000)
+    wire.loop.run()
     assert first.response().status == 201
     assert wire.port.buffered_bytes == 0
     third = wire.client()
