@@ -27,16 +27,22 @@ MAX_TTL_S: Final = 9_000_000_000  # as etcd
 RECONNECT_GRACE_NS: Final = 1_000_000_000  # added to a restarted TTL: the default election timeout
 
 _NS: Final = 1_000_000_000
+_ID_OFFSET: Final = 1 << 63  # ids are signed
 _RESTARTED: Final = -1  # as a lease's epoch: leader changes have extended it since its renewal
 
 
 class Lease(NamedTuple):
     """One lease; its keys are in `KeySpace.lease_keys`."""
 
-    deadline_ns: int  # on the lease clock; first, so that leases sort by it
+    deadline_ns: int  # on the lease clock
     id: int
     ttl_s: int
     epoch: int  # `LeaseClock.epoch` at the last renewal, or _RESTARTED
+
+
+def _rank(lease: Lease) -> int:
+    """Order by deadline, then by id. Numbers compare several times faster than tuples."""
+    return (lease.deadline_ns << 64) + _ID_OFFSET + lease.id
 
 
 class LeaseClock(NamedTuple):
@@ -54,7 +60,7 @@ class Leases:
     def __init__(self, clock: LeaseClock) -> None:
         self.clock = clock
         self.by_id: dict[int, Lease] = {}
-        self._by_deadline: list[Lease] = []
+        self._by_deadline: list[int] = []  # the `_rank` of each lease
         self.grants = self.renewals = self.revocations = 0  # applied here; only for metrics
 
     def advance(self, log_ns: int) -> None:
@@ -89,20 +95,16 @@ class Leases:
 
     def put(self, lease: Lease) -> None:
         """Add a lease, or replace the one with its id."""
-        # Leases with one TTL are renewed in turn: each moves from the front to the end.
         old, ordered = self.by_id.get(lease.id), self._by_deadline
         if old is not None:
-            del ordered[0 if ordered[0] is old else bisect_left(ordered, old)]
+            del ordered[bisect_left(ordered, _rank(old))]
         self.by_id[lease.id] = lease
-        if ordered and lease < ordered[-1]:
-            insort(ordered, lease)
-        else:
-            ordered.append(lease)
+        insort(ordered, _rank(lease))
 
     def remove(self, lease_id: int) -> None:
         """Remove a lease, which must exist; the caller deletes its keys."""
         self.revocations += 1
-        del self._by_deadline[bisect_left(self._by_deadline, self.by_id.pop(lease_id))]
+        del self._by_deadline[bisect_left(self._by_deadline, _rank(self.by_id.pop(lease_id)))]
 
     def remaining_s(self, lease: Lease, log_ns: int) -> int:
         """Return the whole seconds until a lease expires, at this estimate of log time."""
@@ -110,8 +112,8 @@ class Leases:
 
     def due(self, log_ns: int, count: int) -> list[int]:
         """Return up to `count` ids for which `check_expiry` has work at this log time."""
-        now_ns = self._now_ns(log_ns)
-        return [lease.id for lease in self._by_deadline[:count] if lease.deadline_ns <= now_ns]
+        end = bisect_left(self._by_deadline, (self._now_ns(log_ns) + 1) << 64)
+        return [rank % (1 << 64) - _ID_OFFSET for rank in self._by_deadline[: min(end, count)]]
 
     def check_expiry(self, lease_id: int) -> bool:
         """True if the lease has expired. If only a leader change has saved it, it is restarted."""

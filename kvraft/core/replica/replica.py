@@ -315,7 +315,8 @@ class Replica:
         """Propose a command for the v3 store, which must exist; `done` is called exactly once."""
         request_id = self._next_request_id = (self._next_request_id + 1) & _MAX_UINT64
         payload, now_ns = v3_entries.encode(request_id, command, timed), self.clock.monotonic_ns()
-        pending = PendingWrite(payload, timed, done, now_ns, may_change_auth(payload))
+        changes_auth = not timed and may_change_auth(payload)  # only leases and tokens have a TTL
+        pending = PendingWrite(payload, timed, done, now_ns, changes_auth)
         self._enqueue(request_id, pending)
 
     def _propose(
