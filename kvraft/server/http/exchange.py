@@ -120,7 +120,7 @@ class Exchange:
     def field(self, name: bytes) -> bytes | None:
         """Return the value of the first header with this lowercase name."""
         for spelling, value in self.fields:
-            if spelling.lower() == name:
+            if len(spelling) == len(name) and spelling.lower() == name:
                 return value
         return None
 

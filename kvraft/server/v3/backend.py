@@ -9,8 +9,9 @@ from __future__ import annotations
 
 import asyncio
 from abc import abstractmethod
+from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
+from functools import lru_cache, partial
 from hashlib import sha256
 from time import perf_counter
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -48,6 +49,8 @@ MIN_TXN_FIELDS: Final = 40_000  # 64 nested transactions of 64 puts in both bran
 FIELDS_PER_TXN_OP: Final = 20  # a compare and two operations; applies if --max-txn-ops is raised
 MAX_LONG_JOBS: Final = 8  # reads of several slices at once; each holds its response in memory
 MEASURED_WEIGHT: Final = 2.5  # a margin on measured work: 4 ms of it use up an iteration's budget
+CACHED_TOKENS: Final = 1024  # 300 KB; hashing one is a twentieth of a small read
+MAX_CACHED_TOKEN_BYTES: Final = 64  # ours are shorter, but a client may send anything
 MAX_ENABLE_WAIT_S: Final = 4.0  # for members that have not started; etcdctl gives up after 5 s
 START_POLL_S: Final = 0.002  # while calls wait for the start, for at most the request timeout
 
@@ -233,7 +236,8 @@ class Backend:
 
     def _digest(self, token: bytes) -> bytes:
         """Includes the cluster ID, so that no cluster created from a backup accepts its tokens."""
-        return sha256(b"%x %b" % (self.cluster_id(), token)).digest()[:16]
+        digest = _token_digest if len(token) > MAX_CACHED_TOKEN_BYTES else _cached_token_digest
+        return digest(self.cluster_id(), token)
 
     def require_identity(self, caller: Caller) -> None:
         """Admit any user, and any name in a trusted certificate: probes need no user."""
@@ -315,6 +319,13 @@ class Backend:
         while self.port.budget.full:
             await self.port.budget.turn(is_bulk=is_bulk, is_retry=is_retry)
             is_retry = True
+
+
+def _token_digest(cluster_id: int, token: bytes) -> bytes:
+    return sha256(b"%x %b" % (cluster_id, token)).digest()[:16]
+
+
+_cached_token_digest: Final[Callable[[int, bytes], bytes]] = lru_cache(CACHED_TOKENS)(_token_digest)
 
 
 def _encode_fields(message: protobuf.Message, first: int, is_binary: bool) -> bytes | None:
