@@ -17,7 +17,7 @@ from typing import Final
 from kvraft.lib.program.logs import LogLine
 from kvraft.server.bootstrap.settings import MemoryLimits, ServerSettings
 
-BASE_BYTES: Final = 200_000_000  # the program, the log in memory, and frames for other members
+BASE_BYTES: Final = 200_000_000  # the program, its caches, the log in memory, and peers' frames
 DATA_FACTOR: Final = 3
 MIN_DATA_DIVISOR: Final = 8  # of a small limit; only floods of large values need the whole base
 # Alone, v2 had no default quota up to release 0.4.0, whose manual sized a member as twice its keys
