@@ -197,6 +197,33 @@ def test_message_round_trips_through_binary_and_json(message):
     assert from_json(encoded(protobuf_json, message)[0] * 2) == [message, message]
 
 
+def json_field_by_field(message):
+    parts = []
+    for field in protobuf.schema_of(type(message)).fields:
+        value, is_message = message[field.position], field.kind == protobuf.MESSAGE
+        if value:
+            items = b",".join(
+                json_field_by_field(item)
+                if is_message
+                else protobuf_json._encode_scalar(field, item)
+                for item in (value if field.repeated else [value])
+            )
+            parts.append(
+                (b'"%b":[%b]' if field.repeated else b'"%b":%b') % (field.name.encode(), items)
+            )
+    return b"{%b}" % b",".join(parts)
+
+
+@pytest.mark.ci
+@given(SAMPLES, st.sampled_from([0, 0, 1, 2]), st.integers(0, 2))
+def test_both_json_encoders_equal_an_encoding_field_by_field(message, slices, more_bytes):
+    padding = bytes(slices * protobuf_json.BASE64_SLICE_BYTES + more_bytes)
+    message = message._replace(data=message.data + padding)
+    expected = json_field_by_field(message)
+    assert encoded(protobuf_json, message)[0] == expected
+    assert protobuf_json.encode_if_small(message) == (None if slices else expected[1:-1])
+
+
 @pytest.mark.ci
 @given(SAMPLES, st.integers(0, 999), st.integers(0, 3), st.binary(max_size=12))
 def test_corrupt_input_is_decoded_or_rejected(message, position, removed, inserted):
