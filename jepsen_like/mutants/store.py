@@ -68,13 +68,12 @@ def _expired_directory_unnoticed(
     return original(store, event, None if event.action is EXPIRE else removed)
 
 
-@wraps(Event, "_node_json")
+@wraps(Event, "_removed_json")
 def _created_again_at_its_end(original: Function, event: Event, key: bytes) -> Any:
-    if event.node is None and event.prev is not None:
-        created = b'"createdIndex":%d}' % event.prev.created
-        modified = b'"createdIndex":%d}' % event.prev.modified
-        return original(event, key).replace(created, modified)
-    return original(event, key)
+    assert event.prev is not None
+    created = b'"createdIndex":%d}' % event.prev.created
+    modified = b'"createdIndex":%d}' % event.prev.modified
+    return original(event, key).replace(created, modified)
 
 
 MUTANTS: Final = (
