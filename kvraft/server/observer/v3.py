@@ -49,6 +49,7 @@ if TYPE_CHECKING:
 
 MAX_FORWARDED_CALLS: Final = 128  # each has a connection; more wait, and fill no larger batches
 MAX_BLOCKED_CALLS: Final = 1024  # of Lock and Campaign, which hold their connections indefinitely
+RENEWAL_WINDOW_STEP: Final = 8  # new connections at once for one stream: a few ms of TLS each
 RENEWAL_FAILOVER_S: Final = 0.5  # at the first member: a quarter of the default minimum TTL
 
 _RENEWAL_PATH: Final = "lease/keepalive"
@@ -235,10 +236,16 @@ async def _serve_each(
     stream: RequestStream[Request],
     call: Call,
 ) -> None:
-    """Forward the requests of LeaseKeepAlive as unary calls, several at a time."""
+    """Forward the requests of LeaseKeepAlive as unary calls, several at a time.
+
+    Their number grows gradually. Each may need a connection, and a burst of TLS handshakes would
+    exceed RENEWAL_FAILOVER_S, so that healthy members would count as unresponsive.
+    """
+    requests: list[Request] = []
     while True:
-        requests: list[Request] = []
-        while len(requests) < MAX_PIPELINED_RENEWALS and (request := stream.poll()) is not None:
+        window = min(len(requests) + RENEWAL_WINDOW_STEP, MAX_PIPELINED_RENEWALS)
+        requests = []
+        while len(requests) < window and (request := stream.poll()) is not None:
             requests.append(request)
         if requests:
             for response in await asyncio.gather(*[serve(each, call) for each in requests]):
