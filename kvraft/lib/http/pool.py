@@ -216,18 +216,15 @@ class Pool:
         """Connect any protocol, with this pool's TLS context and timeouts. Raises OSError."""
         address = server_address(endpoint)
         context = self._context() if endpoint.startswith("https:") else None
+        keepalive = partial(enable_keepalive, unacknowledged_ms=self._write_timeout_ms)
         try:
             async with asyncio.timeout(self._dial_timeout_s):  # includes the DNS lookup
-                transport, connection = await connect(
-                    address, factory, self._dial_timeout_s, context
-                )
+                return await connect(address, factory, self._dial_timeout_s, context, keepalive)
         except OSError as error:
             drop_tracebacks(error)
             if isinstance(error, TimeoutError):
                 DNS_CACHE.mark_stale(address.host)
             raise
-        enable_keepalive(transport.get_extra_info("socket"), self._write_timeout_ms)
-        return transport, connection
 
     def _on_dialed(
         self,

@@ -34,11 +34,13 @@ async def connect(
     factory: Callable[[], _ProtocolT],
     timeout_s: float,
     context: ssl.SSLContext | None,
+    set_options: Callable[[socket.socket], None] | None = None,
 ) -> tuple[asyncio.Transport, _ProtocolT]:
     """Connect a new protocol to a server, over TLS if there is a context.
 
     `timeout_s` applies to each address, and again to the TLS handshake. Raises OSError, including
-    TimeoutError.
+    TimeoutError. The server may already have closed the returned transport, which then has no
+    socket; so `set_options` gets the socket before the transport does.
     """
     addresses = await DNS_CACHE.addresses(address.host, address.port)
     loop = asyncio.get_running_loop()
@@ -46,6 +48,8 @@ async def connect(
     try:
         async with asyncio.timeout(timeout_s + DIAL_STAGGER_S * (len(addresses) - 1)):
             sock = await _connect_first(addresses)
+        if set_options is not None:
+            set_options(sock)
         async with asyncio.timeout(timeout_s):
             opening = loop.create_connection(factory, sock=sock, ssl=context, server_hostname=name)
             if context is not None:
