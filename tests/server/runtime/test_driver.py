@@ -346,16 +346,16 @@ async def test_member_behind_the_compacted_log_receives_a_snapshot(
         await lagging.stop()
         for number in range(200):
             await leader.put(f"dir/{number % 70}", b"%d" % number)
+        await until(lambda: leader.replica.core.log.compacted >= 100)
         first = leader.replica.core.log.first
-        assert first > 100, "the log does not reach back"
         await lagging.start()
         await until(lambda: lagging.replica.applied_index >= first)
         await cluster.settled()
-        lines = [record.getMessage() for record in caplog.records]
-        assert any(line.startswith("installed the leader's snapshot at index") for line in lines)
-        assert any(line.startswith("sent a snapshot at index") for line in lines)
+        assert "installed the leader's snapshot at index" in caplog.text
+        # The acknowledgement may still be on its way, and the member may take its own snapshot.
+        await until(lambda: "sent a snapshot at index" in caplog.text)
+        await until(lambda: not any(name.endswith(".tmp") for name in snapshot_files(lagging)))
         assert any(name.endswith(".snap") for name in snapshot_files(lagging))
-        assert not any(name.endswith(".tmp") for name in snapshot_files(lagging))
         await lagging.put("after")
         await lagging.stop()
         await lagging.start()
