@@ -259,11 +259,10 @@ class Exchange:
     def long_chunk(self, pieces: list[bytes], number: int) -> None:
         """Write one of the pieces that together form a single chunk."""
         data = pieces[number]
-        if not self._http10 and number == 0:
-            data = b"%x\r\n%b" % (sum(map(len, pieces)), data)
-        if not self._http10 and number == len(pieces) - 1:
-            data += b"\r\n"
-        self._write(data)
+        start = b"%x\r\n" % sum(map(len, pieces)) if number == 0 else b""
+        end = b"\r\n" if number == len(pieces) - 1 else b""
+        is_framed = bool(start or end) and not self._http10
+        self._write(b"%b%b%b" % (start, data, end) if is_framed else data)
 
     def end_stream(self, client_s: float = 0.0, status: int = 200) -> None:
         """Complete a stream; `client_s` is how long the client kept it waiting."""

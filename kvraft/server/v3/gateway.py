@@ -29,7 +29,8 @@ if TYPE_CHECKING:
     from kvraft.server.http.exchange import Exchange
     from kvraft.server.v3.backend import Backend
 
-MAX_CHUNK_BYTES: Final = 4 << 20  # a larger response is split into chunks: 2 ms of copying each
+MAX_CHUNK_BYTES: Final = 4 << 20  # a larger response is split; some clients need one chunk for each
+MAX_JOINED_BYTES: Final = 256 << 10  # copies of a larger one would miss the CPU's cache
 JSON_OVERHEAD_BYTES: Final = 64 << 10  # names and punctuation, beside the base64 of a message
 LONG_TXN_OBJECTS: Final = 1000  # of JSON, decoded in 4 ms; a Txn without nesting has 640
 LONG_BODY_BYTES: Final = 512 << 10  # decoded in 4 ms, if it is full of escapes
@@ -81,7 +82,8 @@ class GatewayCall(Call):
         self._input_memory.add(len(exchange.body))
         exchange.body = b""
         self._request_memory = Reservation(backend.port.request_buffers)  # once they are decoded
-        self._queue: deque[bytes] = deque()
+        self._queue: deque[list[bytes]] = deque()  # chunks, each in pieces
+        self._sent_pieces = 0  # of the first chunk
         self._queue_memory = Reservation(backend.port.response_buffers)
         self._has_sent_headers = False
         self._is_complete = False  # the response ends after the queue
@@ -184,9 +186,12 @@ class GatewayCall(Call):
 
     def _write(self, pieces: list[bytes]) -> None:
         size = sum(map(len, pieces))
-        if size <= MAX_CHUNK_BYTES:
+        if size <= MAX_JOINED_BYTES:
             pieces = [b"".join(pieces)]
-        self._queue += pieces
+        if size > MAX_CHUNK_BYTES:
+            self._queue.extend([piece] for piece in pieces if piece)
+        elif size:
+            self._queue.append(pieces)
         self._queue_memory.add(size)
         if self.method.is_streaming or len(pieces) > 1:
             if self._has_sent_headers:
@@ -203,13 +208,14 @@ class GatewayCall(Call):
     def _send_status(self, error: RpcError | None) -> None:
         status = 200 if error is None else _HTTP_STATUS.get(error.code, 500)
         if not self._has_sent_headers:
-            body = b"".join(self._queue) if error is None else _error_body(error)
+            pieces = self._queue[0] if self._queue else []
+            body = b"".join(pieces) if error is None else _error_body(error)
             self._release()
             self._exchange.respond(status, self._headers if error is None else JSON, body)
             return
         if error is not None:
             line = _stream_error_line(error, status)
-            self._queue.append(line)
+            self._queue.append([line])
             self._queue_memory.add(len(line))
         self._is_complete = True
         self.resume()
@@ -223,11 +229,12 @@ class GatewayCall(Call):
             self._client_s += monotonic() - self._paused_since_s
             self._paused_since_s = 0.0
         while self._queue and not exchange.paused:
-            chunk = self._queue.popleft()
-            budget.spend_on_bytes(len(chunk))
-            self._queue_memory.add(-len(chunk))
-            if chunk:
-                exchange.chunk(chunk)
+            pieces, number = self._queue[0], self._sent_pieces
+            budget.spend_on_bytes(len(pieces[number]))
+            self._sent_pieces = (number + 1) % len(pieces)
+            if not self._sent_pieces:
+                self._queue_memory.add(-sum(map(len, self._queue.popleft())))
+            exchange.long_chunk(pieces, number)
             if budget.full and self._queue:
                 budget.later(self.resume, is_bulk=self._is_bulk())
                 return

@@ -9,7 +9,7 @@ import pytest_asyncio
 
 from kvraft.core.mvcc import errors
 from kvraft.lib.http.guards import Guards
-from kvraft.server.v3.gateway import BINARY_RESPONSE, MAX_CHUNK_BYTES
+from kvraft.server.v3.gateway import BINARY_RESPONSE, MAX_CHUNK_BYTES, MAX_JOINED_BYTES
 from tests.server.http.frames import Transport
 from tests.server.v3.transports import without_leaks
 from tests.support.loops import until
@@ -192,6 +192,21 @@ async def test_slow_watcher_receives_all_events_and_the_stop_error(server):
     assert all(b"%x\r\n%b\r\n" % (len(line), line) in watcher.sent for line in lines)
     stopped = {"grpc_code": 14, "http_code": 503, "message": errors.STOPPED[1], "code": 14}
     assert json.loads(lines[-1]) == {"error": {**stopped, "http_status": "Service Unavailable"}}
+
+
+async def test_a_response_that_is_written_in_pieces_is_one_chunk(server):
+    client, value = server.connect(Client), bytes(MAX_JOINED_BYTES // 2)
+    for key in (b"a", b"b", b"c"):
+        await client.request(put(value, key))
+    client.is_slow = True
+    client.protocol.data_received(GET_ALL)
+    await until(lambda: client.sent)
+    assert len(client.sent) < MAX_JOINED_BYTES
+    client.catch_up()
+    await until(client.protocol.is_evictable)
+    body = parse_response(bytes(client.sent)).body
+    assert [kv["value"] for kv in json.loads(body)["kvs"]] == [b64encode(value).decode()] * 3
+    assert client.sent.endswith(b"\r\n\r\n" + chunk(body) + chunk(b""))
 
 
 async def test_a_large_response_waits_for_its_reader(server):
