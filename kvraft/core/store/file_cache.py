@@ -1,19 +1,25 @@
-"""The JSON of recently used files, since clients poll directories in which few keys change.
+"""The JSON of recently used files, and the order of recently sorted names.
 
-A file is immutable and has one path, so an entry never becomes wrong, and writes need not know of
-this cache. An entry keeps its file alive, so its size includes the file's.
+Clients poll directories in which few keys change. A file is immutable and has one path, and an
+order is found by the names themselves. So an entry never becomes wrong, and writes need not know of
+this cache. An entry keeps its file or names alive, so its size includes theirs.
 """
 
 from __future__ import annotations
 
+from operator import attrgetter
 from typing import Final
 
 from kvraft.core.store.event import expiration_json, node_json, ttl_json
-from kvraft.core.store.node import File, size_of
+from kvraft.core.store.node import File, Node, size_of
 from kvraft.lib.go.json_encoding import escape
 
 MAX_CACHE_BYTES: Final = 8 << 20  # a part of the sizing rule's base: 8,000 values of 300 bytes
-ENTRY_BYTES: Final = 100  # beside the file and the text
+ENTRY_BYTES: Final = 100  # beside the file and the text; or beside each name
+MIN_ORDER_NODES: Final = 32  # fewer are sorted as fast as their order is looked up
+MAX_ORDER_BYTES: Final = MAX_CACHE_BYTES // 8  # very long names must not displace all files
+
+NAME: Final = attrgetter("name")
 
 
 class FileCache:
@@ -22,6 +28,7 @@ class FileCache:
     def __init__(self) -> None:
         self.size_bytes = 0
         self._texts: dict[File, bytes] = {}  # of an expiring file, only the part before `ttl`
+        self._orders: dict[tuple[bytes, ...], list[int]] = {}
 
     def json(self, prefix: bytes, file: File, now_ns: int) -> bytes:
         """Return the JSON object of a file; `prefix` is its escaped path without its name."""
@@ -36,6 +43,20 @@ class FileCache:
             file.created,
         )
 
+    def sort(self, nodes: list[Node]) -> list[Node]:
+        """Return the nodes sorted by name."""
+        if len(nodes) < MIN_ORDER_NODES:
+            return sorted(nodes, key=NAME)
+        names = tuple([node.name for node in nodes])
+        order = self._orders.get(names)
+        if order is None:
+            order = sorted(range(len(names)), key=names.__getitem__)
+            size = ENTRY_BYTES * len(names) + sum(map(len, names))
+            if size <= MAX_ORDER_BYTES:
+                self._reserve(size)
+                self._orders[names] = order
+        return [nodes[position] for position in order]
+
     def discard(self, file: File) -> None:
         """Make room: this file has been replaced."""
         if text := self._texts.pop(file, None):
@@ -47,13 +68,16 @@ class FileCache:
             text = b'{"key":"%b","value":"%b"%b' % (key, escape(file.value), expiration)
         else:
             text = node_json(key, file, 0)
-        size = _entry_bytes(file, text)
+        self._reserve(_entry_bytes(file, text))
+        self._texts[file] = text
+        return text
+
+    def _reserve(self, size: int) -> None:
         if self.size_bytes + size > MAX_CACHE_BYTES:
             self._texts.clear()
+            self._orders.clear()
             self.size_bytes = 0
-        self._texts[file] = text
         self.size_bytes += size
-        return text
 
 
 def _entry_bytes(file: File, text: bytes) -> int:

@@ -16,11 +16,10 @@ from collections import deque
 from collections.abc import Callable, Generator, Iterator
 from heapq import merge
 from itertools import islice
-from operator import attrgetter
 from typing import Any, NamedTuple
 
 from kvraft.core.store.event import lifetime_json, node_json, remaining_seconds
-from kvraft.core.store.file_cache import FileCache
+from kvraft.core.store.file_cache import NAME, FileCache
 from kvraft.core.store.limits import RECLAIM_BACKLOG, SORT_RUN_NODES, VIEW_CHUNK_BYTES
 from kvraft.core.store.node import Directory, File, Node, size_of
 from kvraft.core.store.path import is_below
@@ -142,19 +141,20 @@ class FrozenTree:
     def sorted_entries(self, directory: Directory) -> Iterator[Node | None]:
         """As `entries`, sorted by name; yields None where the caller should pause."""
         source = self.entries(directory)
-        run = sorted(islice(source, SORT_RUN_NODES), key=_NAME)
+        run = list(islice(source, SORT_RUN_NODES))
         if len(run) < SORT_RUN_NODES:
-            yield from run
+            yield from self._views.file_cache.sort(run)
             return
         runs = []
         while run:
+            run.sort(key=NAME)
             run.reverse()
             runs.append(run)
             self._runs.append(run)
             self.list_bytes += _REFERENCE_BYTES * len(run)
             yield None
-            run = sorted(islice(source, SORT_RUN_NODES), key=_NAME)
-        yield from merge(*(_pop_all(run) for run in runs), key=_NAME)
+            run = list(islice(source, SORT_RUN_NODES))
+        yield from merge(*(_pop_all(run) for run in runs), key=NAME)
 
     def release_lists(self) -> Iterator[list[Any]]:
         """Release the long lists that this view held, and yield them to be freed incrementally."""
@@ -304,7 +304,6 @@ class DirectoryView(FrozenTree):
         return _Level(key + b"/", entries, tail)
 
 
-_NAME = attrgetter("name")
 _UNDERSCORE = ord("_")
 
 

@@ -44,3 +44,25 @@ def test_an_overwrite_has_the_same_document_and_replaces_its_entry():
         )
         assert event.body_from(cache) == b"".join(event.body_slices())
         assert 0 < cache.size_bytes < 600
+
+
+def test_sorting_follows_overwritten_added_and_removed_names():
+    rng, cache, children = random.Random(1), FileCache(), {}
+    for index in range(500):
+        name = b"%d" % rng.randrange(60)
+        if rng.random() < 0.2:
+            children.pop(name, None)
+        else:
+            children[name] = File(name, b"", index, index, 0)
+        assert cache.sort(list(children.values())) == [children[n] for n in sorted(children)]
+    assert cache.size_bytes > 0
+
+
+def test_orders_count_towards_the_limit_of_the_cache():
+    cache, sizes = FileCache(), []
+    for index in range(30):
+        cache.sort([File(b"%5000d" % (index + n), b"", 1, 1, 0) for n in range(100)])
+        sizes.append(cache.size_bytes)
+    assert MAX_CACHE_BYTES / 2 < max(sizes) <= MAX_CACHE_BYTES
+    cache.sort([File(b"%50000d" % n, b"", 1, 1, 0) for n in range(100)])
+    assert cache.size_bytes == sizes[-1]
