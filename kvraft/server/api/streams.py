@@ -65,15 +65,17 @@ class WatchResponse:
         watcher = self._watcher
         events = watcher.events
         budget = exchange.port.budget
+        has_had_piece = False  # of a large event; waiting jobs go before the next one
         while events:
+            must_wait = budget.full or (has_had_piece and budget.is_contended())
             # A client that keeps up must not lose its watch because the member has deferred it.
-            if budget.full and not watcher.has_queued(WATCH_QUEUE - WATCH_BURST):
+            if must_wait and not watcher.has_queued(WATCH_QUEUE - WATCH_BURST):
                 if not self._is_deferred:
                     self._is_deferred = True
                     budget.later(self._wake_deferred)
                 return
             if _is_large(events[0]):
-                size = self._continue_large_event(events)
+                size, has_had_piece = self._continue_large_event(events), True
             else:
                 bodies = _pop_batch(events, batch_bytes)
                 size = sum(map(len, bodies))

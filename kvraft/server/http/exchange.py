@@ -230,7 +230,7 @@ class Exchange:
     def _write_stream_headers(self, status: int, headers: bytes) -> None:
         if self._stage is GONE:
             return
-        if self._http10:
+        if self._http10 and not self._head_only:
             self._close_after_response = True
         chunked = b"" if self._http10 or self._head_only else b"Transfer-Encoding: chunked\r\n"
         self._write(

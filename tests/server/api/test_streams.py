@@ -262,3 +262,21 @@ def test_every_response_with_a_large_value_is_encoded_in_slices(wire, client):
     error = b'{"errorCode":101,"message":"Compare failed","cause":"[x != %b]","index":4}\n' % value
     assert response_to(put(KEY, b"prevValue=x")) == (412, error)
     assert response_to(put(KEY, b"value=1&ttl=5")) == (200, history[-1].body())
+
+
+def test_a_waiting_job_runs_between_the_pieces_of_a_large_event(wire, client):
+    client.round_trip(get(STREAM))
+    seen = []
+    wire.port.budget.later(lambda: seen.append(client.take()))
+    write(wire, LARGE[: ESCAPE_SLICE_BYTES + 14])
+    wire.loop.run()
+    assert seen == [b""]
+    assert len(lines(client.take())) == 1
+
+
+def test_head_of_a_large_value_keeps_an_http_1_0_connection(wire, client):
+    write(wire, LARGE)
+    client.send(b"HEAD %b HTTP/1.0\r\nConnection: keep-alive\r\n\r\n" % KEY)
+    wire.loop.run()
+    assert client.take().endswith(b"Connection: keep-alive\r\n\r\n")
+    assert client.request(get(b"/v2/keys/b")).status == 404
