@@ -144,6 +144,15 @@ sync_data: Final[Callable[[int], None]] = sync_file if MACOS or WINDOWS else os.
 """Like `sync_file`, but may omit timestamps. On Linux it has no Python wrapper."""
 
 
+def send_queue_bytes(descriptor: int) -> int:
+    """Return how much of a socket's output its peer has not acknowledged; 0 if that is unknown."""
+    if sys.platform == "linux":
+        with contextlib.suppress(OSError, ValueError):  # it is closed
+            size = fcntl.ioctl(descriptor, termios.TIOCOUTQ, bytes(4))
+            return int.from_bytes(size, sys.byteorder)
+    return 0
+
+
 def start_writeback(handle: int, offset: int, size: int) -> None:
     """Begin to flush a part of a file that was just written. Only a later sync reports errors."""
     if sys.platform == "linux":

@@ -45,7 +45,7 @@ from kvraft.server.http.target import (
     normalize_start,
     origin_form,
 )
-from kvraft.server.http.tls_transport import half_close
+from kvraft.server.http.tls_transport import half_close, send_queue_bytes
 
 if TYPE_CHECKING:
     from kvraft.server.http.port import Port
@@ -152,6 +152,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         "_target",
         "_budget",
         "_unparsed",
+        "_undelivered_bytes",
         "_unsent_memory",
         "_waiting",
         "_waiting_memory",
@@ -193,6 +194,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._reading_paused = False
         self._input_pending = False  # the client may still be sending
         self._unsent_memory = Reservation(port.response_buffers)  # what the client has not read
+        self._undelivered_bytes = 0  # at the last sweep; includes the socket's send queue
 
     def _set_parser(self, parser: HttpRequestParser) -> None:
         self._parser = parser
@@ -307,10 +309,14 @@ class HttpConnection(Exchange, asyncio.Protocol):
         timeouts = self.port.timeouts
         is_busy = self._active or bool(self._waiting)
         unsent_bytes = 0 if is_busy and not self.paused else self.transport.get_write_buffer_size()
-        if self.port.counts_as_progress(self._unsent_memory.size_bytes, unsent_bytes):
+        undelivered_bytes = unsent_bytes
+        if unsent_bytes or self._stage >= Stage.LINGERING:
+            undelivered_bytes += send_queue_bytes(self.transport)
+        if self.port.counts_as_progress(self._undelivered_bytes, undelivered_bytes):
             self._last_activity_s = now_s
+        self._undelivered_bytes = undelivered_bytes
         self._unsent_memory.resize(unsent_bytes)
-        if unsent_bytes or self.paused:
+        if undelivered_bytes or self.paused:
             expired = now_s - self._last_activity_s > timeouts.stall_s
         elif self._stage >= Stage.LINGERING:
             expired = now_s - self._last_activity_s > LINGER_TIMEOUT_S

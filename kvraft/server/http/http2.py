@@ -99,7 +99,7 @@ from kvraft.server.http.limits import (
 )
 from kvraft.server.http.response import NO_GRPC
 from kvraft.server.http.scheduling import BYTES_PER_US, Share
-from kvraft.server.http.tls_transport import half_close
+from kvraft.server.http.tls_transport import half_close, send_queue_bytes
 
 if TYPE_CHECKING:
     from kvraft.server.http.port import Port
@@ -297,6 +297,7 @@ class Http2Connection(asyncio.Protocol):
         self._output_responses = 0  # see `write_if_batch_is_full`
         self._parse_scheduled = False
         self._transport_memory = Reservation(port.response_buffers)  # what the client has not read
+        self._undelivered_bytes = 0  # at the last sweep; includes the socket's send queue
         self._idle_frames = self._resets = 0
         self._active_s = port.now_s
 
@@ -386,12 +387,16 @@ class Http2Connection(asyncio.Protocol):
         self._resets = max(0, self._resets - RESETS_PER_S)
         timeouts = self.port.timeouts
         unsent_bytes = self.transport.get_write_buffer_size()
-        if self.port.counts_as_progress(self._transport_memory.size_bytes, unsent_bytes):
+        undelivered_bytes = unsent_bytes
+        if unsent_bytes or self.writer.is_closed:
+            undelivered_bytes += send_queue_bytes(self.transport)
+        if self.port.counts_as_progress(self._undelivered_bytes, undelivered_bytes):
             self._active_s = now_s
+        self._undelivered_bytes = undelivered_bytes
         self._transport_memory.resize(unsent_bytes)
         waited_s = now_s - self._active_s
         if self.writer.is_closed or self.writer.is_paused:
-            is_sending = self.writer.is_paused or unsent_bytes > 0
+            is_sending = self.writer.is_paused or undelivered_bytes > 0
             if waited_s > (timeouts.stall_s if is_sending else LINGER_TIMEOUT_S):
                 self.abort()
         elif self._streams:

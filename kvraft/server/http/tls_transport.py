@@ -2,7 +2,7 @@
 
 The TLS transports of asyncio and uvloop do not: their shutdown timeout also limits the flush, their
 buffer size omits the output that TCP has queued, they cannot half-close, and they keep a buffer as
-large as the largest write. This one queues nothing. It encrypts and decrypts at once, and leaves
+large as the largest write. This one queues no output, and at most one read of input. It leaves
 buffering and flow control to TCP. So with and without TLS:
 
     close           sends all output, however long that takes; the owner aborts a stalled client
@@ -23,10 +23,13 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, cast
 
+from kvraft.lib import system
+
 # OpenSSL's memory buffers never shrink, so data passes through them in slices.
 RECORD_BYTES: Final = 16 << 10  # the largest plaintext of a record
 INPUT_SLICE_BYTES: Final = 32 << 10  # each slice that ends within a record costs an exception
-CLOSE_NOTIFY_TIMEOUT_S: Final = 2  # for the client to confirm a close, once the output is sent
+TURN_RECORDS: Final = 256  # decrypted per iteration: under 1 ms; one read may have 10,000
+CLOSE_NOTIFY_TIMEOUT_S: Final = 2  # for the client to confirm a close, once it has the output
 
 _NO_PROTOCOL: Final = asyncio.Protocol()
 
@@ -37,6 +40,12 @@ def half_close(transport: asyncio.Transport) -> None:
         transport.write_eof()
     except OSError:
         transport.abort()
+
+
+def send_queue_bytes(transport: asyncio.Transport) -> int:
+    """Return the output that has left the buffer of any transport, but not reached the client."""
+    sock = transport.get_extra_info("socket")
+    return 0 if sock is None else system.send_queue_bytes(sock.fileno())
 
 
 class TlsTransport(asyncio.Protocol):
@@ -56,6 +65,8 @@ class TlsTransport(asyncio.Protocol):
         self._protocol: Any = _NO_PROTOCOL  # from the end of the handshake to `connection_lost`
         self._certificate: object = None  # the client's; decoding it takes longer than a request
         self._reads = True
+        self._backlog: bytes | None = None  # input that waits for its turn; TCP is paused meanwhile
+        self._is_backlog_scheduled = False
         self._input_ended = False
         self._owes_eof = False  # the protocol has not been told that the input has ended
         self._output_ended = False
@@ -71,27 +82,48 @@ class TlsTransport(asyncio.Protocol):
         if self._input_ended:
             return
         pieces: list[bytes] = []
+        start = 0
         try:
-            for start in range(0, len(data), INPUT_SLICE_BYTES):
+            if self._incoming.pending:
+                self._decrypt(pieces)
+            while start < len(data) and len(pieces) < TURN_RECORDS:
                 self._incoming.write(data[start : start + INPUT_SLICE_BYTES])
                 self._decrypt(pieces)
+                start += INPUT_SLICE_BYTES
         except ssl.SSLError as error:
             self._send_records()  # the alert
             self._end_handshake(error.with_traceback(None))  # which would refer to this object
             self.abort()
             return
         self._send_records()
+        if len(pieces) == TURN_RECORDS and not self._tcp.is_closing():
+            self._backlog = data[start:]
+            self._tcp.pause_reading()
+            self._schedule_backlog()
         if pieces and not self._is_closing:
             self._protocol.data_received(b"".join(pieces))
         self._report_eof()
 
+    def _schedule_backlog(self) -> None:
+        if not self._is_backlog_scheduled:
+            self._is_backlog_scheduled = True
+            self._loop.call_soon(self._receive_backlog)
+
+    def _receive_backlog(self) -> None:
+        self._is_backlog_scheduled = False
+        data = self._backlog
+        if data is not None and self._reads and not self._tcp.is_closing():
+            self._backlog = None
+            self._tcp.resume_reading()
+            self.data_received(data)
+
     def _decrypt(self, pieces: list[bytes]) -> None:
-        """Continue the handshake, then append all complete records. Raises ssl.SSLError."""
+        """Continue the handshake, then append complete records. Raises ssl.SSLError."""
         try:
             if self._protocol is _NO_PROTOCOL:
                 self._tls.do_handshake()
                 self._start_protocol()
-            while self._incoming.pending and not self._input_ended:
+            while self._incoming.pending and not self._input_ended and len(pieces) < TURN_RECORDS:
                 if piece := self._tls.read(RECORD_BYTES):
                     pieces.append(piece)
                 else:
@@ -188,7 +220,7 @@ class TlsTransport(asyncio.Protocol):
             self._close_timer = self._loop.call_later(CLOSE_NOTIFY_TIMEOUT_S, self._close_if_sent)
 
     def _close_if_sent(self) -> None:
-        if self._tcp.get_write_buffer_size():
+        if self._tcp.get_write_buffer_size() or send_queue_bytes(self._tcp):
             self._close_timer = self._loop.call_later(CLOSE_NOTIFY_TIMEOUT_S, self._close_if_sent)
         else:
             self._tcp.close()
@@ -207,7 +239,10 @@ class TlsTransport(asyncio.Protocol):
 
     def resume_reading(self) -> None:
         self._reads = True
-        self._tcp.resume_reading()
+        if self._backlog is None:
+            self._tcp.resume_reading()
+        else:
+            self._schedule_backlog()
         if self._owes_eof:
             self._loop.call_soon(self._report_eof)
 

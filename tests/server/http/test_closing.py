@@ -11,6 +11,7 @@ from kvraft.lib.http.guards import Guards
 from kvraft.lib.http.slots import NORMAL_TIMEOUTS
 from kvraft.server.http import http2 as h2
 from kvraft.server.http import tls_transport
+from kvraft.server.http.limits import LINGER_TIMEOUT_S
 from kvraft.server.http.listener import listen
 from kvraft.server.http.port import Port
 from kvraft.server.http.scheduling import TURN_US
@@ -36,12 +37,12 @@ class Client:
         self.sock.setblocking(False)
         self._loop = asyncio.get_running_loop()
         self._in, self._out = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self._tls = context and context.wrap_bio(self._in, self._out, server_hostname="localhost")
+        self.tls = context and context.wrap_bio(self._in, self._out, server_hostname="localhost")
 
     async def connect(self, address):
         await self._loop.sock_connect(self.sock, address)
-        if self._tls:
-            await self._complete(self._tls.do_handshake)
+        if self.tls:
+            await self._complete(self.tls.do_handshake)
             await self.send(b"")
 
     async def _complete(self, operation):
@@ -54,23 +55,23 @@ class Client:
             self._in.write(data)
 
     async def send(self, data, *, ends=False):
-        if self._tls:
+        if self.tls:
             if data:
-                self._tls.write(data)
+                self.tls.write(data)
             if ends:
                 with contextlib.suppress(ssl.SSLWantReadError):
-                    self._tls.unwrap()
+                    self.tls.unwrap()
             data = self._out.read()
         if data:
             await self._loop.sock_sendall(self.sock, data)
-        if ends and not self._tls:
+        if ends and not self.tls:
             self.sock.shutdown(socket.SHUT_WR)
 
     async def read(self):
-        if not self._tls:
+        if not self.tls:
             return await self._loop.sock_recv(self.sock, 1 << 20)
         with contextlib.suppress(ssl.SSLZeroReturnError):
-            return await self._complete(lambda: self._tls.read(1 << 14))
+            return await self._complete(lambda: self.tls.read(1 << 14))
         return b""
 
     async def rest(self):
@@ -81,7 +82,7 @@ class Client:
 
 
 class Server:
-    """Responds to /large at once, and defers all other responses."""
+    """Responds to /large and /huge at once, and defers all other responses."""
 
     is_open_ended = False
 
@@ -98,6 +99,8 @@ class Server:
     def _serve(self, exchange):
         if exchange.path == b"/large":
             exchange.respond(200, b"", LARGE)
+        elif exchange.path == b"/huge":  # more than the kernel takes
+            exchange.respond(200, b"", 16 * LARGE)
         else:
             exchange.defer_response(self)
 
@@ -115,10 +118,11 @@ def connected(request, tmp_path):
         client_context = authority.context()
 
     @contextlib.asynccontextmanager
-    async def connect():
+    async def connect(send_buffer_bytes=SOCKET_BUFFER_BYTES):
         server, client = Server(), Client(client_context)
         [sock], port = await sockets_at("http://127.0.0.1:0"), server.port
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SOCKET_BUFFER_BYTES)
+        if send_buffer_bytes:
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, send_buffer_bytes)
         address = sock.getsockname()
         listener = await listen(port.loop, port.connection, [sock], server_context)
         try:
@@ -144,6 +148,63 @@ async def test_the_last_response_waits_for_a_slow_client(connected):
         server.port.stop()
         await client.send(b"", ends=True)
         assert parse_response(await client.rest()).body == LARGE
+
+
+@pytest.mark.linux
+async def test_a_late_half_close_does_not_drop_the_output_that_the_kernel_holds(connected):
+    async with connected(send_buffer_bytes=None) as (server, client):
+        await client.send(get(b"/large", b"Connection: close"))
+        await until(lambda: all(each.transport.is_closing() for each in server.port.connections))
+        server.port.now_s += LINGER_TIMEOUT_S + 1
+        server.port.sweep()
+        await asyncio.sleep(tls_transport.CLOSE_NOTIFY_TIMEOUT_S + 0.2)  # the delay is the input
+        await client.send(b"", ends=True)
+        assert parse_response(await client.rest()).body == LARGE
+
+
+@pytest.mark.linux
+async def test_a_client_that_reads_only_from_the_send_queue_is_not_stalled(connected):
+    async with connected(send_buffer_bytes=None) as (server, client):
+        await client.send(get(b"/huge"))
+        transport = server.connection.transport
+        await until(lambda: server.connection.paused)
+        for _ in range(3):
+            server.port.now_s += NORMAL_TIMEOUTS.stall_s / 2 + 1
+            server.port.sweep()
+            assert not transport.is_closing()
+            goal = undelivered_bytes(transport) - 1
+            while undelivered_bytes(transport) > goal:
+                await client.read()
+                await asyncio.sleep(0)
+
+
+def undelivered_bytes(transport):
+    return transport.get_write_buffer_size() + tls_transport.send_queue_bytes(transport)
+
+
+async def test_tiny_records_are_decrypted_over_many_iterations(connected):
+    async with connected() as (server, client):
+        sizes, connection = [], server.connection
+
+        class Recorder:
+            def data_received(self, data):
+                sizes.append(len(data))
+                connection.transport.pause_reading()
+                server.port.loop.call_soon(connection.transport.resume_reading)
+                connection.data_received(data)
+
+            def __getattr__(self, name):
+                return getattr(connection, name)
+
+        sent = get(b"/large", b"X-Padding: " + b"x" * 5000)
+        if client.tls:
+            connection.transport.set_protocol(Recorder())
+            for at in range(len(sent) - 1):
+                client.tls.write(sent[at : at + 1])
+            sent = sent[-1:]
+        await client.send(sent, ends=True)
+        assert parse_response(await client.rest()).body == LARGE
+        assert not client.tls or max(sizes) <= tls_transport.TURN_RECORDS
 
 
 async def test_a_client_that_never_reads_its_last_response_is_aborted(connected):
