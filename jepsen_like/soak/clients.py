@@ -100,14 +100,16 @@ class UntidyClient:
         """Return the outcome. Raises Violation."""
         began_s, is_grpc = time.monotonic(), self._case.protocol == OVER_GRPC
         had_outage = self._servers.track_outages(self._name, is_grpc=is_grpc)
+        port = 0
         try:
             with ExitStack() as stack:
                 request = self._prepare(stack)
                 self._connect(stack)
+                port = self._connection.socket.getsockname()[1]
                 return self._behave(request)
         except (OSError, ValueError) as error:
             is_disconnect = not isinstance(error, TimeoutError | ValueError)
-            if is_disconnect and had_outage():
+            if is_disconnect and had_outage(port):
                 return INTERRUPTED
             sizes = [len(response.body) for response in self._responses]
             progress = f"after {time.monotonic() - began_s:.1f} s and {sizes} bytes"

@@ -198,16 +198,23 @@ class Servers:
         member.wait_ready()
         self._outage_end_s = time.monotonic()
 
-    def track_outages(self, name: str, *, is_grpc: bool) -> Callable[[], bool]:
-        """Return a test of whether a failover from now on explains a disconnect by this server.
+    def track_outages(self, name: str, *, is_grpc: bool) -> Callable[[int], bool]:
+        """Return a test of whether a failover from now on explains a disconnect of a client's port.
 
-        A proxy also ends gRPC calls if a member misses one probe, as on an overloaded machine.
+        A proxy also ends responses if a member misses one probe, as on an overloaded machine. For
+        HTTP, its log names the client.
         """
         began_s, read_log = time.monotonic(), self._proxy.log_file.read_bytes
         is_relayed = is_grpc and name == "proxy"
         recoveries = read_log().count(b"is responding again") if is_relayed else 0
 
-        def had_outage() -> bool:
+        log_file = self.all[name].process.log_file
+        log_bytes = log_file.stat().st_size
+
+        def had_outage(port: int) -> bool:
+            truncated = b":%d was truncated: the member is unresponsive" % port
+            if truncated in log_file.read_bytes()[log_bytes:]:
+                return True
             if began_s < self._outage_end_s and name in (self._victim, "proxy", "observer"):
                 return True
             return is_relayed and read_log().count(b"is unresponsive; trying") > recoveries

@@ -70,7 +70,7 @@ class WellBehavedClient:
                 failures += 1
                 is_final = isinstance(error, TimeoutError | ValueError)
                 is_final |= failures * PAUSE_S > SILENCE_S
-                if is_final or not had_outage():
+                if is_final or not had_outage(0):  # no proxy logs a gRPC client's port
                     raise Violation(f"{self._name}: the well-behaved client: {error}") from None
             time.sleep(PAUSE_S)
 
