@@ -79,7 +79,9 @@ class HttpConnection(asyncio.Protocol):
             self._response.set_exception(ConnectionError(reason))
 
     def close(self) -> None:
+        """Send close_notify, but do not wait for the reply: the event loop may end first."""
         self._transport.close()
+        self._transport.abort()
 
 
 class Client(NamedTuple):
