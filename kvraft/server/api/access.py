@@ -475,7 +475,10 @@ def _directory_path(exchange: MemberConnection, path: bytes) -> bytes:
 
 
 def client_address(transport: BaseTransport) -> str:
-    peer = transport.get_extra_info("peername")
+    try:
+        peer = transport.get_extra_info("peername")
+    except AttributeError:  # uvloop, if the client has left while its request was held
+        peer = None
     return str(peer[0]) if peer else ""
 
 
