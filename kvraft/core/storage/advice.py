@@ -19,6 +19,11 @@ REPLACE: Final = (
     " kvraft restore BACKUP-FILE --data-dir NEW-DIR"
 )
 DAMAGED: Final = f"nothing was changed; for details, run kvraft verify {DATA_DIR}. {REPLACE}"
+MIXED: Final = (
+    "nothing was changed. After a restore, the WAL directory must not keep the previous log: run"
+    " kvraft restore again, with the member's --wal-dir and with --replace. Otherwise, check"
+    " --data-dir and --wal-dir"
+)
 
 
 def file_gone(path: str) -> str:

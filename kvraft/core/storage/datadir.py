@@ -5,6 +5,7 @@
     <data>/member/              0700
         lock                    held as long as the member runs
         starts                  the number of the last start
+        forced                  the last start had --force-new-cluster
         wal/*.wal               the log (or a directory of its own, with its own lock)
         wal/*.wal.broken        copy of a segment made before its torn tail was cut
         snap/*.snap             snapshots
@@ -87,6 +88,7 @@ INCOMPLETE: Final = "incomplete"
 _GROUP_AND_OTHERS: Final = 0o077  # all permissions of users other than the owner
 _LOCK_NAME: Final = "lock"
 _STARTS_NAME: Final = "starts"
+_FORCED_NAME: Final = "forced"
 _MAX_STARTS_BYTES: Final = 32
 _OWN_FILES: Final = (wal.SUFFIX, snapshots.SUFFIX, BROKEN_SUFFIX, _LOCK_NAME, _STARTS_NAME)
 
@@ -138,6 +140,11 @@ class Paths(NamedTuple):
     @property
     def lock(self) -> str:
         return f"{self.member}/{_LOCK_NAME}"
+
+    @property
+    def starts(self) -> str:
+        """The file that exists once the member has been started."""
+        return f"{self.member}/{_STARTS_NAME}"
 
     def dirs_from_flags(self) -> tuple[str, ...]:
         """Return the directories that flags name; the operator may have created them."""
@@ -216,6 +223,7 @@ class Storage:
         reject_etcd_files(
             files, paths.data, paths.snap, [f"{log_dir}/{name.file_name()}" for name in found]
         )
+        _check_separate_log(files, paths, bool(segments), restoring)
         if segments:
             return True
         if INCOMPLETE in _list_dir(files, paths.data):
@@ -392,6 +400,22 @@ class Storage:
                 return path
         return ""
 
+    def is_forced(self) -> bool:
+        """Return what `set_forced` has recorded."""
+        with disk_errors(self._paths.member):
+            return self._files.exists(f"{self._paths.member}/{_FORCED_NAME}")
+
+    def set_forced(self, forced: bool) -> None:
+        """Record durably whether this start has --force-new-cluster."""
+        directory = self._paths.member
+        if forced == self.is_forced():
+            return
+        with disk_errors(directory):
+            if forced:
+                self._files.close(write_atomically(self._files, directory, _FORCED_NAME, b""))
+            else:
+                self._remove(directory, [f"{directory}/{_FORCED_NAME}"])
+
     def free_bytes(self) -> int:
         """Free space for the log or for snapshots, whichever is less."""
         return min(
@@ -454,6 +478,25 @@ class Storage:
 def recovered(plan: recover.RecoveryPlan) -> Recovered:
     end = plan.log_end
     return Recovered(end.identity, end.state, plan.snapshot, plan.entries, plan.notes)
+
+
+def _check_separate_log(files: Files, paths: Paths, has_log: bool, restoring: bool) -> None:
+    """Raise Corrupt if a WAL directory would hide the data directory's own contents.
+
+    If there are snapshots, recovery compares the log with those instead.
+    """
+    default = Paths.of(paths.data, None).wal
+    if paths.wal == default or snapshots.snapshot_names(_list_dir(files, paths.snap)):
+        return
+    hidden = recover.log_identity(files, default)
+    if hidden is not None and not has_log:
+        remedy = "move those files into the WAL directory, or omit --wal-dir"
+        raise Corrupt(paths.wal, 0, f"there is no log, but {default} has one", remedy)
+    if hidden is not None and recover.log_identity(files, paths.wal) not in (hidden, None):
+        raise Corrupt(paths.wal, 0, f"{default} has the log of another member", advice.MIXED)
+    if has_log and not restoring and INCOMPLETE in _list_dir(files, paths.data):
+        reason = f"this log may be older than the unfinished restore or copy into {paths.data}"
+        raise Corrupt(paths.wal, 0, reason, advice.MIXED)
 
 
 def _create_directories(files: Files, paths: Paths, restoring: bool) -> Locks:

@@ -18,6 +18,8 @@ Rules:
     adoption was interrupted by a crash: it replaces the log, as its arrival would have (Paper,
     section 7, "InstallSnapshot" step 7).
   - An older snapshot replaces a corrupt one only if the log is complete from there.
+  - A snapshot of another cluster is never set aside or removed: it may be a restored one, beside
+    the log that it was to replace. It is an error, unless the base is newer.
   - Any other inconsistency raises Corrupt.
 
 Ramnatthan Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage", FAST 2018.
@@ -26,15 +28,17 @@ Ramnatthan Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storag
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import closing, suppress
 from typing import Final, NamedTuple
 
 from kvraft.core.raft.entry import Entry, EntryKind, SnapshotMeta
 from kvraft.core.raft.log import RaftLog
 from kvraft.core.storage import snapshots
-from kvraft.core.storage.advice import DAMAGED, DATA_DIR, REPLACE
+from kvraft.core.storage.advice import DAMAGED, DATA_DIR, MIXED, REPLACE
 from kvraft.core.storage.record import MAGIC, Record, Scan, Tail, scan
 from kvraft.core.storage.wal import (
     WAL_RECORD_BYTES,
+    Identity,
     RecordKind,
     SegmentHead,
     SegmentName,
@@ -50,6 +54,7 @@ from kvraft.errors import Corrupt, ForeignData
 from kvraft.lib.files import Files, unreadable_error
 
 EVICTION_BYTES: Final = 1 << 20  # of log between evictions: reused memory causes no page faults
+_CORRUPT: Final = "corrupted snapshot file"
 
 
 class Segment(NamedTuple):
@@ -201,11 +206,14 @@ def recover(
                 snapshots.verify(files, snap_dir, last.head.identity.cluster_id, meta)
         except Corrupt as error:
             bad.append(meta)
-            notes.append(f"corrupted snapshot file {error.path}: {error.reason}; set aside")
+            notes.append(f"{_CORRUPT} {error.path}: {error.reason}")
             continue
         base = meta
         break
+    newer = [name for name in found if base is None or name.index > base.index]
+    _check_cluster(files, snap_dir, newer, last)
     replay = _replay(files, wal_dir, names, last, base, "; ".join(notes), evict)
+    notes = [f"{note}; set aside" if note.startswith(_CORRUPT) else note for note in notes]
     _check_orphans(files, snap_dir, orphans, replay.last_index, last.head.identity.cluster_id)
     if base is not None:
         replay.state = replay.state._replace(commit=max(replay.state.commit, base.index))
@@ -311,6 +319,40 @@ def read_segment(files: Files, wal_dir: str, name: SegmentName) -> Segment:
     if first.kind != RecordKind.HEAD or name != (head.sequence, begun_at):
         raise Corrupt(path, 0, "the segment's header does not match its file name", DAMAGED)
     return Segment(name, path, data, head, result)
+
+
+def log_identity(files: Files, wal_dir: str) -> Identity | None:
+    """Return the owner of the log in a directory; None if there is no readable log."""
+    with suppress(OSError, Corrupt):
+        for name in segment_names(files.list_dir(wal_dir))[-1:]:
+            with closing(_HeadReader(files, f"{wal_dir}/{name.file_name()}", DAMAGED)) as reader:
+                return reader.head.identity
+    return None
+
+
+class _HeadReader(snapshots.FrameReader):
+    """Reads only the first record of a segment."""
+
+    def _read_header(self) -> None:
+        try:
+            self.head = decode_head(self.next()[1])
+        except (TypeError, ValueError) as error:
+            raise self.corrupt(str(error)) from error
+
+
+def _check_cluster(
+    files: Files, snap_dir: str, names: list[snapshots.SnapshotName], last: Segment
+) -> None:
+    """Raise ForeignData if one of these snapshots belongs to another cluster than the log."""
+    own = last.head.identity.cluster_id
+    for name in names:
+        path = f"{snap_dir}/{name.file_name()}"
+        with suppress(Corrupt), closing(snapshots.SnapshotReader(files, path)) as reader:
+            if reader.header.cluster_id != own:
+                raise ForeignData(
+                    f"{path} belongs to cluster {reader.header.cluster_id:x}, but the log"
+                    f" {last.path} belongs to cluster {own:x}; {MIXED}"
+                )
 
 
 def _recorded_snapshots(last: Segment) -> list[SnapshotMeta]:

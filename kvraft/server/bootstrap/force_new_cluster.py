@@ -7,6 +7,9 @@ have survived if this member had been elected.
 
 Computing the new log is pure. A probe first checks whether the other members still form a cluster,
 to prevent a split brain under one cluster ID.
+
+`kvraft force-new-cluster` does this once, and exits. The flag can stay in the settings by mistake,
+so it never removes members at two consecutive starts: see `is_leftover`.
 """
 
 from __future__ import annotations
@@ -65,6 +68,20 @@ class ClusterNotLost(Exception):
     """The cluster still has a leader; the message has the remedy."""
 
 
+def other_members(storage: Storage, recovered: Recovered, store: Store) -> list[MemberInfo]:
+    """Return the members that forcing would remove."""
+    members = members_at(recovered, store, last_index(recovered), storage.log_reader).members
+    return [info for info in members.values() if info.id != recovered.identity.member_id]
+
+
+def is_leftover(storage: Storage, recovered: Recovered, store: Store) -> bool:
+    """True if the last start had the flag too, and members have been added since.
+
+    Those members may have acknowledged writes that this one lacks, even if none of them responds.
+    """
+    return storage.is_forced() and bool(other_members(storage, recovered, store))
+
+
 async def force_new_cluster(
     storage: Storage,
     recovered: Recovered,
@@ -78,9 +95,7 @@ async def force_new_cluster(
     Raises ClusterNotLost while other members have a leader, StorageError if the disk fails.
     """
     own_id = recovered.identity.member_id
-    members = members_at(recovered, store, last_index(recovered), storage.log_reader).members
-    others = [info for member, info in members.items() if member != own_id]
-    active = await probe(recovered.identity.cluster_id, others)
+    active = await probe(recovered.identity.cluster_id, other_members(storage, recovered, store))
     if active:
         raise ClusterNotLost(_not_lost_message(own_id, active))
     forced = forced_log(recovered, store, peer_urls, storage.log_reader)
@@ -190,9 +205,9 @@ def _not_lost_message(own_id: int, active: Sequence[ActiveMember]) -> str:
     leader = format_id(active[0].leader)
     own = format_id(own_id)
     return (
-        f"cannot use --force-new-cluster: the cluster is still running, with leader {leader} and "
-        f"members {where}; a second cluster with the same ID would cause a split brain. Start "
-        "this member without the flag. If its data is corrupt, run `kvraftctl member remove "
-        f"{own}`, empty its data directory, and run `kvraftctl member add`. To abandon the other "
-        "members, stop them first"
+        f"the cluster is still running, with leader {leader} and members {where}; a second "
+        "cluster with the same ID would cause a split brain. Start this member without "
+        f"--force-new-cluster. If its data is corrupt, run `kvraftctl member remove {own}`, empty "
+        "its data directory, and run `kvraftctl member add`. To abandon the other members, stop "
+        "them first"
     )

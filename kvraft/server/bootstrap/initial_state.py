@@ -49,6 +49,11 @@ _NOTHING_TO_FORCE = (
     "cannot use --force-new-cluster: %s contains no member data; set --data-dir to the directory"
     " of the surviving member, or restore a backup (see kvraft restore --help)"
 )
+_LEFTOVER_FLAG = (
+    "ignoring --force-new-cluster: it was also set at the last start, and members have been added"
+    " since, which may have writes that this member lacks; remove the setting. If the quorum is"
+    " permanently lost again, stop this member and run kvraft force-new-cluster"
+)
 
 _log = logs.logger("etcdserver")
 
@@ -168,6 +173,8 @@ async def reconcile(
         known_members = await running_cluster.members_to_dial(
             cluster, settings.name, recovered.identity.cluster_id, context
         )
+    # After the forced entries: a crash in between only makes a single member force again.
+    opened.storage.set_forced(settings.force_new_cluster)
     if await _has_moved(settings, recovered, store, known_members, context):
         from kvraft.server.bootstrap.running_cluster import update_record
 
@@ -289,12 +296,15 @@ async def _force_new_cluster(
     """Make this the only member, unless the others still form a working cluster."""
     from kvraft.server.bootstrap import force_new_cluster  # for emergencies
 
+    if force_new_cluster.is_leftover(storage, recovered, store):
+        _log.warning(_LEFTOVER_FLAG)
+        return recovered
     probe = partial(force_new_cluster.probe_members, context=context)
     urls = settings.initial_advertise_peer_urls
     try:
         return await force_new_cluster.force_new_cluster(storage, recovered, store, urls, probe)
     except force_new_cluster.ClusterNotLost as error:
-        raise start_refused(str(error), "etcdserver") from error
+        raise start_refused(f"cannot use --force-new-cluster: {error}", "etcdserver") from error
 
 
 def cluster_mismatch_warning(settings: ServerSettings, recovered: Recovered, store: Store) -> str:

@@ -48,6 +48,7 @@ MAX_ELECTION_MS: Final = 50_000
 MIN_ELECTION_HEARTBEATS: Final = 5
 MAX_V3_REQUEST_BYTES: Final = 10 << 20  # the most that etcd recommends; one event loop step
 MAX_TOKEN_TTL_S: Final = 10**9  # 31 years: a deadline in nanoseconds must fit into 63 bits
+_SHORT_RETENTION_S: Final = 300  # too short to notice a mistake; probably meant as hours
 _SEE_HELP: Final = "See 'etcd --help'."
 
 
@@ -328,7 +329,7 @@ def build_settings(flags: FlagSet, has_etcd3_flags: bool) -> ServerSettings:
         proxy_dial_timeout_ms=flags.number("proxy-dial-timeout"),
         proxy_write_timeout_ms=flags.number("proxy-write-timeout"),
         proxy_read_timeout_ms=flags.number("proxy-read-timeout"),
-        wal_retention_s=flags.number("wal-retention"),
+        wal_retention_s=_wal_retention_s(flags),
         max_behind_s=flags.number("max-behind"),
         log_level=server_flags.LOG_LEVELS[level],
         log_outputs=_log_outputs(flags),
@@ -520,6 +521,14 @@ def _data_dir(flags: FlagSet, name: str) -> str:
         text = f"no data-dir provided, using default data-dir ./{directory}"
         flags.lines.append(LogLine(logging.WARNING, "etcdmain", text))
     return directory
+
+
+def _wal_retention_s(flags: FlagSet) -> int:
+    seconds = flags.number("wal-retention")
+    if 0 < seconds < _SHORT_RETENTION_S:
+        text = f"--wal-retention is only {seconds} seconds; for hours, add the unit, as in 24h"
+        flags.lines.append(LogLine(logging.WARNING, "etcdmain", text))
+    return seconds
 
 
 def _snapshot_count(flags: FlagSet) -> int:

@@ -33,7 +33,7 @@ from kvraft.core.raft.entry import Entry, HardState, SnapshotMeta
 from kvraft.core.storage import Files, Identity, PosixFiles, Storage, datadir_status
 from kvraft.core.storage.datadir import next_start
 from kvraft.core.storage.memory import MemoryFiles
-from kvraft.errors import Corrupt, DiskFailed, DiskFull, Locked, OverloadError
+from kvraft.errors import Corrupt, DiskFailed, DiskFull, ForeignData, Locked, OverloadError
 from kvraft.lib.files import make_dirs
 from tests.core.storage.fakedisk import FIRST, STATE, FakeDisk, entry
 
@@ -470,7 +470,8 @@ def test_a_snapshot_of_another_cluster_is_rejected(disk: FakeDisk) -> None:
     other.save(None, [Entry(1, 2, 0, b""), Entry(1, 3, 0, b"")], True)
     write_snapshot(other, SnapshotMeta(3, 1, MEMBERS), (5,))
     disk.put(f"{SNAP}/{name}", foreign.contents(f"{SNAP}/{name}"))
-    assert reopen(disk)[1].snapshot is None
+    with pytest.raises(ForeignData, match="belongs to cluster c2"):
+        reopen(disk)
 
 
 def test_every_truncation_and_changed_byte_of_a_snapshot_is_detected(disk: FakeDisk) -> None:

@@ -6,13 +6,24 @@ import logging
 import pytest
 
 from jepsen_like.sim.storage.history import DATA, IDENTITY, MEMBERS, SNAP, WAL
-from kvraft.core.raft.entry import HardState, SnapshotMeta
-from kvraft.core.storage import PosixFiles, Storage
+from kvraft.core.raft.entry import (
+    ConfChange,
+    ConfChangeKind,
+    Entry,
+    EntryKind,
+    HardState,
+    SnapshotMeta,
+    encode_conf_change,
+)
+from kvraft.core.replica.membership import ChangeContext, encode_context
+from kvraft.core.storage import Identity, PosixFiles, Storage
 from kvraft.core.store.store import Store
 from kvraft.errors import Corrupt
 from kvraft.lib.program.process import StartRefused
 from kvraft.server.bootstrap.initial_state import load_data, open_member
+from kvraft.server.bootstrap.replay import last_index, latest_members
 from tests.core.storage.fakedisk import FIRST, STATE, FakeDisk, entry
+from tests.server import directories
 from tests.server.bootstrap.helpers import no_context, parsed
 from tests.server.inprocess import FaultyFiles
 from tests.support.loops import until
@@ -197,3 +208,67 @@ async def test_nothing_is_repaired_without_an_intact_snapshot(repair):
     with pytest.raises(Corrupt, match="corrupted snapshot file"):
         load_data(disk, DATA)
     assert disk.state() == before
+
+
+async def test_corrupt_snapshot_that_stops_the_start_is_not_reported_as_set_aside():
+    disk, snapshots = _disk_with_snapshots()
+    for path in snapshots:
+        disk.flip(path, -1)
+    with pytest.raises(Corrupt, match="nothing was changed") as caught:
+        load_data(disk, DATA)
+    assert "set aside" not in str(caught.value)
+
+
+@pytest.mark.parametrize("old_snapshots", [(), (10,), (20,)])
+@pytest.mark.parametrize("new", ["snapshot", "log", "incomplete"])
+async def test_old_wal_directory_does_not_undo_a_restore(tmp_path, old_snapshots, new):
+    """The old log is complete, so it could be replayed without any snapshot."""
+    directories.make(tmp_path / "old", snapshots_at=old_snapshots)
+    data = tmp_path / "data"
+    if new == "incomplete":
+        (data / "member").mkdir(parents=True)
+        (data / "incomplete").touch()
+    else:
+        meta = SnapshotMeta(10, 2, MEMBERS) if new == "snapshot" else None
+        state = HardState(2, 0, 10 if meta else 0)
+        Storage.create(PosixFiles(), str(data), Identity(7, 8), [], state, snapshot=meta).close()
+    before = directories.contents(tmp_path)
+    errors = await _startup_errors(_settings(tmp_path, "--wal-dir", f"{tmp_path}/old/member/wal"))
+    assert "the WAL directory must not keep the previous log" in errors[-1]
+    assert before.items() <= directories.contents(tmp_path).items()
+
+
+async def test_empty_wal_directory_does_not_hide_the_log_but_a_copy_starts(tmp_path):
+    first = await _open(_settings(tmp_path))
+    separate = _settings(tmp_path, "--wal-dir", str(tmp_path / "wal"))
+    assert "move those files into the WAL directory" in (await _startup_errors(separate))[-1]
+    (tmp_path / "wal").mkdir()
+    for segment in tmp_path.glob("data/member/wal/*.wal"):
+        (tmp_path / "wal" / segment.name).write_bytes(segment.read_bytes())
+    assert (await _open(separate)).recovered.identity == first.recovered.identity
+
+
+async def test_force_flag_removes_members_again_only_after_a_start_without_it(tmp_path, caplog):
+    async def members_after_start(*flags):
+        opened = await _open(_settings(tmp_path, *flags))
+        return len(latest_members(opened.recovered, opened.store))
+
+    await _open(_settings(tmp_path))
+    assert [await members_after_start("--force-new-cluster") for _ in range(2)] == [1, 1]
+    assert "ignoring --force-new-cluster" not in caplog.text
+    storage, recovered = Storage.open(PosixFiles(), str(tmp_path / "data"))
+    context = encode_context(ChangeContext(("http://127.0.0.1:2",)))
+    change = encode_conf_change(ConfChange(ConfChangeKind.ADD_VOTER, 2, context))
+    index = last_index(recovered) + 1
+    storage.save(None, [Entry(recovered.hard_state.term, index, EntryKind.CONFIG, change)], True)
+    storage.close()
+    assert [await members_after_start("--force-new-cluster") for _ in range(2)] == [2, 2]
+    assert "ignoring --force-new-cluster" in caplog.text
+    assert await members_after_start() == 2
+    assert await members_after_start("--force-new-cluster") == 1
+
+
+@pytest.mark.parametrize(("retention", "warns"), [("24", True), ("24h", False), ("0", False)])
+async def test_wal_retention_of_a_few_seconds_logs_a_warning(tmp_path, retention, warns):
+    lines = _settings(tmp_path, "--wal-retention", retention).lines
+    assert any("is only 24 seconds" in line.text for line in lines) == warns
