@@ -17,7 +17,7 @@ from typing import NoReturn
 from kvraft.lib import system
 from kvraft.lib.versions import version_text
 
-TOOLS = ("backup", "log", "restore", "restore-keys", "verify")
+TOOLS = ("backup", "force-new-cluster", "log", "restore", "restore-keys", "verify")
 """Subcommands for operators, in `kvraft/tools/admin`."""
 DEV = "dev"
 """The subcommand that runs a cluster in one process."""

@@ -9,18 +9,20 @@ from __future__ import annotations
 import argparse
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import ExitStack
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from kvraft.core.ids import format_id
 from kvraft.core.storage import PosixFiles, Storage, datadir_status
 from kvraft.core.storage.backups import BackupInfo
-from kvraft.errors import ForeignData
+from kvraft.core.storage.datadir import Paths
+from kvraft.errors import Corrupt, ForeignData
 from kvraft.lib.program.process import StartRefused
 from kvraft.server.bootstrap import settings as server_settings
 from kvraft.server.bootstrap.replay import StoreSummary, last_index, summarize_store
 from kvraft.server.runtime.backup import mark_incomplete, open_directory, retry_on_corruption
-from kvraft.tools.admin import new_cluster
+from kvraft.tools.admin import member_files, new_cluster
 from kvraft.tools.admin.backup_command import backup
 from kvraft.tools.admin.cli import (
     describe_uncommitted,
@@ -33,6 +35,7 @@ from kvraft.tools.admin.cli import (
     read_etcd,
     run_reporting_errors,
 )
+from kvraft.tools.admin.force_command import force_new_cluster
 from kvraft.tools.admin.undo_commands import log, restore_keys
 
 if TYPE_CHECKING:
@@ -53,21 +56,31 @@ Create a data directory for a new cluster from a backup, a file of etcdctl snaps
 directory of etcd 2.0 to 3.5. Keys, indices, TTLs, users and roles are kept, and so are v3's
 history and leases. The cluster and member IDs are new, so members of the old cluster cannot join.
 
-Run it once for each member, with the same source and the same flags except --name,
---initial-advertise-peer-urls and --data-dir; then start the members with these flags.
-To serve v3 data, add --enable-v3.
+Run it once on each member, with the same source and the same initial cluster. A flag overrides the
+setting in --env-file. If root runs it, the files belong to the owner of an existing data directory.
+To serve v3 data, start the members with --enable-v3.
 
     kvraft restore monday.backup --data-dir /var/lib/kvraft
     kvraft restore snapshot.db --data-dir /var/lib/kvraft
     kvraft restore /var/lib/etcd/default --data-dir /var/lib/kvraft
 
+    kvraft restore monday.backup --data-dir /var/lib/kvraft --replace \\
+        --env-file /etc/kvraft/kvraft.env
     kvraft restore monday.backup --data-dir /var/lib/kvraft --name a \\
         --initial-cluster a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380 \\
         --initial-advertise-peer-urls http://10.0.0.1:2380
 
 A restore sets the v3 revision back. To make watchers and caches notice, add
-    --bump-revision 1000000000 --mark-compacted
+    --bump-revision 1000000000
 """
+_MEMBER_FLAGS: Final = {
+    "data-dir": "data directory to create",
+    "wal-dir": "separate WAL directory to create",
+    "name": "name of this member (default: default)",
+    "initial-cluster": "all members, as NAME=PEER-URL,... (default: only this member)",
+    "initial-cluster-token": "token that distinguishes clusters restored from the same file",
+    "initial-advertise-peer-urls": "peer URLs of this member",
+}
 
 
 def verify(argv: list[str]) -> int:
@@ -87,22 +100,20 @@ def restore(argv: list[str]) -> int:
         metavar="FILE|ETCD-DIR",
         help="a backup, a .snap file of kvraft, or etcd's v3 snapshot or data directory",
     )
-    parser.add_argument("--data-dir", required=True, help="data directory to create")
-    parser.add_argument("--wal-dir", help="separate WAL directory to create")
-    given = (
-        ("name", "name of this member (default: default)"),
-        ("initial-cluster", "all members, as NAME=PEER-URL,... (default: only this member)"),
-        ("initial-cluster-token", "token that distinguishes clusters restored from the same file"),
-        ("initial-advertise-peer-urls", "peer URLs of this member"),
-    )
-    for name, text in given:
+    for name, text in _MEMBER_FLAGS.items():
         parser.add_argument(f"--{name}", help=text)
+    parser.add_argument("--env-file", metavar="FILE", help=member_files.ENV_FILE_HELP)
     parser.add_argument(
-        "--bump-revision", type=int, default=0, metavar="N", help="add N to the v3 revision"
+        "--replace", action="store_true", help="move an existing member's files aside"
     )
     parser.add_argument(
-        "--mark-compacted", action="store_true", help="compact the v3 history at the new revision"
+        "--bump-revision",
+        type=int,
+        default=0,
+        metavar="N",
+        help="add N to the v3 revision, and compact the v3 history there",
     )
+    parser.add_argument("--mark-compacted", action="store_true", help="implied by --bump-revision")
     etcd = parser.add_argument_group("options for a data directory of etcd")
     etcd.add_argument("--source-wal-dir", metavar="DIR", help="etcd's WAL directory, if separate")
     etcd.add_argument(
@@ -120,14 +131,17 @@ def restore(argv: list[str]) -> int:
     flags = parser.parse_args(argv)
     if not 0 <= flags.bump_revision <= MAX_REVISION_BUMP:
         parser.error(f"--bump-revision must be between 0 and {MAX_REVISION_BUMP}")
-    if bool(flags.bump_revision) != flags.mark_compacted:
-        parser.error("--bump-revision and --mark-compacted require each other")
-    values = vars(flags)
-    words = [
-        f"--{name}={values[name.replace('-', '_')]}"
-        for name in ("data-dir", *(name for name, _ in given))
-        if values[name.replace("-", "_")] is not None
-    ]
+    if flags.mark_compacted and not flags.bump_revision:
+        parser.error("--mark-compacted requires --bump-revision")
+    if flags.env_file is not None:
+        member = server_settings.parse([], member_files.read_env_file(parser, flags.env_file))
+        if isinstance(member, server_settings.Exit):
+            return server_settings.report(member, sys.stdout, sys.stderr)
+        _complete_flags(parser, flags, member)
+    if flags.data_dir is None:
+        parser.error("the following arguments are required: --data-dir")
+    values = {name: getattr(flags, name.replace("-", "_")) for name in _MEMBER_FLAGS}
+    words = [f"--{name}={value}" for name, value in values.items() if value is not None]
     # These flags have the same meaning and the same errors as a member's.
     settings = server_settings.parse(words, {})
     if isinstance(settings, server_settings.Exit):
@@ -142,6 +156,27 @@ def restore(argv: list[str]) -> int:
         return server_settings.report(failure, sys.stdout, sys.stderr)
     _check_source_flags(parser, flags, len(settings.initial_cluster))
     return run_reporting_errors(partial(_restore, flags, settings))
+
+
+def _complete_flags(
+    parser: argparse.ArgumentParser,
+    flags: argparse.Namespace,
+    member: server_settings.ServerSettings,
+) -> None:
+    """Take the flags that the command line omits from the member's settings."""
+    if flags.initial_cluster is None and (member.discovery or member.discovery_srv):
+        parser.error(f"{flags.env_file} does not list the members; add --initial-cluster")
+    values = member._asdict() | {
+        "initial_cluster": server_settings.format_cluster(member.initial_cluster),
+        "initial_advertise_peer_urls": ",".join(member.initial_advertise_peer_urls),
+    }
+    for name in member.given.intersection(_MEMBER_FLAGS):
+        field = name.replace("-", "_")
+        if getattr(flags, field) is not None:
+            continue
+        if field.endswith("_dir") and values[field] and not values[field].startswith("/"):
+            parser.error(f"{flags.env_file} has the relative path {values[field]}; add --{name}")
+        setattr(flags, field, values[field])
 
 
 def _verify_file(path: str) -> int:
@@ -176,7 +211,7 @@ def _verify_directory(path: str, wal_dir: str | None) -> int:
     recovered, replica = state.recovered, state.replica
     member, cluster = (format_id(number) for number in recovered.identity)
     meta = recovered.snapshot
-    hard = recovered.hard_state
+    hard, last = recovered.hard_state, recovered.entries[-1] if recovered.entries else meta
     print_line(f"data directory {path}")
     _print_table(
         [
@@ -187,6 +222,7 @@ def _verify_directory(path: str, wal_dir: str | None) -> int:
                 f"{hard.term}, voted for {format_id(hard.vote) if hard.vote else 'no member'}",
             ),
             ("log", f"ends at {last_index(recovered)}, {found.segments} segments"),
+            ("raft index", f"{last.index} of term {last.term}" if last else "0 of term 0"),
             ("committed", f"up to {replica.applied_index} of term {replica.applied_term}"),
             ("snapshots", f"{found.snapshots}, in use: {'none' if meta is None else meta.index}"),
             ("etcd index", str(replica.store.index)),
@@ -283,6 +319,8 @@ def _check_source_flags(
     parser: argparse.ArgumentParser, flags: argparse.Namespace, members: int
 ) -> None:
     files = PosixFiles()
+    if flags.replace and _is_within(flags.source, Paths.of(flags.data_dir, None).member):
+        parser.error(f"--replace would move {flags.source}; restore a copy of it")
     if not files.is_dir(flags.source):
         if flags.source_wal_dir or flags.committed_only or flags.ttl != "left":
             parser.error(
@@ -292,7 +330,7 @@ def _check_source_flags(
         return
     for target in filter(None, (flags.data_dir, flags.wal_dir)):
         for source in filter(None, (flags.source, flags.source_wal_dir)):
-            if f"{files.real_path(target)}/".startswith(f"{files.real_path(source).rstrip('/')}/"):
+            if _is_within(target, source):
                 parser.error(f"cannot write to the source {source}: choose a directory outside it")
     if flags.ttl == "restart" and members > 1:
         parser.error(
@@ -301,15 +339,37 @@ def _check_source_flags(
         )
 
 
+def _is_within(path: str, directory: str) -> bool:
+    real_path = PosixFiles().real_path
+    return f"{real_path(path)}/".startswith(f"{real_path(directory).rstrip('/')}/")
+
+
+def _has_member(files: PosixFiles, paths: Paths, replace: bool) -> bool:
+    """True if the target holds a member; with `replace`, also if only parts of one."""
+    try:
+        has_log = Storage.exists(files, paths.data, paths.wal, restoring=True)
+    except Corrupt:
+        if not replace:
+            raise
+        return True
+    # An interrupted restore may have had another WAL directory.
+    return has_log or (replace and files.exists(paths.lock))
+
+
 def _restore(flags: argparse.Namespace, settings: server_settings.ServerSettings) -> int:
-    files = PosixFiles()
-    if Storage.exists(files, flags.data_dir, flags.wal_dir, restoring=True):
+    files, paths = member_files.files_for(flags.data_dir), Paths.of(flags.data_dir, flags.wal_dir)
+    has_member = _has_member(files, paths, flags.replace)
+    if has_member and not flags.replace:
         return fail(
-            f"cannot restore: {flags.data_dir} already contains a member; choose another --data-dir"
+            f"cannot restore: {flags.wal_dir or flags.data_dir} already contains a member; add"
+            " --replace to move its files aside, or choose another directory"
         )
-    etcd = None
-    with mark_incomplete(files, flags.data_dir), progress_line() as progress:
-        source = flags.source
+    etcd, source, moved = None, flags.source, []
+    with ExitStack() as marker, progress_line() as progress:
+        if has_member:  # it stays as it is until the source is verified
+            member_files.require_stopped(files, paths)
+        else:
+            marker.enter_context(mark_incomplete(files, flags.data_dir))
         if files.is_dir(source) or is_etcd_database(source):
             etcd = read_etcd(
                 source, flags.source_wal_dir, progress, flags.committed_only, flags.ttl
@@ -322,7 +382,12 @@ def _restore(flags: argparse.Namespace, settings: server_settings.ServerSettings
         restored = new_cluster.restored_cluster(
             verified, settings.initial_cluster, settings.initial_cluster_token, settings.name
         )
+        if has_member:
+            member_files.check_new_ids(files, paths, restored.identity)
+            marker.enter_context(mark_incomplete(files, flags.data_dir))
+            moved = member_files.move_aside(files, paths)
         remarks = new_cluster.restore(files, verified, restored, flags.data_dir, flags.wal_dir)
+    remarks += [f"moved the previous files to {path}; delete them later" for path in moved]
     if etcd is not None:
         remarks += [f"skipped the corrupt snapshot {problem}" for problem in etcd.problems]
         remarks += etcd.notes
@@ -344,22 +409,31 @@ def _restore(flags: argparse.Namespace, settings: server_settings.ServerSettings
             ),
         ]
     )
+    _print_next_steps(flags, settings, verified)
+    return 0
+
+
+def _print_next_steps(
+    flags: argparse.Namespace,
+    settings: server_settings.ServerSettings,
+    verified: new_cluster.VerifiedBackup,
+) -> None:
+    is_directory = PosixFiles().is_dir(flags.source)
     if verified.v3 is not None:
         print_error("note: start the members with --enable-v3 to serve the v3 keys")
         if verified.v3.size_bytes > server_settings.V3Config().quota_bytes:
             print_error("note: the v3 data exceeds the default quota; set --quota-backend-bytes")
         # A data directory has etcd's last revision, so watches resume.
-        if not (flags.bump_revision or files.is_dir(source)):
+        if not (flags.bump_revision or is_directory):
             print_error("note: without --bump-revision, restart all v3 clients that watch")
     elif flags.bump_revision:
         print_error("note: --bump-revision has no effect, because the backup has no v3 data")
-    others = [info.name for info in restored.members if info.name != settings.name]
+    others = sorted(settings.initial_cluster.keys() - {settings.name})
     if others:
-        same = "a copy of this same directory" if files.is_dir(source) else "the same file"
+        same = "a copy of this same directory" if is_directory else "the same file"
         print_line(f"next, restore {same} with the same --initial-cluster on {', '.join(others)}")
     elif "initial-cluster" not in settings.given:
         print_error("note: this is a single-member cluster; use --initial-cluster for more members")
-    return 0
 
 
 def _print_table(rows: Sequence[tuple[str, str]]) -> None:
@@ -369,6 +443,7 @@ def _print_table(rows: Sequence[tuple[str, str]]) -> None:
 
 COMMANDS: Final[dict[str, Callable[[list[str]], int]]] = {
     "backup": backup,
+    "force-new-cluster": force_new_cluster,
     "log": log,
     "restore": restore,
     "restore-keys": restore_keys,

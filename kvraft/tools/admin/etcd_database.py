@@ -8,6 +8,7 @@ is valid input for a member; corruption raises Corrupt with its offset.
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from operator import attrgetter
 from pathlib import Path
@@ -17,7 +18,7 @@ from kvraft.core.mvcc.auth import ROOT, Role, User
 from kvraft.core.mvcc.errors import RpcError
 from kvraft.core.mvcc.keyspace import KeySpace
 from kvraft.core.mvcc.leases import MAX_TTL_S
-from kvraft.core.mvcc.messages import READ, READWRITE, AlarmMember, KeyValue
+from kvraft.core.mvcc.messages import READ, READWRITE, AlarmMember, KeyValue, Permission
 from kvraft.core.mvcc.snapshot import SECTION_ROWS
 from kvraft.core.mvcc.store import MvccStore
 from kvraft.core.storage import etcd_buckets as etcd
@@ -27,6 +28,7 @@ from kvraft.lib import protobuf
 from kvraft.lib.go import bbolt
 from kvraft.lib.go.bbolt import FormatError, Item
 from kvraft.lib.protobuf import DecodeError, M
+from kvraft.lib.quoting import one_line
 from kvraft.tools.admin.etcd_files import Progress
 
 _ADVICE: Final = "nothing was changed; use another snapshot, or the data of another etcd member"
@@ -72,6 +74,20 @@ class _Batch(NamedTuple):
     items: list[Item]
     meta: dict[bytes, Item]
     tables: dict[bytes, list[Item]] | None  # only with the last batch
+
+
+class _RawUser(NamedTuple):
+    """A `StoredUser` whose names need not be UTF-8: etcd does not check that."""
+
+    name: bytes = b""
+    password_hash: str = ""
+    roles: Sequence[bytes] = ()
+    options: etcd.UserOptions | None = None
+
+
+class _RawRole(NamedTuple):
+    name: bytes = b""
+    permissions: Sequence[Permission] = ()
 
 
 def is_database(name: str) -> bool:
@@ -291,25 +307,41 @@ def _load_auth(database: Database, tables: dict[bytes, list[Item]]) -> None:
     # A snapshot takes revision 1 to mean that auth was never used.
     auth.revision = max(_integer(settings, etcd.AUTH_REVISION, 8), 2 if tables[etcd.USERS] else 1)
     for offset, name, value in tables[etcd.ROLES]:
-        role = _decode(etcd.StoredRole, offset, value)
+        role = _decode(_RawRole, offset, value)
         is_known = all(READ <= each.access <= READWRITE for each in role.permissions)
-        if role.name.encode() != name or not is_known:
+        if role.name != name or not is_known:
             raise FormatError(offset, "the record of a role is invalid")
-        auth.put_role(Role(role.name, tuple(sorted(role.permissions, key=attrgetter("key")))))
+        text = _auth_name(database, "role", name)
+        auth.put_role(Role(text, tuple(sorted(role.permissions, key=attrgetter("key")))))
     for offset, name, value in tables[etcd.USERS]:
-        user = _decode(etcd.StoredUser, offset, value)
-        if user.name.encode() != name:
+        user = _decode(_RawUser, offset, value)
+        if user.name != name:
             raise FormatError(offset, "the record of a user is invalid")
+        text = _auth_name(database, "user", name)
         if user.options is not None and user.options.no_password:
-            database.passwordless.add(user.name)
+            database.passwordless.add(text)
             user = user._replace(password_hash="")
-        roles = {role for role in user.roles if role == ROOT or role in auth.roles}
-        for missing in sorted(set(user.roles) - roles):
-            database.notes.append(f"the v3 user {user.name!r} loses the missing role {missing!r}")
-        auth.put_user(User(user.name, user.password_hash, auth.revision, tuple(sorted(roles))))
+        granted = {role.decode(errors="backslashreplace") for role in user.roles}
+        roles = {role for role in granted if role == ROOT or role in auth.roles}
+        for missing in sorted(granted - roles):
+            database.notes.append(f"the v3 user {text!r} loses the missing role {missing!r}")
+        auth.put_user(User(text, user.password_hash, auth.revision, tuple(sorted(roles))))
     if auth.is_enabled and not (ROOT in auth.users and ROOT in auth.users[ROOT].roles):
         offset, _, _ = settings[etcd.AUTH_ENABLED]
         raise FormatError(offset, "auth is enabled, but there is no user root with the role root")
+
+
+def _auth_name(database: Database, kind: str, name: bytes) -> str:
+    """Return the name of a user or role, with an escape for each byte that is not UTF-8."""
+    text, auth = name.decode(errors="backslashreplace"), database.store.auth
+    if text in (auth.users if kind == "user" else auth.roles):
+        raise ForeignData(
+            f"cannot restore the v3 {kind} {one_line(text)}: the name of another {kind} is not"
+            " UTF-8, and looks the same with escapes; delete one of them in etcd"
+        )
+    if text.encode() != name:
+        database.notes.append(f"a v3 {kind} whose name is not UTF-8 is renamed to {one_line(text)}")
+    return text
 
 
 def _by_key(items: list[Item]) -> dict[bytes, Item]:

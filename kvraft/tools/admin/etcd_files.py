@@ -93,10 +93,15 @@ class Log:
     identity: Identity | None = None
     has_mark: bool = False
     is_backup: bool = False
+    is_in_use: bool = False  # by a running etcd
     end_offset: int = 0  # of the last valid record in `last_file`
-    gap: str = ""  # a warning, if a snapshot is newer than the end of the log
+    gap: str = ""  # a warning, if the log, the snapshots and the database do not fit together
     notes: list[str] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)  # corruption that loses nothing
+
+    @property
+    def last(self) -> Entry | Mark:
+        return self.entries[-1] if self.entries else self.start
 
 
 def decode(message: type[M], data: bytes) -> M:
@@ -211,6 +216,7 @@ def _records(log: Log, path: Path, checksum: int | None) -> Iterator[tuple[int, 
         content = file.read()
         is_in_use = path == log.last_file and _is_locked(file)
     if is_in_use:
+        log.is_in_use = True
         log.notes.append("etcd is still running; its later writes are not included")
     offset, size = 0, len(content.rstrip(b"\0"))  # etcd 3 preallocates the file
     is_aligned = True  # as only etcd 3 writes its records
@@ -296,7 +302,7 @@ def _check_complete(log: Log) -> None:
 
 def _check_skipped(log: Log, skipped: dict[Path, Mark]) -> None:
     """A crash can leave one snapshot that the member never adopted, but not several."""
-    end = (log.entries[-1] if log.entries else log.start).raft_index
+    end = log.last.raft_index
     if len(skipped) > 1:
         reason = (
             f"the log ends at entry {end} without recording the intact snapshots"

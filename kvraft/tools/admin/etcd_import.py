@@ -134,7 +134,7 @@ def read(
     elif database is not None:
         notes += database.notes
     member_id, cluster_id = log.identity or Identity()
-    last = log.entries[-1] if log.entries else log.start
+    last = log.last
     users, roles = (len(replay.children(name)) for name in (model.USERS, model.ROLES))
     auth = "enabled" if store.is_auth_enabled() else "disabled"
     rows = [
@@ -211,6 +211,15 @@ def _member_database(snap: Path, log: Log, version: str, progress: Progress) -> 
         path, database = received, etcd_database.read(received, progress)
     if database.has_invalid_meta:
         log.notes.append(f"ignored a corrupt meta page of {path}; the log has the later writes")
+    # A running etcd has written since its log was read, and `etcdctl backup` renumbers the log.
+    if database.consistent_index > log.last.raft_index and not (log.is_in_use or log.is_backup):
+        log.gap = log.gap or (
+            f"the log ends at entry {log.last.raft_index}, but {path} reaches entry"
+            f" {database.consistent_index}: the later changes to v2 keys, users and auth are"
+            " missing. If etcd ran with --wal-dir, pass that directory to kvraft restore as"
+            " --source-wal-dir, or to kvraft verify as --wal-dir; otherwise use the data directory"
+            " of another etcd member"
+        )
     if database.consistent_index >= start:
         return database
     if not database.is_empty():
@@ -220,7 +229,9 @@ def _member_database(snap: Path, log: Log, version: str, progress: Progress) -> 
         )
         raise Corrupt(str(path), 0, reason, etcd_files.ADVICE)
     lost = f"{path} is missing or outdated, so only the v2 data can be restored"
-    if _has_v3_writes(log):
+    # Every member of etcd 3 has this file. Only if it is empty is it known that nothing is lost.
+    is_removed = version.startswith("3.") and not (path.exists() or log.is_backup)
+    if is_removed or _has_v3_writes(log):
         log.gap = log.gap or f"{lost}; for the v3 data, use the directory of another etcd member"
     elif version.startswith("3."):
         log.notes.append(lost)

@@ -112,8 +112,14 @@ class Request(NamedTuple):
 
 
 def decode_request(entry: Entry) -> Request | None:
-    """Return the request of an entry that has no v2 request, if it writes. Raises DecodeError."""
-    request = protobuf.decode(Request, entry.data, len(entry.data), _MAX_DEPTH)
+    """Return the request of an entry that has no v2 request, if it writes. Raises ForeignData."""
+    try:
+        request = protobuf.decode(Request, entry.data, len(entry.data), _MAX_DEPTH)
+    except protobuf.DecodeError as error:  # such as a user name that is not UTF-8
+        raise ForeignData(
+            f"cannot apply entry {entry.raft_index} of etcd's log: {error}; start etcd, write a v3"
+            " key as root, and stop it again, so that its database includes this entry"
+        ) from None
     if request.alarm is not None and request.alarm.action == messages.ALARM_GET:
         return None
     return None if request._replace(header=None) == Request() else request

@@ -1,7 +1,8 @@
 """Writes some keys of a backup to a running cluster, for `kvraft restore-keys`.
 
 It uses the v2 API and the JSON gateway of v3, so the cluster's auth and quotas apply. Each write is
-idempotent: it may be repeated at another endpoint, and so may the whole command.
+idempotent: it may be repeated at another endpoint, and so may the whole command. A key that the
+cluster rejects does not stop the others, unless the cause applies to all keys.
 """
 
 from __future__ import annotations
@@ -13,8 +14,8 @@ import re
 import time
 from base64 import b64encode
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator, Mapping
-from enum import StrEnum
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from enum import Enum, StrEnum, auto
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 from urllib.parse import quote
 
@@ -39,15 +40,24 @@ if TYPE_CHECKING:
 
 CONCURRENCY: Final = 32  # requests in flight: they share syncs, and leave room for other clients
 TIMEOUT_S: Final = 15  # for one request: longer than a member waits for a leader
-_NOT_A_FILE, _NOT_A_DIRECTORY, _KEY_EXISTS = 102, 104, 105  # error codes of v2
+_NOT_FOUND, _NOT_A_FILE, _NOT_A_DIRECTORY, _KEY_EXISTS = 100, 102, 104, 105  # error codes of v2
 # Escaping more than these bytes could triple the size of a value, beyond the limit of a form.
 _FORM_SYNTAX: Final = re.compile(rb"[%&+;]")
+_ABSENT_NAME: Final = b"_kvraft-restore-keys"
+# Rejections that every other key would get too: no login, no such API, no space.
+_FATAL_STATUSES: Final = (401, 404)
+_FATAL_MESSAGES: Final = (v3_errors.USER_EMPTY.message, v3_errors.NO_SPACE.message)
 
 T = TypeVar("T")
+_V2Node = tuple[bytes, Node]
 
 
 class WriteFailed(KvraftError):
-    """The cluster is unreachable or has rejected a request; earlier writes stay."""
+    """No further key can be written; earlier writes stay."""
+
+
+class _Rejected(Exception):
+    """The cluster has rejected one key; the message has the reason."""
 
 
 class Outcome(StrEnum):
@@ -57,6 +67,18 @@ class Outcome(StrEnum):
     EXISTS = "left alone because they exist"
     BLOCKED = "not restored because a key has replaced a directory, or the reverse"
     EXPIRED = "skipped because their TTL or lease has ended (see --ttl)"
+    REJECTED = "not restored because the cluster rejected them"
+    UNFINISHED = "possibly not restored because the command stopped"
+
+
+class _Live(Enum):
+    """What the cluster has at a v2 path."""
+
+    NOTHING = auto()
+    KEY = auto()
+    DIRECTORY = auto()
+    KEY_ABOVE = auto()
+    UNKNOWN = auto()  # the user may not read it
 
 
 class Target(NamedTuple):
@@ -67,58 +89,94 @@ class Target(NamedTuple):
     context: ssl.SSLContext | None
     overwrite: bool
     drop_ttl: bool
+    dry_run: bool
+
+
+class Reporter(NamedTuple):
+    """The receivers of single lines."""
+
+    change: Callable[[str], None]  # what a dry run would write
+    failure: Callable[[str], None]  # a key that was not written
+    progress: Callable[[str], None]
+
+
+class _Response(NamedTuple):
+    status: int
+    fields: dict[str, object]
+
+    def reason(self) -> str:
+        return one_line(str(self.fields.get("message")).strip())
+
+    def require(self, field: str, action: str) -> object:
+        """Return a field that every successful response has. Raises WriteFailed or _Rejected."""
+        if field in self.fields:
+            return self.fields[field]
+        if self.status in _FATAL_STATUSES or self.reason() in _FATAL_MESSAGES:
+            raise WriteFailed(f"cannot {action}: {self.reason()}")
+        raise _Rejected(self.reason())
 
 
 def copy_keys(
-    store: Store, prefix: bytes, api: str | None, target: Target
-) -> dict[str, Counter[Outcome]]:
+    store: Store, prefix: bytes, api: str | None, target: Target, reporter: Reporter
+) -> tuple[dict[str, Counter[Outcome]], str]:
     """Write the v2 keys at or below `prefix`, and the v3 keys that begin with it.
 
-    `api` selects one of the two. Returns the outcomes of each API that has such keys, without v2's
-    directories. Raises WriteFailed.
+    `api` selects one of the two. Returns the outcomes of each API that has such keys, and why it
+    stopped early, if it did. Directories count only if they could not be written.
     """
-    nodes = [] if api == "v3" else _v2_nodes(store, clean(prefix))
+    ancestors, nodes = ([], []) if api == "v3" else _v2_nodes(store, clean(prefix))
     records: list[KeyValue] = []
     if api != "v2" and store.v3 is not None:
         keyspace = store.v3.keyspace
         for page, low, high in keyspace.index.spans(prefix, prefix_end(prefix), PAGE_KEYS):
             records += page.records(low, high, keyspace.revision)
-    return asyncio.run(_write_all(nodes, records, target))
+    return asyncio.run(_write_all(target, reporter, ancestors, nodes, records))
 
 
-def _v2_nodes(store: Store, path: bytes) -> list[tuple[bytes, Node]]:
+def _v2_nodes(store: Store, path: bytes) -> tuple[list[_V2Node], list[_V2Node]]:
+    """Return the directories above a path that have a TTL, and the nodes at or below it."""
     try:
-        return [found for found in walk(path, store.get(path)) if found[0] != b"/"]
+        nodes = [found for found in walk(path, store.get(path)) if found[0] != b"/"]
     except StoreError:
-        return []
+        return [], []
+    above = (path[: slash.start()] for slash in re.finditer(b"/", path) if slash.start())
+    return [(each, node) for each in above if (node := store.get(each)).expiration_ns], nodes
 
 
 async def _write_all(
-    nodes: list[tuple[bytes, Node]], records: list[KeyValue], target: Target
-) -> dict[str, Counter[Outcome]]:
-    writer, outcomes = _Writer(target), {}
+    target: Target,
+    reporter: Reporter,
+    ancestors: list[_V2Node],
+    nodes: list[_V2Node],
+    records: list[KeyValue],
+) -> tuple[dict[str, Counter[Outcome]], str]:
+    files = [found for found in nodes if type(found[1]) is File]
+    writer = _Writer(target, reporter, len(files), len(records))
+    failure = ""
     try:
         if nodes:
-            for directory in (found for found in nodes if type(found[1]) is not File):
-                await writer.write_v2(directory)  # in order, or a child would create it without TTL
-            files = (found for found in nodes if type(found[1]) is File)
-            outcomes["v2"] = await _count(writer.write_v2, files)
+            directories = await writer.missing(ancestors, nodes[0][0])
+            directories += (found for found in nodes if type(found[1]) is not File)
+            for directory in directories:  # in order, or a child would create it without TTL
+                await writer.restore_v2(directory)
+            await _concurrently(writer.restore_v2, files)
         if records:
             await writer.log_in_to_v3()
-            outcomes["v3"] = await _count(writer.write_v3, iter(records))
+            await _concurrently(writer.restore_v3, records)
+    except WriteFailed as error:
+        failure = str(error)
     finally:
         await writer.http.close()
-    return outcomes
+    found = {"v2": nodes, "v3": records}
+    return {api: counts for api, counts in writer.counts.items() if found[api]}, failure
 
 
-async def _count(write: Callable[[T], Awaitable[Outcome]], keys: Iterator[T]) -> Counter[Outcome]:
-    """Write keys concurrently, and count the outcomes."""
-    counts: Counter[Outcome] = Counter()
+async def _concurrently(write: Callable[[T], Awaitable[None]], keys: Iterable[T]) -> None:
+    waiting = iter(keys)
 
     async def work() -> None:
-        for key in keys:
-            outcome = await write(key)
-            counts[outcome] += 1
+        for key in waiting:
+            await write(key)
 
     try:
         async with asyncio.TaskGroup() as group:
@@ -126,13 +184,12 @@ async def _count(write: Callable[[T], Awaitable[Outcome]], keys: Iterator[T]) ->
                 group.create_task(work())
     except ExceptionGroup as failures:
         raise failures.exceptions[0] from None
-    return counts
 
 
 class _Writer:
     """The connections to the cluster, and the requests of both APIs."""
 
-    def __init__(self, target: Target) -> None:
+    def __init__(self, target: Target, reporter: Reporter, v2_keys: int, v3_keys: int) -> None:
         self.http = Http(
             authorization="",
             tls=target.context,
@@ -140,34 +197,34 @@ class _Writer:
             dial=None,
             trusted=lambda _: False,
         )
-        self._target = target
-        self._endpoints = target.endpoints  # the one that has responded last comes first
+        self.counts = {
+            "v2": Counter({Outcome.UNFINISHED: v2_keys}),
+            "v3": Counter({Outcome.UNFINISHED: v3_keys}),
+        }
+        self._target, self._reporter = target, reporter
+        self._endpoints = target.endpoints  # the one that has served the last request comes first
         self._authorization = basic_auth(target.user) if target.user else ""
-        self._expired_directories: set[bytes] = set()
+        # Of the missing directories with a TTL. A later write below one would make it permanent.
+        self._deadlines_s: dict[bytes, float] = {}
 
-    async def write_v2(self, found: tuple[bytes, Node]) -> Outcome:
+    async def missing(self, ancestors: list[_V2Node], path: bytes) -> list[_V2Node]:
+        """Select the ancestors of a path that need their TTL back."""
+        if self._target.drop_ttl or not ancestors:
+            return []
+        # Read below the path, because a user may have permissions only there.
+        fields = (await self._read_below(path)).fields
+        if fields.get("errorCode") == _NOT_A_DIRECTORY:
+            return []
+        depth = str(fields.get("cause")).count("/") if fields.get("errorCode") == _NOT_FOUND else 0
+        return [found for found in ancestors if found[0].count(b"/") >= depth]
+
+    async def restore_v2(self, found: _V2Node) -> None:
         """Write a key or a directory; a directory must precede its children."""
         path, node = found
-        form = b"dir=true"
-        if type(node) is File:
-            form = b"value=" + _FORM_SYNTAX.sub(lambda byte: b"%%%02X" % ord(byte[0]), node.value)
-        if type(node) is not File or not self._target.overwrite:
-            form += b"&prevExist=false"
-        ttl_s = None
-        if node.expiration_ns and not self._target.drop_ttl:
-            ttl_s = math.ceil(node.expiration_ns / 1e9 - time.time())
-            form += b"&ttl=%d" % ttl_s
-        is_expired = ttl_s is not None and ttl_s <= 0
-        if is_expired or path.rpartition(b"/")[0] in self._expired_directories:
-            self._expired_directories.add(path)
-            return Outcome.EXPIRED
-        response = await self._send(Request("PUT", KEYS + quote(path), form, FORM))
-        if response.get("errorCode") == _KEY_EXISTS:
-            return Outcome.EXISTS
-        if response.get("errorCode") in (_NOT_A_FILE, _NOT_A_DIRECTORY):
-            return Outcome.BLOCKED
-        _require("node", response, f"write {printable(path)}")
-        return Outcome.RESTORED
+        await self._record("v2", path, self._write_v2(path, node), is_key=type(node) is File)
+
+    async def restore_v3(self, record: KeyValue) -> None:
+        await self._record("v3", record.key, self._write_v3(record), is_key=True)
 
     async def log_in_to_v3(self) -> None:
         """Replace the credentials by a token, unless v3 has no auth."""
@@ -175,48 +232,156 @@ class _Writer:
         name, _, password = self._target.user.partition(":")
         if name:
             response = await self._post("auth/authenticate", {"name": name, "password": password})
-            if response.get("message") != v3_errors.AUTH_NOT_ENABLED[1]:
-                self._authorization = str(_require("token", response, f"log in as {name}"))
+            if "token" in response.fields:
+                self._authorization = str(response.fields["token"])
+            elif response.reason() != v3_errors.AUTH_NOT_ENABLED.message:
+                raise WriteFailed(f"cannot log in as {name}: {response.reason()}")
 
-    async def write_v3(self, record: KeyValue) -> Outcome:
+    async def _record(self, api: str, key: bytes, write: Awaitable[Outcome], is_key: bool) -> None:
+        """Count the outcome of a write, and report it if it is a failure."""
+        reason = ""
+        try:
+            outcome = await write
+        except _Rejected as error:
+            outcome, reason = Outcome.REJECTED, str(error)
+        if outcome is Outcome.BLOCKED:
+            reason = "a key has replaced a directory, or the reverse"
+        if reason:
+            self._reporter.failure(f"cannot restore {api} {printable(key)}: {reason}")
+        counts = self.counts[api]
+        counts[outcome] += is_key or bool(reason)
+        counts[Outcome.UNFINISHED] -= is_key
+        if not counts[Outcome.UNFINISHED] % 100:
+            self._reporter.progress(f"{api} keys to go: {counts[Outcome.UNFINISHED]}")
+
+    async def _write_v2(self, path: bytes, node: Node) -> Outcome:
+        is_key, now_s = type(node) is File, time.time()
+        own_s = math.inf
+        if node.expiration_ns and not self._target.drop_ttl:
+            own_s = node.expiration_ns / 1e9
+        deadline_s = min(own_s, self._inherited_deadline_s(path))
+        if deadline_s <= now_s:
+            is_live = not is_key and await self._look_up(path) is _Live.DIRECTORY
+            outcome = Outcome.EXISTS if is_live else Outcome.EXPIRED
+        elif self._target.dry_run:
+            outcome = await self._preview_v2(path, is_key)
+        else:
+            ttl = b"" if own_s == math.inf else b"&ttl=%d" % math.ceil(own_s - now_s)
+            outcome = await self._put_v2(path, node, ttl)
+        if not is_key and own_s < math.inf and outcome in (Outcome.RESTORED, Outcome.EXPIRED):
+            self._deadlines_s[path] = deadline_s
+        return outcome
+
+    def _inherited_deadline_s(self, path: bytes) -> float:
+        while self._deadlines_s and (path := path.rpartition(b"/")[0]):
+            if path in self._deadlines_s:
+                return self._deadlines_s[path]
+        return math.inf
+
+    async def _put_v2(self, path: bytes, node: Node, ttl: bytes) -> Outcome:
+        form, other_kind = b"dir=true", _Live.KEY
+        if type(node) is File:
+            form = b"value=" + _FORM_SYNTAX.sub(lambda byte: b"%%%02X" % ord(byte[0]), node.value)
+            other_kind = _Live.DIRECTORY
+        if type(node) is not File or not self._target.overwrite:
+            form += b"&prevExist=false"
+        response = await self._send(Request("PUT", KEYS + quote(path), form + ttl, FORM))
+        code = response.fields.get("errorCode")
+        if code == _KEY_EXISTS:
+            return Outcome.BLOCKED if await self._look_up(path) is other_kind else Outcome.EXISTS
+        if code in (_NOT_A_FILE, _NOT_A_DIRECTORY):
+            return Outcome.BLOCKED
+        response.require("node", f"write {printable(path)}")
+        return Outcome.RESTORED
+
+    async def _preview_v2(self, path: bytes, is_key: bool) -> Outcome:
+        live = await self._look_up(path)
+        if live is _Live.UNKNOWN:
+            raise WriteFailed(f"cannot read {printable(path)}; check --user and its permissions")
+        if live not in (_Live.NOTHING, _Live.KEY if is_key else _Live.DIRECTORY):
+            return Outcome.BLOCKED
+        if live is _Live.DIRECTORY:
+            return Outcome.EXISTS
+        return self._preview("v2", path if is_key else path + b"/", exists=live is _Live.KEY)
+
+    def _preview(self, api: str, key: bytes, exists: bool) -> Outcome:
+        if exists and not self._target.overwrite:
+            return Outcome.EXISTS
+        self._reporter.change(f"would {'overwrite' if exists else 'create'} {api} {printable(key)}")
+        return Outcome.RESTORED
+
+    async def _look_up(self, path: bytes) -> _Live:
+        fields = (await self._read_below(path)).fields
+        extra_depth = str(fields.get("cause")).count("/") - path.count(b"/")
+        if fields.get("errorCode") == _NOT_FOUND:
+            return _Live.DIRECTORY if extra_depth > 0 else _Live.NOTHING
+        if fields.get("errorCode") == _NOT_A_DIRECTORY:
+            return _Live.KEY_ABOVE if extra_depth else _Live.KEY
+        return _Live.UNKNOWN
+
+    async def _read_below(self, path: bytes) -> _Response:
+        """Read an absent child, which transfers neither a value nor a listing.
+
+        The error's cause is the first path on the way that is missing or is not a directory.
+        """
+        target = f"{KEYS}{quote(path + b'/' + _ABSENT_NAME)}?quorum=true"
+        return await self._send(Request("GET", target))
+
+    async def _write_v3(self, record: KeyValue) -> Outcome:
         """Write a key, with the lease that it had."""
         key, value = b64encode(record.key).decode(), b64encode(record.value).decode()
-        put = {"key": key, "value": value, "lease": 0 if self._target.drop_ttl else record.lease}
+        lease = 0 if self._target.drop_ttl else record.lease
+        put = {"key": key, "value": value, "lease": lease}
         is_absent = {"key": key, "target": "CREATE", "create_revision": 0}
-        compare = [] if self._target.overwrite else [is_absent]
-        txn = {"compare": compare, "success": [{"request_put": put}]}
-        response = await self._post("kv/txn", txn)
-        if response.get("message") == v3_errors.LEASE_NOT_FOUND[1]:
+        if self._target.dry_run:
+            return await self._preview_v3(record.key, lease, is_absent)
+        if self._target.overwrite:  # a transaction leaves less room for the value
+            response = await self._post("kv/put", put)
+        else:
+            txn = {"compare": [is_absent], "success": [{"request_put": put}]}
+            response = await self._post("kv/txn", txn)
+        if response.reason() == v3_errors.LEASE_NOT_FOUND.message:
             return Outcome.EXPIRED
-        _require("header", response, f"write {printable(record.key)}")
-        return Outcome.RESTORED if response.get("succeeded") else Outcome.EXISTS
+        if response.reason() == v3_errors.REQUEST_TOO_LARGE.message and not self._target.overwrite:
+            raise _Rejected("too large for a conditional write; try this key with --overwrite")
+        response.require("header", f"write {printable(record.key)}")
+        is_written = self._target.overwrite or response.fields.get("succeeded")
+        return Outcome.RESTORED if is_written else Outcome.EXISTS
 
-    async def _post(self, method: str, body: Mapping[str, object]) -> dict[str, object]:
+    async def _preview_v3(self, key: bytes, lease: int, is_absent: object) -> Outcome:
+        response = await self._post("kv/txn", {"compare": [is_absent]})
+        response.require("header", f"read {printable(key)}")
+        exists = not response.fields.get("succeeded")
+        if lease and (self._target.overwrite or not exists):
+            response = await self._post("lease/timetolive", {"ID": lease})
+            response.require("header", f"read the lease {lease:x}")
+            if response.fields.get("TTL") == "-1":
+                return Outcome.EXPIRED
+        return self._preview("v3", key, exists)
+
+    async def _post(self, method: str, body: Mapping[str, object]) -> _Response:
         return await self._send(Request("POST", f"/v3/{method}", json.dumps(body).encode(), JSON))
 
-    async def _send(self, request: Request) -> dict[str, object]:
-        """Return the document of the first endpoint that responds. Raises WriteFailed."""
+    async def _send(self, request: Request) -> _Response:
+        """Return the response of the first endpoint that can serve it. Raises WriteFailed."""
         if self._authorization:
             request = request._replace(headers=(("Authorization", self._authorization),))
         reasons = []
         for endpoint in self._endpoints:
             try:
-                response = await self.http.send(endpoint, request, TIMEOUT_S)
+                received = await self.http.send(endpoint, request, TIMEOUT_S)
             except AttemptFailed as error:
                 reasons.append(f"{endpoint}: {error}")
                 continue
+            try:
+                fields = dict(json.loads(received.body))
+            except (ValueError, TypeError):
+                fields = {"message": f"{received.status} {received.body[:200].decode('latin-1')}"}
+            response = _Response(received.status, fields)
+            if response.status >= 500:  # a learner, a member without a quorum, or a full disk
+                reasons.append(f"{endpoint}: {response.reason()}")
+                continue
             if reasons:
                 self._endpoints = sorted(self._endpoints, key=endpoint.__ne__)
-            try:
-                return dict(json.loads(response.body))
-            except (ValueError, TypeError):
-                return {"message": f"{response.status} {response.body[:200].decode('latin-1')}"}
+            return response
         raise WriteFailed("; ".join(reasons))
-
-
-def _require(field: str, response: dict[str, object], action: str) -> object:
-    """Return a field that every successful response has. Raises WriteFailed."""
-    if field not in response:
-        reason = one_line(str(response.get("message")).strip())
-        raise WriteFailed(f"cannot {action}: {reason}; it is safe to run this command again")
-    return response[field]

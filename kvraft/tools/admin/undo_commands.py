@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import sys
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -38,8 +39,9 @@ RFC 3339. Both limits are inclusive. To undo the change at raft index 42:
 """
 _RESTORE_KEYS_HELP: Final = """\
 Write some keys of a backup to a running cluster. No key is deleted, and without --overwrite, no
-existing key is changed.
+existing key is changed. Keys that cannot be written are listed, and the exit code is then 1.
 
+    kvraft restore-keys before.backup /app --endpoint http://10.0.0.1:2379 --dry-run
     kvraft restore-keys before.backup /app --endpoint http://10.0.0.1:2379
     kvraft restore-keys before.backup /app --endpoint https://10.0.0.1:2379 \\
         --ca-file ca.pem --user root
@@ -80,6 +82,9 @@ def restore_keys(argv: list[str]) -> int:
     parser.add_argument("--api", choices=("v2", "v3"), help="write only this API's keys")
     parser.add_argument("--overwrite", action="store_true", help="also write the keys that exist")
     parser.add_argument(
+        "--dry-run", action="store_true", help="list the keys that would be written, and write none"
+    )
+    parser.add_argument(
         "--ttl",
         choices=("left", "drop"),
         default="left",
@@ -114,23 +119,38 @@ def _restore_keys(parser: argparse.ArgumentParser, flags: argparse.Namespace) ->
     from kvraft.tools.admin import key_copy  # it loads asyncio's client
 
     target = key_copy.Target(
-        *connection_settings(parser, flags), flags.overwrite, flags.ttl == "drop"
+        *connection_settings(parser, flags), flags.overwrite, flags.ttl == "drop", flags.dry_run
     )
     if is_etcd_database(flags.source):
         with progress_line() as progress:
             store = read_etcd(flags.source, None, progress).store
     else:
         store = new_cluster.verify_backup(PosixFiles(), flags.source).store
-    outcomes = key_copy.copy_keys(store, flags.prefix, flags.api, target)
+    with progress_line() as progress:
+
+        def show(print_text: Callable[[str], None], text: str) -> None:
+            progress("")
+            print_text(text)
+
+        reporter = key_copy.Reporter(
+            partial(show, print_line), partial(show, print_error), progress
+        )
+        outcomes, failure = key_copy.copy_keys(store, flags.prefix, flags.api, target, reporter)
     if not outcomes:
         return fail(f"{flags.source} has no such keys; check the prefix, or use an earlier backup")
+    if flags.dry_run:
+        print_line("dry run: nothing was written; a real run would report:")
     for api, counts in outcomes.items():
         for outcome in key_copy.Outcome:
             if counts[outcome] or outcome is key_copy.Outcome.RESTORED:
                 print_line(f"{api} keys {outcome}: {counts[outcome]}")
+    if failure:
+        return fail(f"{failure}; once that is fixed, it is safe to run this command again")
     if any(counts[key_copy.Outcome.BLOCKED] for counts in outcomes.values()):
         return fail(
             "some keys were not restored; remove the keys or directories that have replaced them, "
             "and run this command again"
         )
+    if any(counts[key_copy.Outcome.REJECTED] for counts in outcomes.values()):
+        return fail("some keys were not restored; the lines above have the reasons")
     return 0

@@ -117,7 +117,7 @@ def test_expired_keys_are_skipped_and_tls_and_v2_credentials_are_used(tmp_path, 
     response = http_response(201, b'{"node":{}}')
     with Stub(lambda _: response, authority.server_context(auth=True)) as stub:
         result = run("restore-keys", file, "/", "-C", stub.url, *tls, "--user", "u:p")
-        assert [seen.headers["authorization"] for seen in stub.seen] == ["Basic dTpw"]
+        assert {seen.headers["authorization"] for seen in stub.seen} == {"Basic dTpw"}
     assert "restored: 1\nv2 keys skipped because their TTL or lease has ended" in result.out
 
 

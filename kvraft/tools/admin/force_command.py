@@ -1,0 +1,94 @@
+"""The command `kvraft force-new-cluster`, which changes a stopped member's log once, and exits."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+from contextlib import closing
+from functools import partial
+from typing import Final
+
+from kvraft.core.ids import format_id
+from kvraft.core.storage import Storage
+from kvraft.core.storage.datadir import Paths
+from kvraft.server.bootstrap import settings as server_settings
+from kvraft.server.bootstrap.replay import last_index, latest_members
+from kvraft.tools.admin import member_files
+from kvraft.tools.admin.cli import fail, new_parser, print_error, print_line, run_reporting_errors
+
+_HELP: Final = """\
+Make a stopped member the only member of its cluster, after the quorum is permanently lost. Keys and
+IDs are kept. Make sure that the other members cannot return, then start this one as usual.
+
+    kvraft force-new-cluster --data-dir /var/lib/kvraft
+    kvraft force-new-cluster --data-dir /var/lib/kvraft --env-file /etc/kvraft/kvraft.env
+
+The command fails if the other members still have a leader. To contact them, it needs the member's
+peer certificates. It accepts all flags and ETCD_* variables of a member.
+"""
+
+
+def force_new_cluster(argv: list[str]) -> int:
+    parser = new_parser("force-new-cluster", _HELP)
+    parser.add_argument("--data-dir", help="data directory of the surviving member")
+    parser.add_argument("--wal-dir", help="its WAL directory, if separate")
+    parser.add_argument("--env-file", metavar="FILE", help=member_files.ENV_FILE_HELP)
+    flags, words = parser.parse_known_args(argv)
+    for name, value in (("data-dir", flags.data_dir), ("wal-dir", flags.wal_dir)):
+        words += [f"--{name}={value}"] if value else []
+    environ = dict(os.environ)
+    if flags.env_file is not None:
+        environ |= member_files.read_env_file(parser, flags.env_file)
+    settings = server_settings.parse(words, environ)
+    if isinstance(settings, server_settings.Exit):
+        return server_settings.report(settings, sys.stdout, sys.stderr)
+    if "data-dir" not in settings.given:
+        parser.error("the following arguments are required: --data-dir")
+    if flags.data_dir not in (None, settings.data_dir):
+        parser.error(f"the configuration file has another data directory: {settings.data_dir}")
+    return run_reporting_errors(partial(_force, settings))
+
+
+def _force(settings: server_settings.ServerSettings) -> int:
+    # The other commands do not need the server's network code.
+    from kvraft.server.bootstrap import force_new_cluster as forcing
+    from kvraft.server.bootstrap.initial_state import load_data
+    from kvraft.server.transport.tls import Tls
+
+    files, paths = (
+        member_files.files_for(settings.data_dir),
+        Paths.of(settings.data_dir, settings.wal_dir),
+    )
+    if not Storage.exists(files, paths.data, paths.wal):
+        return fail(
+            f"cannot force a new cluster: there is no log in {paths.wal}; specify the surviving"
+            " member's --data-dir, and its --wal-dir if it has one"
+        )
+    member_files.require_stopped(files, paths)
+    context = Tls.load(settings.peer_tls, peer=True).client_context
+    storage, recovered, store = load_data(files, paths.data, paths.wal, on_repair=print_error)
+    with closing(storage):
+        others = forcing.other_members(storage, recovered, store)
+        urls = [url for info in others for url in info.peer_urls]
+        if not settings.peer_tls.paths and any(url.startswith("https:") for url in urls):
+            return fail(
+                "cannot check whether the other members are running, because they use TLS; specify"
+                " the member's --env-file, or its --peer-trusted-ca-file, --peer-cert-file and"
+                " --peer-key-file"
+            )
+        probe = partial(forcing.probe_members, context=context)
+        own_urls = settings.initial_advertise_peer_urls
+        try:
+            forced = asyncio.run(
+                forcing.force_new_cluster(storage, recovered, store, own_urls, probe)
+            )
+        except forcing.ClusterNotLost as error:
+            return fail(f"cannot force a new cluster: {error}")
+    for info in others:
+        print_line(f"removed member {format_id(info.id)} {info.name} {','.join(info.peer_urls)}")
+    member, cluster = (format_id(number) for number in recovered.identity)
+    own_urls = latest_members(forced, store)[0].peer_urls
+    print_line(f"member {member} ({','.join(own_urls)}) is the only member of cluster {cluster}")
+    print_line(f"kept the log up to raft index {last_index(recovered)}; now start the member")
+    return 0

@@ -1,0 +1,131 @@
+"""The settings and directories of the member that `restore` or `force-new-cluster` works on.
+
+These commands usually run as root, beside a service that has its own user and settings file.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from datetime import UTC, datetime
+from itertools import count
+from typing import TYPE_CHECKING, Final
+
+from kvraft.core.storage import PosixFiles, recover, wal
+from kvraft.core.storage.datadir import Paths
+from kvraft.errors import KvraftError, Locked
+from kvraft.lib.files import disk_errors, make_dirs, read_at_most
+from kvraft.server.bootstrap.process_kind import find_held_lock
+
+if TYPE_CHECKING:
+    import argparse
+
+    from kvraft.core.storage import Identity
+
+MAX_ENV_FILE_BYTES: Final = 1 << 20  # far more than settings take; the path may be a mistake
+ENV_FILE_HELP: Final = "read the member's settings from this file of ETCD_* variables"
+
+
+class IdsInUse(KvraftError):
+    """A restore would create the member that it replaces, without its votes and its log."""
+
+
+def read_env_file(parser: argparse.ArgumentParser, path: str) -> dict[str, str]:
+    """Read variables as systemd's EnvironmentFile= does; an unusable file is a usage error."""
+    from kvraft.layers.fleet.process.command_line import read_environment_file  # rarely needed
+
+    try:
+        data = read_at_most(path, MAX_ENV_FILE_BYTES + 1)
+    except OSError as error:
+        parser.error(f"cannot read --env-file {path}: {error.strerror}")
+    variables = read_environment_file(os.fsdecode(data))
+    if len(data) > MAX_ENV_FILE_BYTES or not any(name.startswith("ETCD_") for name in variables):
+        parser.error(f"--env-file {path} is not a file of lines such as ETCD_NAME=infra0")
+    return variables
+
+
+def files_for(data_dir: str) -> PosixFiles:
+    """Return a file system whose new files belong to the member's user, if root creates them."""
+    paths = Paths.of(data_dir, None)
+    for path in (paths.member, paths.data) if os.geteuid() == 0 else ():
+        with suppress(OSError):
+            if (status := os.stat(path)).st_uid:
+                return _FilesOfUser(status.st_uid, status.st_gid)
+    return PosixFiles()
+
+
+class _FilesOfUser(PosixFiles):
+    """Gives each file away as it is created, so an interruption leaves none that root owns."""
+
+    def __init__(self, user: int, group: int) -> None:
+        self._owner = user, group
+
+    def create(self, path: str) -> int:
+        handle = super().create(path)
+        self._give_away(path)
+        return handle
+
+    def lock(self, path: str) -> int:
+        handle = super().lock(path)
+        self._give_away(path)
+        return handle
+
+    def make_dir(self, path: str) -> None:
+        super().make_dir(path)
+        self._give_away(path)
+
+    def _give_away(self, path: str) -> None:
+        with suppress(PermissionError):  # as on NFS, where root has no privileges
+            os.chown(path, *self._owner, follow_symlinks=False)
+
+
+def require_stopped(files: PosixFiles, paths: Paths) -> None:
+    """Raise Locked if a member runs on these directories."""
+    if lock := find_held_lock(files, paths.data, paths.wal):
+        raise Locked(f"{lock}: the member is running; stop it first")
+
+
+def check_new_ids(files: PosixFiles, paths: Paths, identity: Identity) -> None:
+    """Raise IdsInUse if a member with these IDs has already run in these directories."""
+    if files.exists(paths.starts) and recover.log_identity(files, paths.wal) == identity:
+        raise IdsInUse(
+            f"cannot restore: {paths.data} was restored from the same data, and has been started"
+            " since; nothing was changed. To restore the whole cluster again, use a new"
+            " --initial-cluster-token on all members. To repair only this member, remove it from"
+            " the cluster and add it again"
+        )
+
+
+def move_aside(files: PosixFiles, paths: Paths) -> list[str]:
+    """Move a stopped member's files into new subdirectories, and return those.
+
+    The subdirectories are a data directory and its WAL directory. The data directory must be
+    marked incomplete, so that no member starts on what an interruption leaves.
+    """
+    require_stopped(files, paths)
+    now = datetime.now(UTC).strftime("replaced-%Y%m%d-%H%M%S")
+    name = next(
+        name
+        for name in (f"{now}.{number}" if number else now for number in count())
+        if not (files.exists(f"{paths.data}/{name}") or files.exists(f"{paths.wal}/{name}"))
+    )
+    moved = []
+    with disk_errors(paths.data):
+        if files.exists(paths.member):
+            moved.append(_move(files, paths.data, ["member"], name))
+    with disk_errors(paths.wal):
+        names = files.list_dir(paths.wal) if files.exists(paths.wal) else []
+        if segments := [each for each in sorted(names) if wal.SUFFIX in each]:
+            moved.append(_move(files, paths.wal, segments, name))
+    return moved
+
+
+def _move(files: PosixFiles, directory: str, names: list[str], subdirectory: str) -> str:
+    """Move files within a directory, which may be a mount point."""
+    target = f"{directory}/{subdirectory}"
+    make_dirs(files, target)
+    for name in names:
+        files.rename(f"{directory}/{name}", f"{target}/{name}")
+    files.sync_dir(target)
+    files.sync_dir(directory)
+    return target
