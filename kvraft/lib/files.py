@@ -259,6 +259,14 @@ class PosixFiles:
         """The user id that a file belongs to."""
         return os.stat(path).st_uid
 
+    def group(self, path: str) -> int:
+        """The group id that a file belongs to."""
+        return os.stat(path).st_gid
+
+    def set_owner(self, path: str, user: int, group: int) -> None:
+        """Change the owner of a file; a symbolic link is not followed."""
+        os.chown(path, user, group, follow_symlinks=False)
+
     def modified_s(self, path: str) -> float:
         """When a file was changed last, in Unix seconds."""
         return os.stat(path).st_mtime

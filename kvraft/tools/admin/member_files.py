@@ -38,7 +38,7 @@ def read_env_file(parser: argparse.ArgumentParser, path: str) -> dict[str, str]:
         data = read_at_most(path, MAX_ENV_FILE_BYTES + 1)
     except OSError as error:
         parser.error(f"cannot read --env-file {path}: {error.strerror}")
-    variables = read_environment_file(os.fsdecode(data))
+    variables = read_environment_file(data.decode("utf-8", "surrogateescape"))
     if len(data) > MAX_ENV_FILE_BYTES or not any(name.startswith("ETCD_") for name in variables):
         parser.error(f"--env-file {path} is not a file of lines such as ETCD_NAME=infra0")
     return variables
@@ -46,12 +46,12 @@ def read_env_file(parser: argparse.ArgumentParser, path: str) -> dict[str, str]:
 
 def files_for(data_dir: str) -> PosixFiles:
     """Return a file system whose new files belong to the member's user, if root creates them."""
-    paths = Paths.of(data_dir, None)
+    files, paths = PosixFiles(), Paths.of(data_dir, None)
     for path in (paths.member, paths.data) if os.geteuid() == 0 else ():
         with suppress(OSError):
-            if (status := os.stat(path)).st_uid:
-                return _FilesOfUser(status.st_uid, status.st_gid)
-    return PosixFiles()
+            if user := files.owner(path):
+                return _FilesOfUser(user, files.group(path))
+    return files
 
 
 class _FilesOfUser(PosixFiles):
@@ -76,7 +76,7 @@ class _FilesOfUser(PosixFiles):
 
     def _give_away(self, path: str) -> None:
         with suppress(PermissionError):  # as on NFS, where root has no privileges
-            os.chown(path, *self._owner, follow_symlinks=False)
+            self.set_owner(path, *self._owner)
 
 
 def require_stopped(files: PosixFiles, paths: Paths) -> None:
