@@ -64,6 +64,7 @@ class MemberConfig(NamedTuple):
     machine: Machine | None = None  # the application's own state machine
     log_clock: Clock | None = None  # for TTLs; None: the system clock
     v3: V3Config = V3Config()
+    required_files: tuple[int, int] = (1, 1)  # see `ServerSettings.required_files`
 
 
 def member_config(settings: ServerSettings, certificates: Certificates) -> MemberConfig:
@@ -85,6 +86,7 @@ def member_config(settings: ServerSettings, certificates: Certificates) -> Membe
         corrupt_check_interval_s=settings.corrupt_check_interval_s,
         certificates=certificates,
         v3=settings.v3,
+        required_files=settings.required_files,
     )
 
 
@@ -140,6 +142,7 @@ class RunningMember:
             make_log_queue=config.make_log_queue,
         )
         self.member.max_observers = config.max_observers
+        self.member.space.required_files = config.required_files
         self.client_port = _client_port(self.member, config)
         self.v3: V3Api | None = None
         if config.replica.enable_v3:

@@ -378,8 +378,9 @@ class Storage:
             spared = self.retained_snapshots(self._paths.snap) if self.retained_snapshots else []
             if spared:
                 keep_after = min(spared if keep_after is None else [*spared, keep_after])
-            removed = self._purge_snapshots(max_snapshots, spared) if max_snapshots else []
-            return removed + (self._purge_segments(max_wals, keep_after) if max_wals else [])
+            files, paths, recorded = self._files, self._paths, self._wal.snapshots
+            removed = _purge_snapshots(files, paths, recorded, max_snapshots, spared)
+            return removed + _purge_segments(files, paths, recorded, max_wals, keep_after)
 
     def check_paths(self) -> None:
         """Raise DiskFailed if the log, the lock or the snapshot directory was removed or replaced.
@@ -414,7 +415,7 @@ class Storage:
             if forced:
                 self._files.close(write_atomically(self._files, directory, _FORCED_NAME, b""))
             else:
-                self._remove(directory, [f"{directory}/{_FORCED_NAME}"])
+                _remove(self._files, directory, [f"{directory}/{_FORCED_NAME}"])
 
     def free_bytes(self) -> int:
         """Free space for the log or for snapshots, whichever is less."""
@@ -438,41 +439,59 @@ class Storage:
         except DiskFull:
             # A snapshot that the log has not recorded only takes space: the next start ignores it.
             with disk_errors(file.path):
-                self._remove(self._paths.snap, [file.path])
+                _remove(self._files, self._paths.snap, [file.path])
             raise
 
-    def _purge_snapshots(self, keep: int, spared: list[int]) -> list[str]:
-        directory = self._paths.snap
-        recorded = self._wal.snapshots
-        if not recorded:
-            return []
-        newest = recorded[-1].index
-        found = snapshots.snapshot_names(self._files.list_dir(directory))
-        old = [name for name in found if name.index <= newest][: -max(keep, SNAPSHOTS_KEPT)]
-        removed = [f"{directory}/{name.file_name()}" for name in old if name.index not in spared]
-        self._remove(directory, removed)
-        return removed
 
-    def _purge_segments(self, keep: int, keep_after: int | None) -> list[str]:
-        recorded = self._wal.snapshots
-        if len(recorded) < SNAPSHOTS_KEPT:
-            return []
-        directory = self._paths.wal
-        names = wal.segment_names(self._files.list_dir(directory))
-        index = recorded[-SNAPSHOTS_KEPT].index
-        if keep_after is not None:
-            index = min(index, keep_after)
-        needed = recover.first_needed_segment(names, index)
-        removable = max(0, min(needed, len(names) - keep))
-        removed = [f"{directory}/{name.file_name()}" for name in names[:removable]]
-        self._remove(directory, removed)
-        return removed
+def purge_stopped(files: Files, paths: Paths, max_snapshots: int, max_wals: int) -> list[str]:
+    """As `Storage.purge`, for a member that lacks the space to start. Raises StorageError."""
+    held, _ = _lock_and_clean(files, paths)
+    with _release_on_error(files, paths, held):
+        plan = recover.recover(files, paths.wal, paths.snap, evict=True)
+        recorded = plan.log_end.snapshots
+        removed: list[str] = []
+        if not plan.bad_snapshots:  # else the older files may be needed for a repair by hand
+            removed += _purge_snapshots(files, paths, recorded, max_snapshots, [])
+            removed += _purge_segments(files, paths, recorded, max_wals, None)
+    _release(files, held)
+    return removed
 
-    def _remove(self, directory: str, paths: list[str]) -> None:
-        for path in paths:
-            self._files.remove(path)
-        if paths:
-            self._files.sync_dir(directory)
+
+def _purge_snapshots(
+    files: Files, paths: Paths, recorded: Sequence[SnapshotMeta], keep: int, spared: list[int]
+) -> list[str]:
+    if not keep or not recorded:
+        return []
+    # The newest files may include a received one that was not adopted, which recovery cannot use.
+    needed = {*spared, *(meta.index for meta in recorded[-SNAPSHOTS_KEPT:])}
+    found = snapshots.snapshot_names(files.list_dir(paths.snap))
+    old = [name for name in found if name.index <= recorded[-1].index][: -max(keep, SNAPSHOTS_KEPT)]
+    removed = [f"{paths.snap}/{name.file_name()}" for name in old if name.index not in needed]
+    _remove(files, paths.snap, removed)
+    return removed
+
+
+def _purge_segments(
+    files: Files, paths: Paths, recorded: Sequence[SnapshotMeta], keep: int, keep_after: int | None
+) -> list[str]:
+    if not keep or len(recorded) < SNAPSHOTS_KEPT:
+        return []
+    names = wal.segment_names(files.list_dir(paths.wal))
+    index = recorded[-SNAPSHOTS_KEPT].index
+    if keep_after is not None:
+        index = min(index, keep_after)
+    needed = recover.first_needed_segment(names, index)
+    removable = max(0, min(needed, len(names) - keep))
+    removed = [f"{paths.wal}/{name.file_name()}" for name in names[:removable]]
+    _remove(files, paths.wal, removed)
+    return removed
+
+
+def _remove(files: Files, directory: str, paths: list[str]) -> None:
+    for path in paths:
+        files.remove(path)
+    if paths:
+        files.sync_dir(directory)
 
 
 def recovered(plan: recover.RecoveryPlan) -> Recovered:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import posixpath
 import time
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -19,11 +20,11 @@ from kvraft.core.raft.entry import NO_STATE
 from kvraft.core.replica import membership
 from kvraft.core.replica.outcomes import MemberInfo
 from kvraft.core.storage import PosixFiles, Recovered, Storage
-from kvraft.core.storage.datadir import next_start
+from kvraft.core.storage.datadir import Paths, next_start, purge_stopped
 from kvraft.core.storage.wal import WAL_SEGMENT_BYTES
 from kvraft.core.store.errors import CorruptSnapshot
 from kvraft.core.store.store import Store
-from kvraft.errors import Corrupt, DiskFull, Locked, StorageError
+from kvraft.errors import Corrupt, DiskFull, Locked, StorageError, drop_tracebacks
 from kvraft.lib.files import disk_errors
 from kvraft.lib.program import logs
 from kvraft.lib.program.process import StartRefused, start_refused
@@ -221,8 +222,18 @@ async def _open_storage_with_retry(
         except DiskFull as error:
             if not waiting:
                 _log.error("%s; startup will continue once there is space", error)
-            waiting = True
+            drop_tracebacks(error)  # they refer to a segment of the log
+        if not waiting and not settings.wal_retention_s:
+            _free_space(files, settings)
+        waiting = True
         await asyncio.sleep(START_RETRY_S)
+
+
+def _free_space(files: Files, settings: ServerSettings) -> None:
+    paths = Paths.of(settings.data_dir, settings.wal_dir)
+    with suppress(DiskFull):  # some file systems need space to remove a file
+        for path in purge_stopped(files, paths, *settings.required_files):
+            _log.warning("the disk is full; removed %s, which recovery does not need", path)
 
 
 async def _has_moved(

@@ -150,6 +150,14 @@ class ServerSettings(NamedTuple):
     memory: MemoryLimits = MemoryLimits()
 
     @property
+    def required_files(self) -> tuple[int, int]:
+        """The snapshots and WAL files to keep on a full disk, besides what recovery needs."""
+        return (
+            self.max_snapshots if "max-snapshots" in self.given else 1,
+            self.max_wals if "max-wals" in self.given else 1,
+        )
+
+    @property
     def total_quota_bytes(self) -> int:
         """The sum of the quotas of v2 and v3."""
         return self.quota_bytes + (self.v3.quota_bytes if self.enable_v3 else 0)

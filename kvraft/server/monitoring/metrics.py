@@ -163,6 +163,7 @@ class Metrics:
         # The comparison of the members' data.
         self.checks = self.check_failures = 0
         self.check_index = 0
+        self.disk_full_errors = 0  # of local snapshots
 
     def now_s(self) -> float:
         """Return the monotonic time in seconds; all times in this module use it."""
@@ -201,6 +202,7 @@ class Metrics:
 
     def snapshot_deferred(self, error: SnapshotError, *, again: bool) -> None:
         self.snapshots_failed += 1
+        self.disk_full_errors += isinstance(error, DiskFull)
         if not again:
             until = "there is space" if isinstance(error, DiskFull) else "it succeeds"
             _log.error("cannot save a snapshot: %s; retrying until %s", error, until)

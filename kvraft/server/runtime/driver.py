@@ -27,6 +27,7 @@ from kvraft.server.runtime.commit_delay import CommitDelay
 from kvraft.server.runtime.disk_queue import MakeQueue
 from kvraft.server.runtime.slow_readers import SlowReaders
 from kvraft.server.runtime.snapshot_transfers import SnapshotTransfers
+from kvraft.server.runtime.wal_retention import SpaceReclaimer
 
 if TYPE_CHECKING:
     from kvraft.core.replica.ready_loop import DiskJob, JobDone
@@ -108,6 +109,7 @@ class Driver:
         self.transfers = SnapshotTransfers(
             storage, self._snapshot_queue, on_received=self.receive_snapshot, on_fatal=self.fail
         )
+        self.space = SpaceReclaimer(storage, self._snapshot_queue)
         self._scheduled = False
         self._stopped = False
         self._halted = False  # stopped or paused
@@ -132,6 +134,7 @@ class Driver:
         self._start_ticking()
         self._ready_loop.purge_regularly()
         self._spawn(self._check_paths_regularly())
+        self._spawn(self._free_space_regularly())
         self._spawn(reclaim_regularly(self._replica, self.fail))
         self.wake()
 
@@ -387,6 +390,18 @@ class Driver:
         while True:
             await asyncio.sleep(PATHS_CHECK_S)
             await self._snapshot_queue.run(self._storage.check_paths)
+
+    async def _free_space_regularly(self) -> None:
+        """Remove old files once the log or a snapshot has found the disk full."""
+        seen = 0
+        while True:
+            await asyncio.sleep(replica_limits.DISK_FULL_RETRY_MS / 2000)
+            failures = self._metrics.disk_full_errors + self.transfers.disk_full_errors
+            if self._replica.disk_full or failures > seen:
+                seen, self.space.is_active = failures, True
+            if self.space.is_active and not self._halted:
+                keep_after = self._replica.retention.retained_index()
+                self._metrics.purged(await self.space.reclaim(keep_after))
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
         task = self._loop.create_task(work)

@@ -135,6 +135,7 @@ class Member:
             make_log_queue=make_log_queue,
             delay_commits=network is None,
         )
+        self.space = self._driver.space
         self._network = network
         self._clock_probe: ClockProbe | None = None
         self._hub = self._create_links(identity, network)

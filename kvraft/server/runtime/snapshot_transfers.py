@@ -45,6 +45,7 @@ class SnapshotTransfers:
         on_fatal: Callable[[BaseException], None],
     ) -> None:
         """`on_received` gets each snapshot that is complete and durable."""
+        self.disk_full_errors = 0  # of incoming snapshots
         self._storage = storage
         self._disk = disk
         self._on_received = on_received
@@ -95,6 +96,7 @@ class SnapshotTransfers:
             message, store = await self._read(parts)
         except DiskFull as error:
             drop_tracebacks(error)
+            self.disk_full_errors += 1
             if not self._no_space_logged:
                 _log.error("no space for a snapshot from the leader: %s; waiting for space", error)
             self._no_space_logged = True

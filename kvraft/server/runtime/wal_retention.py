@@ -1,4 +1,4 @@
-"""Chooses the snapshots that `--wal-retention` keeps, so that a replay can reach back that far.
+"""Which old files a member keeps: more for `--wal-retention`, and fewer after a full disk.
 
 A replay begins at a snapshot and needs the whole log after it. A busy member takes thousands of
 snapshots in a day, so only a few of them are kept: the first of each part of the period. Their ages
@@ -8,12 +8,24 @@ are those of the files, which a restart does not change.
 from __future__ import annotations
 
 import time
-from typing import Final
+from functools import partial
+from typing import TYPE_CHECKING, Final
 
 from kvraft.core.storage.snapshots import snapshot_names
-from kvraft.lib.files import PosixFiles
+from kvraft.errors import DiskFull
+from kvraft.lib.files import PosixFiles, disk_errors
+from kvraft.lib.program.logs import logger
+
+if TYPE_CHECKING:
+    from kvraft.core.storage import Storage
+    from kvraft.server.runtime.disk_queue import DiskQueue
 
 PARTS: Final = 8  # of the period: that many more snapshots, and an eighth more log than it needs
+AMPLE_FREE_BYTES: Final = (
+    2 * 10**9
+)  # the manual's smallest disk; with less, old files may refill it
+
+_log = logger("fileutil")
 
 
 def retained_snapshots(retention_s: int, snap_dir: str) -> list[int]:
@@ -31,3 +43,39 @@ def retained_snapshots(retention_s: int, snap_dir: str) -> list[int]:
             kept = [name.index] if written_s <= begin_s else [*kept, name.index]
         last_part = part
     return kept
+
+
+class SpaceReclaimer:
+    """Removes the files that neither recovery nor a flag needs, once the disk has been full.
+
+    It continues while space is short: else the old files would soon stop the writes again.
+    """
+
+    def __init__(self, storage: Storage, disk: DiskQueue) -> None:
+        self.required_files = (0, 0)  # see `ServerSettings.required_files`; 0 keeps all
+        self.is_active = False  # set it when a write has found the disk full
+        self._storage = storage
+        self._disk = disk
+        self._has_warned = False
+
+    async def reclaim(self, keep_after: int | None) -> list[str]:
+        """Return the removed paths; the log after `keep_after` stays. Raises DiskFailed."""
+        try:
+            removed, free_bytes = await self._disk.run(partial(self._purge, keep_after))
+        except DiskFull:  # some file systems need space to remove a file
+            return []
+        if removed and not self._has_warned:
+            self._has_warned = True
+            _log.warning(
+                "the disk is full; removing old snapshots and WAL files that recovery does not "
+                "need, so `kvraft log` has less history until %d MB are free",
+                AMPLE_FREE_BYTES // 10**6,
+            )
+        if free_bytes >= AMPLE_FREE_BYTES:
+            self.is_active = self._has_warned = False
+        return list(removed)
+
+    def _purge(self, keep_after: int | None) -> tuple[list[str], int]:
+        removed = self._storage.purge(*self.required_files, keep_after)
+        with disk_errors("the data directory"):
+            return removed, self._storage.free_bytes()

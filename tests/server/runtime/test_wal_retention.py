@@ -1,18 +1,28 @@
-"""`--wal-retention`: which snapshots and segments a purge spares."""
+"""Which snapshots and segments a purge spares, with `--wal-retention` and on a full disk."""
 
 from __future__ import annotations
 
+import asyncio
+import errno
 import os
 import time
 from functools import partial
 from pathlib import Path
 
+import pytest
+
 from jepsen_like.sim.storage.history import IDENTITY, MEMBERS, write_snapshot
 from kvraft.core.raft.entry import Entry, HardState, SnapshotMeta
+from kvraft.core.replica import limits as replica_limits
 from kvraft.core.storage import PosixFiles, Storage, snapshots, wal
-from kvraft.server.bootstrap import settings
+from kvraft.core.store.store import Store
+from kvraft.server.bootstrap import initial_state, settings
 from kvraft.server.runtime import wal_retention
 from tests.core.storage.fakedisk import FIRST, STATE
+from tests.server.bootstrap.helpers import no_context, parsed
+from tests.server.inprocess import running
+from tests.support.compiled import shorten
+from tests.support.loops import until
 
 HOUR_S = 3600
 
@@ -51,3 +61,102 @@ def test_purge_always_leaves_the_period_and_a_bounded_number_of_files(
         assert first >= hour - 28
         assert len(kept) <= wal_retention.PARTS + 4
     storage.close()
+
+
+def count_files(data_dir, suffix: str) -> int:
+    return len(list(Path(data_dir).glob(f"member/*/*{suffix}")))
+
+
+class FullUntilRemoval(UnsyncedFiles):
+    """A disk that has space once a WAL file or snapshot has been removed."""
+
+    is_full = True
+
+    def write(self, handle: int, data: bytes) -> int:
+        if self.is_full:
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        return super().write(handle, data)
+
+    def remove(self, path: str) -> None:
+        super().remove(path)
+        self.is_full &= not path.endswith((wal.SUFFIX, snapshots.SUFFIX))
+
+
+def storage_with_five_snapshots(data_dir) -> Storage:
+    """It has six segments, of which the log after the fourth snapshot needs two."""
+    files = UnsyncedFiles()
+    storage = Storage.create(files, str(data_dir), IDENTITY, FIRST, STATE, segment_bytes=200)
+    for index in range(2, 12, 2):
+        entries = [Entry(1, index, 0, bytes(300)), Entry(1, index + 1, 0, b"")]
+        storage.save(HardState(1, 0, index + 1), entries, True)
+        writer = storage.snapshot_writer(SnapshotMeta(index + 1, 1, MEMBERS))
+        for chunk in Store().snapshot().chunks(10):
+            writer.write(chunk)
+        writer.commit()
+    return storage
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize(
+    ("flags", "kept"),
+    [
+        ((), (2, 2)),
+        (("--max-snapshots=4",), (4, 2)),
+        (("--max-wals=0",), (2, 6)),
+        (("--max-snapshots=5", "--max-wals=5"), (5, 5)),
+        (("--wal-retention=1h",), (5, 6)),
+    ],
+)
+async def test_start_on_a_full_disk_removes_what_neither_recovery_nor_a_flag_needs(
+    tmp_path, monkeypatch, caplog, flags, kept
+) -> None:
+    monkeypatch.setattr(initial_state, "START_RETRY_S", 0.001)
+    storage_with_five_snapshots(tmp_path).close()
+    files, given = FullUntilRemoval(), parsed(f"--data-dir={tmp_path}", *flags)
+    starting = asyncio.ensure_future(initial_state.open_member(given, no_context, files))
+    await until(lambda: "once there is space" in caplog.text)
+    assert files.is_full == (kept == (5, 6))
+    files.is_full = False
+    (await starting).storage.close()
+    assert (count_files(tmp_path, ".snap"), count_files(tmp_path, ".wal")) == kept
+    assert caplog.text.count("the disk is full; removed") == 11 - sum(kept)
+    max(tmp_path.glob("member/snap/*.snap")).write_bytes(b"corrupt")
+    storage, recovered = Storage.open(files, str(tmp_path))
+    storage.close()
+    assert (recovered.snapshot.index, recovered.entries[-1].index) == (9, 11)
+
+
+def test_received_snapshot_that_was_not_adopted_displaces_no_recorded_one(tmp_path) -> None:
+    storage = storage_with_five_snapshots(tmp_path)
+    storage.snapshot_writer(SnapshotMeta(10, 1, MEMBERS)).seal()
+    storage.purge(1, 1)
+    storage.close()
+    names = snapshots.snapshot_names(os.listdir(tmp_path / "member/snap"))
+    assert [name.index for name in names] == [9, 10, 11]
+
+
+@pytest.mark.asyncio
+@pytest.mark.ci
+@pytest.mark.parametrize("full", [".wal", ".snap"])
+async def test_running_member_keeps_two_snapshots_after_a_full_disk(
+    tmp_path, monkeypatch, caplog, full
+) -> None:
+    shorten(monkeypatch, replica_limits, "DISK_FULL_RETRY_MS", 10)
+    async with running(1, tmp_path, snapshot_count=2) as cluster:
+        (member,) = cluster.members
+        member.files.free_bytes = lambda _: 0
+        while count_files(member.data_dir, ".snap") < 5:
+            await member.put("a")
+        member.files.full = full
+        writes = [member.propose("b") for _ in range(3)]
+        while full == ".snap" and not member.member.metrics.disk_full_errors:
+            await member.put("a")
+        await until(lambda: "removing old snapshots" in caplog.text)
+        assert count_files(member.data_dir, ".snap") == 2
+        member.files.full = ""
+        await asyncio.gather(*writes)
+        later = member.replica.applied_index + 10
+        while member.replica.retention.snapshot_index < later:
+            await member.put("c")
+        await until(lambda: count_files(member.data_dir, ".snap") == 2)
+        assert caplog.text.count("removing old snapshots") == 1
