@@ -96,25 +96,16 @@ class Page:
         self.live = len(keys)  # keys that are not deleted
         self._counted_at = 0  # clients page through one past revision, and each page is counted
         self._counted = 0
-        self._found_at = 0  # by the last `find`
 
     def find(self, key: bytes) -> int:
         """Return the position of a key, or -1.
 
         In a large store, each step of a binary search would miss the CPU's caches twice.
         """
-        # A put looks its key up twice, and a deletion visits keys in their order.
-        keys, at = self.keys, self._found_at
-        if at < len(keys) and keys[at] is key:
-            return at
-        if at + 1 < len(keys) and keys[at + 1] is key:
-            self._found_at = at + 1
-            return at + 1
-        fingerprint = _fingerprint(key)
+        keys, fingerprint = self.keys, _fingerprint(key)
         at = self._fingerprints.find(fingerprint)
         while at >= 0 and keys[at] != key:
             at = self._fingerprints.find(fingerprint, at + 1)
-        self._found_at = max(at, 0)
         return at
 
     def insert(self, record: KeyValue) -> None:
@@ -169,12 +160,31 @@ class KeyIndex:
     def __init__(self) -> None:
         self._pages = [Page([], [], "", 0)]
         self._bounds = [b""]  # page n has the keys from bounds[n] up to bounds[n + 1]
+        self._page_number = 0  # where the last `_find` ended
+        self._position = 0
+
+    def _find(self, key: bytes) -> int:
+        """Set `_page_number` to a key's page, and return its position there, or -1.
+
+        A put looks its key up twice, and a deletion visits keys in their order. Both pass the
+        index's own key object, which proves the position whatever has changed since the last call.
+        """
+        if self._page_number < len(self._pages):
+            keys, at = self._pages[self._page_number].keys, self._position
+            if at < len(keys) and keys[at] is key:
+                return at
+            if at + 1 < len(keys) and keys[at + 1] is key:
+                self._position = at + 1
+                return at + 1
+        self._page_number = self._page_of(key)
+        at = self._pages[self._page_number].find(key)
+        self._position = max(at, 0)
+        return at
 
     def versions(self, key: bytes) -> Versions | None:
         """Return the records of a key, which the caller must not change; None if it has none."""
-        page = self._pages[self._page_of(key)]
-        at = page.find(key)
-        return None if at < 0 else page.versions[at]
+        at = self._find(key)
+        return None if at < 0 else self._pages[self._page_number].versions[at]
 
     def get(self, key: bytes, revision: int) -> KeyValue | None:
         """Return a key's state at an untrimmed revision; None if it does not exist then."""
@@ -220,13 +230,12 @@ class KeyIndex:
 
     def add(self, record: KeyValue) -> KeyValue | None:
         """Add the newest version of a key; return the one before it, which may be a tombstone."""
-        key = record.key
-        number = self._page_of(key)
+        at = self._find(record.key)
+        number = self._page_number
         page = self._pages[number]
         page.modified = max(page.modified, record.mod_revision)
         if record.version:
             page.live += 1
-        at = page.find(key)
         if at < 0:
             page.insert(record)
             if len(page.keys) > PAGE_KEYS:
@@ -271,11 +280,11 @@ class KeyIndex:
 
     def trim(self, key: bytes, revision: int) -> int:
         """Drop and count the versions of a key that no read or watch from `revision` on needs."""
-        number = self._page_of(key)
-        page = self._pages[number]
-        at = page.find(key)
+        at = self._find(key)
         if at < 0:
             return 0
+        number = self._page_number
+        page = self._pages[number]
         versions = page.versions[at]
         if not isinstance(versions, list):
             versions = [versions]

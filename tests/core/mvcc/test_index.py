@@ -1,5 +1,7 @@
 """Finding keys in pages. `test_model` compares whole stores with a model."""
 
+import random
+
 from kvraft.core.mvcc import index
 from kvraft.core.mvcc.messages import KeyValue
 
@@ -22,3 +24,21 @@ def test_a_short_interval_has_few_keys_of_one_page():
         assert keys.is_short(start, end, 10)
     for start, end in [(b"0010", b"0021"), (b"0505", b"0513"), (b"0505", None), (b"1089", None)]:
         assert not keys.is_short(start, end, 10)
+
+
+def test_a_lookup_finds_its_key_after_the_pages_have_changed(monkeypatch):
+    """The index remembers its last position; splits and removed pages must not mislead it."""
+    monkeypatch.setattr(index, "PAGE_KEYS", 4)
+    chooser, keys, model = random.Random(1), [b"%02d" % n for n in range(24)], {}
+    known = index.KeyIndex()
+    for revision in range(1, 2000):
+        key = chooser.choice(keys)
+        assert known.get(key, revision) == model.get(key)
+        if model.pop(key, None):
+            known.add(KeyValue(key, 0, revision))
+            known.trim(key, revision + 1)
+        else:
+            model[key] = KeyValue(key, revision, revision, 1)
+            known.add(model[key])
+        for each in (key, *keys[keys.index(key) + 1 :][:2]):
+            assert known.get(each, revision) == model.get(each)
