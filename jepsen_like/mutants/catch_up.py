@@ -18,13 +18,13 @@ SLOW_OBSERVER: Final = SLOW_MEMBER._replace(observers=1)
 
 
 @wraps(LogRetention, "backlogs")
-def _ignores_members(original: Function, retention: LogRetention) -> list[Backlog]:
-    return [backlog for backlog in original(retention) if not backlog.member]
+def _ignores_members(original: Function, retention: LogRetention) -> dict[Backlog, int | None]:
+    return {backlog: None for backlog, member in original(retention).items() if member is None}
 
 
 @wraps(LogRetention, "backlogs")
-def _ignores_observers(original: Function, retention: LogRetention) -> list[Backlog]:
-    return [backlog for backlog in original(retention) if backlog.member]
+def _ignores_observers(original: Function, retention: LogRetention) -> dict[Backlog, int | None]:
+    return {backlog: member for backlog, member in original(retention).items() if member}
 
 
 @replaces(LogRetention, "retained_index")

@@ -40,7 +40,8 @@ if TYPE_CHECKING:
     from kvraft.core.raft.entry import Entry, SnapshotMeta
     from kvraft.core.raft.ready import Persist
     from kvraft.core.replica.ready_loop import DiskJob, JobDone, SnapshotError, Work
-    from kvraft.core.replica.replica import Frame, Replica, SnapshotJob
+    from kvraft.core.replica.replica import Frame, Replica
+    from kvraft.core.replica.snapshots import SnapshotJob
     from kvraft.core.storage.datadir import Storage
     from kvraft.errors import DiskFull
 
@@ -332,7 +333,8 @@ class Member(Process):
     def take_snapshot_now(self) -> None:
         """A snapshot before it is due, unless one is under way or nothing has changed."""
         replica = self.replica
-        if replica.applied_index > replica.snapshot_index and not replica._snapshot_running:
+        has_changed = replica.applied_index > replica.retention.snapshot_index
+        if has_changed and not replica.snapshots.is_running:
             self.rounds.take_snapshot()
 
     def _received(self, sender: Member, sent: bytes | Frame) -> None:
@@ -556,6 +558,8 @@ class KillableReplica:
     def __init__(self, member: Member) -> None:
         self._member = member
         self._replica = member.replica
+        self.snapshots = KillableSnapshots(member)
+        self.retention = CountedRetention(member)
         self._round = False  # one has begun since the last check
         self._pausing = False  # the iteration ends between two slices of a v3 command
         self._prolonged_ns = 0  # until then, the slices of that command make no progress
@@ -621,34 +625,51 @@ class KillableReplica:
     def transfer_leadership(self) -> None:
         self._replica.transfer_leadership()
 
-    def snapshot_due(self) -> bool:
-        return self._replica.snapshot_due()
 
-    def begin_snapshot(self) -> SnapshotJob:
+class KillableSnapshots:
+    """Wraps a replica's snapshots: counts them, and may kill the process when one is durable."""
+
+    def __init__(self, member: Member) -> None:
+        self._member = member
+        self._snapshots = member.replica.snapshots
+
+    def is_due(self) -> bool:
+        return self._snapshots.is_due()
+
+    def begin(self) -> SnapshotJob:
         self._member.world.faults["snapshot taken"] += 1
         self._member.count_within_command("snapshot")
-        return self._replica.begin_snapshot()
+        return self._snapshots.begin()
 
-    def snapshot_done(self, meta: SnapshotMeta) -> None:
+    def done(self, meta: SnapshotMeta) -> None:
         self._member.may_be_killed_here()
-        self._replica.snapshot_done(meta)
+        self._snapshots.done(meta)
 
-    def snapshot_failed(self) -> None:
-        self._replica.snapshot_failed()
+    def failed(self) -> None:
+        self._snapshots.failed()
 
-    def take_log_read(self) -> Backlog | None:
-        return self._replica.take_log_read()
 
-    def log_read_done(self, backlog: Backlog, entries: list[Entry] | None) -> bool:
+class CountedRetention:
+    """Wraps a replica's log retention, and counts what it does for receivers that catch up."""
+
+    def __init__(self, member: Member) -> None:
+        self._faults = member.world.faults
+        self._retention = member.replica.retention
+
+    def wanted_read(self) -> Backlog | None:
+        return self._retention.wanted_read()
+
+    def read_done(self, backlog: Backlog, entries: list[Entry] | None) -> bool:
         if entries:
-            receiver = "a member" if backlog.member else "an observer"
-            self._member.world.faults[f"log read back from the WAL for {receiver}"] += 1
-        return self._replica.log_read_done(backlog, entries)
+            is_observer = backlog in self._retention.observer_backlogs
+            receiver = "an observer" if is_observer else "a member"
+            self._faults[f"log read back from the WAL for {receiver}"] += 1
+        return self._retention.read_done(backlog, entries)
 
     def retained_index(self) -> int | None:
-        index = self._replica.retained_index()
+        index = self._retention.retained_index()
         if index is not None:
-            self._member.world.faults["purge during a catch-up"] += 1
+            self._faults["purge during a catch-up"] += 1
         return index
 
 

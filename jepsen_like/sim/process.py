@@ -49,7 +49,7 @@ class Process:
         self.deliver_after(0, action)
 
     def count_slow_receiver(self, receiver: SlowReceiver) -> None:
-        kind = "member" if receiver.member else "observer"
+        kind = "observer" if receiver.member is None else "member"
         what = "dropped at the retention limit" if receiver.dropped else "reported as growing"
         self.world.fault(f"{kind} backlog {what}", self.number)
 

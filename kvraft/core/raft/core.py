@@ -83,7 +83,7 @@ from kvraft.core.raft.message import (
     Vote,
     VoteReply,
 )
-from kvraft.core.raft.progress import REPLICATE, Progress
+from kvraft.core.raft.progress import REPLICATE, SNAPSHOT, Progress
 from kvraft.core.raft.read_index import ForwardedReads, LeaderReads
 from kvraft.core.raft.ready import Persist, ReadState, Ready, Role
 
@@ -111,11 +111,9 @@ class Randomness(Protocol):
 class RaftCore:
     """The consensus state of one member.
 
-    The driver may read `member_id`, `term`, `role`, `leader`, `vote`, `commit`, `applied`, `log`,
-    `membership` and `progress`. It may set `context`, a 64-bit number carried by heartbeats and by
-    the replies to leaders and candidates. While the driver sets `snapshot_is_stale`, a leader sets
-    `snapshot_requested` instead of sending its snapshot. The other attributes are internal to this
-    package.
+    The driver may read `member_id`, `settings`, `ticks`, `term`, `role`, `leader`, `vote`,
+    `commit`, `applied`, `term_start_index`, `log`, `membership`, `progress`, `voter_peers`,
+    `installing`, `replay` and `snapshot_requested`. It changes the state only through the methods.
     """
 
     __slots__ = (
@@ -205,7 +203,7 @@ class RaftCore:
         self.membership: Membership = membership  # voters and learners as of `applied`
         self.snapshot: SnapshotMeta | None = snapshot  # the newest durable one, for slow followers
         self.installing: SnapshotMeta | None = None  # received, but not yet restored by the driver
-        self.snapshot_is_stale = self.snapshot_requested = False  # see the class docstring
+        self.snapshot_is_stale = self.snapshot_requested = False  # see `set_snapshot_stale`
         self.install_pending = False  # `installing` is not part of a Persist yet
 
         self.role: Role = FOLLOWER  # in `term`
@@ -272,6 +270,10 @@ class RaftCore:
             if not election.accept_newer_term(self, message):
                 return
         _HANDLERS[type(message)](self, message)
+
+    def set_context(self, context: int) -> None:
+        """Set the 64-bit number that heartbeats, and replies to leaders and candidates, carry."""
+        self.context = context
 
     def campaign(self) -> None:
         """Start an election now, if this member may and does not lead already."""
@@ -461,11 +463,29 @@ class RaftCore:
         if self.snapshot is None or meta.index > self.snapshot.index:
             self.snapshot = meta
 
+    def set_snapshot_stale(self, is_stale: bool) -> None:
+        """While it is stale, a leader sets `snapshot_requested` instead of sending its snapshot."""
+        self.snapshot_is_stale = is_stale
+
+    def snapshot_attempt_ended(self) -> None:
+        """Let waiting members have the newest snapshot, whether or not the attempt succeeded."""
+        self.snapshot_is_stale = self.snapshot_requested = False
+
+    def evict(self, index: int) -> None:
+        """Drop the applied entries up to and including `index` from memory only."""
+        assert index <= self.applied, "eviction of unapplied entries"
+        self.log.evict(index)
+
     def compact(self, index: int) -> None:
         """Drop the log up to and including `index`, which a snapshot covers."""
         assert self.snapshot is not None, "compaction without a snapshot"
         assert index <= self.snapshot.index, "compaction beyond the snapshot"
         self.log.compact(index)
+
+    def restart_log(self, meta: SnapshotMeta) -> None:
+        """On an observer: drop the log, for a snapshot at the applied index that replaces it."""
+        assert meta.index == self.applied, "the snapshot is not at the applied index"
+        self.log.reset(meta.index, meta.term)
 
     def snapshot_restored(self, meta: SnapshotMeta) -> None:
         """Record that the driver has restored its state from a received snapshot."""
@@ -501,6 +521,38 @@ class RaftCore:
     def redeliver(self) -> None:
         """Deliver the entries after `applied` again: the driver has stopped before them."""
         self.delivered = self.applied
+
+    def append_committed(self, entry: Entry) -> None:
+        """Offline: extend the log by an entry that is known to be durable and committed."""
+        self.log.append_durable([entry])
+        self.commit = entry.index
+
+    # --- input: backlogs -------------------------------------------------------------------
+
+    def member_backlogs(self) -> dict[int, Backlog]:
+        """The backlogs of the members that this leader is catching up, by member."""
+        return {
+            member: progress.backlog
+            for member, progress in self.progress.items()
+            if progress.backlog is not None
+        }
+
+    def silent_ticks(self, member: int) -> int:
+        """On a leader: the ticks since this member's last reply; 0 while it receives a snapshot."""
+        progress = self.progress[member]
+        return 0 if progress.state is SNAPSHOT else self.ticks - progress.active_tick
+
+    def drop_backlog(self, member: int) -> None:
+        """Stop retaining entries for this member; it may need a snapshot instead."""
+        self.progress[member].backlog = None
+
+    def fill_backlog(self, backlog: Backlog, entries: list[Entry] | None) -> bool:
+        """Take the entries read back (None: the read failed); False if any is missing."""
+        if self.progress:
+            self.send_pending = True
+        if entries is None and backlog.next_read > self.log.compacted:
+            return False
+        return backlog.fill(entries or [], self.commit)
 
     # --- output ------------------------------------------------------------------------------
 
@@ -550,7 +602,7 @@ class RaftCore:
             self.delivered < self.commit
             and self.delivered < log.durable
             and self.installing is None
-            and not self.replay.is_waiting
+            and not self.replay.is_waiting()
         ):
             return True
         if self.reads_failed or self.forwarded.waiting:
@@ -583,7 +635,7 @@ class RaftCore:
             self._last_soft_state = seen
         done, self.reads = self.reads, []
         failed, self.reads_failed = self.reads_failed, []
-        committed = self._next_committed() if self.delivered < self.commit else []
+        committed = self.take_committed() if self.delivered < self.commit else []
         return Ready(messages, persist, committed, done, failed, leader_changed)
 
     def _send_read_request(self, number: int) -> None:
@@ -612,7 +664,7 @@ class RaftCore:
         self._outstanding_persist = persist = Persist(hard_state, entries, snapshot, after, sync)
         return persist
 
-    def _next_committed(self) -> list[Entry]:
+    def take_committed(self) -> list[Entry]:
         """Take the next batch of entries to apply: committed, and durable here."""
         first = self.delivered + 1
         last = min(self.commit, self.log.durable, first + limits.MAX_APPLY_ENTRIES - 1)

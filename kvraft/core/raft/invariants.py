@@ -17,6 +17,7 @@ from kvraft.core.raft.ready import Role
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from kvraft.core.raft.backlog import Backlog
     from kvraft.core.raft.core import RaftCore
 
 WINDOW: Final = 64
@@ -86,6 +87,7 @@ def check(core: RaftCore, entries: bool = True) -> None:
         _check_entries(core)
     if log.configs:
         _check_changes(core)
+    _check_backlog(core, core.replay)
     if core.role is Role.LEADER:
         _check_leader(core)
     else:
@@ -136,6 +138,14 @@ def _check_changes(core: RaftCore) -> None:
         raise _violation(me, "two uncommitted changes")
 
 
+def _check_backlog(core: RaftCore, backlog: Backlog) -> None:
+    loaded = backlog.last_loaded()
+    if loaded > core.commit:
+        raise _violation(core.member_id, "an uncommitted entry was read back")
+    if loaded and backlog.is_waiting():
+        raise _violation(core.member_id, "a backlog holds entries while it waits for a read")
+
+
 def _check_leader(core: RaftCore) -> None:
     me, log, reads = core.member_id, core.log, core.leader_reads
     if core.leader != me:
@@ -164,6 +174,10 @@ def _check_leader(core: RaftCore) -> None:
             raise _violation(me, "next is beyond the log")
         if sum([size for _, size in progress.inflight]) != progress.inflight_bytes:
             raise _violation(me, "in-flight bytes do not match the window")
+    for backlog in core.member_backlogs().values():
+        if backlog.position > log.last:
+            raise _violation(me, "a backlog is beyond the log")
+        _check_backlog(core, backlog)
 
 
 def check_delta(before: CoreState, after: CoreState) -> None:

@@ -100,7 +100,7 @@ def send_append(core: RaftCore, progress: Progress, *, even_empty: bool = False)
 def _read_back(core: RaftCore, progress: Progress) -> RaftLog | None:
     """Return a log with the member's next entries, which are evicted; None until they are read."""
     if progress.backlog is None:
-        progress.backlog = Backlog(core.log, progress.next - 1, progress.member)
+        progress.backlog = Backlog(core.log, progress.next - 1)
     return progress.backlog.source(progress.next)
 
 
@@ -119,7 +119,7 @@ def _send_snapshot(core: RaftCore, progress: Progress) -> None:
     assert meta.index >= core.log.compacted, "compaction beyond the snapshot"
     core.messages.append(InstallSnapshot(progress.member, core.member_id, core.term, meta))
     progress.wait_for_snapshot(meta.index)
-    progress.backlog = Backlog(core.log, meta.index, progress.member)
+    progress.backlog = Backlog(core.log, meta.index)
 
 
 def send_heartbeats(core: RaftCore) -> None:

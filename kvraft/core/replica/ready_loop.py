@@ -32,7 +32,8 @@ if TYPE_CHECKING:
     from kvraft.core.raft.backlog import Backlog
     from kvraft.core.raft.entry import Entry, HardState, SnapshotMeta
     from kvraft.core.raft.ready import Persist
-    from kvraft.core.replica.replica import Frame, SnapshotJob
+    from kvraft.core.replica.replica import Frame
+    from kvraft.core.replica.snapshots import SnapshotJob
     from kvraft.core.storage import Storage
     from kvraft.core.storage.datadir import SnapshotWriter
 
@@ -56,22 +57,36 @@ class Work:
         self.committed = committed
 
 
+class SnapshotSource(Protocol):
+    """The part of `Snapshots` that the loop drives; the methods are documented there."""
+
+    def is_due(self) -> bool: ...
+    def begin(self) -> SnapshotJob: ...
+    def done(self, meta: SnapshotMeta) -> None: ...
+    def failed(self) -> None: ...
+
+
+class RetainedLog(Protocol):
+    """The part of `LogRetention` that the loop drives; the methods are documented there."""
+
+    def wanted_read(self) -> Backlog | None: ...
+    def read_done(self, backlog: Backlog, entries: list[Entry] | None) -> bool: ...
+    def retained_index(self) -> int | None: ...
+
+
 class ReadySource(Protocol):
     """The part of `Replica` that the loop drives; the methods are documented there."""
 
     disk_full: bool
 
+    @property
+    def snapshots(self) -> SnapshotSource: ...
+    @property
+    def retention(self) -> RetainedLog: ...
     def begin_iteration(self) -> None: ...
     def take_work(self) -> Work | None: ...
     def apply(self, committed: list[Entry]) -> None: ...
     def persisted(self, persist: Persist) -> Sequence[Frame]: ...
-    def snapshot_due(self) -> bool: ...
-    def begin_snapshot(self) -> SnapshotJob: ...
-    def snapshot_done(self, meta: SnapshotMeta) -> None: ...
-    def snapshot_failed(self) -> None: ...
-    def take_log_read(self) -> Backlog | None: ...
-    def log_read_done(self, backlog: Backlog, entries: list[Entry] | None) -> bool: ...
-    def retained_index(self) -> int | None: ...
     def transfer_leadership(self) -> None: ...
 
 
@@ -136,6 +151,8 @@ class ReadyLoop:
         max_wals: int,
     ) -> None:
         self._replica = replica
+        self._snapshots = replica.snapshots
+        self._retention = replica.retention
         self._storage = storage
         self._runtime = runtime
         self._listener = listener
@@ -162,9 +179,9 @@ class ReadyLoop:
                 replica.apply(work.committed)
         else:
             left = True
-        if replica.snapshot_due():
+        if self._snapshots.is_due():
             self.take_snapshot()
-        while (backlog := replica.take_log_read()) is not None:
+        while (backlog := self._retention.wanted_read()) is not None:
             self._read_back(backlog)
         return left
 
@@ -234,7 +251,7 @@ class ReadyLoop:
 
     def _read_back(self, backlog: Backlog) -> None:
         """Read evicted entries; not in the log's queue, where that would delay syncs."""
-        read = backlog.open_reader(self._storage.log_reader)
+        read = backlog.start_read(self._storage.log_reader)
         self._runtime.write_files(read, partial(self._on_read_back, backlog))
 
     def _on_read_back(
@@ -242,7 +259,7 @@ class ReadyLoop:
     ) -> None:
         if error is not None and not isinstance(error, Corrupt):
             raise error
-        if not self._replica.log_read_done(backlog, entries):
+        if not self._retention.read_done(backlog, entries):
             missing = f"entry {backlog.next_read} or a later one is missing"
             self._listener.log_unreadable(f"{error.path}: {error.reason}" if error else missing)
 
@@ -251,7 +268,7 @@ class ReadyLoop:
     def take_snapshot(self) -> None:
         """Encode the current state, one chunk per iteration, and write it beside the log."""
         try:
-            job = self._replica.begin_snapshot()
+            job = self._snapshots.begin()
         except MachineNotSaved as error:
             self._defer_snapshot(error)
         else:
@@ -262,7 +279,7 @@ class ReadyLoop:
             self._defer_snapshot(error)
             return
         self._snapshot_backoff_s = 0.0
-        self._replica.snapshot_done(task.meta)
+        self._snapshots.done(task.meta)
         self._listener.snapshot_saved(task.meta, task.took_s, task.encoding_s)
         self.purge()
 
@@ -271,7 +288,7 @@ class ReadyLoop:
         self._listener.snapshot_deferred(error, again=bool(self._snapshot_backoff_s))
         longer_s = max(2 * self._snapshot_backoff_s, limits.SNAPSHOT_RETRY_S)
         self._snapshot_backoff_s = min(longer_s, limits.SNAPSHOT_MAX_RETRY_S)
-        self._runtime.later(self._snapshot_backoff_s, self._replica.snapshot_failed)
+        self._runtime.later(self._snapshot_backoff_s, self._snapshots.failed)
 
     def purge_regularly(self) -> None:
         """Remove old files now and every PURGE_INTERVAL_S."""
@@ -280,7 +297,7 @@ class ReadyLoop:
 
     def purge(self) -> None:
         """Remove old files; deferred on a full file system that needs space to remove them."""
-        keep_after = self._replica.retained_index()
+        keep_after = self._retention.retained_index()
         purge = partial(self._storage.purge, self._max_snapshots, self._max_wals, keep_after)
         self._runtime.write_files(purge, self._on_purged)
 

@@ -14,7 +14,7 @@ attempt can exist (see `forwarder.py`). Time comes from the injected clock alone
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -79,18 +79,16 @@ from kvraft.core.replica.ready_loop import Work
 from kvraft.core.replica.reauthorization import Reauthorizer
 from kvraft.core.replica.renewals import RenewalLookahead
 from kvraft.core.replica.retention import LogRetention
-from kvraft.core.store import limits as store_limits
+from kvraft.core.replica.snapshots import Snapshots
 from kvraft.core.store.errors import MalformedCommand, MalformedRequest, StoreError
 from kvraft.core.store.limits import WATCH_BURST
 from kvraft.core.store.machine import Applied
 from kvraft.core.store.request import Op, Request, decode_request, encode_request, op_of
 
 if TYPE_CHECKING:
-    from kvraft.core.raft.backlog import Backlog
     from kvraft.core.raft.core import RaftCore
     from kvraft.core.raft.entry import ConfChange
     from kvraft.core.store.machine import Machine
-    from kvraft.core.store.snapshot import SnapshotView
     from kvraft.core.store.store import Store
     from kvraft.lib.clock import Clock
 
@@ -123,6 +121,7 @@ class ReplicaSettings(NamedTuple):
     snapshot_keep_entries: int
     cluster_version: str
     strict_reconfig: bool = True
+    publishes: bool = True  # its name and client URLs; False if it only reads the log
     enable_v3: bool = False
     quota_bytes: int = 0  # of the v2 keys and their history; 0: none
     snapshot_log_bytes: int = limits.SNAPSHOT_LOG_BYTES
@@ -131,19 +130,8 @@ class ReplicaSettings(NamedTuple):
     max_retained_bytes: int = 0  # old data that only slow readers keep; 0: no limit
 
 
-class SnapshotJob(NamedTuple):
-    """A snapshot to be written: its position in the log, and its chunks."""
-
-    meta: SnapshotMeta
-    chunks: Iterator[bytes]
-
-
 class Replica:
     """Connects a `RaftCore` with a `Store`, and tracks this member's pending requests."""
-
-    _snapshot_running = False  # a local snapshot is being written
-    _snapshot_view: SnapshotView | None = None  # its view, once that is open
-    _format_changed = False  # no snapshot has v3 yet, so an earlier release would start on the log
 
     def __init__(
         self,
@@ -206,7 +194,7 @@ class Replica:
         self._reauthorizer = Reauthorizer(self, self._own_changes)  # writes that those outdated
 
         self.retention = _log_retention(settings, core, store)  # when to snapshot and compact
-        self._incoming_snapshots: dict[SnapshotMeta, Store] = {}  # received, not installed yet
+        self.snapshots = Snapshots(self, core, self.retention, settings.snapshot_keep_entries)
         self.snapshot_checksums: dict[int, int] = {}  # observer: log checksum by snapshot index
         self.up_to_date_ns = started_ns  # for observers: the store has all commits up to this time
 
@@ -216,7 +204,7 @@ class Replica:
             self, core, election_ns, enable_v3=settings.enable_v3, quota_bytes=settings.quota_bytes
         )
         self._retired = False  # stopped or removed: new requests are rejected
-        self._published = False  # its name and client URLs are proposed or applied
+        self._published = not settings.publishes  # its name and URLs are proposed or applied
         self.last_leader = 0  # the leader at the last leader change
         self.leader_since_ns = 0  # when that leader appeared
         if self.is_removed(member_id):
@@ -253,7 +241,7 @@ class Replica:
         elif isinstance(frame, _WITH_LOG_TIME):
             self._receive_log_time(frame)
         elif isinstance(frame, _VOTE_REQUESTS):
-            self.core.context = self.log_time.leader_time_ns(frame.last_term)
+            self.core.set_context(self.log_time.leader_time_ns(frame.last_term))
         self.core.step(frame)
 
     def _receive_replica_frame(self, frame: _ReplicaFrame) -> None:
@@ -279,7 +267,7 @@ class Replica:
         """Make heartbeats and their replies carry log time."""
         core, log_time = self.core, self.log_time
         leads = core.role is Role.LEADER
-        core.context = log_time.lead(core.term) if leads else log_time.leader_time_ns()
+        core.set_context(log_time.lead(core.term) if leads else log_time.leader_time_ns())
 
     def _receive_log_time(
         self, frame: Heartbeat | HeartbeatReply | PreVoteReply | VoteReply
@@ -401,23 +389,13 @@ class Replica:
 
     def receive_snapshot(self, message: InstallSnapshot, store: Store) -> None:
         """Pass a leader's snapshot, already decoded into `store`, to the Raft core."""
-        self._incoming_snapshots = {
-            m: s for m, s in self._incoming_snapshots.items() if m.index > self.applied_index
-        }
-        if len(self._incoming_snapshots) < limits.MAX_INCOMING_SNAPSHOTS:
-            self._incoming_snapshots[message.meta] = store
-            self.core.step(message)
-            if self.core.installing != message.meta:
-                self._incoming_snapshots.pop(
-                    message.meta, None
-                )  # of an old term, or not needed any more
+        self.snapshots.receive(message, store)
 
     def reload(self, meta: SnapshotMeta, store: Store) -> None:
         """On an observer: replace the state by a snapshot at the applied index, which Raft would
         ignore as redundant."""
-        self._incoming_snapshots[meta] = store
-        self.core.log.reset(meta.index, meta.term)
-        self._install_snapshot(meta)
+        self.core.restart_log(meta)
+        self._install_snapshot(meta, store)
 
     def propose_check(self, number: int) -> bool:
         """As the leader, have all members compare their data at one entry of the log."""
@@ -495,7 +473,7 @@ class Replica:
     def persisted(self, persist: Persist) -> list[Message]:
         """Record that `persist` is durable, and return the frames that were held back for it."""
         if persist.snapshot is not None:
-            self._install_snapshot(persist.snapshot)
+            self._install_snapshot(persist.snapshot, self.snapshots.take_received(persist.snapshot))
         self.core.persisted(persist)
         if persist.sync and persist.hard_state is not None:
             self.removals.commit_saved(persist.hard_state.commit)
@@ -556,60 +534,6 @@ class Replica:
             self._reauthorizer.release()
         self._wake_watchers()
         self._housekeeping.shrink_history()
-
-    # --- snapshots and the retained log ---------------------------------------------------
-
-    @property
-    def snapshot_index(self) -> int:
-        """The last entry of the newest snapshot."""
-        return self.retention.snapshot_index
-
-    def snapshot_due(self) -> bool:
-        """True if a snapshot should begin now."""
-        if self._snapshot_running:
-            return False
-        v3 = self.store.v3
-        records = 0 if v3 is None else v3.keyspace.record_count
-        keys = self.store.count_nodes() + records * limits.V3_RECORD_WEIGHT
-        return self._format_changed or self.retention.snapshot_due(keys)
-
-    def begin_snapshot(self) -> SnapshotJob:
-        """Open a frozen view of the store; its chunks may be read later."""
-        self._snapshot_running = True
-        self._snapshot_view = view = self.store.snapshot()
-        meta = SnapshotMeta(self.applied_index, self.applied_term, self.core.membership)
-        chunks = view.chunks(store_limits.SNAPSHOT_CHUNK_NODES)
-        return SnapshotJob(meta, self.retention.counted(chunks))
-
-    def snapshot_done(self, meta: SnapshotMeta) -> None:
-        """Record that a snapshot is durable, and compact the log."""
-        if self._snapshot_view is not None and self._snapshot_view.has_v3:
-            self._format_changed = False
-        self._end_snapshot()
-        self.retention.snapshot_taken(meta, self.settings.snapshot_keep_entries)
-
-    def snapshot_failed(self) -> None:
-        """Record that the snapshot could not be written; another one is due at once."""
-        self._end_snapshot()
-
-    def _end_snapshot(self) -> None:
-        self._snapshot_running = False
-        self.retention.snapshot_ended()
-        if self._snapshot_view is not None:  # still open if no chunk was read; it holds garbage
-            self._snapshot_view.close()
-            self._snapshot_view = None
-
-    def take_log_read(self) -> Backlog | None:
-        """See `LogRetention.take_read`."""
-        return self.retention.take_read()
-
-    def log_read_done(self, backlog: Backlog, entries: list[Entry] | None) -> bool:
-        """See `LogRetention.read_done`."""
-        return self.retention.read_done(backlog, entries)
-
-    def retained_index(self) -> int | None:
-        """See `LogRetention.retained_index`."""
-        return self.retention.retained_index()
 
     # --- removal ---------------------------------------------------------------------------
 
@@ -712,7 +636,8 @@ class Replica:
         store = self.store
         if not command:
             if not self.members_without_v3():  # one may have restarted without it meanwhile
-                self._format_changed = self._format_changed or store.v3 is None
+                if store.v3 is None:
+                    self.snapshots.v3_enabled()
                 store.enable_v3()
             return True
         if store.v3 is None:
@@ -874,14 +799,14 @@ class Replica:
         if self.store.v3 is not None:
             self.on_v3_change()
 
-    def _install_snapshot(self, meta: SnapshotMeta) -> None:
-        old, self.store = self.store, self._incoming_snapshots.pop(meta)
+    def _install_snapshot(self, meta: SnapshotMeta, store: Store) -> None:
+        old, self.store = self.store, store
         self.store.attach(self._machine)
         # Must precede any completion: clients may still refer to `old`.
         self.store.take_over(old)
         self.applied_index, self.applied_term = meta.index, meta.term
-        self.retention.snapshot_restored(meta.index, self.store.restored_bytes)
-        self._format_changed = self._housekeeping.v3_activation.is_new_cluster = False
+        self.snapshots.installed(meta)
+        self._housekeeping.v3_activation.is_new_cluster = False
         self.removals.commit_saved(meta.index)
         if self.is_removed(self.core.member_id):
             self.removals.own_removal_found(self.clock.monotonic_ns())
@@ -917,8 +842,6 @@ class Replica:
     def _publish(self) -> None:
         """Publish this member's name and client URLs; retried on each tick until it succeeds."""
         self._published = True
-        if not self.settings.name:
-            return  # an observer, which only reads the log
         info = MemberInfo(self.core.member_id, self.settings.name, (), self.settings.client_urls)
         record = membership.publish_record(info, v3=self.settings.enable_v3)
         self.propose(record, self._on_publish_done)

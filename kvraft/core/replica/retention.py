@@ -23,7 +23,6 @@ from typing import Final, NamedTuple
 from kvraft.core.raft.backlog import Backlog
 from kvraft.core.raft.core import RaftCore
 from kvraft.core.raft.entry import Entry, SnapshotMeta
-from kvraft.core.raft.progress import SNAPSHOT
 from kvraft.core.replica import limits
 from kvraft.errors import StorageError
 
@@ -33,7 +32,7 @@ _EVICTION_STEPS: Final = 16  # to replace all entries in memory: freeing a step 
 class SlowReceiver(NamedTuple):
     """A member or observer that receives the log more slowly than clients extend it."""
 
-    member: int  # 0: an observer
+    member: int | None  # None: an observer
     lag_bytes: int
     dropped: bool  # its backlog has exceeded the limit, so it needs another snapshot
 
@@ -97,13 +96,13 @@ class LogRetention:
         core = self._core
         limit = max(self._log_bytes, self._snapshot_bytes // limits.STALE_SNAPSHOT_DIVISOR)
         is_long = self.bytes_since_snapshot() > limit
-        core.snapshot_is_stale = is_long and core.ticks > self._fresh_until_tick
+        core.set_snapshot_stale(is_long and core.ticks > self._fresh_until_tick)
         self.compact()
 
     def snapshot_ended(self) -> None:
         """Let waiting members have the newest snapshot, whether or not this attempt succeeded."""
         core = self._core
-        core.snapshot_is_stale = core.snapshot_requested = False
+        core.snapshot_attempt_ended()
         self._fresh_until_tick = core.ticks + core.settings.election_ticks
 
     def snapshot_taken(self, meta: SnapshotMeta, keep_entries: int) -> None:
@@ -133,18 +132,20 @@ class LogRetention:
             return
         if _cost(log.size_between(log.first - 1, applied), count) > limit:
             by_size = log.index_before_tail(applied, limit - limit // _EVICTION_STEPS)
-            log.evict(max(by_size, log.first + count // _EVICTION_STEPS))
+            self._core.evict(max(by_size, log.first + count // _EVICTION_STEPS))
             self.compact()
 
     def compact(self) -> None:
         """Drop the entries that a snapshot covers and that no receiver needs."""
         log = self._core.log
         index = covered = min(max(self._tail_index, log.first - 1), self.snapshot_index)
-        for backlog in self.backlogs():
-            if self._retains(backlog, covered):
+        for backlog, member in self.backlogs().items():
+            if self._retains(backlog, member, covered):
                 index = min(index, backlog.position)
+            elif member is None:
+                self.observer_backlogs.remove(backlog)
             else:
-                self._drop(backlog)
+                self._core.drop_backlog(member)
         if index > log.compacted:
             self._core.compact(index)
 
@@ -155,23 +156,26 @@ class LogRetention:
 
     # --- backlogs -----------------------------------------------------------------------
 
-    def backlogs(self) -> list[Backlog]:
-        """The backlogs of all members and observers that this replica is catching up."""
-        members = [progress.backlog for progress in self._core.progress.values()]
-        return [backlog for backlog in members if backlog is not None] + self.observer_backlogs
+    def backlogs(self) -> dict[Backlog, int | None]:
+        """The backlogs that this replica serves, each with its member; None for an observer."""
+        found: dict[Backlog, int | None] = {}
+        for member, backlog in self._core.member_backlogs().items():
+            found[backlog] = member
+        for backlog in self.observer_backlogs:
+            found[backlog] = None
+        return found
 
     def lag_bytes(self, backlog: Backlog) -> int:
         """The size of the entries that its receiver lacks."""
         log = self._core.log
         return log.offset(log.last) - log.offset(backlog.position)
 
-    def take_read(self) -> Backlog | None:
+    def wanted_read(self) -> Backlog | None:
         """Return a backlog whose next entries the driver must now read from the disk."""
         core = self._core
-        if core.log.compacted < core.log.first - 1 or core.replay.needs_read:
+        if core.log.compacted < core.log.first - 1 or core.replay.needs_read():
             for backlog in (core.replay, *self.backlogs()):
-                if backlog.needs_read:
-                    backlog.needs_read = False
+                if backlog.needs_read():
                     return backlog
         return None
 
@@ -182,9 +186,7 @@ class LogRetention:
         Raises StorageError if this member has yet to apply them.
         """
         core = self._core
-        core.send_pending = core.send_pending or bool(core.progress)
-        is_obsolete = backlog.next_read <= core.log.compacted
-        if (entries is not None or is_obsolete) and backlog.fill(entries or [], core.commit):
+        if core.fill_backlog(backlog, entries):
             return True
         if backlog is core.replay:
             raise StorageError(
@@ -197,40 +199,28 @@ class LogRetention:
         self.compact()
         return False
 
-    def _retains(self, backlog: Backlog, covered: int) -> bool:
+    def _retains(self, backlog: Backlog, member: int | None, covered: int) -> bool:
         """Whether to keep a backlog, or to compact up to `covered`. Reports a slow receiver."""
         if backlog.position < self._core.log.compacted:
             return False  # a received snapshot has replaced the log
         if backlog.position < self._unreadable_index <= self.snapshot_index:
             return False
-        if backlog.member and self._is_silent(backlog.member):
+        if member is not None and self._is_silent(member):
             return False
         lag = self.lag_bytes(backlog)
         limit = max(self._log_bytes, self._snapshot_bytes, backlog.snapshot_bytes)
         if self._memory_bytes is not None:
             limit *= limits.BACKLOG_SNAPSHOTS
         if lag > limit and backlog.position < covered:
-            self.on_slow_receiver(SlowReceiver(backlog.member, lag, dropped=True))
+            self.on_slow_receiver(SlowReceiver(member, lag, dropped=True))
             return False
-        if backlog.has_advanced and not backlog.is_too_slow:
-            if backlog.lowest_lag_bytes is None or lag < backlog.lowest_lag_bytes:
-                backlog.lowest_lag_bytes = lag
-            elif lag - backlog.lowest_lag_bytes > limits.LAG_GROWTH_BYTES:
-                backlog.is_too_slow = True
-                self.on_slow_receiver(SlowReceiver(backlog.member, lag, dropped=False))
+        if backlog.note_lag(lag, limits.LAG_GROWTH_BYTES):
+            self.on_slow_receiver(SlowReceiver(member, lag, dropped=False))
         return True
 
     def _is_silent(self, member: int) -> bool:
-        core = self._core
-        progress = core.progress[member]
-        limit = limits.BACKLOG_SILENCE_ELECTIONS * core.settings.election_ticks
-        return progress.state is not SNAPSHOT and core.ticks - progress.active_tick > limit
-
-    def _drop(self, backlog: Backlog) -> None:
-        if backlog.member:
-            self._core.progress[backlog.member].backlog = None
-        else:
-            self.observer_backlogs.remove(backlog)
+        limit = limits.BACKLOG_SILENCE_ELECTIONS * self._core.settings.election_ticks
+        return self._core.silent_ticks(member) > limit
 
 
 def _cost(size: int, count: int) -> int:

@@ -44,6 +44,7 @@ _CONFIG: Final = ReplicaSettings(
     snapshot_count=1 << 62,
     snapshot_keep_entries=0,
     cluster_version=CLUSTER_VERSION,
+    publishes=False,
 )
 
 
@@ -75,7 +76,7 @@ def replay(
     )
     while replica.applied_index < commit:
         work = replica.take_work()
-        if replica.core.replay.needs_read:
+        if replica.core.replay.needs_read():
             _read_back(replica.core.replay, commit, log_reader)
             if work is None:
                 continue
@@ -88,11 +89,9 @@ def replay(
 
 def apply_next(replica: Replica, entry: Entry) -> None:
     """Continue a `replay` that has applied its whole log with one more committed entry."""
-    core, entries = replica.core, [entry]
-    core.log.append_durable(entries)
+    replica.core.append_committed(entry)
     while replica.applied_index < entry.index:  # a large v3 command takes several slices
-        core.commit = core.delivered = entry.index
-        replica.apply(entries)
+        replica.apply(replica.core.take_committed())
 
 
 def members_at(
@@ -197,8 +196,7 @@ def _evicted_entries(recovered: Recovered, log_reader: LogReader) -> Iterator[En
 def _read_back(backlog: Backlog, commit: int, log_reader: LogReader | None) -> None:
     """Load the next evicted entries into a backlog that waits for them. Raises StorageError."""
     assert log_reader is not None, "evicted entries need a reader"
-    backlog.needs_read = False
-    if not backlog.fill(backlog.open_reader(log_reader)(), commit):
+    if not backlog.fill(backlog.start_read(log_reader)(), commit):
         raise StorageError(
             f"entry {backlog.next_read} was purged while the log was read; try again"
         )

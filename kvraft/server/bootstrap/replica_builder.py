@@ -101,6 +101,7 @@ def replica_settings(settings: ServerSettings) -> ReplicaSettings:
         snapshot_keep_entries=SNAPSHOT_KEEP_ENTRIES,
         cluster_version=CLUSTER_VERSION,
         strict_reconfig=settings.strict_reconfig_check,
+        publishes=bool(settings.name),  # an empty name marks a member that has not started
         enable_v3=settings.enable_v3,
         quota_bytes=settings.quota_bytes,
         max_pending_bytes=settings.memory.pending_bytes,

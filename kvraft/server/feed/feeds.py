@@ -327,7 +327,7 @@ class Feeds:
         if backlog is None or backlog not in replica.retention.observer_backlogs:
             backlog = self._begin_backlog(feed)
         source = backlog.source(index + 1)
-        if backlog.needs_read:
+        if backlog.needs_read():
             replica.wake()
         return source
 

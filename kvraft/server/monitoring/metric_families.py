@@ -507,7 +507,7 @@ def _consensus_metrics(parts: MemberParts) -> Iterator[Metric]:
     yield _gauge(
         "kvraft_snapshot_index",
         "Index of the last entry in the newest snapshot.",
-        replica.snapshot_index,
+        replica.retention.snapshot_index,
     )
     yield _counter(
         "kvraft_snapshot_failed_total",

@@ -124,7 +124,7 @@ def warn_of_slow_receiver(slow: SlowReceiver) -> None:
     _log.warning(
         "%s cannot catch up: it receives the log more slowly than clients write, and is %d MB"
         " behind%s; give it a faster link or disk, or reduce the writes",
-        f"member {slow.member:x}" if slow.member else "an observer",
+        "an observer" if slow.member is None else f"member {slow.member:x}",
         slow.lag_bytes // 10**6,
         ", so it needs another snapshot" if slow.dropped else "",
     )

@@ -102,8 +102,7 @@ class ObserverState:
             entries=[],
             applied=0,
         )
-        # Without a name it publishes nothing.
-        settings = settings._replace(name="", memory_log_bytes=None)
+        settings = settings._replace(publishes=False, memory_log_bytes=None)
         self.replica = Replica(settings, core, Store(), clock, incarnation=1, machine=NullMachine())
         self._apply_waiters: dict[Callable[[], None], _Progress] = {}
         self.reads = SourceReads()
@@ -235,12 +234,12 @@ class ObserverState:
         """Keep only as much of the log as downstream observers need."""
         replica = self.replica
         if (
-            replica.applied_index > replica.snapshot_index + 2 * KEPT_ENTRIES
+            replica.applied_index > replica.retention.snapshot_index + 2 * KEPT_ENTRIES
             or replica.retention.bytes_since_snapshot() > KEPT_LOG_BYTES
         ):
             core = replica.core
             last = SnapshotMeta(replica.applied_index, replica.applied_term, core.membership)
-            replica.snapshot_done(last)
+            replica.snapshots.done(last)
 
 
 def _contradicts_v3(new: Store, old: Store) -> bool:

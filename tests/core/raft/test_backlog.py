@@ -45,10 +45,8 @@ def written_log(rng, disk):
 
 def read_back(backlog, storage, index, commit):
     while (source := backlog.source(index)) is None:
-        assert backlog.needs_read
-        backlog.needs_read = False
-        backlog.reader = backlog.reader or storage.log_reader(backlog.next_read)
-        assert backlog.fill(backlog.reader(), commit)
+        assert backlog.needs_read()
+        assert backlog.fill(backlog.start_read(storage.log_reader)(), commit)
     return source
 
 
@@ -95,9 +93,8 @@ def test_backlog_is_filled_only_up_to_the_commit_index():
     entries = entries_of(1, 1, 1, 1)
     backlog = Backlog(evicted_log(entries, 2), 0)
     assert backlog.source(1) is None
-    backlog.reader = list
-    assert backlog.fill(entries, commit=3)
-    assert (backlog.source(1).last, backlog.reader) == (3, None)
+    assert backlog.fill(backlog.start_read(lambda _: entries.copy)(), commit=3)
+    assert backlog.source(1).last == 3
 
 
 def test_backlog_rejects_a_gap():
@@ -141,7 +138,7 @@ def test_restart_delivers_the_evicted_entries_from_the_disk(seed):
     delivered = []
     while core.has_ready():
         delivered += core.ready().committed
-        if core.replay.needs_read:
+        if core.replay.needs_read():
             assert not core.has_ready()
             read_back(core.replay, storage, len(delivered) + 1, core.commit)
     assert delivered == entries[: found.hard_state.commit]

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any
 
 from kvraft.core.raft.entry import Membership, SnapshotMeta
 from kvraft.core.replica import limits
 from kvraft.core.replica.ready_loop import ReadyLoop, SnapshotTask
-from kvraft.core.replica.replica import SnapshotJob
+from kvraft.core.replica.snapshots import SnapshotJob
 from kvraft.errors import DiskFull
 
 META = SnapshotMeta(1, 1, Membership((1,), ()))
@@ -36,7 +37,8 @@ class Timer(Stub):
 
 def test_snapshot_retries_back_off_while_the_disk_is_full() -> None:
     timer = Timer()
-    loop = ReadyLoop(Stub(), Stub(), timer, Stub(), max_snapshots=1, max_wals=1)
+    replica = SimpleNamespace(snapshots=Stub(), retention=Stub())
+    loop = ReadyLoop(replica, Stub(), timer, Stub(), max_snapshots=1, max_wals=1)
     attempt = SnapshotTask(timer, SnapshotJob(META, iter(())), Stub().on_done)
 
     def pause_s(error: DiskFull) -> float:

@@ -446,31 +446,31 @@ def test_reads_survive_a_change_of_the_leader(cluster: Cluster) -> None:
 
 def snapshot(cluster: Cluster, number: int) -> int:
     """Take a snapshot at a member, keep it for transfers, and return its index."""
-    job = cluster[number].begin_snapshot()
+    job = cluster[number].snapshots.begin()
     cluster.snapshots[job.meta.index] = Store.restore(job.chunks)
-    cluster[number].snapshot_done(job.meta)
+    cluster[number].snapshots.done(job.meta)
     return job.meta.index
 
 
 def test_snapshot_is_due_after_snapshot_count_entries_and_one_runs_at_a_time() -> None:
     cluster = Cluster(1, snapshot_count=20)
     leader = cluster.elect(1)
-    while not leader.snapshot_due():
+    while not leader.snapshots.is_due():
         cluster.put(1, b"/a")
         cluster.settle()
     assert leader.applied_index == 21
-    job = leader.begin_snapshot()
-    assert not leader.snapshot_due()
-    leader.snapshot_failed()
-    assert leader.snapshot_due()
-    job = leader.begin_snapshot()
+    job = leader.snapshots.begin()
+    assert not leader.snapshots.is_due()
+    leader.snapshots.failed()
+    assert leader.snapshots.is_due()
+    job = leader.snapshots.begin()
     assert job.meta.index == 21
     cluster.put(1, b"/a", b"later")
     cluster.settle()
     store = Store.restore(job.chunks)
     assert store.index == leader.store.index - 1, "it excludes later writes"
-    leader.snapshot_done(job.meta)
-    assert not leader.snapshot_due()
+    leader.snapshots.done(job.meta)
+    assert not leader.snapshots.is_due()
     assert leader.core.log.first == 22
 
 
@@ -481,7 +481,7 @@ def with_many_keys() -> Cluster:
     for number in range(300):
         cluster.put(1, b"/many/%d" % number)
         cluster.settle()
-    cluster[1].snapshot_done(cluster[1].begin_snapshot().meta)
+    cluster[1].snapshots.done(cluster[1].snapshots.begin().meta)
     return cluster
 
 
@@ -495,7 +495,7 @@ def test_snapshots_of_many_keys_wait_for_more_changes_unless_those_are_large(
 ) -> None:
     cluster = with_many_keys()
     before = cluster[1].applied_index
-    while not cluster[1].snapshot_due():
+    while not cluster[1].snapshots.is_due():
         cluster.put(1, b"/a", value)
         cluster.settle()
     assert cluster[1].applied_index - before == changes
@@ -508,8 +508,8 @@ def test_the_log_in_memory_is_limited_in_bytes() -> None:
     for _ in range(16):
         cluster.put(1, b"/a", b"x" * 4_000_000)
         cluster.settle()
-    assert leader.snapshot_due()
-    leader.snapshot_done(leader.begin_snapshot().meta)
+    assert leader.snapshots.is_due()
+    leader.snapshots.done(leader.snapshots.begin().meta)
     assert len(leader.core.log.entries) == 3
 
 
@@ -571,10 +571,10 @@ def test_a_read_that_waits_for_an_index_in_the_snapshot_is_released() -> None:
 
 def test_local_snapshot_is_discarded_if_a_newer_one_was_installed() -> None:
     cluster, index = lagging()
-    own = cluster[3].begin_snapshot().meta
+    own = cluster[3].snapshots.begin().meta
     cluster.heal()
     cluster.tick(3)
-    cluster[3].snapshot_done(own)
+    cluster[3].snapshots.done(own)
     assert own.index < index
     assert cluster[3].core.snapshot.index == index
 

@@ -83,11 +83,11 @@ def test_snapshot_includes_the_state_machine() -> None:
     for number in range(10):
         submit(cluster, 1, b"%d" % number)
         cluster.settle()
-    job = cluster[1].begin_snapshot()
+    job = cluster[1].snapshots.begin()
     submit(cluster, 1, b"100")
     cluster.settle()
     cluster.snapshots[job.meta.index] = Store.restore(job.chunks)
-    cluster[1].snapshot_done(job.meta)
+    cluster[1].snapshots.done(job.meta)
     cluster.heal()
     cluster.tick(3 * ELECTION_TICKS)
     assert totals(machines) == [145, 145, 145]
@@ -126,7 +126,7 @@ def test_malformed_command_from_an_earlier_release_is_skipped() -> None:
 def test_text_state_in_a_snapshot_of_an_earlier_release_is_restored() -> None:
     chunks = [
         packb([APP_STATE_CHUNK, "42"]) if unpackb(chunk)[0] == APP_STATE_CHUNK else chunk
-        for chunk in adders(1)[0][1].begin_snapshot().chunks
+        for chunk in adders(1)[0][1].snapshots.begin().chunks
     ]
     machine = Adder()
     Store.restore(iter(chunks)).attach(machine)
@@ -149,15 +149,15 @@ def test_a_state_that_cannot_be_read_back_is_rejected() -> None:
         ((int(part) for part in "x"), "failed: ValueError"),
     ):
         with pytest.raises(MachineNotSaved, match=rf"Unsaveable\.snapshot\(\) .*{why}"):
-            list(cluster[1].begin_snapshot().chunks)
-        cluster[1].snapshot_failed()
+            list(cluster[1].snapshots.begin().chunks)
+        cluster[1].snapshots.failed()
 
 
 def restored_snapshot() -> Store:
     cluster, _ = adders(1)
     submit(cluster, 1, b"42")
     cluster.settle()
-    return Store.restore(cluster[1].begin_snapshot().chunks)
+    return Store.restore(cluster[1].snapshots.begin().chunks)
 
 
 def test_snapshot_with_machine_state_requires_a_state_machine() -> None:

@@ -143,9 +143,9 @@ def test_member_without_the_v3_flag_still_applies_and_expires_v3_data(cluster: C
 
 
 def test_enabling_v3_is_followed_by_a_snapshot_that_earlier_releases_refuse(cluster):
-    assert cluster[2].snapshot_due()
-    cluster[2].snapshot_done(cluster[2].begin_snapshot().meta)
-    assert not cluster[2].snapshot_due()
+    assert cluster[2].snapshots.is_due()
+    cluster[2].snapshots.done(cluster[2].snapshots.begin().meta)
+    assert not cluster[2].snapshots.is_due()
 
 
 @pytest.mark.parametrize("event", ["nothing", "leader change", "snapshot", "restart"])
@@ -171,16 +171,16 @@ def test_entry_applied_in_slices_is_atomic_and_precedes_later_requests(cluster, 
         cluster.isolate(3)
         submit(cluster, 1, compaction=m.CompactionRequest(3))
         cluster.settle()
-        job = cluster[1].begin_snapshot()
+        job = cluster[1].snapshots.begin()
         cluster.snapshots[job.meta.index] = Store.restore(job.chunks)
-        cluster[1].snapshot_done(job.meta)
+        cluster[1].snapshots.done(job.meta)
         cluster.heal()
         cluster.tick(3)
         assert not deleted.unavailable.definite
     monkeypatch.undo()
     slow.core.redeliver()
     if event == "restart":
-        meta, chunks = slow.begin_snapshot()
+        meta, chunks = slow.snapshots.begin()
         state = HardState(slow.core.term, slow.core.vote, slow.core.commit)
         entries = slow.core.log.slice(meta.index + 1, slow.core.log.last)
         recovered = Recovered(Identity(0, 9), state, meta, entries, [])
@@ -225,8 +225,8 @@ def test_frequent_elections_do_not_keep_a_lease_alive(cluster: Cluster, term_tic
 
 def test_snapshot_that_fails_before_its_first_chunk_unpins_the_keyspace(cluster: Cluster) -> None:
     """As when the disk is too full to create its file."""
-    cluster[1].begin_snapshot()
-    cluster[1].snapshot_failed()
+    cluster[1].snapshots.begin()
+    cluster[1].snapshots.failed()
     assert not cluster[1].store.v3.keyspace.is_pinned()
 
 
@@ -244,5 +244,5 @@ def test_log_and_snapshot_bytes_stay_in_format_1_without_v3() -> None:
             parts.append(entry.data)
         elif (stamp := decode_request(entry.data)[1]).time_ns:
             parts.append(encode_request(0, stamp._replace(ttl_seconds=None)))
-    parts += cluster[1].begin_snapshot().chunks
+    parts += cluster[1].snapshots.begin().chunks
     assert sha256(b"".join(parts)).hexdigest().startswith("0a4fc8491d3a6b42")

@@ -42,31 +42,30 @@ class StoredCluster(Cluster):
         if number == 1 and work.persist is not None:
             self.storage.save(work.persist.hard_state, work.persist.entries, True)
         super()._do(work, number, replica)
-        if number == 1 and replica.snapshot_due():
+        if number == 1 and replica.snapshots.is_due():
             self._take_snapshot(replica)
 
     def settle(self):
         super().settle()
-        while (backlog := self[1].take_log_read()) is not None:
+        while (backlog := self[1].retention.wanted_read()) is not None:
             self._read_back(self[1], backlog)
             super().settle()
 
     def _take_snapshot(self, replica):
-        job = replica.begin_snapshot()
+        job = replica.snapshots.begin()
         chunks, writer = list(job.chunks), self.storage.snapshot_writer(job.meta)
         writer.commit()
         self.snapshot_bytes += sum(map(len, chunks))
         self.snapshots[job.meta.index] = Store.restore(chunks)
-        replica.snapshot_done(job.meta)
-        self.storage.purge(1, 1, replica.retained_index())
+        replica.snapshots.done(job.meta)
+        self.storage.purge(1, 1, replica.retention.retained_index())
 
     def _read_back(self, replica, backlog):
-        backlog.reader = backlog.reader or self.storage.log_reader(backlog.next_read)
         try:
-            entries = backlog.reader()
+            entries = backlog.start_read(self.storage.log_reader)()
         except Corrupt:
             entries = None
-        self.unreadable += not replica.log_read_done(backlog, entries)
+        self.unreadable += not replica.retention.read_done(backlog, entries)
 
     def write_values(self, count, distinct=1, value=VALUE):
         """Write records: unlike keys, they leave no events that snapshots would include."""
@@ -120,7 +119,7 @@ def test_only_a_small_snapshot_count_overrides_the_size_of_the_last_snapshot(tri
     if trigger == "count":
         leader.core.propose([b""] * (count + 1))
     cluster.settle()
-    assert leader.snapshot_due() is due
+    assert leader.snapshots.is_due() is due
 
 
 def test_restored_store_knows_the_size_of_its_snapshot():
@@ -142,7 +141,7 @@ def test_lagging_follower_receives_evicted_entries_from_the_disk():
     cluster.heal()
     cluster.tick(2)
     assert cluster[3].store.digest() == cluster.leader.store.digest()
-    assert (cluster.snapshots, cluster.leader.retention.backlogs()) == ({}, [])
+    assert (cluster.snapshots, cluster.leader.retention.backlogs()) == ({}, {})
 
 
 def test_follower_needs_one_snapshot_even_if_more_are_taken_during_the_transfer():
@@ -154,7 +153,7 @@ def test_follower_needs_one_snapshot_even_if_more_are_taken_during_the_transfer(
     cluster.tick(2)
     assert cluster[3].store.digest() == cluster.leader.store.digest()
     assert (cluster.transfers(), cluster.slow_receivers, cluster.unreadable) == ([transfer], [], 0)
-    cluster.storage.purge(1, 1, cluster.leader.retained_index())
+    cluster.storage.purge(1, 1, cluster.leader.retention.retained_index())
     assert cluster.wal_bytes() < retained_bytes
 
 
@@ -164,15 +163,17 @@ def test_leader_tries_to_replace_a_stale_snapshot_before_sending_it(saves):
     cluster.isolate(3)
     cluster.write_values(12, distinct=12)
     cluster.write_until_snapshots(1)
-    stale_index = cluster.leader.snapshot_index
+    stale_index = cluster.leader.retention.snapshot_index
     cluster.write_values(5)
     cluster.tick(ELECTION_TICKS + 1)
-    assert cluster.leader.snapshot_index == stale_index
+    assert cluster.leader.retention.snapshot_index == stale_index
     if not saves:
-        cluster._take_snapshot = lambda replica: replica.snapshot_failed()
+        cluster._take_snapshot = lambda replica: replica.snapshots.failed()
     cluster.heal()
     cluster.tick(3)
-    assert cluster[3].snapshot_index == (cluster.leader.applied_index if saves else stale_index)
+    assert cluster[3].retention.snapshot_index == (
+        cluster.leader.applied_index if saves else stale_index
+    )
     assert cluster[3].store.digest() == cluster.leader.store.digest()
 
 
@@ -193,7 +194,7 @@ def test_backlog_is_dropped_when_it_can_no_longer_be_sent(end):
     cluster = StoredCluster()
     cluster.begin_transfer()
     cluster.isolate(3)
-    assert cluster.leader.retained_index() is not None
+    assert cluster.leader.retention.retained_index() is not None
     if end == "leader change":
         cluster.leader.transfer_leadership(2)
     else:
@@ -201,7 +202,7 @@ def test_backlog_is_dropped_when_it_can_no_longer_be_sent(end):
     cluster.tick(
         limits.BACKLOG_SILENCE_ELECTIONS * ELECTION_TICKS + 1 if end == "unreachable" else 2
     )
-    assert cluster.leader.retained_index() is None
+    assert cluster.leader.retention.retained_index() is None
 
 
 def test_unreadable_log_is_replaced_by_a_snapshot():

@@ -216,7 +216,7 @@ def test_partitioned_follower_catches_up_after_two_quick_snapshots() -> None:
     act(run, "heal long partition", **cut)
     advance(run, 3)
     assert run.world.faults["snapshot taken"] == 4
-    assert isolated.replica.snapshot_index
+    assert isolated.replica.retention.snapshot_index
     end(run)
 
 

@@ -126,7 +126,7 @@ def test_a_member_resumes_after_its_snapshot():
     for number in range(5):
         cluster.put(1, b"/%d" % number)
         cluster.settle()
-    job = leader.begin_snapshot()
+    job = leader.snapshots.begin()
     store = Store.restore(job.chunks)
     assert store.digest() == leader.store.digest()
     after = Entry(9, job.meta.index + 1, EntryKind.NORMAL, b"")

@@ -159,17 +159,17 @@ def test_observer_needs_one_snapshot_although_its_source_takes_others_meanwhile(
         member.put("/a", str(number))
     stored = list(log.entries)
     log.evict(replica.applied_index - 5)
-    replica.snapshot_done(replica.begin_snapshot().meta)
-    assert replica.retained_index() == snapshot_index
+    replica.snapshots.done(replica.snapshots.begin().meta)
+    assert replica.retention.retained_index() == snapshot_index
 
     member.feeds.resume(feed)
     loop.all()
     assert state.replica.applied_index == snapshot_index
-    assert replica.log_read_done(replica.take_log_read(), stored)
+    assert replica.retention.read_done(replica.retention.wanted_read(), stored)
     member.feeds.advance()
     assert_same(state, member)
-    assert state.replica.snapshot_index == snapshot_index
-    assert replica.retained_index() is None
+    assert state.replica.retention.snapshot_index == snapshot_index
+    assert replica.retention.retained_index() is None
 
 
 def test_observer_that_waits_for_the_disk_is_not_reported_as_current() -> None:
@@ -207,6 +207,6 @@ def test_log_is_retained_until_the_link_of_a_catching_up_observer_has_drained() 
     feed.link = SimpleNamespace(write=write_and_congest)
     loop.all()
     assert_same(state, member)
-    assert member.replica.retained_index() is not None
+    assert member.replica.retention.retained_index() is not None
     member.feeds.resume(feed)
-    assert member.replica.retained_index() is None
+    assert member.replica.retention.retained_index() is None

@@ -164,10 +164,10 @@ def test_snapshot_with_fewer_changes_is_detected_as_a_replaced_history() -> None
 def test_an_observer_resumes_without_a_snapshot_even_right_after_one() -> None:
     site = Site()
     member = site.member("abc")
-    member.replica.core.snapshot_taken(member.replica.begin_snapshot().meta)
+    member.replica.core.snapshot_taken(member.replica.snapshots.begin().meta)
     member.replica.core.compact(member.replica.applied_index - 1)
     state = site.copy_of(member)
-    assert state.replica.snapshot_index == member.replica.applied_index
+    assert state.replica.retention.snapshot_index == member.replica.applied_index
     store = state.replica.store
     member.put("/later", "1")
     Link(member, state)

@@ -56,12 +56,12 @@ class RecordedCluster(Cluster):
 
     def snapshot(self) -> int:
         """Take a snapshot on member 1, and return its index."""
-        job = self[1].begin_snapshot()
+        job = self[1].snapshots.begin()
         writer = self.storage.snapshot_writer(job.meta)
         for chunk in job.chunks:
             writer.write(chunk)
         writer.commit()
-        self[1].snapshot_done(job.meta)
+        self[1].snapshots.done(job.meta)
         return job.meta.index
 
     def request(self, request: Request) -> int:

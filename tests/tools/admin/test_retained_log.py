@@ -180,9 +180,9 @@ def test_log_begins_again_at_a_received_snapshot(tmp_path, until):
     cluster.isolate(1)
     cluster.put(2, b"/missed")
     cluster.tick()
-    job = cluster[2].begin_snapshot()
+    job = cluster[2].snapshots.begin()
     cluster.snapshots[job.meta.index] = Store.restore(job.chunks)
-    cluster[2].snapshot_done(job.meta)
+    cluster[2].snapshots.done(job.meta)
     cluster.heal()
     cluster.tick(15)
     assert f"available is raft index {job.meta.index}" in until(job.meta.index - 1).err

@@ -1,0 +1,116 @@
+"""The snapshots of one replica: the one that it is writing, and those that it has received.
+
+`retention.py` decides when the log is long enough for a snapshot. The Ready loop writes it.
+
+Invariant: at most one local snapshot is being written, and its frozen view is closed when it ends.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, NamedTuple, Protocol
+
+from kvraft.core.raft.entry import SnapshotMeta
+from kvraft.core.replica import limits
+from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
+
+if TYPE_CHECKING:
+    from kvraft.core.raft.core import RaftCore
+    from kvraft.core.raft.message import InstallSnapshot
+    from kvraft.core.replica.retention import LogRetention
+    from kvraft.core.store.snapshot import SnapshotView
+    from kvraft.core.store.store import Store
+
+
+class SnapshotJob(NamedTuple):
+    """A snapshot to be written: its position in the log, and its chunks."""
+
+    meta: SnapshotMeta
+    chunks: Iterator[bytes]
+
+
+class AppliedState(Protocol):
+    """The part of `Replica` that a snapshot captures; it is documented there."""
+
+    store: Store
+    applied_index: int
+    applied_term: int
+
+
+class Snapshots:
+    """Tracks the snapshots that are not yet durable, or not yet installed."""
+
+    def __init__(
+        self, replica: AppliedState, core: RaftCore, retention: LogRetention, keep_entries: int
+    ) -> None:
+        """`keep_entries`: of the log before a snapshot, for followers that lag a little."""
+        self.is_running = False  # a local snapshot is being written
+        self._replica = replica
+        self._core = core
+        self._retention = retention
+        self._keep_entries = keep_entries
+        self._view: SnapshotView | None = None  # of the running snapshot, once that is open
+        self._lacks_v3 = False  # so an earlier release would start on a log that it cannot read
+        self._received: dict[SnapshotMeta, Store] = {}  # not installed yet
+
+    # --- local snapshots ------------------------------------------------------------------
+
+    def is_due(self) -> bool:
+        """True if a snapshot should begin now."""
+        if self.is_running:
+            return False
+        store = self._replica.store
+        records = 0 if store.v3 is None else store.v3.keyspace.record_count
+        keys = store.count_nodes() + records * limits.V3_RECORD_WEIGHT
+        return self._lacks_v3 or self._retention.snapshot_due(keys)
+
+    def v3_enabled(self) -> None:
+        """Make a snapshot due until one has the v3 key space, which changes the data format."""
+        self._lacks_v3 = True
+
+    def begin(self) -> SnapshotJob:
+        """Open a frozen view of the store; its chunks may be read later."""
+        replica = self._replica
+        self.is_running = True
+        self._view = view = replica.store.snapshot()
+        meta = SnapshotMeta(replica.applied_index, replica.applied_term, self._core.membership)
+        return SnapshotJob(meta, self._retention.counted(view.chunks(SNAPSHOT_CHUNK_NODES)))
+
+    def done(self, meta: SnapshotMeta) -> None:
+        """Record that a snapshot is durable, and compact the log."""
+        if self._view is not None and self._view.has_v3:
+            self._lacks_v3 = False
+        self._end()
+        self._retention.snapshot_taken(meta, self._keep_entries)
+
+    def failed(self) -> None:
+        """Record that the snapshot could not be written; another one is due at once."""
+        self._end()
+
+    def _end(self) -> None:
+        self.is_running = False
+        self._retention.snapshot_ended()
+        if self._view is not None:  # still open if no chunk was read; it holds garbage
+            self._view.close()
+            self._view = None
+
+    # --- received snapshots ---------------------------------------------------------------
+
+    def receive(self, message: InstallSnapshot, store: Store) -> None:
+        """Pass a leader's snapshot to the Raft core, and keep its store if the core accepts it."""
+        applied = self._replica.applied_index
+        self._received = {meta: s for meta, s in self._received.items() if meta.index > applied}
+        if len(self._received) < limits.MAX_INCOMING_SNAPSHOTS:
+            self._received[message.meta] = store
+            self._core.step(message)
+            if self._core.installing != message.meta:  # of an old term, or not needed any more
+                del self._received[message.meta]
+
+    def take_received(self, meta: SnapshotMeta) -> Store:
+        """Return the store of a received snapshot that is now durable."""
+        return self._received.pop(meta)
+
+    def installed(self, meta: SnapshotMeta) -> None:
+        """Record that the replica's store was replaced by that of this snapshot."""
+        self._retention.snapshot_restored(meta.index, self._replica.store.restored_bytes)
+        self._lacks_v3 = False
