@@ -114,7 +114,9 @@ class RunningMember:
         self.config = config
         self.replica = replica_builder.build_replica(
             config.replica,
-            replica_builder.raft_settings(identity.member_id, config.replica.election_ticks),
+            replica_builder.raft_settings(
+                identity.member_id, config.replica.election_ticks, config.replica.memory_log_bytes
+            ),
             random.Random(),
             clock,
             opened.incarnation,

@@ -96,7 +96,7 @@ spec:
                 http://kvraft-2.$(DOMAIN):2379"
             - {name: ETCD_ENABLE_V3, value: "true"}
             - {name: ETCD_AUTO_COMPACTION_RETENTION, value: 1h}
-            # 128 MiB for v2, and again for v3. Allow 200 MB of memory, plus three times their sum.
+            # 128 MiB for v2, and again for v3. Allow 100 MB of memory, plus twice their sum.
             - {name: ETCD_QUOTA_BACKEND_BYTES, value: "134217728"}
           resources:
             requests: {cpu: 500m, memory: 1Gi}

@@ -135,6 +135,37 @@ def test_a_cluster_with_v3_auth_is_upgraded_member_by_member(commit: str, tmp_pa
             assert call(member, "kv/range", tokens[0], **APP_KEYS)["count"] == str(len(written))
 
 
+@pytest.mark.slow
+@pytest.mark.linux
+@pytest.mark.released
+@pytest.mark.timeout(300)
+def test_an_upgrade_under_a_memory_limit_fails_no_write(tmp_path: Path) -> None:
+    """The cluster holds as much as the manual of 0.4.0 allowed: twice the data, and 300 MB."""
+    limit_bytes, value = 512 << 20, bytes(1_000_000)
+    released.unpack(tmp_path / "old", released.RELEASES["0.4.0"])
+    with Cluster(released.command(tmp_path / "old"), 3, tmp_path) as cluster:
+        members = cluster.members
+        for member in members:
+            member.prefix = ("prlimit", f"--data={limit_bytes}")
+            member.extra_flags = (V3, "--election-timeout=3000")
+        cluster.start()
+        for number in range((limit_bytes - 300_000_000) // 2 // len(value)):
+            call(members[0], "kv/put", key=b"%d" % number, value=value)
+
+        for upgraded in members:
+            restart(upgraded)
+            cluster.wait_ready()
+            for member in members:
+                call(member, "kv/put", key=b"small", lease=call(member, "lease/grant", TTL=9)["ID"])
+                assert member.call("PUT", "/v2/keys/small", {"value": "v2"}).status in (200, 201)
+        assert "alarms" not in call(members[0], "maintenance/alarm")
+        members[0].terminate()
+        report = subprocess.run(
+            [*members[0].arguments(), "--check"], capture_output=True, check=True
+        )
+        assert b"The v3 keys use 54% of the 218 MB" in report.stdout
+
+
 def make_archive(commit: str) -> None:
     with tempfile.TemporaryDirectory() as name:
         released.unpack((place := Path(name)) / "old", commit)

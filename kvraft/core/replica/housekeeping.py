@@ -44,25 +44,19 @@ class LeaderState(Protocol):
     leader_since_ns: int
 
     def members_without_v3(self) -> list[int]: ...
+    def v2_quota_bytes(self) -> int: ...
 
 
 class Housekeeping:
     """Appends a leader's own entries. Except for `append`, it does nothing on other members."""
 
     def __init__(
-        self,
-        replica: LeaderState,
-        core: RaftCore,
-        election_ns: int,
-        *,
-        enable_v3: bool,
-        quota_bytes: int,
+        self, replica: LeaderState, core: RaftCore, election_ns: int, *, enable_v3: bool
     ) -> None:
-        """`enable_v3` and `quota_bytes` are those of `ReplicaSettings`."""
+        """`enable_v3` is that of `ReplicaSettings`."""
         self.v3_activation = V3Activation(core, election_ns, enable_v3=enable_v3)
         self._replica = replica
         self._core = core
-        self._quota_bytes = quota_bytes
         self._evictor = quota.HistoryEvictor()
         self._last_sync_ns = 0  # when this leader last stamped log time
         self._stamp_term = 0  # of this leader's last stamp of either kind
@@ -114,11 +108,11 @@ class Housekeeping:
     def shrink_history(self) -> None:
         """Keep the v2 history within the quota, if there is one."""
         replica, core = self._replica, self._core
-        if not self._quota_bytes or core.role is not Role.LEADER:
+        if core.role is not Role.LEADER or not (quota_bytes := replica.v2_quota_bytes()):
             return
         if replica.applied_index >= self._eviction_round_index:
             now_ns, ahead = replica.clock.monotonic_ns(), core.log.last - replica.applied_index
-            fillers = self._evictor.fillers(replica.store, self._quota_bytes, now_ns, ahead)
+            fillers = self._evictor.fillers(replica.store, quota_bytes, now_ns, ahead)
             if fillers and self.append(fillers, timed=False):
                 self._eviction_round_index = core.log.last
 

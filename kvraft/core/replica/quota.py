@@ -1,4 +1,4 @@
-"""The quota of the v2 key space: which writes grow it, and how its history is kept within it.
+"""The quotas: how v2 and v3 share one, which v2 writes grow it, and how the v2 history fits in.
 
 A member decides before it proposes a write, never when it applies one, so members with another
 quota, or of a release without any, keep the same state.
@@ -19,6 +19,7 @@ from kvraft.core.store.request import Op, Request, encode_request
 from kvraft.core.store.store import Store
 
 RESERVE_DIVISOR: Final = 8  # of 256 MB, the history keeps enough for 1000 changes of 4 KB values
+MAX_SHARED_RESERVE_BYTES: Final = 100_000_000  # of a shared quota; the keys may use the rest
 EXCEEDED: Final = "the v2 keys fill their quota; delete keys, or raise --quota-backend-bytes"
 TOO_LARGE: Final = "the write would exceed the quota; delete keys, or raise --quota-backend-bytes"
 EVICTION_AGE_NS: Final = 5 * 10**9  # watchers have read an event by then; spaces the evictions
@@ -28,6 +29,22 @@ CONFLICT_VALUE_BYTES: Final = 64 << 10  # what a race can add unchecked; locks h
 _CREATING_OPS: Final = frozenset((Op.SET, Op.CREATE, Op.CREATE_IN_ORDER))
 _WRITING_OPS: Final = _CREATING_OPS | {Op.UPDATE, Op.COMPARE_AND_SWAP}
 _FILLER_RECORD: Final = b"/history"
+
+
+def v2_bytes(store: Store, quota_bytes: int, min_bytes: int) -> int:
+    """Return the quota of v2 now. The arguments are those of `ReplicaSettings`."""
+    if not min_bytes:
+        return quota_bytes
+    left_bytes = max(min_bytes, quota_bytes - (0 if store.v3 is None else store.v3.size_bytes))
+    keys_bytes = left_bytes - MAX_SHARED_RESERVE_BYTES
+    return max(left_bytes, keys_bytes + keys_bytes // (RESERVE_DIVISOR - 1))
+
+
+def v3_bytes(store: Store, quota_bytes: int, min_bytes: int, max_bytes: int) -> int:
+    """Return the quota of v3 now; `max_bytes` is its own. The v2 history makes way for it."""
+    if not min_bytes:
+        return max_bytes
+    return min(max_bytes, max(min_bytes, quota_bytes - store.keys_bytes))
 
 
 def keys_limit_bytes(quota_bytes: int) -> int:

@@ -128,6 +128,7 @@ class ReplicaSettings(NamedTuple):
     memory_log_bytes: int | None = limits.MEMORY_LOG_BYTES  # None: there is no disk to evict to
     max_pending_bytes: int = limits.MAX_PENDING_BYTES
     max_retained_bytes: int = 0  # old data that only slow readers keep; 0: no limit
+    min_quota_bytes: int = 0  # of each API, if they share `quota_bytes`; 0: each has its own quota
 
 
 class Replica:
@@ -200,9 +201,7 @@ class Replica:
 
         self.readiness = Readiness(self, core, started_ns + 2 * election_ns)  # to serve clients
         self.removals = Removals(member_id, election_ns, tick_ns)  # its own, and those of others
-        self._housekeeping = Housekeeping(
-            self, core, election_ns, enable_v3=settings.enable_v3, quota_bytes=settings.quota_bytes
-        )
+        self._housekeeping = Housekeeping(self, core, election_ns, enable_v3=settings.enable_v3)
         self._retired = False  # stopped or removed: new requests are rejected
         self._published = not settings.publishes  # its name and URLs are proposed or applied
         self.last_leader = 0  # the leader at the last leader change
@@ -333,7 +332,7 @@ class Replica:
             cause = OVERLOADED
         elif (growth := pending.growth_bytes) and (
             rejection := quota.rejection(
-                self.store, self.settings.quota_bytes, self.proposals.growth_bytes, growth
+                self.store, self.v2_quota_bytes(), self.proposals.growth_bytes, growth
             )
         ):
             pending.done(rejection)
@@ -343,6 +342,15 @@ class Replica:
             return
         self.proposals.failed += 1
         pending.done(Unavailable(cause, definite=True))
+
+    def v2_quota_bytes(self) -> int:
+        """Return the quota of the v2 keys and their history now; 0 if there is none."""
+        return quota.v2_bytes(self.store, self.settings.quota_bytes, self.settings.min_quota_bytes)
+
+    def v3_quota_bytes(self, max_bytes: int) -> int:
+        """Return the quota for a v3 command that is proposed now, given the quota of v3 alone."""
+        settings = self.settings
+        return quota.v3_bytes(self.store, settings.quota_bytes, settings.min_quota_bytes, max_bytes)
 
     def change_membership(
         self, change: MemberChange, done: ChangeDone, authorizer: Authorizer | None = None

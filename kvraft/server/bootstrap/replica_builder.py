@@ -23,6 +23,7 @@ from kvraft.core.raft.entry import (
 )
 from kvraft.core.raft.settings import RaftSettings
 from kvraft.core.replica import membership
+from kvraft.core.replica.limits import MEMORY_LOG_BYTES
 from kvraft.core.replica.membership import ChangeContext
 from kvraft.core.replica.outcomes import MemberInfo
 from kvraft.core.replica.replica import Replica, ReplicaSettings
@@ -77,16 +78,22 @@ def initial_entries(members: Iterable[MemberInfo]) -> tuple[list[Entry], HardSta
     return entries, HardState(term=FIRST_TERM, vote=0, commit=len(entries))
 
 
-def raft_settings(member_id: int, election_ticks: int) -> RaftSettings:
-    """Build the Raft core's settings; a tick is one heartbeat."""
+def raft_settings(
+    member_id: int, election_ticks: int, memory_log_bytes: int | None = None
+) -> RaftSettings:
+    """Build the Raft core's settings; a tick is one heartbeat.
+
+    The limits for entries that are not applied yet shrink with the limit for those that are.
+    """
+    share = (memory_log_bytes or MEMORY_LOG_BYTES) / MEMORY_LOG_BYTES
     return RaftSettings(
         member_id=member_id,
         election_ticks=election_ticks,
         heartbeat_ticks=1,
         max_append_bytes=limits.MAX_APPEND_BYTES,
         max_inflight_appends=limits.MAX_INFLIGHT_APPENDS,
-        max_inflight_bytes=limits.MAX_INFLIGHT_BYTES,
-        max_uncommitted_bytes=limits.MAX_UNCOMMITTED_BYTES,
+        max_inflight_bytes=int(share * limits.MAX_INFLIGHT_BYTES),
+        max_uncommitted_bytes=int(share * limits.MAX_UNCOMMITTED_BYTES),
     )
 
 
@@ -104,6 +111,8 @@ def replica_settings(settings: ServerSettings) -> ReplicaSettings:
         publishes=bool(settings.name),  # an empty name marks a member that has not started
         enable_v3=settings.enable_v3,
         quota_bytes=settings.quota_bytes,
+        min_quota_bytes=settings.min_quota_bytes,
+        memory_log_bytes=settings.memory.log_bytes,
         max_pending_bytes=settings.memory.pending_bytes,
         max_retained_bytes=settings.memory.retained_bytes or settings.total_quota_bytes,
     )

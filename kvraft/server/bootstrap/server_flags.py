@@ -268,8 +268,9 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
                 "quota-backend-bytes",
                 _read_quota,
                 0,
-                help="Memory for v2 keys and their history, and as much again for v3; 0 means what "
-                "fits the memory limit, or without one no quota for v2, and 2 GiB for v3",
+                help="Memory for v2 keys and their history, and as much again for v3; 0 means one "
+                "quota for both that fits the memory limit, or without one no quota for v2, and "
+                "2 GiB for v3",
             ),
             _choice(
                 "auto-compaction-mode",

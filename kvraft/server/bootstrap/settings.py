@@ -17,7 +17,7 @@ from contextlib import suppress
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, NamedTuple, TextIO
 
-from kvraft.core.replica.limits import DEFAULT_SNAPSHOT_COUNT, MAX_PENDING_BYTES
+from kvraft.core.replica.limits import DEFAULT_SNAPSHOT_COUNT, MAX_PENDING_BYTES, MEMORY_LOG_BYTES
 from kvraft.lib.go.durations import parse_seconds
 from kvraft.lib.net.urls import (
     MAX_PORT,
@@ -82,6 +82,7 @@ class MemoryLimits(NamedTuple):
     response_bytes: int = MAX_UNSENT_BYTES
     pending_bytes: int = MAX_PENDING_BYTES
     retained_bytes: int = 0  # by slow readers; 0: as much as the quotas
+    log_bytes: int = MEMORY_LOG_BYTES
 
 
 class ServerSettings(NamedTuple):
@@ -148,6 +149,7 @@ class ServerSettings(NamedTuple):
     v3: V3Config = V3Config()
     from_environment: frozenset[str] = frozenset()
     memory: MemoryLimits = MemoryLimits()
+    min_quota_bytes: int = 0  # of each API, if they share `quota_bytes`; 0: each has its own quota
 
     @property
     def required_files(self) -> tuple[int, int]:

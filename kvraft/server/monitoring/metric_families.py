@@ -173,7 +173,8 @@ def collect_families(parts: MemberParts, http: HttpMetrics) -> list[Metric]:
     if http.v3 is not None:
         families += [*_member_metrics(parts, http), *grpc_metrics(http.v3)]
         if parts.replica.store.v3 is not None:
-            families += _mvcc_metrics(parts.replica.store.v3, http.v3.quota_bytes)
+            quota_bytes = parts.replica.v3_quota_bytes(http.v3.quota_bytes)
+            families += _mvcc_metrics(parts.replica.store.v3, quota_bytes)
     return families
 
 
@@ -618,7 +619,7 @@ def _process_metrics(parts: MemberParts, http: HttpMetrics) -> Iterator[Metric]:
     yield _gauge(
         "kvraft_db_quota_bytes",
         "The part of the quota that v2 keys and values may fill; 0 without a quota.",
-        keys_limit_bytes(parts.replica.settings.quota_bytes),
+        keys_limit_bytes(parts.replica.v2_quota_bytes()),
     )
     yield _gauge("kvraft_history_size_bytes", "Size of the v2 history.", store.history.size_bytes)
     yield _histogram(

@@ -430,7 +430,12 @@ class Driver:
 async def reclaim_regularly(replica: Replica, on_fatal: Callable[[BaseException], None]) -> None:
     """Free removed directories and replaced stores, one slice per event loop iteration."""
     settings = replica.settings
-    readers = SlowReaders(replica.store, settings.max_retained_bytes, settings.quota_bytes)
+    readers = SlowReaders(
+        replica.store,
+        settings.max_retained_bytes,
+        settings.quota_bytes,
+        is_shared=settings.min_quota_bytes > 0,
+    )
     try:
         while True:
             readers.enforce_limit(replica.store)

@@ -395,7 +395,7 @@ class Member:
         v3 = self._replica.store.v3
         if v3 is not None and v3.alarms and self._replica.settings.enable_v3:
             return V3_NO_SPACE
-        if quota.is_exceeded(self._replica.store, self._replica.settings.quota_bytes):
+        if quota.is_exceeded(self._replica.store, self._replica.v2_quota_bytes()):
             return V2_NO_SPACE
         return ""
 

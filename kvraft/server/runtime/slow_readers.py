@@ -66,8 +66,14 @@ class _Account:
 class SlowReaders:
     """Watches the views of a replica's store, also after a snapshot has replaced that store."""
 
-    def __init__(self, store: Store, limit_bytes: int, quota_bytes: int = 0) -> None:
-        """A limit of 0 is none. The readers may also use what v2 leaves of its quota."""
+    def __init__(
+        self, store: Store, limit_bytes: int, quota_bytes: int = 0, *, is_shared: bool = False
+    ) -> None:
+        """A limit of 0 is none. The readers may also use what is left of the quota of v2.
+
+        `is_shared`: v3 counts towards that quota too.
+        """
+        self._is_shared = is_shared
         self._quota_bytes = quota_bytes
         self._limit_bytes = limit_bytes
         self._views = store.views
@@ -82,7 +88,9 @@ class SlowReaders:
         snapshots: list[FrozenTree] = [view for view in views if type(view) is SnapshotView]
         self._v2.update(views, _v2_mark(store), is_replaced=is_replaced)
         self._v3.update(snapshots, _v3_mark(store), is_replaced=is_replaced)
-        unused_bytes = max(0, self._quota_bytes - store.keys_bytes - store.history.size_bytes)
+        v3_bytes = _v3_mark(store).size_bytes if self._is_shared else 0
+        used_bytes = store.keys_bytes + store.history.size_bytes + v3_bytes
+        unused_bytes = max(0, self._quota_bytes - used_bytes)
         while self._v2.opened and self._evict_one(self._limit_bytes + unused_bytes):
             pass
 

@@ -208,7 +208,9 @@ class KvWrites:
         renewals: list[_Renewal] = []
         template: RenewalTemplate | None = None
         while (request := requests.poll()) is not None:
-            template = template or RenewalTemplate(backend.command(call.caller))
+            if template is None:  # renewals need no quota; with a constant one, they all look alike
+                command = backend.command(call.caller)
+                template = RenewalTemplate(command._replace(quota_bytes=backend.config.quota_bytes))
             renewal = _Renewal(call)
             backend.submit_encoded(template.encode(request), renewal.complete, timed=True)
             renewals.append(renewal)

@@ -204,7 +204,8 @@ class Upkeep:
         return revision - self._backend.config.keep_revisions
 
     def _warn_about_quota(self) -> None:
-        store, quota = self._backend.store, self._backend.config.quota_bytes
+        backend = self._backend
+        store, quota = backend.store, backend.replica.v3_quota_bytes(backend.config.quota_bytes)
         advice = (
             "delete keys and run `etcdctl compact`, set --auto-compaction-retention, "
             "or raise --quota-backend-bytes"

@@ -64,7 +64,7 @@ class MemberBackend(Backend):
         auth = self.store.auth
         if auth.is_enabled:
             auth.user_of(caller)
-        quota_bytes, proposer = self.config.quota_bytes, self.member_id
+        quota_bytes, proposer = self.replica.v3_quota_bytes(self.config.quota_bytes), self.member_id
         if caller.name:
             return Command(quota_bytes, proposer, put, txn=txn, caller=caller)
         return Command(quota_bytes, proposer, put, None, txn)

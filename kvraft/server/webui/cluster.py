@@ -38,11 +38,12 @@ def report(running: RunningMember) -> dict[str, Any]:
     tree: dict[str, Any] = member.observer_stats(versions=True)
     http = running.client_port.metrics
     durations = http.durations[:OTHER]
-    quota_bytes = keys_limit_bytes(running.replica.settings.quota_bytes)
+    quota_bytes = keys_limit_bytes(running.replica.v2_quota_bytes())
     memory = {"v2": {"bytes": store.keys_bytes, "quota": quota_bytes}}
     if http.v3 is not None and store.v3 is not None:
         durations += [each.durations for name, each in http.v3.methods.items() if ".KV/" in name]
-        memory["v3"] = {"bytes": store.v3.size_bytes, "quota": http.v3.quota_bytes}
+        quota_bytes = running.replica.v3_quota_bytes(http.v3.quota_bytes)
+        memory["v3"] = {"bytes": store.v3.size_bytes, "quota": quota_bytes}
     return {
         "version": __version__,
         "raft": member.diagnostics.raft_status(),

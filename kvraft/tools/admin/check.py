@@ -19,15 +19,16 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TextIO
 from urllib.parse import urlsplit
 
 from kvraft.core.ids import format_id
+from kvraft.core.replica import quota
 from kvraft.core.storage import PosixFiles, Storage
 from kvraft.core.storage import datadir_status as datadir_status
 from kvraft.core.storage.datadir import Paths
-from kvraft.errors import StorageError
+from kvraft.errors import StorageError, drop_tracebacks
 from kvraft.lib.files import DIRECTORY_MODE, parent
 from kvraft.lib.http.slots import connection_cap
 from kvraft.lib.net.tls import TlsError
 from kvraft.lib.net.urls import parse_address, resolve_host
-from kvraft.lib.program import process
+from kvraft.lib.program import memory, process
 from kvraft.lib.program.logs import NOTICE
 from kvraft.lib.program.process import StartRefused
 from kvraft.lib.quoting import one_line, without_credentials
@@ -40,6 +41,7 @@ from kvraft.server.bootstrap import (
     rendezvous,
     replica_builder,
     running_cluster,
+    sizing,
 )
 from kvraft.server.bootstrap import limits as start_limits
 from kvraft.server.bootstrap import settings as server_settings
@@ -59,6 +61,7 @@ from kvraft.server.transport import limits as transport_limits
 from kvraft.server.transport.tls import Tls, TlsFiles, prepare
 
 if TYPE_CHECKING:
+    from kvraft.core.store.store import Store
     from kvraft.server.bootstrap.settings import ServerSettings
 
 
@@ -140,6 +143,10 @@ def examine(settings: ServerSettings) -> Iterator[Finding]:
         yield from _check_proxy_members(settings)
     elif is_new_member(settings):
         yield from _check_new_member(settings, tls)
+    if kind is not ProcessKind.PROXY:
+        settings, lines = sizing.fit_to_memory(settings, memory.available_bytes())
+        for line in lines:
+            yield (warning if line.level > NOTICE else ok)(_sentence(line.text))
     yield from check_disk(settings, kind, os.geteuid())
     yield from _check_log_files(settings.log_outputs)
     yield from _check_clock(time.time())
@@ -154,6 +161,10 @@ def _check_log_files(outputs: Iterable[str]) -> Iterator[Finding]:
                 f"Cannot write the log file {path}; create its directory, make it writable, or "
                 "correct --log-outputs."
             )
+
+
+def _sentence(text: str) -> str:
+    return f"{text[0].upper()}{text[1:]}."
 
 
 def _pluralize(number: int, word: str) -> str:
@@ -282,7 +293,7 @@ def _check_certificates(
     if client is not None and peer is not None:
         yield from map(warning, peer_port_warnings(settings, client, peer))
     if kind is ProcessKind.PROXY and (text := open_proxy_warning(settings)):
-        yield warning(f"{text[0].upper()}{text[1:]}.")
+        yield warning(_sentence(text))
     return peer
 
 
@@ -549,15 +560,18 @@ def _check_data_dir_content(
                     f"Another process is using {paths.data} (it holds {lock}); stop it first, or "
                     "choose another --data-dir."
                 )
-            yield from _check_member_data(files, settings, paths)
+            yield from _check_member_data(files, settings, paths, is_running=bool(lock))
         else:
             yield ok(f"{paths.data} has no member data yet; a new member will be created.")
     except StorageError as problem:
         yield error(f"Cannot use the data directory: {problem}.")
+    except MemoryError as problem:
+        drop_tracebacks(problem)  # they keep what was loaded
+        yield error("The data does not fit in the memory limit; raise the limit.")
 
 
 def _check_member_data(
-    files: PosixFiles, settings: ServerSettings, paths: Paths
+    files: PosixFiles, settings: ServerSettings, paths: Paths, *, is_running: bool
 ) -> Iterator[Finding]:
     found = datadir_status.read_status(files, settings.data_dir, settings.wal_dir)
     recovered = found.recovered
@@ -571,8 +585,12 @@ def _check_member_data(
         yield warning(f"The member can start, but a file is corrupt: {text}.")
     for text in [*found.remarks, *recovered.repaired]:
         yield warning(f"{text}.")
-    if settings.enable_v3:
-        yield from _check_auth(files, settings)
+    # A running member may share its memory limit with this process.
+    if settings.enable_v3 or (settings.quota_bytes and not is_running):
+        store = open_directory(files, settings.data_dir, settings.wal_dir).replica.store
+        yield from _check_quotas(store, settings)
+        if settings.enable_v3:
+            yield from _check_auth(store)
     newest = max(files.modified_s(f"{paths.wal}/{name}") for name in files.list_dir(paths.wal))
     if newest > time.time() + CLOCK_BACKWARD_S:
         yield warning(
@@ -581,13 +599,31 @@ def _check_member_data(
         )
 
 
-def _check_auth(files: PosixFiles, settings: ServerSettings) -> Iterator[Finding]:
+def _check_quotas(store: Store, settings: ServerSettings) -> Iterator[Finding]:
+    quotas = (settings.quota_bytes, settings.min_quota_bytes)
+    usage = {"v2": (store.keys_bytes, quota.keys_limit_bytes(quota.v2_bytes(store, *quotas)))}
+    if settings.enable_v3 and store.v3 is not None:
+        usage["v3"] = (store.v3.size_bytes, quota.v3_bytes(store, *quotas, settings.v3.quota_bytes))
+    remedy = "the memory limit" if settings.min_quota_bytes else "--quota-backend-bytes"
+    for api, (used_bytes, limit_bytes) in usage.items():
+        if not limit_bytes:
+            continue
+        text = (
+            f"The {api} keys use {100 * used_bytes // limit_bytes}% of the "
+            f"{sizing.megabytes(limit_bytes)} that the quota allows"
+        )
+        if used_bytes >= limit_bytes:
+            yield warning(f"{text}, so new keys will be rejected; raise {remedy}, or delete keys.")
+        else:
+            yield ok(f"{text}.")
+
+
+def _check_auth(store: Store) -> Iterator[Finding]:
     from kvraft.core.mvcc.auth import partial_protection  # only clusters with v3 load it
 
-    store = open_directory(files, settings.data_dir, settings.wal_dir).replica.store
     has_v3_auth = store.v3 is not None and store.v3.auth.is_enabled
     if text := partial_protection(v2=store.is_auth_enabled(), v3=has_v3_auth):
-        yield warning(f"{text[0].upper()}{text[1:]}.")
+        yield warning(_sentence(text))
 
 
 def _check_permissions(files: PosixFiles, paths: Paths, own_uid: int) -> Iterator[Finding]:

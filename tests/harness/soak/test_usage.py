@@ -9,7 +9,7 @@ from jepsen_like.soak.usage import MB, Gauges, check_memory, leftovers
 
 
 def check(rounds_mb: list[int], peak_mb: int = 230) -> None:
-    check_memory("m1", [size * MB for size in rounds_mb], peak_mb * MB, data_bytes=10 * MB)
+    check_memory("m1", [size * MB for size in rounds_mb], peak_mb * MB, data_bytes=65 * MB)
 
 
 @pytest.mark.parametrize("rounds_mb", [[50], [50, 100, 150, 160, 160], [50, 50, 50, 50, 150]])

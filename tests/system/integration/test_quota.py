@@ -48,7 +48,7 @@ def test_member_above_its_new_quota_starts_and_recovers_after_a_delete(one):
 @needs_prlimit
 @pytest.mark.parametrize("size", [MB // 5, MB])
 def test_with_a_quota_a_member_survives_floods_under_a_memory_limit(one, size):
-    one.prefix = ("prlimit", f"--data={296 * MB}")
+    one.prefix = ("prlimit", f"--data={164 * MB}")
     start(one, "--quota-backend-bytes", str(32 * MB))  # the limit follows the sizing rule
     form = "value=" + "x" * size
 

@@ -16,8 +16,9 @@ from itertools import count
 import pytest
 
 from jepsen_like.cluster.members import free_ports
-from kvraft.core.raft.entry import HardState
+from kvraft.core.raft.entry import Entry, EntryKind, HardState
 from kvraft.core.storage import PosixFiles, Storage
+from kvraft.core.store.request import Op, Request, encode_request
 from kvraft.server.bootstrap.certificates import Certificates
 from kvraft.server.bootstrap.process_kind import ProcessKind
 from kvraft.server.bootstrap.replica_builder import initial_entries, new_cluster
@@ -49,13 +50,14 @@ class Setup:
             words += ("--initial-cluster", f"default={self.peer}")
         return parsed(*words, *more)
 
-    def create_member(self):
-        """Create a member's data in the directory."""
+    def create_member(self, *requests):
+        """Create a member's data in the directory, with these committed v2 requests."""
         bootstrap = new_cluster({"default": [self.peer]}, "etcd-cluster", "default")
         entries, state = initial_entries(bootstrap.members)
-        storage = Storage.create(
-            PosixFiles(), str(self.data), bootstrap.identity, entries, HardState(*state)
-        )
+        for index, request in enumerate(requests, len(entries) + 1):
+            entries.append(Entry(state.term, index, EntryKind.NORMAL, encode_request(0, request)))
+        state = HardState(state.term, state.vote, len(entries))
+        storage = Storage.create(PosixFiles(), str(self.data), bootstrap.identity, entries, state)
         storage.close()
 
 
@@ -328,6 +330,22 @@ def test_existing_member_data_overrides_bootstrap_and_proxy_flags(place):
     _only_finding(OK, found, "belongs to member")
     _only_finding(WARNING, found, "so --proxy has no effect")
     assert sorted(path for path in place.data.rglob("*")) == before
+
+
+@pytest.mark.parametrize(
+    ("limit_mb", "flags", "severity", "part"),
+    [
+        (None, ["--quota-backend-bytes=2000000"], WARNING, "raise --quota-backend-bytes"),
+        (16, [], WARNING, "will be rejected; raise the memory limit"),
+        (1000, ["--enable-v3"], OK, "use 0% of the 393 MB"),
+    ],
+)
+def test_quota_is_compared_with_the_stored_keys(
+    place, monkeypatch, limit_mb, flags, severity, part
+):
+    monkeypatch.setattr(check.memory, "available_bytes", lambda: limit_mb and limit_mb * 10**6)
+    place.create_member(Request(Op.SET, b"/large", bytes(2_000_000)))
+    assert part in _only_finding(severity, _examine(place, *flags), "The v2 keys use")
 
 
 def test_locked_data_directory_is_an_error(place):
