@@ -24,6 +24,7 @@ DEV = "dev"
 LAB = "lab"
 """The subcommand that runs the hosts of a cloud-config on this machine."""
 
+_TOOLS_GC_THRESHOLD = 100_000  # allocations; a store has no cycles, so scanning it only costs time
 _HINT = '"kvraft dev" starts a development cluster; "kvraft --help" lists all flags'
 
 
@@ -38,6 +39,7 @@ def main(argv: list[str] | None = None) -> None:
         system.exit_if(system.unix_only(f"kvraft {words[0]}"))
         from kvraft.tools.admin.commands import COMMANDS
 
+        gc.set_threshold(_TOOLS_GC_THRESHOLD)
         sys.exit(COMMANDS[words[0]](words[1:]))
     if words and words[0] == DEV:
         from kvraft.tools.dev.main import main as dev

@@ -522,10 +522,10 @@ class RaftCore:
         """Deliver the entries after `applied` again: the driver has stopped before them."""
         self.delivered = self.applied
 
-    def append_committed(self, entry: Entry) -> None:
-        """Offline: extend the log by an entry that is known to be durable and committed."""
-        self.log.append_durable([entry])
-        self.commit = entry.index
+    def append_committed(self, entries: list[Entry]) -> None:
+        """Offline: extend the log by entries that are known to be durable and committed."""
+        self.log.append_durable(entries)
+        self.commit = entries[-1].index
 
     # --- input: backlogs -------------------------------------------------------------------
 

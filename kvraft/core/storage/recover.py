@@ -54,6 +54,7 @@ from kvraft.errors import Corrupt, ForeignData
 from kvraft.lib.files import Files, unreadable_error
 
 EVICTION_BYTES: Final = 1 << 20  # of log between evictions: reused memory causes no page faults
+_BATCH_BYTES: Final = 64 << 10  # of log per batch of a replay: its entries stay in the CPU's cache
 _CORRUPT: Final = "corrupted snapshot file"
 
 
@@ -154,13 +155,13 @@ class _Replay:
         self.evicted = None
         self.state = adopted_state(self.state, meta)
 
-    def take(self, last: int) -> list[Entry]:
-        """Remove and return the entries up to index `last`."""
+    def take(self, last: int) -> Iterator[list[Entry]]:
+        """Remove the entries up to index `last`, and yield them unless there are none."""
         taken = self.entries[: max(0, last - self.base)]
         if taken:
             del self.entries[: len(taken)]
             self.base, self.base_term = taken[-1].index, taken[-1].term
-        return taken
+            yield taken
 
     def evict(self, snapshot: SnapshotMeta | None) -> None:
         """Evict the committed entries after the snapshot, except for the last entry of the log."""
@@ -242,11 +243,11 @@ def recover(
 
 def committed_entries(
     files: Files, wal_dir: str, names: list[SegmentName], last: int
-) -> Iterator[Entry]:
-    """Yield the entries of consecutive segments up to `last`, which must be committed.
+) -> Iterator[list[Entry]]:
+    """Yield the entries of consecutive segments up to `last`, which must be committed, in batches.
 
-    Replaced entries are left out. The index jumps where a received snapshot has replaced the log.
-    Only one segment is in memory at a time. Raises Corrupt or ForeignData.
+    Replaced entries are left out. The index jumps between two batches where a received snapshot has
+    replaced the log. Only one segment is in memory at a time. Raises Corrupt or ForeignData.
     """
     replay: _Replay | None = None
     previous: Segment | None = None
@@ -257,12 +258,18 @@ def committed_entries(
         else:
             _check_continuity(previous, segment, replay)
             replay.state = segment.head.state
+        taken_at = 0
         for record in segment.scan.records[1:]:
+            if record.kind == RecordKind.SNAPSHOT or record.offset - taken_at > _BATCH_BYTES:
+                yield from replay.take(min(replay.state.commit, last))
+                taken_at = record.offset
             _replay_or_raise(segment.path, record, replay)
-            yield from replay.take(min(replay.state.commit, last))
-            if replay.base >= last:
-                return
             del record  # it may be a view of the whole segment
+            if replay.state.commit >= last:
+                break
+        yield from replay.take(min(replay.state.commit, last))
+        if replay.base >= last:
+            return
         previous = segment = _without_contents(segment)
     if replay is not None:
         yield from replay.take(last)

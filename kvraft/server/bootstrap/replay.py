@@ -87,10 +87,10 @@ def replay(
     return replica
 
 
-def apply_next(replica: Replica, entry: Entry) -> None:
-    """Continue a `replay` that has applied its whole log with one more committed entry."""
-    replica.core.append_committed(entry)
-    while replica.applied_index < entry.index:  # a large v3 command takes several slices
+def apply_next(replica: Replica, entries: list[Entry]) -> None:
+    """Continue a `replay` that has applied its whole log with more committed entries."""
+    replica.core.append_committed(entries)
+    while replica.applied_index < entries[-1].index:  # a large v3 command takes several slices
         replica.apply(replica.core.take_committed())
 
 

@@ -43,6 +43,8 @@ usage: kvraft [flags]           start a cluster member or a proxy
                                 create, verify and restore backups; see their --help
        kvraft log DATA-DIR      list who changed which key, and when
        kvraft restore-keys      write some keys of a backup to a running cluster
+       kvraft force-new-cluster
+                                recover a stopped member after the loss of its quorum
 """
 
 EXAMPLES: Final = """\

@@ -2,17 +2,19 @@
 
 A replay begins at a snapshot and needs the whole log after it. A busy member takes thousands of
 snapshots in a day, so only a few of them are kept: the first of each part of the period. Their ages
-are those of the files, which a restart does not change.
+are those of the files, which a restart does not change. Received snapshots are kept too, because
+the log has a gap before each of them.
 """
 
 from __future__ import annotations
 
 import time
+from contextlib import closing, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from kvraft.core.storage.snapshots import snapshot_names
-from kvraft.errors import DiskFull
+from kvraft.core.storage.snapshots import SnapshotReader, snapshot_names
+from kvraft.errors import Corrupt, DiskFull
 from kvraft.lib.files import PosixFiles, disk_errors
 from kvraft.lib.program.logs import logger
 
@@ -21,6 +23,7 @@ if TYPE_CHECKING:
     from kvraft.server.runtime.disk_queue import DiskQueue
 
 PARTS: Final = 8  # of the period: that many more snapshots, and an eighth more log than it needs
+MAX_RECEIVED: Final = 8  # the newest: a member that keeps falling behind must not fill its disk
 AMPLE_FREE_BYTES: Final = (
     2 * 10**9
 )  # the manual's smallest disk; with less, old files may refill it
@@ -35,14 +38,23 @@ def retained_snapshots(retention_s: int, snap_dir: str) -> list[int]:
     """
     files = PosixFiles()
     begin_s = time.time() - retention_s
-    kept, last_part = [0], None
+    kept, received, last_part = [0], [], None
     for name in snapshot_names(files.list_dir(snap_dir)):
-        written_s = files.modified_s(f"{snap_dir}/{name.file_name()}")
+        path = f"{snap_dir}/{name.file_name()}"
+        written_s = files.modified_s(path)
         part = written_s * PARTS // retention_s
         if part != last_part:
             kept = [name.index] if written_s <= begin_s else [*kept, name.index]
+        elif _is_received(files, path):
+            received.append(name.index)
         last_part = part
-    return kept
+    return sorted(kept + [index for index in received[-MAX_RECEIVED:] if index > kept[0]])
+
+
+def _is_received(files: PosixFiles, path: str) -> bool:
+    with suppress(Corrupt), closing(SnapshotReader(files, path)) as reader:
+        return reader.header.log_end < reader.header.meta.index
+    return False
 
 
 class SpaceReclaimer:

@@ -9,6 +9,7 @@ import shlex
 import sys
 import time
 from collections.abc import Callable, Sequence
+from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -47,7 +48,8 @@ from kvraft.tools.admin.download import (
     DownloadFailed,
     download,
 )
-from kvraft.tools.admin.retained_log import RetainedLog, undated_note
+from kvraft.tools.admin.entry_times import Cutoff
+from kvraft.tools.admin.retained_log import RetainedLog
 
 if TYPE_CHECKING:
     from kvraft.core.replica.replica import Replica
@@ -76,7 +78,7 @@ Save a cluster's keys, users and roles to a file, or copy a data directory.
   Back up the data directory of a running or stopped member:
     kvraft backup --data-dir /var/lib/kvraft --out m.backup
   Back up an earlier state; kvraft log shows the raft index and the time of each change:
-    kvraft backup --data-dir /var/lib/kvraft --until 41 --out before.backup
+    kvraft backup --data-dir /var/lib/kvraft --before 42 --out before.backup
     kvraft backup --data-dir /var/lib/kvraft --until 2026-03-01T14:05:00Z --out before.backup
   Copy a data directory with new IDs, as etcdctl does; start it with --force-new-cluster:
     kvraft backup --data-dir /var/lib/kvraft --backup-dir /backup/kvraft
@@ -114,6 +116,9 @@ def backup(argv: list[str]) -> int:
     add_moment(
         parser, "--until", "save --data-dir as it was after this raft index, or at this time"
     )
+    parser.add_argument(
+        "--before", type=int, metavar="INDEX", help="save it as it was just before this raft index"
+    )
     parser.add_argument("--out", metavar="FILE", help="file to write; - is standard output")
     parser.add_argument(
         "--format",
@@ -135,8 +140,11 @@ def backup(argv: list[str]) -> int:
         parser.error("--backup-dir requires --data-dir")
     if flags.format == "etcd" and flags.backup_dir:
         parser.error("--format etcd requires --out FILE")
-    if flags.until is not None and not (flags.data_dir and flags.out):
-        parser.error("--until requires --data-dir DIR and --out FILE")
+    if flags.until is not None and flags.before is not None:
+        parser.error("cannot use --before together with --until")
+    for name in ("until", "before"):
+        if getattr(flags, name) is not None and not (flags.data_dir and flags.out):
+            parser.error(f"--{name} requires --data-dir DIR and --out FILE")
     if flags.source is not None:
         if flags.format != "etcd" or flags.data_dir or flags.endpoints or flags.discovery_srv:
             parser.error("--from requires --format etcd, and replaces --endpoint and --data-dir")
@@ -211,7 +219,7 @@ def _backup_online(
 
 def _backup_offline(flags: argparse.Namespace) -> int:
     output, report = _prepare_output(flags.out)
-    if flags.until is None:
+    if flags.until is None and flags.before is None:
         found = open_directory(PosixFiles(), flags.data_dir, flags.wal_dir)
         identity, replica = found.recovered.identity, found.replica
         notes = [f"omitted {describe_uncommitted(found)}"] if found.uncertain_entries else []
@@ -229,14 +237,20 @@ def _backup_offline(flags: argparse.Namespace) -> int:
 
 
 def _state_until(flags: argparse.Namespace) -> tuple[Identity, Replica, list[str]]:
-    """Replay a data directory up to --until; also return what the user should know about that."""
+    """Replay a data directory up to --until or --before; also return notes for the user."""
     with progress_line() as progress:
-        retained = RetainedLog(PosixFiles(), flags.data_dir, flags.wal_dir, [flags.until], progress)
-        retained.check_retained(flags.until)
-        replica, omits_machine = retained.state_at(retained.index_at(flags.until))
-    notes = list(retained.remarks)
-    if count := retained.undated_after(flags.until):
-        notes.append(undated_note(count))
+        retained = RetainedLog(PosixFiles(), flags.data_dir, flags.wal_dir, progress)
+        if isinstance(flags.until, datetime):
+            cutoff = Cutoff(flags.until)
+            retained.survey([cutoff])
+            retained.check_time(flags.until, cutoff)
+            index, notes = cutoff.index, [cutoff.describe(), *retained.doubts(cutoff)]
+        else:
+            index, notes = flags.until if flags.before is None else flags.before - 1, []
+            retained.survey()
+            retained.check_index("--until" if flags.before is None else "--before", index)
+        replica, omits_machine = retained.state_at(index)
+    notes += retained.remarks
     if omits_machine:
         notes.append("omitted the state of the application's state machine")
     return retained.identity, replica, notes

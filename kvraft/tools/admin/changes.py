@@ -9,10 +9,13 @@ Invariant: nothing is read from the values of auth records, from password hashes
 from __future__ import annotations
 
 import json
+import re
+import shlex
 import sys
 from base64 import b64encode
 from collections.abc import Callable, Iterator
-from datetime import timedelta
+from datetime import datetime, timedelta
+from functools import lru_cache
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.core.auth.model import ROLES, USERS
@@ -21,12 +24,13 @@ from kvraft.core.mvcc import messages
 from kvraft.core.raft.entry import ConfChangeKind, Entry, EntryKind, decode_conf_change
 from kvraft.core.replica.authorization import RECORD_OPS
 from kvraft.core.store.node import File, Node
-from kvraft.core.store.request import Op, decode_request, op_of
+from kvraft.core.store.request import Op, decode_request, op_of, v3_command_offset
 from kvraft.lib import protobuf
 from kvraft.lib.quoting import quote, without_credentials
 from kvraft.server.bootstrap.replay import apply_next
 from kvraft.server.runtime.backup import retry_on_corruption
-from kvraft.tools.admin.retained_log import Moment, RetainedLog, Stamp, format_time, undated_note
+from kvraft.tools.admin.entry_times import Batch, Cutoff, Moment, Stamp, format_span, format_time
+from kvraft.tools.admin.retained_log import RetainedLog
 
 if TYPE_CHECKING:
     from kvraft.core.mvcc.store import MvccStore
@@ -34,11 +38,15 @@ if TYPE_CHECKING:
     from kvraft.core.storage import Files
     from kvraft.core.store.event import Event
 
-RECLAIM_INTERVAL: Final = 64  # entries between two rounds of freeing removed keys and revisions
-RECLAIM_NODES: Final = 10_000  # per step; the round goes on until nothing is left
+MAX_DELETION_PAUSE: Final = timedelta(minutes=1)  # within one mistake, even if it is typed by hand
+MAX_WRITTEN_KEYS: Final = 100_000  # remembered during a run of deletions: about 10 MB
 
-_ROW: Final = "{:>10}  {:<25}  {:<8}  {:<3}  {:<14}  {}"
-_HEADER: Final = _ROW.format("RAFT INDEX", "TIME", "USER", "API", "OPERATION", "KEY")
+# The beginning of a v3 command that is a put or a renewal, after its quota and its proposer.
+_PUT_OR_RENEWAL: Final = re.compile(rb"(?:[\x08\x10][\x80-\xff]*[\x00-\x7f])*[\x1a\x4a]")
+_DELETIONS: Final = ("delete", "compareAndDelete")
+_ROW: Final = "%10s  %-25s  %-8s  %-3s  %-14s  %s"
+_HEADER: Final = _ROW % ("RAFT INDEX", "TIME", "USER", "API", "OPERATION", "KEY")
+_JSON: Final = json.JSONEncoder(separators=(",", ":"), check_circular=False)
 _MEMBER_OPERATIONS: Final[dict[int, str]] = {
     ConfChangeKind.ADD_VOTER: "member add",
     ConfChangeKind.ADD_LEARNER: "member add",
@@ -134,24 +142,40 @@ class ChangeFinder:
         self._keys_only = prefix is not None
         self._prefix = prefix or b""
         self._v2_prefix = b"/" + self._prefix.removeprefix(b"/")  # as clients may leave it out
-        self._found: list[Change] = []
-        replica.store.on_event = self._on_v2_event
+        self._found: list[tuple[int, Change]] = []
 
-    def apply(self, entry: Entry) -> list[Change]:
-        """Apply the next entry, and return those of its changes that match the prefix."""
+    def apply(self, entries: list[Entry]) -> list[tuple[int, Change]]:
+        """Apply the next entries; return the changes that match the prefix, with their indices."""
+        self._replica.store.on_event = self._on_v2_event
+        self._found, done = [], 0
+        # The store reports the changes of v2 keys. Other entries need a look before and after.
+        ops = {int(Op.V3)} if self._keys_only else {*RECORD_OPS, int(Op.V3), int(Op.COMMAND)}
+        for position, entry in enumerate(entries):
+            if entry.kind or (op_of(entry.data) in ops and not self._misses_prefix(entry.data)):
+                if done < position:
+                    apply_next(self._replica, entries[done:position])
+                for change in self._apply_alone(entry):
+                    self._found.append((entry.index, change))
+                done = position + 1
+        if done < len(entries):
+            apply_next(self._replica, entries[done:])
+        return self._found
+
+    def _misses_prefix(self, data: bytes) -> bool:
+        """True for a v3 entry that cannot change a key with the prefix, judged without decoding."""
+        return self._prefix not in data and bool(
+            _PUT_OR_RENEWAL.match(data, v3_command_offset(data))
+        )
+
+    def _apply_alone(self, entry: Entry) -> list[Change]:
         replica, store = self._replica, self._replica.store
-        self._found = []
-        if entry.index % RECLAIM_INTERVAL == 0:
-            while store.reclaim(RECLAIM_NODES):
-                pass
-        op = op_of(entry.data) if entry.kind == EntryKind.NORMAL else 0
+        op = 0 if entry.kind else op_of(entry.data)
         if op == Op.V3 and store.v3 is not None:
             return self._apply_v3(entry, store.v3)
-        if self._keys_only or not (entry.kind or op in RECORD_OPS or op == Op.COMMAND):
-            apply_next(replica, entry)
-            return self._found
         index, membership, had_auth = store.index, replica.core.membership, store.is_auth_enabled()
-        apply_next(replica, entry)
+        apply_next(replica, [entry])
+        if self._keys_only:
+            return []
         if op == Op.COMMAND:
             return [Change("", "command", detail="for the application's state machine")]
         if (index, membership) == (store.index, replica.core.membership):
@@ -163,23 +187,23 @@ class ChangeFinder:
         return _v2_auth_changes(entry)
 
     def _on_v2_event(self, event: Event, removed: Node | None) -> None:
-        operation = "refresh" if event.refresh else event.action.decode()
         prefix, node = self._v2_prefix, event.node
         if removed is None or type(removed) is File:
-            is_file = type(removed or node) is File
-            if (event.path if is_file else event.path + b"/").startswith(prefix):
-                value, detail = (node.value if type(node) is File else None), ""
-                if not is_file:
-                    detail = "directory"
-                self._found.append(
-                    Change("v2", operation, event.path, value, detail, "", event.index)
-                )
+            if type(removed or node) is File:
+                if event.path.startswith(prefix):
+                    self._add_v2(event, event.path, node.value if type(node) is File else None, "")
+            elif (event.path + b"/").startswith(prefix):
+                self._add_v2(event, event.path, None, "directory")
         elif event.path.startswith(prefix) or prefix.startswith(event.path + b"/"):
             below = f"with {printable(event.path)}"
             for path, each in walk(event.path, removed):
                 if (path if type(each) is File else path + b"/").startswith(prefix):
-                    detail = "directory" if each is removed else below
-                    self._found.append(Change("v2", operation, path, None, detail, "", event.index))
+                    self._add_v2(event, path, None, "directory" if each is removed else below)
+
+    def _add_v2(self, event: Event, path: bytes, value: bytes | None, detail: str) -> None:
+        operation = "refresh" if event.refresh else event.action.decode()
+        change = Change("v2", operation, path, value, detail, "", event.index)
+        self._found.append((self._replica.applied_index, change))
 
     def _member_change(self, entry: Entry) -> Change:
         change = decode_conf_change(entry.data)
@@ -191,7 +215,7 @@ class ChangeFinder:
     def _apply_v3(self, entry: Entry, v3: MvccStore) -> list[Change]:
         old_revision = v3.keyspace.revision
         before = None if self._keys_only else _V3Counters.of(v3)
-        apply_next(self._replica, entry)
+        apply_next(self._replica, [entry])
         revision = v3.keyspace.revision
         records = [
             record
@@ -250,27 +274,37 @@ def _describe_command(command: messages.Command) -> tuple[str, str]:
     return "", "" if command.txn is None else "txn"
 
 
-def _text_line(entry: Entry, stamp: Stamp, change: Change) -> str:
-    time = "unknown" if stamp.time is None else format_time(stamp.time)
+_format_time: Final = lru_cache(maxsize=1)(format_time)  # many lines share a stamp
+
+
+def _text_line(entry: Entry, stamp: Stamp, change: Change, values: bool) -> str:
+    time = "unknown" if stamp.time is None else _format_time(stamp.time)
     if stamp.time is not None and stamp.time_of(entry) is None:
         time = f">{time}"
-    subject = change.detail
-    if change.key is not None:
-        number = f"{'revision' if change.api == 'v3' else 'etcd index'} {change.number}"
-        value = "" if change.value is None else f" = {printable(change.value)}"
-        subject = f"{printable(change.key)}{value}  ({', '.join(filter(None, (number, subject)))})"
-    user = printable(change.user) if change.user else "-"
-    row = _ROW.format(entry.index, time, user, change.api or "-", change.operation, subject)
+    api, operation, key, value, subject, user, number = change
+    if key is not None:
+        written = f" = {printable(value)}" if values and value is not None else ""
+        unit, detail = "revision" if api == "v3" else "etcd index", subject and f", {subject}"
+        subject = f"{printable(key)}{written}  ({unit} {number}{detail})"
+    row = _ROW % (
+        entry.index,
+        time,
+        printable(user) if user else "-",
+        api or "-",
+        operation,
+        subject,
+    )
     return row.rstrip(" ")
 
 
-def _json_line(entry: Entry, stamp: Stamp, change: Change) -> str:
+def _json_line(entry: Entry, stamp: Stamp, change: Change, values: bool) -> str:
     document: dict[str, object] = {"index": entry.index, "time": None}
     if stamp.time is not None:
-        document["not_before" if stamp.time_of(entry) is None else "time"] = format_time(stamp.time)
-    document |= {"user": change.user or None, "api": change.api or None}
+        name = "not_before" if stamp.time_of(entry) is None else "time"
+        document[name] = _format_time(stamp.time)
+    document["user"], document["api"] = change.user or None, change.api or None
     document["operation"] = change.operation
-    for name, data in (("key", change.key), ("value", change.value)):
+    for name, data in (("key", change.key), ("value", change.value if values else None)):
         if data is not None:
             document[name] = text = data.decode("utf-8", "replace")
             if text.encode() != data:
@@ -279,7 +313,36 @@ def _json_line(entry: Entry, stamp: Stamp, change: Change) -> str:
         document["revision" if change.api == "v3" else "etcd_index"] = change.number
     if change.detail:
         document["detail"] = change.detail
-    return json.dumps(document, separators=(",", ":"))
+    return _JSON.encode(document)
+
+
+class _Deletions:
+    """The last run of listed deletions, which is the most likely mistake.
+
+    The state before its first deletion has each deleted key with its last value.
+    """
+
+    def __init__(self) -> None:
+        self.first = self.last = self.count = 0  # raft indices, and the number of such entries
+        self._time: datetime | None = None  # of the last one
+        self._written: set[bytes] | None = None  # since the first one; None: the run is over
+
+    def see(self, index: int, time: datetime | None, key: bytes, operation: str) -> None:
+        written = self._written
+        if operation not in _DELETIONS:
+            if written is not None and operation not in ("expire", "refresh"):
+                written.add(key)
+                if len(written) > MAX_WRITTEN_KEYS:
+                    self._written = None
+            return
+        is_late = time and self._time and abs(time - self._time) > MAX_DELETION_PAUSE
+        if written is None or key in written or is_late:
+            self.first, self.last, self.count, self._written = index, index, 1, set()
+        self.count += index != self.last
+        self.last, self._time = index, time
+
+    def end_run(self) -> None:
+        self._written = None
 
 
 class Listing:
@@ -287,9 +350,9 @@ class Listing:
 
     def __init__(self, files: Files, query: Query, progress: Callable[[str], None]) -> None:
         self._files, self._query, self._progress = files, query, progress
-        self._position: int | None = None  # the last entry that was examined
+        self._position = 0  # the last entry that was examined
         self._last_listed = 0  # the index of the last change that was printed
-        self._last_deletion = 0  # among those; it is the most likely mistake
+        self._deletions = _Deletions()
         self._notes: list[str] = []
 
     def write(self) -> list[str]:
@@ -298,51 +361,80 @@ class Listing:
         Raises Corrupt, ForeignData, DiskFailed or OSError.
         """
         log = retry_on_corruption(self._write_rest)
-        notes = [*dict.fromkeys(log.remarks), *self._notes, log.describe()]
-        index = self._last_deletion or self._last_listed
+        notes = [*dict.fromkeys([*log.remarks, *self._notes]), log.describe()]
+        index = self._deletions.first or self._last_listed
         if not index:
             notes.insert(0, "no changes found")
-        elif index > log.first and not self._query.json:
-            change = "the last deletion" if self._last_deletion else "the last of these changes"
-            notes.append(
-                f"to save the store as it was just before {change}, run kvraft backup with "
-                f"--until {index - 1}"
-            )
+        elif log.covers(index - 1) and not self._query.json:
+            notes.append(self._hint(index))
         return notes
 
+    def _hint(self, index: int) -> str:
+        query, deletions = self._query, self._deletions
+        change = "the last deletion" if deletions.count else "the last of these changes"
+        if deletions.count > 1:
+            change = f"the last {deletions.count} deletions ({format_span(index, deletions.last)})"
+        out = f"before-{index}.backup" if self._files.exists("before.backup") else "before.backup"
+        words = ["kvraft", "backup", "--data-dir", query.data_dir]
+        words += ["--wal-dir", query.wal_dir] if query.wal_dir else []
+        words += ["--out", out, "--until", str(index - 1)]
+        return f"to save the store as it was just before {change}, run:\n    {shlex.join(words)}"
+
     def _write_rest(self) -> RetainedLog:
-        query, before = self._query, self._query.since
-        if before is not None:
-            before = before - 1 if isinstance(before, int) else before - timedelta(microseconds=1)
-        moments = before, query.until
-        log = RetainedLog(self._files, query.data_dir, query.wal_dir, moments, self._progress)
-        after = self._position or (0 if before is None else log.index_at(before))
-        last = log.last if query.until is None else min(log.last, log.index_at(query.until))
-        replica, entries = log.open(after, last)
-        if self._position is not None and self._position < replica.applied_index:
-            span = f"{self._position + 1} to {replica.applied_index}"
-            self._notes.append(f"warning: raft index {span} was purged before it could be read")
-        finder = ChangeFinder(replica, query.prefix)
-        for entry, stamp in entries:
-            changes = finder.apply(entry)
-            if entry.index > after:
-                for change in changes:
-                    self._print(entry, stamp, change)
-                self._position = entry.index
-        if query.until is not None and (count := log.undated_after(query.until)):
-            self._notes.append(undated_note(count))
+        query, resumed_at = self._query, self._position
+        log = RetainedLog(self._files, query.data_dir, query.wal_dir, self._progress)
+        if query.since is None and query.until is None and not resumed_at:
+            after, last, batches = 0, log.last, log.replay_all()
+        else:
+            after, last = self._find_limits(log)
+            after = max(after, resumed_at)
+            batches = log.replay(after, last)
+        for replica, batch in batches:
+            changes = ChangeFinder(replica, query.prefix).apply(batch.entries)
+            if batch.last <= after:
+                continue
+            if batch.first > self._position + 1:
+                self._deletions.end_run()
+                if self._position == resumed_at > 0:
+                    span = format_span(resumed_at + 1, batch.first - 1)
+                    self._notes.append(f"warning: {span} was purged before it could be read")
+            self._print(batch, [found for found in changes if found[0] > after])
+            self._position = batch.last
+        self._notes += [f"warning: {gap}" for gap in log.gaps(after, last)]
         return log
 
-    def _print(self, entry: Entry, stamp: Stamp, change: Change) -> None:
-        if not self._query.values and change.value is not None:
-            change = change._replace(value=None)
+    def _find_limits(self, log: RetainedLog) -> tuple[int, int]:
+        """Return the index after which the listing begins, and its last index."""
+        since, until = self._query.since, self._query.until
+        begin = Cutoff(since, inclusive=False) if isinstance(since, datetime) else (since or 1) - 1
+        end = Cutoff(until) if isinstance(until, datetime) else log.last if until is None else until
+        log.survey(limit for limit in (begin, end) if isinstance(limit, Cutoff))
+        self._notes += [
+            f"warning: {hint}" for hint in map(log.unix_time_hint, (since, until)) if hint
+        ]
+        if isinstance(begin, Cutoff):
+            self._notes += begin.setback_warnings()
+            begin = begin.certain_index
+        if isinstance(end, Cutoff):
+            self._notes += log.doubts(end)
+            self._notes += [f"warning: {gap}" for gap in log.gaps(end.index, end.next_index)]
+            end = end.index
+        return begin, end
+
+    def _print(self, batch: Batch, changes: list[tuple[int, Change]]) -> None:
+        if not changes:
+            return
+        query = self._query
+        lines = [] if self._last_listed or query.json else [_HEADER]
+        line = _json_line if query.json else _text_line
+        for index, change in changes:
+            stamp = batch.stamp_at(index)
+            lines.append(line(batch.entries[index - batch.first], stamp, change, query.values))
+            if change.key is not None:
+                self._deletions.see(index, stamp.time, change.key, change.operation)
+        self._last_listed = changes[-1][0]
         self._progress("")  # both streams may be the same terminal
-        if not (self._last_listed or self._query.json):
-            sys.stdout.write(_HEADER + "\n")
-        self._last_listed = entry.index
-        if change.operation == "delete" and change.key is not None:
-            self._last_deletion = entry.index
-        line = _json_line if self._query.json else _text_line
         encoding = sys.stdout.encoding or "utf-8"  # it may lack a key's characters
-        text = line(entry, stamp, change).encode(encoding, "backslashreplace").decode(encoding)
-        sys.stdout.write(text + "\n")
+        sys.stdout.write(
+            "\n".join([*lines, ""]).encode(encoding, "backslashreplace").decode(encoding)
+        )

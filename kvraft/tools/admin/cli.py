@@ -21,7 +21,7 @@ from kvraft.lib.net.tls import command_context
 from kvraft.lib.quoting import without_credentials
 from kvraft.server.runtime.backup import DataDirState
 from kvraft.tools.admin.download import DownloadFailed
-from kvraft.tools.admin.retained_log import Moment, parse_moment
+from kvraft.tools.admin.entry_times import Moment, parse_moment
 
 if TYPE_CHECKING:
     import ssl

@@ -1,86 +1,45 @@
-"""The part of a member's log that can still be replayed, and the times of its entries.
+"""The parts of a member's log that can still be replayed.
 
-That part begins at the oldest snapshot after which the log is complete, and ends with the last
-committed entry. Nothing is locked or written. A running member may purge a file at any moment,
-which raises Corrupt, so callers use `retry_on_corruption`.
-
-An entry has the time of the stamp before it, if the leader of its term has put its wall clock into
-that stamp (see `core/replica/housekeeping.py`). Leaders of release 0.4.0 have not. Of their entries
-it is only known that they lie between two stamps.
+A *stretch* begins at a snapshot, and has all entries from there on. It ends with the last committed
+entry, or at a gap: where a received snapshot has replaced the log, or a file is corrupt. Nothing is
+locked or written. A running member may purge a file at any moment, which raises Corrupt, so callers
+use `retry_on_corruption`.
 """
 
 from __future__ import annotations
 
-import re
-from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple
+from itertools import pairwise
+from typing import TYPE_CHECKING, Final
 
-from kvraft.core.raft.entry import NO_STATE, Entry, EntryKind, HardState
+from kvraft.core.raft.entry import NO_STATE, Entry, HardState
 from kvraft.core.storage import Files, Recovered, datadir_status, recover, snapshots, wal
 from kvraft.core.storage.backups import open_state
 from kvraft.core.storage.datadir import Paths
-from kvraft.core.store.request import Op, decode_request, op_of
 from kvraft.core.store.store import Store
 from kvraft.errors import Corrupt, KvraftError
 from kvraft.server.bootstrap.replay import apply_next, committed_index, last_index, replay
+from kvraft.tools.admin.entry_times import (
+    MAX_CLOCK_SKEW,
+    Batch,
+    Cutoff,
+    Moment,
+    Stamp,
+    format_span,
+    format_time,
+)
 
 if TYPE_CHECKING:
     from kvraft.core.replica.replica import Replica
 
-_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
-_RFC_3339: Final = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:\d\d)")
-_MAX_CLOCK_SKEW: Final = timedelta(seconds=1)  # a time that is further ahead has not come yet
-PROGRESS_ENTRIES = 10_000  # between two reports: a fraction of a second
-
-Moment = int | datetime
-"""The argument of --since and --until: a raft index, or a time."""
+RECLAIM_NODES: Final = 10_000  # per step of freeing removed keys and revisions
+_UNIX_TIMES: Final = range(10**9, 10**10)  # in seconds, from 2001 to 2286
 
 
 class NotRetained(KvraftError):
     """A moment is outside the retained log; the message names the moments that are available."""
-
-
-def parse_moment(text: str) -> Moment:
-    """Parse a raft index or an RFC 3339 time. Raises ValueError."""
-    if text.isascii() and text.isdigit():
-        return int(text)
-    if _RFC_3339.fullmatch(text.upper()):
-        return datetime.fromisoformat(text.upper())
-    raise ValueError("expected a raft index, or a time with a zone such as 2026-03-01T14:05:00Z")
-
-
-def format_time(time: datetime) -> str:
-    """Format a time in UTC as RFC 3339, with milliseconds."""
-    return time.isoformat(timespec="milliseconds").replace("+00:00", "Z")
-
-
-def undated_note(count: int) -> str:
-    """Return the note about the entries that --until TIME leaves out for lack of a time."""
-    return f"omitted entries whose time is unknown: {count}; to include them, use --until INDEX"
-
-
-class Stamp(NamedTuple):
-    """The latest time in the log, as of some entry."""
-
-    time: datetime | None = None  # None: the log has had no stamp so far
-    entry_index: int = 0
-    term: int = 0  # whose later entries have this time too; 0 if the stamp has no wall clock
-
-    def after(self, entry: Entry) -> Stamp:
-        """Return the stamp as of the next entry."""
-        if op_of(entry.data) != Op.SYNC or entry.kind != EntryKind.NORMAL:
-            return self
-        sync = decode_request(entry.data)[1]
-        time_ns = sync.wall_ns or sync.time_ns + sync.lag_ns
-        time = _EPOCH + timedelta(milliseconds=time_ns // 1_000_000)
-        return Stamp(time, entry.index, entry.term if sync.wall_ns else 0)
-
-    def time_of(self, entry: Entry) -> datetime | None:
-        """Return the time of the entry that this stamp belongs to; None if it is unknown."""
-        return self.time if entry.term == self.term or entry.index == self.entry_index else None
 
 
 class _NoMachine:
@@ -99,127 +58,128 @@ class _NoMachine:
         self.is_needed = True
 
 
-class _Cutoff:
-    """Finds the last entry that is known not to be later than a time.
+class RetainedLog:
+    """One look at a data directory.
 
-    It stops at the first later one, so a clock that was set back cannot let that one in.
+    The stretches are known after `survey` or `replay_all`, either of which reads the whole log.
     """
 
-    def __init__(self, time: datetime) -> None:
-        self.time = time
-        self.index = 0
-        self.undated = 0  # the entries after `index` that may be earlier or later
-        self.is_final = False
-
-    def see(self, entry: Entry, time: datetime | None) -> None:
-        if time is None:
-            self.undated += bool(entry.data)
-        elif time <= self.time:
-            self.index, self.undated = entry.index, 0
-        else:
-            self.is_final = True
-
-
-class RetainedLog:
-    """One look at a data directory. `first` and `last` are the indices that a replay can reach."""
-
     def __init__(
-        self,
-        files: Files,
-        data_dir: str,
-        wal_dir: str | None,
-        moments: Iterable[Moment | None],
-        progress: Callable[[str], None],
+        self, files: Files, data_dir: str, wal_dir: str | None, progress: Callable[[str], None]
     ) -> None:
-        """Read the whole log once, and find the `moments` in it.
-
-        Raises Corrupt, ForeignData or DiskFailed.
-        """
+        """Raises Corrupt, ForeignData or DiskFailed, as do the methods that read the log."""
         self._files, self._paths = files, Paths.of(data_dir, wal_dir)
         self._machine = _NoMachine()
         self._progress = progress
         progress(f"checking {data_dir}")
         self.identity, self.last = self._read_end()
         self.remarks: list[str] = []  # about corrupt files that shorten the period
-        self.first_time: datetime | None = None  # the earliest one from `first` on
-        self.last_time: datetime | None = None
-        self._cutoffs = {time: _Cutoff(time) for time in moments if isinstance(time, datetime)}
         names = snapshots.snapshot_names(files.list_dir(self._paths.snap))
         self._snapshots = {name.index: name for name in names if name.index <= self.last}
-        self._stamps = dict.fromkeys((0, *self._snapshots), Stamp())  # as of these indices
-        self._first_times: dict[int, datetime] = {}  # from each of them on
-        complete_after = self._survey()
-        self._bases = [index for index in sorted(self._stamps) if index >= complete_after]
-        base = self._intact_base(self._bases)
-        self._bases = self._bases[self._bases.index(base) :]
-        self.first, self.first_time = max(base, 1), self._first_times.get(base)
+        self._stamps: dict[int, Stamp] = {}  # as of the snapshots
+        self._stretches: list[range] = []  # the indices whose state each one can produce
+        self._first_time: datetime | None = None  # the earliest one in a stretch
+        self._last_time: datetime | None = None
 
-    def describe(self) -> str:
-        """Return a sentence about the period that the log covers."""
-        span = f"the log covers raft index {self.first} to {self.last}"
-        if self.first_time is None or self.last_time is None:
-            return f"{span}, and has no times"
-        return f"{span}, with times from {format_time(self.first_time)} to " + format_time(
-            self.last_time
-        )
+    def survey(self, cutoffs: Iterable[Cutoff] = ()) -> None:
+        """Find the stretches, and the times of the cutoffs."""
+        for _ in self._scan(list(cutoffs)):
+            pass
 
-    def index_at(self, moment: Moment) -> int:
-        """Return the last index up to one of the constructor's moments; it may be out of range."""
-        return moment if isinstance(moment, int) else self._cutoffs[moment].index
+    def replay_all(self) -> Iterator[tuple[Replica, Batch]]:
+        """Like `survey` followed by a `replay` of everything, but in one pass."""
+        return self._with_replica(self._scan([]))
 
-    def undated_after(self, moment: Moment) -> int:
-        """Return how many entries after `index_at` have no time, and may precede the moment."""
-        return 0 if isinstance(moment, int) else self._cutoffs[moment].undated
+    def replay(self, after: int, last: int) -> Iterator[tuple[Replica, Batch]]:
+        """Yield batches up to index `last`, from a snapshot at or before `after` if there is one.
 
-    def check_retained(self, moment: Moment) -> None:
-        """Raise NotRetained unless a replay can reach one of the constructor's moments."""
-        if self.index_at(moment) < self.first:
-            time = "" if self.first_time is None else f" or time {format_time(self.first_time)}"
-            raise NotRetained(
-                f"--until is outside the retained log: the oldest moment available is raft index "
-                f"{self.first}{time}; {self.describe()}"
-            )
-        is_future = isinstance(moment, datetime) and moment > datetime.now(UTC) + _MAX_CLOCK_SKEW
-        if self.index_at(moment) > self.last or (is_future and not self._is_passed(moment)):
-            raise NotRetained(f"--until is after the end of the log: {self.describe()}")
+        The caller applies each batch to the replica that comes with it.
+        """
+        for stretch in self._stretches:
+            begin, end = max(after, stretch[0]), min(last, stretch[-1])
+            if begin < end:
+                yield from self._with_replica(self._batches(self._base_for(begin), end))
 
     def state_at(self, index: int) -> tuple[Replica, bool]:
         """Replay up to a retained index, with the store as a snapshot would hold it.
 
         Also returns whether the state of an application's state machine is left out.
         """
-        replica, entries = self.open(index, index)
-        for entry, _ in entries:
-            apply_next(replica, entry)
-            replica.store.reclaim(1000)
+        replica = self._load(self._base_for(index))
+        for batch in self._batches(replica.applied_index, index):
+            apply_next(replica, batch.entries)
+            _reclaim(replica.store)
         replica.store.attach(None)
         return replica, self._machine.is_needed
 
-    def open(self, after: int, last: int) -> tuple[Replica, Iterator[tuple[Entry, Stamp]]]:
-        """Return a replica at or before index `after`, if possible, and its entries up to `last`.
+    def covers(self, index: int) -> bool:
+        """True if `state_at` can reach this index."""
+        return index > 0 and any(index in stretch for stretch in self._stretches)
 
-        The caller applies them with `apply_next`.
-        """
-        candidates = self._bases[: max(1, bisect_right(self._bases, after))]
-        base = self._intact_base(reversed(candidates))
-        store, recovered = Store(), Recovered(self.identity, NO_STATE, None, [], [])
-        if base:
-            state = open_state(self._files, f"{self._paths.snap}/{self._name(base)}")
-            try:
-                store, meta = Store.restore(state.chunks()), state.info.meta
-            finally:
-                state.close()
-            recovered = recovered._replace(hard_state=HardState(meta.term, 0, base), snapshot=meta)
-        store.attach(self._machine)
-        replica = replay(recovered, store, base)
-        store.attach(self._machine)  # the replica has detached it
-        return replica, self._entries(base, last)
+    def describe(self) -> str:
+        """Return a sentence about the period that the log covers."""
+        spans = " and ".join(f"{max(each[0], 1)} to {each[-1]}" for each in self._stretches)
+        span = f"the log covers raft index {spans}"
+        if self._first_time is None or self._last_time is None:
+            return f"{span}, and has no times"
+        return f"{span}, with times from {format_time(self._first_time)} to " + format_time(
+            self._last_time
+        )
 
-    def _is_passed(self, moment: Moment) -> bool:
-        return isinstance(moment, datetime) and self._cutoffs[moment].is_final
+    def gaps(self, after: int, last: int) -> list[str]:
+        """Describe the gaps between the stretches that concern these entries."""
+        return [
+            f"this member's log lacks {format_span(earlier[-1] + 1, later[0])}; try another member"
+            for earlier, later in pairwise(self._stretches)
+            if after < later[0] and earlier[-1] < last
+        ]
 
-    def _name(self, index: int) -> str:
-        return self._snapshots[index].file_name()
+    def doubts(self, cutoff: Cutoff) -> list[str]:
+        """Return the reasons why a cutoff may not have found the entries up to its time."""
+        found = cutoff.doubts()
+        if not cutoff.next_index:
+            found.append(
+                "warning: the log ends before that time; if this member was stopped or behind, "
+                "changes are missing, so try another member"
+            )
+        return found
+
+    def unix_time_hint(self, moment: Moment | None) -> str:
+        """Explain a number beyond the end of the log that looks like a Unix time; else empty."""
+        if not isinstance(moment, int) or moment <= 2 * self.last or moment not in _UNIX_TIMES:
+            return ""
+        time = format_time(datetime.fromtimestamp(moment, UTC))
+        return f"{moment} counts as a raft index; if it is a Unix time, write {time}"
+
+    def check_index(self, flag: str, index: int) -> None:
+        """Raise NotRetained unless `state_at` can reach an index."""
+        first = max(self._stretches[0][0], 1)
+        if index < first:
+            time = "" if self._first_time is None else f" or time {format_time(self._first_time)}"
+            raise NotRetained(
+                f"{flag} is outside the retained log: the oldest moment available is raft index "
+                f"{first}{time}; {self.describe()}"
+            )
+        if index > self.last:
+            reasons = filter(None, (self.describe(), self.unix_time_hint(index)))
+            raise NotRetained(f"{flag} is after the end of the log: {'; '.join(reasons)}")
+        if not self.covers(index):
+            later = next(each[0] for each in self._stretches if each[0] > index)
+            raise NotRetained(
+                f"{flag} is in a gap: {self.gaps(index, index)[0]}. Here, the next moment "
+                f"available is raft index {later}"
+            )
+
+    def check_time(self, time: datetime, cutoff: Cutoff) -> None:
+        """Raise NotRetained unless the log has the entries on both sides of a time, or ends."""
+        self.check_index("--until", cutoff.index)
+        if gaps := self.gaps(cutoff.index, cutoff.next_index or self.last):
+            raise NotRetained(
+                f"--until may be in a gap: {gaps[0]}. For the state before the gap, use --until "
+                f"{cutoff.index}"
+            )
+        if not cutoff.next_index and time > datetime.now(UTC) + MAX_CLOCK_SKEW:
+            raise NotRetained(f"--until is after the end of the log: {self.describe()}")
 
     def _read_end(self) -> tuple[wal.Identity, int]:
         """Validate the directory as a start would; return its ids and its commit index."""
@@ -239,72 +199,131 @@ class RetainedLog:
             wal.segment_names(self._files.list_dir(self._paths.wal))
         )
 
-    def _read(self, activity: str, names: list[wal.SegmentName], last: int) -> Iterator[Entry]:
-        for entry in recover.committed_entries(self._files, self._paths.wal, names, last):
-            if entry.index % PROGRESS_ENTRIES == 0:
-                self._progress(f"{activity} the log: raft index {entry.index} of {last}")
-            yield entry
-
-    def _survey(self) -> int:
-        """Note the times of the log, and return the index after which it is complete."""
-        names = self._segments()
+    def _read_all(self) -> Iterator[list[Entry]]:
+        """Yield the committed entries of all segments, except for the corrupt ones."""
+        files, directory, names = self._files, self._paths.wal, self._segments()
         while True:
             try:
-                return self._note_times(names)
+                yield from recover.committed_entries(files, directory, names, self.last)
+                return
             except Corrupt as error:
-                paths = [f"{self._paths.wal}/{name.file_name()}" for name in names]
-                if error.path not in paths[:-1] or not self._files.exists(error.path):
+                paths = [f"{directory}/{name.file_name()}" for name in names]
+                if error.path not in paths[:-1]:
                     raise
-                self.remarks.append(f"skipped the corrupt file {error.path}: {error.reason}")
+                self._skip_corrupt(error)
                 names = names[paths.index(error.path) + 1 :]
 
-    def _note_times(self, names: list[wal.SegmentName]) -> int:
-        self._cutoffs = {time: _Cutoff(time) for time in self._cutoffs}
-        stamp, complete_after, index = Stamp(), 0, 0
-        without_time = sorted(self._stamps, reverse=True)
-        for entry in self._read("reading", names, self.last):
-            if entry.index != index + 1:
-                stamp, complete_after = Stamp(), entry.index - 1
-            index, stamp = entry.index, stamp.after(entry)
-            time = stamp.time_of(entry)
-            if index in self._stamps:
-                self._stamps[index] = stamp
-            while time is not None and without_time and without_time[-1] <= index:
-                self._first_times[without_time.pop()] = time
-            for cutoff in self._cutoffs.values():
-                if not cutoff.is_final:
-                    cutoff.see(entry, time)
-        self.last_time = stamp.time
-        return complete_after if index == self.last else self.last
+    def _scan(self, cutoffs: list[Cutoff]) -> Iterator[Batch]:
+        """Read the whole log, and yield the batches that belong to a stretch."""
+        stamp, index = Stamp(), 0
+        for entries in self._split_at_snapshots(self._read_all()):
+            before = entries[0].index - 1
+            if before != index:
+                stamp = Stamp()
+            if before in self._snapshots:
+                self._stamps[before] = stamp
+            batch = Batch(entries, stamp)
+            self._progress(f"reading the log: raft index {batch.last} of {self.last}")
+            for cutoff in cutoffs:
+                cutoff.see(batch)
+            if self._extend_stretches(before, batch.last):
+                if self._first_time is None:
+                    times = (stamp.time_of(entry) for entry, stamp in batch.stamped())
+                    self._first_time = next(filter(None, times), None)
+                yield batch
+            stamp, index = batch.stamp_at(batch.last), batch.last
+            self._last_time = stamp.time or self._last_time
+        if not self._extend_stretches(self.last, self.last):
+            raise self._no_snapshot_error()
 
-    def _intact_base(self, indices: Iterable[int]) -> int:
-        """Return the first of these indices that is 0 or has an intact snapshot."""
-        files, directory = self._files, self._paths.snap
-        for index in indices:
+    def _split_at_snapshots(self, pieces: Iterable[list[Entry]]) -> Iterator[list[Entry]]:
+        for entries in pieces:
+            first, last = entries[0].index, entries[-1].index
+            cuts = sorted(index + 1 - first for index in self._snapshots if first <= index < last)
+            for begin, end in pairwise((0, *cuts, len(entries))):
+                yield entries[begin:end]
+
+    def _extend_stretches(self, before: int, last: int) -> bool:
+        """Add the entries after `before` to a stretch; False if no snapshot leads to them."""
+        stretches = self._stretches
+        if stretches and stretches[-1][-1] == before:
+            before = stretches.pop()[0]
+        elif not self._is_base(before):
+            return False
+        stretches.append(range(before, last + 1))
+        return True
+
+    def _is_base(self, index: int) -> bool:
+        """True if the index is 0 or has an intact snapshot."""
+        if name := self._snapshots.get(index):
             try:
-                if index:
-                    name = self._snapshots[index]
-                    snapshots.verify_named(files, directory, self.identity.cluster_id, name)
+                cluster_id = self.identity.cluster_id
+                snapshots.verify_named(self._files, self._paths.snap, cluster_id, name)
             except Corrupt as error:
-                if not files.exists(error.path):
-                    raise
-                self.remarks.append(f"skipped the corrupt file {error.path}: {error.reason}")
-            else:
-                return index
-        raise Corrupt(directory, 0, "no snapshot matches the log", "run kvraft verify")
+                self._skip_corrupt(error)
+                del self._snapshots[index]
+        return not index or index in self._snapshots
 
-    def _entries(self, base: int, last: int) -> Iterator[tuple[Entry, Stamp]]:
+    def _skip_corrupt(self, error: Corrupt) -> None:
+        if not self._files.exists(error.path):  # it was purged
+            raise error
+        self.remarks.append(f"skipped the corrupt file {error.path}: {error.reason}")
+
+    def _base_for(self, index: int) -> int:
+        """Return the latest index from which a replay reaches this one."""
+        (stretch,) = (each for each in self._stretches if index in each)
+        for base in sorted((0, *self._snapshots), reverse=True):
+            if stretch[0] <= base <= index and self._is_base(base):
+                return base
+        raise self._no_snapshot_error()
+
+    def _no_snapshot_error(self) -> Corrupt:
+        return Corrupt(self._paths.snap, 0, "no snapshot matches the log", "run kvraft verify")
+
+    def _load(self, base: int) -> Replica:
+        store, recovered = Store(), Recovered(self.identity, NO_STATE, None, [], [])
+        if base:
+            path = f"{self._paths.snap}/{self._snapshots[base].file_name()}"
+            self._progress(f"loading the snapshot at raft index {base}")
+            state = open_state(self._files, path)
+            try:
+                store, meta = Store.restore(state.chunks()), state.info.meta
+            finally:
+                state.close()
+            recovered = recovered._replace(hard_state=HardState(meta.term, 0, base), snapshot=meta)
+        store.attach(self._machine)
+        replica = replay(recovered, store, base)
+        store.attach(self._machine)  # the replica has detached it
+        return replica
+
+    def _with_replica(self, batches: Iterable[Batch]) -> Iterator[tuple[Replica, Batch]]:
+        replica = None
+        for batch in batches:
+            if replica is None or replica.applied_index != batch.first - 1:
+                replica = self._load(batch.first - 1)
+            yield replica, batch
+            _reclaim(replica.store)
+
+    def _batches(self, base: int, last: int) -> Iterator[Batch]:
+        """Yield the entries after a snapshot, up to an index of the same stretch."""
         if base >= last:
             return
         names = self._segments()
         names = names[max(0, recover.first_needed_segment(names, base)) :]
-        stamp, index = self._stamps[base], base
-        for entry in self._read("replaying", names, last):
-            if entry.index == index + 1:
-                index, stamp = entry.index, stamp.after(entry)
-                yield entry, stamp
-            elif entry.index > index:
+        stamp, index = self._stamps.get(base, Stamp()), base
+        for entries in recover.committed_entries(self._files, self._paths.wal, names, last):
+            if entries[0].index > index + 1:
                 break
+            if entries[-1].index > index:
+                batch = Batch(entries[index + 1 - entries[0].index :], stamp)
+                self._progress(f"replaying the log: raft index {batch.last} of {last}")
+                yield batch
+                stamp, index = batch.stamp_at(batch.last), batch.last
         if index < last:
             reason = f"entry {index + 1} was purged while the log was read"
             raise Corrupt(self._paths.wal, 0, reason, "try again")
+
+
+def _reclaim(store: Store) -> None:
+    while store.reclaim(RECLAIM_NODES):
+        pass

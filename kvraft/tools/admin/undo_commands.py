@@ -34,7 +34,7 @@ List the changes in a member's log, oldest first. Nothing is modified, so the me
 INDEX is a raft index, as in the first column, and not an etcd index or a revision. TIME is in
 RFC 3339. Both limits are inclusive. To undo the change at raft index 42:
 
-    kvraft backup --data-dir /var/lib/kvraft --until 41 --out before.backup
+    kvraft backup --data-dir /var/lib/kvraft --before 42 --out before.backup
     kvraft restore-keys before.backup /app --endpoint http://10.0.0.1:2379
 """
 _RESTORE_KEYS_HELP: Final = """\

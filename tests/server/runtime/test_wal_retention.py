@@ -63,6 +63,20 @@ def test_purge_always_leaves_the_period_and_a_bounded_number_of_files(
     storage.close()
 
 
+def test_purge_spares_the_newest_received_snapshots_of_the_period(tmp_path) -> None:
+    storage = Storage.create(UnsyncedFiles(), str(tmp_path), IDENTITY, FIRST, STATE)
+    storage.retained_snapshots = partial(wal_retention.retained_snapshots, 10**12)
+    for index in range(10, 210, 10):
+        storage.snapshot_writer(SnapshotMeta(index, 1, MEMBERS)).seal()
+        storage.adopt_received(SnapshotMeta(index, 1, MEMBERS))
+        storage.save(HardState(1, 0, index + 1), [Entry(1, index + 1, 0, b"")], True)
+        write_snapshot(storage, SnapshotMeta(index + 1, 1, MEMBERS), (10,))
+        storage.purge(2, 2)
+    storage.close()
+    kept = [name.index for name in snapshots.snapshot_names(os.listdir(tmp_path / "member/snap"))]
+    assert kept == [10, *range(130, 210, 10), 201]
+
+
 def count_files(data_dir, suffix: str) -> int:
     return len(list(Path(data_dir).glob(f"member/*/*{suffix}")))
 

@@ -2,6 +2,7 @@
 
 import base64
 import json
+import shlex
 import subprocess
 import sys
 from contextlib import closing
@@ -15,6 +16,7 @@ from tests.core.replica.replicas import Completion
 from tests.tools.admin.recorded import RecordedCluster
 from tests.tools.admin.test_commands import run  # noqa: F401
 
+# ruff: noqa: F811
 pytestmark = pytest.mark.ci
 SECOND = 10**9
 ALICE = m.Caller("alice")
@@ -28,7 +30,7 @@ def cluster(tmp_path):
 
 
 @pytest.fixture
-def log(run, tmp_path):  # noqa: F811
+def log(run, tmp_path):
     return lambda *words: run("log", tmp_path / "data", *words)
 
 
@@ -69,14 +71,65 @@ def test_hint_names_the_last_deletion_or_else_the_last_change(cluster, log):
     assert log("--key", "/app/b").err.endswith(f"--until {later - 1}\n")
 
 
-def test_progress_is_only_for_a_terminal(cluster, log, run, tmp_path, monkeypatch):  # noqa: F811
-    monkeypatch.setattr("kvraft.tools.admin.retained_log.PROGRESS_ENTRIES", 1)
+def test_hint_is_a_command_that_covers_a_run_of_deletions(cluster, log, run, monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
+    for number in range(6):
+        cluster.v2(Op.SET, b"/%d" % number, b"v")
+    cluster.v2(Op.DELETE, b"/5")
+    cluster.clock.advance(3600 * SECOND)
+    for number in range(5):
+        cluster.v2(Op.COMPARE_AND_DELETE, b"/%d" % number, prev_value=b"v")
+        cluster.v2(Op.SET, b"/other")
+        cluster.clock.advance(20 * SECOND)
+    wal = (cluster.path / "member/wal").rename(tmp_path / "a wal")
+    for _ in range(2):
+        sentence, command = log("--wal-dir", wal).err.splitlines()[-2:]
+        assert "the last 5 deletions" in sentence
+        assert run(*shlex.split(command)[1:]).code == 0
+    assert len(list(tmp_path.glob("before*.backup"))) == 2
+    assert "keys 5 " in " ".join(run("verify", "before.backup").out.split())
+
+
+def test_hint_does_not_go_back_beyond_the_last_value_of_a_deleted_key(cluster, log):
+    for _ in range(2):
+        cluster.v2(Op.SET, b"/a")
+        deletion = cluster.v2(Op.DELETE, b"/a")
+    assert log().err.endswith(f"--until {deletion - 1}\n")
+
+
+def test_since_lists_a_change_that_may_be_later_than_its_stamp(cluster, rows):
+    cluster.clock.advance(SECOND)
+    cluster.v2(Op.SET, b"/a")
+    cluster.clock.advance(SECOND // 10)
+    time = cluster.now()
+    cluster.clock.advance(SECOND // 10)
+    cluster.v2(Op.DELETE, b"/a")
+    assert rows("operation", "--since", time) == [("delete",)]
+
+
+def test_extreme_times_work_and_a_unix_time_is_explained(cluster, log, rows):
+    cluster.v2(Op.SET, b"/a")
+    for since in ("0001-01-01T00:00:00Z", "0001-01-01T00:00:00+14:00", 0):
+        assert rows(
+            "key", "--key", "/", "--since", since, "--until", "9999-12-31T23:59:59-12:00"
+        ) == [("/a",)]
+    assert "if it is a Unix time, write 2020-01-01T00:00:00.000Z" in log("--since", 1577836800).err
+
+
+def test_v3_put_is_matched_by_its_key_and_not_by_its_value(cluster, rows):
+    cluster.v3(put=m.PutRequest(b"other", b"app/"))
+    cluster.v3(put=m.PutRequest(b"other", bytes(300)), quota_bytes=2**33)
+    index = cluster.v3(put=m.PutRequest(b"app/a", bytes(300)), quota_bytes=2**33)
+    assert rows("index revision", "--key", "app/") == [(index, 4)]
+
+
+def test_progress_is_only_for_a_terminal(cluster, log, run, tmp_path, monkeypatch):
     last = cluster.v2(Op.SET, b"/a")
     assert "\r" not in log().err
     monkeypatch.setattr("sys.stderr.isatty", lambda: True)
     saved = run("backup", "--data-dir", cluster.path, "--until", last, "--out", tmp_path / "b")
     for result in (log(), saved):
-        assert f"replaying the log: raft index {last} of {last}\r\x1b[K" in result.err
+        assert f"ing the log: raft index {last} of {last}\r\x1b[K" in result.err
 
 
 def test_v2_deletions_and_expiries_match_the_keys_that_they_removed(cluster, rows):
@@ -170,9 +223,9 @@ def test_listing_continues_with_a_warning_after_a_purge(cluster, log, monkeypatc
             cluster.snapshot()
     apply = changes.ChangeFinder.apply
 
-    def purge_and_apply(finder, entry):
+    def purge_and_apply(finder, entries):
         cluster.storage.purge(2, 1)
-        return apply(finder, entry)
+        return apply(finder, entries)
 
     monkeypatch.setattr(changes.ChangeFinder, "apply", purge_and_apply)
     result = log("--key", "/", "--json")
@@ -180,7 +233,7 @@ def test_listing_continues_with_a_warning_after_a_purge(cluster, log, monkeypatc
     assert (result.code, "was purged before it could be read" in result.err) == (0, True)
 
 
-def test_state_machine_breaks_neither_log_nor_backup(tmp_path, rows, run):  # noqa: F811
+def test_state_machine_breaks_neither_log_nor_backup(tmp_path, rows, run):
     class Machine:
         def apply(self, command, index):
             return None

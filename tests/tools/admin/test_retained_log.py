@@ -1,22 +1,27 @@
 """`kvraft backup --until`: the state at an earlier index or time."""
 
+import json
 import random
 import re
 from contextlib import closing
+from datetime import UTC, datetime
+from itertools import pairwise
 
 import pytest
 
 from kvraft.core.mvcc import messages as m
+from kvraft.core.raft.core import Role
 from kvraft.core.raft.entry import Entry
+from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.storage import PosixFiles
 from kvraft.core.store.request import Op, Request, encode_request
-from kvraft.core.store.store import Store
 from kvraft.tools.admin import new_cluster
 from tests.core.mvcc.drive import encode
 from tests.core.replica.replicas import Completion
 from tests.tools.admin.recorded import RecordedCluster
 from tests.tools.admin.test_commands import flipped, run  # noqa: F401
 
+# ruff: noqa: F811
 pytestmark = pytest.mark.ci
 SECOND = 10**9
 
@@ -29,7 +34,7 @@ def cluster(tmp_path):
 
 
 @pytest.fixture
-def until(run, tmp_path):  # noqa: F811
+def until(run, tmp_path):
     """Runs the command; after a success, the result has the backup as `saved`."""
 
     def back_up(moment):
@@ -144,7 +149,7 @@ def test_error_names_the_oldest_moment_and_that_one_works(cluster, until, tmp_pa
     assert int(index) <= until(time).index
 
 
-def test_undated_changes_count_only_before_an_earlier_stamp(cluster, until, run):  # noqa: F811
+def test_undated_changes_count_only_before_an_earlier_stamp(cluster, until, run):
     """As a leader of 0.4.0 writes them: it stamps only for TTLs, and without its wall clock."""
     begin_ns, last = cluster.clock.wall_ns(), cluster[1].applied_index
     requests = [
@@ -173,24 +178,131 @@ def test_uncommitted_entries_and_a_torn_tail_are_left_out(tmp_path, until):
     assert until(last + 1).code == 1
 
 
-def test_log_begins_again_at_a_received_snapshot(tmp_path, until):
-    cluster = RecordedCluster(tmp_path / "data", 3, digests=True)
+def test_both_sides_of_a_received_snapshot_are_replayed_and_the_gap_is_named(tmp_path, until, run):
+    cluster = RecordedCluster(tmp_path / "data", 3, digests=True, others=[tmp_path / "other"])
+    earlier = cluster.v2(Op.SET, b"/earlier")
     cluster[1].transfer_leadership(2)
-    cluster.tick()
+    cluster.tick(10)
     cluster.isolate(1)
     cluster.put(2, b"/missed")
     cluster.tick()
-    job = cluster[2].snapshots.begin()
-    cluster.snapshots[job.meta.index] = Store.restore(job.chunks)
-    cluster[2].snapshots.done(job.meta)
+    missed_at, received = cluster.now(), cluster.snapshot(2)
     cluster.heal()
     cluster.tick(15)
-    assert f"available is raft index {job.meta.index}" in until(job.meta.index - 1).err
+    assert f"available is raft index {received}" in until(received - 1).err
     last = cluster.v2(Op.SET, b"/later")
     cluster.tick()
-    assert until(last).saved.summary.digest == cluster.digests[last]
-    assert until(job.meta.index).saved.summary.keys == 1
-    cluster.storage.close()
+    cluster.close()
+    for index in (earlier, received, last):
+        assert until(index).saved.summary.digest == cluster.digests[index]
+    assert "may be in a gap" in until(missed_at).err
+    for limits in ((), ("--since", earlier)):
+        listed = run("log", cluster.path, "--key", "/", "--json", *limits)
+        assert [json.loads(line)["key"] for line in listed.out.splitlines()] == [
+            "/earlier",
+            "/later",
+        ]
+        assert re.search(rf"warning: .* lacks raft index \d+ to {received};", listed.err)
+
+
+def test_time_reached_is_printed_with_a_warning_if_the_log_ends_there(cluster, until):
+    for _ in range(2):
+        cluster.clock.advance(60 * SECOND)
+        cluster.v2(Op.SET, b"/a")
+    assert until("2020-01-01T00:01:30Z").out.endswith("included is 2020-01-01T00:01:00.100Z\n")
+    assert "warning: the log ends before that time" in until("2020-01-01T00:02:30Z").out
+
+
+def test_clock_that_was_ahead_is_reported_with_the_index_to_use(cluster, until):
+    for step_s in (7200, -7190, 10):
+        cluster.clock.jump(step_s * SECOND)
+        last = cluster.v2(Op.SET, b"/a")
+    assert re.search(rf"warning: .* clock went back .* --until {last}\n", until(cluster.now()).out)
+
+
+def test_change_that_may_be_after_the_time_is_reported(cluster, until):
+    cluster.clock.advance(SECOND)
+    before, time = cluster.v2(Op.SET, b"/a"), cluster.now()
+    cluster.clock.advance(SECOND // 10)
+    cluster.v2(Op.DELETE, b"/a")
+    assert f"to omit it, use --until {before}\n" in until(time).out
+
+
+def test_before_saves_the_state_before_an_index(cluster, run, tmp_path):
+    index = cluster.v2(Op.SET, b"/a")
+    words = ("backup", "--data-dir", cluster.path, "--out", tmp_path / "b", "--before")
+    assert run(*words, index).out.endswith(f"raft index {index - 1}\n")
+    assert "--before is after the end" in run(*words, index + 2).err
+    assert "--before is outside" in run(*words, -1).err
+    assert run(*words, index, "--until", index).code == 2
+
+
+def random_history(rng, cluster):
+    """Write through restarts, snapshots and a wrong clock.
+
+    Returns true times, each with the indices that are right for it: the last write before it, and
+    the entries from there to the next write.
+    """
+    moments, error_ns = [], 0
+
+    def write():
+        leader = max(
+            cluster.replicas.values(), key=lambda r: (r.core.role is Role.LEADER, r.core.term)
+        )
+        done = cluster.put(leader.core.member_id, b"/%d" % rng.randrange(9), rng.randbytes(99))
+        cluster.settle()
+        assert not isinstance(done.outcome, Exception | Unavailable)
+        cluster.clock.advance(rng.choice([20, 100, 2000]) * 10**6)
+        time = datetime.fromtimestamp((cluster.clock.wall_ns() - error_ns) / 1e9, UTC)
+        moments.append((time.isoformat(), leader.applied_index))
+        cluster.clock.advance(50 * 10**6)
+
+    for _ in range(8):
+        member, fault = rng.randint(1, 3), rng.choice(["restart", "lag", "lag", "none"])
+        if rng.random() < 0.1:
+            error_ns = rng.choice([-7200, 7200]) * SECOND
+            cluster.clock.jump(error_ns)
+        if fault == "lag":
+            cluster.isolate(member)
+        elif fault == "restart":
+            cluster.reopen(member)
+        cluster.tick(40)
+        for _ in range(rng.randint(1, 4)):
+            write()
+        cluster.clock.jump(-error_ns)
+        error_ns = 0
+        for number in {1, 2, 3} - {member}:
+            cluster.snapshot(number)
+        cluster.heal()
+        cluster.tick(40)
+        write()
+    cluster.tick()
+    return [(time, range(index, later)) for (time, index), (_, later) in pairwise(moments)]
+
+
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in range(1, 12))]
+)
+def test_undo_on_any_member_is_exact_or_says_why_not(tmp_path, run, seed):
+    paths, file = [tmp_path / name for name in "abc"], tmp_path / "backup"
+    cluster = RecordedCluster(paths[0], 3, digests=True, others=paths[1:])
+    moments = random_history(random.Random(seed), cluster)
+    cluster.close()
+
+    def back_up(path, moment):
+        result = run("backup", "--data-dir", path, "--until", moment, "--out", file)
+        if result.code:
+            assert re.search("gap|outside the retained log|after the end", result.err), result.err
+            return None, True
+        saved = new_cluster.verify_backup(PosixFiles(), str(file))
+        assert saved.summary.digest == cluster.digests[saved.info.meta.index]
+        return saved.info.meta.index, "warning" in result.out
+
+    for time, right in moments:
+        assert {back_up(path, right[0])[0] for path in paths} - {None} == {right[0]}
+        for path in paths:
+            index, is_doubtful = back_up(path, time)
+            assert is_doubtful or index in right, (path, time)
 
 
 @pytest.mark.parametrize("pattern", ["wal/*.wal", "snap/*.snap"])
@@ -213,7 +325,7 @@ def test_malformed_moment_is_a_usage_error(until, moment):
     assert (result.code, moment in result.err) == (2, True)
 
 
-def test_until_combines_with_the_format_of_etcd(tmp_path, run):  # noqa: F811
+def test_until_combines_with_the_format_of_etcd(tmp_path, run):
     cluster, file = RecordedCluster(tmp_path / "data", enable_v3=True), tmp_path / "snapshot.db"
     index = cluster.v3(put=m.PutRequest(b"a"))
     cluster.v3(delete_range=m.DeleteRangeRequest(b"a"))
@@ -222,7 +334,7 @@ def test_until_combines_with_the_format_of_etcd(tmp_path, run):  # noqa: F811
     assert "v3 keys 1, revision 2" in " ".join(run("verify", file).out.split())
 
 
-def test_until_needs_a_data_directory(run):  # noqa: F811
+def test_until_needs_a_data_directory(run):
     result = run("backup", "--endpoint", "http://127.0.0.1:1", "--until", 5, "--out", "x")
     assert (result.code, "--until requires --data-dir" in result.err) == (2, True)
 

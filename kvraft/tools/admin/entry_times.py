@@ -1,0 +1,173 @@
+"""The times of a log's entries, and the search for the entries up to a time.
+
+An entry has the time of the stamp before it, if the leader of its term has put its wall clock into
+that stamp (see `core/replica/housekeeping.py`). The entry itself may be up to a stamp interval
+later. Leaders of release 0.4.0 have not. Of their entries it is only known that they lie between
+two stamps.
+"""
+
+from __future__ import annotations
+
+import re
+from bisect import bisect_right
+from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
+from typing import Final, NamedTuple
+
+from kvraft.core.raft.entry import Entry, EntryKind
+from kvraft.core.replica.limits import WALL_STAMP_INTERVAL_MS
+from kvraft.core.store.request import Op, decode_request, op_of
+
+MAX_CLOCK_SKEW: Final = timedelta(seconds=1)  # clocks that differ by more are wrong
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_RFC_3339: Final = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:\d\d)")
+_STAMP_INTERVAL: Final = timedelta(milliseconds=WALL_STAMP_INTERVAL_MS)
+
+Moment = int | datetime
+"""The argument of --since and --until: a raft index, or a time."""
+
+
+def parse_moment(text: str) -> Moment:
+    """Parse a raft index or an RFC 3339 time. Raises ValueError."""
+    if text.isascii() and text.isdigit():
+        return int(text)
+    if _RFC_3339.fullmatch(text.upper()):
+        return datetime.fromisoformat(text.upper())
+    raise ValueError("expected a raft index, or a time with a zone such as 2026-03-01T14:05:00Z")
+
+
+def format_time(time: datetime) -> str:
+    """Format a time in UTC as RFC 3339, with milliseconds."""
+    return time.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+def format_span(first: int, last: int) -> str:
+    return f"raft index {first}" if first == last else f"raft index {first} to {last}"
+
+
+class Stamp(NamedTuple):
+    """The latest time in the log, as of some entry."""
+
+    time: datetime | None = None  # None: the log has had no stamp so far
+    entry_index: int = 0
+    term: int = 0  # whose later entries have this time too; 0 if the stamp has no wall clock
+    exact_index: int = 0  # the entries up to here were appended at this very time
+
+    @staticmethod
+    def of(entry: Entry) -> Stamp:
+        """Decode a SYNC entry."""
+        sync = decode_request(entry.data)[1]
+        time_ns = sync.wall_ns or sync.time_ns + sync.lag_ns
+        time = _EPOCH + timedelta(milliseconds=time_ns // 1_000_000)
+        # Only a stamp with log time is ever appended alone.
+        exact_index = entry.index + (not sync.time_ns)
+        return Stamp(time, entry.index, entry.term if sync.wall_ns else 0, exact_index)
+
+    def time_of(self, entry: Entry) -> datetime | None:
+        """Return the time of the entry that this stamp belongs to; None if it is unknown."""
+        return self.time if entry.term == self.term or entry.index == self.entry_index else None
+
+
+class Batch:
+    """Consecutive entries, whose stamps are decoded on demand: a log with TTLs has very many."""
+
+    def __init__(self, entries: list[Entry], earlier: Stamp) -> None:
+        """`earlier` is the stamp as of the entry before the first."""
+        self.entries = entries
+        self.first, self.last = entries[0].index, entries[-1].index
+        self._earlier = self._decoded = earlier
+        sync, normal = int(Op.SYNC), int(EntryKind.NORMAL)
+        self._syncs = [e.index for e in entries if op_of(e.data) == sync and e.kind == normal]
+
+    def stamp_at(self, index: int) -> Stamp:
+        position = bisect_right(self._syncs, index)
+        if not position:
+            return self._earlier
+        if self._decoded.entry_index != self._syncs[position - 1]:
+            self._decoded = Stamp.of(self.entries[self._syncs[position - 1] - self.first])
+        return self._decoded
+
+    def stamped(self) -> Iterator[tuple[Entry, Stamp]]:
+        stamp, syncs = self._earlier, set(self._syncs)
+        for entry in self.entries:
+            if entry.index in syncs:
+                stamp = Stamp.of(entry)
+            yield entry, stamp
+
+
+class Cutoff:
+    """Finds the last entry whose time is not after a given one, and the doubts about that.
+
+    It stops at the first later entry, so a clock that was set back cannot let that one in.
+    """
+
+    def __init__(self, time: datetime, *, inclusive: bool = True) -> None:
+        self.index = 0
+        self.certain_index = 0  # the entries after it may be later than their stamp shows
+        self.next_index = 0  # the first entry that is later; 0 if there is none
+        self._time, self._inclusive = time, inclusive
+        self._reached: datetime | None = None  # the time of `index`
+        self._undated = 0  # the entries after `index` that may be earlier or later
+        self._previous: datetime | None = None
+        self._setback = ""  # describes the first one that is near the time
+        self._last_earlier_index = 0  # beyond `index` only if a clock went back
+
+    def see(self, batch: Batch) -> None:
+        """Examine the next entries of the log."""
+        for entry, stamp in batch.stamped():
+            time = stamp.time_of(entry)
+            if time is None:
+                self._undated += bool(entry.data) and not self.next_index
+                continue
+            if self._previous is not None and time < self._previous and not self._setback:
+                self._note_setback(entry.index, self._previous, time)
+            self._previous = time
+            if time > self._time or (time == self._time and not self._inclusive):
+                self.next_index = self.next_index or entry.index
+                continue
+            self._last_earlier_index = entry.index
+            if not self.next_index:
+                self.index, self._reached, self._undated = entry.index, time, 0
+                if entry.index <= stamp.exact_index or self._time - time >= _STAMP_INTERVAL:
+                    self.certain_index = entry.index
+
+    def describe(self) -> str:
+        """Return a sentence about the moment that was reached."""
+        time = "unknown" if self._reached is None else format_time(self._reached)
+        return f"the time of the last entry included is {time}"
+
+    def doubts(self) -> list[str]:
+        """Return the reasons why the entries up to `index` may not be those up to the time."""
+        found = []
+        if self._undated:
+            found.append(
+                f"omitted entries whose time is unknown: {self._undated}; to include them, use "
+                "--until INDEX"
+            )
+        if self.certain_index < self.index:
+            found.append(
+                f"warning: included {format_span(self.certain_index + 1, self.index)}, which may "
+                f"be up to {WALL_STAMP_INTERVAL_MS} ms after that time; to omit it, use --until "
+                f"{self.certain_index}"
+            )
+        if self._setback and self._last_earlier_index > self.index:
+            found.append(
+                f"{self._setback}; to include all entries with an earlier time, use --until "
+                f"{self._last_earlier_index}"
+            )
+        elif self._setback:
+            found.append(f"{self._setback}; choose a raft index with kvraft log instead")
+        return found
+
+    def setback_warnings(self) -> list[str]:
+        return [self._setback] if self._setback else []
+
+    def _note_setback(self, index: int, before: datetime, after: datetime) -> None:
+        """Either of the two clocks may be the wrong one, so the doubt extends to both sides."""
+        step = before - after
+        is_crossing = after <= self._time < before
+        if is_crossing or (step > MAX_CLOCK_SKEW and after - step <= self._time <= before + step):
+            self._setback = (
+                f"warning: the times in the log are unreliable, because the leader's clock went "
+                f"back from {format_time(before)} to {format_time(after)} at raft index {index}"
+            )
