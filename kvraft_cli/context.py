@@ -59,7 +59,7 @@ class Context:
         self.prompts = stdout  # as with etcdctl
         self._session: Session | None = None
         self._transport: Transport | None = None
-        self._tls: ssl.SSLContext | None = None
+        self._tls: Callable[[], ssl.SSLContext] | None = None
         self._credentials: str | None = None
         self._warnings: set[str] = set()
 
@@ -158,10 +158,10 @@ class Context:
 
     def _tls_context(self) -> ssl.SSLContext:
         if self._tls is None:
-            from kvraft.lib.cli.tls import make_context
+            from kvraft.lib.cli.tls import reloading_context
 
-            self._tls = make_context(self.tls_files())
-        return self._tls
+            self._tls = reloading_context(self.tls_files())
+        return self._tls()
 
     def credentials(self) -> str | None:
         """Return the `name:password` of --username. Prompts once for an omitted password."""

@@ -39,7 +39,7 @@ from kvraft.client.errors import ClientError, KeyNotFound, NotADirectory, Unauth
 from kvraft.lib import system
 from kvraft.lib.cli.errors import OWN_USAGE, Failure, Usage
 from kvraft.lib.cli.flags import Command
-from kvraft.lib.cli.tls import TlsFiles, make_context
+from kvraft.lib.cli.tls import TlsFiles, reloading_context
 from kvraft.lib.go.durations import parse_seconds
 from kvraft.lib.system import loops
 from kvraft_cli.table import PROGRAM
@@ -354,7 +354,7 @@ def _make_client(context: Context, urls: str, login: Login, argument: str, *, sy
             urls,
             username=user[0],
             password=user[1],
-            tls=make_context(files) if any(files) else None,
+            tls=reloading_context(files) if any(files) else None,
             timeout_s=max(TREE_TIMEOUT_S, context.total_timeout_s),
             connect_timeout_s=CONNECT_TIMEOUT_S,
             sync_endpoints=sync,
@@ -369,8 +369,8 @@ async def open_pool(files: TlsFiles) -> AsyncIterator[Pool]:
     from kvraft.lib.http.pool import Pool
     from kvraft.lib.net.tls import default_context
 
-    tls = make_context(files) if any(files) else None
-    pool = Pool(lambda: tls or default_context(), dial_timeout_ms=round(CONNECT_TIMEOUT_S * 1000))
+    tls = reloading_context(files) if any(files) else default_context
+    pool = Pool(tls, dial_timeout_ms=round(CONNECT_TIMEOUT_S * 1000))
     try:
         yield pool
     finally:

@@ -3,19 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-import ssl
 from collections.abc import Callable
 
 import aiohttp
 from yarl import URL
 
 from kvraft.lib.http.client_connection import Connection
-from kvraft.lib.http.pool import Dial
-from kvraft.lib.net.tls import default_context
+from kvraft.lib.http.pool import ContextSource, Dial
 
 
 def connector_dialer(
-    connector: aiohttp.BaseConnector, tls: ssl.SSLContext | None, connect_timeout_s: float
+    connector: aiohttp.BaseConnector, tls: ContextSource, connect_timeout_s: float
 ) -> Dial:
     """Return a dial function that uses `connector`, and releases each connection when it ends."""
 
@@ -25,7 +23,7 @@ def connector_dialer(
             "GET",
             URL(endpoint, encoded=True),
             loop=asyncio.get_running_loop(),
-            ssl=(tls or default_context()) if secure else True,
+            ssl=tls() if secure else True,
         )
         timeout = aiohttp.ClientTimeout(connect=connect_timeout_s)
         try:

@@ -33,12 +33,12 @@ from kvraft.client.model import MemberRecord, Result
 from kvraft.client.requests import Receiver, Request
 from kvraft.client.responses import ApiResponse, parsing
 from kvraft.client.watcher import OutageLogger, Watch, parse_result
-from kvraft.lib.net.tls import TlsError, client_context
+from kvraft.lib.net.tls import ReloadingContext, TlsError, client_context, default_context
 
 if TYPE_CHECKING:
     import aiohttp
 
-    from kvraft.lib.http.pool import Dial
+    from kvraft.lib.http.pool import ContextSource, Dial
 
 SYNC_INTERVAL_S: Final = 60  # members change rarely; an old list still contains one of them
 
@@ -55,9 +55,9 @@ class Client(KeyMethods):
     fetched before the first call and once a minute; the given endpoints remain as a fallback.
 
     For TLS, pass either a context or files. `ca_file` verifies the servers instead of the system's
-    CAs; `cert_file` and `key_file` are the client certificate for mutual TLS. Credentials are sent
-    only to the endpoints and the members' advertised URLs. They never follow a redirect to another
-    server, or from https to http.
+    CAs; `cert_file` and `key_file` are the client certificate for mutual TLS. If these files are
+    replaced, new connections use the new ones. Credentials are sent only to the endpoints and the
+    members' advertised URLs. They never follow a redirect to another server, or from https to http.
 
     `rng` makes the choice of endpoints reproducible. `connector` is deprecated: it is an aiohttp
     connector that opens the connections, and is not closed with the client.
@@ -74,7 +74,7 @@ class Client(KeyMethods):
         *,
         username: str | None = None,
         password: str | None = None,
-        tls: ssl.SSLContext | None = None,
+        tls: ssl.SSLContext | ReloadingContext | None = None,
         ca_file: str | None = None,
         cert_file: str | None = None,
         key_file: str | None = None,
@@ -93,7 +93,7 @@ class Client(KeyMethods):
         self._timeouts.check()
         self._timeout_s = timeout_s
         self._authorization = _authorization(username, password)
-        self._tls = _tls_context(tls, ca_file, cert_file, key_file)
+        self._current_tls = _tls_source(tls, ca_file, cert_file, key_file)
         self._connector = connector
         self._trusted_origins = frozenset(map(origin_of, self._given_urls))
         self._sync_due_s: float | None = 0.0 if sync_endpoints else None
@@ -336,7 +336,7 @@ class Client(KeyMethods):
             self._loop, self._pid = loop, os.getpid()
             self._http = Http(
                 authorization=self._authorization,
-                tls=self._tls,
+                tls=self._current_tls,
                 connect_timeout_s=self._timeouts.connect_timeout_s,
                 dial=self._custom_dialer(),
                 trusted=lambda url: origin_of(url) in self._trusted_origins,
@@ -357,7 +357,9 @@ class Client(KeyMethods):
             connector_dialer,  # loads aiohttp, which takes 0.3 s
         )
 
-        return connector_dialer(self._connector, self._tls, self._timeouts.connect_timeout_s)
+        return connector_dialer(
+            self._connector, self._current_tls, self._timeouts.connect_timeout_s
+        )
 
 
 def _authorization(username: str | None, password: str | None) -> str:
@@ -368,23 +370,26 @@ def _authorization(username: str | None, password: str | None) -> str:
     return basic_authorization(username, password or "")
 
 
-def _tls_context(
-    tls: ssl.SSLContext | None, ca_file: str | None, cert_file: str | None, key_file: str | None
-) -> ssl.SSLContext | None:
-    """Return the TLS context, or None for the default. Raises ValueError, OSError, ssl.SSLError."""
+def _tls_source(
+    tls: ssl.SSLContext | ReloadingContext | None,
+    ca_file: str | None,
+    cert_file: str | None,
+    key_file: str | None,
+) -> ContextSource:
+    """Return the source of each connection's context. Raises ValueError, OSError, ssl.SSLError."""
     if tls is not None:
         if ca_file or cert_file or key_file:
             raise ValueError("pass either a TLS context or TLS files, not both")
-        return tls
+        return tls if isinstance(tls, ReloadingContext) else lambda: tls
     if key_file and not cert_file:
         raise ValueError("cannot use key_file without cert_file")
     if not (ca_file or cert_file):
-        return None
+        return default_context
     for path in filter(None, (ca_file, cert_file, key_file)):
         with open(path, "rb"):
             pass  # the ssl module does not say which file is missing; this does
     try:
-        return client_context(ca_file or "", cert_file or "", key_file or "")
+        return ReloadingContext(client_context, ca_file or "", cert_file or "", key_file or "")
     except TlsError as error:
         # For compatibility: callers may catch ssl.SSLError and read these attributes.
         invalid = ssl.SSLError(ssl.SSL_ERROR_SSL, str(error))

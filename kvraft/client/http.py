@@ -25,7 +25,7 @@ from kvraft.lib.http.message import (
     basic_auth,
     encode_request,
 )
-from kvraft.lib.http.pool import Dial, Pool, Stream
+from kvraft.lib.http.pool import ContextSource, Dial, Pool, Stream
 from kvraft.lib.http.redirect import redirect_url
 from kvraft.lib.net.addresses import host_header, server_address
 from kvraft.lib.net.dns_cache import DNS_CACHE
@@ -65,7 +65,7 @@ class Http:
         self,
         *,
         authorization: str,
-        tls: ssl.SSLContext | None,
+        tls: ssl.SSLContext | ContextSource | None,
         connect_timeout_s: float,
         dial: Dial | None,
         trusted: Callable[[str], bool],
@@ -79,7 +79,7 @@ class Http:
         self._resolved: set[str] = set()
         self._now_s = asyncio.get_running_loop().time
         self._pool = Pool(
-            lambda: tls or default_context(),
+            tls if callable(tls) else lambda: tls or default_context(),
             dial_timeout_ms=max(1, round(connect_timeout_s * 1000)),
             dial=dial,
         )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import ssl
 from pathlib import Path
 from typing import Any
 
@@ -11,6 +12,7 @@ import pytest
 
 from kvraft import Client
 from kvraft.client.errors import DidNotHappen, OutcomeUnknown, ReadFailed
+from kvraft.testing.certificates import create_certificates
 from tests.client.conftest import InOrder
 from tests.conftest import Run
 from tests.server.transport.authority import Authority
@@ -190,3 +192,25 @@ async def test_refused_connection_with_a_custom_connector_raises_did_not_happen(
     ):
         with pytest.raises(DidNotHappen, match="connection refused"):
             await client.set("/a", "1")
+
+
+@pytest.mark.asyncio
+@pytest.mark.ci
+async def test_client_follows_a_rotation_of_the_ca_and_its_certificate(tmp_path: Path) -> None:
+    def rotate() -> Scripted:
+        files = create_certificates(tmp_path)
+        context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=files.ca)
+        context.load_cert_chain(files.server_cert, files.server_key)
+        context.verify_mode = ssl.CERT_REQUIRED
+        return Scripted(tls=context)
+
+    files = create_certificates(tmp_path)
+    paths = {"ca_file": files.ca, "cert_file": files.client_cert, "key_file": files.client_key}
+    async with rotate() as old:
+        client = Client(old.url, **paths)
+        await client.get("/a")
+    new = rotate()
+    new.port = old.port
+    async with new, client:
+        await client.get("/a")
+    assert (len(old.seen), len(new.seen)) == (1, 1)

@@ -6,7 +6,7 @@ import ssl
 from typing import NamedTuple
 
 from kvraft.lib.cli.errors import ConfigError
-from kvraft.lib.net.tls import TlsError, command_context
+from kvraft.lib.net.tls import ReloadingContext, TlsError, command_context
 
 
 class TlsFiles(NamedTuple):
@@ -21,5 +21,13 @@ def make_context(files: TlsFiles) -> ssl.SSLContext:
     """A context that verifies servers and presents the client certificate. Raises ConfigError."""
     try:
         return command_context(*files)
+    except TlsError as error:
+        raise ConfigError(str(error)) from None
+
+
+def reloading_context(files: TlsFiles) -> ReloadingContext:
+    """Like `make_context`, for commands that outlast a rotation of the files."""
+    try:
+        return ReloadingContext(command_context, *files)
     except TlsError as error:
         raise ConfigError(str(error)) from None

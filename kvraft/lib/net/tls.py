@@ -10,6 +10,7 @@ requires by default from 3.13 on. The messages about unusable files are etcd's, 
 
 from __future__ import annotations
 
+import os
 import re
 import ssl
 from collections.abc import Callable, Iterator
@@ -58,6 +59,52 @@ def command_context(ca_file: str, cert_file: str, key_file: str) -> ssl.SSLConte
     if cert_file:
         load_certificate(context, cert_file, key_file)
     return context
+
+
+class ReloadingContext:
+    """Returns the context for each new connection, and reloads TLS files that have changed.
+
+    The previous context stays in use while the files are missing, incomplete or mismatched, as they
+    are in the middle of a rotation.
+    """
+
+    def __init__(self, load: Callable[[str, str, str], ssl.SSLContext], *paths: str) -> None:
+        """Pass the paths of the CA, certificate and key files to `load`. Raises TlsError."""
+        self._load = load
+        self._paths = [path and os.path.abspath(path) for path in paths]  # survives a chdir
+        self._loaded_hash = self._content_hash()
+        self._rejected_hash: int | None = None
+        self._context = load(*paths)
+
+    def __call__(self) -> ssl.SSLContext:
+        content_hash = self._content_hash()
+        if content_hash not in (None, self._loaded_hash):
+            try:
+                self._context = self._load(*self._paths)
+                self._loaded_hash = content_hash
+            except TlsError as error:
+                if content_hash != self._rejected_hash:
+                    self._rejected_hash = content_hash
+                    _log_rejected_files(error)
+        return self._context
+
+    def _content_hash(self) -> int | None:
+        """Hash the files, whose times and sizes may survive a change; None if one is unreadable."""
+        paths = [path for path in self._paths if path]
+        if not all(map(os.path.isfile, paths)):  # reading a pipe would consume it
+            return None
+        try:
+            return hash(tuple(map(read_pem_file, paths)))
+        except TlsError:
+            return None
+
+
+def _log_rejected_files(error: TlsError) -> None:
+    import logging  # slow to import, and commands rarely need it
+
+    logging.getLogger("kvraft.client").warning(
+        "cannot load the changed TLS files, keeping the previous ones: %s", error
+    )
 
 
 @cache

@@ -15,6 +15,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from kvraft.client.client import Client
 from kvraft.lib.cli.tls import TlsFiles, make_context
 from kvraft.lib.net.tls import (
+    ReloadingContext,
     TlsError,
     client_context,
     default_context,
@@ -78,7 +79,7 @@ def accepts(client: ssl.SSLContext, server: Signed) -> bool:
 CONTEXT_FACTORIES: dict[str, Callable[[str], ssl.SSLContext]] = {
     "shared": client_context,
     "kvraftctl": lambda path: make_context(TlsFiles(path, "", "")),
-    "library": lambda path: Client(ca_file=path)._tls or default_context(),
+    "library": lambda path: Client(ca_file=path)._current_tls(),
 }
 
 
@@ -112,7 +113,7 @@ def test_verify_flags_are_the_same_on_every_python(tmp_path: Path, maker: str) -
 def test_caller_supplied_context_is_not_modified() -> None:
     own = ssl.create_default_context()
     flags = own.verify_flags
-    assert Client(tls=own)._tls is own
+    assert Client(tls=own)._current_tls() is own
     assert own.verify_flags == flags
 
 
@@ -180,3 +181,23 @@ def test_local_errors_are_not_reported_as_tls_alerts() -> None:
     ):
         assert remote_alert(error) == ""
         assert not is_certificate_rejected(error)
+
+
+def test_replaced_files_are_reloaded_once_they_are_usable(tmp_path, monkeypatch, caplog) -> None:
+    old, new = (Signed(tmp_path, name, None, ca=True) for name in ("old", "new"))
+    server = Signed(tmp_path, "server", new, ca=False)
+    trusted = tmp_path / "trusted.pem"
+    trusted.write_bytes(old.file.read_bytes())
+    monkeypatch.chdir(tmp_path)
+    current = ReloadingContext(client_context, trusted.name, "", "")
+    monkeypatch.chdir("/")
+    first = current()
+    assert current() is first
+    assert not accepts(first, server)
+    trusted.unlink()
+    assert (current(), caplog.messages) == (first, [])
+    trusted.write_text("half written")
+    assert current() is current() is first
+    assert len(caplog.messages) == 1
+    trusted.write_bytes(new.file.read_bytes())
+    assert accepts(current(), server)
