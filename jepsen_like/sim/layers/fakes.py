@@ -333,6 +333,9 @@ class FakeKernel:
     def state(self) -> list[str]:
         return sorted(map(str, self.installed))
 
+    def set_interfaces(self, *interfaces: Interface) -> None:
+        self._interfaces = list(interfaces)
+
     def has_net_admin(self) -> bool:
         return self.net_admin
 
@@ -344,6 +347,9 @@ class FakeKernel:
 
     async def interfaces(self) -> list[Interface]:
         return self._interfaces
+
+    async def interface(self, name: str) -> Interface | None:
+        return next((each for each in self._interfaces if each.name == name), None)
 
     async def default_device(self) -> str:
         return "eth0"
@@ -362,7 +368,9 @@ class FakeKernel:
         self.tunnels.pop(name, None)
         self.installed = {entry for entry in self.installed if entry.device != name}
 
-    async def set_up(self, device: str, address: IPv4Interface, mtu: int) -> None:
+    async def set_up(
+        self, device: str, address: IPv4Interface, mtu: int, keep: Iterable[IPv4Interface] = ()
+    ) -> None:
         self.addresses[device] = (address, mtu)
 
     async def entries(self, place: Attachment) -> set[Entry]:

@@ -1,9 +1,10 @@
 """The daemon that connects one host to a network.
 
 It waits for a configuration and acquires a lease. Then it concurrently watches all leases and
-updates the kernel, renews its own lease, and maintains the iptables rules. Routes are removed only
-when leases end: they remain while the store is unreachable or has come back without this host's
-lease, and after the daemon exits.
+updates the kernel, renews its own lease, and maintains the iptables rules. If the host's address
+changes, it moves the lease to the new one. Routes are removed only when leases end: they remain
+while the store is unreachable or has come back without this host's lease, and after the daemon
+exits.
 """
 
 from __future__ import annotations
@@ -13,8 +14,8 @@ import logging
 import random
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
-from ipaddress import IPv4Network
-from typing import Any, Final
+from ipaddress import IPv4Interface, IPv4Network
+from typing import Any, Final, TypeVar
 
 from kvraft.client.errors import (
     ClientError,
@@ -31,6 +32,7 @@ from kvraft.client.refresher import Clock, boot_time
 from kvraft.client.tree import Tree, parent_of
 from kvraft.errors import StorageError
 from kvraft.layers.flannel import iptables, network_config
+from kvraft.layers.flannel.address_monitor import AddressMonitor
 from kvraft.layers.flannel.interface import choose_interface, public_address
 from kvraft.layers.flannel.iptables import RuleSet
 from kvraft.layers.flannel.kernel import Kernel
@@ -63,6 +65,11 @@ KeepRules = Callable[[Iterable[RuleSet], Iterable[RuleSet]], Coroutine[Any, Any,
 """See `iptables.keep`."""
 
 _STORE_UNAVAILABLE: Final = (DidNotHappen, OutcomeUnknown, ReadFailed)
+_V2_HINT: Final = (
+    "write the network config with `kvraftctl set`, or pass -net-config; kvraft-flanneld does not "
+    "see keys that were written with the v3 API"
+)
+_T = TypeVar("_T")
 
 
 class Daemon:
@@ -107,22 +114,32 @@ class Daemon:
         previous = self._read_previous_subnet_file()
         subnet = None if previous is None else previous.subnet
         network = await self._wait_for_config()
-        sync = KernelSync(self._kernel, network, interface, address, public_ip)
-        try:
-            await sync.prepare(self._rng)
-            attributes = attributes_of(public_ip, network.backend.kind, sync.mac)
-            lease = await self._acquire(network, attributes, subnet)
-            await sync.start(lease.subnet)
-            subnet_file = SubnetFile(network.network, lease.subnet, sync.mtu, settings.ip_masq)
-            self._write_subnet_file(subnet_file)
-            await _run_until_one_ends(
-                self._watch_leases(lease.subnet),
-                self._repair(sync, lease.subnet),
-                self._renew(lease),
-                self._keep_rules(subnet_file, previous),
-            )
-        finally:
-            sync.close()
+        for warning in network.warnings:
+            _log.warning("%s", warning)
+        sync = KernelSync(self._kernel, network, interface, address, public_ip, previous)
+        monitor = AddressMonitor(self._kernel, settings, network.backend, interface)
+        former = None
+        while True:
+            try:
+                await sync.prepare(self._rng)
+                attributes = attributes_of(public_ip, network.backend.kind, sync.mac)
+                lease = await self._acquire(network, attributes, subnet, former)
+                await sync.start(lease.subnet)
+                subnet_file = SubnetFile(network.network, lease.subnet, sync.mtu, settings.ip_masq)
+                self._write_subnet_file(subnet_file)
+                moved = await _run_until_one_ends(
+                    self._watch_leases(lease.subnet),
+                    self._repair(sync, lease.subnet, monitor, address),
+                    self._renew(lease),
+                    self._keep_rules(subnet_file, previous),
+                )
+            finally:
+                sync.close()
+            if moved is None:
+                return
+            address, public_ip = moved, public_address(settings.public_ip, moved)
+            previous, subnet, former = subnet_file, lease.subnet, attributes
+            sync.move(address, public_ip)
 
     # --- the start ------------------------------------------------------------------------------
 
@@ -145,18 +162,19 @@ class Daemon:
         key = f"{self._settings.etcd_prefix}/config"
         problems = DedupLogger(_log, logging.ERROR)
         while True:
+            hints = []
             try:
                 node = (await self._store.get(key, quorum=True)).node
                 return network_config.parse(node.value or "")
             except BackendError:
                 raise
             except KeyNotFound as error:
-                problem = str(error)
+                problem, hints = str(error), [_V2_HINT]
                 if self._settings.net_config and await self._create_config(key):
                     continue
             except (ConfigError, ClientError) as error:
                 problem = str(error)
-            problems.update(f"Couldn't fetch network config: {problem}")
+            problems.update(f"Couldn't fetch network config: {problem}", *hints)
             await asyncio.sleep(RETRY_S)
 
     async def _create_config(self, key: str) -> bool:
@@ -172,14 +190,18 @@ class Daemon:
         return True
 
     async def _acquire(
-        self, network: NetworkConfig, attributes: Attributes, previous: IPv4Network | None
+        self,
+        network: NetworkConfig,
+        attributes: Attributes,
+        previous: IPv4Network | None,
+        former: Attributes | None,
     ) -> Lease:
         """Acquire a lease as soon as the store responds. Raises LeaseError if none is free."""
         failures = DedupLogger(_log)
         while True:
             try:
                 lease, log_messages = await self._leases.acquire(
-                    network, attributes, previous, self._rng
+                    network, attributes, previous, self._rng, former
                 )
             except _STORE_UNAVAILABLE as error:
                 failures.update(f"failed to acquire lease (trying again): {error}")
@@ -197,11 +219,11 @@ class Daemon:
         """Maintain the network's iptables rules, and remove those of an earlier network."""
         if not self._kernel.has_net_admin():
             await asyncio.Event().wait()
-        old = []
-        if previous is not None and previous[:2] != subnet_file[:2]:
-            old = iptables.rule_sets(previous.network, previous.subnet, True)
         wanted = iptables.rule_sets(subnet_file.network, subnet_file.subnet, subnet_file.masquerade)
-        await self._keep_in_place(wanted, old)
+        old = []
+        if previous is not None:
+            old = iptables.rule_sets(previous.network, previous.subnet, previous.masquerade)
+        await self._keep_in_place(wanted, [rules for rules in old if rules not in wanted])
 
     # --- all leases -----------------------------------------------------------------------------
 
@@ -228,14 +250,21 @@ class Daemon:
                     _log.error("cannot watch the leases (retrying): %s", logged)
             await asyncio.sleep(RETRY_S)
 
-    async def _repair(self, sync: KernelSync, own: IPv4Network) -> None:
-        """Repair the kernel's state whenever leases change, and at intervals."""
+    async def _repair(
+        self, sync: KernelSync, own: IPv4Network, monitor: AddressMonitor, address: IPv4Interface
+    ) -> IPv4Interface:
+        """Repair the kernel's state when leases change, and at intervals; returns a new address.
+
+        Only this task uses the kernel, since a netlink socket serves one dump at a time.
+        """
         began_s = self._clock()
         while True:
             with suppress(TimeoutError):
                 async with asyncio.timeout(REPAIR_INTERVAL_S):
                     await self._leases_changed.wait()
             self._leases_changed.clear()
+            if moved := await monitor.replacement(address):
+                return moved
             now_s = self._clock()
             files = self._tree.files.items()
             listing = read_listing(node for key, node in files if parent_of(key) == self._tree.root)
@@ -328,13 +357,13 @@ class Daemon:
         return lease
 
 
-async def _run_until_one_ends(*works: Coroutine[Any, Any, None]) -> None:
-    """Run the coroutines concurrently until one ends, and raise its exception, if any."""
+async def _run_until_one_ends(*works: Coroutine[Any, Any, _T | None]) -> _T | None:
+    """Run the coroutines concurrently until one ends; return its result, or raise its exception."""
     tasks = [asyncio.create_task(work) for work in works]
     try:
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        for task in done:
-            task.result()
+        results = [task.result() for task in tasks if task in done]
+        return results[0]
     finally:
         for task in tasks:
             task.cancel()

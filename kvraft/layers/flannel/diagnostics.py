@@ -10,23 +10,27 @@ from __future__ import annotations
 import json
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
 from ipaddress import IPv4Address, IPv4Interface
 from typing import Final, NamedTuple
 
+from kvraft.client.errors import ClientError
 from kvraft.client.operations import KeyOperations
 from kvraft.errors import CallerError
 from kvraft.layers.flannel import iptables, network_config
-from kvraft.layers.flannel.interface import Interface, choose_interface, public_address
+from kvraft.layers.flannel.interface import Interface, NoInterface, choose_interface, public_address
 from kvraft.layers.flannel.iptables import RuleError, rule_sets
 from kvraft.layers.flannel.kernel import Kernel
 from kvraft.layers.flannel.leases import Lease, Leases, Listing
-from kvraft.layers.flannel.network_config import ALLOC, NetworkConfig
+from kvraft.layers.flannel.network_config import ALLOC, HOST_GW, Backend, ConfigError, NetworkConfig
 from kvraft.layers.flannel.routes import (
     Attachment,
     DesiredState,
     Entry,
     desired_state,
     diff_entries,
+    lease_entries,
+    nat_problem,
 )
 from kvraft.layers.flannel.settings import FlannelSettings
 from kvraft.layers.flannel.subnet_file import SubnetFile, read_subnet_file, remove_subnet_file
@@ -112,6 +116,14 @@ def find_faults(state: NetworkState) -> Iterator[Fault]:
     restart = "systemctl restart kvraft-flanneld"
     if here.subnet not in state.listing.taken:
         yield Fault(f"this host has no lease: {here.subnet} is not in the store", restart)
+    addresses = {each.ip for interface in state.interfaces for each in interface.addresses}
+    for lease in state.listing.leases:
+        host = lease.attributes.public_ip
+        if lease.subnet == here.subnet and host not in (here.public_ip, *addresses):
+            text = f"the lease of {here.subnet} names {host}, but this host is {here.public_ip}"
+            yield Fault(text, restart)
+    if problem := nat_problem(state.config.backend, here.address, here.public_ip):
+        yield Fault(problem, "kvraft-flanneld without -public-ip, or with another backend")
     if here.network != state.config.network:
         text = f"the network is now {state.config.network}, but this host still uses"
         yield Fault(f"{text} {here.network}", restart)
@@ -191,7 +203,10 @@ async def check(
     settings: FlannelSettings, store: KeyOperations, kernel: Kernel, write: Write
 ) -> int:
     """Print each fault with its remedy; returns 1 if there is any."""
-    found = list(find_faults(await _read_state(settings, store, kernel)))
+    state = await _read_state(settings, store, kernel)
+    for warning in state.config.warnings:
+        write(f"warning: {warning}\n")
+    found = list(find_faults(state))
     for fault in found:
         write(f"{fault.text}\n    {fault.remedy}\n")
     if not found:
@@ -199,42 +214,83 @@ async def check(
     return 1 if found else 0
 
 
-async def clean_up(settings: FlannelSettings, kernel: Kernel, write: Write) -> int:
-    """Remove what a daemon has left in the kernel, and its file; returns 0."""
+async def clean_up(
+    settings: FlannelSettings, kernel: Kernel, write: Write, store: KeyOperations | None = None
+) -> int:
+    """Remove what a daemon has left in the kernel, and its file; returns 1 if rules remain."""
     file = _require_subnet_file(settings)
-    own, tunnel = file.subnet, _find_tunnel(file, await kernel.interfaces())
+    tunnel = _find_tunnel(file, await kernel.interfaces())
     if tunnel:
         kernel.claim(tunnel)  # raises while a daemon runs, which would put everything back
-    here = Attachment("", IPv4Interface(own), own.network_address, file.network, own, tunnel)
-    for entry in sorted(await kernel.entries(here), key=str):
+    for entry in sorted(await _daemon_entries(settings, file, tunnel, kernel, store), key=str):
         await kernel.remove(entry)
         write(f"removed {entry}\n")
     if tunnel:
         await kernel.remove_device(tunnel)
         write(f"removed {tunnel}\n")
-    for rules in iptables.rule_sets(file.network, file.subnet, True):
+    rules_remain = False
+    for rules in iptables.rule_sets(file.network, file.subnet, file.masquerade):
         try:
             if count := await iptables.remove(rules):
                 write(f"removed {count} rules from {rules.table} {rules.chain}\n")
         except RuleError as error:
             write(f"{error}\n")
+            rules_remain = iptables.is_installed() and kernel.has_net_admin()
+    if rules_remain:
+        write(f"kept {settings.subnet_file}; run -cleanup again to remove the remaining rules\n")
+        return 1
     remove_subnet_file(settings.subnet_file)
     write(f"removed {settings.subnet_file}\n")
     return 0
+
+
+async def _daemon_entries(
+    settings: FlannelSettings,
+    file: SubnetFile,
+    tunnel: str,
+    kernel: Kernel,
+    store: KeyOperations | None,
+) -> set[Entry]:
+    """Find the daemon's entries; without the store, any subnet of its size counts as a lease."""
+    own, address, device = file.subnet, IPv4Interface(file.subnet), ""
+    with suppress(NoInterface):  # its routes have disappeared with its address
+        interface, address = await _chosen_interface(settings, kernel)
+        device = interface.name
+    here = Attachment(device, address, address.ip, file.network, own, tunnel)
+    config = file.config(Backend(HOST_GW))
+    leases: tuple[Lease, ...] = ()
+    if store is not None:
+        with suppress(ClientError, ConfigError):
+            stored = await _read_config(settings, store)
+            if (stored.network, stored.subnet_len) == (config.network, config.subnet_len):
+                config = stored
+                leases = (await Leases(store, settings.etcd_prefix).listing()).leases
+    present = await kernel.entries(here)
+    leased = desired_state(config.backend, here, leases).entries
+    return lease_entries(config, here, present) | (present & leased)
+
+
+async def _read_config(settings: FlannelSettings, store: KeyOperations) -> NetworkConfig:
+    stored = await store.get(f"{settings.etcd_prefix}/config")
+    return network_config.parse(stored.node.value or "")
+
+
+async def _chosen_interface(
+    settings: FlannelSettings, kernel: Kernel
+) -> tuple[Interface, IPv4Interface]:
+    interfaces, default = await kernel.interfaces(), await kernel.default_device()
+    return choose_interface(
+        interfaces, default, settings.iface, settings.iface_regex, settings.public_ip
+    )
 
 
 async def _read_state(
     settings: FlannelSettings, store: KeyOperations, kernel: Kernel
 ) -> NetworkState:
     file = _require_subnet_file(settings)
-    network = network_config.parse(
-        (await store.get(f"{settings.etcd_prefix}/config")).node.value or ""
-    )
+    network = await _read_config(settings, store)
     interfaces = await kernel.interfaces()
-    default = await kernel.default_device()
-    interface, address = choose_interface(
-        interfaces, default, settings.iface, settings.iface_regex, settings.public_ip
-    )
+    interface, address = await _chosen_interface(settings, kernel)
     name = _find_tunnel(file, interfaces) or f"flannel.{network.backend.vni}"
     tunnel = await kernel.tunnel(name)
     here = Attachment(
@@ -264,7 +320,8 @@ def _find_tunnel(file: SubnetFile, interfaces: Iterable[Interface]) -> str:
     """Find the name of the daemon's device by its address; empty if there is none."""
     own = file.subnet.network_address
     for interface in interfaces:
-        if any(address.ip == own for address in interface.addresses):
+        has_address = any(address.ip == own for address in interface.addresses)
+        if has_address and interface.name.startswith(_DEVICE_PREFIX):
             return interface.name
     return ""
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import shlex
+import shutil
 from collections.abc import Iterable, Sequence
 from ipaddress import IPv4Network
 from typing import Final, NamedTuple
@@ -124,6 +125,10 @@ async def remove(rules: RuleSet) -> int:
     commands = _delete_commands(rules, await _read_rules(rules))
     await _apply_commands(rules, commands)
     return len(commands)
+
+
+def is_installed() -> bool:
+    return shutil.which(_PROGRAM) is not None
 
 
 async def list_chain(chain: str) -> str:

@@ -26,7 +26,6 @@ MAX_DUMP_ATTEMPTS: Final = 100  # starting and stopping containers interrupts du
 # Linux constants, named as in the kernel's headers.
 _RT_TABLE_MAIN: Final = 254
 _RTN_UNICAST: Final = 1
-_RTPROT_KERNEL: Final = 2
 _RTPROT_BOOT: Final = 3  # flanneld's routes, and those made by hand
 _RTNH_F_ONLINK: Final = 4
 _NTF_SELF: Final = 2  # an entry of the device itself, not of a bridge above it
@@ -54,7 +53,7 @@ class Kernel:
     _dump_interrupted: type[Exception]
 
     def __init__(self) -> None:
-        self._claims: list[socket.socket] = []
+        self._claims: dict[str, socket.socket] = {}
 
     async def __aenter__(self) -> Self:
         await self._open()
@@ -72,7 +71,7 @@ class Kernel:
 
     async def __aexit__(self, *error: object) -> None:
         await self._ip.__aexit__(*error)
-        for claim in self._claims:
+        for claim in self._claims.values():
             claim.close()
 
     def claim(self, device: str) -> None:
@@ -81,15 +80,18 @@ class Kernel:
         Two daemons would keep undoing each other's work. The claim is an abstract socket name: it
         is local to this network namespace, and ends with the process.
         """
+        if device in self._claims:
+            return
         claim = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
-        self._claims.append(claim)
         try:
             claim.bind(f"\0kvraft-flanneld {device}")
         except OSError:
+            claim.close()
             raise KernelError(
                 f"another kvraft-flanneld is using {device}; stop it, or give each network its own "
                 "VNI"
             ) from None
+        self._claims[device] = claim
 
     def has_net_admin(self) -> bool:
         with open("/proc/self/status", encoding="ascii", errors="replace") as status:
@@ -112,6 +114,15 @@ class Kernel:
             )
             for link in links
         ]
+
+    async def interface(self, name: str) -> Interface | None:
+        """Read one interface, which is much faster than all on a host with many containers."""
+        if index := _device_index(name):
+            with self._translating_errors(f"Error reading {name}", ignored=_NOT_FOUND_ERRNOS):
+                link = (await self._dump("get_links", index))[0]
+                listed = await self._dump("get_addr", family=socket.AF_INET, index=index)
+                return Interface(name, link.get("mtu") or 0, tuple(map(_parse_address, listed)))
+        return None
 
     async def default_device(self) -> str:
         """Return the interface of the default route; empty if there is none."""
@@ -181,13 +192,15 @@ class Kernel:
             with self._translating_errors(f"Error removing {name}"):
                 await self._ip.link("del", index=index)
 
-    async def set_up(self, device: str, address: IPv4Interface, mtu: int) -> None:
-        """Set a device's only address and its MTU, and bring it up."""
+    async def set_up(
+        self, device: str, address: IPv4Interface, mtu: int, keep: Collection[IPv4Interface] = ()
+    ) -> None:
+        """Replace a device's addresses, except those to `keep`; set its MTU, and bring it up."""
         index = _device_index(device)
         with self._translating_errors(f"Error setting up {device}"):
             link = (await self._dump("get_links", index))[0]
             listed = await self._dump("get_addr", family=socket.AF_INET, index=index)
-            present = [_parse_address(message) for message in listed]
+            present = [each for each in map(_parse_address, listed) if each not in keep]
             if present != [address]:
                 ours = {
                     "index": index,
@@ -212,8 +225,8 @@ class Kernel:
     async def entries(self, here: Attachment) -> set[Entry]:
         """Read the network's routes, neighbours and forwarding entries.
 
-        These are all entries on the tunnel's device, and the routes into the network through a
-        gateway that flanneld or an operator has added, but not those of routing daemons.
+        These are the entries on the tunnel's device, and the routes into the network through a
+        gateway. They include the operator's, but no routes of routing daemons or with a metric.
         """
         tunnel = _device_index(here.tunnel)
         found: set[Entry] = set()
@@ -304,15 +317,14 @@ def _parse_route(message: Any, tunnel: int, here: Attachment) -> Route | None:
     if message.get("table") != _RT_TABLE_MAIN or message["type"] != _RTN_UNICAST:
         return None
     length, device = message["dst_len"], message.get("oif")
-    if not device or not length or message["proto"] == _RTPROT_KERNEL:
+    if not device or not length or message["proto"] != _RTPROT_BOOT or message.get("priority"):
         return None
     subnet, gateway = IPv4Network((message.get("dst"), length)), message.get("gateway")
-    if device != tunnel and (
-        message["proto"] != _RTPROT_BOOT or not gateway or not subnet.subnet_of(here.network)
-    ):
+    if device != tunnel and not (gateway and subnet.subnet_of(here.network)):
         return None
     onlink = bool(message["flags"] & _RTNH_F_ONLINK)
-    return Route(subnet, IPv4Address(gateway) if gateway else None, _device_name(device), onlink)
+    via = IPv4Address(gateway) if gateway else None
+    return Route(subnet, via, _device_name(device), onlink, bool(message.get("prefsrc")))
 
 
 def _parse_address(message: Any) -> IPv4Interface:

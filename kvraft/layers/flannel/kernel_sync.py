@@ -3,7 +3,7 @@
 `prepare` runs before the host has a lease, so that a host that cannot use the backend acquires
 none. Then `apply` is called with all leases: at the start, after each change, after a gap in the
 history, and every few seconds. An entry that the kernel rejects does not stop the others, and is
-retried.
+retried. Only entries that a daemon has created, or could have created, are removed.
 """
 
 from __future__ import annotations
@@ -20,7 +20,6 @@ from kvraft.layers.flannel.kernel import Kernel, KernelError
 from kvraft.layers.flannel.leases import Lease
 from kvraft.layers.flannel.network_config import (
     ALLOC,
-    HOST_GW,
     OVERHEAD_BYTES,
     UDP,
     VXLAN,
@@ -33,7 +32,10 @@ from kvraft.layers.flannel.routes import (
     Tunnel,
     desired_state,
     diff_entries,
+    lease_entries,
+    nat_problem,
 )
+from kvraft.layers.flannel.subnet_file import SubnetFile
 from kvraft.layers.flannel.udp import Forwarder
 from kvraft.lib.program.logs import DedupLogger, logger
 
@@ -51,7 +53,9 @@ class KernelSync:
         interface: Interface,
         address: IPv4Interface,
         public_ip: IPv4Address,
+        previous: SubnetFile | None,
     ) -> None:
+        """`previous` is the subnet file of the last daemon on this host, if any."""
         self.mac = ""
         self.mtu = interface.mtu - OVERHEAD_BYTES[config.backend.kind]
         self._kernel = kernel
@@ -59,10 +63,12 @@ class KernelSync:
         self._interface = interface
         self._address = address
         self._public_ip = public_ip
+        self._previous = previous
         self._tunnel: Tunnel | None = None
         self._forwarder: Forwarder | None = None
         self._attachment: Attachment | None = None
         self._inherited: frozenset[Entry] | None = None  # the entries before the first `apply`
+        self._created: set[Entry] = set()  # a reservation may lie outside of the configured range
         self._problems = DedupLogger(_log)
 
     async def prepare(self, rng: random.Random) -> None:
@@ -73,11 +79,8 @@ class KernelSync:
                 f"the {backend.kind} backend changes this host's network: run as root or with "
                 "CAP_NET_ADMIN; only the alloc backend works unprivileged"
             )
-        if backend.kind == HOST_GW and self._public_ip != self._address.ip:
-            raise KernelError(
-                "your PublicIP differs from interface IP, meaning that probably you're on a NAT, "
-                "which is not supported by host-gw backend"
-            )
+        if problem := nat_problem(backend, self._address, self._public_ip):
+            raise KernelError(problem)
         if backend.kind == UDP:
             self._forwarder = Forwarder(self._address.ip, backend.port)
             self._kernel.claim(self._forwarder.device)
@@ -134,12 +137,15 @@ class KernelSync:
             present = await self._kernel.entries(here)
             if self._inherited is None:
                 self._inherited = frozenset(present)
+                self._created = self._entries_of_previous_config(here, present)
             todo = diff_entries(desired.entries, present)
         except KernelError as error:
             self._problems.update(str(error))
             return
         kept = self._inherited if keep_inherited else frozenset()
-        extra = [entry for entry in todo.remove if entry not in kept]
+        self._created = (self._created & present) | desired.entries
+        own = self._created | lease_entries(self._config, here, present)
+        extra = [entry for entry in todo.remove if entry in own and entry not in kept]
         for entries, change, done in (
             (extra, self._kernel.remove, "removed"),
             (todo.put, self._kernel.put, "added"),
@@ -153,10 +159,24 @@ class KernelSync:
                     problems.add(str(error))
         self._problems.update(*sorted(problems))
 
+    def _entries_of_previous_config(self, here: Attachment, present: set[Entry]) -> set[Entry]:
+        """Find the entries for the leases of another `Network` or `SubnetLen`."""
+        if self._previous is None:
+            return set()
+        before, now = self._previous.config(self._config.backend), self._config
+        if (before.network, before.subnet_len) == (now.network, now.subnet_len):
+            return set()
+        return lease_entries(before, here, present)
+
+    def move(self, address: IPv4Interface, public_ip: IPv4Address) -> None:
+        """Use another address of the interface; `prepare` and `start` must follow."""
+        self._address, self._public_ip = address, public_ip
+
     def close(self) -> None:
         """Stop forwarding, but leave the kernel's state, so that a restart interrupts nothing."""
         if self._forwarder is not None:
             self._forwarder.close()
+            self._forwarder = None
 
     async def _ensure_tunnel(self, desired: Tunnel, rng: random.Random | None) -> Tunnel:
         """Make the tunnel's device unless it exists; without `rng` its MAC is known already."""
@@ -182,4 +202,11 @@ class KernelSync:
         if here.tunnel:
             length = here.network.prefixlen if self._forwarder is not None else 32
             address = IPv4Interface((here.subnet.network_address, length))
-            await self._kernel.set_up(here.tunnel, address, self.mtu)
+            networks = [here.network, *([self._previous.network] if self._previous else [])]
+            device = await self._kernel.interface(here.tunnel)
+            foreign = [
+                each
+                for each in (device.addresses if device else ())
+                if not any(each.ip in network for network in networks)
+            ]
+            await self._kernel.set_up(here.tunnel, address, self.mtu, foreign)

@@ -158,14 +158,24 @@ class CreateLease(NamedTuple):
 
 
 def next_step(
-    config: NetworkConfig, listing: Listing, public_ip: IPv4Address, previous: IPv4Network | None
+    config: NetworkConfig,
+    listing: Listing,
+    public_ip: IPv4Address,
+    previous: IPv4Network | None,
+    former: Attributes | None = None,
 ) -> ReuseLease | DeleteLease | CreateLease:
     """Decide this host's next step towards a lease. Raises LeaseError if no subnet is free.
 
     `previous` is the subnet in this host's subnet file. The host takes it again if it is free, but
-    never from another host: the file may have come with a copied disk.
+    never from another host: the file may have come with a copied disk. `former` is what this
+    daemon wrote to that lease before the host's address changed.
     """
-    mine = [lease for lease in listing.leases if lease.attributes.public_ip == public_ip]
+    mine = [
+        lease
+        for lease in listing.leases
+        if lease.attributes.public_ip == public_ip
+        or (lease.subnet, lease.attributes) == (previous, former)
+    ]
     mine.sort(key=lambda lease: lease.subnet != previous)
     if mine:
         lease = mine[0]
@@ -217,12 +227,13 @@ class Leases:
         attributes: Attributes,
         previous: IPv4Network | None,
         rng: random.Random,
+        former: Attributes | None = None,
     ) -> tuple[Lease, list[str]]:
         """Get a lease for this host; also returns log lines. Raises LeaseError, ClientError."""
         log_messages = []
         for _ in range(MAX_ATTEMPTS):
             listing = await self.listing()
-            step = next_step(config, listing, attributes.public_ip, previous)
+            step = next_step(config, listing, attributes.public_ip, previous, former)
             log_messages.append(step.reason)
             try:
                 if isinstance(step, CreateLease):

@@ -53,7 +53,7 @@ async def run_action(options: FlannelSettings) -> int:
     try:
         async with Kernel() as kernel, make_client(options) as store:
             if options.cleanup:
-                return await diagnostics.clean_up(options, kernel, sys.stdout.write)
+                return await diagnostics.clean_up(options, kernel, sys.stdout.write, store)
             action = diagnostics.show_status if options.status else diagnostics.check
             return await action(options, store, kernel, sys.stdout.write)
     except KvraftError as error:

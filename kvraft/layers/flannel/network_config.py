@@ -7,8 +7,8 @@ that flanneld accepts but that cannot work. `daemon` reads the text from the sto
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
 from ipaddress import AddressValueError, IPv4Address, IPv4Network, NetmaskValueError
 from typing import Final
 
@@ -31,6 +31,8 @@ _SPARE_BITS: Final = 2  # four subnets: the first is never used
 _MAX_PORT: Final = 0xFFFF
 _MAX_VNI: Final = 0xFFFFFF
 _UDP_PORT: Final = 8285
+_FIELDS: Final = ("network", "subnetlen", "subnetmin", "subnetmax", "backend")
+_BACKEND_OPTIONS: Final = {UDP: ("port",), VXLAN: ("port", "vni", "gbp", "directrouting")}
 
 
 class ConfigError(CallerError):
@@ -61,6 +63,8 @@ class NetworkConfig:
     subnet_min: IPv4Address
     subnet_max: IPv4Address
     backend: Backend
+    warnings: tuple[str, ...] = field(default=(), compare=False)
+    """One for each field that has no effect, such as those of later flannel releases."""
 
     def allows(self, subnet: IPv4Network) -> bool:
         return (
@@ -71,7 +75,8 @@ class NetworkConfig:
 
 def parse(text: str) -> NetworkConfig:
     """Read a configuration. Raises ConfigError, or BackendError if only the backend is wrong."""
-    fields = _parse_object(text)
+    document = _parse_object(text)
+    fields = lower_names(document)
     if "network" not in fields:
         raise ConfigError('Network is missing; example: {"Network": "10.5.0.0/16"}')
     network = _parse_network(fields["network"])
@@ -97,7 +102,20 @@ def parse(text: str) -> NetworkConfig:
     if first > last:
         raise ConfigError(f"SubnetMin {first} is above SubnetMax {last}: no subnet is left")
     backend = _parse_backend({"type": UDP} if options is None else lower_names(options))
-    return NetworkConfig(network, subnet_len, first, last, backend)
+    warnings = tuple(
+        f"ignoring {name} in the network config: it is not supported"
+        for name in _ignored_fields(document, backend.kind)
+    )
+    return NetworkConfig(network, subnet_len, first, last, backend, warnings)
+
+
+def _ignored_fields(document: Mapping[str, object], kind: str) -> Iterator[str]:
+    known_options = ("type", *_BACKEND_OPTIONS.get(kind, ()))
+    for name, value in document.items():
+        if name.lower() == "backend" and isinstance(value, dict):
+            yield from (f"{name}.{each}" for each in value if each.lower() not in known_options)
+        elif name.lower() not in _FIELDS:
+            yield name
 
 
 def _parse_object(text: str) -> dict[str, object]:
@@ -111,7 +129,7 @@ def _parse_object(text: str) -> dict[str, object]:
     if not isinstance(document, dict):
         kind = _go_type_name(document)
         raise ConfigError(f"json: cannot unmarshal {kind} into Go value of type subnet.Config")
-    return lower_names(document)
+    return document
 
 
 def lower_names(document: Mapping[str, object]) -> dict[str, object]:
@@ -149,8 +167,8 @@ def _parse_address(value: object) -> IPv4Address | None:
 
 def _parse_subnet_len(value: object, network: IPv4Network) -> int:
     if value is not None and (isinstance(value, bool) or not isinstance(value, int) or value < 0):
-        field = "Go struct field Config.SubnetLen of type uint"
-        raise ConfigError(f"json: cannot unmarshal {_go_type_name(value)} into {field}")
+        target = "Go struct field Config.SubnetLen of type uint"
+        raise ConfigError(f"json: cannot unmarshal {_go_type_name(value)} into {target}")
     if value:
         if value > _MAX_SUBNET_LEN:
             raise ConfigError("SubnetLen must be less than /31")

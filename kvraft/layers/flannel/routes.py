@@ -14,12 +14,12 @@ that hosts of both kinds reach each other. `kernel_sync` makes the changes.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from typing import Final, NamedTuple
 
 from kvraft.layers.flannel.leases import Lease
-from kvraft.layers.flannel.network_config import ALLOC, HOST_GW, UDP, VXLAN, Backend
+from kvraft.layers.flannel.network_config import ALLOC, HOST_GW, UDP, VXLAN, Backend, NetworkConfig
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,12 +27,14 @@ class Route:
     """A route to a subnet, through a gateway or only a device.
 
     `onlink`: the gateway counts as reachable, although no address of the device is in its network.
+    `has_source`: the route has a preferred source address, which only an operator sets.
     """
 
     subnet: IPv4Network
     gateway: IPv4Address | None
     device: str
     onlink: bool = False
+    has_source: bool = field(default=False, compare=False)
 
     def __str__(self) -> str:
         via = f" via {self.gateway}" if self.gateway else ""
@@ -157,6 +159,16 @@ def desired_state(backend: Backend, here: Attachment, leases: Iterable[Lease]) -
     return DesiredState(frozenset(entries), peers, skipped)
 
 
+def nat_problem(backend: Backend, address: IPv4Interface, public_ip: IPv4Address) -> str:
+    """Explain why the backend cannot work with this public IP; empty if it can."""
+    if backend.kind != HOST_GW or public_ip == address.ip:
+        return ""
+    return (
+        "your PublicIP differs from interface IP, meaning that probably you're on a NAT, "
+        "which is not supported by host-gw backend"
+    )
+
+
 def _unreachable_reason(backend: Backend, here: Attachment, lease: Lease) -> str:
     """Explain why the subnet of another host cannot be reached; empty if it can.
 
@@ -172,6 +184,33 @@ def _unreachable_reason(backend: Backend, here: Attachment, lease: Lease) -> str
     if backend.kind == VXLAN and not lease.attributes.mac:
         return "error decoding subnet lease JSON: VtepMAC is missing or invalid"
     return ""
+
+
+def lease_entries(
+    config: NetworkConfig, here: Attachment, present: Collection[Entry]
+) -> set[Entry]:
+    """Select the entries that a daemon could have created for a lease of this network.
+
+    The kernel does not record who created an entry. Anything of another form is the operator's.
+    """
+    backend = config.backend
+    found: set[Entry] = set()
+    macs = set()
+    for entry in present:
+        if isinstance(entry, Neighbour):
+            subnet = IPv4Network((entry.address, config.subnet_len), strict=False)
+            if entry.address == subnet.network_address and config.allows(subnet):
+                found.add(entry)
+                macs.add(entry.mac)
+        elif isinstance(entry, Route) and config.allows(entry.subnet) and not entry.has_source:
+            if entry.device == here.tunnel:
+                is_own = entry.onlink and entry.gateway == entry.subnet.network_address
+            else:
+                is_direct = backend.kind == HOST_GW or backend.direct_routing
+                is_own = is_direct and entry.device == here.device and not entry.onlink
+            if is_own:
+                found.add(entry)
+    return found | {each for each in present if isinstance(each, FdbEntry) and each.mac in macs}
 
 
 def diff_entries(want: Collection[Entry], have: Collection[Entry]) -> EntryChanges:

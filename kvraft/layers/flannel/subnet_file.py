@@ -9,6 +9,7 @@ from ipaddress import IPv4Interface, IPv4Network
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from kvraft.layers.flannel.network_config import Backend, NetworkConfig
 from kvraft.lib.files import PosixFiles, write_file
 
 _FILE_MODE: Final = 0o644
@@ -22,6 +23,12 @@ class SubnetFile(NamedTuple):
     subnet: IPv4Network
     mtu: int
     masquerade: bool
+
+    def config(self, backend: Backend) -> NetworkConfig:
+        """Return the widest configuration under which this file could have been written."""
+        network = self.network
+        first, last = network.network_address, network.broadcast_address
+        return NetworkConfig(network, self.subnet.prefixlen, first, last, backend)
 
     def text(self) -> str:
         """Format the file; the subnet is written as the address of the host's bridge."""

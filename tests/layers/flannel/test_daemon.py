@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 import pytest_asyncio
@@ -20,8 +20,8 @@ from kvraft.layers.flannel import health, iptables
 from kvraft.layers.flannel.kernel import KernelError
 from kvraft.layers.flannel.leases import LeaseError, Leases
 from kvraft.layers.flannel.network_config import BackendError
-from kvraft.layers.flannel.routes import Tunnel
-from tests.layers.flannel.hosts import SUBNETS, make_settings, running
+from kvraft.layers.flannel.routes import FdbEntry, Neighbour, Route, Tunnel
+from tests.layers.flannel.hosts import SUBNETS, interface, make_settings, running
 from tests.support.loops import until
 
 SHORT_HOLD_S = 0.2
@@ -240,6 +240,7 @@ async def test_daemon_waits_for_valid_network_config(store, tmp_path, caplog):
 
     starting = asyncio.create_task(start())
     await until(lambda: "Key not found" in caplog.text)
+    assert "written with the v3 API" in caplog.text
     await store.set(CONFIG, "not json")
     await until(lambda: "literal null" in caplog.text)
     await store.set(CONFIG, HOST_GW)
@@ -342,3 +343,105 @@ async def test_the_health_endpoint_reports_that_the_daemon_runs():
             await health.serve(LOCALHOST, port)
     finally:
         await runner.cleanup()
+
+
+def route(subnet, gateway="192.168.77.253", device="eth0", **more):
+    return Route(IPv4Network(subnet), IPv4Address(gateway), device, **more)
+
+
+def tunnel_entries(subnet, mac):
+    gateway = IPv4Network(subnet).network_address
+    return {
+        route(subnet, gateway, "flannel.1", onlink=True),
+        Neighbour(gateway, mac, "flannel.1"),
+        FdbEntry(mac, IPv4Address("192.168.77.9"), "flannel.1"),
+    }
+
+
+@pytest.mark.parametrize("backend", ["host-gw", "vxlan"])
+async def test_only_entries_that_a_daemon_could_have_created_are_removed(store, tmp_path, backend):
+    ranged = HOST_GW.replace("{", '{"SubnetMin": "10.5.10.0", "SubnetMax": "10.5.99.0", ', 1)
+    await store.set(CONFIG, ranged.replace("host-gw", backend))
+    foreign = {
+        route("10.5.200.0/24"),
+        route("10.5.32.0/20"),
+        route("10.5.20.0/24", device="eth1"),
+        route("10.5.21.0/24", has_source=True),
+    }
+    stale = {route("10.5.22.0/24")}
+    if backend == "vxlan":
+        foreign |= stale | tunnel_entries("10.5.201.0/24", "0a:00:00:00:00:07")
+        foreign |= {
+            route("172.20.0.0/16", "10.5.11.0", "flannel.1", onlink=True),
+            Neighbour(IPv4Address("10.5.23.7"), "0a:00:00:00:00:08", "flannel.1"),
+        }
+        stale = tunnel_entries("10.5.24.0/24", "0a:00:00:00:00:09")
+    kernel = FakeKernel()
+    kernel.installed = foreign | stale
+    async with running(store, kernel, make_settings(tmp_path)):
+        assert kernel.installed == foreign
+
+
+async def test_route_of_a_reservation_outside_the_range_ends_with_it(store, kernel, tmp_path):
+    await store.set(CONFIG, HOST_GW.replace("{", '{"SubnetMin": "10.5.10.0", ', 1))
+    async with running(store, kernel, make_settings(tmp_path)):
+        assert kernel.state == [ROUTE]
+        await store.delete(PEER_KEY)
+        await until(lambda: kernel.state == [])
+
+
+async def test_routes_of_an_earlier_subnet_length_are_removed(store, kernel, tmp_path):
+    options = make_settings(tmp_path)
+    async with running(store, kernel, options):
+        assert kernel.state == [ROUTE]
+    await store.delete(PEER_KEY)
+    await store.set(CONFIG, HOST_GW.replace("{", '{"SubnetLen": 20, ', 1))
+    async with running(store, kernel, options):
+        assert kernel.state == []
+
+
+@pytest.mark.parametrize("backend", ["host-gw", "vxlan"])
+async def test_lease_follows_a_new_address_and_keeps_its_subnet(store, tmp_path, backend):
+    await store.set(CONFIG, HOST_GW.replace("host-gw", backend))
+    kernel = FakeKernel()
+    async with running(store, kernel, make_settings(tmp_path)) as daemon:
+        before = (await store.get(await own_key(store))).node
+        kernel.set_interfaces(interface("eth0", "192.168.77.50/24"))
+        moved = await store.wait(before.key, after_index=before.modified_index)
+        assert '"PublicIP":"192.168.77.50"' in moved.value
+        await wait_for_syncs(kernel)
+        assert len((await store.get(SUBNETS)).node.nodes) == 1
+        assert not daemon.done()
+    if backend == "vxlan":
+        tunnel = kernel.tunnels["flannel.1"]
+        assert (str(tunnel.local), tunnel.mac in moved.value) == ("192.168.77.50", True)
+
+
+@pytest.mark.parametrize(
+    ("args", "now", "logged"),
+    [
+        (["-iface", "192.168.77.1"], interface("eth0", "192.168.77.50/24"), "no longer has"),
+        (["-public-ip", "192.168.77.1"], interface("eth0", "192.168.77.50/24"), "no longer has"),
+        ([], interface("eth0", "169.254.1.1/16"), "eth0 no longer has the address 192.168.77.1"),
+        ([], interface("eth1", "192.168.88.1/24"), "no longer has"),
+        ([], interface("eth0", "192.168.77.1/24", mtu=1400), "fell from 1500 to 1400"),
+    ],
+)
+async def test_interface_change_that_cannot_be_followed_is_logged_once(
+    store, kernel, tmp_path, caplog, args, now, logged
+):
+    async with running(store, kernel, make_settings(tmp_path, *args)):
+        kernel.set_interfaces(now)
+        await until(lambda: logged in caplog.text)
+        await wait_for_syncs(kernel)
+        assert await own_key(store)
+    assert caplog.text.count(logged) == 1
+
+
+async def test_ignored_config_fields_are_named(store, tmp_path, caplog):
+    await store.set(CONFIG, HOST_GW.replace('"}}', '", "MTU": 1300}, "EnableIPv6": true}'))
+    async with running(store, FakeKernel(), make_settings(tmp_path)):
+        assert [line for line in caplog.messages if "network config" in line] == [
+            f"ignoring {name} in the network config: it is not supported"
+            for name in ("Backend.MTU", "EnableIPv6")
+        ]

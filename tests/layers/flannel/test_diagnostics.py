@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import json
+from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 
 import pytest
 
 from jepsen_like.sim.layers.fakes import FakeKernel
 from kvraft.errors import CallerError
-from kvraft.layers.flannel import diagnostics, network_config
+from kvraft.layers.flannel import diagnostics, iptables, network_config
 from kvraft.layers.flannel.diagnostics import NetworkState
 from kvraft.layers.flannel.leases import Attributes, Lease, Listing
 from kvraft.layers.flannel.routes import Attachment, Route, desired_state
@@ -99,6 +100,16 @@ NO_ENTRIES = {"entries": [], "listing": HEALTHY.listing._replace(leases=(lease(2
             "-iface",
         ),
         (network_state(lease(1, 1), lease(2, 2, "")), "its backend is udp", "check 192.168.77.2"),
+        (
+            network_state(lease(1, 9)),
+            "names 192.168.77.9, but this host is 192.168.77.1",
+            "restart",
+        ),
+        (
+            {"here": replace(HERE, public_ip=IPv4Address("1.2.3.4"))},
+            "on a NAT",
+            "without -public-ip",
+        ),
     ],
 )
 def test_each_fault_is_reported_with_a_remedy(changes, text, remedy):
@@ -140,3 +151,33 @@ async def test_status_check_and_cleanup_act_on_host_state(store, tmp_path, monke
     assert await diagnostics.clean_up(options, kernel, output.append) == 0
     assert not kernel.installed
     assert output[-1] == f"removed {options.subnet_file}\n"
+
+
+@pytest.mark.ci
+@pytest.mark.asyncio
+async def test_cleanup_spares_foreign_state_and_can_be_repeated(store, tmp_path, monkeypatch):
+    removed, failures = [], [iptables.RuleError("the lock is held")]
+
+    async def remove(rules):
+        if failures:
+            raise failures.pop()
+        removed.append(rules.table)
+
+    monkeypatch.setattr(iptables, "remove", remove)
+    monkeypatch.setattr(iptables, "is_installed", lambda: True)
+    options, kernel = make_settings(tmp_path), FakeKernel()
+    write_subnet_file(options.subnet_file, SubnetFile(NETWORK, OWN, 1500, False))
+    ranged = CONFIG.replace("{", '{"SubnetMax": "10.5.99.0", ', 1)
+    await store.set("/coreos.com/network/config", ranged)
+    gateway = IPv4Address("192.168.77.253")
+    foreign = {
+        Route(IPv4Network(each), gateway, "eth0") for each in ("10.5.200.0/24", "10.5.8.0/21")
+    }
+    kernel.installed = foreign | HEALTHY.entries
+    kernel.set_interfaces(interface("eth0", "192.168.77.1/24"), interface("wg0", "10.5.1.0/32"))
+    output = []
+    for status in (1, 0):
+        assert await diagnostics.clean_up(options, kernel, output.append, store) == status
+    assert kernel.installed == foreign
+    assert "wg0" not in "".join(output)
+    assert removed == ["filter"]  # without -ip-masq, the NAT rules are the operator's

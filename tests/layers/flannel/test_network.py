@@ -171,6 +171,34 @@ def test_expired_lease_removes_its_kernel_entries(network):
     )
 
 
+def test_entries_of_the_operator_survive_repairs(network):
+    foreign = (
+        f"route add 10.62.192.0/20 via {network.hosts.host(98)} dev eth0",
+        f"route add 10.63.0.0/20 via {network.hosts.host(98)} dev eth0",
+        f"route add 10.63.255.0/24 via {network.hosts.host(98)} dev eth0 metric 50",
+        "route add 172.29.0.0/16 via 10.62.9.7 dev flannel.1 onlink",
+        "neighbour add 10.62.9.7 lladdr 0a:00:00:00:00:66 dev flannel.1 nud permanent",
+        "addr add 172.28.0.1/32 dev flannel.1",
+    )
+
+    def shown():
+        command = [*network.hosts.prefix(0), "sh", "-c", "ip route; ip neighbour; ip addr"]
+        return subprocess.run(command, capture_output=True, text=True, check=True).stdout
+
+    ip(network.hosts.namespace(0), *foreign)
+    for backend in ("vxlan", "host-gw"):  # a lease that comes and goes proves two full passes
+        subnet = f"10.{second_octet(backend)}.0.0"
+        data = {"PublicIP": network.hosts.host(99), "BackendType": backend}
+        data["BackendData"] = {"VtepMAC": "0a:00:00:00:00:77"}
+        network.store.set(f"/{backend}/subnets/{subnet}-24", json.dumps(data))
+        wait_until("the route exists", lambda subnet=subnet: f"{subnet}/24" in shown())
+        network.store.delete(f"/{backend}/subnets/{subnet}-24")
+        wait_until("the route is removed", lambda subnet=subnet: f"{subnet}/24" not in shown())
+    assert [line for line in foreign if line.split()[2] not in shown()] == []
+    assert "0a:00:00:00:00:66" in shown()
+    ip(network.hosts.namespace(0), *(line.replace(" add ", " del ") for line in foreign))
+
+
 SET_UP: Final = """
 import asyncio, subprocess, sys
 from ipaddress import IPv4Address, IPv4Interface
