@@ -173,6 +173,8 @@ class FleetServer(Server):
         try:
             if isinstance(config, Exit):
                 raise KvraftError(config.text.strip())
+            if self._daemon.launched:
+                _require_same_backend(self._components.config, config)
             self._components = prepare(config)
         except KvraftError as error:
             _log.error("cannot reload the settings, keeping the previous ones: %s", error)
@@ -200,6 +202,20 @@ async def start(args: Sequence[str], config: FleetSettings, shutdown: Shutdown) 
         return FleetServer(args, prepare(config), shutdown)
     except KvraftError as error:
         raise start_refused(str(error), "fleet") from error
+
+
+def _require_same_backend(old: FleetSettings, new: FleetSettings) -> None:
+    """Another backend would not find the running units, and would start second copies."""
+    for name, is_changed in (
+        (
+            "units_directory",
+            os.path.realpath(old.units_directory) != os.path.realpath(new.units_directory),
+        ),
+        ("unit_backend", old.unit_backend != new.unit_backend),
+        ("systemd_user", old.systemd_user != new.systemd_user),
+    ):
+        if is_changed:
+            raise KvraftError(f"{name} cannot change while units run; restart kvraft-fleetd")
 
 
 def _trusted_registry(config: FleetSettings) -> TrustedRegistry:

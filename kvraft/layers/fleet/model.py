@@ -88,6 +88,10 @@ class Unit:
         """Return the units whose stop also stops this one."""
         return self._units_named_by("Requires", "BindsTo", "Requisite", "PartOf")
 
+    def ordered_after(self) -> frozenset[str]:
+        """Return the units whose start delays this one's."""
+        return self._units_named_by("After")
+
     def _units_named_by(self, *options: str) -> frozenset[str]:
         values = (value for name in options for value in self.file.values("Unit", name))
         return frozenset(word for value in values for word in expand(value, self.name).split())

@@ -8,8 +8,10 @@ unknown options, invalid numbers, and everything inside a section.
 from __future__ import annotations
 
 import logging
+import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from enum import StrEnum
+from functools import partial
 from types import MappingProxyType
 from typing import Final, NamedTuple
 
@@ -75,6 +77,8 @@ Not in fleet:
 _OBSOLETE_FLAGS: Final = ("disable-watches", "enable-grpc", "verify-units", "authorized-keys-file")
 """Settings of the original that have no effect here."""
 _ALL_PERCENT: Final = 100
+_QUOTED_BEFORE_COMMENT: Final = re.compile(r"""("[^"]*"|'[^']*')\s*[#;].*""")
+_TRAILING_COMMENT: Final = re.compile(r"\s[#;]")
 # The original accepts a file with an invalid number in these.
 _LENIENT_FLAGS: Final = frozenset(
     ("verbosity", "token-limit", "etcd-request-timeout", "engine-reconcile-interval")
@@ -144,7 +148,8 @@ def parse(
     argv: Sequence[str], environ: Mapping[str, str], load: Callable[[str], bytes]
 ) -> FleetSettings | Exit:
     """Read the settings; `load` reads a file, or raises OSError."""
-    flags = FlagSet(_known_flags())
+    warnings: list[LogLine] = []
+    flags = FlagSet(_known_flags(warnings))
     try:
         left = flags.parse(argv)
         if flags.boolean("version") or left == ["version"]:
@@ -154,7 +159,7 @@ def parse(
             return Exit(1, f"{advice}\n{USAGE}")
         flags.read_environment(environ, ENV_PREFIX)
         _read_file(flags, load)
-        lines = tuple(line for line in flags.lines if "PASSWORD" not in line.text)
+        lines = tuple(line for line in (*flags.lines, *warnings) if "PASSWORD" not in line.text)
         return _validate(FleetSettings(**flags.fields(FleetSettings._fields, log_messages=lines)))
     except HelpRequested:
         return Exit(0, USAGE, on_stdout=True)
@@ -164,7 +169,8 @@ def parse(
         return Exit(1, f"{error}\n")
 
 
-def _known_flags() -> list[Flag]:
+def _known_flags(lines: list[LogLine]) -> list[Flag]:
+    """List all flags; their readers add warnings to `lines`."""
     return [
         *flags_of(
             FleetSettings._field_defaults,
@@ -173,7 +179,7 @@ def _known_flags() -> list[Flag]:
             etcd_request_timeout=_read_seconds,
             agent_ttl=_read_ttl,
             engine_reconcile_interval=_read_seconds,
-            metadata=_read_metadata,
+            metadata=partial(_read_metadata, lines),
             unit_backend=read_choice(*BackendKind),
             present_units=_read_words,
             move_after=_read_duration,
@@ -247,7 +253,13 @@ def _parse_settings(text: str, lines: list[LogLine]) -> Iterator[tuple[int, str,
         if section:
             _add_warning(lines, f"{name.strip()} is ignored: it is inside the section {section}")
             continue
-        yield number, name.strip(), _unquote(value.strip())
+        name, value = name.strip(), value.strip()
+        if commented := _QUOTED_BEFORE_COMMENT.fullmatch(value):
+            value = commented[1]
+        elif _unquote(value) == value and _TRAILING_COMMENT.search(value):
+            advice = "put the comment on a line of its own, or quote the value"
+            _add_warning(lines, f"line {number}: a comment is read as part of {name}; {advice}")
+        yield number, name, _unquote(value)
 
 
 def _unquote(text: str) -> str:
@@ -287,10 +299,16 @@ def _read_words(text: str) -> tuple[str, ...]:
     return tuple(word for word in words if word)
 
 
-def _read_metadata(text: str) -> dict[str, str]:
+def _read_metadata(lines: list[LogLine], text: str) -> dict[str, str]:
     """Parse `role=web, disk=ssd`; pieces without `=` are ignored, and the last value wins."""
-    pairs = (piece.partition("=") for piece in text.split(","))
-    return {name.strip(): value.strip() for name, equals, value in pairs if equals and name.strip()}
+    found = {}
+    for piece in filter(None, map(str.strip, text.split(","))):
+        name, equals, value = piece.partition("=")
+        if equals and name:
+            found[name.strip()] = value.strip()
+        else:
+            _add_warning(lines, f"metadata: {quote(piece)} is ignored; write NAME=VALUE")
+    return found
 
 
 def _validate(given: FleetSettings) -> FleetSettings:

@@ -130,6 +130,21 @@ async def test_shutdown_during_reload_removes_units_and_machine_keys(fleetd):
         assert not [key for key in fleetd.keys.nodes if "m1" in key], iterations
 
 
+async def test_reload_does_not_abandon_running_units(fleetd, caplog):
+    await fleetd.start()
+    await Registry(fleetd.keys, KEYS).submit(
+        "a.service", unit("Global=true"), DesiredState.LAUNCHED
+    )
+    await until(lambda: "1 units" in fleetd.host.status())
+    fleetd.units = fleetd.units / "elsewhere"
+    fleetd.configure("a=2")
+    fleetd.host.reload()
+    await asyncio.sleep(1)
+    assert fleetd.metadata == {"a": "1"}
+    assert "units_directory cannot change while units run" in caplog.text
+    await fleetd.host.stop()
+
+
 async def test_state_dump_prints_json(fleetd, capsys):
     await fleetd.start()
     await until(fleetd.host.ready)

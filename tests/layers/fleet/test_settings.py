@@ -67,7 +67,7 @@ def test_config_file_tolerates_bom_line_endings_whitespace_and_quotes(saved):
     assert found.access.endpoints == ("http://10.0.0.1:2379", "https://10.0.0.2:2379")
     assert found.metadata == {"a": "b", "c": "d", "f": "g=h"}
     assert (found.public_ip, found.ttl, found.verbosity) == ("10.9.8.7", 60, 1)
-    assert notes(found) == []
+    assert notes(found) == ['metadata: "e" is ignored; write NAME=VALUE']
 
 
 def test_settings_that_fleet_ignores_are_ignored_and_logged():
@@ -130,3 +130,18 @@ def test_arguments_other_than_help_and_version_are_rejected():
         found = read("", [word])
         assert isinstance(found, Exit)
         assert (found.code, found.on_stdout) == (0, True)
+
+
+@pytest.mark.parametrize(
+    ("line", "metadata", "warning"),
+    [
+        ('metadata="a=b"  # comment', {"a": "b"}, ""),
+        ('metadata="a=b #1"', {"a": "b #1"}, ""),
+        ("metadata=a=b  # comment", {"a": "b  # comment"}, "a comment is read as part of metadata"),
+        ("metadata=a=b,ssd", {"a": "b"}, '"ssd" is ignored'),
+    ],
+)
+def test_comments_and_malformed_metadata_are_honored_or_named(line, metadata, warning):
+    found = options(line)
+    assert found.metadata == metadata
+    assert [warning in note for note in notes(found)] == [True] * bool(warning)

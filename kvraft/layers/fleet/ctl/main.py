@@ -6,6 +6,7 @@ Bad usage is exit status 2, anything else that goes wrong 1.
 from __future__ import annotations
 
 import os
+import signal
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, NoReturn, TextIO
 
@@ -25,7 +26,29 @@ _ACTION_FLAGS: Final = ("help", "version")  # actions, so not settable by a vari
 
 def main(argv: Sequence[str] | None = None) -> NoReturn:
     """Entry point of the command; ends the process."""
-    run_and_exit(PROGRAM, run, argv)
+    run_and_exit(PROGRAM, _run_until_terminated, argv)
+
+
+class _Terminated(BaseException):
+    """SIGTERM has arrived."""
+
+
+def _run_until_terminated(
+    words: Sequence[str], stdin: TextIO, stdout: TextIO, stderr: TextIO
+) -> int:
+    """Unwind on SIGTERM as on Ctrl-C: a canceled `restart` must not leave its unit stopped."""
+
+    def on_signal(number: int, _frame: object) -> None:
+        signal.signal(number, signal.SIG_DFL)  # a second one ends the process at once
+        raise _Terminated
+
+    if signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
+        signal.signal(signal.SIGTERM, on_signal)
+    try:
+        return run(words, stdin, stdout, stderr)
+    except _Terminated:
+        signal.raise_signal(signal.SIGTERM)
+        raise
 
 
 def run(

@@ -273,7 +273,8 @@ COMMANDS: Final[tuple[Command, ...]] = (
         "Each unit is replaced with its local file or template, and must stay active for 5 "
         "seconds\n"
         "before the next unit is replaced. At the first failure the command exits with status 1,\n"
-        "and leaves the remaining units unchanged.",
+        "and leaves the remaining units unchanged. Units that already have the new content must\n"
+        "stay active too, so a failed update is safe to repeat.",
         ("roll web@{1..3}.service",),
         ours=True,
     ),
@@ -288,7 +289,9 @@ COMMANDS: Final[tuple[Command, ...]] = (
             Flag(("lines", "n"), INT, "number of log lines to show", "10"),
             _SSH_PORT,
         ),
-        "The exit status is that of the unit's main process.",
+        "The exit status is that of the unit's main process. The finished unit is stopped, so\n"
+        "that it does not run again on another machine. After a timeout or an interrupt, the\n"
+        "unit stays launched.",
         ("run --rm backup.service",),
         ours=True,
     ),
@@ -326,7 +329,8 @@ COMMANDS: Final[tuple[Command, ...]] = (
         "lint:lint",
         "check unit files for mistakes",
         "FILE...",
-        description="The exit status is 1 if a mistake is found. No cluster is needed.",
+        description="The exit status is 1 if a mistake is found. A service that cannot run\n"
+        "without systemd only gets a warning. No cluster is needed.",
         examples=("lint *.service *.timer",),
         ours=True,
     ),

@@ -76,13 +76,18 @@ class ProcessBackend:
         self, directory: str, machine_id: str, *, present: Iterable[str] = DEFAULT_PRESENT_UNITS
     ) -> None:
         self._directory = os.path.abspath(directory)
-        self._host = this_host(machine_id, self._directory)
+        self._machine_id = machine_id
         self._present = tuple(map(Glob, present))
         self._environ = {
             name: os.environ[name] for name in _INHERITED_VARIABLES if name in os.environ
         }
         self._supervised: set[str] = set()  # units that have had a runner since this backend began
         self._plans_refreshed = False
+
+    @property
+    def _host(self) -> service.Host:
+        """Read each time, since DHCP or a cloud-config may rename the host after fleetd starts."""
+        return this_host(self._machine_id, self._directory)
 
     @_in_thread
     def units(self) -> dict[str, str]:

@@ -176,6 +176,40 @@ def translate(
     return plan._replace(relations=_relations(values, is_present))
 
 
+def rejection_reasons(name: str, file: UnitFile) -> tuple[str, str]:
+    """Return why no backend runs a service, or else why this one does not; "" for no reason."""
+    own = names.split(name)
+    if own.is_template:
+        own = names.split(f"{own.prefix}@1.service")
+    host = Host(units="/run/fleet/units")
+    has_action = bool(set(file.values("Unit", "SuccessAction")) - {"", "none"})
+    try:
+        if problem := _start_problem(Values(file, specifiers(own, host)), has_action):
+            return problem, ""
+        translate(own.full, file, host, {})
+    except BackendError as error:
+        return "", str(error)
+    return "", ""
+
+
+def _start_problem(values: Values, has_action: bool = False) -> str:
+    """Return what is wrong with a service's start, by systemd's rules. Raises BackendError.
+
+    A unit that `has_action` on success, which only systemd supports, needs no command.
+    """
+    starts = values.commands(EXEC_START)
+    oneshot = (values.last_raw("Type") or ("simple" if starts else "oneshot")) == "oneshot"
+    restart = values.last_raw("Restart")
+    only_stops = values.boolean("RemainAfterExit") and values.commands("ExecStop")
+    if not starts and not (oneshot and (only_stops or has_action)):
+        return "the unit has no ExecStart= in [Service]"
+    if len(starts) > 1 and not oneshot:
+        return "ExecStart= has several commands, which needs Type=oneshot"
+    if oneshot and restart in (Restart.ALWAYS, Restart.ON_SUCCESS):
+        return f"Restart={restart} is not allowed with Type=oneshot"
+    return ""
+
+
 def _with_commands(plan: Plan, values: Values) -> Plan:
     commands = {directive: values.commands(directive) for directive in EXEC_DIRECTIVES}
     remain = values.boolean("RemainAfterExit")
@@ -184,10 +218,8 @@ def _with_commands(plan: Plan, values: Values) -> Plan:
     if values.last_raw("BusName") and not values.last_raw("Type"):
         default = "dbus"
     kind = values.choice("Type", _SERVICE_TYPES, default)
-    if not starts and not (kind == "oneshot" and remain and commands["ExecStop"]):
-        raise BackendError("the unit has no ExecStart= in [Service]")
-    if len(starts) > 1 and kind != "oneshot":
-        raise BackendError("ExecStart= has several commands, which needs Type=oneshot")
+    if problem := _start_problem(values):
+        raise BackendError(problem)
     heard = values.choice("NotifyAccess", ("none", "main", "exec", "all"), "none")
     if heard == "none":  # some sender must be accepted, or the unit would never be ready
         heard = "main"
@@ -224,8 +256,6 @@ def _with_timeouts(plan: Plan, values: Values) -> Plan:
 
 def _with_exit(plan: Plan, values: Values) -> Plan:
     restart = values.choice("Restart", tuple(Restart), Restart.NO)
-    if plan.oneshot and restart in (Restart.ALWAYS, Restart.ON_SUCCESS):
-        raise BackendError(f"Restart={restart} is not allowed with Type=oneshot")
     last_signal = values.parse_last(
         "FinalKillSignal", exit_status.signal_number, int(signal.SIGKILL)
     )

@@ -2,7 +2,9 @@
 
 import json
 import shutil
+import signal
 import subprocess
+import sys
 
 import pytest
 
@@ -153,3 +155,28 @@ def test_completion_script_has_valid_syntax(shell):
 def test_completion_rejects_unknown_shell():
     result = fleetctl(FakeFleet(), "completion", "csh")
     assert result == (2, "", "Specify one shell: bash, zsh, fish\n")
+
+
+TERMINATED_RESTART = """
+import os, signal
+from kvraft.layers.fleet.ctl import main
+from tests.layers.fleet.ctl.fakes import FakeFleet
+
+class Terminated(FakeFleet):
+    def set_desired_state(self, name, desired):
+        os.write(1, f"{desired} ".encode())
+        if desired == "loaded":
+            signal.raise_signal(signal.SIGTERM)
+
+fleet = Terminated()
+fleet.run("a.service")
+main._connect = lambda *_: fleet
+main.main(["restart", "a"])
+"""
+
+
+@pytest.mark.ci
+def test_terminated_restart_does_not_leave_its_unit_stopped():
+    command = [sys.executable, "-c", TERMINATED_RESTART]
+    ran = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert (ran.returncode, ran.stdout) == (-signal.SIGTERM, "loaded launched ")

@@ -180,3 +180,11 @@ async def test_unrelated_directories_are_not_removed(backend, tmp_path):
     (tmp_path / "units" / "a.service" / UNIT).unlink()
     assert await backend.units() == {}
     assert files_below(tmp_path) == sorted(files)
+
+
+async def test_specifier_has_the_current_host_name(backend, tmp_path, monkeypatch):
+    renamed = os.uname_result(("Linux", "renamed", *os.uname()[2:]))
+    monkeypatch.setattr(os, "uname", lambda: renamed)
+    await backend.load("a.service", service("ExecStart=/bin/echo %H"))
+    (command,) = unit_in(tmp_path, "a.service").plan().commands["ExecStart"]
+    assert command.words[-1] == "renamed"

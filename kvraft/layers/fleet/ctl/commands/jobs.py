@@ -26,7 +26,7 @@ from kvraft.layers.fleet.ctl.polling import (
 )
 from kvraft.layers.fleet.ctl.submission import new_files
 from kvraft.layers.fleet.ctl.unit_output import SIGNAL_EXIT_BASE, OutputReader
-from kvraft.layers.fleet.model import DesiredState, Fleet
+from kvraft.layers.fleet.model import DesiredState, Fleet, Unit
 from kvraft.layers.fleet.unit_file import UnitFile
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, OWN_USAGE, SUCCESS, Failure
 
@@ -39,9 +39,11 @@ STATES: Final = frozenset(
     "running exited dead waiting listening elapsed mounted".split()
 )
 STATE_REPORT_DELAY_S: Final = 3.0  # machines sample their units once a second; a job may be shorter
+UNLOAD_TIMEOUT_S: Final = 10.0  # for the state of an earlier run to disappear; usually a moment
 STEADY_S: Final = 5.0  # a service with bad settings or a taken port exits sooner
 SIGNALS: Final = {number.name.removeprefix("SIG"): number for number in signal.Signals}
 _MAIN_PID: Final = re.compile(r"Main PID: ([0-9]+)")
+_SIGNS_OF_A_RUN: Final = re.compile(r"Main PID: |Process: |: (Start(ing|ed)|Finished) ")
 _MAIN_EXIT: Final = re.compile(
     r"Main PID: .*\(code=(exited|killed|dumped), (?:status|signal)=(\w+)"
 )
@@ -79,12 +81,24 @@ def roll(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     for argument in arguments:
         name = names.complete(argument)
         if (file := _new_content(context, argument, replace=True)) is None:
+            _require_steady(context, flags, name)
             continue
         with on_driver_error(f"Error changing {name}"):
             context.driver.create(name, file, DesiredState.LAUNCHED)
         wait_until_steady(context, flags, name, flags.seconds("wait"))
         context.echo(f"{name} is active with the new content")
     return SUCCESS
+
+
+def _require_steady(context: Context, flags: Flags, name: str) -> None:
+    """Check a unit that already has the new content: an earlier roll may have failed on it."""
+    if names.split(name).is_template:
+        return
+    unit = require_unit(read_fleet(context, "units", only=[name]), name)
+    if unit.desired is not DesiredState.LAUNCHED:
+        text = f"{name} has the new content, but is {unit.desired}; start it, or omit it\n"
+        raise Failure(text, EXIT_NOT_REACHED)
+    wait_until_steady(context, flags, name, flags.seconds("wait"))
 
 
 def _new_content(context: Context, argument: str, *, replace: bool) -> UnitFile | None:
@@ -143,17 +157,26 @@ def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
         raise Failure(
             f"{name} would run on every machine; remove Global= to run it as a job\n", BAD_ARGUMENTS
         )
+    # The state of an earlier run, which was just destroyed, would count as this one's outcome.
+    for fleet in Poller(context, UNLOAD_TIMEOUT_S).poll("states", only=[name]):
+        if all(unit != name for unit, _ in fleet.states):
+            break
     with on_driver_error(f"Error changing {name}"):
         if file is None:
             context.driver.set_desired_state(name, DesiredState.LAUNCHED)
         else:
             context.driver.create(name, file, DesiredState.LAUNCHED)
     try:
-        _wait_until_ended(context, name, flags.seconds("timeout"))
+        has_run = _wait_until_ended(context, name, flags.seconds("timeout"))
         fleet = read_fleet(context)
         unit = require_unit(fleet, name)
         reader = OutputReader(context, flags)
-        code = _exit_status(fleet, name, reader.status_text(fleet, unit))
+        status = ""
+        try:
+            status = reader.status_text(fleet, unit)
+        finally:
+            _retire(context, unit, has_run or bool(_SIGNS_OF_A_RUN.search(status)))
+        code = _exit_status(fleet, name, status)
         reader.journal(fleet, unit, {"lines": str(flags.number("lines")), "output": "cat"})
     finally:  # also after Ctrl-C
         if flags.boolean("rm"):
@@ -162,8 +185,17 @@ def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     return code
 
 
-def _wait_until_ended(context: Context, name: str, timeout_s: float) -> None:
-    """Wait until a unit has run to its end. Raises Failure."""
+def _retire(context: Context, unit: Unit, has_run: bool) -> None:
+    """Make a finished job `loaded`: a launched unit starts again on each machine that gets it."""
+    if not has_run and unit.ordered_after():  # a stop would cancel a start that is still queued
+        context.warn(f"{unit.name} stays launched, since it may still be waiting for other units")
+        return
+    with on_driver_error(f"Error stopping {unit.name}, which has finished but may run again"):
+        context.driver.set_desired_state(unit.name, DesiredState.LOADED)
+
+
+def _wait_until_ended(context: Context, name: str, timeout_s: float) -> bool:
+    """Wait until a unit has ended; False if it was only ever seen inactive. Raises Failure."""
     progress, reports = ProgressLine(context), ProgressReports(context)
     launched_s = None
     has_run = False
@@ -178,14 +210,23 @@ def _wait_until_ended(context: Context, name: str, timeout_s: float) -> None:
         state = fleet.states[name, unit.target]
         progress.show(f"{name} is {state.active} {state.sub}")
         over = state.active in ("inactive", "failed") or state.sub == "exited"
-        has_run = has_run or not over
-        if over and (
-            has_run or state.active != "inactive" or now_s >= launched_s + STATE_REPORT_DELAY_S
-        ):
+        has_run = has_run or state.active != "inactive"
+        if not has_run and _is_queued(context, unit):
+            launched_s = now_s
+        elif over and (has_run or now_s >= launched_s + STATE_REPORT_DELAY_S):
             progress.show("")
-            return
+            return has_run
     progress.show("")
     raise wait_failed(context, name, f"not finished after {timeout_s:g} s")
+
+
+def _is_queued(context: Context, unit: Unit) -> bool:
+    """True while a unit of the fleet that is ordered before this one is starting."""
+    if not (earlier := unit.ordered_after()):
+        return False
+    states = read_fleet(context, "states", only=earlier).states
+    found = (states.get((name, unit.target)) for name in earlier)
+    return any(state is not None and state.active == "activating" for state in found)
 
 
 def _exit_status(fleet: Fleet, name: str, status: str) -> int:

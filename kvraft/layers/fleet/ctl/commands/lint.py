@@ -1,7 +1,7 @@
 """`lint`: checks unit files before they are submitted.
 
-systemd validates [Service] and similar sections. This module checks what fleet reads, and finds
-units that a fleet accepts but will never place, or not place together.
+systemd, if installed, validates [Service] and similar sections. This module checks what fleet
+reads, and finds units that a fleet accepts but will never start, place, or place together.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import re
 import subprocess
+import sys
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -42,13 +43,13 @@ def lint(context: Context, _flags: Flags, arguments: Sequence[str]) -> int:
         raise Failure("Specify the files to check\n", OWN_USAGE)
     clean = True
     for path in arguments:
-        for line, text in _lint_file(path):
+        for line, text in _lint_file(path, context.warn):
             clean = False
             context.echo(f"{path}:{line}: {text}" if line != WHOLE_FILE else f"{path}: {text}")
     return SUCCESS if clean else BAD_ARGUMENTS
 
 
-def _lint_file(path: str) -> list[Finding]:
+def _lint_file(path: str, warn: Callable[[str], None]) -> list[Finding]:
     directory, name = os.path.split(path)
 
     def text_of(other: str) -> str | None:
@@ -60,7 +61,7 @@ def _lint_file(path: str) -> list[Finding]:
         text = text_of(name)
         if text is None:
             return [Finding(WHOLE_FILE, "no such file")]
-        found = findings(name, text, text_of)
+        found = findings(name, text, text_of, lambda text: warn(f"{path}: warning: {text}"))
     except submission.UnitSourceError as error:
         return [Finding(WHOLE_FILE, str(error))]
     return sorted([*found, *_verify_with_systemd(os.path.abspath(path))])
@@ -79,8 +80,16 @@ def _verify_with_systemd(path: str) -> list[Finding]:
 # --- one file ---------------------------------------------------------------------------
 
 
-def findings(name: str, text: str, other: Callable[[str], str | None]) -> list[Finding]:
-    """Return all findings about a unit; `other` returns the text of another unit, or None."""
+def findings(
+    name: str,
+    text: str,
+    other: Callable[[str], str | None],
+    warn: Callable[[str], None] = lambda _text: None,
+) -> list[Finding]:
+    """Return all findings about a unit; `other` returns the text of another unit, or None.
+
+    `warn` receives problems that only some machines have.
+    """
     found = []
     try:
         names.check(name)
@@ -97,6 +106,18 @@ def findings(name: str, text: str, other: Callable[[str], str | None]) -> list[F
         requirements.check(file)
     except requirements.RequirementsError as error:
         found.append(Finding(_section_line(text), str(error)))
+    try:
+        unit_file.check(file)
+    except unit_file.UnitFileError as error:
+        found.append(Finding(WHOLE_FILE, str(error)))
+    if name.endswith(".service") and sys.platform != "win32":
+        from kvraft.layers.fleet.process.service import rejection_reasons  # needs POSIX modules
+
+        everywhere, without_systemd = rejection_reasons(name, file)
+        if everywhere:
+            found.append(Finding(_option_line(text, "ExecStart"), everywhere))
+        elif without_systemd:
+            warn(f"the process backend rejects this unit: {without_systemd}")
     for option, problem in _suspicious_options(file):
         found.append(Finding(_option_line(text, option), problem))
     found += _check_activated_unit(name, file, other)

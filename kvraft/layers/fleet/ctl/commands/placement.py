@@ -154,13 +154,31 @@ def rebalance(context: Context, flags: Flags, _arguments: Sequence[str]) -> int:
     for move in moves:
         where = f"{move.source[:SHORT_ID_LENGTH]} to {move.target[:SHORT_ID_LENGTH]}"
         state = fleet.states.get((move.unit, move.source))
-        if state is None or state.active != "active":
+        is_launched = fleet.units[move.unit].desired is DesiredState.LAUNCHED
+        if state is None or state.active != "active" or state.sub == "exited" or not is_launched:
             context.echo(f"{move.unit} skipped: it is not running, and a move would start it")
             continue
+        if failed := _failed_sibling(fleet, move):
+            raise Failure(
+                f"cannot move {move.unit} from {where}: {failed} has failed there; repair or stop "
+                "it first\n",
+                EXIT_NOT_REACHED,
+            )
         context.echo(f"{move.unit} from {where}")
         if not flags.boolean("dry-run"):
             _move_unit(context, flags, move.unit)
     return SUCCESS
+
+
+def _failed_sibling(fleet: Fleet, move: scheduler.Move) -> str:
+    """Return a unit with the same content that has failed on the target, as after a failed move."""
+    content = fleet.units[move.unit].file.hash
+    for (name, machine), state in sorted(fleet.states.items()):
+        unit = fleet.units.get(name)
+        if unit is not None and unit.desired is DesiredState.LAUNCHED and machine == move.target:
+            if state.hash == content and (state.active == "failed" or state.sub == "auto-restart"):
+                return name
+    return ""
 
 
 def _move_unit(context: Context, flags: Flags, name: str) -> None:

@@ -157,3 +157,55 @@ def test_run_times_out_and_leaves_job_launched(fleet, files):
     assert (
         result.err == "job.service is already launched; first run: fleetctl destroy job.service\n"
     )
+
+
+@pytest.mark.ci
+def test_repeated_roll_does_not_pass_a_failed_or_stopped_unit(fleet, files):
+    names = ("web@1.service", "web@2.service")
+    for name in names:
+        fleet.run(name)
+    before = fleet.units[names[1]].file
+    (files / "web@.service").write_text("[Service]\nExecStart=/bin/new\n")
+    fleet.final_states[names[0]] = ("loaded", "failed", "failed")
+    assert [fleetctl(fleet, "roll", "--wait=5s", *names).code for _ in range(3)] == [1, 1, 1]
+    fleetctl(fleet, "stop", names[0])
+    result = fleetctl(fleet, "roll", *names)
+    assert (result.code, "has the new content, but is loaded" in result.err) == (1, True)
+    assert fleet.units[names[1]].file == before
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("end", [("inactive", "dead"), ("failed", "failed"), ("active", "exited")])
+def test_finished_job_is_not_started_on_its_next_machine(fleet, files, end):
+    (files / "job.service").write_text("[Service]\nExecStart=/bin/job\n")
+    fleet.final_states["job.service"] = ("loaded", *end)
+    fleet.statuses["job.service"] = UnitStatus("", 3)
+    fleetctl(fleet, "run", "job")
+    assert fleetctl(fleet, "drain", "aaaaaaaa").code == 0
+    fleet.sleep(5)
+    job = fleet.units["job.service"]
+    assert (job.target, job.started_by) == ("bbbbbbbb22", "")
+
+
+@pytest.mark.ci
+def test_run_neither_ends_nor_stops_a_job_that_waits_for_another_unit(files):
+    fleet = FakeFleet(Machine("aaaaaaaa11", "10.0.0.1"))
+    fleet.final_states["db.service"] = ("loaded", "activating", "start")
+    fleet.final_states["job.service"] = ("loaded", "inactive", "dead")
+    fleet.statuses["job.service"] = UnitStatus("", 3)
+    fleet.run("db.service")
+    (files / "job.service").write_text("[Unit]\nAfter=db.service\n[Service]\nExecStart=/bin/job\n")
+    assert "is not finished after 9 s" in fleetctl(fleet, "run", "--rm", "--timeout=9s", "job").err
+    fleet.destroy("db.service")
+    assert "stays launched" in fleetctl(fleet, "run", "job").err
+    assert fleet.units["job.service"].desired is DesiredState.LAUNCHED
+
+
+@pytest.mark.ci
+def test_run_does_not_report_the_outcome_of_a_destroyed_run(fleet, files):
+    (files / "job.service").write_text("[Service]\nExecStart=/bin/job\n")
+    fleet.statuses["job.service"] = UnitStatus("", 3)
+    fleet.final_states["job.service"] = ("loaded", "failed", "failed")
+    assert fleetctl(fleet, "run", "--rm", "job").code == 1
+    fleet.final_states["job.service"] = ("loaded", "inactive", "dead")
+    assert fleetctl(fleet, "run", "--rm", "job").code == 0

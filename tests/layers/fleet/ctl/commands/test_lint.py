@@ -157,3 +157,22 @@ def test_lint_accepts_bom_and_crlf_and_reports_bad_files(tmp_path, monkeypatch):
         "none.service: no such file",
     ]
     assert fleetctl(FakeFleet(), "lint", str(good)) == (0, "", "")
+
+
+@pytest.mark.parametrize(
+    ("options", "finding", "warning"),
+    [
+        ("User=a", "the unit has no ExecStart= in [Service]", ""),
+        ("ExecStart=/bin/a\nExecStart=", "the unit has no ExecStart= in [Service]", ""),
+        ("Type=forking\nExecStart=/bin/a\nExecStart=/bin/b", "needs Type=oneshot", ""),
+        ("Type=oneshot\nExecStart=/bin/a\nRestart=always", "not allowed with Type=oneshot", ""),
+        ("Type=oneshot\nExecStart=/bin/a %i\nExecStart=/bin/b", "", ""),
+        ("RemainAfterExit=yes\nExecStop=/bin/a", "", ""),
+        ("Type=forking\nExecStart=/bin/a", "", "Type=forking needs systemd"),
+    ],
+)
+def test_service_that_cannot_start_is_reported(options, finding, warning):
+    warnings = []
+    found = findings("a@.service", f"[Service]\n{options}\n", no_sibling, warnings.append)
+    assert [finding in each.text for each in found] == [True] * bool(finding)
+    assert [warning in each for each in warnings] == [True] * bool(warning)

@@ -132,12 +132,27 @@ def test_rebalance_moves_units_to_new_machine(fleet):
     assert fleetctl(fleet, "rebalance").out == "nothing to move\n"
 
 
-def test_rebalance_skips_exited_units(fleet):
+@pytest.mark.parametrize("end", [("inactive", "dead"), ("active", "exited")])
+def test_rebalance_skips_exited_units(fleet, end):
     new = fleet.machines.pop(B), fleet.machines.pop(C)
     for name in ("a.service", "b.service"):
-        fleet.final_states[name] = ("loaded", "inactive", "dead")
+        fleet.final_states[name] = ("loaded", *end)
         fleet.run(name)
     fleet.machines |= {machine.id: machine for machine in new}
     (line,) = fleetctl(fleet, "rebalance").out.splitlines()
     assert line.endswith(" skipped: it is not running, and a move would start it")
     assert {unit.target for unit in fleet.units.values()} == {A}
+
+
+@pytest.mark.ci
+def test_repeated_rebalance_moves_no_more_units_to_a_machine_where_they_fail(fleet):
+    new = fleet.machines.pop(B)
+    for number in range(6):
+        fleet.run(f"web@{number}.service")
+    fleet.machines[B] = new
+    first = fleetctl(fleet, "rebalance", "--dry-run").out.split()[0]
+    fleet.final_states[first] = ("loaded", "failed", "failed")
+    assert fleetctl(fleet, "rebalance", "--wait=5s").code == 1
+    again = fleetctl(fleet, "rebalance")
+    assert (again.code, f"{first} has failed there" in again.err) == (1, True)
+    assert [unit.name for unit in fleet.units.values() if unit.target == B] == [first]
