@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Final, NamedTuple
 
-from kvraft.errors import CallerError, KvraftError
+from kvraft.errors import KvraftError
 from kvraft.layers.confd.backends.listing import Listing, without_prefix
 from kvraft.layers.confd.errors import RETRY_S, KeySkipped, RunError, retry_delay_s
 from kvraft.layers.confd.functions.keys import Keys
@@ -65,22 +65,11 @@ class Batch(ExitStack):
         """Render all files of a resource. Raises KvraftError if it is in a group."""
         with self._collecting_errors(resource):
             values = without_prefix(listing.values, resource.prefix)
-            matches = matching_keys(resource.each, values) if resource.each else []
-            # A store that has just lost its keys must not empty a file, or remove all files.
-            if len(values) < resource.min_keys:
-                raise CallerError(
-                    f"min_keys is {resource.min_keys}, but found {len(values)} under "
-                    f"{', '.join(resource.store_keys)}; {resource.dest} is unchanged"
-                )
-            if not resource.each:
-                self._stage(resource, resource.dest, render(resource.src, Keys(values)))
-            elif matches or not resource.min_keys:
-                self._add_each(resource, matches, Keys(values))
+            resource.require_min_keys(values)
+            if resource.each:
+                self._add_each(resource, matching_keys(resource.each, values), Keys(values))
             else:
-                raise CallerError(
-                    f"no key matches {resource.each}, and min_keys is set; {resource.dest} is "
-                    "unchanged"
-                )
+                self._stage(resource, resource.dest, render(resource.src, Keys(values)))
 
     def try_each(self, act: Callable[[Change], object], may_fail: bool = False) -> None:
         """Call `act` with each change, and drop those for which it raises a KvraftError."""

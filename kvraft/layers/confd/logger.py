@@ -29,14 +29,11 @@ _LEVEL_NAMES: Final = {logging.CRITICAL: "FATAL"}
 class ConfdFormatter(logs.LineFormatter):
     """Formats confd's log line, which scripts parse; times are UTC, in whole seconds."""
 
-    def __init__(self) -> None:
-        super().__init__()
-        self._source = f"{os.uname().nodename} {sys.argv[0]}[{os.getpid()}]"
-
     def _line(self, created: float, level: int, package: str, text: str, trace: str) -> str:
         date = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(created))
         word = _LEVEL_NAMES.get(level) or logging.getLevelName(level)
-        line = f"{date} {self._source}: {word} {one_line(text)}"
+        source = f"{os.uname().nodename} {sys.argv[0]}[{os.getpid()}]"
+        line = f"{date} {source}: {word} {one_line(text)}"
         return "\n".join([line, *map(one_line, trace.splitlines())])
 
 

@@ -61,6 +61,7 @@ def explain(resource: Resource, backend: Backend) -> tuple[str, bool]:
 def _render_error(resource: Resource, values: Mapping[str, str]) -> str:
     """Explain why the template cannot be rendered with these keys; empty if it can."""
     try:
+        resource.require_min_keys(values)
         keys = Keys(values)
         if resource.each:
             for key in matching_keys(resource.each, values):

@@ -12,13 +12,14 @@ from __future__ import annotations
 import os
 import posixpath
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
 from kvraft.client.tree import is_within
 from kvraft.errors import CallerError
 from kvraft.layers.confd import toml
 from kvraft.layers.confd.commands import FILE_FIELD
+from kvraft.layers.confd.directories import files_below
 from kvraft.layers.confd.errors import KeySkipped
 from kvraft.layers.confd.functions.scalars import base, clean
 from kvraft.layers.confd.logger import log
@@ -98,6 +99,18 @@ class Resource(NamedTuple):
         is_related = is_within(store_key, directory) or is_within(directory, store_key)
         return bool(self.each) and is_related
 
+    def require_min_keys(self, values: Mapping[str, str]) -> None:
+        """Keep an emptied store from emptying or removing files. Raises CallerError."""
+        if len(values) < self.min_keys:
+            raise CallerError(
+                f"min_keys is {self.min_keys}, but found {len(values)} under "
+                f"{', '.join(self.store_keys)}; {self.dest} is unchanged"
+            )
+        if self.each and self.min_keys and not matching_keys(self.each, values):
+            raise CallerError(
+                f"no key matches {self.each}, and min_keys is set; {self.dest} is unchanged"
+            )
+
     @property
     def _directory(self) -> str:
         return posixpath.dirname(literal_start(self.each))
@@ -129,15 +142,14 @@ def check_group(group: Group) -> None:
 
 
 def find(confdir: str) -> list[str]:
-    """List the paths of all resource files, sorted. Raises OSError."""
+    """List the paths of all resource files, sorted and each once. Raises OSError."""
     top = posixpath.join(confdir, "conf.d")
     os.stat(top)
-    return sorted(
-        posixpath.join(directory, name)
-        for directory, _, names in os.walk(top)
-        for name in names
-        if name.endswith(FILE_SUFFIX)
-    )
+    found: dict[str, str] = {}
+    for path in sorted(files_below(top)):
+        if path.endswith(FILE_SUFFIX):
+            found.setdefault(os.path.realpath(path), path)
+    return list(found.values())
 
 
 def load(path: str, confdir: str, prefix: str) -> Resource:
@@ -162,6 +174,8 @@ def load(path: str, confdir: str, prefix: str) -> Resource:
             '%s: mode = "%s" is a decimal number, and means %04o; did you mean "0%s"?',
             *(path, mode, resource.mode, mode),
         )
+    elif resource.mode is not None and resource.mode != read_unsigned(mode):
+        log.warning('%s: mode = "%s": setuid, setgid and sticky bits are ignored', path, mode)
     return resource
 
 

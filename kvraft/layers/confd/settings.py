@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 import signal
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from kvraft import __version__
@@ -33,6 +33,10 @@ from kvraft.lib.quoting import quote
 BACKENDS: Final = ("etcd", "env", "file")
 DEFAULT_NODE: Final = "http://127.0.0.1:4001"
 _EXIT_USAGE: Final = 2
+_V3_HINT: Final = (
+    "; kvraft-confd reads only v2 keys. For v3 keys, run the original confd against a cluster with "
+    "--enable-v3"
+)
 
 USAGE: Final = """\
 Usage: kvraft-confd [OPTION]...
@@ -77,7 +81,7 @@ class ConfdSettings(NamedTuple):
     """The parsed flags; each field is named after its flag."""
 
     remarks: tuple[str, ...]
-    """Warnings about the config file, for the log."""
+    """Warnings about the settings, for the log."""
     backend: str = "etcd"
     node: tuple[str, ...] = ()
     srv_domain: str = ""
@@ -158,7 +162,8 @@ def parse(
     try:
         remarks = tuple(f"{path}: {text}" for text in _apply_file(flags, load(path)))
     except FileNotFoundError:
-        pass  # the file is optional
+        if "config-file" in flags.given:  # the default file is optional
+            remarks = (f"{path} does not exist; continuing without it",)
     except OSError as error:
         return Exit(1, f"{path}: {error.strerror or error}\n")
     except (TomlError, FlagValueError) as error:
@@ -224,8 +229,9 @@ def _apply_variables(flags: FlagSet, environ: Mapping[str, str]) -> None:
 def _validate(settings: ConfdSettings) -> ConfdSettings:
     """Validate the settings, and resolve the store's addresses. Raises FlagValueError."""
     if settings.backend not in BACKENDS:
+        hint = _V3_HINT if settings.backend == "etcdv3" else ""
         raise FlagValueError(
-            f"Invalid backend {quote(settings.backend)}: must be one of {', '.join(BACKENDS)}"
+            f"Invalid backend {quote(settings.backend)}: must be one of {', '.join(BACKENDS)}{hint}"
         )
     if settings.log_level.lower() not in LEVELS:
         raise FlagValueError(f"not a valid level: {quote(settings.log_level)}")
@@ -241,8 +247,18 @@ def _validate(settings: ConfdSettings) -> ConfdSettings:
         raise FlagValueError("-exec-signal requires -exec")
     domain = settings.srv_domain
     return settings._replace(
+        remarks=(*settings.remarks, *_ignored_settings(settings)),
         node=tuple(url_list(",".join(settings.node))) or (DEFAULT_NODE,),
         srv_record=settings.srv_record or (f"_{settings.backend}._tcp.{domain}." if domain else ""),
         username=settings.username if settings.basic_auth else "",
         password=settings.password if settings.basic_auth else "",
     )
+
+
+def _ignored_settings(settings: ConfdSettings) -> Iterator[str]:
+    if (settings.username or settings.password) and not settings.basic_auth:
+        yield "-username and -password are ignored without -basic-auth"
+    if settings.file and settings.backend != "file":
+        yield "-file is ignored without -backend file"
+    if settings.exec_kill_after != math.inf and not settings.exec:
+        yield "-exec-kill-after is ignored without -exec"

@@ -124,7 +124,8 @@ class Updater:
         changes, and raises if the lock was lost.
         """
         noop = self._settings.noop
-        markers = [ReloadMarker(each.dest) for each in group if each.reload_retry_s]
+        reloads = not self._settings.sync_only  # otherwise a pending reload stays pending
+        markers = [ReloadMarker(each.dest) for each in group if each.reload_retry_s and reloads]
         # Without the lock there will be another batch, with the same stage files.
         keep = self._settings.keep_stage_file and (noop or check_lock is not None)
         with Batch(group, keep) as batch:
@@ -132,6 +133,8 @@ class Updater:
                 batch.add(resource, listing)
             if noop:
                 self._log_noop(group, batch.changes)
+                if batch.changes and check_lock is None and self._lock is None:
+                    return False  # as in a real run, which cannot get the lock
             elif check_lock is None:
                 if batch.changes or any(each.is_set() for each in markers):
                     return False

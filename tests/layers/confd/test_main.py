@@ -157,3 +157,8 @@ def test_explain_suggests_similar_key_for_missing_key(tmp_path):
     text, is_complete = explain(resource(tmp_path, keys=("/a/prot",)), store)
     assert not is_complete
     assert "100: Key not found (/a/prot) [1]; did you mean /a/port?\n" in text
+
+
+def test_explain_reports_too_few_keys(tmp_path):
+    text, is_complete = explain(resource(tmp_path, min_keys=2), FakeStore({"/a": "1"}))
+    assert ("min_keys is 2, but found 1" in text, is_complete) == (True, False)

@@ -135,3 +135,18 @@ def test_unreadable_config_file_is_named_in_error():
         raise PermissionError(13, "Permission denied", path)
 
     assert settings.parse([], {}, load) == Exit(1, "/etc/confd/confd.toml: Permission denied\n")
+
+
+def test_v3_backend_is_rejected_with_a_hint():
+    assert "--enable-v3" in parse("-backend", "etcdv3").text
+
+
+@pytest.mark.parametrize("flag", ["-username", "-file", "-exec-kill-after"])
+def test_flag_without_effect_is_named(flag):
+    (remark,) = read(flag, "1s").remarks
+    assert remark.startswith(flag)
+
+
+def test_missing_config_file_is_named_only_if_it_was_given():
+    assert not parse().remarks
+    assert "does not exist" in parse("-config-file", "/etc/confd/confd.toml").remarks[0]

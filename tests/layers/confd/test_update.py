@@ -178,3 +178,20 @@ def test_group_with_different_reload_commands_is_rejected(tmp_path):
     with pytest.raises(KvraftError, match="^0.toml and 1.toml are in the reload_group web: "):
         updater_for(FakeStore({})).make((first, second._replace(reload_cmd="other")), [])
     assert not (tmp_path / "0").exists()
+
+
+@pytest.mark.ci
+def test_sync_only_leaves_a_failed_reload_pending(tmp_path):
+    config = resource(tmp_path, reload_cmd="exit 1", reload_retry_s=1.0)
+    with pytest.raises(ReloadFailed):
+        make(config)
+    make(config, settings=RunSettings(sync_only=True))
+    with pytest.raises(ReloadFailed):
+        make(config)
+
+
+def test_noop_rejects_a_lock_that_the_backend_lacks(tmp_path):
+    store, config = FakeStore({"/a": "new"}), resource(tmp_path, reload_lock="/lock")
+    updater = Updater(store, None, Commands(), RunSettings(noop=True))
+    with pytest.raises(KvraftError, match="reload_lock requires -backend etcd"):
+        updater.make((config,), [store.read(config.store_keys)])

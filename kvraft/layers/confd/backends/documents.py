@@ -23,6 +23,7 @@ from kvraft.layers.confd.backends.listing import (
     NextChange,
     Read,
 )
+from kvraft.layers.confd.directories import files_below
 from kvraft.layers.confd.functions.scalars import clean
 from kvraft.lib.files import PosixFiles
 from kvraft.lib.go.goyaml import reader
@@ -127,9 +128,9 @@ class Documents:
                 found.append(path)
                 continue
             found += sorted(
-                os.path.join(directory, name)
-                for directory, _, names in os.walk(path)
-                for name in fnmatch.filter(names, self._pattern)
+                each
+                for each in files_below(path)
+                if fnmatch.fnmatch(os.path.basename(each), self._pattern)
             )
         return found
 

@@ -29,6 +29,7 @@ from kvraft.layers.confd.backends.listing import (
     NextChange,
     Read,
 )
+from kvraft.layers.confd.logger import log
 from kvraft.lib.http import blocking
 from kvraft.lib.http.message import (
     MAX_RESPONSE_BYTES,
@@ -82,6 +83,7 @@ class Store:
         self._lock = threading.Lock()
         self._client_thread: _ClientThread | None = None
         self._closed = False
+        self._has_checked_version = False
 
     def read(self, wanted: Sequence[str]) -> Listing:
         """Read the keys. The index is that of the oldest read, since later ones may have more."""
@@ -180,6 +182,29 @@ class Store:
 
     def _read(self, key: str) -> Result:
         """Read a key recursively and linearizably. Raises ClientError."""
+        try:
+            return self._get(key)
+        except KeyNotFound:
+            if not self._has_checked_version:
+                self._has_checked_version = True
+                if self._serves_v3():
+                    log.warning(
+                        "%s is not among the v2 keys; kvraft-confd does not see keys that were "
+                        "written with the v3 API",
+                        key,
+                    )
+            raise
+
+    def _serves_v3(self) -> bool:
+        if self._client_thread is None:
+            response = get_once(self._node, "/version")
+            return response is not None and b'"etcdserver":"3.' in response.body
+        try:
+            return str(self._client_thread.blocking.version().get("etcdserver")).startswith("3.")
+        except ClientError:
+            return False
+
+    def _get(self, key: str) -> Result:
         if self._client_thread is None and self._allows_plain_requests:
             target = requests.get(key, recursive=True, sorted_=True, quorum=True).target
             response = get_once(self._node, target)

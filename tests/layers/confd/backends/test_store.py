@@ -13,7 +13,7 @@ from kvraft.layers.confd.backends.listing import BackendError, Closed
 from kvraft.layers.confd.backends.store import Store, get_once, outermost_keys
 from kvraft.layers.confd.update import read_group
 from tests.layers.confd.fakes import resource
-from tests.support.scripted import Stub, breaks
+from tests.support.scripted import Stub, breaks, http_response
 
 
 def no_client():
@@ -153,3 +153,21 @@ def test_get_once_returns_none_for_truncated_response(partial_response):
 @pytest.mark.parametrize("url", ["https://127.0.0.1:1", "http://127.0.0.1:1/p", "http://a:b@h:1"])
 def test_get_once_skips_urls_with_tls_path_or_credentials(url):
     assert get_once(url, "/v2/keys/") is None
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("plain", [True, False])
+@pytest.mark.parametrize(("version", "hints"), [("2.3.8", 0), ("3.5.0", 1)])
+def test_missing_key_gets_one_hint_if_the_server_has_v3(plain, version, hints, caplog):
+    def respond(request):
+        if request.target == "/version":
+            return http_response(200, f'{{"etcdserver":"{version}"}}'.encode())
+        return http_response(404, {"errorCode": 100, "message": "Key not found", "index": 1})
+
+    with Stub(respond) as stub:
+        store = Store([stub.url], partial(Client, stub.url), plain)
+        for _ in range(2):
+            with pytest.raises(KeyNotFound):
+                store.read(["/a"])
+        store.close()
+    assert caplog.text.count("written with the v3 API") == hints
