@@ -70,6 +70,20 @@ def _not_applied_steps(root: Item) -> Iterator[Step]:
             yield NotApplied(f"{name}: managing users is not supported")
     if root.at("coreos", "oem").items:
         yield NotApplied("coreos.oem: it applies only to CoreOS images")
+    for file in root.mappings("write_files"):
+        if not file.text_of("path"):
+            yield NotApplied(f"line {file.line}: the file has no path")
+    for unit in root.at("coreos").mappings("units"):
+        if not unit.text_of("name"):
+            yield NotApplied(f"line {unit.line}: the unit has no name")
+        for drop_in in unit.mappings("drop_ins"):
+            if not (drop_in.text_of("name") and drop_in.text_of("content")):
+                yield NotApplied(f"line {drop_in.line}: the drop-in has no name or no content")
+
+
+def new_accounts(root: Item) -> set[str]:
+    """Return the users that a document would create; CoreOS has `core` already."""
+    return {user.text_of("name") for user in root.mappings("users")} - {"", "core"}
 
 
 def _file_steps(root: Item, host: Host) -> Iterator[Write]:
@@ -77,7 +91,9 @@ def _file_steps(root: Item, host: Host) -> Iterator[Write]:
     for file in root.mappings("write_files"):
         if path := file.text_of("path"):
             paths.add(path)
-            yield Write(path, decode_content(file), parse_mode(file), file.text_of("owner"))
+            append = file.is_true("append") or file.text_of("append").lower() == "true"
+            mode = None if append and not file.text_of("permissions") else parse_mode(file)
+            yield Write(path, decode_content(file), mode, file.text_of("owner"), append)
     if root.text_of("manage_etc_hosts"):
         name = root.text_of("hostname") or host.name
         yield Write("/etc/hosts", encode(f"127.0.0.1 {name}\n"))

@@ -9,15 +9,16 @@ import os
 import re
 import stat
 import subprocess
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 from kvraft.errors import CallerError
-from kvraft.layers.cloudinit.plan import Mask, RunCommand, Step, Unmask, Write
+from kvraft.layers.cloudinit.plan import DEFAULT_MODE, Mask, RunCommand, Step, Unmask, Write
 from kvraft.lib.atomic_file import AtomicFile, file_error
 
-MAX_HOST_FILE_CHARS: Final = 64 << 20  # read from the host; /etc/passwd is the longest
+MAX_HOST_FILE_BYTES: Final = 64 << 20  # read from the host; /etc/passwd is the longest
+MAX_NAME_BYTES: Final = 255  # of a file name, on all common file systems
 MAX_LINKS: Final = 40  # followed while resolving a path, as in Linux
 
 _DIRECTORY_MODE: Final = 0o755
@@ -28,6 +29,21 @@ _MAX_ID: Final = (1 << 32) - 2  # the next one means no user
 
 class ApplyError(CallerError):
     """A step of the plan cannot be executed."""
+
+
+class UnknownOwner(ApplyError):
+    """The target system has no user or group of this name."""
+
+    def __init__(self, step: Write, name: str, table: str) -> None:
+        super().__init__(f"write {step.path}: {name} not found in {table}")
+        self.name = name
+
+
+class _File(NamedTuple):
+    content: bytes
+    mode: int
+    uid: int | None = None
+    gid: int | None = None
 
 
 class RootDirectory:
@@ -64,21 +80,28 @@ class RootDirectory:
         return os.path.join(self.root, *found)
 
     def read(self, path: str) -> str:
-        """Read a file; return "" if it is missing or not regular. Raises CallerError."""
+        """Read a text file; return "" if it is missing or not regular. Raises CallerError."""
+        file = self.read_file(path)
+        text = file.content.decode("utf-8", "surrogateescape") if file else ""
+        return text.replace("\r\n", "\n")
+
+    def read_file(self, path: str) -> _File | None:
+        """Read a file with its properties; None if it is missing or not regular."""
         flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
         try:
             handle = os.open(self.resolve(path, follow=True), flags)
-            with open(handle, encoding="utf-8", errors="surrogateescape") as file:
-                if not stat.S_ISREG(os.fstat(handle).st_mode):
-                    return ""
-                text = file.read(MAX_HOST_FILE_CHARS + 1)
+            with open(handle, "rb") as file:
+                status = os.fstat(handle)
+                if not stat.S_ISREG(status.st_mode):
+                    return None
+                content = file.read(MAX_HOST_FILE_BYTES + 1)
         except FileNotFoundError:
-            return ""
+            return None
         except OSError as error:
             raise file_error("read", path, error) from None
-        if len(text) > MAX_HOST_FILE_CHARS:
+        if len(content) > MAX_HOST_FILE_BYTES:
             raise ApplyError(f"read {path}: too large for a configuration file")
-        return text
+        return _File(content, stat.S_IMODE(status.st_mode), status.st_uid, status.st_gid)
 
     def is_read_only(self, path: str) -> bool:
         """Return whether a path is on a read-only file system. Raises CallerError."""
@@ -88,11 +111,49 @@ class RootDirectory:
         return bool(os.statvfs(directory).f_flag & os.ST_RDONLY)
 
 
+def find_obstacles(steps: Sequence[Step], tree: RootDirectory) -> Iterator[CallerError]:
+    """Yield the error of each file that cannot be written, without changing anything."""
+    writes = [step for step in steps if isinstance(step, Write)]
+    paths = set()
+    for step in writes:
+        with suppress(ApplyError):  # reported below
+            paths.add(_destination(step, tree))
+    for step in writes:
+        try:
+            _resolve_owner(step, tree)
+            _check_destination(step, tree, paths)
+        except CallerError as error:
+            yield error
+
+
+def _destination(step: Write, tree: RootDirectory) -> str:
+    return tree.resolve(step.path, follow=step.append)
+
+
+def _check_destination(step: Write, tree: RootDirectory, all_paths: set[str]) -> None:
+    path = parent = _destination(step, tree)
+    if os.path.isdir(path) and not os.path.islink(path):
+        raise ApplyError(f"write {step.path}: is a directory")
+    while not os.path.isdir(parent := os.path.dirname(parent)):
+        if parent in all_paths or os.path.lexists(parent):
+            raise ApplyError(f"mkdir {parent}: file exists")
+    if any(len(os.fsencode(name)) > MAX_NAME_BYTES for name in path.split("/")):
+        raise ApplyError(f"write {step.path}: file name too long")
+    if tree.is_read_only(step.path):
+        raise ApplyError(f"write {step.path}: read-only file system")
+
+
 def apply(steps: Sequence[Step], tree: RootDirectory, report: Callable[[str], None]) -> None:
     """Execute and report all steps. Raises CallerError, usually before anything has changed."""
+    for obstacle in find_obstacles(steps, tree):
+        raise obstacle
+    planned: dict[str, _File] = {}
+    rewritten = {
+        _destination(each, tree) for each in steps if isinstance(each, Write) and not each.append
+    }
     with ExitStack() as files:
         staged = {
-            index: _stage(step, tree, files)
+            index: _stage(step, tree, files, planned, rewritten)
             for index, step in enumerate(steps)
             if isinstance(step, Write)
         }
@@ -111,16 +172,49 @@ def apply(steps: Sequence[Step], tree: RootDirectory, report: Callable[[str], No
             report(str(step))
 
 
-def _stage(step: Write, tree: RootDirectory, files: ExitStack) -> AtomicFile:
-    """Write the new file beside the old one."""
-    path = tree.resolve(step.path)
-    if os.path.isdir(path) and not os.path.islink(path):
-        raise ApplyError(f"write {step.path}: is a directory")
+def _stage(
+    step: Write,
+    tree: RootDirectory,
+    files: ExitStack,
+    planned: dict[str, _File],
+    rewritten: set[str],
+) -> AtomicFile:
+    """Write the new file beside the old one.
+
+    `planned` has the results of earlier steps, and `rewritten` the files that the plan replaces.
+    """
+    path = _destination(step, tree)
     _make_directories(os.path.dirname(path), files)
+    base, content = _File(b"", DEFAULT_MODE), step.content
+    if step.append:
+        existing = tree.read_file(step.path) or base
+        base = planned.get(path, existing)
+        # A cloud-config is applied at every boot.
+        is_present = path not in rewritten and _has_lines(existing.content, content)
+        content = base.content if is_present else _joined(base.content, content)
     uid, gid = _resolve_owner(step, tree)
+    planned[path] = _File(
+        content,
+        base.mode if step.mode is None else step.mode,
+        base.uid if uid is None else uid,
+        base.gid if gid is None else gid,
+    )
     staged = files.enter_context(AtomicFile(path))
-    staged.fill(step.content, step.mode, uid, gid)
+    staged.fill(*planned[path])
     return staged
+
+
+def _has_lines(content: bytes, addition: bytes) -> bool:
+    """Whether an earlier run has appended this; a commented-out copy of a line does not count."""
+    if addition.endswith(b"\n"):
+        return b"\n" + addition in b"\n" + content + b"\n"
+    return content.endswith(addition) or _has_lines(content, addition + b"\n")
+
+
+def _joined(content: bytes, addition: bytes) -> bytes:
+    """Append; complete lines do not continue an unterminated last line."""
+    needs_break = content and not content.endswith(b"\n") and addition.endswith(b"\n")
+    return content + (b"\n" if needs_break else b"") + addition
 
 
 def _make_directories(path: str, files: ExitStack) -> None:
@@ -162,7 +256,7 @@ def _look_up_id(name: str, table: str, step: Write, tree: RootDirectory) -> int:
                 number = fields[2]
                 break
         else:
-            raise ApplyError(f"write {step.path}: {name} not found in {table}")
+            raise UnknownOwner(step, name, table)
     if not _ID.fullmatch(number) or int(number) > _MAX_ID:
         raise ApplyError(f"write {step.path}: {name} does not have a valid numeric ID")
     return int(number)

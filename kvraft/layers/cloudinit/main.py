@@ -124,31 +124,56 @@ def run(settings: CloudinitSettings, environ: Mapping[str, str]) -> int:
         _print_error(str(Finding(line, validator.WARNING, unset)))
     text = cloud_config.substitute(text, environ)
     tree = RootDirectory(settings.root)
-    if settings.validate:
-        findings = validate(text, tree.is_read_only)
+    findings = validate(text, tree.is_read_only) if settings.validate else []
+    if any(finding.level == validator.ERROR for finding in findings):
         for finding in findings:
             _print_error(str(finding))
-        return 1 if findings else 0
+        return 1
     name = socket.gethostname() if tree.is_this_host else tree.read("/etc/hostname").strip()
     host = Host(name or "localhost", tree.is_this_host, environ, tree.read, tree.is_read_only)
     try:
         steps = plan(text, host, settings.workspace)
     except CallerError as error:
+        if settings.validate:
+            _print_error(f"{validator.ERROR}: {error}")
+            return 1
         raise BadDocument(str(error)) from None
     for step in steps:
         if isinstance(step, NotApplied):
             _print_error(str(step))
     todo = [step for step in steps if not isinstance(step, NotApplied)]
+    if settings.validate:
+        return 1 if _report_obstacles(text, todo, tree) or findings else 0
     if settings.dry_run:
         for step in todo:
             _print(str(step))
-    else:
-        executor.apply(todo, tree, _print)
+        return 1 if _report_obstacles(text, todo, tree) else 0
+    executor.apply(todo, tree, _print)
     return 0
 
 
+def _report_obstacles(text: str, steps: Sequence[Step], tree: RootDirectory) -> bool:
+    """Print why a run would fail; True if it would also fail on the host that the document is for.
+
+    Without `--root`, that may be another host, with other users and directories.
+    """
+    is_script = text.startswith("#!")
+    accounts = set() if is_script else cloud_config.new_accounts(document.parse(text))
+    fails = False
+    for error in executor.find_obstacles(steps, tree):
+        if isinstance(error, executor.UnknownOwner) and error.name in accounts:
+            _print_error(f"{validator.ERROR}: {error}; users are not created, so create it first")
+            fails = True
+        elif tree.is_this_host:
+            _print_error(f"{validator.WARNING}: on this host: {error}")
+        else:
+            _print_error(f"{validator.ERROR}: {error}")
+            fails = True
+    return fails
+
+
 def validate(text: str, is_read_only: Callable[[str], bool] = lambda _path: False) -> list[Finding]:
-    """Check a cloud-config. Scripts and Ignition files pass, as in coreos-cloudinit.
+    """Check a cloud-config as coreos-cloudinit does. `plan` checks an Ignition file.
 
     `is_read_only` tells which files cannot be written.
     """

@@ -71,15 +71,16 @@ _SYSTEMCTL_VERBS: Final = {
 
 
 class Write(NamedTuple):
-    """Write a file atomically."""
+    """Write a file atomically; with `append`, its mode and owner default to the existing file's."""
 
     path: str
     content: bytes
-    mode: int = DEFAULT_MODE
+    mode: int | None = DEFAULT_MODE
     owner: str = ""
+    append: bool = False
 
     def __str__(self) -> str:
-        return f"write {self.path}"
+        return f"{'append to' if self.append else 'write'} {self.path}"
 
 
 class Mask(NamedTuple):

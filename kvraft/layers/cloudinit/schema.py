@@ -133,6 +133,7 @@ FILE: Final[Section] = {
     "content": _CONTENT,
     "permissions": Field(TEXT, PERMISSIONS),
     "owner": _STRING,
+    "append": _BOOLEAN,
     "encoding": _one_of(
         *("b64", "base64", "gz", "gzip", "gz+b64", "gz+base64", "gzip+b64", "gzip+base64")
     ),

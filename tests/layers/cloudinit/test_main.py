@@ -520,3 +520,81 @@ def test_environment_file_update_is_idempotent_and_keeps_other_lines():
     assert update_assignments(before, address_variables(ENVIRON)) == after
     assert update_assignments(after, address_variables(ENVIRON)) == after
     assert update_assignments("# no end", {}) == "# no end"
+
+
+def apply_files(tmp_path, *files, args=()):
+    """Apply a document with these `write_files` to `tmp_path/root`; returns the exit status."""
+    document = tmp_path / "files.yml"
+    document.write_text(f"#cloud-config\nwrite_files: {json.dumps(files)}\n")
+    return run("--from-file", document, "--root", tmp_path / "root", *args)
+
+
+@pytest.mark.parametrize(
+    ("before", "additions", "after"),
+    [
+        (b"a\r\n\xff\n", ["b\n"], b"a\r\n\xff\nb\n"),
+        (b"#b\n", ["b\n"], b"#b\nb\n"),
+        (b"a", ["b\n"], b"a\nb\n"),
+        (b"port=8080\n", ["port=80"], b"port=8080\nport=80"),
+        (b"", ["}\n", "b\n", "}\n"], b"}\nb\n}\n"),
+    ],
+)
+def test_append_adds_content_once_and_keeps_the_file(tmp_path, before, additions, after):
+    (tmp_path / "root").mkdir()
+    target, link = tmp_path / "root/target", tmp_path / "root/link"
+    target.write_bytes(before)
+    target.chmod(0o600)
+    link.symlink_to("/target")
+    files = [{"path": "/link", "content": each, "append": True} for each in additions]
+    for _ in range(2):
+        assert apply_files(tmp_path, *files) == 0
+        assert (target.read_bytes(), target.stat().st_mode & 0o777) == (after, 0o600)
+    assert link.is_symlink()
+
+
+def test_append_continues_a_file_of_the_same_document(tmp_path):
+    files = {"path": "/a", "content": "1\n"}, {"path": "/a", "content": "2\n", "append": True}
+    for _ in range(2):
+        assert apply_files(tmp_path, *files) == 0
+        assert (tmp_path / "root/a").read_text() == "1\n2\n"
+
+
+@pytest.mark.parametrize("args", [["--validate"], ["--dry-run"], []])
+@pytest.mark.parametrize(
+    ("file", "message"),
+    [
+        ({"path": "/b", "owner": "app"}, "app not found in /etc/passwd"),
+        ({"path": "/a/b"}, "/a: file exists"),
+        ({"path": "/" + "b" * 256}, "file name too long"),
+        ({"path": "/"}, "is a directory"),
+    ],
+)
+def test_checks_reject_what_the_run_rejects(tmp_path, capsys, args, file, message):
+    (tmp_path / "root").mkdir()
+    assert apply_files(tmp_path, {"path": "/a"}, file, args=args) == 1
+    assert message in capsys.readouterr().err
+    assert not os.listdir(tmp_path / "root")
+
+
+@pytest.mark.parametrize(("users", "status"), [("", 0), ("users: [{name: no-such-user}]\n", 1)])
+def test_validate_on_another_host_fails_only_for_an_owner_that_the_document_creates(
+    tmp_path, capsys, users, status
+):
+    document = tmp_path / "owner.yml"
+    files = [{"path": str(tmp_path / "a"), "owner": "no-such-user"}]
+    document.write_text(f"#cloud-config\n{users}write_files: {json.dumps(files)}\n")
+    assert run("--from-file", document, "--validate") == status
+    assert "no-such-user not found" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("version", "status"), [("2.0.0", 0), ("3.3.0", 1)])
+def test_validate_checks_ignition_as_the_run_does(tmp_path, capsys, version, status):
+    document = json.dumps({"ignition": {"version": version}, "unknown": 1})
+    render(tmp_path, document, "--validate", status=status)
+    errors = capsys.readouterr().err
+    assert ('unrecognized key "unknown"' in errors, "not 2.0.0" in errors) == (True, bool(status))
+
+
+def test_file_without_a_path_is_named(tmp_path, capsys):
+    assert apply_files(tmp_path, {"content": "a"}, args=["--validate"]) == 0
+    assert "not applied: line 2: the file has no path" in capsys.readouterr().err
