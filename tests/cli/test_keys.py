@@ -214,3 +214,19 @@ def test_invalid_options_are_reported_before_missing_arguments(words, reason):
     assert result.code == 1
     assert result.err.startswith(reason)
     assert result.requests == []
+
+
+@pytest.mark.parametrize(
+    ("command", "short", "long"),
+    [
+        ("get", "-q", "--quorum"),
+        ("ls", "-q", "--quorum"),
+        ("ls", "-r", "--recursive"),
+        ("rm", "-r", "--recursive"),
+        ("watch", "-r", "--recursive"),
+    ],
+)
+def test_short_options_of_later_etcdctl_releases(command, short, long):
+    assert (
+        ran(command, short, "/k").sent == ran(command, long, "/k").sent != ran(command, "/k").sent
+    )
