@@ -5,28 +5,86 @@
 Each step is a command on one of the hosts, and its expected output. With `--kill` the
 story is repeated so many times, and each time a central host dies before a random step; all
 outputs have to stay the same. No trace of the hosts may be left afterwards.
+
+Each host has routes of its operator, which must survive. Its daemons reach the store over mutual
+TLS, and must continue without a restart after the CA has been replaced.
 """
 
 from __future__ import annotations
 
 import argparse
+import json
 import os
 import random
 import re
 import subprocess
 import sys
+import tempfile
 import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from kvraft.layers.fleet.process.processes import descendants
-from kvraft.tools.lab import control
+from kvraft.testing.certificates import create_certificates
+from kvraft.tools.lab import control, isolation
 
 STEP_TIMEOUT_S: Final = 120.0  # for one step on a busy machine; most take a second
 PAUSE_S: Final = 0.5
 CENTRAL: Final = ("central1", "central2", "central3")
+HOSTS: Final = (*CENTRAL, "worker1", "worker2")
+EVERY_HOST: Final = "every host"
 LAB: Final = (sys.executable, "-m", "kvraft", "lab")
+
+CLOUD_CONFIG: Final = """\
+#cloud-config
+coreos:
+  etcd2:
+    discovery: https://discovery.etcd.io/<token>
+    advertise-client-urls: http://$private_ipv4:2379
+    initial-advertise-peer-urls: http://$private_ipv4:2380
+    listen-client-urls: http://0.0.0.0:2379,https://127.0.0.1:2381
+    listen-peer-urls: http://$private_ipv4:2380
+    proxy: PROXY
+    cert-file: /etc/tls/server.crt
+    key-file: /etc/tls/server.key
+    trusted-ca-file: /etc/tls/ca.crt
+    client-cert-auth: true
+  fleet:
+    public-ip: $private_ipv4
+    metadata: role=ROLE
+    agent-ttl: 10s
+    etcd-servers: https://127.0.0.1:2381
+    etcd-cafile: /etc/tls/ca.crt
+    etcd-certfile: /etc/tls/client.crt
+    etcd-keyfile: /etc/tls/client.key
+  flannel:
+    interface: $private_ipv4
+    etcd-endpoints: https://127.0.0.1:2381
+    etcd-cafile: /etc/tls/ca.crt
+    etcd-certfile: /etc/tls/client.crt
+    etcd-keyfile: /etc/tls/client.key
+  units:
+    - {name: etcd2.service, command: start}
+    - {name: fleet.service, command: start}
+    - name: flanneld.service
+      command: start
+      drop-ins:
+        - name: 50-network.conf
+          content: |
+            [Service]
+            ExecStartPre=ip route replace 10.1.200.0/24 via 172.17.8.1
+            ExecStartPre=ip route replace 10.1.240.0/20 via 172.17.8.1
+            ExecStartPre=/usr/bin/etcdctl set /coreos.com/network/config \\
+              '{"Network": "10.1.0.0/16", "SubnetMax": "10.1.99.0", "Backend": {"Type": "host-gw"}}'
+    - name: confd.service
+      content: |
+        [Service]
+        ExecStart=/usr/bin/confd -watch -node https://127.0.0.1:2381 \\
+          -client-ca-keys /etc/tls/ca.crt \\
+          -client-cert /etc/tls/client.crt -client-key /etc/tls/client.key
+write_files: FILES
+"""
 
 WEB: Final = """\
 [Unit]
@@ -68,11 +126,20 @@ printf '[template]\\nsrc = "colour"\\ndest = "/tmp/colour"\\nkeys = ["/colour"]\
     >/etc/confd/conf.d/colour.toml
 echo '{{getv "/colour"}}' >/etc/confd/templates/colour
 etcdctl set /colour red >/dev/null
-timeout 20 confd -watch -node http://127.0.0.1:2379 >/dev/null 2>&1 &
+systemctl start confd
 timeout 10 sh -c 'until grep red /tmp/colour; do sleep 0.1; done' 2>/dev/null
 etcdctl set /colour blue >/dev/null
 timeout 10 sh -c 'until grep blue /tmp/colour; do sleep 0.1; done' 2>/dev/null
-kill $!
+"""
+# Fails if a daemon was restarted since the previous call.
+SAME_DAEMONS: Final = """\
+systemctl status fleet flanneld confd | grep 'Main PID' >/run/daemons.now
+[ -e /run/daemons ] || cp /run/daemons.now /run/daemons
+cmp /run/daemons /run/daemons.now && wc -l </run/daemons
+"""
+RESERVATION: Final = """\
+etcdctl set /coreos.com/network/subnets/10.1.150.0-24 \\
+    '{"PublicIP": "172.17.8.250", "BackendType": "host-gw"}'
 """
 STORY: Final = (
     Step("three hosts make up the store", "central1", "etcdctl member list | wc -l", "3"),
@@ -108,6 +175,28 @@ STORY: Final = (
         " fleetctl ssh web@1 hostname",
         r"running\nStarted\nworker\d",
     ),
+    Step("the daemons run", EVERY_HOST, SAME_DAEMONS, "[23]"),
+    Step("both CAs are trusted", EVERY_HOST, "cd /etc/tls; cat new/ca.crt >>ca.crt"),
+    Step("certificates are reissued", EVERY_HOST, "cd /etc/tls; cp new/server.* new/client.* ."),
+    Step("the old CA is removed", EVERY_HOST, "cd /etc/tls; cp new/ca.crt ."),
+    Step("all connections to the store end", EVERY_HOST, "systemctl restart etcd2"),
+    Step(
+        "the store has the new certificate",
+        EVERY_HOST,
+        "cd /etc/tls/new; curl -s --cacert ca.crt --cert client.crt --key client.key"
+        " https://127.0.0.1:2381/v2/keys/message | grep -o Hello",
+        "Hello",
+    ),
+    Step(
+        "confd still follows its key",
+        "worker1",
+        "etcdctl set /colour green >/dev/null; cat /tmp/colour",
+        "green",
+    ),
+    Step("a subnet is reserved", "central1", RESERVATION, ".*PublicIP.*"),
+    Step("flanneld adds its route", EVERY_HOST, "ip route | grep -c '^10.1.150.0/24 '", "1"),
+    Step("the operator's routes remain", EVERY_HOST, "ip route | grep -c '^10.1.2[04]0.0/'", "2"),
+    Step("no daemon was restarted", EVERY_HOST, SAME_DAEMONS, "[23]"),
     Step("a unit without a container starts", "central1", "cd /root; fleetctl start ticker"),
     Step(
         "it runs",
@@ -188,10 +277,26 @@ def traces(own):
     return found
 
 
+def write_cloud_configs(directory):
+    """Write the documents of central hosts and workers, with the files of two CAs."""
+    files = []
+    for name in ("", "new/"):
+        (directory / name).mkdir(exist_ok=True)
+        for path in map(Path, create_certificates(directory / name)):
+            files.append({"path": f"/etc/tls/{name}{path.name}", "content": path.read_text()})
+    for role, proxy in (("central", "off"), ("worker", "observe")):
+        text = CLOUD_CONFIG.replace("ROLE", role).replace("PROXY", proxy)
+        (directory / role).write_text(text.replace("FILES", json.dumps(files)))
+    return directory / "central", directory / "worker"
+
+
 def story(killed, before):
     """Run all steps; the host `killed` dies `before` one of them, if there is one."""
     begun_s = time.monotonic()
-    started = subprocess.run((*LAB, "up", "--central", "3", "--workers", "2"), check=False)
+    with tempfile.TemporaryDirectory() as directory:
+        documents = write_cloud_configs(Path(directory))
+        up = (*LAB, "up", "--central", "3", "--workers", "2", *documents)
+        started = subprocess.run(up, check=False)
     passed = started.returncode == 0
     own = set()
     report("five hosts start from a cloud-config", begun_s, passed=passed)
@@ -201,6 +306,11 @@ def story(killed, before):
             if killed and number == before:
                 subprocess.run((*LAB, "kill", killed), check=True)
                 print(f"              {killed} dies")
+            if step.host == EVERY_HOST:
+                for host in HOSTS:
+                    if host != killed or number < before:
+                        passed = run_step(step, host) and passed
+                continue
             host = alive if killed == step.host and number >= before else step.host
             if host in CENTRAL:
                 run(host, "cat >/root/web@.service", WEB)
@@ -223,6 +333,8 @@ def main():
     parser.add_argument("--kill", type=int, default=0, metavar="ROUNDS")
     parser.add_argument("--seed", type=int, default=random.randrange(10**6))
     given = parser.parse_args()
+    if not isolation.supervisor_command():
+        sys.exit("the story changes routes, so it needs network namespaces")
     if not given.kill:
         return 0 if story("", 0) else 1
     print(f"seed {given.seed}")
