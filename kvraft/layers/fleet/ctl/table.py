@@ -273,8 +273,8 @@ COMMANDS: Final[tuple[Command, ...]] = (
         "Each unit is replaced with its local file or template, and must stay active for 5 "
         "seconds\n"
         "before the next unit is replaced. At the first failure the command exits with status 1,\n"
-        "and leaves the remaining units unchanged. Units that already have the new content must\n"
-        "stay active too, so a failed update is safe to repeat.",
+        "and leaves the remaining units unchanged. Launched units that already have the new\n"
+        "content must stay active too, so a failed update is safe to repeat.",
         ("roll web@{1..3}.service",),
         ours=True,
     ),
@@ -290,8 +290,8 @@ COMMANDS: Final[tuple[Command, ...]] = (
             _SSH_PORT,
         ),
         "The exit status is that of the unit's main process. The finished unit is stopped, so\n"
-        "that it does not run again on another machine. After a timeout or an interrupt, the\n"
-        "unit stays launched.",
+        "that it does not run again on another machine. It stays launched, with a warning, after\n"
+        "a timeout or an interrupt, with RemainAfterExit=, or if a launched unit requires it.",
         ("run --rm backup.service",),
         ours=True,
     ),

@@ -96,8 +96,8 @@ def _require_steady(context: Context, flags: Flags, name: str) -> None:
         return
     unit = require_unit(read_fleet(context, "units", only=[name]), name)
     if unit.desired is not DesiredState.LAUNCHED:
-        text = f"{name} has the new content, but is {unit.desired}; start it, or omit it\n"
-        raise Failure(text, EXIT_NOT_REACHED)
+        context.warn(f"{name} has the new content, and stays {unit.desired}")
+        return
     wait_until_steady(context, flags, name, flags.seconds("wait"))
 
 
@@ -166,6 +166,7 @@ def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
             context.driver.set_desired_state(name, DesiredState.LAUNCHED)
         else:
             context.driver.create(name, file, DesiredState.LAUNCHED)
+    has_run = None
     try:
         has_run = _wait_until_ended(context, name, flags.seconds("timeout"))
         fleet = read_fleet(context)
@@ -175,23 +176,47 @@ def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
         try:
             status = reader.status_text(fleet, unit)
         finally:
-            _retire(context, unit, has_run or bool(_SIGNS_OF_A_RUN.search(status)))
+            if not flags.boolean("rm"):
+                _retire(context, fleet, unit, has_run or bool(_SIGNS_OF_A_RUN.search(status)))
         code = _exit_status(fleet, name, status)
         reader.journal(fleet, unit, {"lines": str(flags.number("lines")), "output": "cat"})
     finally:  # also after Ctrl-C
         if flags.boolean("rm"):
             with on_driver_error(f"Error changing {name}"):
                 context.driver.destroy(name)
+        elif has_run is None:
+            _warn_still_launched(context, name, "it was not seen to finish")
     return code
 
 
-def _retire(context: Context, unit: Unit, has_run: bool) -> None:
+def _retire(context: Context, fleet: Fleet, unit: Unit, has_run: bool) -> None:
     """Make a finished job `loaded`: a launched unit starts again on each machine that gets it."""
-    if not has_run and unit.ordered_after():  # a stop would cancel a start that is still queued
-        context.warn(f"{unit.name} stays launched, since it may still be waiting for other units")
+    if reason := _reason_not_to_stop(fleet, unit, has_run):
+        _warn_still_launched(context, unit.name, reason)
         return
     with on_driver_error(f"Error stopping {unit.name}, which has finished but may run again"):
         context.driver.set_desired_state(unit.name, DesiredState.LOADED)
+
+
+def _reason_not_to_stop(fleet: Fleet, unit: Unit, has_run: bool) -> str:
+    """Explain why a stop would do more than mark the job as finished; empty if it would not."""
+    state = fleet.states.get((unit.name, unit.target))
+    if state is not None and state.active == "active":  # a stop would run ExecStop=
+        return "it remains active after its exit"
+    if not has_run and unit.ordered_after():  # a stop would cancel a start that is still queued
+        return "it may still be waiting for other units"
+    for name, other in sorted(fleet.units.items()):
+        is_here = other.needs.is_global or other.target == unit.target
+        if is_here and other.desired is DesiredState.LAUNCHED and unit.name in other.bound_to():
+            return f"{name} would stop with it"
+    return ""
+
+
+def _warn_still_launched(context: Context, name: str, reason: str) -> None:
+    context.warn(
+        f"{name} stays launched, because {reason}. It runs again if it moves to another "
+        f"machine; to prevent that: fleetctl stop {name}"
+    )
 
 
 def _wait_until_ended(context: Context, name: str, timeout_s: float) -> bool:

@@ -151,7 +151,11 @@ def test_run_times_out_and_leaves_job_launched(fleet, files):
     assert result == (
         1,
         "",
-        "job.service is not finished after 10 s: on aaaaaaaa.../10.0.0.1, active (running)\n",
+        (
+            "job.service stays launched, because it was not seen to finish. It runs again "
+            "if it moves to another machine; to prevent that: fleetctl stop job.service\n"
+            "job.service is not finished after 10 s: on aaaaaaaa.../10.0.0.1, active (running)\n"
+        ),
     )
     result = fleetctl(fleet, "run", "job.service")
     assert (
@@ -160,7 +164,7 @@ def test_run_times_out_and_leaves_job_launched(fleet, files):
 
 
 @pytest.mark.ci
-def test_repeated_roll_does_not_pass_a_failed_or_stopped_unit(fleet, files):
+def test_repeated_roll_does_not_pass_a_failed_unit_until_it_is_stopped(fleet, files):
     names = ("web@1.service", "web@2.service")
     for name in names:
         fleet.run(name)
@@ -168,14 +172,15 @@ def test_repeated_roll_does_not_pass_a_failed_or_stopped_unit(fleet, files):
     (files / "web@.service").write_text("[Service]\nExecStart=/bin/new\n")
     fleet.final_states[names[0]] = ("loaded", "failed", "failed")
     assert [fleetctl(fleet, "roll", "--wait=5s", *names).code for _ in range(3)] == [1, 1, 1]
+    assert fleet.units[names[1]].file == before
     fleetctl(fleet, "stop", names[0])
     result = fleetctl(fleet, "roll", *names)
-    assert (result.code, "has the new content, but is loaded" in result.err) == (1, True)
-    assert fleet.units[names[1]].file == before
+    assert (result.code, result.err) == (0, f"{names[0]} has the new content, and stays loaded\n")
+    assert fleet.units[names[1]].file != before
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize("end", [("inactive", "dead"), ("failed", "failed"), ("active", "exited")])
+@pytest.mark.parametrize("end", [("inactive", "dead"), ("failed", "failed")])
 def test_finished_job_is_not_started_on_its_next_machine(fleet, files, end):
     (files / "job.service").write_text("[Service]\nExecStart=/bin/job\n")
     fleet.final_states["job.service"] = ("loaded", *end)
@@ -185,6 +190,23 @@ def test_finished_job_is_not_started_on_its_next_machine(fleet, files, end):
     fleet.sleep(5)
     job = fleet.units["job.service"]
     assert (job.target, job.started_by) == ("bbbbbbbb22", "")
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    ("end", "reason"),
+    [(("active", "exited"), "it remains active"), (("inactive", "dead"), "app.service would stop")],
+)
+def test_run_does_not_stop_a_job_whose_stop_has_effects(files, end, reason):
+    fleet = FakeFleet(Machine("aaaaaaaa11", "10.0.0.1"))
+    (files / "app.service").write_text("[Unit]\nRequires=job.service\n[Service]\nExecStart=/a\n")
+    (files / "job.service").write_text("[Service]\nExecStart=/bin/job\n")
+    fleet.final_states["job.service"] = ("loaded", *end)
+    fleet.statuses["job.service"] = UnitStatus("", 3)
+    fleetctl(fleet, "start", "app")
+    result = fleetctl(fleet, "run", "job")
+    assert (result.code, f"stays launched, because {reason}" in result.err) == (0, True)
+    assert fleet.units["job.service"].desired is DesiredState.LAUNCHED
 
 
 @pytest.mark.ci
