@@ -21,7 +21,7 @@ from kvraft.client.client import Client
 from kvraft.errors import CallerError, KvraftError
 from kvraft.layers.fleet import settings
 from kvraft.layers.fleet.agent import REGISTRY_ID_FILE, TrustedRegistry
-from kvraft.layers.fleet.api.sockets import serve
+from kvraft.layers.fleet.api.sockets import CannotListen, serve
 from kvraft.layers.fleet.backend import UnitBackend
 from kvraft.layers.fleet.daemon import Daemon
 from kvraft.layers.fleet.machine import local_machine_id
@@ -128,8 +128,20 @@ class FleetServer(Server):
         asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, self._dump_state)
 
     async def _run_daemons(self, shutdown: Shutdown) -> None:
+        working_listen = None
         try:
-            while await self._run_daemon(self._components):
+            while True:
+                components = self._components
+                try:
+                    if not await self._run_daemon(components):
+                        return
+                    working_listen = components.config.api_listen
+                except CannotListen as error:
+                    if working_listen in (None, components.config.api_listen):
+                        raise
+                    _log.error("cannot use the new api_listen, keeping the previous one: %s", error)
+                    config = self._components.config._replace(api_listen=working_listen)
+                    self._components = self._components._replace(config=config)
                 trusted_registry = _trusted_registry(self._components.config)
                 self._daemon = Daemon(
                     *self._components, self._daemon.launched, trusted_registry=trusted_registry

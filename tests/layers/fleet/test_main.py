@@ -161,6 +161,17 @@ async def test_unusable_listen_address_exits_1(fleetd):
     await fleetd.host.stop()
 
 
+async def test_reload_with_unusable_listen_address_applies_the_other_settings(fleetd, caplog):
+    await fleetd.start()
+    await until(fleetd.host.ready)
+    fleetd.configure("a=2", "api_listen=unix:///nosuch/directory/fleet.sock")
+    fleetd.host.reload()
+    await until(lambda: fleetd.metadata == {"a": "2"})
+    assert "cannot use the new api_listen" in caplog.text
+    assert not fleetd.shutdown.future.done()
+    await fleetd.host.stop()
+
+
 async def test_daemon_refuses_to_start_without_a_backend(fleetd):
     fleetd.error = NoBackend("no systemd")
     with pytest.raises(StartRefused) as error:
