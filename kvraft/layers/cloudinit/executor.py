@@ -148,18 +148,19 @@ def apply(steps: Sequence[Step], tree: RootDirectory, report: Callable[[str], No
     for obstacle in find_obstacles(steps, tree):
         raise obstacle
     planned: dict[str, _File] = {}
-    rewritten = {
-        _destination(each, tree) for each in steps if isinstance(each, Write) and not each.append
-    }
+    complete = _already_appended(steps, tree)
     with ExitStack() as files:
         staged = {
-            index: _stage(step, tree, files, planned, rewritten)
+            index: _stage(step, tree, files, planned, complete)
             for index, step in enumerate(steps)
             if isinstance(step, Write)
         }
         for index, step in enumerate(steps):
             if isinstance(step, Write):
                 staged[index].replace()
+                if step.append and _destination(step, tree) in complete:
+                    report(f"{step}: the file already has this content")
+                    continue
             elif isinstance(step, Mask | Unmask):
                 if not _set_mask(step, tree):
                     continue
@@ -177,21 +178,18 @@ def _stage(
     tree: RootDirectory,
     files: ExitStack,
     planned: dict[str, _File],
-    rewritten: set[str],
+    complete: set[str],
 ) -> AtomicFile:
     """Write the new file beside the old one.
 
-    `planned` has the results of earlier steps, and `rewritten` the files that the plan replaces.
+    `planned` has the results of earlier steps, and `complete` the files that need no addition.
     """
     path = _destination(step, tree)
     _make_directories(os.path.dirname(path), files)
     base, content = _File(b"", DEFAULT_MODE), step.content
     if step.append:
-        existing = tree.read_file(step.path) or base
-        base = planned.get(path, existing)
-        # A cloud-config is applied at every boot.
-        is_present = path not in rewritten and _has_lines(existing.content, content)
-        content = base.content if is_present else _joined(base.content, content)
+        base = planned.get(path) or tree.read_file(step.path) or base
+        content = base.content if path in complete else base.content + content
     uid, gid = _resolve_owner(step, tree)
     planned[path] = _File(
         content,
@@ -204,17 +202,27 @@ def _stage(
     return staged
 
 
-def _has_lines(content: bytes, addition: bytes) -> bool:
+def _already_appended(steps: Sequence[Step], tree: RootDirectory) -> set[str]:
+    """Return the files that have all that the plan appends: it is applied at every boot."""
+    by_path: dict[str, list[Write]] = {}
+    for step in steps:
+        if isinstance(step, Write):
+            by_path.setdefault(_destination(step, tree), []).append(step)
+    return {
+        path
+        for path, group in by_path.items()
+        if all(step.append for step in group)
+        and (file := tree.read_file(group[0].path))
+        and _has_addition(file.content, b"".join(step.content for step in group))
+    }
+
+
+def _has_addition(content: bytes, addition: bytes) -> bool:
     """Whether an earlier run has appended this; a commented-out copy of a line does not count."""
-    if addition.endswith(b"\n"):
-        return b"\n" + addition in b"\n" + content + b"\n"
-    return content.endswith(addition) or _has_lines(content, addition + b"\n")
-
-
-def _joined(content: bytes, addition: bytes) -> bytes:
-    """Append; complete lines do not continue an unterminated last line."""
-    needs_break = content and not content.endswith(b"\n") and addition.endswith(b"\n")
-    return content + (b"\n" if needs_break else b"") + addition
+    if b"\n" + addition.strip(b"\n") + b"\n" in b"\n" + content + b"\n":
+        return addition in content
+    start_of_line = content.removesuffix(addition).rpartition(b"\n")[2]
+    return content.endswith(addition) and not start_of_line.lstrip().startswith((b"#", b";"))
 
 
 def _make_directories(path: str, files: ExitStack) -> None:

@@ -534,7 +534,10 @@ def apply_files(tmp_path, *files, args=()):
     [
         (b"a\r\n\xff\n", ["b\n"], b"a\r\n\xff\nb\n"),
         (b"#b\n", ["b\n"], b"#b\nb\n"),
-        (b"a", ["b\n"], b"a\nb\n"),
+        (b"a", [" b\n"], b"a b\n"),
+        (b"a", ["\nb\n"], b"a\nb\n"),
+        (b"b\nc\n", ["b\n"], b"b\nc\n"),
+        (b"a {\n}\n", ["b {\n", "}\n"], b"a {\n}\nb {\n}\n"),
         (b"port=8080\n", ["port=80"], b"port=8080\nport=80"),
         (b"", ["}\n", "b\n", "}\n"], b"}\nb\n}\n"),
     ],
