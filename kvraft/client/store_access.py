@@ -72,6 +72,11 @@ class StoreAccess:
             raise InvalidStoreSettings(str(error)) from error
 
 
+def has_lost_store(client: Client) -> bool:
+    """True from the logged start of an outage of the client's watches until its end."""
+    return client._outage.is_logged
+
+
 def _split_credentials(endpoint: str) -> tuple[str, tuple[str, str]]:
     """Split an endpoint into its URL without credentials, and (name, password), possibly empty."""
     scheme, mark, rest = endpoint.rpartition("://")

@@ -90,6 +90,10 @@ class OutageLogger:
         self._timer: asyncio.TimerHandle | None = None  # set for the duration of an outage
         self._logged = False
 
+    @property
+    def is_logged(self) -> bool:
+        return self._logged
+
     def failed(self, url: str, error_text: str) -> None:
         """Record that an endpoint could not serve a watch; the outage begins once all have."""
         self._failed[url] = error_text

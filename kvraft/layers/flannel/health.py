@@ -1,8 +1,13 @@
-"""`GET /healthz`, a liveness probe."""
+"""`GET /healthz`, a liveness probe.
+
+Its status is 200 even without the store: a restart would not help, and would interrupt the traffic
+of the udp backend. The body reports the outage.
+"""
 
 from __future__ import annotations
 
 import socket
+from collections.abc import Callable
 from typing import Final
 
 from aiohttp import web
@@ -19,11 +24,14 @@ REJECTION_TEXTS: Final = RejectionTexts(
 _log = logger("flannel")
 
 
-async def serve(host: str, port: int) -> GuardedApplication:
+async def serve(
+    host: str, port: int, has_lost_store: Callable[[], bool] = lambda: False
+) -> GuardedApplication:
     """Start the health server; `cleanup` of the result stops it. Raises CallerError."""
 
     async def healthy(_request: web.Request) -> web.Response:
-        return web.Response(text="flanneld is running")
+        problem = ", but cannot reach the store" if has_lost_store() else ""
+        return web.Response(text=f"flanneld is running{problem}")
 
     application = web.Application()
     application.router.add_get("/healthz", healthy)

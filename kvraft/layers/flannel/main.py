@@ -15,7 +15,7 @@ import sys
 from functools import partial
 
 from kvraft.client.client import Client
-from kvraft.client.store_access import InvalidStoreSettings
+from kvraft.client.store_access import InvalidStoreSettings, has_lost_store
 from kvraft.errors import KvraftError
 from kvraft.layers.flannel import diagnostics, settings
 from kvraft.layers.flannel.daemon import Daemon
@@ -66,6 +66,7 @@ class FlannelServer(Server):
 
     def __init__(self, options: FlannelSettings, shutdown: Shutdown) -> None:
         self._daemon: Daemon | None = None
+        self._store: Client | None = None
         self._work = asyncio.create_task(self._run(options, shutdown))
 
     async def _run(self, options: FlannelSettings, shutdown: Shutdown) -> None:
@@ -74,8 +75,11 @@ class FlannelServer(Server):
             if options.healthz_port:
                 from kvraft.layers.flannel import health  # an HTTP server takes a moment to load
 
-                runner = await health.serve(options.healthz_ip, options.healthz_port)
+                runner = await health.serve(
+                    options.healthz_ip, options.healthz_port, self._has_lost_store
+                )
             async with Kernel() as kernel, make_client(options) as store:
+                self._store = store
                 self._daemon = Daemon(options, store, kernel, random.Random())
                 await self._daemon.run()
             shutdown.begin(0)
@@ -91,7 +95,12 @@ class FlannelServer(Server):
     def ready(self) -> bool:
         return self._daemon is not None and self._daemon.ready.is_set()
 
+    def _has_lost_store(self) -> bool:
+        return self._store is not None and has_lost_store(self._store)
+
     def status(self) -> str:
+        if self._has_lost_store():
+            return "cannot reach the store; routes are not updated"
         return "connected to all other subnets" if self.ready() else "joining the network"
 
     async def stop(self) -> None:
