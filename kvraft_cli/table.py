@@ -49,9 +49,11 @@ GLOBAL_FLAGS: Final = (
 _TTL = Flag(("ttl",), TTL, "TTL of the key in seconds", "0")
 _DIR_TTL = Flag(("ttl",), TTL, "TTL of the directory in seconds", "0")
 _SORT = Flag(("sort",), BOOL, "sort by key")
-_QUORUM = Flag(("quorum", "q"), BOOL, "use a linearizable (quorum) read")
+_QUORUM = Flag(("quorum",), BOOL, "use a linearizable (quorum) read", unlisted=("q",))
 _AFTER_INDEX = Flag(("after-index",), INT, "start with the first change after this index", "0")
-_RECURSIVE_WATCH = Flag(("recursive", "r"), BOOL, "also watch everything below the key")
+_RECURSIVE_WATCH = Flag(
+    ("recursive",), BOOL, "also watch everything below the key", unlisted=("r",)
+)
 _ROLES = Flag(("roles",), LIST, "role name; can be repeated")
 _NO_ARGUMENTS = " "
 
@@ -67,7 +69,7 @@ def _permission_flags(verb: str) -> tuple[Flag, ...]:
         Flag(("path",), STRING, "the key, or a prefix that ends in *"),
         Flag(("read",), BOOL, f"{verb} read access"),
         Flag(("write",), BOOL, f"{verb} write access"),
-        Flag(("readwrite", "rw"), BOOL, f"{verb} read and write access"),
+        Flag(("readwrite",), BOOL, f"{verb} read and write access", unlisted=("rw",)),
     )
 
 
@@ -145,7 +147,7 @@ COMMANDS: Final[tuple[Command | Group, ...]] = (
         "health:run",
         "check the health of every member",
         _NO_ARGUMENTS,
-        (Flag(("forever", "f"), BOOL, "repeat the check every 10 seconds"),),
+        (Flag(("forever",), BOOL, "repeat the check every 10 seconds", unlisted=("f",)),),
     ),
     Command(
         "mk",
@@ -162,7 +164,7 @@ COMMANDS: Final[tuple[Command | Group, ...]] = (
         "<key>",
         (
             Flag(("dir",), BOOL, "also remove an empty directory"),
-            Flag(("recursive", "r"), BOOL, "remove a directory and its contents"),
+            Flag(("recursive",), BOOL, "remove a directory and its contents", unlisted=("r",)),
             Flag(("with-value",), STRING, "remove only if the key has this value"),
             Flag(("with-index",), INT, "remove only if the key has this modified index", "0"),
         ),
@@ -176,7 +178,7 @@ COMMANDS: Final[tuple[Command | Group, ...]] = (
         "[key]",
         (
             _SORT,
-            Flag(("recursive", "r"), BOOL, "also list the contents of subdirectories"),
+            Flag(("recursive",), BOOL, "also list the contents of subdirectories", unlisted=("r",)),
             Flag(("p",), BOOL, "append a slash to directories"),
             _QUORUM,
         ),
@@ -216,7 +218,7 @@ COMMANDS: Final[tuple[Command | Group, ...]] = (
         "print changes of a key",
         "<key>",
         (
-            Flag(("forever", "f"), BOOL, "keep watching after the first change"),
+            Flag(("forever",), BOOL, "keep watching after the first change", unlisted=("f",)),
             _AFTER_INDEX,
             _RECURSIVE_WATCH,
         ),

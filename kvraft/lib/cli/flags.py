@@ -26,6 +26,7 @@ class Flag(NamedTuple):
     kind: Kind
     summary: str
     default: str = ""
+    unlisted: tuple[str, ...] = ()  # further names, which the original program's help lacks
 
 
 class Command(NamedTuple):
@@ -109,7 +110,7 @@ def parse(flags: Sequence[Flag], words: Sequence[str], *, anywhere: bool = False
 
     With `anywhere`, flags may also appear between and after the arguments.
     """
-    known = {name: flag for flag in flags for name in flag.names}
+    known = {name: flag for flag in flags for name in (*flag.names, *flag.unlisted)}
     values: dict[str, object] = {
         flag.names[0]: flag.kind(flag.default or ("false" if flag.kind is BOOL else ""))
         for flag in flags
