@@ -422,3 +422,23 @@ def test_database_must_reach_the_snapshot(run, tmp_path):
     assert "0000000000000005.snap.db is missing" in run("verify", source).err
     (snap / "0000000000000005.snap.db").write_bytes(database([put(b"a", 2), put(b"b", 3)], 5))
     assert re.search(r"v3 keys +3, revision 4\n", run("verify", source).out)
+
+
+def test_log_that_is_behind_the_database_or_has_none_is_a_gap(run, tmp_path):
+    source, file = tmp_path / "etcd", tmp_path / "etcd/member/snap/db"
+    version = entry(6, write(b"/0/version", b"3.5.0"))
+    build(source, [save_snapshot(source, 5, 1, "/1/k"), version, commit(6)])
+    for index, gap in ((None, "is missing or outdated"), (99, "reaches entry 99"), (0, "")):
+        if index is not None:
+            file.write_bytes(database([], index))
+        verified = run("verify", source)
+        restored = run("restore", source, "--data-dir", tmp_path / str(index))
+        assert (verified.code, gap in verified.err) == (bool(gap), True)
+        assert (restored.code, "WARNING" in restored.err) == (0, bool(gap))
+
+
+def test_user_name_that_is_not_utf_8_is_escaped(load):
+    record = encode(etcd.StoredUser("ren?", "hash")).replace(b"?", b"\xe9")
+    found = load(database(tables=AUTH | {etcd.USERS: AUTH[etcd.USERS] | {b"ren\xe9": record}}))
+    assert reloaded(found.store).v3.auth.users["ren\\xe9"].password_hash == "hash"
+    assert any("is renamed to" in note for note in found.notes)

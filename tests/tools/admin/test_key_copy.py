@@ -148,3 +148,51 @@ async def test_a_large_v2_value_returns_and_a_blocked_key_is_reported(tmp_path, 
         assert "restored: 1\nv2 keys not restored because a key has replaced" in result.out
         assert result.code == 1
         assert client.member.replica.store.get(b"/app/large").value == value
+
+
+@pytest.mark.asyncio
+async def test_dry_run_lists_the_writes_and_makes_none(tmp_path, tool):
+    async with serving(tmp_path) as (client,):
+        for key in (b"/app/gone", b"/app/kept"):
+            await write(client, Op.SET, key)
+            await client.put(key, b"", 0)
+        file, endpoint = tmp_path / "before", ("-C", client.member.url)
+        await tool("backup", "--out", file, *endpoint)
+        await write(client, Op.DELETE, b"/app/gone")
+        await client.call("KV/DeleteRange", m.DeleteRangeRequest(b"/app/gone"))
+        words = ("restore-keys", file, "/app", *endpoint)
+        assert (
+            "would overwrite v3 /app/kept" in (await tool(*words, "--dry-run", "--overwrite")).out
+        )
+        preview, _, summary = (await tool(*words, "--dry-run")).out.partition("dry run: ")
+        assert preview == "would create v2 /app/gone\nwould create v3 /app/gone\n"
+        assert summary.endswith((await tool(*words)).out)
+
+
+@pytest.mark.asyncio
+async def test_deleted_ancestor_gets_its_ttl_back_after_a_failover(tmp_path, tool):
+    async with serving(tmp_path) as (client,):
+        await write(client, Op.SET, b"/session", directory=True, ttl_seconds=900)
+        await write(client, Op.SET, b"/session/a/key")
+        file, url = tmp_path / "before", client.member.url
+        await tool("backup", "--out", file, "-C", url)
+        await write(client, Op.DELETE, b"/session", recursive=True)
+        with Stub(lambda _: http_response(503, b'{"message":"no leader"}')) as stub:
+            result = await tool("restore-keys", file, "/session/a/key", "-C", f"{stub.url},{url}")
+            assert len(stub.seen) == 1
+        assert result.out == "v2 keys restored: 1\n"
+        assert client.member.replica.store.get(b"/session").expiration_ns
+
+
+@pytest.mark.asyncio
+async def test_key_returns_to_a_directory_that_was_refreshed_since(tmp_path, tool):
+    cluster, file = RecordedCluster(tmp_path / "source"), tmp_path / "before"
+    cluster.v2(Op.SET, b"/session", directory=True, ttl_seconds=60)  # in 2020
+    cluster.v2(Op.SET, b"/session/key")
+    cluster.close()
+    await tool("backup", "--data-dir", cluster.path, "--out", file)
+    async with serving(tmp_path) as (client,):
+        words = ("restore-keys", file, "/session/key", "-C", client.member.url)
+        assert "restored: 0\nv2 keys skipped" in (await tool(*words)).out
+        await write(client, Op.SET, b"/session", directory=True, ttl_seconds=900)
+        assert (await tool(*words)).out == "v2 keys restored: 1\n"

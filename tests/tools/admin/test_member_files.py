@@ -1,0 +1,126 @@
+"""`restore --env-file` and `--replace`, the owner of new files, and `force-new-cluster`."""
+
+import os
+from contextlib import closing
+
+import pytest
+
+from kvraft.core.storage import PosixFiles, Storage
+from kvraft.core.storage.datadir import next_start
+from kvraft.core.store.request import Op
+from tests.server import directories
+from tests.tools.admin.recorded import RecordedCluster
+from tests.tools.admin.test_commands import THREE, URLS, run  # noqa: F401
+
+# ruff: noqa: F811
+pytestmark = pytest.mark.ci
+
+
+@pytest.fixture
+def restore(run, tmp_path):
+    """Restores a backup of one key into `data` and `wal`, as member b of three."""
+    cluster, file, settings = RecordedCluster(tmp_path / "source"), tmp_path / "b", tmp_path / "env"
+    cluster.v2(Op.SET, b"/key")
+    cluster.close()
+    run("backup", "--data-dir", cluster.path, "--out", file)
+    settings.write_text(
+        f'# a comment\nETCD_NAME="b"\nETCD_INITIAL_CLUSTER={THREE}\n'
+        f"ETCD_INITIAL_ADVERTISE_PEER_URLS={URLS['b']}\n"
+        f"ETCD_DATA_DIR={tmp_path}/data\nETCD_WAL_DIR={tmp_path}/wal\n"
+    )
+    return lambda *words: run("restore", file, "--env-file", settings, *words)
+
+
+@pytest.fixture
+def member(tmp_path):
+    return str(tmp_path / "data"), str(tmp_path / "wal")
+
+
+def test_replace_keeps_the_old_member_as_a_readable_directory(restore, run, member, tmp_path):
+    assert "on a, c" in restore().out
+    old = run("verify", member[0], "--wal-dir", member[1]).out
+    assert "add --replace" in restore().err
+    assert restore("--replace", "--initial-cluster-token", "new").code == 0
+    data, wal = sorted(tmp_path.glob("*/replaced-*"))
+    assert run("verify", data, "--wal-dir", wal).out.splitlines()[1:] == old.splitlines()[1:]
+    new = run("verify", member[0], "--wal-dir", member[1])
+    assert (new.code, new.out == old) == (0, False)
+
+
+def test_replace_changes_nothing_if_it_must_refuse(restore, member, tmp_path):
+    restore()
+    with closing(Storage.open(PosixFiles(), *member)[0]):
+        next_start(PosixFiles(), member[0], 1)
+        assert "the member is running" in restore("--replace").err
+    before = [directories.contents(tmp_path / name) for name in ("data", "wal")]
+    assert "use a new --initial-cluster-token" in restore("--replace").err
+    (tmp_path / "b").write_bytes((tmp_path / "b").read_bytes()[:-9])
+    assert restore("--replace", "--initial-cluster-token", "new").code == 1
+    assert [directories.contents(tmp_path / name) for name in ("data", "wal")] == before
+
+
+@pytest.mark.parametrize("renames", range(4))
+def test_interrupted_replace_is_rejected_until_it_is_repeated(
+    restore, run, member, monkeypatch, renames
+):
+    restore()
+    rename, left = PosixFiles.rename, iter(range(renames))
+
+    def rename_or_stop(*arguments):
+        if next(left, None) is None:
+            raise KeyboardInterrupt
+        rename(*arguments)
+
+    words = ("--replace", "--initial-cluster-token", "new")
+    verify = ("verify", member[0], "--wal-dir", member[1])
+    old = run(*verify).out
+    with monkeypatch.context() as patch:
+        patch.setattr(PosixFiles, "rename", rename_or_stop)
+        assert restore(*words).code == 1
+    between = run(*verify)
+    assert between.code == 1 or between.out == old
+    assert restore(*words).code == 0
+    assert run(*verify).out not in (old, "")
+
+
+@pytest.mark.parametrize(
+    ("text", "error"), [("name: a\n", "is not a file of lines"), ("ETCD_DATA_DIR=d\n", "relative")]
+)
+def test_unusable_settings_file_is_a_usage_error(restore, tmp_path, text, error):
+    (tmp_path / "env").write_text(text)
+    result = restore()
+    assert (result.code, error in result.err) == (2, True)
+
+
+def test_files_that_root_creates_belong_to_the_member(restore, run, tmp_path, monkeypatch):
+    given = set()
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    monkeypatch.setattr(PosixFiles, "owner", lambda *_: 2379)
+    monkeypatch.setattr(
+        PosixFiles,
+        "set_owner",
+        lambda _, path, user, group: given.add((os.lstat(path).st_ino, user)),
+    )
+    (tmp_path / "data").mkdir()
+    assert restore().code == 0
+    created = [tmp_path / "wal", *tmp_path.glob("data/**/*"), *tmp_path.glob("wal/*")]
+    assert {(path.stat().st_ino, 2379) for path in created} <= given
+
+
+def test_force_new_cluster_removes_the_other_members_once(
+    restore, run, member, tmp_path, monkeypatch
+):
+    async def no_leader(*_, context):
+        return []
+
+    monkeypatch.setattr("kvraft.server.bootstrap.force_new_cluster.probe_members", no_leader)
+    force = ("force-new-cluster", "--env-file", tmp_path / "env")
+    assert "there is no log" in run(*force).err
+    restore()
+    with closing(Storage.open(PosixFiles(), *member)[0]):
+        assert "the member is running" in run(*force).err
+    for removed in (2, 0):
+        result = run(*force)
+        assert (result.code, result.out.count("removed member")) == (0, removed)
+        assert f"({URLS['b']}) is the only member" in result.out
+    assert "keys 1 " in " ".join(run("verify", member[0], "--wal-dir", member[1]).out.split())
