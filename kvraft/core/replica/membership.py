@@ -356,9 +356,10 @@ def v3_quorum_risk(status: MembershipStatus, change: MemberChange) -> MemberChan
         needed = majority(len(voters) + 1)
         if not change.as_learner and started < needed and not len(voters) == started == 1:
             return _not_enough_started("add", started, needed)
-        absent = ", ".join(f"{voter:x}" for voter in voters if not status.is_active(voter))
-        if absent:
-            reason = f"Reject add member request: these members are not connected: {absent}"
+        absent = [f"{voter:x}" for voter in voters if not status.is_active(voter)]
+        if absent and len(voters) - len(absent) < needed:
+            names = ", ".join(absent)
+            reason = f"Reject add member request: these members are not connected: {names}"
     elif change.kind is ChangeKind.REMOVE and target in voters:
         needed = majority(len(voters) - 1)
         if started < needed:
