@@ -30,10 +30,14 @@ from kvraft.lib import protobuf
 from kvraft.lib.limits import MAX_ENTRY_BYTES
 
 MAX_NEW_KEYS: Final = 256  # of a lease, whose permissions are checked for each renewal: 0.5 ms
+MAX_FIELDS: Final = 4000  # decoded of one command: 4 ms; only a nested Txn has more
 
 
 class LeaseForecast:
-    """The leases of a store after further commands; valid until that store changes."""
+    """The leases of a store after further commands; valid until that store is ahead of it.
+
+    The store may apply those commands meanwhile, since they change only the leases that they name.
+    """
 
     def __init__(self, store: MvccStore) -> None:
         self.leases = Leases(store.leases.clock)  # its owner reports stamps and leader changes
@@ -41,7 +45,7 @@ class LeaseForecast:
         self._copied: set[int] = set()  # `leases` has only those that a command has named
         self._unknown: set[int] = set()
         self._new_keys: dict[int, set[bytes]] = {}  # that may have been attached, by lease
-        self._auth_has_changed = False
+        self._rights_are_unknown = False
         self._may_have_alarm = bool(store.alarms)
         self._size_bytes = store.size_bytes  # if all puts succeed; without new tombstones
 
@@ -50,7 +54,12 @@ class LeaseForecast:
 
         The header has the store's revision. Raises protobuf.DecodeError.
         """
-        command = protobuf.decode(Command, payload, len(payload), protobuf.MAX_DEPTH + 1)
+        decoder = protobuf.Decoder(Command, payload, len(payload), protobuf.MAX_DEPTH + 1)
+        command = decoder.advance(MAX_FIELDS)
+        if command is None:  # it may put any key, with any lease
+            self._may_have_alarm = True
+            self._rights_are_unknown |= self._store.auth.is_enabled
+            return None
         leases = self.leases
         if command.keep_alive is not None:
             return self._renew(command, command.keep_alive.id)
@@ -74,7 +83,7 @@ class LeaseForecast:
             self._may_have_alarm = True
         elif command.auth is not None:
             if self._store.auth.is_enabled or command.auth.action == messages.AUTH_ENABLE:
-                self._auth_has_changed = True
+                self._rights_are_unknown = True
         return None
 
     def _renew(self, command: Command, lease_id: int) -> LeaseResponse | None:
@@ -119,7 +128,7 @@ class LeaseForecast:
 
     def _is_permitted(self, command: Command, lease_id: int) -> bool:
         """True if the caller may certainly write all keys that the lease has by now."""
-        if self._auth_has_changed:
+        if self._rights_are_unknown:
             return False
         try:
             rights = self._store.rights(command.caller or messages.ANONYMOUS)

@@ -1,8 +1,9 @@
-"""Completes lease renewals that are committed, but cannot be applied because the disk is slow.
+"""Completes lease renewals that are committed, but wait for the disk or for earlier entries.
 
-An entry is applied only once it is durable here. A client that waits so long for a renewal gives up
-its lease, although a majority has stored the renewal in time. Its response follows from the
-committed entries alone, so this member reads ahead in them (`mvcc.lease_forecast`).
+An entry is applied only once it is durable here, and after all earlier ones. A client that waits so
+long for a renewal gives up its lease, although a majority has stored the renewal in time. Its
+response follows from the committed entries alone, so this member reads ahead in them
+(`mvcc.lease_forecast`).
 
 Invariant: only committed entries are read, so a confirmed renewal is durable on a majority.
 """
@@ -26,31 +27,36 @@ SLICE_BYTES: Final = 8 << 10  # of entries that are read at once: at most 100, i
 
 
 class RenewalLookahead:
-    """Reads the committed entries after the applied ones, while the disk holds them back."""
+    """Reads the committed entries after the applied ones, while applying lags behind."""
 
     def __init__(self, core: RaftCore, proposals: ProposalTable, clock: Clock) -> None:
         self._clock = clock
         self._core = core
         self._proposals = proposals
-        self._forecast: LeaseForecast | None = None  # None while the disk keeps up
-        self._applied_index = 0  # the state from which the forecast has started
+        self._forecast: LeaseForecast | None = None  # None while applying keeps up
+        self._last_commit = 0  # at the previous tick
+        self._first_commit = 0  # when the forecast started
         self._index = 0  # the last entry that it has read
         self._term = 0  # of that entry
         self._log_ns = 0  # the log time at that entry
 
     def tick(self, store: Store) -> None:
-        """Start to read ahead if a renewal may be waiting for the disk.
+        """Start to read ahead if a renewal may be waiting.
 
-        Starting only at a tick spares a member with a fast disk from decoding entries twice.
+        Starting only at a tick spares a member that keeps up from decoding entries twice.
         """
         core = self._core
-        if self._forecast is not None or store.v3 is None or not self._waits_for_disk():
+        lags = core.applied < self._last_commit or core.applied == core.log.durable < core.commit
+        self._last_commit = core.commit
+        if core.applied >= self._first_commit:
+            self._forecast = None  # what it does not know only grows, so it starts again
+        if self._forecast is not None or store.v3 is None or not lags:
             return
         if self._proposals.has_timed():
             from kvraft.core.mvcc import lease_forecast  # nothing of v3 is imported without v3
 
             self._forecast = lease_forecast.LeaseForecast(store.v3)
-            self._applied_index = self._index = core.applied
+            self._index, self._first_commit = core.applied, core.commit
             self._term, self._log_ns = core.log.term_at(core.applied), store.now_ns
 
     def work(self) -> bool:
@@ -58,7 +64,8 @@ class RenewalLookahead:
         forecast, core = self._forecast, self._core
         if forecast is None:
             return False
-        if core.applied != self._applied_index or not self._waits_for_disk():
+        is_in_memory = core.log.first <= self._index + 1  # not after a restart or a snapshot
+        if core.applied > self._index or core.applied == core.commit or not is_in_memory:
             self._forecast = None
             return False
         if core.commit == self._index:
@@ -68,10 +75,6 @@ class RenewalLookahead:
         for entry in core.log.slice(first, core.log.fit(first, core.commit, SLICE_BYTES)):
             self._read(forecast, entry)
         return True
-
-    def _waits_for_disk(self) -> bool:
-        core = self._core
-        return core.applied == core.log.durable < core.commit
 
     def _read(self, forecast: LeaseForecast, entry: Entry) -> None:
         """The counterpart of `Replica.apply`, for all that concerns leases."""

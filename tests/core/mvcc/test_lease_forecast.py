@@ -5,7 +5,7 @@ import random
 import pytest
 
 from kvraft.core.mvcc import messages as m
-from kvraft.core.mvcc.lease_forecast import LeaseForecast
+from kvraft.core.mvcc.lease_forecast import MAX_FIELDS, LeaseForecast
 from kvraft.core.mvcc.store import MvccStore
 from tests.core.mvcc.drive import QUOTA_BYTES, apply, command, encode
 
@@ -45,13 +45,13 @@ def random_command(rng, quota_bytes):
 @pytest.mark.parametrize("auth", [(), AUTH_SETUP], ids=["without auth", "with auth"])
 def test_forecast_equals_the_applied_response(auth, quota_bytes):
     forecast_ttls = set()
-    for seed in range(30):
+    for seed in range(40):
         rng, stalled, current = random.Random(seed), MvccStore(), MvccStore()
         prefix = [encode(auth=change) for change in auth]
         for payload in prefix + [random_command(rng, quota_bytes) for _ in range(10)]:
             apply(stalled, payload)
             apply(current, payload)
-        forecast = LeaseForecast(stalled)
+        forecast, unapplied = LeaseForecast(stalled), []
         for step in range(1, 40):
             for leases in (forecast.leases, current.leases):
                 leases.advance(step * 300_000_000)
@@ -60,6 +60,11 @@ def test_forecast_equals_the_applied_response(auth, quota_bytes):
             if response is not None:
                 assert response._replace(header=None) == expected._replace(header=None), seed
                 forecast_ttls.add(response.ttl)
+            unapplied.append((step, payload))
+            if seed % 2 and rng.random() < 0.6:  # the store follows at a distance
+                earlier, payload = unapplied.pop(0)
+                stalled.leases.advance(earlier * 300_000_000)
+                apply(stalled, payload)
     assert forecast_ttls == {0, 1, 2, 3}
 
 
@@ -70,3 +75,15 @@ def test_new_lease_has_a_forecast_unless_the_quota_is_near():
         forecast.follow(encode(quota_bytes, grant=m.LeaseGrantRequest(5, 1)))
         assert (forecast.follow(encode(keep_alive=m.LeaseRef(1))) is not None) == has_forecast
     assert command(store, keep_alive=m.LeaseRef(1)).ttl == 0
+
+
+def test_command_that_is_too_long_to_read_may_have_attached_any_key():
+    store = MvccStore()
+    for change in AUTH_SETUP:
+        command(store, auth=change)
+    command(store, caller=USER, grant=m.LeaseGrantRequest(5, 1))
+    forecast, renewal = LeaseForecast(store), encode(caller=USER, keep_alive=m.LeaseRef(1))
+    assert forecast.follow(renewal).ttl == 5
+    puts = [m.RequestOp(request_put=m.PutRequest(b"other", b"", 1))] * (MAX_FIELDS // 3)
+    assert forecast.follow(encode(caller=ROOT, txn=m.TxnRequest(success=puts))) is None
+    assert forecast.follow(renewal) is None

@@ -96,6 +96,7 @@ class Cluster:
         self.drop: Callable[[Frame], bool] = lambda _: False
         self.lost: list[Frame] = []
         self.slow: set[int] = set()
+        self.busy: set[int] = set()  # these apply only one slice of their entries per `settle`
         self.unwritten: dict[int, Persist] = {}
         self.snapshots: dict[int, Store] = {}
         self.settle()
@@ -105,11 +106,18 @@ class Cluster:
 
     def settle(self) -> None:
         """Run all pending work without advancing time."""
-        moved = True
+        moved, has_applied = True, set()
         while moved:
             moved = False
             for number, replica in self.replicas.items():
                 while (work := replica.take_work()) is not None:
+                    if work.committed and number in has_applied:
+                        work.committed = []
+                        replica.core.redeliver()
+                        if not work.send and work.persist is None:
+                            break
+                    elif work.committed and number in self.busy:
+                        has_applied.add(number)
                     moved = True
                     self._do(work, number, replica)
 

@@ -1,4 +1,4 @@
-"""Lease renewals at a member whose disk is slow."""
+"""Lease renewals at a member whose disk is slow, or that has many entries to apply."""
 
 import pytest
 
@@ -88,3 +88,18 @@ def test_put_waits_for_the_local_disk_while_a_renewal_does_not(slow):
     put = submit(cluster, slow, put=m.PutRequest(b"key"))
     assert renew(cluster, slow) == TTL_S
     assert not put.outcomes
+
+
+@each_role
+def test_renewals_bypass_entries_that_take_long_to_apply(slow):
+    cluster = cluster_with_lease()
+    puts = [m.RequestOp(request_put=m.PutRequest(b"%d" % n)) for n in range(100)]
+    ranges = [m.RequestOp(request_range=m.RangeRequest(b"0", b"\0"))] * 28
+    cluster.busy = {slow}
+    txns = [submit(cluster, slow, txn=m.TxnRequest(success=puts + ranges)) for _ in range(12)]
+    assert {renew(cluster, slow, ticks=3) for _ in range(TTL_TICKS // 2)} == {TTL_S}
+    assert txns[0].outcomes and not txns[-1].outcomes
+    cluster.busy = set()
+    cluster.settle()
+    assert_equal(cluster)
+    assert LEASE.id in cluster[slow].store.v3.leases.by_id
