@@ -95,9 +95,7 @@ async def test_follower_behind_the_compacted_log_gets_a_snapshot() -> None:
     async with Cluster(3, snapshot_count=20) as cluster:
         leader = cluster.leader()
         follower = next(node for node in cluster.nodes if node is not leader)
-        leader.running_member.replica.settings = leader.running_member.replica.settings._replace(
-            snapshot_keep_entries=0
-        )
+        leader.running_member.replica.snapshots._keep_entries = 0
         await follower.kill()
         for number in range(60):
             await leader.set("/a", str(number))
