@@ -98,7 +98,8 @@ def test_renewals_bypass_entries_that_take_long_to_apply(slow):
     cluster.busy = {slow}
     txns = [submit(cluster, slow, txn=m.TxnRequest(success=puts + ranges)) for _ in range(12)]
     assert {renew(cluster, slow, ticks=3) for _ in range(TTL_TICKS // 2)} == {TTL_S}
-    assert txns[0].outcomes and not txns[-1].outcomes
+    assert txns[0].outcomes
+    assert not txns[-1].outcomes
     cluster.busy = set()
     cluster.settle()
     assert_equal(cluster)
