@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 import re
 import subprocess
-import sys
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -17,6 +16,7 @@ from kvraft.layers.fleet import names, requirements, unit_file
 from kvraft.layers.fleet.ctl import submission
 from kvraft.layers.fleet.requirements import SECTION, Requirements
 from kvraft.layers.fleet.unit_file import UnitFile
+from kvraft.lib import system
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, OWN_USAGE, SUCCESS, Failure
 from kvraft.lib.go.globs import PatternError, translate
 
@@ -110,7 +110,7 @@ def findings(
         unit_file.check(file)
     except unit_file.UnitFileError as error:
         found.append(Finding(WHOLE_FILE, str(error)))
-    if name.endswith(".service") and sys.platform != "win32":
+    if name.endswith(".service") and not system.WINDOWS:
         from kvraft.layers.fleet.process.service import rejection_reasons  # needs POSIX modules
 
         everywhere, without_systemd = rejection_reasons(name, file)
