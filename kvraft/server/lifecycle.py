@@ -218,6 +218,14 @@ async def _bind_addresses(settings: ServerSettings) -> Sequence[SocketsByUrl]:
 # --- garbage collection ---------------------------------------------------------------------
 
 
+def _count_objects(generation: int | None) -> int:
+    """Count unfrozen objects in one C call, so that no other thread runs while they are listed.
+
+    A thread that is building a tuple fails with SystemError if the list also refers to it.
+    """
+    return sum(map(len, map(gc.get_objects, [generation])))
+
+
 class GarbageCollector:
     """Replaces the automatic garbage collector, whose pauses would stall the event loop.
 
@@ -261,14 +269,14 @@ class GarbageCollector:
             self._count_at_s = monotonic() + GC_COUNT_INTERVAL_S
             # Python's counter also subtracts the old objects that are freed. While keys are
             # overwritten it stays low, although the whole store may become young.
-            if len(gc.get_objects(0)) > GC_IDLE_OBJECTS:
+            if _count_objects(0) > GC_IDLE_OBJECTS:
                 self._collect()
         self._schedule(GC_BUSY_INTERVAL_S if is_busy else GC_CHECK_INTERVAL_S)
 
     def _collect(self) -> None:
         began_s = monotonic()
         gc.collect()  # of the objects that are not frozen
-        if monotonic() - began_s > GC_FREEZE_PAUSE_S or len(gc.get_objects()) > GC_FREEZE_OBJECTS:
+        if monotonic() - began_s > GC_FREEZE_PAUSE_S or _count_objects(None) > GC_FREEZE_OBJECTS:
             gc.freeze()
         self._young, self._count_at_s = 0, began_s + GC_COUNT_INTERVAL_S
         if self._pauses is not None:

@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import gc
 import math
+import sys
 import weakref
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -129,3 +131,19 @@ async def test_objects_loaded_without_collection_are_frozen_unscanned() -> None:
 def test_stop_without_start_is_harmless() -> None:
     GarbageCollector().stop()
     assert gc.isenabled()
+
+
+def test_counting_objects_does_not_break_a_tuple_that_another_thread_builds() -> None:
+    def build() -> int:
+        return sum(len(tuple(n for n in range(50))) for _ in range(5000))
+
+    interval_s = sys.getswitchinterval()
+    sys.setswitchinterval(1e-5)
+    try:
+        with ThreadPoolExecutor(1) as pool:
+            building = pool.submit(build)
+            while not building.done():
+                lifecycle._count_objects(0)
+    finally:
+        sys.setswitchinterval(interval_s)
+    assert building.result() == 50 * 5000
