@@ -24,13 +24,13 @@ from kvraft.core.mvcc.errors import RpcError
 from kvraft.core.mvcc.keyspace import size_of
 from kvraft.core.mvcc.leases import Leases
 from kvraft.core.mvcc.messages import Command, LeaseResponse, PutRequest, header_at
+from kvraft.core.mvcc.slices import LONG_TXN_FIELDS
 from kvraft.core.mvcc.store import LEASE_BYTES, MvccStore
 from kvraft.core.mvcc.validation import all_operations
 from kvraft.lib import protobuf
 from kvraft.lib.limits import MAX_ENTRY_BYTES
 
 MAX_NEW_KEYS: Final = 256  # of a lease, whose permissions are checked for each renewal: 0.5 ms
-MAX_FIELDS: Final = 4000  # decoded of one command: 4 ms; only a nested Txn has more
 
 
 class LeaseForecast:
@@ -55,7 +55,7 @@ class LeaseForecast:
         The header has the store's revision. Raises protobuf.DecodeError.
         """
         decoder = protobuf.Decoder(Command, payload, len(payload), protobuf.MAX_DEPTH + 1)
-        command = decoder.advance(MAX_FIELDS)
+        command = decoder.advance(LONG_TXN_FIELDS)
         if command is None:  # it may put any key, with any lease
             self._may_have_alarm = True
             self._rights_are_unknown |= self._store.auth.is_enabled

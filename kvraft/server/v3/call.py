@@ -42,7 +42,7 @@ from kvraft.core.mvcc.messages import (
     TxnRequest,
     WatchResponse,
 )
-from kvraft.core.mvcc.slices import Steps, release
+from kvraft.core.mvcc.slices import LONG_TXN_FIELDS, Steps, release
 from kvraft.core.mvcc.transaction import record_count
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.lib.http.slots import PRESSURE_THRESHOLD
@@ -70,7 +70,6 @@ MAX_RESPONSE_BYTES: Final = (1 << 31) - 1  # no gRPC client accepts more
 UNCOUNTED_REQUEST_BYTES: Final = 256  # a smaller request is included in a call's 5 KB
 DECODED_FACTOR: Final = 16  # decoded size / encoded size, for lists of small messages
 MAX_DECODED_BYTES: Final = 256 << 10  # caps that estimate, since the fields are limited
-LONG_TXN_FIELDS: Final = 4000  # decoded in 4 ms; a Txn without nesting has 2,500
 EVENT_BYTES: Final = 80  # per event that waits to be encoded; its records belong to the store
 UNCOUNTED_EVENTS: Final = 50  # 4 KB
 RECORD_BYTES: Final = 8  # per record that waits to be encoded: a reference into the store

@@ -5,7 +5,8 @@ import random
 import pytest
 
 from kvraft.core.mvcc import messages as m
-from kvraft.core.mvcc.lease_forecast import MAX_FIELDS, LeaseForecast
+from kvraft.core.mvcc.lease_forecast import LeaseForecast
+from kvraft.core.mvcc.slices import LONG_TXN_FIELDS
 from kvraft.core.mvcc.store import MvccStore
 from tests.core.mvcc.drive import QUOTA_BYTES, apply, command, encode
 
@@ -84,6 +85,6 @@ def test_command_that_is_too_long_to_read_may_have_attached_any_key():
     command(store, caller=USER, grant=m.LeaseGrantRequest(5, 1))
     forecast, renewal = LeaseForecast(store), encode(caller=USER, keep_alive=m.LeaseRef(1))
     assert forecast.follow(renewal).ttl == 5
-    puts = [m.RequestOp(request_put=m.PutRequest(b"other", b"", 1))] * (MAX_FIELDS // 3)
+    puts = [m.RequestOp(request_put=m.PutRequest(b"other", b"", 1))] * (LONG_TXN_FIELDS // 3)
     assert forecast.follow(encode(caller=ROOT, txn=m.TxnRequest(success=puts))) is None
     assert forecast.follow(renewal) is None
