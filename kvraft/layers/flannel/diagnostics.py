@@ -219,10 +219,12 @@ async def clean_up(
 ) -> int:
     """Remove what a daemon has left in the kernel, and its file; returns 1 if rules remain."""
     file = _require_subnet_file(settings)
-    tunnel = _find_tunnel(file, await kernel.interfaces())
+    interfaces = await kernel.interfaces()
+    tunnel = _find_tunnel(file, interfaces)
     if tunnel:
         kernel.claim(tunnel)  # raises while a daemon runs, which would put everything back
-    for entry in sorted(await _daemon_entries(settings, file, tunnel, kernel, store), key=str):
+    entries = await _daemon_entries(settings, file, interfaces, tunnel, kernel, store)
+    for entry in sorted(entries, key=str):
         await kernel.remove(entry)
         write(f"removed {entry}\n")
     if tunnel:
@@ -247,6 +249,7 @@ async def clean_up(
 async def _daemon_entries(
     settings: FlannelSettings,
     file: SubnetFile,
+    interfaces: list[Interface],
     tunnel: str,
     kernel: Kernel,
     store: KeyOperations | None,
@@ -254,7 +257,7 @@ async def _daemon_entries(
     """Find the daemon's entries; without the store, any subnet of its size counts as a lease."""
     own, address, device = file.subnet, IPv4Interface(file.subnet), ""
     with suppress(NoInterface):  # its routes have disappeared with its address
-        interface, address = await _chosen_interface(settings, kernel)
+        interface, address = await _chosen_interface(settings, kernel, interfaces)
         device = interface.name
     here = Attachment(device, address, address.ip, file.network, own, tunnel)
     config = file.config(Backend(HOST_GW))
@@ -276,9 +279,9 @@ async def _read_config(settings: FlannelSettings, store: KeyOperations) -> Netwo
 
 
 async def _chosen_interface(
-    settings: FlannelSettings, kernel: Kernel
+    settings: FlannelSettings, kernel: Kernel, interfaces: list[Interface]
 ) -> tuple[Interface, IPv4Interface]:
-    interfaces, default = await kernel.interfaces(), await kernel.default_device()
+    default = await kernel.default_device()
     return choose_interface(
         interfaces, default, settings.iface, settings.iface_regex, settings.public_ip
     )
@@ -290,7 +293,7 @@ async def _read_state(
     file = _require_subnet_file(settings)
     network = await _read_config(settings, store)
     interfaces = await kernel.interfaces()
-    interface, address = await _chosen_interface(settings, kernel)
+    interface, address = await _chosen_interface(settings, kernel, interfaces)
     name = _find_tunnel(file, interfaces) or f"flannel.{network.backend.vni}"
     tunnel = await kernel.tunnel(name)
     here = Attachment(
