@@ -94,7 +94,7 @@ def test_backlog_is_filled_only_up_to_the_commit_index():
     backlog = Backlog(evicted_log(entries, 2), 0)
     assert backlog.source(1) is None
     assert backlog.fill(backlog.start_read(lambda _: entries.copy)(), commit=3)
-    assert backlog.source(1).last == 3
+    assert (backlog.source(1).last, backlog._reader) == (3, None)
 
 
 def test_backlog_rejects_a_gap():
