@@ -19,7 +19,7 @@ from tests.system.conformance.replay_v3 import KVRAFT_V3
 from tests.system.sidebyside import test_snapshot_save as saved
 from tests.system.sidebyside.test_snapshot_save import EVERYTHING, Gateway, b64
 from tests.system.sidebyside.test_v2_import_random import has_own_cluster_version
-from tests.tools.admin.test_commands import run  # noqa: F401
+from tests.tools.admin.conftest import run  # noqa: F401
 from tests.tools.admin.test_etcd_import import contents, restore_cluster
 
 # ruff: noqa: F811

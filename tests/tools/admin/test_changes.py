@@ -14,9 +14,7 @@ from kvraft.core.store.request import Op, Request
 from kvraft.tools.admin import changes
 from tests.core.replica.replicas import Completion
 from tests.tools.admin.recorded import RecordedCluster
-from tests.tools.admin.test_commands import run  # noqa: F401
 
-# ruff: noqa: F811
 pytestmark = pytest.mark.ci
 SECOND = 10**9
 ALICE = m.Caller("alice")

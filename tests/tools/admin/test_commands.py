@@ -11,7 +11,6 @@ import signal
 import subprocess
 import sys
 from pathlib import Path
-from types import SimpleNamespace
 
 import bcrypt
 import pytest
@@ -40,22 +39,6 @@ from tests.support.scripted import Stub, breaks, by_path, http_response, respond
 
 THREE = "a=http://127.0.0.1:1,b=http://127.0.0.1:2,c=http://127.0.0.1:3"
 URLS = dict(part.split("=") for part in THREE.split(","))
-
-
-@pytest.fixture
-def run(capsys):
-    """Runs a command as main would, and returns what it printed."""
-
-    def runner(*words):
-        name, *rest = map(str, words)
-        try:
-            code = tools.COMMANDS[name](rest)
-        except SystemExit as ended:
-            code = int(ended.code or 0)
-        out, err = capsys.readouterr()
-        return SimpleNamespace(code=code, out=out, err=err)
-
-    return runner
 
 
 def store_of(path):

@@ -24,9 +24,8 @@ from tests.core.mvcc.drive import command, with_empty_tree
 from tests.server.v3.services import serving
 from tests.server.v3.test_auth import http, protect, quick_hashes  # noqa: F401
 from tests.tools.admin import test_v3
-from tests.tools.admin.test_commands import run, store_of  # noqa: F401
+from tests.tools.admin.test_commands import store_of
 
-# ruff: noqa: F811  # the fixture `run`
 
 META = SnapshotMeta(9, 2, Membership((1,), ()))
 ETCD = ("--format", "etcd")

@@ -28,9 +28,8 @@ from kvraft.tools.admin import etcd_files as files
 from kvraft.tools.admin.etcd_import import _MemberChange, _V2Request, _V3Request
 from tests.system.conformance.replay_v3 import KVRAFT_V3
 from tests.system.sidebyside import test_etcdctl_v3 as v3
-from tests.tools.admin.test_commands import THREE, URLS, flipped, run, store_of  # noqa: F401
+from tests.tools.admin.test_commands import THREE, URLS, flipped, store_of
 
-# ruff: noqa: F811
 SAMPLES = ("2.3-snapshot", "3.4-snapshot", "3.4-log-only")
 YEAR_2001, YEAR_2100 = 10**18, 4102444800 * 10**9
 

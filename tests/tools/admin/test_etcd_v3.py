@@ -31,7 +31,7 @@ from kvraft.lib.protobuf import encode
 from kvraft.server.v3 import messages as v3
 from kvraft.tools.admin import etcd_database, etcd_import
 from kvraft.tools.admin.etcd_v3_replay import Request, _Header, _PasswordChange, _UserAdd
-from tests.tools.admin.test_commands import THREE, URLS, flipped, run, store_of  # noqa: F401
+from tests.tools.admin.test_commands import THREE, URLS, flipped, store_of
 from tests.tools.admin.test_etcd_import import (
     build,
     commit,
@@ -43,7 +43,6 @@ from tests.tools.admin.test_etcd_import import (
     write,
 )
 
-# ruff: noqa: F811
 PAGE = bbolt.PAGE_BYTES
 AUTH_REVISION = 9
 AUTH = {

@@ -14,14 +14,13 @@ from tests.server.v3.services import serving
 from tests.server.v3.test_auth import protect
 from tests.support.scripted import Stub, http_response
 from tests.tools.admin.recorded import RecordedCluster
-from tests.tools.admin.test_commands import run  # noqa: F401
 from tests.tools.admin.test_v3 import quick_hashes  # noqa: F401
 
 pytestmark = pytest.mark.ci
 
 
 @pytest.fixture
-def tool(run):  # noqa: F811
+def tool(run):
     return lambda *words: asyncio.to_thread(run, *words)
 
 
@@ -104,7 +103,7 @@ async def test_v3_keys_return_with_their_leases_under_auth(tmp_path, tool):
         assert await found() == expected | {b"app/revoked": (revoked_value, 0)}
 
 
-def test_expired_keys_are_skipped_and_tls_and_v2_credentials_are_used(tmp_path, run):  # noqa: F811
+def test_expired_keys_are_skipped_and_tls_and_v2_credentials_are_used(tmp_path, run):
     cluster, file = RecordedCluster(tmp_path / "data"), tmp_path / "before"
     cluster.v2(Op.SET, b"/gone", directory=True, ttl_seconds=60)  # in 2020
     cluster.v2(Op.SET, b"/gone/key")

@@ -10,9 +10,8 @@ from kvraft.core.storage.datadir import next_start
 from kvraft.core.store.request import Op
 from tests.server import directories
 from tests.tools.admin.recorded import RecordedCluster
-from tests.tools.admin.test_commands import THREE, URLS, run  # noqa: F401
+from tests.tools.admin.test_commands import THREE, URLS
 
-# ruff: noqa: F811
 pytestmark = pytest.mark.ci
 
 

@@ -19,9 +19,8 @@ from kvraft.tools.admin import new_cluster
 from tests.core.mvcc.drive import encode
 from tests.core.replica.replicas import Completion
 from tests.tools.admin.recorded import RecordedCluster
-from tests.tools.admin.test_commands import flipped, run  # noqa: F401
+from tests.tools.admin.test_commands import flipped
 
-# ruff: noqa: F811
 pytestmark = pytest.mark.ci
 SECOND = 10**9
 
