@@ -24,9 +24,8 @@ if TYPE_CHECKING:
 
 PARTS: Final = 8  # of the period: that many more snapshots, and an eighth more log than it needs
 MAX_RECEIVED: Final = 8  # the newest: a member that keeps falling behind must not fill its disk
-AMPLE_FREE_BYTES: Final = (
-    2 * 10**9
-)  # the manual's smallest disk; with less, old files may refill it
+# The manual's smallest disk; with less, old files may refill it.
+AMPLE_FREE_BYTES: Final = 2 * 10**9
 
 _log = logger("fileutil")
 
