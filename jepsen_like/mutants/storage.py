@@ -130,16 +130,11 @@ def _chain_of_a_refused_write(
     original(log, offset, error)
 
 
-@wraps(datadir.Storage, "_purge_segments")
+@wraps(datadir, "_purge_segments")
 def _purged_up_to_the_newest_snapshot(
-    original: Function, storage: datadir.Storage, keep: int, keep_after: int | None
+    original: Function, disk: files.Files, paths: datadir.Paths, recorded: list[Any], *limits: Any
 ) -> Any:
-    log, recorded = storage._wal, storage._wal.snapshots
-    log.snapshots = recorded and [recorded[-1]] * len(recorded)
-    try:
-        return original(storage, keep, keep_after)
-    finally:
-        log.snapshots = recorded
+    return original(disk, paths, recorded[-1:] * len(recorded), *limits)
 
 
 @wraps(datadir, "make_dirs")

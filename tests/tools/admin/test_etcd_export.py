@@ -26,7 +26,6 @@ from tests.server.v3.test_auth import http, protect, quick_hashes  # noqa: F401
 from tests.tools.admin import test_v3
 from tests.tools.admin.test_commands import store_of
 
-
 META = SnapshotMeta(9, 2, Membership((1,), ()))
 ETCD = ("--format", "etcd")
 
