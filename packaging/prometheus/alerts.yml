@@ -77,6 +77,12 @@ groups:
         annotations:
           summary: "WAL syncs on {{ $labels.instance }} take {{ $value | humanizeDuration }}"
 
+      - alert: KvraftDiskHangs
+        expr: kvraft_wal_fsync_pending_seconds > 10
+        labels: {severity: page}
+        annotations:
+          summary: "A WAL sync on {{ $labels.instance }} has been pending for {{ $value | humanizeDuration }}"
+
       - alert: KvraftDataDiffer
         expr: increase(kvraft_corrupt_check_failures_total[1d]) > 0
         labels: {severity: page}

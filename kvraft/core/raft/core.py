@@ -39,6 +39,8 @@ Rules of the machine
    is applied and the member does not campaign.
 9. A follower that catches up acknowledges entries no faster than it applies them, since they stay
    in its memory until then.
+10. A leader whose disk hangs, or is far slower than those of a majority, transfers leadership.
+   Whatever waits for a member's disk has a limit.
 """
 
 from __future__ import annotations
@@ -47,6 +49,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from kvraft.core.raft import confchange, election, limits, replication
 from kvraft.core.raft.backlog import Backlog
+from kvraft.core.raft.disk_lag import DiskLag
 from kvraft.core.raft.entry import (
     EMPTY_MEMBERSHIP,
     ConfChange,
@@ -113,7 +116,8 @@ class RaftCore:
 
     The driver may read `member_id`, `settings`, `ticks`, `term`, `role`, `leader`, `vote`,
     `commit`, `applied`, `term_start_index`, `log`, `membership`, `progress`, `voter_peers`,
-    `installing`, `replay` and `snapshot_requested`. It changes the state only through the methods.
+    `installing`, `replay`, `snapshot_requested` and `disk_transfers`. It changes the state only
+    through the methods.
     """
 
     __slots__ = (
@@ -131,6 +135,8 @@ class RaftCore:
         "commit",
         "context",
         "delivered",
+        "disk_lag",
+        "disk_transfers",
         "elapsed",
         "failover",
         "forwarded",
@@ -221,6 +227,8 @@ class RaftCore:
         self.term_start_index = 0  # leader: its first entry; all later ones are of its term
         self.heartbeat_elapsed = 0  # leader: ticks since the last heartbeat
         self.transferee = self.transfer_elapsed = 0  # leader: its successor or 0; the ticks since
+        self.disk_lag = DiskLag(settings.election_ticks)  # leader: its disk against the others
+        self.disk_transfers = 0  # leadership transfers that were begun because of the disk
         self.send_pending = False  # leader: followers lack entries or the commit index
         self.leader_reads: LeaderReads | None = None  # leader: reads that await a heartbeat round
         self.forwarded = ForwardedReads(rng.randrange(0, 1 << 48))  # follower: reads for the leader
@@ -251,6 +259,10 @@ class RaftCore:
         if self.role is LEADER:
             replication.tick_leader(self)
             return
+        if len(self.messages_after_persist) > limits.MAX_HELD_MESSAGES:
+            # The disk hangs. Any message may be lost, and the newest of a kind says the most.
+            newest = {(type(held), held.to): held for held in self.messages_after_persist}
+            self.messages_after_persist = list(newest.values())
         self.elapsed += 1
         if self.elapsed >= self.timeout:
             election.timed_out(self)
@@ -284,7 +296,14 @@ class RaftCore:
         """Stop pipelining to a member until it replies, because messages to it were lost."""
         progress = self.progress.get(member)
         if progress is not None and progress.state is REPLICATE:
-            progress.probe(progress.match + 1)
+            progress.probe(progress.match + 1 if progress.has_replied else self.term_start_index)
+            progress.is_proposing = False
+
+    def report_proposing(self, member: int) -> None:
+        """On a leader: record that a member has forwarded writes in this term."""
+        progress = self.progress.get(member)
+        if progress is not None:
+            progress.is_proposing = True
 
     def report_down(self, member: int) -> None:
         """Record evidence that a member's process has ended. The evidence may be wrong."""
@@ -311,11 +330,11 @@ class RaftCore:
         if self.role is not LEADER or self.transferee:
             self._require_open_leader()
         log = self.log
-        last, commit = log.last, self.commit
-        if last > commit:
-            waiting = log.size_between(commit, last) + sum(map(len, payloads))
+        last, done = log.last, min(self.commit, log.durable)
+        if last > done:
+            waiting = log.size_between(done, last) + sum(map(len, payloads))
             if waiting > self.settings.max_uncommitted_bytes:
-                raise UncommittedFull("too many uncommitted bytes")
+                raise UncommittedFull("too many uncommitted or unwritten bytes")
         log.append_payloads(self.term, payloads)
         if self.progress:
             self.send_pending = True

@@ -105,6 +105,7 @@ def _become_leader(core: RaftCore) -> None:
     core.term_start_index = log.last + 1
     core.leader_reads = LeaderReads()
     core.heartbeat_elapsed = 0
+    core.disk_lag.restart(log.durable)
     settings = core.settings
     for member in core.membership.voters + core.membership.learners:
         if member != core.member_id:

@@ -12,6 +12,8 @@ MAX_UNCOMMITTED_BYTES: Final = 64 << 20  # a leader without quorum rejects write
 MAX_APPLY_ENTRIES: Final = 512  # committed entries per Ready: a few ms of the loop's time
 MAX_APPLY_BYTES: Final = 16 << 20  # committed bytes per Ready, for the same reason
 MAX_UNAPPLIED_BYTES: Final = 32 << 20  # a follower that catches up then pauses its leader
+MAX_UNWRITTEN_WINDOWS: Final = 2  # on a follower; leaders up to 0.5.0 send to a hung disk forever
+MAX_HELD_MESSAGES: Final = 1024  # that wait for a sync: twice the replies to a full window
 
 # --- consensus, bookkeeping --------------------------------------------------------------
 PROMOTE_LAG_ENTRIES: Final = 1000  # a learner this close catches up within a heartbeat or two

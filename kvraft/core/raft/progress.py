@@ -42,9 +42,11 @@ class Progress:
         "active_tick",
         "backlog",
         "commit_sent",
+        "forgotten_bytes",
         "has_replied",
         "inflight",
         "inflight_bytes",
+        "is_proposing",
         "match",
         "max_bytes",
         "max_count",
@@ -71,11 +73,13 @@ class Progress:
         self.read_round = 0  # the last read round confirmed
         self.active_tick = now_tick  # its last reply, or the start of this leadership
         self.has_replied = False  # it has replied to this leader at least once
+        self.is_proposing = False  # it has forwarded writes, so it runs even if it never replies
         self.retry_tick = now_tick - 1  # when a heartbeat reply last triggered a retry
         self.max_count = max_count
         self.max_bytes = max_bytes
         self.inflight: deque[tuple[int, int]] = deque()
         self.inflight_bytes = 0
+        self.forgotten_bytes = 0  # sent since `match` last advanced, and dropped by `free_one`
 
     def may_send(self) -> bool:
         """True if an append may be sent now."""
@@ -93,6 +97,7 @@ class Progress:
         """Record that the member has all entries up to `index`."""
         if index > self.match:
             self.match = index
+            self.forgotten_bytes = 0
             if self.next <= index:
                 self.next = index + 1
         inflight = self.inflight
@@ -102,7 +107,13 @@ class Progress:
     def free_one(self) -> None:
         """Forget the oldest in-flight append if the window is full: its reply may be lost."""
         if self.inflight and not self.may_send():
-            self.inflight_bytes -= self.inflight.popleft()[1]
+            size = self.inflight.popleft()[1]
+            self.inflight_bytes -= size
+            self.forgotten_bytes += size
+
+    def is_saturated(self) -> bool:
+        """True if the member may hold a whole window in memory, so that no retry may add to it."""
+        return self.inflight_bytes + self.forgotten_bytes >= self.max_bytes
 
     def probe(self, next_index: int, *, paused: bool = False) -> None:
         """Search for the match index from `next_index` down."""
@@ -114,10 +125,14 @@ class Progress:
 
     def replicate(self) -> None:
         """Start pipelining, now that the match index is known."""
+        self.replicate_unconfirmed()
+        self.next = self.match + 1
+
+    def replicate_unconfirmed(self) -> None:
+        """Start pipelining as if the probe had succeeded."""
         self._forget_window()
         self.state = REPLICATE
         self.paused = False
-        self.next = self.match + 1
 
     def wait_for_snapshot(self, index: int) -> None:
         """Send nothing until the snapshot at `index` has arrived."""
@@ -127,4 +142,4 @@ class Progress:
 
     def _forget_window(self) -> None:
         self.inflight.clear()
-        self.inflight_bytes = 0
+        self.inflight_bytes = self.forgotten_bytes = 0

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from kvraft.core.raft import election
+from kvraft.core.raft import election, limits
 from kvraft.core.raft.backlog import Backlog
 from kvraft.core.raft.message import (
     Append,
@@ -137,7 +137,7 @@ def send_heartbeats(core: RaftCore) -> None:
 
 
 def tick_leader(core: RaftCore) -> None:
-    """Advance a leader's timers: check-quorum, the transfer timeout, and heartbeats."""
+    """Advance a leader's timers: check-quorum, leadership transfers, and heartbeats."""
     peers = core.voter_peers
     if peers and core.settings.check_quorum:
         active_ticks = [progress.active_tick for progress in peers]
@@ -149,6 +149,12 @@ def tick_leader(core: RaftCore) -> None:
         core.transfer_elapsed += 1
         if core.transfer_elapsed >= core.settings.election_ticks:
             core.transferee = 0
+    elif peers and core.disk_lag.tick(core.log, _quorum_index(core)):
+        core.transfer_leadership()
+        core.disk_transfers += 1
+    for progress in core.progress.values():
+        if progress.is_proposing and not progress.has_replied:
+            _replicate_without_replies(core, progress)
     core.heartbeat_elapsed += 1
     if core.heartbeat_elapsed < core.settings.heartbeat_ticks:
         return
@@ -160,6 +166,17 @@ def tick_leader(core: RaftCore) -> None:
         send_heartbeats(core)
     else:
         core.heartbeat_elapsed = 0
+
+
+def _replicate_without_replies(core: RaftCore, progress: Progress) -> None:
+    """Keep sending to a member that runs, but cannot reply because this term is not durable there.
+
+    That is a leader that has resigned with a hung disk. It needs the committed entries to confirm
+    its clients' lease renewals.
+    """
+    if progress.state is PROBE:
+        progress.replicate_unconfirmed()
+    _retry(core, progress)
 
 
 # --- the leader receives ---------------------------------------------------------------
@@ -203,6 +220,8 @@ def handle_append_reply(core: RaftCore, message: AppendReply) -> None:
     ):
         progress.replicate()
         core.send_pending = True
+    elif progress.state is REPLICATE and progress.next <= core.log.compacted:
+        progress.probe(progress.next)  # its disk works, so a snapshot need not wait for the window
     if index > core.commit:
         advance_commit(core)
     if progress.next <= core.log.last:
@@ -233,12 +252,16 @@ def handle_heartbeat_reply(core: RaftCore, message: HeartbeatReply) -> None:
     if message.read_round > progress.read_round:
         progress.read_round = message.read_round
         confirm_reads(core)
-    if progress.retry_tick == core.ticks:
-        return  # read rounds cause far more replies than retries are needed
-    progress.retry_tick = core.ticks
+    if progress.retry_tick != core.ticks:  # read rounds cause far more replies than that
+        progress.retry_tick = core.ticks
+        _retry(core, progress)
+
+
+def _retry(core: RaftCore, progress: Progress) -> None:
+    """Send one more append to a member that lacks entries."""
     progress.paused = False
     is_window_full = progress.state is REPLICATE and not progress.may_send()
-    if is_window_full and progress.backlog is not None and progress.next > core.log.compacted:
+    if is_window_full and (progress.backlog is not None or progress.is_saturated()):
         _solicit_reply(core, progress)
     elif progress.match < core.log.last or progress.state is PROBE:
         progress.free_one()
@@ -248,10 +271,12 @@ def handle_heartbeat_reply(core: RaftCore, message: HeartbeatReply) -> None:
 def _solicit_reply(core: RaftCore, progress: Progress) -> None:
     """Send an empty append beyond a full window, in case its replies were lost.
 
-    More entries would only pile up in front of a member that is catching up as fast as it can.
+    More entries would only pile up in front of a member that writes as fast as it can.
     """
-    previous = progress.next - 1
-    term = core.log.term_at(previous)
+    previous, term = 0, 0  # any log matches there
+    if progress.next > core.log.compacted:
+        previous = progress.next - 1
+        term = core.log.term_at(previous)
     core.messages.append(
         Append(progress.member, core.member_id, core.term, previous, term, core.commit, [], 0)
     )
@@ -284,9 +309,18 @@ def transfer_if_caught_up(core: RaftCore) -> None:
 
 def best_successor(core: RaftCore) -> Progress | None:
     """The recently active voter with the longest acknowledged log."""
+    return max(_active_voters(core), key=lambda progress: progress.match, default=None)
+
+
+def _quorum_index(core: RaftCore) -> int:
+    """The last entry that a majority of active voters has stored, not counting the leader."""
+    matches = [progress.match for progress in _active_voters(core)]
+    return reached_by_majority(matches + [0] * (len(core.voter_peers) + 1 - len(matches)))
+
+
+def _active_voters(core: RaftCore) -> list[Progress]:
     oldest = core.ticks - core.settings.election_ticks
-    alive = [progress for progress in core.voter_peers if progress.active_tick > oldest]
-    return max(alive, key=lambda progress: progress.match, default=None)
+    return [progress for progress in core.voter_peers if progress.active_tick > oldest]
 
 
 # --- reads on the leader ---------------------------------------------------------------
@@ -350,6 +384,9 @@ def handle_append(core: RaftCore, message: Append) -> None:
         )
         return
     if entries:
+        unwritten = log.size_between(log.durable, log.last)
+        if unwritten > limits.MAX_UNWRITTEN_WINDOWS * core.settings.max_inflight_bytes:
+            return  # as if it were lost
         log.merge(previous, entries, core.commit)
         core.commit_previous_change()
     if message.commit > core.commit and last > core.commit:

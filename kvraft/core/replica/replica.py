@@ -619,6 +619,7 @@ class Replica:
             if changed_at:
                 return self._inbox.reject(frame, changed_at)
             if self._housekeeping.append(list(frame.payloads), frame.timed):
+                core.report_proposing(frame.sender)
                 return self._inbox.accept(frame)
         return self._inbox.reject(frame)
 

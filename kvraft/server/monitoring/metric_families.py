@@ -506,6 +506,16 @@ def _consensus_metrics(parts: MemberParts) -> Iterator[Metric]:
         replica.disk_full,
     )
     yield _gauge(
+        "kvraft_wal_fsync_pending_seconds",
+        "Age of the WAL sync that has not returned yet; 0 if there is none.",
+        metrics.pending_sync_s(),
+    )
+    yield _counter(
+        "kvraft_slow_disk_leader_transfers_total",
+        "Leadership transfers that this member began because its disk was slow or hung.",
+        metrics.disk_transfers,
+    )
+    yield _gauge(
         "kvraft_snapshot_index",
         "Index of the last entry in the newest snapshot.",
         replica.retention.snapshot_index,

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 DELAYS_KEPT: Final = 256  # intervals that explain slow requests: some minutes of a bad disk
 MIN_DELAY_S: Final = 0.02  # a shorter delay does not explain a slow request
 SLOW_SYNC_S: Final = 1.0  # a slower sync is logged as a warning, as in etcd 3
+PENDING_SYNC_WARNING_S: Final = 10.0  # between the warnings about one sync that hangs
 _MIN_SHARE: Final = 0.3  # of a request's duration that a cause must cover
 
 
@@ -77,6 +78,10 @@ class Delays:
         began_s = self._active_since_s.pop(cause, None)
         if began_s is not None:
             self.record(cause, began_s, now_s)
+
+    def active_s(self, cause: DelayCause, now_s: float) -> float:
+        """Return for how long a cause has been active; 0 if it is not."""
+        return now_s - self._active_since_s.get(cause, now_s)
 
     def main_cause(
         self, began_s: float, ended_s: float, local: bool
@@ -137,6 +142,7 @@ class Metrics:
         self._clock = clock
         self._tick_s = tick_ms / 1000
         self._heartbeat_warning_s = self._sync_warning_s = float("-inf")
+        self._pending_warning_s = float("-inf")
         self.delays = Delays()
         self.started_s = self.now_s()
         # The log.
@@ -159,6 +165,7 @@ class Metrics:
         self.observers = 0  # that follow this member
         # Consensus.
         self.leader_changes = 0
+        self.disk_transfers = 0  # of leadership, because of this member's disk
         self._leader = 0
         # The comparison of the members' data.
         self.checks = self.check_failures = 0
@@ -187,6 +194,27 @@ class Metrics:
             _wal_log.warning("sync duration of %.3fs, expected less than %gs", took_s, SLOW_SYNC_S)
         if persist.snapshot is not None:
             _log.info("installed the leader's snapshot at index %d", persist.snapshot.index)
+
+    def pending_sync_s(self) -> float:
+        """Return the age of the unfinished sync; 0 if there is none, or if it waits for space."""
+        now_s = self.now_s()
+        if self.delays.active_s(DelayCause.DISK_FULL, now_s):
+            return 0.0
+        return self.delays.active_s(DelayCause.DISK, now_s)
+
+    def record_disk_state(self, disk_transfers: int) -> None:
+        """Warn of a sync that has not returned, and of a leadership transfer that it has caused."""
+        pending_s, now_s = self.pending_sync_s(), self.now_s()
+        if pending_s >= SLOW_SYNC_S and now_s - self._pending_warning_s >= PENDING_SYNC_WARNING_S:
+            self._pending_warning_s = now_s
+            _wal_log.warning(
+                "sync pending for %.1fs: the disk is slow or hangs, and writes through this member"
+                " wait for it",
+                pending_s,
+            )
+        if disk_transfers > self.disk_transfers:
+            self.disk_transfers = disk_transfers
+            _log.warning("transferring leadership: this disk is far slower than the followers'")
 
     def disk_full(self, error: DiskFull | None) -> None:
         self.delays.set(DelayCause.DISK_FULL, error is not None, self.now_s())

@@ -254,6 +254,7 @@ class Driver:
         self._metrics.record_starting(not self._replica.readiness.auth_is_current())
         self._replica.readiness.catch_up()
         self._replica.tick()
+        self._metrics.record_disk_state(core.disk_transfers)
         self._compare_clocks()
         self._warn_of_skipped_command()
         self._ready_loop.save_commit_index()
@@ -350,11 +351,8 @@ class Driver:
         return monotonic()
 
     def write_log(self, job: DiskJob, finished: JobDone) -> None:
-        # Other members can commit lease renewals while this disk hangs, but only if the loop runs.
-        v3 = self._replica.store.v3
-        self._wal_queue.may_block_loop = (
-            v3 is None or not v3.leases.by_id or len(self._replica.core.membership.voters) == 1
-        )
+        # While this disk hangs, the loop must run to hand over leadership and confirm renewals.
+        self._wal_queue.may_block_loop = len(self._replica.core.membership.voters) == 1
         self._wal_queue.submit(job, partial(self._step, finished))
 
     def write_files(self, job: DiskJob, finished: JobDone) -> None:

@@ -159,6 +159,29 @@ def test_slow_sync_is_recorded_and_logged_at_most_once_per_second(
     assert record.getMessage() == "sync duration of 1.500s, expected less than 1s"
 
 
+def test_sync_that_hangs_is_reported_before_it_returns(
+    metrics: Metrics, clock: ManualClock, caplog: pytest.LogCaptureFixture
+) -> None:
+    metrics.saving(EMPTY_PERSIST)
+    for _ in range(30):
+        clock.advance(500 * MS)
+        metrics.record_disk_state(0)
+    assert metrics.pending_sync_s() == 15
+    ages = [record.getMessage().partition(":")[0] for record in caplog.records]
+    assert ages == ["sync pending for 1.0s", "sync pending for 11.0s"]
+    metrics.saved(EMPTY_PERSIST, 15)
+    assert metrics.pending_sync_s() == 0
+
+
+def test_write_that_waits_for_space_is_no_pending_sync(
+    metrics: Metrics, clock: ManualClock
+) -> None:
+    metrics.saving(EMPTY_PERSIST)
+    metrics.delays.set(DelayCause.DISK_FULL, True, metrics.now_s())
+    clock.advance(5000 * MS)
+    assert metrics.pending_sync_s() == 0
+
+
 def test_pending_sync_counts_as_a_disk_delay(metrics: Metrics, clock: ManualClock) -> None:
     metrics.saving(EMPTY_PERSIST)
     clock.advance(7000 * MS)

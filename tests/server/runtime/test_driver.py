@@ -128,6 +128,23 @@ async def test_a_leader_keeps_leading_while_its_disk_is_busy(tmp_path: Path) -> 
         assert isinstance(await outcome, Event)
 
 
+@pytest.mark.ci
+async def test_a_leader_resigns_while_its_disk_hangs(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with running(3, tmp_path, tick_ms=60) as cluster:
+        leader = await cluster.leader()
+        await leader.put("a")
+        leader.files.syncing.clear()
+        try:
+            leader.propose("b")
+            await until(lambda: any(m.leads for m in cluster.members if m is not leader))
+            await until(lambda: "sync pending for" in caplog.text)
+        finally:
+            leader.files.syncing.set()
+        assert isinstance(await leader.propose("c"), Event)
+
+
 # --- the disk is full --------------------------------------------------------------------
 
 

@@ -48,6 +48,7 @@ CASES: Final = {
     },
     "KvraftMemoryRunsOut": {"kvraft_memory_limit_ratio": ("0.9x20", "0.7x20")},
     "KvraftDiskSlow": histogram("etcd_wal_fsync_durations_seconds"),
+    "KvraftDiskHangs": {"kvraft_wal_fsync_pending_seconds": ("0+60x20", "0.5x20")},
     "KvraftDataDiffer": {"kvraft_corrupt_check_failures_total": ("0x5 1x14", ZERO)},
     "KvraftProposalsFail": {"etcd_server_proposal_failed_total": (GROWING, ONE)},
     "KvraftApplyLag": {"kvraft_apply_lag_entries": ("6000x20", "100x20")},

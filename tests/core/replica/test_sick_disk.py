@@ -1,0 +1,202 @@
+"""A member whose disk hangs or is slow does not hold up the others, and its memory is limited."""
+
+import pytest
+
+from kvraft.core.mvcc import messages as m
+from kvraft.core.raft import Role, limits
+from kvraft.core.raft.entry import Entry
+from kvraft.core.raft.message import Append, AppendReply, InstallSnapshot
+from kvraft.core.store.store import Store
+from tests.core.replica.replicas import ELECTION_TICKS, led_by_one
+from tests.core.replica.test_replica_v3 import assert_equal, submit
+
+LARGE = bytes(1 << 20)
+
+
+def leader_of(cluster):
+    (number,) = [n for n, each in cluster.replicas.items() if each.core.role is Role.LEADER]
+    return number
+
+
+def run(cluster, ticks, sync_ticks, write_every=1):
+    """Write at member 3, while a sync of each of these members takes so many ticks."""
+    cluster.slow = set(sync_ticks)
+    ages = dict.fromkeys(sync_ticks, 0)
+    for tick in range(ticks):
+        if tick % write_every == 0:
+            cluster.put(3, b"/key")
+        cluster.tick()
+        for number in list(cluster.unwritten):
+            ages[number] += 1
+            if ages[number] >= sync_ticks[number]:
+                ages[number] = 0
+                cluster.write(number)
+
+
+def recover(cluster):
+    cluster.slow = set()
+    for number in list(cluster.unwritten):
+        cluster.write(number)
+    cluster.tick(3)
+
+
+def unwritten_bytes(replica):
+    log = replica.core.log
+    return log.size_between(log.durable, log.last)
+
+
+@pytest.mark.parametrize("count", [3, 4, 5])
+def test_keys_and_leases_expire_while_the_leaders_disk_hangs(count):
+    cluster = led_by_one(count, enable_v3=True)
+    submit(cluster, 2, grant=m.LeaseGrantRequest(2, 1))
+    cluster.put(2, b"/lock", ttl=2)
+    cluster.tick()
+    cluster.slow = {1}
+    cluster.tick(3 * ELECTION_TICKS)
+    assert leader_of(cluster) != 1
+    assert cluster.value(2, b"/lock") is None
+    cluster.tick(3 * ELECTION_TICKS)  # a new leader restarts the TTL
+    assert not cluster[2].store.v3.leases.by_id
+    recover(cluster)
+    assert_equal(cluster)
+
+
+def test_no_write_fails_during_the_transfer():
+    cluster = led_by_one()
+    cluster.slow = {1}
+    writes = []
+    for _ in range(4 * ELECTION_TICKS):
+        writes += [cluster.put(2, b"/a"), cluster.put(3, b"/b")]
+        cluster.tick()
+    assert leader_of(cluster) != 1
+    indexes = {write.outcome.index for write in writes}
+    assert len(indexes) == len(writes) == max(indexes) - min(indexes) + 1
+
+
+@pytest.mark.parametrize("sync_ticks", [1, 5, 15])
+def test_leader_with_a_slow_disk_resigns(sync_ticks):
+    cluster = led_by_one()
+    run(cluster, 10 * ELECTION_TICKS, {1: sync_ticks})
+    assert leader_of(cluster) != 1
+    assert cluster[1].core.disk_transfers == 1
+
+
+@pytest.mark.parametrize("write_every", [1, 7, 60])
+@pytest.mark.parametrize("sync_ticks", [2, 5, 25, 50])
+def test_leader_stays_if_all_disks_are_slow(sync_ticks, write_every):
+    cluster = led_by_one()
+    disks = {1: 2 * sync_ticks, 2: sync_ticks, 3: sync_ticks + 1}
+    run(cluster, 25 * ELECTION_TICKS, disks, write_every)
+    assert cluster[1].core.disk_transfers == 0
+
+
+def test_leader_stays_after_occasional_slow_syncs():
+    cluster = led_by_one()
+    for _ in range(6):
+        run(cluster, 18, {1: 18})
+        recover(cluster)
+        run(cluster, 2 * ELECTION_TICKS, {})
+    assert cluster[1].core.disk_transfers == 0
+
+
+def test_leader_stays_if_the_others_are_no_majority():
+    cluster = led_by_one()
+    cluster.isolate(2)
+    run(cluster, 10 * ELECTION_TICKS, {1: 1000})
+    assert cluster[1].core.disk_transfers == 0
+
+
+@pytest.mark.ci
+def test_transfers_back_off_if_leading_slows_any_disk():
+    cluster = led_by_one()
+    for _ in range(60):
+        run(cluster, ELECTION_TICKS, {leader_of(cluster): 1})
+        recover(cluster)
+    assert 2 <= sum(each.core.disk_transfers for each in cluster.replicas.values()) <= 7
+
+
+@pytest.mark.ci
+def test_hung_leader_accepts_a_limited_amount_of_writes():
+    cluster = led_by_one()
+    cluster.slow = {1}
+    for _ in range(100):
+        cluster.put(2, b"/key", LARGE)
+        cluster.settle()
+    assert unwritten_bytes(cluster[1]) <= limits.MAX_UNCOMMITTED_BYTES
+
+
+def fill_window(cluster, member):
+    cluster.slow = {member}
+    for _ in range(40):
+        cluster.put(1, b"/key", LARGE)
+        cluster.tick()
+
+
+@pytest.mark.ci
+def test_window_limits_the_memory_of_a_hung_follower():
+    cluster = led_by_one()
+    fill_window(cluster, 2)
+    assert unwritten_bytes(cluster[2]) < limits.MAX_INFLIGHT_BYTES + 2 * len(LARGE)
+    recover(cluster)
+    assert cluster[2].applied_index == cluster[1].applied_index
+
+
+@pytest.mark.ci
+def test_hung_follower_gets_a_snapshot_only_once_it_has_recovered():
+    cluster = led_by_one()
+    fill_window(cluster, 2)
+    job = cluster[1].snapshots.begin()
+    cluster.snapshots[job.meta.index] = Store.restore(job.chunks)
+    cluster[1].snapshots.done(job.meta)
+    cluster.drop = lambda frame: type(frame) is InstallSnapshot
+    cluster.tick(2 * ELECTION_TICKS)
+    assert not cluster.lost
+    cluster.drop = lambda frame: type(frame) is AppendReply
+    recover(cluster)
+    cluster.heal()
+    cluster.tick(3)
+    assert cluster[2].core.snapshot == job.meta
+
+
+def test_hung_follower_ignores_a_leader_that_exceeds_the_window():
+    cluster = led_by_one()
+    cluster.slow = {2}
+    cluster.isolate(2)
+    core = cluster[2].core
+    term, first = core.term, core.log.last + 1
+    for index in range(first, first + 50):
+        core.step(Append(2, 1, term, index - 1, term, 0, [Entry(term, index, 0, LARGE)], 0))
+    assert unwritten_bytes(cluster[2]) < 2 * limits.MAX_INFLIGHT_BYTES + 2 * len(LARGE)
+
+
+@pytest.mark.ci
+def test_replies_that_wait_for_a_hung_disk_are_limited():
+    cluster = led_by_one()
+    cluster.slow = {2}
+    for _ in range(limits.MAX_HELD_MESSAGES + 100):
+        cluster.put(1, b"/key")
+        cluster.tick()
+    assert len(cluster[2].core.messages_after_persist) < limits.MAX_HELD_MESSAGES
+    recover(cluster)
+    assert cluster[2].applied_index == cluster[1].applied_index
+
+
+@pytest.mark.parametrize("loses_connection", [False, True])
+def test_resigned_leader_confirms_renewals_beyond_its_window(loses_connection):
+    cluster = led_by_one(enable_v3=True)
+    submit(cluster, 1, grant=m.LeaseGrantRequest(60, 1))
+    cluster.tick()
+    cluster.slow = {1}
+    cluster.tick(3 * ELECTION_TICKS)
+    leader = leader_of(cluster)
+    for _ in range(2):
+        renewal = submit(cluster, 1, keep_alive=m.LeaseRef(1))
+        cluster.tick(4)
+        assert renewal.outcome.result.ttl == 60
+        for _ in range(limits.MAX_INFLIGHT_APPENDS):
+            cluster.put(leader, b"/key")
+            cluster.settle()
+        if loses_connection:
+            cluster[leader].core.report_unreachable(1)
+    recover(cluster)
+    assert_equal(cluster)
