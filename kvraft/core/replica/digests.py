@@ -5,6 +5,9 @@ reports it to the leader, which compares. Equal logs give equal stores, so a dif
 memory, disk corruption that no checksum caught, or a bug. The majority is taken to be right;
 without a majority there is no verdict.
 
+A report's digest is that of the store, followed by that of the application's state machine if it
+provides one. So the frames are the same as in earlier releases.
+
 No I/O: `server/runtime/corruption.py` computes the digests and runs the checks.
 """
 
@@ -12,10 +15,12 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Mapping
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 if TYPE_CHECKING:
     from kvraft.core.store.store import Store
+
+STORE_DIGEST_BYTES: Final = 32  # SHA-256
 
 
 class CheckReport(NamedTuple):
@@ -68,6 +73,20 @@ def compare_digests(digests: Mapping[int, bytes], voters: Collection[int]) -> Di
         return DigestComparison(None, members if alike else (), () if alike else members)
     agreeing = tuple(sorted(m for m, digest in digests.items() if digest == majority))
     return DigestComparison(majority, agreeing, tuple(sorted(set(digests) - set(agreeing))))
+
+
+def digests_to_compare(reported: Mapping[int, bytes]) -> dict[int, bytes]:
+    """Return the digests of the stores; or the whole ones, if only state machines differ.
+
+    A member that has no digest of its state machine takes no part in the second comparison.
+    """
+    stores = {member: digest[:STORE_DIGEST_BYTES] for member, digest in reported.items()}
+    whole = {member: digest for member, digest in reported.items() if covers_machine(digest)}
+    return whole if len(set(stores.values())) == 1 < len(set(whole.values())) else stores
+
+
+def covers_machine(digest: bytes) -> bool:
+    return len(digest) > STORE_DIGEST_BYTES
 
 
 class CheckListener(Protocol):

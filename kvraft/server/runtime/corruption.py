@@ -5,7 +5,8 @@ Periodically the leader has all members compute a digest of their store after th
 serve wrong data. Without a majority all members continue, and the leader logs the mismatch.
 
 A digest is computed like a snapshot: from a frozen view, in slices of a millisecond with pauses in
-between. A member accepts a verdict only from the leader of the current term.
+between. An application's state machine computes its own, if it has the method `digest`. A member
+accepts a verdict only from the leader of the current term.
 """
 
 from __future__ import annotations
@@ -18,10 +19,18 @@ from hashlib import sha256
 from typing import TYPE_CHECKING, Final
 
 from kvraft.core.ids import format_id
-from kvraft.core.replica.digests import CheckReport, CheckVerdict, DigestComparison, compare_digests
+from kvraft.core.replica.digests import (
+    STORE_DIGEST_BYTES,
+    CheckReport,
+    CheckVerdict,
+    DigestComparison,
+    compare_digests,
+    covers_machine,
+    digests_to_compare,
+)
 from kvraft.core.store import limits as store_limits
 from kvraft.errors import StorageError
-from kvraft.lib.program.logs import logger
+from kvraft.lib.program.logs import DedupLogger, logger
 from kvraft.lib.program.process import report_failure
 from kvraft.server.monitoring.status import status_of
 from kvraft.server.runtime.frames import CHECK_DIGEST_BYTES
@@ -42,17 +51,25 @@ CHECK_GRACE_S: Final = 10  # for the other members, in addition to the time that
 
 _log = logger("etcdserver")
 _LOGGED_DIGITS = 16
+_MACHINE_ADVICE = (
+    "the keys are equal, but the state machines differ: check that apply() is deterministic, that "
+    "restore() restores the whole state, and that digest() is the same in all versions"
+)
 
 
 class Diverged(StorageError):
     """This member's data differs from that of the majority."""
 
     def __init__(self, at: int, own: bytes, majority: bytes) -> None:
+        advice = "and check this machine's memory and disk"
+        if covers_machine(majority):
+            advice = f"and fix the application; {_MACHINE_ADVICE}"
+        own = own[: len(majority)]
         super().__init__(
             "data corruption detected: this member's data differs from the majority's at log "
             f"index {at} (digest {_abbreviate(own)}, expected {_abbreviate(majority)}), so it is "
             "stopping; remove it from the cluster, move its data directory aside, add it again, "
-            "and check this machine's memory and disk"
+            f"{advice}"
         )
 
 
@@ -122,6 +139,7 @@ class CorruptionCheck:
         self._digest_task: asyncio.Task[None] | None = None
         self._timer: asyncio.Task[None] | None = None
         self._last_report: CheckReport | None = None  # this member's last report
+        self._digest_problems = DedupLogger(_log)
         replica.checks = self
 
     def start(self, interval_s: float) -> None:
@@ -172,13 +190,14 @@ class CorruptionCheck:
         if own is None:
             return None
         # The same data may look different to another version of this program.
-        digests = {
+        reported = {
             member: report.digest
             for member, report in comparison.reports.items()
             if report.at == own.at and report.version == own.version
         }
-        if len(digests) < 2:
+        if len(reported) < 2:
             return None
+        digests = digests_to_compare(reported)
         voters = status_of(self._replica).voters
         result = compare_digests(digests, voters)
         self._metrics.checks += 1
@@ -200,6 +219,8 @@ class CorruptionCheck:
         listing = ", ".join(
             f"{format_id(m)} has {_abbreviate(d)}" for m, d in sorted(digests.items())
         )
+        if any(map(covers_machine, digests.values())):
+            listing += f"; {_MACHINE_ADVICE}"
         if result.majority is None:
             _log.critical(
                 "the members' data differs at log index %d, and no digest has a majority: %s; "
@@ -240,7 +261,7 @@ class CorruptionCheck:
             self._digest_task.cancel()
         view = store.snapshot(comparable=True)
         self._digest_task = asyncio.create_task(
-            self._digest(number, at, view), name="corruption-digest"
+            self._digest(number, at, view, self._machine_digest(store)), name="corruption-digest"
         )
         self._digest_task.add_done_callback(lambda _: view.close())  # even if it has never begun
         report_failure(self._digest_task, self._on_fatal)
@@ -249,7 +270,24 @@ class CorruptionCheck:
         if self._comparison is not None and not self._is_leader_in(self._comparison.term):
             self._comparison.end()
 
-    async def _digest(self, number: int, at: int, view: SnapshotView) -> None:
+    def _machine_digest(self, store: Store) -> bytes:
+        """Hash the result of the state machine's `digest`; empty if there is none."""
+        method = getattr(store.machine, "digest", None)
+        try:
+            value = method() if callable(method) else None
+            if isinstance(value, str | int):
+                value = str(value).encode()
+            digest = b"" if value is None else sha256(value).digest()
+        except Exception as error:  # application code may raise anything
+            self._digest_problems.update(
+                f"the corruption check omits the state machine: digest() failed with {error!r};"
+                " it must return bytes, a string, an integer or None"
+            )
+            return b""
+        self._digest_problems.update()
+        return digest
+
+    async def _digest(self, number: int, at: int, view: SnapshotView, of_machine: bytes) -> None:
         total = sha256()
         for chunk in view.chunks(store_limits.SNAPSHOT_CHUNK_NODES):
             if len(chunk) > CHECK_INLINE_BYTES:
@@ -258,7 +296,7 @@ class CorruptionCheck:
                 total.update(chunk)
             await asyncio.sleep(CHECK_PAUSE_S)
         status = status_of(self._replica)
-        digest = total.digest()
+        digest = total.digest() + of_machine
         report = CheckReport(
             status.leader, self._own_id, status.term, number, at, digest, self._version
         )
@@ -280,7 +318,7 @@ class CorruptionCheck:
             return
         if (frame.number, frame.at) != (own.number, own.at):
             return
-        if frame.digest == own.digest:
+        if frame.digest in (own.digest, own.digest[:STORE_DIGEST_BYTES]):
             self._metrics.check_index = own.at
         elif not frame.agrees:
             self._metrics.check_failures += 1
@@ -288,4 +326,4 @@ class CorruptionCheck:
 
 
 def _abbreviate(digest: bytes) -> str:
-    return digest.hex()[:_LOGGED_DIGITS]
+    return digest[-STORE_DIGEST_BYTES:].hex()[:_LOGGED_DIGITS]

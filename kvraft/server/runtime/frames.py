@@ -14,7 +14,7 @@ from kvraft.core.replica.forwarder import Forward, ForwardReply, ForwardVerdict
 from kvraft.server.api import limits as api_limits
 from kvraft.server.transport.codec import Frame, MalformedFrame
 
-CHECK_DIGEST_BYTES: Final = 64  # of a digest or version in a frame; ours have 32 or fewer
+CHECK_DIGEST_BYTES: Final = 64  # of a digest or version in a frame: two SHA-256 hashes
 
 _FORWARD: Final = 64
 _FORWARD_REPLY: Final = 65
