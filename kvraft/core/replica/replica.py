@@ -176,7 +176,7 @@ class Replica:
         self.checks: CheckListener | None = None  # runs digest checks; None: they are ignored
         self.wake: Callable[[], None] = _ignore  # called when an authorizer has resubmitted work
         self.on_v3_change: Callable[[], None] = _ignore  # called after `store.v3` may have changed
-
+        self.on_apply_error: Callable[[Applied], None] = _ignore  # if no submitter waits here
         self.proposals = ProposalTable(settings.max_pending_bytes)  # of this member's clients
         self._reads = ReadQueue()  # pending quorum reads
         self._renewals = RenewalLookahead(core, self.proposals, clock)  # while the disk is slow
@@ -523,9 +523,10 @@ class Replica:
                 self.skipped_command = (entry.index, str(malformed))
                 continue
             if request.op >= Op.SYNC:
-                if request.op != Op.V3:
-                    self._apply_internal(request_id, request, entry.data)
-                elif not self._apply_v3(request_id, request.value, entry.data):
+                if request.op == Op.V3:
+                    if not self._apply_v3(request_id, request.value, entry.data):
+                        break
+                elif not self._apply_internal(request_id, request, entry.data):
                     break
                 continue
             try:
@@ -654,9 +655,7 @@ class Replica:
         responds = self.proposals.has(request_id)
         outcome = store.v3.apply(command, responds=responds)
         if outcome is None:
-            self.applied_index -= 1
-            self.core.applied_to(self.applied_index)
-            self.core.redeliver()
+            self._redeliver()
             return False
         if responds:
             applied = tuple.__new__(Applied, (outcome, None, self.applied_index))  # for speed
@@ -714,26 +713,33 @@ class Replica:
 
     # --- applying -------------------------------------------------------------------------
 
-    def _apply_internal(self, request_id: int, request: Request, entry: bytes) -> None:
+    def _apply_internal(self, request_id: int, request: Request, entry: bytes) -> bool:
+        """Apply an entry that is not a write to a key; False if it will be delivered again."""
         if request.op == Op.SYNC:
             self.store.apply(request)
             self.log_time.observe(request.time_ns)
             if self.store.v3 is not None:
                 self.store.v3.leases.advance(self.store.now_ns)
-            return
+            return True
+        calls_machine = request.op in (Op.COMMAND, Op.CHECK)
+        if calls_machine and not self.store.machine_snapshots.detach(self.clock.monotonic_ns):
+            self._redeliver()
+            return False
         if request.op == Op.COMMAND:
             applied = self.store.command(request.value, self.applied_index)
+            if applied.error is not None and not self.proposals.has(request_id):
+                self.on_apply_error(applied)
             self.proposals.complete(request_id, applied, entry)
-            return
+            return True
         if request.op == Op.CHECK:
             if self.checks is not None:
                 self.checks.reached(request.check_number, self.applied_index, self.store)
-            return
+            return True
         try:
             outcome = self.store.apply(request)
         except StoreError as error:
             self.proposals.complete(request_id, error, entry)
-            return
+            return True
         if request.path.startswith(membership.SERVER_RECORDS):
             self._read_members()
             if request.path == membership.removal_record(self.core.member_id):
@@ -742,6 +748,13 @@ class Replica:
             self._housekeeping.maintain_v3()
         assert outcome is not None
         self.proposals.complete(request_id, outcome, entry)
+        return True
+
+    def _redeliver(self) -> None:
+        """Stop before the current entry; the next `Work` begins with it."""
+        self.applied_index -= 1
+        self.core.applied_to(self.applied_index)
+        self.core.redeliver()
 
     def _apply_conf_change(self, entry: Entry) -> None:
         """Apply a committed membership change, unless it is invalid by now."""
@@ -810,6 +823,7 @@ class Replica:
 
     def _install_snapshot(self, meta: SnapshotMeta, store: Store) -> None:
         old, self.store = self.store, store
+        old.machine_snapshots.detach()
         self.store.attach(self._machine)
         # Must precede any completion: clients may still refer to `old`.
         self.store.take_over(old)

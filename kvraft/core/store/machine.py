@@ -24,16 +24,27 @@ Paper: Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorith
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from typing import NamedTuple, Protocol
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from inspect import isgeneratorfunction
+from types import CoroutineType
+from typing import Final, NamedTuple, Protocol
+from weakref import ref
 
 from kvraft.errors import ForeignData, KvraftError, StorageError
+from kvraft.lib.isolation import IsolationCheck
+
+_BYTES_LIKE: Final = (bytes, bytearray, memoryview)
+_SLICE_NS: Final = 1_000_000  # of detaching snapshots; then heartbeats and clients have their turn
 
 
 class Machine(Protocol):
-    """A state machine that an application replicates. All members must run the same code for it.
+    """A state machine that an application replicates. It must behave alike on all members.
 
-    The methods run on the event loop, one at a time: each must be short.
+    The methods run on the event loop, one at a time: each must be short, and none may be `async`.
+
+    An optional method `digest()` returns bytes, a string or an integer that is equal for equal
+    states. The corruption check compares it, unless it is None.
     """
 
     def apply(self, command: bytes, index: int) -> object:
@@ -41,11 +52,15 @@ class Machine(Protocol):
 
         The outcome must follow from the state and the command alone: no clock, no randomness, no
         I/O. The submitter receives the return value, or the exception, which is an outcome like any
-        other; raise it before changing any state.
+        other; raise it before changing any state. Only `CannotApply` stops the member instead.
         """
 
-    def snapshot(self) -> Iterable[bytes]:
-        """Return the whole current state. The parts may be read later, between other calls."""
+    def snapshot(self) -> Iterable[bytes] | bytes:
+        """Return the whole state, or yield it in parts.
+
+        The event loop runs between parts. Commands are applied meanwhile if the parts come from a
+        copy; otherwise they wait for the last part.
+        """
 
     def restore(self, parts: Iterable[bytes]) -> None:
         """Replace the whole state by one from `snapshot`; the parts may be split differently."""
@@ -59,6 +74,13 @@ class Applied(NamedTuple):
     log_index: int
 
 
+class CannotApply(KvraftError):
+    """Raised by `apply` for a command that only a newer version of the application can apply.
+
+    The member stops before that command, and continues with it at its next start.
+    """
+
+
 class MachineMissing(ForeignData):
     """The log or a snapshot holds commands, and this process has no machine to apply them."""
 
@@ -70,37 +92,165 @@ class MachineMissing(ForeignData):
 
 
 class MachineFailed(StorageError):
-    """A machine could not restore a snapshot, and must not continue from another state."""
+    """A machine has not restored a snapshot or run a command, so its state is wrong."""
 
 
 class MachineNotSaved(KvraftError):
     """A machine's `snapshot` failed, or returned values that could not be passed to `restore`."""
 
 
+def apply_command(machine: Machine, command: bytes, index: int) -> Applied:
+    """Apply a command. Raises CannotApply, MachineFailed or MemoryError: the member must stop."""
+    try:
+        result = machine.apply(command, index)
+    except MemoryError:
+        raise  # on this member only, and the command may be half-applied
+    except CannotApply as error:
+        raise CannotApply(
+            f"cannot apply log entry {index}: {str(error) or 'unknown command'}; upgrade the"
+            " application and start this member again with the same data"
+        ) from error
+    except Exception as error:  # an outcome: the same on every member
+        return Applied(None, error, index)
+    _reject_coroutine(result, machine, "apply")
+    return Applied(result, None, index)
+
+
+def restore_state(machine: Machine, parts: list[bytes]) -> None:
+    """Replace the state of a machine. Raises MachineFailed."""
+    size = sum(map(len, parts))
+    restore: Callable[[list[bytes]], object] = machine.restore
+    try:
+        result = restore(parts)
+    except Exception as error:  # application code may raise anything
+        raise MachineFailed(
+            f"the state machine cannot restore a snapshot ({size} bytes): {error!r}; run the"
+            " application version that wrote the snapshot"
+        ) from error
+    _reject_coroutine(result, machine, "restore")
+    if type(result) is type(machine) and result is not machine:
+        raise MachineFailed(
+            f"{type(machine).__name__}.restore() returned a new state machine; it must replace the"
+            " state of this one"
+        )
+
+
+def _reject_coroutine(result: object, machine: Machine, method: str) -> None:
+    """A decorator can hide an `async def` until it is called."""
+    if isinstance(result, CoroutineType):
+        result.close()
+        raise MachineFailed(
+            f"{type(machine).__name__}.{method}() returned a coroutine, which is never awaited;"
+            " make it an ordinary method"
+        )
+
+
 def state_of(machine: Machine) -> Iterator[bytes]:
-    """Return the current state of a machine; its parts may be read later.
+    """Return the parts of a machine's state, which must be read before it changes."""
+    return iter(SnapshotParts(machine))
+
+
+class SnapshotParts:
+    """The parts of one `Machine.snapshot` call.
 
     Raises MachineNotSaved, now or with a part: only what `restore` can read may replace the log.
     """
-    method = f"{type(machine).__name__}.snapshot()"
-    try:
-        parts = iter(machine.snapshot())
-    except Exception as error:  # application code may raise anything
-        raise MachineNotSaved(f"{method} of the state machine failed: {error!r}") from error
-    return _validate_parts(parts, method)
 
-
-def _validate_parts(parts: Iterator[bytes], method: str) -> Iterator[bytes]:
-    while True:
+    def __init__(self, machine: Machine) -> None:
+        self.is_live = True  # the unread parts may depend on the machine's current state
+        self._machine = machine
+        self._method = f"{type(machine).__name__}.snapshot()"
+        self._parts: list[bytes] = []
+        self._problem = ""
+        self._check: IsolationCheck | None = None
+        self._is_checked = False
         try:
-            part = next(parts, None)
-        except Exception as error:  # as above
-            raise MachineNotSaved(f"{method} of the state machine failed: {error!r}") from error
-        if part is None:
-            return
-        if not isinstance(part, bytes | bytearray | memoryview):
-            raise MachineNotSaved(
-                f"{method} of the state machine returned {type(part).__name__} instead of bytes;"
-                " it must return a list of bytes, such as [state]"
+            # Two running generators may wait for the same lock, so snapshots share one.
+            self.is_shared = isgeneratorfunction(machine.snapshot)
+            state = machine.snapshot()
+            self._unread: Iterator[object] | None = iter(
+                (state,) if isinstance(state, _BYTES_LIKE) else state
             )
-        yield bytes(part)
+        except Exception as error:  # application code may raise anything
+            raise MachineNotSaved(self._failure(error)) from error
+
+    def __iter__(self) -> Iterator[bytes]:
+        position = 0
+        while position < len(self._parts) or self._unread is not None:
+            if position == len(self._parts):
+                self._read_part()
+                continue
+            yield self._parts[position]
+            if not self.is_shared:
+                self._parts[position] = b""
+            position += 1
+        if self._problem:
+            raise MachineNotSaved(self._problem)
+
+    def detach_step(self) -> None:
+        """Work towards `is_live` being False: prove that the parts are a copy, or else read one."""
+        if self._check is not None:
+            with suppress(Exception):  # MayChange, or an odd object has failed the inspection
+                if not self._check.step():
+                    return
+                self.is_live = False
+            self._check = None
+            return
+        self._read_part()  # a generator may take its copy now
+        if self.is_live and not self._is_checked:
+            self._is_checked = True
+            self._check = IsolationCheck(self._unread, self._machine)
+
+    def _read_part(self) -> None:
+        assert self._unread is not None
+        try:
+            part = next(self._unread)
+            if isinstance(part, _BYTES_LIKE):
+                self._parts.append(bytes(part))
+                return
+            self._problem = (
+                f"{self._method} of the state machine returned {type(part).__name__} instead of"
+                " bytes; it must return a list of bytes, such as [state]"
+            )
+        except StopIteration:
+            pass
+        except Exception as error:  # for the readers, not for a waiting command
+            self._problem = self._failure(error)
+        self._unread = self._check = None
+        self.is_live = False
+
+    def _failure(self, error: Exception) -> str:
+        return f"{self._method} of the state machine failed: {error!r}"
+
+
+class MachineSnapshots:
+    """The open snapshots of a machine, which must be detached from it before it changes."""
+
+    def __init__(self) -> None:
+        self._live: list[ref[SnapshotParts]] = []  # weak: an abandoned one needs no more parts
+
+    def open(self, machine: Machine) -> SnapshotParts:
+        """Return the machine's current state, to be read later. Raises MachineNotSaved."""
+        live = self._still_live()
+        if live and live[-1].is_shared:  # the machine has not changed since
+            return live[-1]
+        parts = SnapshotParts(machine)
+        self._live.append(ref(parts))
+        return parts
+
+    def detach(self, now_ns: Callable[[], int] | None = None) -> bool:
+        """Detach all snapshots; with a clock, work for one slice only. True if that is done."""
+        if not self._live:
+            return True
+        ends_ns = 0 if now_ns is None else now_ns() + _SLICE_NS
+        for parts in self._still_live():
+            while parts.is_live:
+                parts.detach_step()
+                if now_ns is not None and now_ns() >= ends_ns:
+                    return False
+        return True
+
+    def _still_live(self) -> list[SnapshotParts]:
+        live = [parts for each in self._live if (parts := each()) is not None and parts.is_live]
+        self._live = list(map(ref, live))
+        return live

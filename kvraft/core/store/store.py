@@ -27,7 +27,14 @@ from kvraft.core.store.limits import (
     MAX_PATH_DEPTH,
     SNAPSHOT_CHUNK_NODES,
 )
-from kvraft.core.store.machine import Applied, Machine, MachineFailed, MachineMissing, state_of
+from kvraft.core.store.machine import (
+    Applied,
+    Machine,
+    MachineMissing,
+    MachineSnapshots,
+    apply_command,
+    restore_state,
+)
 from kvraft.core.store.node import Directory, DirectoryInfo, File, Node, size_of
 from kvraft.core.store.path import clean, depth
 from kvraft.core.store.records import RecordListener, ServerRecords
@@ -70,6 +77,7 @@ class Store:
         "index",
         "expiry_delays",
         "machine",
+        "machine_snapshots",
         "max_depth",
         "app_state_parts",
         "node_count",
@@ -95,6 +103,7 @@ class Store:
         # For `kvraft log`: gets each event, and the node that it has removed, with all below it.
         self.on_event: Callable[[Event, Node | None], None] | None = None
         self.machine: Machine | None = None
+        self.machine_snapshots = MachineSnapshots()
         self.max_depth = MAX_PATH_DEPTH  # raised to replay the log of etcd, which has no limit
         self.v3: MvccStore | None = state.v3  # the separate key space, once the cluster has it
         self.app_state_parts = (
@@ -135,25 +144,15 @@ class Store:
             return
         if machine is None:
             raise MachineMissing("the snapshot")
-        try:
-            machine.restore(parts)
-        except Exception as error:  # application code may raise anything
-            raise MachineFailed(
-                f"the state machine cannot restore a snapshot ({sum(map(len, parts))} bytes):"
-                f" {error!r}; run the application version that wrote the snapshot"
-            ) from error
+        restore_state(machine, parts)
 
     def command(self, command: bytes, index: int) -> Applied:
-        """Apply a command of the log to the machine. Raises MachineMissing."""
+        """Apply a command of the log. Raises MachineMissing, and as `apply_command` does."""
         machine = self.machine
         if machine is None:
             raise MachineMissing(f"entry {index} of the log")
-        try:
-            return Applied(machine.apply(command, index), None, index)
-        except MemoryError:
-            raise  # on this member only, and the command may be half-applied
-        except Exception as error:  # an outcome: the same on every member
-            return Applied(None, error, index)
+        self.machine_snapshots.detach()
+        return apply_command(machine, command, index)
 
     def enable_v3(self) -> None:
         if self.v3 is None:
@@ -359,9 +358,9 @@ class Store:
         `comparable` leaves out the machine, whose bytes may differ between equal members. Raises
         MachineNotSaved, as taking the chunks does.
         """
-        parts: Iterable[bytes] | None = None
-        if not comparable:
-            parts = self.app_state_parts if self.machine is None else state_of(self.machine)
+        parts: Iterable[bytes] | None = None if comparable else self.app_state_parts
+        if self.machine is not None and not comparable:
+            parts = self.machine_snapshots.open(self.machine)
         state = StoreState()
         state.index = self._views.index = self.index
         state.now_ns = self.now_ns

@@ -2,13 +2,22 @@
 
 from __future__ import annotations
 
+import inspect
+import weakref
+from threading import Lock
 from typing import Any
 
 import pytest
 from msgpack import packb, unpackb
 
 from kvraft.core.replica.outcomes import Unavailable
-from kvraft.core.store.machine import Applied, MachineFailed, MachineMissing, MachineNotSaved
+from kvraft.core.store.machine import (
+    Applied,
+    CannotApply,
+    MachineFailed,
+    MachineMissing,
+    MachineNotSaved,
+)
 from kvraft.core.store.request import Op
 from kvraft.core.store.snapshot import APP_STATE_CHUNK
 from kvraft.core.store.store import Store
@@ -144,7 +153,7 @@ def test_a_state_that_cannot_be_read_back_is_rejected() -> None:
     cluster = led_by_one(1, {1: machine})
     for machine.state, why in (
         (["42"], "returned str instead of bytes"),
-        (b"42", "returned int instead of bytes"),
+        ([b"4", None, b"2"], "returned NoneType instead of bytes"),
         (42, "failed: TypeError"),
         ((int(part) for part in "x"), "failed: ValueError"),
     ):
@@ -188,3 +197,175 @@ def test_empty_snapshot_resets_the_state_machine() -> None:
     machine.added = [1]
     restored.attach(machine)
     assert machine.added == [], "not the state it had before"
+
+
+class Encoded(Adder):
+    """Also keeps its state in encoded forms, which `snapshot` may return without copying."""
+
+    def __init__(self, snapshot: Any) -> None:
+        super().__init__()
+        self.parts: list[bytes] = []
+        self.buffer = bytearray()
+        self.snapshot = lambda: snapshot(self)
+
+    def apply(self, command: bytes, index: int) -> int:
+        self.parts.append(command + b",")
+        self.buffer += command + b","
+        return super().apply(command, index)
+
+
+def yield_parts(machine: Encoded) -> Any:
+    yield from machine.parts
+
+
+def numbers_in(chunks: Any) -> list[int]:
+    machine = Adder()
+    Store.restore(chunks).attach(machine)
+    return machine.added
+
+
+@pytest.mark.parametrize(
+    "snapshot",
+    [
+        yield_parts,
+        lambda machine: iter(list(machine.parts)),
+        lambda machine: machine.parts,
+        lambda machine: (part for part in machine.parts),
+        lambda machine: map(bytes, machine.parts),
+        lambda machine: [machine.buffer],
+        lambda machine: [memoryview(machine.buffer)],
+        lambda machine: machine.buffer,
+        lambda machine: bytes(machine.buffer),
+    ],
+)
+def test_snapshot_holds_the_state_at_its_index(snapshot: Any) -> None:
+    store = Store()
+    store.attach(Encoded(snapshot))
+    store.command(b"1", 1)
+    first = store.snapshot()
+    assert store.command(b"2", 2).result == 3
+    second = store.snapshot()
+    assert store.command(b"3", 3).result == 6
+    assert numbers_in(first.chunks(100)) == [1]
+    assert numbers_in(second.chunks(100)) == [1, 2]
+
+
+def test_command_waits_while_a_slow_snapshot_is_read_in_slices() -> None:
+    read = []
+
+    def slowly(machine: Encoded) -> Any:
+        for part in machine.parts:
+            cluster[1].clock.advance(1_000_000)
+            read.append(part)
+            yield part
+
+    cluster = led_by_one(1, {1: Encoded(slowly)})
+    for _ in range(20):
+        submit(cluster, 1, b"1")
+    cluster.settle()
+    replica = cluster[1]
+    job, done = replica.snapshots.begin(), submit(cluster, 1, b"100")
+    while (work := replica.take_work()) is not None:
+        before = len(read)
+        if work.persist is not None:
+            replica.persisted(work.persist)
+        replica.apply(work.committed)
+        assert len(read) - before <= 1
+    assert done.outcome.result == 120
+    assert numbers_in(job.chunks) == [1] * 20
+
+
+def test_concurrent_and_abandoned_snapshots_do_not_compete_for_a_lock() -> None:
+    lock = Lock()
+
+    class Locking(Adder):
+        def snapshot(self) -> Any:
+            assert not lock.locked()
+            with lock:
+                yield from super().snapshot()
+
+    store = Store()
+    store.attach(Locking())
+    store.command(b"1", 1)
+    abandoned = store.snapshot().chunks(100)
+    while not lock.locked():
+        next(abandoned)
+    del abandoned
+    assert not lock.locked()
+    pairs = list(zip(store.snapshot().chunks(100), store.snapshot().chunks(100), strict=True))
+    assert [numbers_in(chunks) for chunks in zip(*pairs, strict=True)] == [[1], [1]]
+
+
+def test_snapshot_from_the_leader_does_not_change_one_that_is_being_read() -> None:
+    cluster, machines = adders(3)
+    submit(cluster, 1, b"1")
+    cluster.tick()
+    machines[3].snapshot = lambda: (b"%d," % n for _ in "x" for n in machines[3].added)
+    backup = cluster[3].store.snapshot()
+    cluster.isolate(3)
+    for _ in range(10):
+        submit(cluster, 1, b"2")
+        cluster.settle()
+    job, old_store = cluster[1].snapshots.begin(), cluster[3].store
+    cluster.snapshots[job.meta.index] = Store.restore(job.chunks)
+    cluster[1].snapshots.done(job.meta)
+    cluster.heal()
+    cluster.tick(3 * ELECTION_TICKS)
+    assert cluster[3].store is not old_store
+    assert numbers_in(backup.chunks(100)) == [1]
+
+
+def test_cannot_apply_is_fatal_and_names_the_entry() -> None:
+    class Old(Adder):
+        def apply(self, command: bytes, index: int) -> int:
+            raise CannotApply("no such operation")
+
+    store = Store()
+    store.attach(Old())
+    with pytest.raises(CannotApply, match="log entry 7: no such operation; upgrade"):
+        store.command(b"1", 7)
+
+
+def test_method_that_returns_a_coroutine_is_fatal() -> None:
+    async def never_awaited() -> None: ...
+
+    machine, store = Adder(), Store()
+    machine.apply = machine.restore = lambda *_: never_awaited()
+    store.attach(machine)
+    with pytest.raises(MachineFailed, match=r"Adder.apply\(\) returned a coroutine"):
+        store.command(b"1", 1)
+    with pytest.raises(MachineFailed, match=r"Adder.restore\(\) returned a coroutine"):
+        restored_snapshot().attach(machine)
+
+
+def test_restore_that_returns_a_new_machine_is_fatal() -> None:
+    machine = Adder()
+    machine.restore = lambda parts: Adder()
+    with pytest.raises(MachineFailed, match="returned a new state machine"):
+        restored_snapshot().attach(machine)
+
+
+def iterate_over_copy(machine: Encoded) -> Any:
+    return (b"%d," % number for number in list(machine.added))
+
+
+def copy_at_first_step(machine: Encoded) -> Any:
+    yield from list(machine.parts)
+
+
+@pytest.mark.parametrize("snapshot", [iterate_over_copy, copy_at_first_step])
+def test_commands_do_not_wait_for_the_parts_of_a_copy(snapshot: Any) -> None:
+    iterators = []
+
+    def record(machine: Encoded) -> Any:
+        iterators.append(weakref.ref(iterator := snapshot(machine)))
+        return iterator
+
+    store = Store()
+    store.attach(Encoded(record))
+    for index in range(1, 4):
+        store.command(b"1", index)
+    view = store.snapshot()
+    assert store.command(b"2", 4).result == 5
+    assert inspect.getgeneratorstate(iterators[0]()) == inspect.GEN_SUSPENDED
+    assert numbers_in(view.chunks(100)) == [1, 1, 1]
