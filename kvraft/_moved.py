@@ -343,21 +343,36 @@ def current_name(name: str) -> str:
     return MOVED.get(name, name)
 
 
+def _has_moved(name: str) -> bool:
+    return name.startswith(("kvraft", "jepsen_like")) and current_name(name) != name
+
+
+def _hide_old_names(directory: str) -> None:
+    """Keep an earlier hook, such as pytest's, from loading a second copy of a module from there."""
+    from pkgutil import get_importer
+
+    finder: Any = get_importer(directory)
+    if finder is not None and "find_spec" not in vars(finder):
+        find = finder.find_spec
+        finder.find_spec = lambda name, target=None: (
+            None if _has_moved(name) else find(name, target)
+        )
+
+
 class MovedModuleImporter:
     """Finder and loader for the old paths."""
 
     def install(self) -> None:
-        """Install this finder first: another would load a second copy of a module in a moved
-        package. Only that of pyfakefs stays ahead: it uninstalls itself by removing the first one.
+        """Install this finder before the one for files, which would find leftover directories.
+
+        It is never first, and never moves: other code removes its own hook by position.
         """
-        others = [finder for finder in sys.meta_path if finder is not self]
-        ahead = [finder for finder in others if type(finder).__module__.startswith("pyfakefs.")]
-        sys.meta_path[:] = [*ahead, self, *(finder for finder in others if finder not in ahead)]
+        names = [getattr(finder, "__name__", "") for finder in sys.meta_path]
+        position = max((at for at, name in enumerate(names) if name == "PathFinder"), default=1)
+        sys.meta_path.insert(position, self)
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
-        if sys.meta_path[0] is not self:  # another hook, such as pytest's, was installed later
-            self.install()
-        if not name.startswith(("kvraft", "jepsen_like")) or current_name(name) == name:
+        if not _has_moved(name):
             return None
         from importlib.util import find_spec, spec_from_loader
 
@@ -374,7 +389,9 @@ class MovedModuleImporter:
     def exec_module(self, module: ModuleType) -> None:
         from importlib import import_module
 
-        sys.modules[module.__name__] = import_module(current_name(module.__name__))
+        moved = sys.modules[module.__name__] = import_module(current_name(module.__name__))
+        for directory in getattr(moved, "__path__", ()):
+            _hide_old_names(directory)
 
     def get_code(self, name: str) -> CodeType:
         """Return the code that `python -m` runs."""

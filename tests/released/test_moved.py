@@ -81,13 +81,15 @@ def test_a_later_import_hook_loads_no_second_copy():
     """)
 
 
-def test_the_import_hook_of_pyfakefs_stays_first():
+def test_other_import_hooks_keep_their_positions():
     run("""if True:
         import sys
-        hook = type("Hook", (), {"__module__": "pyfakefs.x", "find_spec": lambda *_: None})()
-        sys.meta_path.insert(0, hook)
+        Hook = type("Hook", (), {"find_spec": lambda *_: None})
+        sys.meta_path.insert(0, earlier := Hook())
+        import kvraft
+        sys.meta_path.insert(0, later := Hook())
         import kvraft.store.machine
-        assert sys.meta_path[0] is hook
+        assert sys.meta_path[:2] == [later, earlier]
     """)
 
 
