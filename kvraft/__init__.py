@@ -42,10 +42,17 @@ if TYPE_CHECKING:
     from kvraft.client.model import Resync as Resync
     from kvraft.client.model import WatchEvent as WatchEvent
     from kvraft.client.sync import SyncClient as SyncClient
+    from kvraft.core.store.machine import CannotApply as CannotApply
     from kvraft.embedded.cluster import Cluster as Cluster
+    from kvraft.embedded.errors import BarrierTimeout as BarrierTimeout
+    from kvraft.embedded.errors import NodeFailed as NodeFailed
+    from kvraft.embedded.errors import NodeRemoved as NodeRemoved
+    from kvraft.embedded.errors import NodeStopped as NodeStopped
+    from kvraft.embedded.errors import StartFailed as StartFailed
     from kvraft.embedded.node import Node as Node
     from kvraft.embedded.sync import SyncCluster as SyncCluster
     from kvraft.embedded.sync import SyncNode as SyncNode
+    from kvraft.errors import KvraftError as KvraftError
 
 __version__ = "0.6.0"
 
@@ -54,6 +61,8 @@ _moved.MovedModuleImporter().install()
 # name -> the module that defines it
 _LAZY = {
     "AuthError": "kvraft.client.errors",
+    "BarrierTimeout": "kvraft.embedded.errors",
+    "CannotApply": "kvraft.core.store.machine",
     "Client": "kvraft.client.client",
     "ClientError": "kvraft.client.errors",
     "Cluster": "kvraft.embedded.cluster",
@@ -66,12 +75,16 @@ _LAZY = {
     "KeyExists": "kvraft.client.errors",
     "KeyNode": "kvraft.client.model",
     "KeyNotFound": "kvraft.client.errors",
+    "KvraftError": "kvraft.errors",
     "LeaseLost": "kvraft.client.errors",
     "LockLost": "kvraft.client.errors",
     "LockTimeout": "kvraft.client.errors",
     "MemberRecord": "kvraft.client.model",
     "MembershipError": "kvraft.client.errors",
     "Node": "kvraft.embedded.node",
+    "NodeFailed": "kvraft.embedded.errors",
+    "NodeRemoved": "kvraft.embedded.errors",
+    "NodeStopped": "kvraft.embedded.errors",
     "NotADirectory": "kvraft.client.errors",
     "NotAFile": "kvraft.client.errors",
     "OutcomeUnknown": "kvraft.client.errors",
@@ -80,6 +93,7 @@ _LAZY = {
     "Result": "kvraft.client.model",
     "Resync": "kvraft.client.model",
     "RootReadOnly": "kvraft.client.errors",
+    "StartFailed": "kvraft.embedded.errors",
     "SyncClient": "kvraft.client.sync",
     "SyncCluster": "kvraft.embedded.sync",
     "SyncNode": "kvraft.embedded.sync",

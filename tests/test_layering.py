@@ -125,7 +125,7 @@ def test_imported_packages_match_install_requires(imported):
         for module, names in imported.items()
         if module.startswith("kvraft") and module != "kvraft.testing.plugin"  # pytest loads it
         for name, _ in names
-    } - {*sys.stdlib_module_names, *OURS}
+    } - {*sys.stdlib_module_names, *OURS, "typing_extensions"}  # type checkers bring that one
     distributions = packages_distributions()
     assert {distributions[name][0] for name in packages} == requirements().keys()
 

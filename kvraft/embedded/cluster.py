@@ -10,12 +10,13 @@ import asyncio
 import os
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Self, TypeAlias, Unpack
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeAlias, Unpack, cast
 
 from kvraft.core.replica.outcomes import ChangeKind, MemberChange
 from kvraft.core.storage import Identity
+from kvraft.core.store.machine import MachineFailed
 from kvraft.embedded.errors import NodeRemoved
-from kvraft.embedded.node import Node
+from kvraft.embedded.node import M, Node
 from kvraft.embedded.options import ClusterOptions, check_keywords
 from kvraft.embedded.settings import (
     ANY_PORT,
@@ -29,7 +30,6 @@ from kvraft.server.transport.memory import MemoryNetwork
 
 if TYPE_CHECKING:
     from kvraft.client.client import Client
-    from kvraft.core.store.machine import Machine
     from kvraft.embedded.sync import SyncMember
     from kvraft.lib.clock import Clock
 
@@ -107,7 +107,7 @@ class Links:
         return int(node.id, 16)
 
 
-class Cluster:
+class Cluster(Generic[M]):
     """Several members in this process, for tests and experiments.
 
         async with kvraft.Cluster(3) as cluster:
@@ -129,7 +129,7 @@ class Cluster:
         tick_ms: int | None = None,
         election_ticks: int = ELECTION_TICKS,
         snapshot_count: int = SNAPSHOT_COUNT,
-        state_machine: Callable[[], Machine] | None = None,
+        state_machine: Callable[[], M] | None = None,
         clock: Clock | None = None,
         ui: str = "off",
         enable_v3: bool = False,
@@ -165,7 +165,7 @@ class Cluster:
         clients = _member_urls("client_urls", client_urls, self._any_client_url, size)
         peers = _member_urls("peer_urls", peer_urls, self._any_peer_url, size)
         self._network = None if peer_sockets else MemoryNetwork()
-        self._make_node = partial(
+        self._make_node: Callable[..., Node[M]] = partial(
             Node,
             tick_ms=tick_ms,
             election_ticks=election_ticks,
@@ -180,7 +180,7 @@ class Cluster:
         self._data_dir = data_dir
         # With sockets, the real addresses are known only once they are bound.
         initial_members = {name: memory_peer_url(name) for name in names}
-        self.nodes: list[Node] = [
+        self.nodes: list[Node[M]] = [
             self._make_node(
                 self._directory(name),
                 name=name,
@@ -258,7 +258,7 @@ class Cluster:
 
     # --- members --------------------------------------------------------------------------
 
-    def __getitem__(self, name: str) -> Node:
+    def __getitem__(self, name: str) -> Node[M]:
         """Return the member of that name. Raises KeyError."""
         for node in self.nodes:
             if node.name == name:
@@ -271,7 +271,7 @@ class Cluster:
         members = (node for node in self.nodes if not isinstance(node.failed, NodeRemoved))
         return [node.client_url for node in members if node.client_url is not None]
 
-    def leader(self) -> Node:
+    def leader(self) -> Node[M]:
         """Return the leader; if a partition has left several, the one with the highest term.
 
         Raises LookupError if there is none at the moment: see `wait_leader`.
@@ -283,7 +283,7 @@ class Cluster:
 
     async def wait_leader(
         self, timeout_s: float | None = None, *, other_than: Node | None = None
-    ) -> Node:
+    ) -> Node[M]:
         """Wait for a leader that a majority follows, and that is not `other_than`.
 
         Raises TimeoutError.
@@ -295,7 +295,7 @@ class Cluster:
                     return leader
                 await asyncio.sleep(_POLL_S)
 
-    def followed_leader(self) -> Node | None:
+    def followed_leader(self) -> Node[M] | None:
         """Return the leader that a connected majority currently follows, or None."""
         active = {
             node: node.running_member.status()
@@ -338,7 +338,7 @@ class Cluster:
         urls = [memory_client_url(node.name) for node in self.nodes]
         return MemoryClient(urls, hosts, **settings)
 
-    async def add(self) -> Node:
+    async def add(self) -> Node[M]:
         """Add a member, start it, and wait until it serves. Raises MembershipError.
 
         It votes once it has caught up.
@@ -367,6 +367,8 @@ class Cluster:
             await node.wait_ready()
         except BaseException:
             await node.kill()
+            if isinstance(node.failed, MachineFailed):  # it would block the next addition
+                await leader.change_members(MemberChange(ChangeKind.REMOVE, int(node.id, 16)))
             raise
         return node
 
@@ -375,7 +377,7 @@ class Cluster:
         removed = self._node(node)
         leader = await self.wait_leader()
         await leader.change_members(MemberChange(ChangeKind.REMOVE, int(removed.id, 16)))
-        self.nodes.remove(removed)
+        self.nodes.remove(cast("Node[M]", removed))
         await removed.stop_without_transfer()
 
     def _directory(self, name: str) -> str | None:

@@ -14,8 +14,16 @@ Operations raise the errors of `kvraft.client.errors`, as those of a client do.
 
 from __future__ import annotations
 
-from kvraft.client.errors import DidNotHappen, ReadFailed
+import asyncio
+from collections.abc import Callable, Coroutine
+from functools import wraps
+from typing import Any, ParamSpec, TypeVar
+
+from kvraft.client.errors import DidNotHappen, MembershipError, OutcomeUnknown, ReadFailed
 from kvraft.errors import KvraftError
+
+P = ParamSpec("P")
+T = TypeVar("T")
 
 
 class StartFailed(KvraftError):
@@ -36,3 +44,19 @@ class BarrierTimeout(ReadFailed, TimeoutError):
 
 class NodeRemoved(KvraftError):
     """The member was permanently removed from its cluster."""
+
+
+def yields_before_retry(
+    method: Callable[P, Coroutine[Any, Any, T]],
+) -> Callable[P, Coroutine[Any, Any, T]]:
+    """Let other tasks run before a retryable error is raised, or a retry loop would starve them."""
+
+    @wraps(method)
+    async def call(*args: P.args, **kwargs: P.kwargs) -> T:
+        try:
+            return await method(*args, **kwargs)
+        except (DidNotHappen, MembershipError, OutcomeUnknown, ReadFailed):
+            await asyncio.sleep(0)
+            raise
+
+    return call

@@ -27,6 +27,7 @@ from kvraft.client.model import Result
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.store.errors import StoreError
 from kvraft.core.store.path import clean
+from kvraft.embedded.errors import yields_before_retry
 from kvraft.embedded.values import decode_text, nodes_of, read_tree
 from kvraft.embedded.watch import NodeWatch
 from kvraft.server.api.errors import RAFT_INTERNAL, STORE_ERRORS, ErrorCode
@@ -56,6 +57,7 @@ class DirectKeys(KeyMethods):
     def unavailable(self, outcome: Unavailable) -> ClientError:
         """Build the error for a write that the cluster did not complete."""
 
+    @yields_before_retry
     async def get(
         self,
         key: str,
@@ -100,6 +102,7 @@ class DirectKeys(KeyMethods):
 
     # --- changes ------------------------------------------------------------------------
 
+    @yields_before_retry
     async def _perform(self, request: requests.Request) -> Result:
         await self._wait_caught_up(DidNotHappen)
         running = self.running_member

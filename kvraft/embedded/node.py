@@ -9,8 +9,8 @@ import asyncio
 import contextlib
 import logging
 import os
-from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Self, Unpack, cast
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, Unpack, cast
 
 from kvraft.client.errors import DidNotHappen, MembershipError, OutcomeUnknown, ReadFailed
 from kvraft.client.model import MemberRecord
@@ -23,9 +23,17 @@ from kvraft.core.replica.outcomes import (
     MemberInfo,
     Unavailable,
 )
-from kvraft.core.store.machine import Applied, Machine
-from kvraft.embedded.errors import BarrierTimeout, NodeFailed, NodeRemoved, NodeStopped, StartFailed
+from kvraft.core.store.machine import Applied, Machine, MachineFailed
+from kvraft.embedded.errors import (
+    BarrierTimeout,
+    NodeFailed,
+    NodeRemoved,
+    NodeStopped,
+    StartFailed,
+    yields_before_retry,
+)
 from kvraft.embedded.keys import DirectKeys, set_result_if_pending
+from kvraft.embedded.machines import ApplyErrorLog, create_machine, is_factory, validate_machine
 from kvraft.embedded.options import NodeOptions, check_keywords
 from kvraft.embedded.settings import (
     ELECTION_TICKS,
@@ -39,11 +47,18 @@ from kvraft.embedded.startup import NodeStarter, Sockets, join_data
 from kvraft.lib.versions import SERVER_VERSION
 
 if TYPE_CHECKING:
+    import typing_extensions
+
     from kvraft.client.client import Client
     from kvraft.core.storage import Identity
     from kvraft.lib.clock import Clock
     from kvraft.server.running_member import RunningMember
     from kvraft.server.transport.memory import MemoryNetwork
+
+    # `typing` has defaults only from Python 3.13.
+    M = typing_extensions.TypeVar("M", bound=Machine | None, default=Machine | None, covariant=True)
+else:
+    M = TypeVar("M", covariant=True)
 
 # Otherwise Python would print our warnings in applications that configure no logging.
 logging.getLogger("kvraft").addHandler(logging.NullHandler())
@@ -55,7 +70,7 @@ MakeMachine = Callable[[], Machine]
 _OWN_KEYWORDS = {*NodeArguments._fields, "state_machine"} - {"options"}
 
 
-class Node(DirectKeys):
+class Node(DirectKeys, Generic[M]):
     """A cluster member inside this process; by default a single-member cluster.
 
         async with kvraft.Node("/var/lib/app") as node:
@@ -80,7 +95,7 @@ class Node(DirectKeys):
         tick_ms: int | None = None,
         election_ticks: int = ELECTION_TICKS,
         snapshot_count: int = SNAPSHOT_COUNT,
-        state_machine: Machine | MakeMachine | None = None,
+        state_machine: Callable[[], M] | M | None = None,
         network: MemoryNetwork | None = None,
         clock: Clock | None = None,
         ui: str = "off",
@@ -105,7 +120,7 @@ class Node(DirectKeys):
         heartbeats. `snapshot_count`: the number of log entries between two snapshots.
 
         `state_machine`: the application's replicated state, changed by `submit`. Pass a factory if
-        the node will be started more than once.
+        the node will be started more than once. Its methods must not be `async`.
 
         `clock`: the clock for TTLs; tests may advance it (`kvraft.lib.clock.ShiftedClock`).
 
@@ -138,7 +153,10 @@ class Node(DirectKeys):
             options=options,
         )
         self._starter = NodeStarter(validate(arguments))
-        self._machine = state_machine
+        if state_machine is not None:
+            validate_machine(state_machine)
+        self._machine: object = state_machine
+        self._apply_errors = ApplyErrorLog(name)
         self._machine_used = False
         self._running_member: RunningMember | None = None
         self._starting = False
@@ -160,7 +178,7 @@ class Node(DirectKeys):
         """Start the node. A single node serves on return; for others see `wait_ready`.
 
         With `join`, a node without data returns once the cluster has added it. If that start fails
-        or is cancelled, the node asks the cluster to remove it again.
+        or is cancelled, or if `restore` fails before it votes, it asks the cluster to remove it.
 
         May be called again after `stop`, `kill` or a failure: the node keeps its data and
         addresses. Raises StartFailed, also for a node that was removed from its cluster,
@@ -170,9 +188,15 @@ class Node(DirectKeys):
         await self.take_addresses()
         await self.begin()
         self.campaign()
-        if self._starter.settings.network is None and self.peer_url is None:
+        has_placeholder = self._starter.has_placeholder
+        if has_placeholder or (self._starter.settings.network is None and self.peer_url is None):
             try:
                 await self.wait_ready()
+                if has_placeholder:  # or no other member could reach this one
+                    urls = self._starter.settings.server.initial_advertise_peer_urls
+                    await self.change_members(
+                        MemberChange(ChangeKind.UPDATE, self._member_id, urls)
+                    )
             except NodeFailed as ended:
                 await self.kill()
                 raise ended.__cause__ or ended from None
@@ -190,7 +214,7 @@ class Node(DirectKeys):
             raise StartFailed(
                 f"cannot start node {self.name!r}: it was removed from its cluster; add a new one"
             )
-        if self._running_member is not None:  # it has failed: release its resources
+        if self._running_member is not None or self._stopping is not None:  # release its resources
             await self.kill()
         if self._sockets is None:
             self._starting = True
@@ -208,8 +232,9 @@ class Node(DirectKeys):
         try:
             self._running_member = await self._starter.start(
                 self._sockets,
-                self._make_machine(),
+                self._make_machine,
                 initial_cluster=initial_cluster,
+                on_apply_error=self._apply_errors.report,
                 on_fatal=self._fail,
                 on_removed=lambda: self._fail(NodeRemoved(_REMOVED)),
             )
@@ -219,6 +244,8 @@ class Node(DirectKeys):
             if self._running_member is None:
                 self._sockets.close()
                 self._sockets = None
+        if self.failed is not None:  # during the start
+            self._fail(self.failed)
 
     def _require_stopped(self) -> None:
         if self.running or self._starting:
@@ -229,8 +256,8 @@ class Node(DirectKeys):
 
         `first`: this node campaigns, and the others wait for it.
         """
-        assert self._running_member is not None
-        self._running_member.campaign(first=first)
+        if self._running_member is not None:  # or its join has failed already
+            self._running_member.campaign(first=first)
 
     async def stop(self) -> None:
         """Shut down gracefully: drain requests and transfer leadership. Idempotent."""
@@ -251,6 +278,7 @@ class Node(DirectKeys):
             with contextlib.suppress(StartFailed):
                 self._sockets = await self._starter.take_addresses(accept_early=False)
 
+    @yields_before_retry
     async def wait_ready(self, timeout_s: float | None = None) -> None:
         """Wait until a leader is known and everything that was committed before is applied.
 
@@ -293,25 +321,37 @@ class Node(DirectKeys):
         if abort or self._failed is not None:
             running.abort()
         self._notify_watches()
-        ending = asyncio.ensure_future(
+        ending = self._stop_soon(
             running.stop(transfer_leadership=transfer and self._failed is None)
         )
-        self._stopping = ending
         try:
             await asyncio.shield(ending)
         except asyncio.CancelledError:
             await asyncio.wait((ending,))  # nothing may be left behind
             raise
-        finally:
+
+    def _stop_soon(self, stop: Coroutine[Any, Any, None]) -> asyncio.Future[None]:
+        def forget(_: object) -> None:
             self._stopping = self._sockets = None
+
+        self._stopping = asyncio.ensure_future(stop)
+        self._stopping.add_done_callback(forget)
+        return self._stopping
 
     def _fail(self, error: BaseException) -> None:
         """Abort a member that has failed: it acknowledges nothing more, and pending calls fail."""
         if self._failed is None:
             self._failed = error
-        if self._running_member is not None:
-            self._running_member.abort()
-            self._notify_watches()
+        running = self._running_member
+        if running is None:
+            return
+        running.abort()
+        self._notify_watches()
+        is_voter = self._member_id in running.status().voters
+        if isinstance(error, MachineFailed) and self._starter.is_joining and not is_voter:
+            # It can never catch up, and a cluster admits one such member at a time.
+            self._running_member = None
+            _ = self._stop_soon(self._starter.withdraw(running))
 
     def _notify_watches(self) -> None:
         for watch in list(self.watches):
@@ -330,8 +370,8 @@ class Node(DirectKeys):
         machine = self._machine
         if machine is None:
             return None
-        if isinstance(machine, type) or not hasattr(machine, "apply"):
-            return cast("MakeMachine", machine)()
+        if is_factory(machine):
+            return create_machine(cast("MakeMachine", machine))
         if self._machine_used:
             raise StartFailed(
                 "state_machine: cannot reuse this instance after a restart; pass a "
@@ -404,24 +444,27 @@ class Node(DirectKeys):
         return self.running_member.member.applied_term
 
     @property
-    def state_machine(self) -> Machine | None:
+    def state_machine(self) -> M:
         """The application's state machine, with the commands that this node has applied so far.
 
         It may be stale, even on the leader: call `read_barrier` first.
         """
-        return self.running_member.config.machine
+        return cast("M", self.running_member.config.machine)
 
     # --- the cluster ----------------------------------------------------------------------
 
+    @yields_before_retry
     async def members(self) -> list[MemberRecord]:
         """Return all members, sorted by id."""
         return [_member_record(info) for info in self.running_member.member.members()]
 
+    @yields_before_retry
     async def leader(self) -> MemberRecord | None:
         """Return the leader that this node knows of, or None."""
         info = self.running_member.member.leader()
         return None if info is None else _member_record(info)
 
+    @yields_before_retry
     async def change_members(self, change: MemberChange) -> MemberInfo | None:
         """Change the membership; returns the changed member, or None for a removed one.
 
@@ -438,6 +481,7 @@ class Node(DirectKeys):
             raise self.unavailable(outcome)
         return outcome
 
+    @yields_before_retry
     async def leave(self) -> None:
         """Remove this member from its cluster permanently, and stop it. Idempotent.
 
@@ -481,6 +525,7 @@ class Node(DirectKeys):
         self._require_stopped()
         self._starter.initial_data = join_data(identity, members)
 
+    @yields_before_retry
     async def health(self) -> bool:
         """Return whether a linearizable read succeeds within a second."""
         result: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
@@ -517,6 +562,7 @@ class Node(DirectKeys):
         """Create the server's side of an in-memory client connection. Raises NodeStopped."""
         return self.running_member.client_port.connection()
 
+    @yields_before_retry
     async def submit(self, command: bytes | bytearray | memoryview) -> object:
         """Apply a command to the state machines of all members; returns the result of `apply`.
 
@@ -530,7 +576,14 @@ class Node(DirectKeys):
         done: asyncio.Future[Applied | Unavailable]
         done = asyncio.get_running_loop().create_future()
         payload = bytes(command) if isinstance(command, bytearray | memoryview) else command
-        running.member.submit(payload, lambda outcome: set_result_if_pending(done, outcome))
+
+        def deliver(outcome: Applied | Unavailable) -> None:
+            if not done.done():
+                done.set_result(outcome)
+            elif isinstance(outcome, Applied) and outcome.error is not None:
+                self._apply_errors.report(outcome)  # the caller was cancelled
+
+        running.member.submit(payload, deliver)
         outcome = await done
         if isinstance(outcome, Unavailable):
             raise self.unavailable(outcome)
@@ -538,6 +591,7 @@ class Node(DirectKeys):
             raise outcome.error
         return outcome.result
 
+    @yields_before_retry
     async def read_barrier(self, timeout_s: float | None = None) -> None:
         """Wait until this node has applied everything that was committed before the call.
 

@@ -32,6 +32,7 @@ SNAPSHOT_COUNT: Final = DEFAULT_SNAPSHOT_COUNT
 ANY_PORT: Final = "http://127.0.0.1:0"
 MEMORY_DATA_DIR: Final = "/kvraft"
 """The data directory's path in the in-memory file system, `MemoryFiles`."""
+_MAX_SNAPSHOT_COUNT: Final = 2**60  # replaces infinity; no log is that long
 
 # Unlike a server, a node does no work in the background that the application has not asked for.
 _DEFAULTS: Final = {
@@ -104,6 +105,11 @@ _PEERS: Final = _Side("peer_url", "listen_peer_urls", "initial_advertise_peer_ur
 def validate(given: NodeArguments) -> NodeSettings:
     """Validate and combine the arguments. Raises ValueError or TypeError, naming the argument."""
     _check_own_arguments(given)
+    given = given._replace(  # compiled modules reject a float
+        tick_ms=given.tick_ms and round(given.tick_ms),
+        election_ticks=round(given.election_ticks),
+        snapshot_count=round(min(given.snapshot_count, _MAX_SNAPSHOT_COUNT)),
+    )
     options = {key: text for key, value in given.options.items() if (text := flag_text(key, value))}
     texts = _DEFAULTS | options
     texts |= _url_texts(_CLIENTS, given.client_url, options)
@@ -245,6 +251,11 @@ def memory_host(name: str) -> str:
 def memory_peer_url(name: str) -> str:
     """The placeholder peer URL of a member in memory."""
     return f"http://{memory_host(name)}:2380"
+
+
+def is_placeholder(peer_url: str) -> bool:
+    """Whether this is a result of `memory_peer_url`."""
+    return peer_url.endswith(".invalid:2380")
 
 
 def memory_client_url(name: str) -> str:

@@ -17,7 +17,9 @@ from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, ParamSpec
 
+from kvraft.core.ids import format_id
 from kvraft.core.raft.entry import NO_STATE
+from kvraft.core.replica.membership import members_from_records
 from kvraft.core.storage import Identity, PosixFiles, Recovered, Storage, wal
 from kvraft.core.storage.datadir import Paths, next_start
 from kvraft.core.storage.memory import MemoryFiles
@@ -25,8 +27,8 @@ from kvraft.core.storage.wal import WAL_SEGMENT_BYTES
 from kvraft.core.store.store import Store
 from kvraft.embedded.errors import StartFailed
 from kvraft.embedded.options import in_keywords
-from kvraft.embedded.settings import NodeSettings, memory_peer_url
-from kvraft.errors import StorageError
+from kvraft.embedded.settings import NodeSettings, is_placeholder, memory_peer_url
+from kvraft.errors import Locked, StorageError
 from kvraft.lib.files import make_dirs
 from kvraft.lib.http.slots import listen_backlog
 from kvraft.lib.net.tls import TlsError
@@ -53,7 +55,7 @@ if TYPE_CHECKING:
     from kvraft.core.raft.entry import Entry, HardState
     from kvraft.core.replica.outcomes import MemberInfo
     from kvraft.core.storage import Files
-    from kvraft.core.store.machine import Machine
+    from kvraft.core.store.machine import Applied, Machine
     from kvraft.server.bootstrap.settings import ServerSettings
 
 MEMORY_SEGMENT_BYTES: Final = 1 << 20  # small, so that a log in memory is freed early
@@ -180,6 +182,10 @@ class NodeStarter:
         """With the actual ports, once the addresses have been bound."""
         self.initial_data: InitialData | None = None
         """The initial data of a member that was added to an in-memory cluster."""
+        self.is_joining = False
+        """Whether the last start had `join` and no data."""
+        self.has_placeholder = False
+        """Whether the last start found a single member that was created without a peer URL."""
         self.memory = MemoryFiles() if settings.in_memory else None
         for line in settings.server.lines:
             _log.log(line.level, "%s", in_keywords(line.text))
@@ -213,9 +219,10 @@ class NodeStarter:
     async def start(
         self,
         sockets: Sockets,
-        machine: Machine | None,
+        make_machine: Callable[[], Machine | None],
         *,
         initial_cluster: Mapping[str, Sequence[str]] | None,
+        on_apply_error: Callable[[Applied], None],
         on_fatal: Callable[[BaseException], None],
         on_removed: Callable[[], None],
     ) -> RunningMember:
@@ -225,9 +232,10 @@ class NodeStarter:
         """
         server = self._server_settings(initial_cluster)
         certificates = await _load_certificates(server)
-        config = self._member_config(server, certificates, machine)
+        had_data = self._has_data()
+        config = self._member_config(server, certificates, None if had_data else make_machine())
         monitoring = MonitoringPort(config.guards) if sockets.metrics else None
-        is_joining = bool(server.join) and not self._has_data()
+        self.is_joining, self.has_placeholder = bool(server.join) and not had_data, False
         had_directory = self._files().exists(server.data_dir)
         opened: OpenedMember | None = None
         running: RunningMember | None = None
@@ -236,6 +244,8 @@ class NodeStarter:
                 with _as_start_failure(OSError):
                     await monitoring.start(sockets.metrics, certificates.client)
             opened = await self._open(server, sockets, certificates)
+            if had_data:  # only with the lock: a factory may reset files that another node uses
+                config = config._replace(machine=make_machine())
             running = RunningMember(
                 config,
                 opened,
@@ -245,14 +255,44 @@ class NodeStarter:
                 on_removed=on_removed,
                 monitoring=monitoring,
             )
+            running.replica.on_apply_error = on_apply_error
             with _as_start_failure(OSError):
                 await running.start()
-        except BaseException:
+        except BaseException as error:
             await _await_uncancellable(_release(running, opened, monitoring))
-            if is_joining:
+            if self.is_joining:
                 await _await_uncancellable(self._undo_join(opened, certificates, had_directory))
+            if isinstance(error, Locked):
+                raise Locked(
+                    f"{server.data_dir}: another process uses this data directory, or another node "
+                    "in this one; stop it first, or use another data_dir. In a web server, run a "
+                    "single worker"
+                ) from None
             raise
         return running
+
+    async def withdraw(self, running: RunningMember) -> None:
+        """Stop a member whose join has failed, and remove it; then its data is useless."""
+        from kvraft.server.bootstrap import admission  # it loads a client
+
+        await running.stop()
+        assert running.config.certificates is not None
+        context = running.config.certificates.peer.client_context
+        member_id = format_id(running.member.member_id)
+        if await admission.withdraw(self.settings.server, context, member_id):
+            await asyncio.to_thread(self._delete_data)
+        else:
+            _log.warning(
+                "member %s could not join, and may still be listed, which keeps others from "
+                "joining; start it again, or run `kvraftctl member remove %s`",
+                *(member_id, member_id),
+            )
+
+    def _delete_data(self) -> None:
+        if self.memory is None:
+            _delete_member(Paths.of(self.settings.server.data_dir, self.settings.server.wal_dir))
+        else:
+            self.memory = MemoryFiles()
 
     def _server_settings(
         self, initial_cluster: Mapping[str, Sequence[str]] | None
@@ -305,6 +345,13 @@ class NodeStarter:
                     f"{in_keywords(other)}; use another data_dir, or the arguments that it was "
                     "created with"
                 )
+            records = replica_builder.stored_records(opened.recovered, opened.store)
+            urls = [
+                url for info in members_from_records(records).values() for url in info.peer_urls
+            ]
+            self.has_placeholder = len(urls) == 1 and is_placeholder(urls[0])
+            if self.has_placeholder:  # it has not moved, so there is no old address to probe
+                server = server._replace(given=server.given - {"initial-advertise-peer-urls"})
             return await reconcile(server, opened, tls.client_context)
         except BaseException:
             opened.storage.close()
@@ -341,10 +388,7 @@ class NodeStarter:
 
         server = self.settings.server
         if opened is not None and not opened.initial_member_ids:  # its log is still empty
-            if self.memory is None:
-                _delete_member(Paths.of(server.data_dir, server.wal_dir))
-            else:
-                self.memory = MemoryFiles()
+            self._delete_data()
         if not self._has_data():
             if self.memory is None and not had_directory:
                 with suppress(OSError):  # it is not empty

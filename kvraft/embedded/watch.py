@@ -19,7 +19,7 @@ from kvraft.client.model import KeyNode, Resync, WatchEvent
 from kvraft.client.tree import EventFilter
 from kvraft.core.store.errors import ErrorKind, StoreError
 from kvraft.core.store.path import clean
-from kvraft.embedded.errors import NodeStopped
+from kvraft.embedded.errors import NodeStopped, yields_before_retry
 from kvraft.embedded.values import decode_text, watch_event
 
 if TYPE_CHECKING:
@@ -71,6 +71,7 @@ class NodeWatch:
     def __aiter__(self) -> Self:
         return self
 
+    @yields_before_retry
     async def __aenter__(self) -> Self:
         if not self._has_start_index and not self._resync_reason and not self._closed:
             self._begin()
@@ -85,6 +86,7 @@ class NodeWatch:
         self._unregister()
         self._wake()
 
+    @yields_before_retry
     async def __anext__(self) -> WatchEvent | Resync:
         while not self._closed:
             if self._resync_reason:

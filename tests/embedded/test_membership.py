@@ -264,3 +264,67 @@ async def test_node_that_joined_without_the_state_machine_recovers_with_it(tmp_p
         async with Node(tmp_path, state_machine=Adder, **options) as second:
             assert await command == 1
             assert await second.submit(b"2") == 3
+
+
+class Unrestorable(Adder):
+    def restore(self, parts):
+        raise ValueError("unknown format")
+
+
+async def compact(node):
+    while node.running_member.replica.core.log.first <= 20:
+        await node.submit(b"1")
+
+
+@pytest.mark.ci
+@pytest.mark.asyncio
+@pytest.mark.parametrize("on_disk", [False, True])
+async def test_joiner_that_cannot_restore_is_removed(tmp_path, monkeypatch, on_disk):
+    monkeypatch.setattr(replica_builder, "SNAPSHOT_KEEP_ENTRIES", 0)
+    wait_patiently_for_withdrawal(monkeypatch)
+    versions = iter([Unrestorable(), Adder()])
+    async with founder(state_machine=Adder, snapshot_count=10) as first:
+        await compact(first)
+        options = {"name": "b", "peer_url": ANY, "join": first.client_url, **TIMING}
+        node = Node(tmp_path if on_disk else None, state_machine=versions.__next__, **options)
+        async with node:
+            with pytest.raises(kvraft.NodeFailed, match="unknown format"):
+                await node.wait_ready(TIMEOUT_S)
+        assert await names(first) == ["a"]
+        async with node:
+            await node.wait_ready(TIMEOUT_S)
+            assert node.state_machine.added == first.state_machine.added
+
+
+@virtual
+async def test_member_that_cannot_restore_is_not_added_to_a_cluster(monkeypatch):
+    monkeypatch.setattr(replica_builder, "SNAPSHOT_KEEP_ENTRIES", 0)
+    make = iter([Adder(), Unrestorable(), Adder()]).__next__
+    async with Cluster(1, sockets=False, state_machine=make, snapshot_count=10) as cluster:
+        await compact(cluster.leader())
+        with pytest.raises(kvraft.NodeFailed, match="unknown format"):
+            await cluster.add()
+        await cluster.add()
+        assert len(await cluster.leader().members()) == 2
+
+
+@pytest.mark.ci
+@pytest.mark.asyncio
+async def test_node_that_first_ran_without_a_peer_url_can_be_joined(tmp_path, caplog):
+    async with Node(tmp_path, name="a") as alone:
+        await alone.set("/a", "1")
+    async with founder(data_dir=tmp_path) as first:
+        assert [member.peer_urls for member in await first.members()] == [(first.peer_url,)]
+        assert ".invalid" not in caplog.text
+        async with Node(name="b", peer_url=ANY, join=first.client_url, **TIMING) as second:
+            await second.wait_ready(TIMEOUT_S)
+            assert (await second.get("/a")).value == "1"
+
+
+@pytest.mark.ci
+@pytest.mark.asyncio
+async def test_node_without_client_url_is_told_how_to_record_its_new_peer_url(tmp_path, caplog):
+    for port in free_ports(2):
+        async with Node(tmp_path, peer_url=f"http://127.0.0.1:{port}", **TIMING) as node:
+            await node.set("/a", "1")
+    assert "member update" in caplog.text

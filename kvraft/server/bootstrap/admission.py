@@ -124,14 +124,15 @@ async def release_name(settings: ServerSettings, own_id: int, member: Service) -
     member.propose(request, lambda _: None)  # if this fails, the key expires
 
 
-async def withdraw(settings: ServerSettings, context: ContextSource) -> None:
-    """Undo an unfinished `admit`, if the cluster responds in time.
+async def withdraw(settings: ServerSettings, context: ContextSource, member_id: str = "") -> bool:
+    """Undo an unfinished `admit`; True if the cluster has confirmed that in time.
 
-    A member that was added but never started would count against the next addition.
+    A member that was added but never started would count against the next addition. `member_id`
+    names one that has started, but cannot catch up.
     """
     probes = (running_cluster.is_listening(url, limits.BOOTSTRAP_PROBE_S) for url in settings.join)
     if not any(await asyncio.gather(*probes)):
-        return  # a client would retry until the timeout
+        return False  # a client would retry until the timeout
     key, holder = _reservation(settings)
     with suppress(KvraftError, TimeoutError):
         async with asyncio.timeout(WITHDRAWAL_TIMEOUT_S), _connect(settings, context) as client:
@@ -139,8 +140,11 @@ async def withdraw(settings: ServerSettings, context: ContextSource) -> None:
             with suppress(CompareFailed, KeyNotFound):
                 await client.compare_and_delete(key, prev_value=holder)
             for member in await client.members():
-                if not member.name and member.peer_urls == settings.initial_advertise_peer_urls:
+                has_own_urls = member.peer_urls == settings.initial_advertise_peer_urls
+                if member.id == member_id or (has_own_urls and not member.name):
                     await client.remove_member(member.id)
+            return True
+    return False
 
 
 def _join_error(settings: ServerSettings, cause: object) -> JoinError:

@@ -374,11 +374,12 @@ async def has_moved(
             f"member {own} is already running at {old}, and {settings.data_dir} is a copy of its "
             "data; stop that member, or start this one with an empty data directory"
         )
+    endpoint = next(iter(settings.advertise_client_urls), "CLIENT_URL")  # a `Node` may have none
     remedy = (
         "updating the record"
         if settings.join
         else "unless the flag is out of date, update the record: "
-        f"`kvraftctl --endpoints {settings.advertise_client_urls[0]} member update {own} {new}`"
+        f"`kvraftctl --endpoints {endpoint} member update {own} {new}`"
     )
     _log.warning(
         "member %s is recorded with peer URLs %s, but --initial-advertise-peer-urls is %s; %s",
