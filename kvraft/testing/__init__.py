@@ -4,6 +4,7 @@ Start with `control.py`: its `AsyncCluster` injects faults into embedded members
 (`observer.py`) on the caller's event loop. `Cluster` and `Server` (`cluster.py`) run it in a
 child process (`host.py`), which they call through `remote.py`. `access.py` and `certificates.py`
 set up auth and TLS. `fakekeys.py` is a fake store for the virtual time of `virtual.py`.
+`machines.py` checks an application's state machine.
 
 Importing this package imports nothing else, since pytest does so in every run (see `plugin.py`).
 """
@@ -19,8 +20,17 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from kvraft.testing.cluster import Cluster, Server
     from kvraft.testing.control import AsyncCluster, ControlError, MemberStatus, NoLeader
+    from kvraft.testing.machines import check_state_machine
 
-__all__ = ["AsyncCluster", "Cluster", "ControlError", "MemberStatus", "NoLeader", "Server"]
+__all__ = [
+    "AsyncCluster",
+    "Cluster",
+    "ControlError",
+    "MemberStatus",
+    "NoLeader",
+    "Server",
+    "check_state_machine",
+]
 
 _MODULES: Final = {
     "AsyncCluster": "kvraft.testing.control",
@@ -29,6 +39,7 @@ _MODULES: Final = {
     "MemberStatus": "kvraft.testing.control",
     "NoLeader": "kvraft.testing.control",
     "Server": "kvraft.testing.cluster",
+    "check_state_machine": "kvraft.testing.machines",
 }
 
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from functools import wraps
+from functools import cached_property, wraps
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar, cast, overload
 from urllib.parse import urlsplit
 
@@ -88,20 +88,34 @@ class AwaitableCluster:
 class _Secured(PortalOwner):
     """What the clients of a server or cluster need with `auth` and `tls`."""
 
-    username: str | None
-    """With `auth`, "root"; otherwise None."""
-    password: str | None
-    """With `auth`, the password of root; otherwise None."""
-    ca_file: str | None
-    """With `tls`, the path of the certificate that clients have to trust; otherwise None."""
-    cert_file: str | None
-    """With `tls="mutual"`, the path of a client certificate; otherwise None."""
-    key_file: str | None
-    """With `tls="mutual"`, the path of that certificate's key; otherwise None."""
+    _credentials: Credentials
 
-    def _set_credentials(self, credentials: Credentials) -> None:
-        self._credentials = credentials
-        self.username, self.password, self.ca_file, self.cert_file, self.key_file = credentials
+    # Not assigned, because a subclass may have its own attributes with these names.
+
+    @cached_property
+    def username(self) -> str | None:
+        """With `auth`, "root"; otherwise None."""
+        return self._credentials.username
+
+    @cached_property
+    def password(self) -> str | None:
+        """With `auth`, the password of root; otherwise None."""
+        return self._credentials.password
+
+    @cached_property
+    def ca_file(self) -> str | None:
+        """With `tls`, the path of the certificate that clients have to trust; otherwise None."""
+        return self._credentials.ca_file
+
+    @cached_property
+    def cert_file(self) -> str | None:
+        """With `tls="mutual"`, the path of a client certificate; otherwise None."""
+        return self._credentials.cert_file
+
+    @cached_property
+    def key_file(self) -> str | None:
+        """With `tls="mutual"`, the path of that certificate's key; otherwise None."""
+        return self._credentials.key_file
 
 
 class Cluster(_Secured):
@@ -170,7 +184,7 @@ class Cluster(_Secured):
             self.members = cast("tuple[str, ...]", remote.call("members"))
             self.urls = cast("tuple[str, ...]", remote.call("urls"))
             self.addresses = cast("tuple[str, ...]", remote.call("addresses"))
-            self._set_credentials(cast("Credentials", remote.call("credentials")))
+            self._credentials = cast("Credentials", remote.call("credentials"))
         except BaseException:
             self.close()
             raise
@@ -283,7 +297,7 @@ class Server(_Secured):
             tls=tls,
             quota_backend_bytes=quota_backend_bytes,
         )
-        self._set_credentials(self.cluster._credentials)
+        self._credentials = self.cluster._credentials
         self._close_action = self.cluster.close
         (self.url,) = self.cluster.urls
         (self.address,) = self.cluster.addresses

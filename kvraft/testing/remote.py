@@ -22,6 +22,7 @@ from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from functools import partial
 from io import BufferedReader, FileIO
+from numbers import Integral, Real
 from pickle import dumps, load
 from subprocess import Popen
 from typing import Final, NamedTuple, NoReturn
@@ -247,8 +248,11 @@ class RemoteCluster:
 
 def _plain(argument: object) -> object:
     """Make an argument picklable: a group of `partition` may be any iterable, even a generator."""
+    # The host may be unable to import a subclass, such as an enum.
     if isinstance(argument, str):
-        return str.__str__(argument)  # the host may be unable to import a subclass, such as an enum
+        return str.__str__(argument)
+    if not isinstance(argument, bool) and isinstance(argument, Real):
+        return int(argument) if isinstance(argument, Integral) else float(argument)
     return tuple(map(_plain, argument)) if isinstance(argument, Iterable) else argument
 
 

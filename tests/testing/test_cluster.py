@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import enum
 import gc
 import json
 import threading
@@ -161,3 +162,24 @@ def test_python_etcd_client_survives_a_leader_failure(cluster: Cluster) -> None:
     cluster.advance(30)
     with pytest.raises(etcd.EtcdKeyNotFound):
         client.read("/a", quorum=True)
+
+
+def test_numbers_of_the_callers_own_classes_reach_the_server() -> None:
+    class Seconds(float): ...
+
+    with Server() as server:
+        for seconds in (enum.IntEnum("Ttl", {"LONG": 61}).LONG, Seconds(61)):
+            server.client().set("/a", "1", ttl=60)
+            server.advance(seconds)
+            with pytest.raises(KeyNotFound):
+                server.client().get("/a")
+
+
+def test_subclass_keeps_its_own_username_and_password() -> None:
+    class Own(Server):
+        username = "alice"
+        password = property(lambda self: "secret")
+
+    with Own() as server:
+        assert (server.username, server.password, server.ca_file) == ("alice", "secret", None)
+        assert server.client().set("/a", "1").value == "1"
