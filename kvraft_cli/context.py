@@ -187,7 +187,10 @@ class Context:
         from kvraft.client.client import Client
 
         endpoints = self.endpoints()
-        tls = self._tls_context() if any(self.tls_files()) else None
+        tls = None
+        if any(self.tls_files()):
+            tls = self._tls_context
+            tls()  # reject bad files before the prompt for a password
         name, colon, password = (self.credentials() or "").partition(":")
         try:
             return Client(

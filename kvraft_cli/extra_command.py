@@ -39,7 +39,7 @@ from kvraft.client.errors import ClientError, KeyNotFound, NotADirectory, Unauth
 from kvraft.lib import system
 from kvraft.lib.cli.errors import OWN_USAGE, Failure, Usage
 from kvraft.lib.cli.flags import Command
-from kvraft.lib.cli.tls import TlsFiles, make_context, reloading_context
+from kvraft.lib.cli.tls import TlsFiles, reloading_context
 from kvraft.lib.go.durations import parse_seconds
 from kvraft.lib.system import loops
 from kvraft_cli.table import PROGRAM
@@ -349,19 +349,12 @@ def _make_client(context: Context, urls: str, login: Login, argument: str, *, sy
                 f"{argument}: {url} is the URL of a key; pass only the server's URL: {server}"
             )
     user, files = login
-    tls = make_context(files) if any(files) else None  # reports errors as etcdctl does
-    # The client reloads files, but rejects a CA file without certificates, which etcdctl accepts.
-    if tls is not None and files.ca and not tls.cert_store_stats()["x509"]:
-        files = TlsFiles("", "", "")
     try:
         return Client(
             urls,
             username=user[0],
             password=user[1],
-            tls=None if any(files) else tls,
-            ca_file=files.ca,
-            cert_file=files.cert,
-            key_file=files.key,
+            tls=reloading_context(files) if any(files) else None,
             timeout_s=max(TREE_TIMEOUT_S, context.total_timeout_s),
             connect_timeout_s=CONNECT_TIMEOUT_S,
             sync_endpoints=sync,

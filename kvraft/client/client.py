@@ -74,7 +74,7 @@ class Client(KeyMethods):
         *,
         username: str | None = None,
         password: str | None = None,
-        tls: ssl.SSLContext | None = None,
+        tls: ssl.SSLContext | ContextSource | None = None,
         ca_file: str | None = None,
         cert_file: str | None = None,
         key_file: str | None = None,
@@ -371,13 +371,16 @@ def _authorization(username: str | None, password: str | None) -> str:
 
 
 def _tls_source(
-    tls: ssl.SSLContext | None, ca_file: str | None, cert_file: str | None, key_file: str | None
+    tls: ssl.SSLContext | ContextSource | None,
+    ca_file: str | None,
+    cert_file: str | None,
+    key_file: str | None,
 ) -> ContextSource:
     """Return the source of each connection's context. Raises ValueError, OSError, ssl.SSLError."""
     if tls is not None:
         if ca_file or cert_file or key_file:
             raise ValueError("pass either a TLS context or TLS files, not both")
-        return lambda: tls
+        return tls if callable(tls) else lambda: tls  # kvraftctl loads its files itself
     if key_file and not cert_file:
         raise ValueError("cannot use key_file without cert_file")
     if not (ca_file or cert_file):

@@ -14,7 +14,8 @@ from pathlib import Path
 import pytest
 
 from kvraft.lib.cli.flags import parse
-from kvraft_cli import main
+from kvraft.testing.certificates import create_certificates
+from kvraft_cli import extra_command, main
 from kvraft_cli.context import Context
 from kvraft_cli.help_text import application_help, command_help, group_help
 from kvraft_cli.table import AUTH, COMMANDS, EXTRA_COMMANDS, GLOBAL_FLAGS, PROGRAM, Group
@@ -405,3 +406,14 @@ def test_password_is_prompted_for_only_if_username_has_no_colon(name, credential
     assert context.credentials() == credentials
     assert stdout.text() == prompted
     assert stdin.read() == ("rest" if prompted else " p w \nrest")
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("connect", [Context.client, extra_command.connect])
+def test_clients_of_lock_and_other_long_commands_follow_replaced_tls_files(tmp_path, connect):
+    files = create_certificates(tmp_path)
+    words = ["--endpoints=https://127.0.0.1:1", f"--ca-file={files.ca}"]
+    client = connect(in_memory(parse(GLOBAL_FLAGS, words).flags))
+    before = client._current_tls().get_ca_certs(binary_form=True)
+    create_certificates(tmp_path)
+    assert client._current_tls().get_ca_certs(binary_form=True) not in (before, [])

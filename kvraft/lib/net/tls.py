@@ -69,8 +69,7 @@ class ReloadingContext:
     """
 
     def __init__(self, load: Callable[[str, str, str], ssl.SSLContext], *paths: str) -> None:
-        """Pass the paths of the CA, certificate and key files to `load`. Raises TlsError."""
-        self._load = load
+        """`load` makes the first context of the CA, certificate and key files. Raises TlsError."""
         self._paths = [path and os.path.abspath(path) for path in paths]  # survives a chdir
         self._loaded_hash = self._content_hash()
         self._rejected_hash: int | None = None
@@ -80,7 +79,8 @@ class ReloadingContext:
         content_hash = self._content_hash()
         if content_hash not in (None, self._loaded_hash):
             try:
-                self._context = self._load(*self._paths)
+                # Not `load`, which may accept a half-written CA file, and trust no server.
+                self._context = client_context(*self._paths)
                 self._loaded_hash = content_hash
             except TlsError as error:
                 if content_hash != self._rejected_hash:

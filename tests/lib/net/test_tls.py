@@ -18,6 +18,7 @@ from kvraft.lib.net.tls import (
     ReloadingContext,
     TlsError,
     client_context,
+    command_context,
     default_context,
     is_certificate_rejected,
     remote_alert,
@@ -183,13 +184,14 @@ def test_local_errors_are_not_reported_as_tls_alerts() -> None:
         assert not is_certificate_rejected(error)
 
 
-def test_replaced_files_are_reloaded_once_they_are_usable(tmp_path, monkeypatch, caplog) -> None:
+@pytest.mark.parametrize("load", [client_context, command_context])
+def test_replaced_files_are_reloaded_once_usable(tmp_path, monkeypatch, caplog, load) -> None:
     old, new = (Signed(tmp_path, name, None, ca=True) for name in ("old", "new"))
     server = Signed(tmp_path, "server", new, ca=False)
     trusted = tmp_path / "trusted.pem"
     trusted.write_bytes(old.file.read_bytes())
     monkeypatch.chdir(tmp_path)
-    current = ReloadingContext(client_context, trusted.name, "", "")
+    current = ReloadingContext(load, trusted.name, "", "")
     monkeypatch.chdir("/")
     first = current()
     assert current() is first
