@@ -221,8 +221,8 @@ async def clean_up(
     file = _require_subnet_file(settings)
     interfaces = await kernel.interfaces()
     tunnel = _find_tunnel(file, interfaces)
-    if tunnel:
-        kernel.claim(tunnel)  # raises while a daemon runs, which would put everything back
+    # This raises while a daemon runs, which would put everything back.
+    kernel.claim(tunnel or str(file.subnet))
     entries = await _daemon_entries(settings, file, interfaces, tunnel, kernel, store)
     for entry in sorted(entries, key=str):
         await kernel.remove(entry)

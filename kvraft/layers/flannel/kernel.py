@@ -75,7 +75,7 @@ class Kernel:
             claim.close()
 
     def claim(self, device: str) -> None:
-        """Keep other daemons on this host from using a device while the handle is open.
+        """Keep other daemons on this host from using a device or subnet while the handle is open.
 
         Two daemons would keep undoing each other's work. The claim is an abstract socket name: it
         is local to this network namespace, and ends with the process.
@@ -87,10 +87,8 @@ class Kernel:
             claim.bind(f"\0kvraft-flanneld {device}")
         except OSError:
             claim.close()
-            raise KernelError(
-                f"another kvraft-flanneld is using {device}; stop it, or give each network its own "
-                "VNI"
-            ) from None
+            advice = "stop it" if "/" in device else "stop it, or give each network its own VNI"
+            raise KernelError(f"another kvraft-flanneld is using {device}; {advice}") from None
         self._claims[device] = claim
 
     def has_net_admin(self) -> bool:

@@ -11,6 +11,7 @@ from __future__ import annotations
 import logging
 import random
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from typing import Final
@@ -105,6 +106,9 @@ class KernelSync:
             self._forwarder.start(subnet)
         elif self._tunnel is not None:
             device = self._tunnel.name
+        else:
+            with suppress(KernelError):  # only to stop `-cleanup`: such daemons may overlap
+                self._kernel.claim(str(subnet))
         self._attachment = Attachment(
             self._interface.name,
             self._address,

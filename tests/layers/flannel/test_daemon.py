@@ -16,7 +16,7 @@ from kvraft.client.errors import CompareFailed, OutcomeUnknown, ReadFailed
 from kvraft.client.refresher import boot_time
 from kvraft.embedded.node import Node
 from kvraft.errors import CallerError
-from kvraft.layers.flannel import health, iptables
+from kvraft.layers.flannel import diagnostics, health, iptables
 from kvraft.layers.flannel.kernel import KernelError
 from kvraft.layers.flannel.leases import LeaseError, Leases
 from kvraft.layers.flannel.network_config import BackendError
@@ -445,3 +445,10 @@ async def test_ignored_config_fields_are_named(store, tmp_path, caplog):
             f"ignoring {name} in the network config: it is not supported"
             for name in ("Backend.MTU", "EnableIPv6")
         ]
+
+
+async def test_cleanup_claims_what_a_daemon_without_a_device_holds(store, kernel, tmp_path):
+    options, other = make_settings(tmp_path), FakeKernel()
+    async with running(store, kernel, options):
+        await diagnostics.clean_up(options, other, print, store)
+        assert other.claimed == kernel.claimed != ""
