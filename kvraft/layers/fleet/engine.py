@@ -27,7 +27,7 @@ from kvraft.client.errors import ClientError, LockLost
 from kvraft.client.operations import KeyOperations, rewrite
 from kvraft.client.refresher import Clock, boot_time
 from kvraft.layers.fleet import records
-from kvraft.layers.fleet.model import SHORT_ID_LENGTH
+from kvraft.layers.fleet.model import SHORT_ID_LENGTH, Unit
 from kvraft.layers.fleet.registry import MAX_CONCURRENT_WRITES, Registry
 from kvraft.layers.fleet.registry_cache import DEBOUNCE_S, RegistryCache
 from kvraft.layers.fleet.scheduler import (
@@ -226,9 +226,11 @@ class Engine:
     async def _execute(self, tasks: Sequence[Schedule | Unschedule]) -> int:
         """Execute the tasks, each unit independently; return the index of the last change."""
         units = [list(group) for _, group in groupby(tasks, key=lambda task: task.unit)]
-        return max(await asyncio.gather(*(self._move_unit(unit) for unit in units)), default=0)
+        known = self._cache.fleet().units if units else {}
+        moves = (self._move_unit(each, known.get(each[0].unit)) for each in units)
+        return max(await asyncio.gather(*moves), default=0)
 
-    async def _move_unit(self, tasks: Sequence[Schedule | Unschedule]) -> int:
+    async def _move_unit(self, tasks: Sequence[Schedule | Unschedule], unit: Unit | None) -> int:
         """Unschedule one unit, schedule it, or both."""
         index = 0
         async with self._semaphore:
@@ -239,6 +241,8 @@ class Engine:
                 kind = "schedule" if is_schedule else "unschedule"
                 change = self._registry.schedule if is_schedule else self._registry.unschedule
                 try:
+                    if unit is not None and unit.once and not is_schedule:
+                        await self._registry.end_launch(unit.name, unit.once)
                     index = await change(task.unit, task.machine)
                 except ClientError as error:
                     self.metrics.failed[kind] += 1

@@ -70,7 +70,8 @@ class Unit:
 
     `desired` is None if the registry holds an unknown value; such a unit is left alone. `target` is
     the machine it is assigned to, `started_by` the machine that reports having started it; both are
-    "" for none. A global unit has no target.
+    "" for none. A global unit has no target. `once` is 0 for a unit that starts again when it
+    moves; otherwise it is the version of the desired state that ends with the next move.
     """
 
     name: str
@@ -79,6 +80,7 @@ class Unit:
     desired: DesiredState | None = DesiredState.INACTIVE
     target: str = ""
     started_by: str = ""
+    once: int = 0
 
     def started_units(self) -> frozenset[str]:
         """Return the units that systemd starts with this one."""

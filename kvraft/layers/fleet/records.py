@@ -5,6 +5,7 @@
     job/<name>/object, target-state, target, job-state    a unit; the last has a TTL
     state/<name>, states/<name>/<machine id>              its state; both have a TTL
     lease/engine-leader, engine/version                   the leading engine
+    job/<name>/once                                       kvraft: see `Registry.launch_once`
     tail/<name>                                           kvraft: last log lines of a failed unit
     registry/id, registry/replaces                        kvraft: see `agent.TrustedRegistry`
 
@@ -56,7 +57,7 @@ class KeyLayout:
         return f"{self.root}/unit/{file_hash}"
 
     def job(self, unit: str, part: str = "") -> str:
-        """Return a unit's directory, or its `object`, `target-state`, `target` or `job-state`."""
+        """Return a unit's directory, or one of its keys, such as `object`."""
         return f"{self.root}/job/{unit}" + (f"/{part}" if part else "")
 
     def state(self, unit: str, machine: str) -> str:

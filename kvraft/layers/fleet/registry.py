@@ -55,6 +55,7 @@ class _Job(NamedTuple):
     object: KeyNode | None = None
     desired: KeyNode | None = None
     target: KeyNode | None = None
+    once: KeyNode | None = None
 
     @property
     def last_index(self) -> int:
@@ -78,6 +79,26 @@ class Registry:
     async def set_desired_state(self, name: str, desired: DesiredState) -> int:
         """Change the desired state of a unit. Raises UnknownUnit, WriteConflict."""
         return await self._write_unit(name, desired, None)
+
+    async def launch_once(self, name: str) -> int:
+        """Leave a launched unit as it is, but keep it from starting again when it moves.
+
+        The record names the version of the desired state. So a later change voids it, even if the
+        writer knows nothing of it.
+        """
+        job = await self._read_job(name)
+        if job.desired is None or job.desired.value != DesiredState.LAUNCHED:
+            return 0
+        result = await self._store.set(
+            self._keys.job(name, "once"), str(job.desired.modified_index)
+        )
+        return result.node.modified_index
+
+    async def end_launch(self, name: str, version: int) -> None:
+        """Make a unit `loaded`, unless its desired state has changed since this version."""
+        with suppress(KeyNotFound, CompareFailed):
+            key = self._keys.job(name, "target-state")
+            await self._store.compare_and_swap(key, DesiredState.LOADED, prev_index=version)
 
     async def destroy(self, name: str) -> int:
         """Remove the current version of a unit. Raises UnknownUnit, WriteConflict.
@@ -184,7 +205,7 @@ class Registry:
 
     async def _remove_leftovers(self, job: _Job) -> int:
         """Remove what is left of a destroyed unit: the next of its name must not inherit it."""
-        leftovers = [node for node in (job.desired, job.target) if node is not None]
+        leftovers = [node for node in (job.desired, job.target, job.once) if node is not None]
         return max([await self._delete(node) for node in leftovers], default=0)
 
     async def _delete(self, node: KeyNode) -> int:
@@ -202,5 +223,5 @@ class Registry:
         return result.node.modified_index
 
 
-_JOB_KEYS = ("object", "target-state", "target")
+_JOB_KEYS = ("object", "target-state", "target", "once")
 _ID_BYTES = 8

@@ -193,12 +193,14 @@ class RegistryView:
         file = self._files.get(file_hash)
         if file is None:
             raise records.InvalidRecord(f"its content, unit/{file_hash}, is missing or corrupt")
-        desired = self._value(self._keys.job(name, "target-state"))
+        desired = self._tree.files.get(self._keys.job(name, "target-state"))
+        version = 0 if desired is None else desired.modified_index
         self._units[name] = Unit(
             name,
             file,
             requirements.read(file, name),
-            DesiredState.INACTIVE if desired is None else DESIRED_STATES.get(desired),
+            DesiredState.INACTIVE if desired is None else DESIRED_STATES.get(desired.value or ""),
             self._value(self._keys.job(name, "target")) or "",
             self._value(self._keys.job(name, "job-state")) or "",
+            version if self._value(self._keys.job(name, "once")) == str(version) else 0,
         )

@@ -305,3 +305,22 @@ async def test_twelve_idle_machines_send_at_most_five_requests_per_second(store,
     assert len(store.events) == events, "refreshes wake no watcher"
     for host in hosts:
         await host.kill()
+
+
+@pytest.mark.parametrize(("restart", "expected"), [(False, "loaded"), (True, "launched")])
+async def test_unit_launched_once_is_not_started_on_its_next_machine(cluster, restart, expected):
+    cluster.add_machines("a")
+    cluster.start("a")
+    await cluster.place_two_units("a")
+    await cluster.registry.launch_once("1.service")
+    keys = [KEYS.job(name, "target-state") for name in ("1.service", "2.service")]
+    await asyncio.sleep(10)
+    assert cluster.store.nodes[keys[0]].value == "launched"
+    for desired in (DesiredState.LOADED, DesiredState.LAUNCHED) if restart else ():
+        await cluster.registry.set_desired_state("1.service", desired)
+    cluster.add_machines("b")
+    await cluster.store.delete(KEYS.machine("a"))
+    await cluster.wait_for_placement(("1.service", "2.service"), "b")
+    assert [cluster.store.nodes[key].value for key in keys] == [expected, "launched"]
+    await cluster.registry.destroy("1.service")
+    assert not [key for key in cluster.store.keys(KEYS.root) if "1.service" in key]

@@ -8,6 +8,7 @@ import pytest
 from kvraft.layers.fleet.model import DesiredState
 from kvraft.layers.fleet.process.unit_directory import UnitDirectory
 from kvraft.layers.fleet.unit_file import parse
+from tests.layers.fleet.ctl.fakes import run
 from tests.layers.fleet.hosts import Machines
 
 SLEEPER = parse("[Service]\nExecStart=/bin/sleep 1000\n")
@@ -60,3 +61,20 @@ def test_units_survive_daemon_restart_and_machine_loss(tmp_path):
         asyncio.run(two.stop())
         assert [machine["id"] for machine in machines.fleet()["machines"]] == [one.name]
         machines.until("one machine has them all", all_run)
+
+
+@pytest.mark.ci
+@pytest.mark.timeout(240)
+def test_job_that_remains_active_runs_once_although_it_moves(tmp_path):
+    runs, job = tmp_path / "runs", tmp_path / "job.service"
+    job.write_text(
+        f"[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=/bin/sh -c 'echo >>{runs}'\n"
+    )
+    with Machines(tmp_path, dict.fromkeys(("m1", "m2"), "127.0.0.1")) as machines:
+        options = f"--endpoint={machines[0].url}", "--request-timeout=20"
+        assert run(*options, "run", str(job)).code == 0
+        (unit,) = machines.fleet()["units"]
+        assert unit["desiredState"] == "launched"
+        assert run(*options, "drain", unit["machineID"]).code == 0
+        (unit,) = machines.fleet()["units"]
+        assert (unit["desiredState"], runs.read_text()) == ("loaded", "\n")

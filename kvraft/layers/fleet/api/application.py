@@ -154,6 +154,7 @@ def application(
     app.router.add_get(f"{unit}/status", output.status)
     app.router.add_get(f"{unit}/journal", output.journal)
     app.router.add_get(f"{unit}/tail", api.tail)
+    app.router.add_put(f"{unit}/once", api.launch_once)
     app.router.add_route("*", "/{path:.*}", api.fleet_v1)
     return app
 
@@ -203,6 +204,11 @@ class RegistryHandlers:
         if text is None:
             raise RequestRejected(HTTPStatus.NOT_FOUND, "no log lines are stored for this unit")
         return web.Response(text=text)
+
+    async def launch_once(self, request: web.Request) -> web.Response:
+        await self._check_store()
+        await self._registry.launch_once(request.match_info["name"])
+        return web.Response(status=HTTPStatus.NO_CONTENT)
 
     async def _check_store(self) -> None:
         """Raise RequestRejected if the store is unreachable; wait briefly for the first view."""

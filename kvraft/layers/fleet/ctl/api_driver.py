@@ -86,6 +86,9 @@ class ApiDriver:
     def set_desired_state(self, name: str, desired: DesiredState) -> None:
         self._request("PUT", _unit_path(name), body={"name": name, "desiredState": desired})
 
+    def launch_once(self, name: str) -> None:
+        _raise_for_status(self._exchange("PUT", f"{KVRAFT_ROOT}{_unit_path(name)}/once"))
+
     def destroy(self, name: str) -> None:
         self._request("DELETE", _unit_path(name))
 

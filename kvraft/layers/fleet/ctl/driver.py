@@ -52,6 +52,9 @@ class Driver(Protocol):
     def set_desired_state(self, name: str, desired: DesiredState) -> None:
         """Change the desired state of a unit."""
 
+    def launch_once(self, name: str) -> None:
+        """Keep a launched unit from starting again when it moves; older daemons reject this."""
+
     def destroy(self, name: str) -> None:
         """Remove a unit, which stops it."""
 

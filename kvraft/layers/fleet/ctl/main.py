@@ -30,24 +30,25 @@ def main(argv: Sequence[str] | None = None) -> NoReturn:
 
 
 class _Terminated(BaseException):
-    """SIGTERM has arrived."""
+    """A signal has arrived; the argument is its number."""
 
 
 def _run_until_terminated(
     words: Sequence[str], stdin: TextIO, stdout: TextIO, stderr: TextIO
 ) -> int:
-    """Unwind on SIGTERM as on Ctrl-C: a canceled `restart` must not leave its unit stopped."""
+    """Unwind on SIGTERM and SIGHUP as on Ctrl-C: `restart` must not leave its unit stopped."""
 
     def on_signal(number: int, _frame: object) -> None:
         signal.signal(number, signal.SIG_DFL)  # a second one ends the process at once
-        raise _Terminated
+        raise _Terminated(number)
 
-    if signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
-        signal.signal(signal.SIGTERM, on_signal)
+    for number in (signal.SIGTERM, getattr(signal, "SIGHUP", signal.SIGTERM)):  # not on Windows
+        if signal.getsignal(number) == signal.SIG_DFL:
+            signal.signal(number, on_signal)
     try:
         return run(words, stdin, stdout, stderr)
-    except _Terminated:
-        signal.raise_signal(signal.SIGTERM)
+    except _Terminated as terminated:
+        signal.raise_signal(terminated.args[0])
         raise
 
 

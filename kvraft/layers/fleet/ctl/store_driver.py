@@ -71,6 +71,9 @@ class StoreDriver:
         _check_not_template(name, desired)
         self._call(self._registry.set_desired_state, name, desired)
 
+    def launch_once(self, name: str) -> None:
+        self._call(self._registry.launch_once, name)
+
     def destroy(self, name: str) -> None:
         self._call(self._registry.destroy, name)
 

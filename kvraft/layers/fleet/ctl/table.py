@@ -289,9 +289,9 @@ COMMANDS: Final[tuple[Command, ...]] = (
             Flag(("lines", "n"), INT, "number of log lines to show", "10"),
             _SSH_PORT,
         ),
-        "The exit status is that of the unit's main process. The finished unit is stopped, so\n"
-        "that it does not run again on another machine. It stays launched, with a warning, after\n"
-        "a timeout or an interrupt, with RemainAfterExit=, or if a launched unit requires it.",
+        "The exit status is that of the unit's main process. After a timeout or an interrupt, the\n"
+        "unit keeps running. Once this command has ended, the unit does not start again when it\n"
+        "moves to another machine.",
         ("run --rm backup.service",),
         ours=True,
     ),

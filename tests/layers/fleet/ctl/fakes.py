@@ -38,6 +38,7 @@ class FakeFleet:
         self.final_states = {}
         self.down = ""
         self.leader = ""
+        self.launched_once = set()
         self.tails = {}
         self.statuses = {}
         self.now_s = 0.0
@@ -83,6 +84,10 @@ class FakeFleet:
         if names.split(name).is_template and desired is not DesiredState.INACTIVE:
             raise DriverError(f'googleapi: Error 400: cannot activate template "{name}"')
         self.units[name] = replace(self.units[name], desired=desired)
+
+    def launch_once(self, name):
+        self._check()
+        self.launched_once.add(name)
 
     def destroy(self, name):
         self._check()

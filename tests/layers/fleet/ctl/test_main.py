@@ -158,7 +158,7 @@ def test_completion_rejects_unknown_shell():
 
 
 TERMINATED_RESTART = """
-import os, signal
+import os, signal, sys
 from kvraft.layers.fleet.ctl import main
 from tests.layers.fleet.ctl.fakes import FakeFleet
 
@@ -166,8 +166,9 @@ class Terminated(FakeFleet):
     def set_desired_state(self, name, desired):
         os.write(1, f"{desired} ".encode())
         if desired == "loaded":
-            signal.raise_signal(signal.SIGTERM)
+            signal.raise_signal(int(sys.argv[1]))
 
+signal.signal(signal.SIGHUP, signal.SIG_DFL)  # the tests may run under nohup
 fleet = Terminated()
 fleet.run("a.service")
 main._connect = lambda *_: fleet
@@ -176,7 +177,8 @@ main.main(["restart", "a"])
 
 
 @pytest.mark.ci
-def test_terminated_restart_does_not_leave_its_unit_stopped():
-    command = [sys.executable, "-c", TERMINATED_RESTART]
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
+def test_terminated_restart_does_not_leave_its_unit_stopped(number):
+    command = [sys.executable, "-c", TERMINATED_RESTART, str(int(number))]
     ran = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert (ran.returncode, ran.stdout) == (-signal.SIGTERM, "loaded launched ")
+    assert (ran.returncode, ran.stdout) == (-number, "loaded launched ")

@@ -166,7 +166,7 @@ def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
             context.driver.set_desired_state(name, DesiredState.LAUNCHED)
         else:
             context.driver.create(name, file, DesiredState.LAUNCHED)
-    has_run = None
+    is_stopped = False
     try:
         has_run = _wait_until_ended(context, name, flags.seconds("timeout"))
         fleet = read_fleet(context)
@@ -177,46 +177,44 @@ def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
             status = reader.status_text(fleet, unit)
         finally:
             if not flags.boolean("rm"):
-                _retire(context, fleet, unit, has_run or bool(_SIGNS_OF_A_RUN.search(status)))
+                has_run = has_run or bool(_SIGNS_OF_A_RUN.search(status))
+                is_stopped = _stop_finished(context, fleet, unit, has_run)
         code = _exit_status(fleet, name, status)
         reader.journal(fleet, unit, {"lines": str(flags.number("lines")), "output": "cat"})
     finally:  # also after Ctrl-C
         if flags.boolean("rm"):
             with on_driver_error(f"Error changing {name}"):
                 context.driver.destroy(name)
-        elif has_run is None:
-            _warn_still_launched(context, name, "it was not seen to finish")
+        elif not is_stopped:
+            _prevent_rerun(context, name)
     return code
 
 
-def _retire(context: Context, fleet: Fleet, unit: Unit, has_run: bool) -> None:
-    """Make a finished job `loaded`: a launched unit starts again on each machine that gets it."""
-    if reason := _reason_not_to_stop(fleet, unit, has_run):
-        _warn_still_launched(context, unit.name, reason)
-        return
-    with on_driver_error(f"Error stopping {unit.name}, which has finished but may run again"):
-        context.driver.set_desired_state(unit.name, DesiredState.LOADED)
-
-
-def _reason_not_to_stop(fleet: Fleet, unit: Unit, has_run: bool) -> str:
-    """Explain why a stop would do more than mark the job as finished; empty if it would not."""
+def _stop_finished(context: Context, fleet: Fleet, unit: Unit, has_run: bool) -> bool:
+    """Make a job `loaded`, unless the stop would do more than mark it as finished."""
     state = fleet.states.get((unit.name, unit.target))
     if state is not None and state.active == "active":  # a stop would run ExecStop=
-        return "it remains active after its exit"
+        return False
     if not has_run and unit.ordered_after():  # a stop would cancel a start that is still queued
-        return "it may still be waiting for other units"
-    for name, other in sorted(fleet.units.items()):
+        return False
+    for other in fleet.units.values():
         is_here = other.needs.is_global or other.target == unit.target
         if is_here and other.desired is DesiredState.LAUNCHED and unit.name in other.bound_to():
-            return f"{name} would stop with it"
-    return ""
+            return False
+    with on_driver_error(f"Error stopping {unit.name}, which has finished"):
+        context.driver.set_desired_state(unit.name, DesiredState.LOADED)
+    return True
 
 
-def _warn_still_launched(context: Context, name: str, reason: str) -> None:
-    context.warn(
-        f"{name} stays launched, because {reason}. It runs again if it moves to another "
-        f"machine; to prevent that: fleetctl stop {name}"
-    )
+def _prevent_rerun(context: Context, name: str) -> None:
+    """Keep a job that stays launched from starting on each machine that gets it."""
+    try:
+        context.driver.launch_once(name)
+    except DriverError as error:
+        context.warn(
+            f"{name} runs again if it moves to another machine ({error}); to prevent that: "
+            f"fleetctl stop {name}"
+        )
 
 
 def _wait_until_ended(context: Context, name: str, timeout_s: float) -> bool:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvraft.layers.fleet.ctl.driver import UnitStatus
+from kvraft.layers.fleet.ctl.driver import DriverError, UnitStatus
 from kvraft.layers.fleet.model import DesiredState, Machine
 from tests.layers.fleet.ctl.fakes import FakeFleet, fleetctl
 
@@ -151,12 +151,9 @@ def test_run_times_out_and_leaves_job_launched(fleet, files):
     assert result == (
         1,
         "",
-        (
-            "job.service stays launched, because it was not seen to finish. It runs again "
-            "if it moves to another machine; to prevent that: fleetctl stop job.service\n"
-            "job.service is not finished after 10 s: on aaaaaaaa.../10.0.0.1, active (running)\n"
-        ),
+        "job.service is not finished after 10 s: on aaaaaaaa.../10.0.0.1, active (running)\n",
     )
+    assert fleet.launched_once == {"job.service"}
     result = fleetctl(fleet, "run", "job.service")
     assert (
         result.err == "job.service is already launched; first run: fleetctl destroy job.service\n"
@@ -193,11 +190,8 @@ def test_finished_job_is_not_started_on_its_next_machine(fleet, files, end):
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize(
-    ("end", "reason"),
-    [(("active", "exited"), "it remains active"), (("inactive", "dead"), "app.service would stop")],
-)
-def test_run_does_not_stop_a_job_whose_stop_has_effects(files, end, reason):
+@pytest.mark.parametrize("end", [("active", "exited"), ("inactive", "dead")])
+def test_run_does_not_stop_a_job_whose_stop_has_effects(files, end):
     fleet = FakeFleet(Machine("aaaaaaaa11", "10.0.0.1"))
     (files / "app.service").write_text("[Unit]\nRequires=job.service\n[Service]\nExecStart=/a\n")
     (files / "job.service").write_text("[Service]\nExecStart=/bin/job\n")
@@ -205,7 +199,7 @@ def test_run_does_not_stop_a_job_whose_stop_has_effects(files, end, reason):
     fleet.statuses["job.service"] = UnitStatus("", 3)
     fleetctl(fleet, "start", "app")
     result = fleetctl(fleet, "run", "job")
-    assert (result.code, f"stays launched, because {reason}" in result.err) == (0, True)
+    assert (result.code, fleet.launched_once) == (0, {"job.service"})
     assert fleet.units["job.service"].desired is DesiredState.LAUNCHED
 
 
@@ -219,7 +213,7 @@ def test_run_neither_ends_nor_stops_a_job_that_waits_for_another_unit(files):
     (files / "job.service").write_text("[Unit]\nAfter=db.service\n[Service]\nExecStart=/bin/job\n")
     assert "is not finished after 9 s" in fleetctl(fleet, "run", "--rm", "--timeout=9s", "job").err
     fleet.destroy("db.service")
-    assert "stays launched" in fleetctl(fleet, "run", "job").err
+    fleetctl(fleet, "run", "job")
     assert fleet.units["job.service"].desired is DesiredState.LAUNCHED
 
 
@@ -231,3 +225,13 @@ def test_run_does_not_report_the_outcome_of_a_destroyed_run(fleet, files):
     assert fleetctl(fleet, "run", "--rm", "job").code == 1
     fleet.final_states["job.service"] = ("loaded", "inactive", "dead")
     assert fleetctl(fleet, "run", "--rm", "job").code == 0
+
+
+def test_run_warns_if_the_daemon_cannot_prevent_a_rerun(fleet, files):
+    def reject(_name):
+        raise DriverError("Error 404")
+
+    fleet.launch_once = reject
+    (files / "job.service").write_text("[Service]\nExecStart=/bin/job\n")
+    result = fleetctl(fleet, "run", "--timeout=1s", "job")
+    assert "job.service runs again if it moves to another machine (Error 404)" in result.err
