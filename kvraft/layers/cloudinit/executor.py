@@ -5,6 +5,7 @@ With `--root`, symbolic links are resolved inside that directory, and no command
 
 from __future__ import annotations
 
+import hashlib
 import os
 import re
 import stat
@@ -14,7 +15,7 @@ from contextlib import ExitStack, suppress
 from typing import Final, NamedTuple
 
 from kvraft.errors import CallerError
-from kvraft.layers.cloudinit.plan import DEFAULT_MODE, Mask, RunCommand, Step, Unmask, Write
+from kvraft.layers.cloudinit.plan import DEFAULT_MODE, Mask, RunCommand, Step, Unmask, Write, encode
 from kvraft.lib.atomic_file import AtomicFile, file_error
 
 MAX_HOST_FILE_BYTES: Final = 64 << 20  # read from the host; /etc/passwd is the longest
@@ -134,6 +135,8 @@ def _check_destination(step: Write, tree: RootDirectory, all_paths: set[str]) ->
     path = parent = _destination(step, tree)
     if os.path.isdir(path) and not os.path.islink(path):
         raise ApplyError(f"write {step.path}: is a directory")
+    if step.append and os.path.exists(path) and not tree.read_file(step.path):
+        raise ApplyError(f"append to {step.path}: not a regular file")  # it would be replaced
     while not os.path.isdir(parent := os.path.dirname(parent)):
         if parent in all_paths or os.path.lexists(parent):
             raise ApplyError(f"mkdir {parent}: file exists")
@@ -148,19 +151,15 @@ def apply(steps: Sequence[Step], tree: RootDirectory, report: Callable[[str], No
     for obstacle in find_obstacles(steps, tree):
         raise obstacle
     planned: dict[str, _File] = {}
-    complete = _already_appended(steps, tree)
     with ExitStack() as files:
         staged = {
-            index: _stage(step, tree, files, planned, complete)
+            index: _stage(step, tree, files, planned)
             for index, step in enumerate(steps)
             if isinstance(step, Write)
         }
         for index, step in enumerate(steps):
             if isinstance(step, Write):
                 staged[index].replace()
-                if step.append and _destination(step, tree) in complete:
-                    report(f"{step}: the file already has this content")
-                    continue
             elif isinstance(step, Mask | Unmask):
                 if not _set_mask(step, tree):
                     continue
@@ -174,22 +173,15 @@ def apply(steps: Sequence[Step], tree: RootDirectory, report: Callable[[str], No
 
 
 def _stage(
-    step: Write,
-    tree: RootDirectory,
-    files: ExitStack,
-    planned: dict[str, _File],
-    complete: set[str],
+    step: Write, tree: RootDirectory, files: ExitStack, planned: dict[str, _File]
 ) -> AtomicFile:
-    """Write the new file beside the old one.
-
-    `planned` has the results of earlier steps, and `complete` the files that need no addition.
-    """
+    """Write the new file beside the old one; `planned` has the results of earlier steps."""
     path = _destination(step, tree)
     _make_directories(os.path.dirname(path), files)
     base, content = _File(b"", DEFAULT_MODE), step.content
     if step.append:
         base = planned.get(path) or tree.read_file(step.path) or base
-        content = base.content if path in complete else base.content + content
+        content = base.content + content
     uid, gid = _resolve_owner(step, tree)
     planned[path] = _File(
         content,
@@ -202,27 +194,39 @@ def _stage(
     return staged
 
 
-def _already_appended(steps: Sequence[Step], tree: RootDirectory) -> set[str]:
-    """Return the files that have all that the plan appends: it is applied at every boot."""
+def append_once(steps: Sequence[Step], tree: RootDirectory, workspace: str) -> list[Step]:
+    """Empty the additions that a file already has, since a document is applied at every boot.
+
+    Whole lines are recognized in the file. Anything else may be there by chance, like `80` in
+    `8080`, and counts only if a record in the workspace shows that a run has appended it.
+    """
     by_path: dict[str, list[Write]] = {}
     for step in steps:
         if isinstance(step, Write):
-            by_path.setdefault(_destination(step, tree), []).append(step)
-    return {
-        path
-        for path, group in by_path.items()
-        if all(step.append for step in group)
-        and (file := tree.read_file(group[0].path))
-        and _has_addition(file.content, b"".join(step.content for step in group))
-    }
+            with suppress(ApplyError):  # `find_obstacles` reports it
+                by_path.setdefault(_destination(step, tree), []).append(step)
+    emptied: dict[int, Write] = {}
+    records: list[Write] = []
+    for group in by_path.values():
+        if not all(step.append for step in group):
+            continue
+        path, addition = group[0].path, b"".join(step.content for step in group)
+        content = b""
+        with suppress(CallerError):  # likewise
+            content = file.content if (file := tree.read_file(path)) else b""
+        name = hashlib.sha256(encode(f"{path}\0") + addition).hexdigest()
+        record = Write(f"{workspace}/appended/{name}", encode(f"{path}\n"), 0o600)
+        if _has_lines(content, addition) or (addition in content and tree.read(record.path)):
+            emptied |= {id(step): step._replace(content=b"") for step in group}
+        elif not _has_lines(content + addition, addition):
+            records.append(record)
+    # Records first: one without its addition is harmless, but the reverse would append twice.
+    return [*records, *(emptied.get(id(step), step) for step in steps)]
 
 
-def _has_addition(content: bytes, addition: bytes) -> bool:
-    """Whether an earlier run has appended this; a commented-out copy of a line does not count."""
-    if b"\n" + addition.strip(b"\n") + b"\n" in b"\n" + content + b"\n":
-        return addition in content
-    start_of_line = content.removesuffix(addition).rpartition(b"\n")[2]
-    return content.endswith(addition) and not start_of_line.lstrip().startswith((b"#", b";"))
+def _has_lines(content: bytes, addition: bytes) -> bool:
+    lines = b"\n" + addition.strip(b"\n") + b"\n"
+    return addition in content and lines in b"\n" + content + b"\n"
 
 
 def _make_directories(path: str, files: ExitStack) -> None:

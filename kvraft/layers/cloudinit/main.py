@@ -49,7 +49,7 @@ Configure a host from a cloud-config: write its files, and install and start its
   --validate           only check the document; exit with status 1 on any error or warning
   --root DIR           write files under this directory, and do not run commands
   --dry-run            print the steps without executing them
-  --workspace DIR      directory for saving scripts (default: /var/lib/coreos-cloudinit)
+  --workspace DIR      directory for scripts and state (default: /var/lib/coreos-cloudinit)
   --ignore-failure     exit with status 0 even if the document is invalid
   --version, --help
 $private_ipv4 and $public_ipv4 expand to $COREOS_PRIVATE_IPV4 and $COREOS_PUBLIC_IPV4.
@@ -117,6 +117,9 @@ def main(argv: list[str] | None = None) -> None:
 
 def run(settings: CloudinitSettings, environ: Mapping[str, str]) -> int:
     """Validate or apply the document, and return the exit code. Raises CallerError."""
+    for flag, value in (("oem", settings.oem), ("ssh-key-name", settings.ssh_key_name)):
+        if value:
+            _print_error(f"{validator.WARNING}: --{flag} is not supported, and is ignored")
     text = _read_document(settings.from_file)
     # Only a warning, even with --validate: documents are usually validated on another machine.
     for line, name in cloud_config.find_unset_variables(text, environ):
@@ -141,7 +144,8 @@ def run(settings: CloudinitSettings, environ: Mapping[str, str]) -> int:
     for step in steps:
         if isinstance(step, NotApplied):
             _print_error(str(step))
-    todo = [step for step in steps if not isinstance(step, NotApplied)]
+    todo: list[Step] = [step for step in steps if not isinstance(step, NotApplied)]
+    todo = executor.append_once(todo, tree, settings.workspace)
     if settings.validate:
         return 1 if _report_obstacles(text, todo, tree) or findings else 0
     if settings.dry_run:

@@ -80,7 +80,9 @@ class Write(NamedTuple):
     append: bool = False
 
     def __str__(self) -> str:
-        return f"{'append to' if self.append else 'write'} {self.path}"
+        if self.append:
+            return f"append to {self.path}{'' if self.content else ': nothing to add'}"
+        return f"write {self.path}"
 
 
 class Mask(NamedTuple):

@@ -539,6 +539,9 @@ def apply_files(tmp_path, *files, args=()):
         (b"b\nc\n", ["b\n"], b"b\nc\n"),
         (b"a {\n}\n", ["b {\n", "}\n"], b"a {\n}\nb {\n}\n"),
         (b"port=8080\n", ["port=80"], b"port=8080\nport=80"),
+        (b"110.0.0.1 db\n", ["10.0.0.1 db\n"], b"110.0.0.1 db\n10.0.0.1 db\n"),
+        (b"8080", ["80"], b"808080"),
+        (b"# a", ["b\n"], b"# ab\n"),
         (b"", ["}\n", "b\n", "}\n"], b"}\nb\n}\n"),
     ],
 )
@@ -601,3 +604,20 @@ def test_validate_checks_ignition_as_the_run_does(tmp_path, capsys, version, sta
 def test_file_without_a_path_is_named(tmp_path, capsys):
     assert apply_files(tmp_path, {"content": "a"}, args=["--validate"]) == 0
     assert "not applied: line 2: the file has no path" in capsys.readouterr().err
+
+
+@pytest.mark.unix
+@pytest.mark.parametrize("args", [["--validate"], []])
+def test_append_does_not_replace_a_special_file_behind_a_link(tmp_path, capsys, args):
+    (tmp_path / "root").mkdir()
+    os.mkfifo(tmp_path / "root/pipe")
+    (tmp_path / "root/link").symlink_to("/pipe")
+    assert apply_files(tmp_path, {"path": "/link", "content": "a", "append": True}, args=args) == 1
+    assert "append to /link: not a regular file" in capsys.readouterr().err
+    assert (tmp_path / "root/pipe").is_fifo()
+
+
+@pytest.mark.parametrize("flag", ["--oem", "--ssh-key-name"])
+def test_ignored_flag_is_named(tmp_path, capsys, flag):
+    assert apply_files(tmp_path, {"path": "/a"}, args=["--validate", flag, "x"]) == 0
+    assert capsys.readouterr().err == f"warning: {flag} is not supported, and is ignored\n"
