@@ -163,17 +163,13 @@ def _report_obstacles(text: str, steps: Sequence[Step], tree: RootDirectory) -> 
     """
     is_script = text.startswith("#!")
     accounts = set() if is_script else cloud_config.new_accounts(document.parse(text))
-    fails = False
-    for error in executor.find_obstacles(steps, tree):
-        if isinstance(error, executor.UnknownOwner) and error.name in accounts:
-            _print_error(f"{validator.ERROR}: {error}; users are not created, so create it first")
-            fails = True
-        elif tree.is_this_host:
-            _print_error(f"{validator.WARNING}: on this host: {error}")
-        else:
-            _print_error(f"{validator.ERROR}: {error}")
-            fails = True
-    return fails
+    level = f"{validator.WARNING}: on this host" if tree.is_this_host else validator.ERROR
+    errors = list(executor.find_obstacles(steps, tree))
+    for error in errors:
+        is_listed = isinstance(error, executor.UnknownOwner) and error.name in accounts
+        advice = "; users are not created, so the run fails unless it exists" if is_listed else ""
+        _print_error(f"{level}: {error}{advice}")
+    return bool(errors) and not tree.is_this_host
 
 
 def validate(text: str, is_read_only: Callable[[str], bool] = lambda _path: False) -> list[Finding]:

@@ -582,15 +582,15 @@ def test_checks_reject_what_the_run_rejects(tmp_path, capsys, args, file, messag
     assert not os.listdir(tmp_path / "root")
 
 
-@pytest.mark.parametrize(("users", "status"), [("", 0), ("users: [{name: no-such-user}]\n", 1)])
-def test_validate_on_another_host_fails_only_for_an_owner_that_the_document_creates(
-    tmp_path, capsys, users, status
-):
+@pytest.mark.parametrize("users", ["", "users: [{name: no-such-user}]\n"])
+def test_validate_only_warns_of_an_owner_that_the_target_host_may_have(tmp_path, capsys, users):
     document = tmp_path / "owner.yml"
     files = [{"path": str(tmp_path / "a"), "owner": "no-such-user"}]
     document.write_text(f"#cloud-config\n{users}write_files: {json.dumps(files)}\n")
-    assert run("--from-file", document, "--validate") == status
-    assert "no-such-user not found" in capsys.readouterr().err
+    assert run("--from-file", document, "--validate") == 0
+    errors = capsys.readouterr().err
+    assert "no-such-user not found" in errors
+    assert ("users are not created" in errors) == bool(users)
 
 
 @pytest.mark.parametrize(("version", "status"), [("2.0.0", 0), ("3.3.0", 1)])
