@@ -398,6 +398,8 @@ class Restorer:
             node: Node
             if len(row) == 5:
                 _, value, modified, created, expiration_ns = row
+                if type(created) is int and created == modified:
+                    created = modified  # one object, as before the snapshot
                 node = File(
                     name,
                     _require_bytes(value),

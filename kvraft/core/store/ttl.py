@@ -23,7 +23,8 @@ class Expirations:
     __slots__ = ("_buckets", "_heap")
 
     def __init__(self) -> None:
-        self._buckets: dict[int, dict[bytes, Node]] = {}
+        # A bucket begins as a pair of path and node: a dict of one key is as large as the node.
+        self._buckets: dict[int, dict[bytes, Node] | tuple[bytes, Node]] = {}
         self._heap: list[int] = []
 
     def __bool__(self) -> bool:
@@ -33,10 +34,13 @@ class Expirations:
         """Add a node that has an expiration."""
         expiration_ns = node.expiration_ns
         bucket = self._buckets.get(expiration_ns)
-        if bucket is not None:
+        if isinstance(bucket, dict):
             bucket[path] = node
             return
-        self._buckets[expiration_ns] = {path: node}
+        if bucket is not None:
+            self._buckets[expiration_ns] = {bucket[0]: bucket[1], path: node}
+            return
+        self._buckets[expiration_ns] = (path, node)
         heappush(self._heap, expiration_ns)
         # Each renewal of a key leaves a stale heap entry, which remains until it is due.
         if len(self._heap) > 2 * len(self._buckets) + 1024:
@@ -46,17 +50,21 @@ class Expirations:
     def cancel(self, path: bytes, node: Node) -> None:
         """Forget a node that is leaving the tree, or is about to get another expiration."""
         bucket = self._buckets.get(node.expiration_ns)
-        if bucket is not None and bucket.get(path) is node:
-            del bucket[path]
-            if not bucket:
-                del self._buckets[node.expiration_ns]
+        if isinstance(bucket, dict):
+            if bucket.get(path) is node:
+                del bucket[path]
+                if not bucket:
+                    del self._buckets[node.expiration_ns]
+        elif bucket is not None and bucket[1] is node and bucket[0] == path:
+            del self._buckets[node.expiration_ns]
 
     def release(self, budget: int) -> int:
         """Free up to `budget` entries of a replaced store; return the rest of the budget."""
         heap, buckets = self._heap, self._buckets
         while heap and budget > 0:
             budget -= 1
-            if bucket := buckets.get(heap[-1]):
+            bucket = buckets.get(heap[-1])
+            if isinstance(bucket, dict) and bucket:
                 bucket.popitem()
             else:
                 buckets.pop(heap.pop(), None)
@@ -73,8 +81,9 @@ class Expirations:
         """Take out the due keys one by one, ordered by expiration, then by path."""
         while (first_ns := self.earliest_ns()) is not None and first_ns <= now_ns:
             bucket = self._buckets[first_ns]
-            for path in sorted(bucket):
+            nodes = bucket if isinstance(bucket, dict) else {bucket[0]: bucket[1]}
+            for path in sorted(nodes):
                 # Removing an earlier one of the same bucket may have cancelled this one.
-                if (node := bucket.get(path)) is not None:
+                if (node := nodes.get(path)) is not None:
                     self.cancel(path, node)
                     yield path, node

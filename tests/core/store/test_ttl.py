@@ -43,6 +43,15 @@ def test_cancelling_a_replaced_node_keeps_the_new_expiration() -> None:
     assert list(expirations.due(5)) == [(b"/a", new)]
 
 
+def test_cancelling_a_key_without_an_entry_keeps_the_only_key_of_its_bucket() -> None:
+    expirations, node = Expirations(), file(5)
+    expirations.add(b"/a", node)
+    expirations.cancel(b"/a", file(5))
+    expirations.cancel(b"/b", node)
+    assert list(expirations.due(5)) == [(b"/a", node)]
+    assert not expirations
+
+
 def test_repeated_renewal_does_not_grow_the_heap() -> None:
     expirations = Expirations()
     node = file(1)
