@@ -220,6 +220,7 @@ class MvccRestorer:
         self.store.alarms = [AlarmMember(*_integers(alarm)) for alarm in alarms]
         self.is_complete = False
         self.in_bulk = False  # index the history with the last section: faster, but one long call
+        self._is_discarding = False
         self._deferred: list[KeyValue] = []
         self._last_revision = 0  # of the second run so far
         self._row_count = 0
@@ -237,6 +238,8 @@ class MvccRestorer:
         if kind == RECORDS:
             keyspace = self.store.keyspace
             records = [self._read_record(row) for row in rows]
+            if self._is_discarding:
+                return
             if self.in_bulk and records and records[0].mod_revision > keyspace.compacted:
                 self._deferred.extend(records)
             else:
@@ -249,6 +252,13 @@ class MvccRestorer:
                 self.store.leases.put(lease)
             else:
                 self._add_auth_row(kind, row)
+
+    def discard(self) -> None:
+        """Continue with a store that lacks the keys and leases so far, and keep no more keys."""
+        keyspace, auth = self.store.keyspace, self.store.auth
+        self.store = MvccStore(KeySpace(keyspace.revision, keyspace.compacted))
+        self.store.auth = auth
+        self._is_discarding = True
 
     def _validate_references(self) -> None:
         """Each role of a user, and each lease of a key, must exist."""

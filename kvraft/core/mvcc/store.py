@@ -300,6 +300,13 @@ class MvccStore:
 
     # --- freeing memory --------------------------------------------------------------------
 
+    def without_keys(self) -> MvccStore:
+        """Return a store with this one's revision, alarms and users, but no keys or leases."""
+        revision = self.keyspace.revision
+        store = MvccStore(KeySpace(revision, revision), Leases(self.leases.clock))
+        store.alarms, store.auth = self.alarms, self.auth
+        return store
+
     def take_over(self, old: MvccStore) -> None:
         """Adopt the memory of the store that this one replaces; `reclaim` frees it when unused."""
         old._unfinished = None  # it refers to `old`, and the server does not collect cycles

@@ -134,7 +134,10 @@ class ReadSource(Protocol):
 
 
 class Readiness:
-    """Decides when a member that has just started may serve clients. Once ready, it stays so."""
+    """Decides when a member that has just started may serve clients.
+
+    Once ready, it stays so, except while `is_loading`.
+    """
 
     def __init__(self, replica: ReadSource, core: RaftCore, leader_deadline_ns: int) -> None:
         """`leader_deadline_ns`: the monotonic time by which a leader should have appeared."""
@@ -142,6 +145,7 @@ class Readiness:
         self._leader_deadline_ns = leader_deadline_ns
         self._recovered_commit = core.commit
         self._recovered_last = core.log.last
+        self.is_loading = False  # a received snapshot; the store may lack its keys meanwhile
         self._accepting = False
         self._auth_is_current = False
         self._catching_up = False  # the read barrier of `catch_up` is pending
@@ -173,7 +177,7 @@ class Readiness:
             self._auth_is_current = self.accepting() and (
                 self._caught_up or self._may_serve_without_leader()
             )
-        return self._auth_is_current
+        return self._auth_is_current and not self.is_loading
 
     def _may_serve_without_leader(self) -> bool:
         """True if no leader has appeared in time. Ticks measure that, so a pause does not count.

@@ -101,6 +101,7 @@ LEADER_FAILED = TIMED_OUT + ", possibly due to previous leader failure"
 CONNECTION_LOST = TIMED_OUT + ", possibly due to connection lost"
 STOPPED = "etcdserver: server stopped"
 OVERLOADED = "etcdserver: too many requests"
+LOADING = "etcdserver: the member is loading a snapshot"
 DISK_FULL = "etcdserver: no space left on the device of the data directory"
 
 _WITH_LOG_TIME = (Heartbeat, HeartbeatReply, PreVoteReply, VoteReply)
@@ -129,6 +130,7 @@ class ReplicaSettings(NamedTuple):
     max_pending_bytes: int = limits.MAX_PENDING_BYTES
     max_retained_bytes: int = 0  # old data that only slow readers keep; 0: no limit
     min_quota_bytes: int = 0  # of each API, if they share `quota_bytes`; 0: each has its own quota
+    memory_limit_bytes: int = 0  # of the process; 0: none, or an application owns the process
 
 
 class Replica:
@@ -449,6 +451,8 @@ class Replica:
 
     def take_work(self) -> Work | None:
         """Return the pending work; None if there is none."""
+        if self.readiness.is_loading and (loaded := self.snapshots.take_loaded()) is not None:
+            return Work([], loaded, [])
         # Requests that are rejected here and reauthorized return to these queues. So the caller
         # must call again after each step, even if the step put nothing into the core.
         progressed = self._renewals.work()
@@ -476,6 +480,8 @@ class Replica:
             self._reads.release(self.applied_index)
         send: list[Frame] = [*self._send, *ready.messages] if self._send else list(ready.messages)
         self._send = []
+        if self.readiness.is_loading and self.snapshots.hold(ready.persist):
+            return Work(send, None, ready.committed)
         return Work(send, ready.persist, ready.committed)
 
     def persisted(self, persist: Persist) -> list[Message]:

@@ -7,7 +7,7 @@ Invariant: at most one local snapshot is being written, and its frozen view is c
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from kvraft.core.raft.entry import SnapshotMeta
@@ -17,6 +17,8 @@ from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
 if TYPE_CHECKING:
     from kvraft.core.raft.core import RaftCore
     from kvraft.core.raft.message import InstallSnapshot
+    from kvraft.core.raft.ready import Persist
+    from kvraft.core.replica.reads import Readiness
     from kvraft.core.replica.retention import LogRetention
     from kvraft.core.store.snapshot import SnapshotView
     from kvraft.core.store.store import Store
@@ -35,6 +37,7 @@ class AppliedState(Protocol):
     store: Store
     applied_index: int
     applied_term: int
+    readiness: Readiness
 
 
 class Snapshots:
@@ -52,12 +55,14 @@ class Snapshots:
         self._view: SnapshotView | None = None  # of the running snapshot, once that is open
         self._lacks_v3 = False  # so an earlier release would start on a log that it cannot read
         self._received: dict[SnapshotMeta, Store] = {}  # not installed yet
+        self._held: Persist | None = None  # it adopts the snapshot that is being loaded
+        self.count_v3_calls: Callable[[], int] | None = None  # that may still read the store
 
     # --- local snapshots ------------------------------------------------------------------
 
     def is_due(self) -> bool:
         """True if a snapshot should begin now."""
-        if self.is_running:
+        if self.is_running or self._replica.readiness.is_loading:
             return False
         store = self._replica.store
         records = 0 if store.v3 is None else store.v3.keyspace.record_count
@@ -98,6 +103,8 @@ class Snapshots:
 
     def receive(self, message: InstallSnapshot, store: Store) -> None:
         """Pass a leader's snapshot to the Raft core, and keep its store if the core accepts it."""
+        if self._replica.readiness.is_loading:
+            return  # the leader sends it again if the other one is not enough
         applied = self._replica.applied_index
         self._received = {meta: s for meta, s in self._received.items() if meta.index > applied}
         if len(self._received) < limits.MAX_INCOMING_SNAPSHOTS:
@@ -106,6 +113,37 @@ class Snapshots:
             if self._core.installing != message.meta:  # of an old term, or not needed any more
                 del self._received[message.meta]
 
+    def receive_stored(self, message: InstallSnapshot) -> bool:
+        """Pass a leader's snapshot that is only on the disk to the Raft core.
+
+        If the result is True, clients are no longer served. The driver may then free the keys,
+        and must call `loaded`.
+        """
+        if self._core.installing is not None:
+            return False  # as in `receive`
+        self._received.clear()
+        self._core.step(message)
+        is_accepted = self._replica.readiness.is_loading = self._core.installing == message.meta
+        return is_accepted
+
+    def hold(self, persist: Persist | None) -> bool:
+        """Keep the write that adopts a snapshot until `loaded`; False for any other write."""
+        if persist is None or persist.snapshot is None:
+            return False
+        self._held = persist
+        return True
+
+    def loaded(self, meta: SnapshotMeta, store: Store) -> None:
+        """Keep the store of the snapshot that `receive_stored` has accepted."""
+        self._received[meta] = store
+
+    def take_loaded(self) -> Persist | None:
+        """Return the write that `hold` has kept, once its snapshot is in memory."""
+        if not self._received:
+            return None
+        held, self._held = self._held, None
+        return held
+
     def take_received(self, meta: SnapshotMeta) -> Store:
         """Return the store of a received snapshot that is now durable."""
         return self._received.pop(meta)
@@ -113,4 +151,5 @@ class Snapshots:
     def installed(self, meta: SnapshotMeta) -> None:
         """Record that the replica's store was replaced by that of this snapshot."""
         self._retention.snapshot_restored(meta.index, self._replica.store.restored_bytes)
+        self._replica.readiness.is_loading = False
         self._lacks_v3 = False

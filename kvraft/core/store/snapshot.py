@@ -311,6 +311,7 @@ class Restorer:
         "_events",
         "_format",
         "_in_bulk",
+        "_is_discarding",
         "_last_kind",
         "_path",
         "_stack",
@@ -321,6 +322,7 @@ class Restorer:
     def __init__(self, *, in_bulk: bool = False) -> None:
         """`in_bulk`: take less time in all, but maybe seconds for one chunk."""
         self._in_bulk = in_bulk
+        self._is_discarding = False
         self._state = StoreState()
         self._last_kind = -1  # the kind of the last chunk
         self._row_count = 0  # node rows so far
@@ -349,7 +351,7 @@ class Restorer:
             (
                 self._read_header,
                 self._read_records,
-                self._events.extend,
+                self._read_events,
                 self._read_nodes,
                 self._read_end,
                 self._read_app_state,
@@ -365,6 +367,27 @@ class Restorer:
         if self._last_kind != _END_CHUNK:
             raise CorruptSnapshot("the snapshot ends before its last chunk")
         return self._state
+
+    def discard(self) -> StoreState:
+        """Give up the state that was built so far, and return it for freeing.
+
+        Later chunks are still validated, though not against the rows before this call.
+        """
+        state, self._state = self._state, StoreState()
+        self._is_discarding = True
+        self._events = []
+        self._stack = [Directory(b"", 0, 0, 0, 0) for _ in self._stack]
+        if self._v3 is not None:
+            self._v3.discard()
+        return state
+
+    def _read_events(self, rows: Any) -> None:
+        if not self._is_discarding:
+            self._events.extend(rows)
+            return
+        for row in rows:
+            if row is not None:
+                _decode_event(0, *row)
 
     def _read_header(self, version: Any, index: Any, now_ns: Any, counters: Any) -> None:
         if version not in (_FORMAT, _FORMAT_WITH_V3):

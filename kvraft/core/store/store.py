@@ -305,6 +305,19 @@ class Store:
         own, others = (store.history.since(first, store.index) for store in (self, old))
         return any(a.identity() != b.identity() for a, b in zip(own, others, strict=False))
 
+    def without_keys(self) -> Store:
+        """Return a placeholder that has taken over from this store, so `reclaim` frees the keys.
+
+        It has the index, the watchers and the server's own records. No client may read it.
+        """
+        state = StoreState()
+        state.index, state.now_ns, state.stats = self.index, self.now_ns, self.stats
+        state.records = self._records.values
+        state.v3 = None if self.v3 is None else self.v3.without_keys()
+        store = Store(state)
+        store.take_over(self)
+        return store
+
     def take_over(self, old: Store) -> None:
         """Adopt the watchers of the store that this one replaces after a received snapshot.
 

@@ -203,6 +203,9 @@ class AccessControl:
             return
 
         def authorize(user: User) -> None:
+            if not self._service.accepting():  # a snapshot began to load during the password check
+                self.admit(exchange, needed, run)
+                return
             roles = user.roles or ()
             verdict = decide_user(roles, self.auth.rules, *needed[:3])
             self._count_role_lookups(verdict)
@@ -229,6 +232,11 @@ class AccessControl:
 
         `recursive` is the client's parameter, whether or not it affects this write.
         """
+        if not self._service.accepting():  # the permission depends on the keys
+            self._startup.hold(
+                lambda: self.admit_change(exchange, request, recursive, run), exchange
+            )
+            return
         needed = self.permission_for(request, recursive)
         if exchange.path[-1:] == b"/" and self._names_directory(request):
             needed = needed._replace(path=_directory_path(exchange, request.path))
@@ -261,6 +269,9 @@ class AccessControl:
         A trailing slash in the request means a directory, which `/a/*` allows reading. A file is
         not a directory however it is spelled, nor is a missing key that a watch waits for.
         """
+        if not self._service.accepting():  # the permission depends on the keys
+            self._startup.hold(lambda: self.admit_read(exchange, path, params, run), exchange)
+            return
         if exchange.path[-1:] == b"/":
             kind = self._node_type(path)
             if kind is Directory or (kind is None and not params.wait):

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, runtime_checkable
 
 from kvraft.core.auth.model import USERS
 from kvraft.core.replica.outcomes import Unavailable
+from kvraft.core.replica.replica import LOADING
 from kvraft.core.store.machine import MachineNotSaved
 from kvraft.server.api.member_connection import MemberConnection
 from kvraft.server.api.params import BadParameters, get_params
@@ -203,6 +204,9 @@ class BackupRoute:
             identify_v2_root(True)
 
     def _start_backup(self, exchange: MemberConnection, passwords: bool, v3_users: bool) -> None:
+        if not self._service.accepting():  # a snapshot began to load while this request waited
+            self._reject(exchange, LOADING)
+            return
         if not self._slots.acquire():
             self._reject(exchange, BUSY)
             return

@@ -226,6 +226,10 @@ class Keys:
 
     def _read_now(self, path: bytes, params: Params, handler: ResultHandler) -> None:
         service = self._service
+        if not service.accepting():  # it has begun to load a snapshot while this read waited
+            read = partial(self._read_now, path, params, handler)
+            self._startup.hold(partial(_reauthorize, path, params, handler, read), handler)
+            return
         store = service.store
         if params.recursive:
             self.recursive_reads += 1

@@ -115,6 +115,7 @@ def replica_settings(settings: ServerSettings) -> ReplicaSettings:
         memory_log_bytes=settings.memory.log_bytes,
         max_pending_bytes=settings.memory.pending_bytes,
         max_retained_bytes=settings.memory.retained_bytes or settings.total_quota_bytes,
+        memory_limit_bytes=settings.memory.total_bytes,
     )
 
 

@@ -83,6 +83,7 @@ class MemoryLimits(NamedTuple):
     pending_bytes: int = MAX_PENDING_BYTES
     retained_bytes: int = 0  # by slow readers; 0: as much as the quotas
     log_bytes: int = MEMORY_LOG_BYTES
+    total_bytes: int = 0  # the memory limit itself; 0: none
 
 
 class ServerSettings(NamedTuple):

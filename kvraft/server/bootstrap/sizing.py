@@ -75,6 +75,7 @@ def _limits_within(settings: ServerSettings, limit_bytes: int) -> MemoryLimits:
         pending_bytes=min(default.pending_bytes, part_bytes),
         retained_bytes=retained_bytes,
         log_bytes=min(default.log_bytes, max(MIN_LOG_BYTES, limit_bytes // LOG_DIVISOR)),
+        total_bytes=limit_bytes,
     )
 
 

@@ -356,6 +356,10 @@ class Feeds:
     def _begin_snapshot(self, feed: Feed) -> None:
         """Send a snapshot of the current state, piece by piece; later entries follow it."""
         replica, core = self._replica, self._replica.core
+        if replica.readiness.is_loading:
+            feed.paused = True
+            feed.link.abort()  # the store lacks its keys, so the observer tries other sources
+            return
         meta = SnapshotMeta(replica.applied_index, replica.applied_term, core.membership)
         feed.position = Position(meta.index, meta.term)
         self._begin_backlog(feed)

@@ -38,6 +38,7 @@ from kvraft.server.proxy.main import (
     collect_member_urls,
 )
 from kvraft.server.runtime.driver import reclaim_regularly
+from kvraft.server.runtime.snapshot_loader import warn_without_room
 from kvraft.server.transport.listener import PeerConnection, peer_protocol_factory
 
 if TYPE_CHECKING:
@@ -86,12 +87,14 @@ class ObserverServer(ProxyServer):
         else:
             self._director.refresh(self._members().client_urls)
 
+    async def _manage_memory(self) -> None:
+        replica = self.state.replica
+        await asyncio.gather(reclaim_regularly(replica, self._on_fatal), warn_without_room(replica))
+
     async def _serve(self, upstream: Pool, health: HealthChecker) -> None:
         """Serve clients, and observers at the peer port if there is one."""
         await super()._serve(upstream, health)
-        self._reclaim_task = asyncio.create_task(
-            reclaim_regularly(self.state.replica, self._on_fatal)
-        )
+        self._reclaim_task = asyncio.create_task(self._manage_memory())
         if not self.listen_peer_urls:
             return
         self._connections: set[PeerConnection] = set()

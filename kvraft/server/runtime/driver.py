@@ -26,6 +26,7 @@ from kvraft.lib.program.process import report_failure
 from kvraft.server.runtime.commit_delay import CommitDelay
 from kvraft.server.runtime.disk_queue import MakeQueue
 from kvraft.server.runtime.slow_readers import SlowReaders
+from kvraft.server.runtime.snapshot_loader import SnapshotLoader
 from kvraft.server.runtime.snapshot_transfers import SnapshotTransfers
 from kvraft.server.runtime.wal_retention import SpaceReclaimer
 
@@ -106,8 +107,13 @@ class Driver:
         self._rejected_seen: object = None
         self._wal_queue = make_log_queue(self._loop, "kvraft-wal")
         self._snapshot_queue = make_queue(self._loop, "kvraft-snapshot")
+        self._loader = SnapshotLoader(replica, storage, self._snapshot_queue)
         self.transfers = SnapshotTransfers(
-            storage, self._snapshot_queue, on_received=self.receive_snapshot, on_fatal=self.fail
+            storage,
+            self._snapshot_queue,
+            self._loader,
+            on_received=self.receive_snapshot,
+            on_fatal=self.fail,
         )
         self.space = SpaceReclaimer(storage, self._snapshot_queue)
         self._scheduled = False
@@ -218,14 +224,20 @@ class Driver:
         self.wake()
 
     @_fatal_on_error
-    def receive_snapshot(self, message: InstallSnapshot, store: Store) -> None:
-        """Pass the leader's snapshot, which is complete and on disk, to the replica."""
+    def receive_snapshot(self, message: InstallSnapshot, store: Store | None) -> None:
+        """Pass the leader's snapshot, which is complete and on disk, to the replica.
+
+        `store`: None if the snapshot is not in memory, because it does not fit there yet.
+        """
         if self._halted:
             if not self._stopped:
                 self._deferred.append(partial(self.receive_snapshot, message, store))
             return
         self._metrics.snapshots_received += 1
-        self._replica.receive_snapshot(message, store)
+        if store is not None:
+            self._replica.receive_snapshot(message, store)
+        elif self._replica.snapshots.receive_stored(message):
+            self._spawn(self._loader.load(message.meta))
         self.wake()
 
     def fail(self, error: BaseException) -> None:

@@ -20,6 +20,7 @@ from kvraft.errors import DiskFull, StorageError, drop_tracebacks
 from kvraft.lib.program.logs import logger
 from kvraft.lib.program.memory import report_exhaustion
 from kvraft.server.runtime.frames import frame_from_wire
+from kvraft.server.runtime.snapshot_loader import SnapshotLoader, free_replaced
 from kvraft.server.transport.codec import MalformedFrame
 from kvraft.server.transport.handshake import HandshakeError
 from kvraft.server.transport.snapshot import acknowledge_snapshot, read_chunks, read_snapshot_parts
@@ -40,14 +41,16 @@ class SnapshotTransfers:
         self,
         storage: Storage,
         disk: DiskQueue,
+        loader: SnapshotLoader,
         *,
-        on_received: Callable[[InstallSnapshot, Store], None],
+        on_received: Callable[[InstallSnapshot, Store | None], None],
         on_fatal: Callable[[BaseException], None],
     ) -> None:
-        """`on_received` gets each snapshot that is complete and durable."""
+        """`on_received` gets each snapshot that is complete and durable; None is for `loader`."""
         self.disk_full_errors = 0  # of incoming snapshots
         self._storage = storage
         self._disk = disk
+        self._loader = loader
         self._on_received = on_received
         self._on_fatal = on_fatal
         self._send_errors: dict[int, str] = {}  # why the last transfer failed, by member
@@ -89,6 +92,9 @@ class SnapshotTransfers:
 
         To limit memory, a newer snapshot cancels the previous one, which its sender has abandoned.
         """
+        if self._loader.is_loading:
+            await asyncio.sleep(replica_limits.SNAPSHOT_RETRY_S)  # the leader sends it again
+            return False
         previous, self._receiver = self._receiver, asyncio.current_task()
         try:
             if previous is not None:
@@ -124,10 +130,11 @@ class SnapshotTransfers:
 
     async def _read(
         self, parts: AsyncIterator[InstallSnapshot | bytes]
-    ) -> tuple[InstallSnapshot, Store]:
+    ) -> tuple[InstallSnapshot, Store | None]:
         message = await anext(parts)
         assert type(message) is InstallSnapshot, "a snapshot begins with its message"
         run, meta, restorer = self._disk.run, message.meta, Restorer()
+        fits = True
         # The job that creates the file also runs if this task is canceled while it waits for it.
         files: list[SnapshotWriter] = []
         writes: list[asyncio.Future[None]] = []  # one, while the next chunk arrives and is decoded
@@ -136,6 +143,11 @@ class SnapshotTransfers:
             async for chunk in parts:
                 assert type(chunk) is bytes, "chunks follow the message"
                 restorer.feed(chunk)
+                if not fits:
+                    restorer.discard()
+                elif self._loader.must_free_store():
+                    fits = False
+                    await free_replaced(Store(restorer.discard()).without_keys())
                 if writes:
                     await writes.pop()
                 writes.append(self._disk.submit_as_future(partial(files[0].write, chunk)))
@@ -147,7 +159,7 @@ class SnapshotTransfers:
                 writes.pop().cancel()
             await run(lambda: files[0].abort() if files else None)
             raise
-        return message, store
+        return message, store if fits else None
 
     def _report_unexpected(self, error: Exception) -> None:
         """Stop the member for a failed disk or a broken invariant; else only the transfer fails."""

@@ -74,6 +74,7 @@ class V3Api:
             port.router.add(prefix, (), partial(self.serve_gateway, methods))
             port.duplex_targets |= {prefix + path for path in methods if methods[path].is_streaming}
         replica.on_v3_change = self._watches.on_change
+        replica.snapshots.count_v3_calls = lambda: backend.call_count
 
     def start(self) -> None:
         """Start the background tasks; a failure of one is fatal."""

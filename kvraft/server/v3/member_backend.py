@@ -8,9 +8,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from kvraft.core.mvcc import errors
-from kvraft.core.mvcc.errors import RpcError
+from kvraft.core.mvcc.errors import Code, RpcError
 from kvraft.core.mvcc.messages import Caller, Command, PutRequest, TokenUse, TxnRequest
 from kvraft.core.replica.outcomes import Unavailable
+from kvraft.core.replica.replica import LOADING
 from kvraft.core.store.machine import Applied
 from kvraft.lib import protobuf
 from kvraft.server.v3.backend import Backend, complete, unavailable
@@ -48,8 +49,8 @@ class MemberBackend(Backend):
         return self.replica.core.leader != 0
 
     def rejection(self) -> RpcError | None:
-        """Return None: a member always serves serializable reads, however stale."""
-        return None
+        """A member serves serializable reads however stale, except while it loads a snapshot."""
+        return RpcError(Code.UNAVAILABLE, LOADING) if self.replica.readiness.is_loading else None
 
     def start_read_barrier(self, done: Barrier) -> None:
         """See `Backend.start_read_barrier`."""

@@ -611,6 +611,18 @@ def test_auth_changes_during_a_password_check_apply_to_the_request(wire, client,
     assert client.response().status == status
 
 
+def test_snapshot_that_loads_during_a_password_check_decides_the_permission(wire, client):
+    protect(wire.service)
+    put_user(wire.service, "u", "root")
+    client.send(request(b"PUT", b"/v2/keys/a", b"value=1", basic("u:p")))
+    wire.service.ready = False
+    wire.loop.run()
+    put_user(wire.service, "u")
+    wire.service.ready = True
+    wire.loop.advance(0.1)
+    assert client.response().status == 401
+
+
 def test_disconnect_during_a_password_check_leaves_no_watcher(wire, client):
     protect(wire.service)
     client.send(request(b"GET", b"/v2/keys/?wait=true", None, ROOT))

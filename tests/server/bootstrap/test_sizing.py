@@ -48,7 +48,7 @@ def test_all_default_limits_together_fit_the_memory_limit(flags, limit_bytes):
 def test_large_limit_raises_no_default():
     settings = fitted(64 * GIB, "--enable-v3")
     assert quotas(settings)[1] == 2 * GIB
-    assert settings.memory._replace(retained_bytes=0) == MemoryLimits()
+    assert settings.memory._replace(retained_bytes=0, total_bytes=0) == MemoryLimits()
 
 
 def test_small_limit_leaves_room_for_keys_and_the_largest_request():
