@@ -145,7 +145,7 @@ class RunningMember:
         )
         self.member.max_observers = config.max_observers
         self.member.space.required_files = config.required_files
-        self.client_port = _client_port(self.member, config)
+        self.client_port: ClientPort = _client_port(self.member, config)
         self.v3: V3Api | None = None
         if config.replica.enable_v3:
             from kvraft.server.v3 import api  # nothing of v3 is loaded without it
