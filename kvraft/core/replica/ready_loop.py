@@ -159,6 +159,7 @@ class ReadyLoop:
         self._max_snapshots = max_snapshots
         self._max_wals = max_wals
         self._purge_deferred = False
+        self._pending_purges = 0
         self._unsaved_hard_state: HardState | None = None
         self._snapshot_backoff_s = 0.0  # before the next attempt; 0 if the last one had space
 
@@ -292,16 +293,19 @@ class ReadyLoop:
 
     def purge_regularly(self) -> None:
         """Remove old files now and every PURGE_INTERVAL_S."""
-        self.purge()
+        if not self._pending_purges:  # they would pile up behind a hung disk
+            self.purge()
         self._runtime.later(limits.PURGE_INTERVAL_S, self.purge_regularly)
 
     def purge(self) -> None:
         """Remove old files; deferred on a full file system that needs space to remove them."""
         keep_after = self._retention.retained_index()
         purge = partial(self._storage.purge, self._max_snapshots, self._max_wals, keep_after)
+        self._pending_purges += 1
         self._runtime.write_files(purge, self._on_purged)
 
     def _on_purged(self, paths: list[str] | None, error: BaseException | None) -> None:
+        self._pending_purges -= 1
         if isinstance(error, DiskFull):
             if not self._purge_deferred:
                 self._purge_deferred = True

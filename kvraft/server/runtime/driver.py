@@ -385,7 +385,8 @@ class Driver:
                 self._deferred.append(partial(self._step, call, *outcome))
             return
         call(*outcome)
-        self._work()
+        if not self._has_apply_backlog:  # else a run is scheduled, and two would block the loop
+            self._work()
 
     def follow_membership(self) -> None:
         """Connect to the current members at their current addresses."""

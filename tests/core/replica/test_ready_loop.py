@@ -1,4 +1,4 @@
-"""The Ready loop when there is no space for a snapshot."""
+"""The Ready loop when the disk is full or hangs."""
 
 from __future__ import annotations
 
@@ -51,3 +51,16 @@ def test_snapshot_retries_back_off_while_the_disk_is_full() -> None:
     assert pauses_s[-2:] == [limits.SNAPSHOT_MAX_RETRY_S] * 2
     loop._on_snapshot_done(attempt, None)
     assert pause_s(DiskFull("full again")) == limits.SNAPSHOT_RETRY_S
+
+
+def test_regular_purges_do_not_pile_up_behind_a_hung_disk() -> None:
+    timer, callbacks = Timer(), []
+    timer.write_files = lambda job, finished: callbacks.append(finished)
+    replica = SimpleNamespace(snapshots=Stub(), retention=Stub())
+    loop = ReadyLoop(replica, Stub(), timer, Stub(), max_snapshots=1, max_wals=1)
+    for _ in range(3):
+        loop.purge_regularly()
+    (finished,) = callbacks
+    finished([], None)
+    loop.purge_regularly()
+    assert len(callbacks) == 2
