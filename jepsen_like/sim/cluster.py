@@ -152,7 +152,8 @@ class Cluster:
             member.disk.cut_after_calls = 0
             member.only_killed = False
             member.recovery_cuts.clear()
-            member.slow_disk_ns = 0
+            member.slow_disk_ns = member.sync_delay_ns = 0
+            member.disk_hung = False
             member.steps_until_kill = 0
             member.resume()
             if member.number not in chosen and member.up:

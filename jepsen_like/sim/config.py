@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, NamedTuple
 
 from jepsen_like.base import MILLISECOND_NS
+from kvraft.core.raft.limits import MAX_INFLIGHT_BYTES, MAX_UNCOMMITTED_BYTES
 from kvraft.core.replica import limits
 from kvraft.core.replica.replica import ReplicaSettings
 
@@ -27,6 +28,8 @@ class SimConfig(NamedTuple):
     settings: tuple[tuple[bool, bool], ...] = ()  # pre-vote and check-quorum of each member
     max_append_bytes: int = 1 << 20
     max_inflight_appends: int = 512
+    max_inflight_bytes: int = MAX_INFLIGHT_BYTES
+    max_uncommitted_bytes: int = MAX_UNCOMMITTED_BYTES
     drift: bool = True
     clients: int = 6
     think_ms: int = 60
@@ -62,6 +65,8 @@ class SimConfig(NamedTuple):
     link_bytes_per_s: int = 0  # of each link, in each direction; 0: no limit
     disk_bytes_per_s: int = 0  # of each disk thread; 0: no limit
     catch_up: bool = False  # in the end a process returns over a slow link, under steady writes
+    progress_fault: str = ""  # one of `PROGRESS_FAULTS`, for the progress phase; empty: no phase
+    progress_at_leader: bool = True  # or at a follower
 
     @property
     def tick_ns(self) -> int:
@@ -148,6 +153,12 @@ CATCH_UP_SHARE = 0.4  # of those runs: the catch-up phase follows; it costs as m
 BYTES_PER_S = (100_000, 300_000, 3_000_000)  # the lowest takes a second for a snapshot
 
 
+PROGRESS_SHARE = 0.15  # of the runs: the progress phase follows; it costs as much as a run
+PROGRESS_FAULTS = (
+    "hung disk", "hung disk", "slow disk", "pause", "partition", "all disks slow", "one slow sync",
+)  # fmt: skip
+
+
 SMALL_LOG_SHARE = 0.4  # of the runs: entries are evicted from memory, and read back from the WAL
 
 
@@ -194,6 +205,14 @@ def with_catch_up(config: SimConfig) -> SimConfig:
         snapshot_keep_entries=max(config.snapshot_keep_entries, 10),
         memory_log_bytes=max(config.memory_log_bytes, 15_000),
     )
+
+
+def with_progress(rng: random.Random, config: SimConfig) -> SimConfig:
+    """Add the progress phase, in some runs."""
+    if rng.random() >= PROGRESS_SHARE:
+        return config
+    fault = rng.choice(PROGRESS_FAULTS)
+    return config._replace(progress_fault=fault, progress_at_leader=rng.random() < 0.6)
 
 
 def with_small_log(rng: random.Random, config: SimConfig) -> SimConfig:

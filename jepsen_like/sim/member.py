@@ -87,7 +87,9 @@ class Member(Process):
         self.emptied = False  # its data directory was lost
         self.rolled_back = False  # its data directory is an old one
         self.disk_copy: Disk | None = None
-        self.slow_disk_ns = 0
+        self.slow_disk_ns = 0  # each disk job takes a random time of up to this much longer
+        self.sync_delay_ns = 0  # and this fixed time
+        self.disk_hung = False  # no disk job ends
         self.receivers: dict[int, Receiver] = {}
         self.feeds: Feeds  # of observers
         self.sent_frames = self.sent_bytes = 0  # to other members, if frames become bytes
@@ -455,7 +457,7 @@ class Member(Process):
         return self.world.now_ns / SECOND_NS
 
     def sync_latency_ns(self) -> int:
-        base_ns = self.rng.randint(MILLISECOND_NS // 10, 3 * MILLISECOND_NS)
+        base_ns = self.sync_delay_ns + self.rng.randint(MILLISECOND_NS // 10, 3 * MILLISECOND_NS)
         return base_ns + (self.rng.randint(0, self.slow_disk_ns) if self.slow_disk_ns else 0)
 
     def fatal(self, error: BaseException) -> None:
@@ -479,7 +481,7 @@ class DiskQueue:
     def __init__(self, member: Member) -> None:
         self._member = member
         self._incarnation = member.incarnation
-        self._jobs: deque[tuple[DiskJob, JobDone]] = deque()
+        self.jobs: deque[tuple[DiskJob, JobDone]] = deque()
         self._has_run = False  # the job in progress only waits for its bytes
         self.busy = False
         self.ends_ns = 0
@@ -487,7 +489,7 @@ class DiskQueue:
 
     def submit(self, job: DiskJob, finished: JobDone) -> None:
         """Run `job` later, then `finished(result, None)` or `finished(None, error)`."""
-        self._jobs.append((job, finished))
+        self.jobs.append((job, finished))
         if not self.busy:
             self._begin()
 
@@ -503,6 +505,8 @@ class DiskQueue:
                 return
             if member.paused:
                 member.defer(proceed)
+            elif member.disk_hung:
+                self._continue_after(member.cluster.config.tick_ns, step)
             else:
                 step()
 
@@ -511,7 +515,7 @@ class DiskQueue:
 
     def _run_job(self) -> None:
         member = self._member
-        job, finished = self._jobs.popleft()
+        job, finished = self.jobs.popleft()
         result: Any = None
         error: Exception | None = None
 
@@ -541,15 +545,15 @@ class DiskQueue:
         member = self._member
         self._has_run = False
         member.enter(lambda: finished(result, error), member.work)
-        if self._jobs and member.is_running(self._incarnation):
+        if self.jobs and member.is_running(self._incarnation):
             self._begin()
         else:
             self.busy = False
 
     def tear(self) -> None:
         """The power fails: run the current job as far as the disk allows."""
-        if self._jobs and not self._has_run:
-            self._jobs.popleft()[0]()
+        if self.jobs and not self._has_run:
+            self.jobs.popleft()[0]()
 
 
 class KillableReplica:

@@ -67,6 +67,8 @@ def recover(member: Member) -> None:
     raft = RaftSettings(
         member.number, config.election_ticks, pre_vote=pre_vote, check_quorum=check_quorum,
         max_append_bytes=config.max_append_bytes, max_inflight_appends=config.max_inflight_appends,
+        max_inflight_bytes=config.max_inflight_bytes,
+        max_uncommitted_bytes=config.max_uncommitted_bytes,
     )  # fmt: skip
     member.tally = Tally()
     member.replica = build_replica(

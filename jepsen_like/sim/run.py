@@ -4,8 +4,9 @@ Safety: anything may fail, and invariants are checked at every step. Liveness: a
 healed, and the others are stopped permanently. Within a budget of election timeouts the healed
 members must converge, accept writes and expire keys, and each must serve clients and be a voter.
 Then the whole history is checked. A run with too few successful writes also fails. In some runs, a
-member or observer must then catch up over a slow link (`catch_up.py`). Finally, if there are
-observers, the cluster's history is replaced under them (`replacement.py`).
+member or observer must then catch up over a slow link (`catch_up.py`), or a majority must make
+progress during a lasting fault (`progress.py`). Finally, if there are observers, the cluster's
+history is replaced under them (`replacement.py`).
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from jepsen_like.sim.cluster import Cluster
 from jepsen_like.sim.config import (
     SimConfig,
     draw_config,
+    with_progress,
     with_refusals,
     with_small_log,
     with_throughput,
@@ -33,6 +35,7 @@ from jepsen_like.sim.config import (
 from jepsen_like.sim.log_limits import small_log_limits
 from jepsen_like.sim.nemesis import Executor, Nemesis
 from jepsen_like.sim.operator import Operator
+from jepsen_like.sim.progress import ProgressCheck
 from jepsen_like.sim.replacement import Replacements
 from jepsen_like.sim.v3_service import small_limits
 from jepsen_like.sim.v3_workload import V3Workload
@@ -106,6 +109,7 @@ class Run:
                 self.liveness()
                 self.verify()
                 self.catch_up()
+                self.progress()
                 self.replace_histories()
         except (Violation, InvariantViolation) as error:
             failure = f"{type(error).__name__}: {error}"
@@ -155,8 +159,8 @@ class Run:
             if not member.gone and (member.up or not (member.corrupted or member.lost))
         ]
         # With membership changes under way, the size of a majority is not known here.
-        # The catch-up phase needs a member beyond the majority.
-        heals_all = self.operator.changes or self.config.catch_up
+        # The catch-up and progress phases need a member beyond the majority.
+        heals_all = self.operator.changes or self.config.catch_up or self.config.progress_fault
         least = len(startable) if heals_all else cluster.quorum()
         size = self._rng.randint(least, len(startable))
         healed = sorted(self._rng.sample(startable, size), key=lambda member: member.number)
@@ -287,6 +291,10 @@ class Run:
         if self.config.catch_up and self.operator.has_members():
             CatchUp(self.cluster).run()
 
+    def progress(self) -> None:
+        if self.config.progress_fault and self.operator.has_members():
+            ProgressCheck(self.cluster).run()
+
     def replace_histories(self) -> None:
         if self.config.replacements and self.operator.has_members():
             self.world.inspect = None  # each wait of this phase has its own limit
@@ -298,6 +306,7 @@ def _config_of(world: World, v3: bool = False) -> SimConfig:
     config = with_v3(rng, draw_config(rng)) if v3 else draw_config(rng)
     config = with_small_log(world.rng("log shape"), config)
     config = with_throughput(world.rng("throughput shape"), config)
+    config = with_progress(world.rng("progress shape"), config)
     return with_refusals(world.rng("refusal shape"), config)
 
 

@@ -1,0 +1,280 @@
+"""The progress phase: a minority stays faulty for a long time, while writes continue.
+
+The property: while a majority is healthy and connected, writes commit, v2 keys and v3 leases
+expire, and the queues of all members stay bounded. A faulty leader gets a successor, and a healthy
+one stays. A leader also stays if all disks are slow, or after one slow sync.
+
+The phase follows the checks of the history. It restarts the members with Raft's default settings,
+and with byte limits so small that the writes during the fault exceed them several times.
+"""
+
+from __future__ import annotations
+
+from contextlib import nullcontext
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+from unittest.mock import patch
+
+from jepsen_like.base import SECOND_NS, Violation
+from jepsen_like.sim.config import SimConfig
+from kvraft.core.mvcc.auth import ROOT
+from kvraft.core.mvcc.messages import (
+    ALARM_DEACTIVATE,
+    AlarmRequest,
+    Caller,
+    Command,
+    LeaseGrantRequest,
+)
+from kvraft.core.raft import limits
+from kvraft.core.raft.quorum import majority
+from kvraft.core.replica.outcomes import Unavailable
+from kvraft.core.store.request import Op, Request
+from kvraft.lib import protobuf
+from kvraft.lib.versions import BUILD
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from jepsen_like.sim.cluster import Cluster
+    from jepsen_like.sim.member import Member
+
+DEFAULTS: Final = SimConfig()
+VALUE_BYTES: Final = 500  # of one write per tick
+APPEND_BYTES: Final = 2000
+INFLIGHT_BYTES: Final = 8000
+UNCOMMITTED_BYTES: Final = 32_000
+WINDOW_BYTES: Final = INFLIGHT_BYTES + APPEND_BYTES  # the last append may overfill it
+HELD_MESSAGES: Final = 30
+QUEUE_MARGIN: Final = 50  # messages or disk jobs; one more per tick would add six times as many
+
+# Durations in election timeouts.
+FAULT_TIMEOUTS: Final = 30
+SUCCESSOR_TIMEOUTS: Final = {"hung disk": 3, "slow disk": 20, "pause": 10, "partition": 10}
+SLOW_SYNC_TIMEOUTS: Final = (0.1, 0.5, 1.0, 3.0)
+ONE_SYNC_TIMEOUTS: Final = 1.5  # much longer, and it is a hung disk
+
+TTL_S: Final = 1
+EXPIRY_NS: Final = (2 * TTL_S + 1) * SECOND_NS  # an election may add one TTL and a second
+SETTLE_NS: Final = 60 * SECOND_NS  # observers try one source after the other, with pauses
+TTL_KEY: Final = b"/progress/ttl"
+LEASE_ID: Final = 1 << 40  # beyond those of the workload
+
+
+class ProgressCheck:
+    """Runs the phase on a cluster whose members and observers have converged."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._world = cluster.world
+        self._rng = cluster.world.rng("progress")
+        self._healthy: list[Member] = []
+        self._situation = "no fault"
+        self._stopped = False
+        self._first_leader = self._first_term = 0
+
+    def run(self) -> None:
+        """Check the configured fault, if the cluster has a voter to spare. Raises Violation."""
+        cluster = self._cluster
+        voters = self._leader().replica.core.membership.voters
+        self._healthy = [one for one in cluster.running() if one.number in voters]
+        spare = len(self._healthy) - majority(len(voters))
+        if spare < 1:
+            return
+        self._restart()
+        self._first_leader, self._first_term = self._leader().number, self._term()
+        self._write_steadily()
+        self._disarm_alarms()
+        self._start_ttls(SETTLE_NS)
+        fault = cluster.config.progress_fault
+        small_limit = patch.object(limits, "MAX_HELD_MESSAGES", HELD_MESSAGES)
+        with small_limit if BUILD == "plain" else nullcontext():  # compiled limits cannot change
+            if fault in SUCCESSOR_TIMEOUTS:
+                self._check_minority(fault, self._rng.randint(1, spare))
+            else:
+                self._check_stable_leader(fault)
+        self._world.faults[f"progress with {self._situation}"] += 1
+        self._stopped = True
+        cluster.heal(cluster.healed)
+        self._settle()
+        cluster.check_converged()
+
+    def _restart(self) -> None:
+        cluster = self._cluster
+        cluster.config = cluster.config._replace(
+            election_ticks=DEFAULTS.election_ticks, request_timeout_ms=DEFAULTS.request_timeout_ms,
+            settings=((True, True),), disk_bytes_per_s=0, max_append_bytes=APPEND_BYTES,
+            max_inflight_bytes=INFLIGHT_BYTES, max_uncommitted_bytes=UNCOMMITTED_BYTES,
+        )  # fmt: skip
+        members = cluster.running()
+        for member in members:
+            member.kill()
+        for member in members:
+            member.start()
+        self._settle()
+
+    def _settle(self) -> None:
+        """Wait until all processes have the whole log, and no write is pending."""
+        cluster = self._cluster
+
+        def settled() -> bool:
+            if not cluster.converged() or any(one.replica.proposals for one in cluster.running()):
+                return False
+            core = self._leader().replica.core
+            return core.commit == core.log.last and cluster.observers_caught_up()
+
+        self._expect("the cluster does not converge", SETTLE_NS, settled)
+
+    # --- faults -------------------------------------------------------------------------
+
+    def _check_minority(self, fault: str, size: int) -> None:
+        """Inject `fault` into one member, and any fault into the rest of the minority."""
+        config, world, rng = self._cluster.config, self._world, self._rng
+        leader = self._leader()
+        term, at_leader = self._term(), config.progress_at_leader
+        faulty = rng.sample([one for one in self._healthy if one is not leader], size)
+        if at_leader:
+            faulty[0] = leader
+        self._healthy = [one for one in self._healthy if one not in faulty]
+        self._situation = f"a {fault} at {'the leader' if at_leader else 'a follower'}"
+        for member in faulty:
+            self._inject(
+                member, fault if member is faulty[0] else rng.choice([*SUCCESSOR_TIMEOUTS])
+            )
+        ends_ns = world.now_ns + FAULT_TIMEOUTS * config.election_ns
+        successor_ns = SUCCESSOR_TIMEOUTS[fault] * config.election_ns
+        self._expect(
+            "no healthy member leads", successor_ns, lambda: self._cluster.leader() in self._healthy
+        )
+        if at_leader:
+            term = self._term()
+        while world.now_ns < ends_ns:
+            self._expect_expiry()
+            self._start_ttls(config.election_ns)
+        self._check_term(term)
+
+    def _inject(self, member: Member, fault: str) -> None:
+        cluster = self._cluster
+        self._world.note("member", member.number, "has a", fault)
+        if fault == "hung disk":
+            member.disk_hung = True
+        elif fault == "slow disk":
+            member.sync_delay_ns = self._slow_sync_ns()
+        elif fault == "pause":
+            member.pause()
+        else:
+            into, out = self._rng.choice(((True, True), (True, False), (False, True)))
+            others = set(cluster.members) - {member.number}
+            cluster.network.partition({member.number}, others, into=into, out=out)
+
+    def _slow_sync_ns(self) -> int:
+        return int(self._rng.choice(SLOW_SYNC_TIMEOUTS) * self._cluster.config.election_ns)
+
+    def _check_stable_leader(self, fault: str) -> None:
+        """No other member would be a better leader."""
+        world, election_ns = self._world, self._cluster.config.election_ns
+        leader = self._leader()
+        term, self._situation = self._term(), fault
+        if fault == "one slow sync":
+            leader.disk_hung = True
+            world.run_until(world.now_ns + int(ONE_SYNC_TIMEOUTS * election_ns))
+            leader.disk_hung = False
+        else:
+            delay_ns = self._slow_sync_ns()
+            for member in self._cluster.running():
+                member.sync_delay_ns, member.slow_disk_ns = delay_ns, delay_ns // 2
+        world.run_until(world.now_ns + FAULT_TIMEOUTS * election_ns)
+        self._check_term(term)
+
+    # --- clients ------------------------------------------------------------------------
+
+    def _write_steadily(self) -> None:
+        """Write at any member, also a faulty one. The writes only extend the log."""
+        if self._stopped:
+            return
+        self._world.after(self._cluster.config.tick_ns, self._write_steadily)
+        member = self._rng.choice(self._cluster.running())
+        request = Request(Op.CREATE, b"/progress/load", b"v" * VALUE_BYTES)
+        member.deliver(member.incarnation, partial(member.replica.propose, request, lambda _: None))
+        for member in self._cluster.running():
+            self._check_queues(member)
+
+    def _disarm_alarms(self) -> None:
+        """The workload may have left the v3 store at its quota."""
+        v3 = self._leader().replica.store.v3
+        for alarm in [*v3.alarms] if v3 is not None else []:
+            self._commit(SETTLE_NS, _command(alarm=AlarmRequest(ALARM_DEACTIVATE, *alarm)))
+
+    def _start_ttls(self, budget_ns: int) -> None:
+        self._commit(budget_ns, Request(Op.SET, TTL_KEY, b"v", ttl_seconds=TTL_S))
+        if self._leader().replica.store.v3 is not None:
+            self._commit(budget_ns, _command(grant=LeaseGrantRequest(TTL_S, LEASE_ID)))
+
+    def _commit(self, budget_ns: int, write: Request | Command) -> None:
+        """Have a healthy member acknowledge a write."""
+        member = self._rng.choice(self._healthy)
+        outcomes: list[Any] = []
+
+        def submit() -> None:
+            if isinstance(write, Request):
+                member.replica.propose(write, outcomes.append)
+            else:
+                member.replica.submit_v3(protobuf.encode(write), outcomes.append, timed=True)
+
+        member.deliver(member.incarnation, submit)
+        self._expect(f"member {member.number} acknowledges no write", budget_ns, outcomes.__len__)
+        result = getattr(outcomes[0], "result", outcomes[0])
+        if isinstance(result, Unavailable | Exception):
+            raise Violation(f"a write fails with {self._situation}: {result!r}")
+
+    # --- checks -------------------------------------------------------------------------
+
+    def _expect_expiry(self) -> None:
+        def expired() -> bool:
+            stores = [member.replica.store for member in self._healthy]
+            return not any(one.has_ttls() or (one.v3 and one.v3.leases.by_id) for one in stores)
+
+        self._expect("a key or lease does not expire", EXPIRY_NS, expired)
+
+    def _check_queues(self, member: Member) -> None:
+        """A member may hold its own proposals, and one window from each leader."""
+        core = member.replica.core
+        max_unwritten = WINDOW_BYTES * (1 + self._term() - self._first_term)
+        if member.number == self._first_leader or core.leader == member.number:
+            max_unwritten += UNCOMMITTED_BYTES
+        max_held = limits.MAX_HELD_MESSAGES + QUEUE_MARGIN
+        unwritten = core.log.offset(core.log.last) - core.log.offset(core.log.durable)
+        inflight = max((one.inflight_bytes for one in core.progress.values()), default=0)
+        for what, size, limit in (
+            ("unwritten bytes", unwritten, max_unwritten),
+            ("bytes in flight", inflight, WINDOW_BYTES),
+            ("pending messages", len(core.messages_after_persist), max_held),
+            ("pending log writes", len(member.wal_queue.jobs), QUEUE_MARGIN),
+        ):
+            if size > limit:
+                raise Violation(f"member {member.number} has {size} {what}, with {self._situation}")
+
+    def _check_term(self, term: int) -> None:
+        if (latest := self._term()) != term:
+            raise Violation(f"leadership flaps with {self._situation}: terms {term} to {latest}")
+
+    def _expect(self, failure: str, budget_ns: int, condition: Callable[[], object]) -> None:
+        world = self._world
+        if not (
+            condition() or world.run_until(world.now_ns + budget_ns, lambda: bool(condition()))
+        ):
+            raise Violation(
+                f"{failure} within {budget_ns / SECOND_NS:.1f} s, with {self._situation}"
+            )
+
+    def _term(self) -> int:
+        return max(member.replica.core.term for member in self._healthy)
+
+    def _leader(self) -> Member:
+        leader = self._cluster.leader()
+        if leader is None:
+            raise Violation(f"the cluster has lost its leader, with {self._situation}")
+        return leader
+
+
+def _command(**request: Any) -> Command:
+    return Command(DEFAULTS.v3_quota_bytes, caller=Caller(ROOT), **request)
