@@ -181,10 +181,13 @@ class Cluster:
         return all(one.up and one.replica.applied_index == last for one in self.observers.values())
 
     def learners(self) -> list[int]:
-        """The healed members that have not been promoted to voters yet."""
+        """The healed members that the leader has yet to promote, without a client's request."""
         leader = self.leader()
-        learners = leader.replica.core.membership.learners if leader is not None else ()
-        return [member.number for member in self._healed() if member.number in learners]
+        if leader is None:
+            return []
+        learners, members = leader.replica.core.membership.learners, leader.replica.members
+        due = [number for number in learners if not members[number].awaits_promotion]
+        return [member.number for member in self._healed() if member.number in due]
 
     def _healed(self) -> list[Member]:
         """The healed members that have not been removed since."""

@@ -3,6 +3,8 @@
 It acts like a careful operator: it sends a request to any running member, trusts the response,
 times out without one, and starts the members that it has added. It destroys a machine only if the
 others keep a quorum. The outcome of each change is checked against the agreed log.
+
+In a run with v3 clients most changes use the v3 API, which also adds and promotes learners.
 """
 
 from __future__ import annotations
@@ -11,7 +13,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from jepsen_like.base import MILLISECOND_NS, SECOND_NS, Violation
-from kvraft.core.replica.membership import members_from_records
+from kvraft.core.raft.entry import ConfChangeKind, EntryKind, decode_conf_change
+from kvraft.core.replica.membership import MAX_LEARNERS, decode_context, members_from_records
 from kvraft.core.replica.outcomes import (
     ChangeKind,
     ChangeOutcome,
@@ -32,12 +35,16 @@ MAX_MEMBERS = 7
 UNKNOWN_ID = 0xDEAD
 UNCERTAIN_NS = 6 * SECOND_NS  # a change without a response may still be applied this long
 CAREFUL_TIMEOUTS = 3  # election timeouts after a loss, until every leader must have noticed it
+V3_SHARE = 0.7  # of the changes in a run with v3 clients
+LEARNER_SHARE = 0.5  # of the additions through the v3 API
+PROMOTION_SHARE = 0.25  # of the operator's actions in such a run
 
 
 NAMES = {
     ChangeKind.ADD: "add member",
     ChangeKind.REMOVE: "remove member",
     ChangeKind.UPDATE: "update member",
+    ChangeKind.PROMOTE: "promote member",
 }
 
 
@@ -56,6 +63,7 @@ class Operator:
         self._cluster = cluster
         self._world = cluster.world
         self._rng = cluster.world.rng("operator")
+        self._v3_rng = cluster.world.rng("v3 operator")
         self._executor = executor
         self.starts_added_members = True  # False: a script does it
         self.changes: list[RequestedChange] = []
@@ -94,7 +102,9 @@ class Operator:
         if rng.random() < 0.15:  # a snapshot while a change is under way
             self._executor.act("snapshot", {"members": sorted(self._cluster.members)})
         draw = rng.random()
-        if draw < 0.15:
+        if self._draw_v3(PROMOTION_SHARE):
+            self._request(member, self._promote(member))
+        elif draw < 0.15:
             self._lose_machine()
         elif draw < 0.2:
             for change in (self._add(), self._add(), self._add()):
@@ -118,7 +128,14 @@ class Operator:
             details["member"] = change.member_id
         if change.peer_urls:
             details["urls"] = list(change.peer_urls)
+        if change.kind is ChangeKind.PROMOTE or self._draw_v3(V3_SHARE):
+            details["v3"] = True
+            if change.kind is ChangeKind.ADD and self._draw_v3(LEARNER_SHARE):
+                details["as_learner"] = True
         self._executor.act(NAMES[change.kind], details)
+
+    def _draw_v3(self, share: float) -> bool:
+        return self._cluster.config.v3_clients > 0 and self._v3_rng.random() < share
 
     def _members(self) -> dict[int, MemberInfo]:
         """The members as of the end of the agreed log."""
@@ -154,6 +171,12 @@ class Operator:
         member = self._rng.choice(sorted(self._members()))
         return MemberChange(ChangeKind.UPDATE, member, (self._url(),))
 
+    def _promote(self, asked: Member) -> MemberChange:
+        """Promote a learner, whether or not it has caught up; without one, any member."""
+        learners = [one.id for one in asked.replica.members.values() if one.awaits_promotion]
+        member = self._v3_rng.choice(learners or sorted(self._members()))
+        return MemberChange(ChangeKind.PROMOTE, member)
+
     def _invalid_change(self) -> MemberChange:
         """A change that must be rejected."""
         members, rng = self._members(), self._rng
@@ -172,11 +195,12 @@ class Operator:
     # --- sending requests ---------------------------------------------------------------
 
     def _handle_change(
-        self, kind: ChangeKind, *, ask: int, member: int = 0, urls: Iterable[str] = ()
-    ) -> None:
+        self, kind: ChangeKind, *, ask: int, member: int = 0, urls: Iterable[str] = (),
+        v3: bool = False, as_learner: bool = False,
+    ) -> None:  # fmt: skip
         target = self._cluster.members.get(ask)
         if target is not None and target.up:
-            self._send(target, MemberChange(kind, member, tuple(urls)))
+            self._send(target, MemberChange(kind, member, tuple(urls), v3, as_learner))
 
     def _send(self, member: Member, change: MemberChange) -> None:
         incarnation = member.incarnation
@@ -297,7 +321,8 @@ class Operator:
         """Whether another request made the same change, and a snapshot brought the result."""
         if change.kind is ChangeKind.REMOVE:
             return change.member_id in self._cluster.agreed.removed
-        return outcome is not None and outcome.id in self._cluster.agreed.added
+        is_addition = change.kind is ChangeKind.ADD
+        return is_addition and outcome is not None and outcome.id in self._cluster.agreed.added
 
     def check(self) -> None:
         """Check that each successful change is in the log once, and no rejected change is."""
@@ -316,3 +341,22 @@ class Operator:
             done = not isinstance(outcome, (MemberChangeError, Unavailable))
             if done and (change.member_id == UNKNOWN_ID or change.peer_urls == ("nonsense",)):
                 raise Violation(f"{change} was accepted")
+        self._check_learners()
+
+    def _check_learners(self) -> None:
+        """Check the number of requested learners, and that only a client promotes one."""
+        waiting: set[int] = set()
+        for applied in self._cluster.agreed.entries:
+            if applied.entry.kind != EntryKind.CONFIG:
+                continue
+            kind, member, data = decode_conf_change(applied.entry.data)
+            context = decode_context(data)
+            assert context is not None, "no client wrote this context"
+            if context.as_learner and applied.changes:
+                waiting.add(member)
+            elif kind == ConfChangeKind.PROMOTE and member in waiting and not context.request:
+                raise Violation(f"learner {member} was promoted without a request")
+            elif kind in (ConfChangeKind.PROMOTE, ConfChangeKind.REMOVE):
+                waiting.discard(member)
+            if len(waiting) > MAX_LEARNERS:
+                raise Violation(f"too many learners await promotion: {sorted(waiting)}")

@@ -36,6 +36,14 @@ def test_a_run_passes_and_exercises_every_feature() -> None:
     }
 
 
+def test_operator_adds_and_promotes_learners() -> None:
+    run = Run(1, SimConfig(clients=1, v3_clients=1, change_every_ms=200, safety_ms=8000))
+    result = run.execute()
+    assert not result.failure, result.failure
+    assert any(action.details.get("as_learner") for action in run.actions)
+    assert result.faults["membership changed: promote"] > 0
+
+
 def test_revision_that_no_watch_received_gives_unknown_verdict() -> None:
     history = V3History()
     history.invoke("c", "Put", PutRequest(b"k", b"v"), 1).complete(2, PutResponse(header_at(2)))
