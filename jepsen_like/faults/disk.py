@@ -8,13 +8,13 @@ rejected, reads continue, and it recovers when there is space again.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import errno
 import os
 from functools import partial
 from typing import Final
 
 from jepsen_like.base import Violation
+from jepsen_like.cluster import strace
 from jepsen_like.cluster.config import HARNESSED, ClusterConfig, DiskMode
 from jepsen_like.faults import steps
 from jepsen_like.faults.fault import Fault, FaultContext
@@ -44,16 +44,8 @@ async def fail_system_call(context: FaultContext) -> None:
     cluster = context.cluster
     number = cluster.pick(context.rng)
     cluster.expected_exits[number] = "a failing sync"
-    strace = await asyncio.create_subprocess_exec(
-        *("strace", "-f", "-qq", "-o", "/dev/null", "-p", str(cluster.member(number).pid)),
-        *("-e", "trace=fdatasync", "-e", "inject=fdatasync:error=EIO:when=1"),
-    )
-    try:
+    with strace.injected(cluster.member(number).pid, "fdatasync", "error=EIO:when=1"):
         await _ends_and_returns(context, number)
-    finally:
-        with contextlib.suppress(ProcessLookupError):
-            strace.terminate()
-        await strace.wait()
 
 
 async def _ends_and_returns(context: FaultContext, number: int) -> None:

@@ -18,12 +18,12 @@ from typing import TYPE_CHECKING, Final
 from jepsen_like.check.history import Outcome
 from jepsen_like.cluster import probes
 from jepsen_like.cluster.config import ClusterConfig, DiskMode, NetworkMode
+from jepsen_like.workloads.clients import Client, Recorder
 
 if TYPE_CHECKING:
     import random
 
     from jepsen_like.cluster.process_cluster import ProcessCluster
-    from jepsen_like.workloads.clients import Recorder
 
 
 RECENT: Final = 64  # more operations than are in flight at any time
@@ -76,6 +76,10 @@ class FaultContext:
             for operation in self._recorder.history.operations[-RECENT:]
         )
 
+    def new_client(self) -> Client:
+        """A client whose operations are part of the history."""
+        return Client(self.cluster, self._recorder, self.rng)
+
     def note(self, text: str) -> None:
         """Put a moment on the timeline of the report."""
         now_s = self.now_s
@@ -117,7 +121,7 @@ ROWS: Final[dict[int, tuple[str, str]]] = {
     8: ("renames, new files and removals lost", "tests of all crash states"),
     9: ("sync or write fails, short write", ""),
     10: ("disk full, then freed", ""),
-    11: ("slow sync", "simulator"),
+    11: ("slow or hung sync", "simulator"),
     12: ("bit flips in stored data", "tests of every byte"),
     13: ("empty or outdated data directory", "simulator"),
     14: ("partitions of every shape", "simulator"),
