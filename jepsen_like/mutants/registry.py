@@ -10,6 +10,7 @@ from jepsen_like.mutants import (
     layers,
     membership,
     observers,
+    progress,
     ready_loop,
     replica,
     storage,
@@ -27,6 +28,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *storage.MUTANTS,
     *observers.MUTANTS,
     *catch_up.MUTANTS,
+    *progress.MUTANTS,
     *v3.MUTANTS,
     *layers.MUTANTS,
 )
