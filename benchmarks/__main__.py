@@ -35,7 +35,7 @@ BENCHMARKS: Final = {
     "starting": "time to start, and to restart with a million keys",
     "replicated": "replicated writes per second, against PySyncObj",
     "capacity": "connections, watchers and keys that one member holds",
-    "recovery": "time without writes after the leader is killed",
+    "recovery": "time without writes after the leader is killed; hung and slow disks",
     "proxy": "throughput through a proxy",
     "observers": "cost and latency of observers",
     "auth": "CPU time of authentication",

@@ -100,10 +100,6 @@ def disk_bytes(member: Member) -> int:
     return _proc_number(member.pid, "io", "write_bytes")
 
 
-def peak_resident_bytes(member: Member) -> int:
-    return 1024 * _proc_number(member.pid, "status", "VmHWM")
-
-
 def gateway(member: Member, path: str, timeout_s: float = 10.0, **request: object) -> Any:
     """Return the response of the JSON gateway. Raises OSError if the call fails."""
     response = call(member.client_url, "POST", f"/v3/{path}", None, timeout_s, document=request)
@@ -267,7 +263,7 @@ async def measure(cluster: Cluster, options: argparse.Namespace, cycles: int) ->
         if absent:
             await start(absent, "the third member catches up (s)")
         record("the leader's RSS (MB)", leader.resident_bytes() / MB)
-        record("the leader's peak RSS (MB)", peak_resident_bytes(leader) / MB)
+        record("the leader's peak RSS (MB)", leader.peak_resident_bytes() / MB)
         if cycles:
             per_byte = await SnapshotCycles(leader, writer, cycles).disk_bytes_per_byte()
             record("disk bytes per byte, whole snapshot cycles", per_byte)
@@ -319,7 +315,7 @@ async def measure_saves(
                 await asyncio.to_thread(wait_for_exit, etcdctl)
             figures[f"{name}: time (s)"] = time.monotonic() - began_s
             figures[f"{name}: longest stall (ms)"] = 1000 * longest_wait_s()
-            figures[f"{name}: peak RSS (MB)"] = peak_resident_bytes(member) / MB
+            figures[f"{name}: peak RSS (MB)"] = member.peak_resident_bytes() / MB
             figures[f"{name}: file (MB)"] = target.stat().st_size / MB
         target.unlink()
     return figures
@@ -367,7 +363,7 @@ def measure_restore(servers: Servers, server: str, file: Path) -> dict[str, floa
             "restore: time (s)": restored_s - began_s,
             "restore: peak RSS (MB)": peak_bytes / MB,
             "restore and start: time (s)": time.monotonic() - began_s,
-            "start: peak RSS (MB)": peak_resident_bytes(member) / MB,
+            "start: peak RSS (MB)": member.peak_resident_bytes() / MB,
         }
 
 

@@ -15,7 +15,6 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from itertools import chain, cycle, repeat
-from pathlib import Path
 from typing import Any, Final
 
 import uvloop
@@ -190,11 +189,6 @@ def behave(url: str, seconds: float) -> tuple[list[float], int]:
     return uvloop.run(loop())
 
 
-def peak_bytes(member: Member) -> int:
-    status = Path(f"/proc/{member.pid}/status").read_text()
-    return int(status.partition("VmHWM:")[2].split()[0]) << 10
-
-
 async def put_all(channel: Channel, puts: list[m.PutRequest], per_txn: int = TXN_PUTS) -> None:
     ops = [m.RequestOp(request_put=put) for put in puts]
     batches = (ops[at : at + per_txn] for at in range(0, len(ops), per_txn))
@@ -233,7 +227,7 @@ async def flood(member: Member, name: str, seconds: float, pool: ProcessPoolExec
     await asyncio.gather(*tasks, return_exceptions=True)
     latencies, errors = await client
     waits_ms = [round(1000 * percentile(latencies, share)) for share in (0.5, 1)]
-    growth_mb = (peak_bytes(member) - base_bytes) >> 20
+    growth_mb = (member.peak_resident_bytes() - base_bytes) >> 20
     return [name, how, connections, round(1000 * (at_s - began_s)), growth_mb, *waits_ms, errors]
 
 
@@ -285,7 +279,7 @@ async def grow(member: Member, name: str, size: int) -> tuple[float, int]:
         used_s = member.cpu_seconds()
         await asyncio.sleep(0.2)
     channel.transport.abort()
-    return used_s - cpu_s, (peak_bytes(member) - base_bytes) >> 20
+    return used_s - cpu_s, (member.peak_resident_bytes() - base_bytes) >> 20
 
 
 GROWING: Final = (

@@ -5,6 +5,11 @@ leaders get SIGKILL in turn. A client writes through the other members, starting
 every few milliseconds without waiting for earlier ones. The time runs from the signal to the first
 acknowledgement of a write sent after it. The member is then restarted, and the next kill waits
 until it follows. Needs a quiet machine. Fails if kvraft's median or p99 exceeds a tenth of etcd's.
+
+`--disks` measures disk faults instead, beside etcd 3.5 and with default settings. `strace` lets the
+syncs of one of three members hang, or delays each by 0.5 s. A lock's lease of 5 s is granted just
+before, and never renewed. One client writes up to 5 MB/s through a healthy follower. Fails if
+kvraft does not release the lock, or takes more than 3 s to replace a leader whose disk hangs.
 """
 
 from __future__ import annotations
@@ -20,6 +25,7 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
+from benchmarks import disk_faults
 from benchmarks.runner import (
     Option,
     Report,
@@ -47,6 +53,9 @@ OPTIONS: Final = {
         random.SystemRandom().randrange(1 << 32), "random seed for the pauses between kills"
     ),
     "dir": Option(tempfile.gettempdir(), "directory for the servers' data"),
+    "disks": Option(False, "measure hung and slow disks instead of kills"),
+    "seconds": Option(20.0, "with --disks, the duration of each fault"),
+    "alone": Option(False, "with --disks, measure kvraft only"),
 }
 
 
@@ -143,6 +152,8 @@ def summary(times: dict[str, list[float]]) -> dict[str, dict[str, float]]:
 
 
 def run(options: argparse.Namespace, servers: Servers) -> Report:
+    if options.disks:
+        return disk_faults.run(options, servers)
     require(servers, "etcd")
     progress(f"seed {options.seed}")
     rng = random.Random(options.seed)

@@ -24,7 +24,6 @@ from benchmarks.large_store import (
     TXN_BYTES,
     BulkWriter,
     gateway,
-    peak_resident_bytes,
     wait_for_revision,
 )
 from benchmarks.runner import Option, Report, Servers, progress, table
@@ -171,7 +170,7 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> Report:
             "written meanwhile (MB)": (writer.written_bytes - writer.store_bytes) / MB,
             "failed calls": writer.failed_calls,
             "the leader's RSS before (MB)": before_bytes / MB,
-            "the leader's peak RSS (MB)": peak_resident_bytes(leader) / MB,
+            "the leader's peak RSS (MB)": leader.peak_resident_bytes() / MB,
         }
         rows = [(name, f"{round(value, 1):,}") for name, value in figures.items()]
         failures = [f"{link.snapshots} snapshots were sent"] if link.snapshots > 1 else []

@@ -95,11 +95,11 @@ class Soak:
         """Other clients would trigger garbage collections, which hide a reference cycle."""
         server, request = self._servers.all[name], operations.POLL.request
         assert isinstance(request, Request)
-        before = usage.peak_bytes(server.process)
+        before = server.process.peak_resident_bytes()
         with Http1(server.ports[0]) as connection:
             for _ in range(POLLS):
                 connection.call(request)
-        after = usage.peak_bytes(server.process)
+        after = server.process.peak_resident_bytes()
         if after > before * usage.GROWTH_FACTOR:
             raise Violation(
                 f"one polling client took {name} from {before // MB} to {after // MB} MB"
@@ -137,7 +137,9 @@ class Soak:
         for name, server in servers.all.items():
             rounds = self._memory[server.process.pid]
             rounds.append(sizes[name])
-            usage.check_memory(name, rounds, usage.peak_bytes(server.process), server.data_bytes)
+            usage.check_memory(
+                name, rounds, server.process.peak_resident_bytes(), server.data_bytes
+            )
 
     def _run_clients(self, cases: Sequence[Case], *, kill: bool) -> tuple[Counter[str], list[str]]:
         """Return the outcomes and the violations. No client starts after a violation."""

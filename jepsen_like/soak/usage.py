@@ -43,11 +43,6 @@ Gauges = Counter[tuple[str, str]]
 """By the names of server and gauge."""
 
 
-def peak_bytes(process: Process) -> int:
-    status = Path(f"/proc/{process.pid}/status").read_text()
-    return int(status.partition("VmHWM:")[2].split()[0]) << 10
-
-
 def check_memory(name: str, rounds: Sequence[int], peak: int, data_bytes: int) -> None:
     """Raise Violation if a process exceeds the sizing rule, or has grown since its warm-up.
 

@@ -37,6 +37,10 @@ SHORT_RUNS = (
     "starting --runs 1 --keys 100 --restarts 1",
     "capacity --connections 10 --watchers 10 --keys 2000 --seconds 0.1",
     "recovery --kills 1 --seed 1",
+    pytest.param(
+        "recovery --disks --alone --seconds 12",
+        marks=pytest.mark.skipif(not shutil.which("strace"), reason="strace is not installed"),
+    ),
     "proxy --rounds 1 --seconds 1",
     "observers --counts 1 --watchers 0 --keys 100",
     "auth --rounds 1",
