@@ -184,7 +184,7 @@ def test_all_members_exit_when_all_are_removed() -> None:
         Action((2000 + ms) * MILLISECOND_NS, "remove member", {"ask": ask, "member": member})
         for ms, ask, member in ((0, 1, 1), (0, 2, 2), (0, 3, 3), (1, 1, 2), (1, 2, 3), (1, 3, 1))
     ]
-    for seed in range(1, 6):  # which of the six requests come through is a matter of luck
+    for seed in range(1, 21):  # which of the six requests come through is a matter of luck
         run = Run(seed, config, script)
         result = run.execute()
         assert not result.failure, result.failure
