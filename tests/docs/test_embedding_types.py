@@ -1,0 +1,41 @@
+"""The examples of the embedding guides pass a type checker."""
+
+import subprocess
+import sys
+
+import pytest
+
+from tests.docs import markdown
+from tests.docs.runner import ROOT
+
+# Without an argument, `Node` means what it did before it was generic.
+INFERENCE = """
+from typing import assert_type
+
+import kvraft
+from kvraft.core.store.machine import Machine
+from stock import Stock
+
+assert_type(kvraft.Node(state_machine=Stock).state_machine, Stock)
+assert_type(kvraft.Node(state_machine=Stock()).state_machine, Stock)
+assert_type(kvraft.Node(state_machine=lambda: Stock()).state_machine, Stock)
+assert_type(kvraft.Cluster(state_machine=Stock).leader().state_machine, Stock)
+nodes: list[kvraft.Node] = [kvraft.Node(), kvraft.Node(state_machine=Stock)]
+assert_type(nodes[0].state_machine, Machine | None)
+errors: list[type[kvraft.KvraftError]] = [kvraft.NodeFailed, kvraft.StartFailed]
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)  # half a minute without a cache, longer on a busy machine
+def test_examples_pass_mypy(tmp_path):
+    (tmp_path / "inference.py").write_text(INFERENCE)
+    for page in ("embedding", "embedded_service"):
+        text = (ROOT / "docs" / "guide" / f"{page.replace('_', '-')}.md").read_text("utf-8")
+        for block in markdown.parse(text).blocks:
+            if block.language == "python":
+                name = block.argument if block.mark == "file" else f"{page}_{block.line}.py"
+                (tmp_path / name).write_text("\n".join(block.text))
+    command = [sys.executable, "-m", "mypy", "--strict", *tmp_path.glob("*.py")]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
