@@ -242,24 +242,27 @@ def recover(
 
 
 def committed_entries(
-    files: Files, wal_dir: str, names: list[SegmentName], last: int
+    files: Files, wal_dir: str, names: list[SegmentName], last: int, after: int = 0
 ) -> Iterator[list[Entry]]:
     """Yield the entries of consecutive segments up to `last`, which must be committed, in batches.
 
     Replaced entries are left out. The index jumps between two batches where a received snapshot has
-    replaced the log. Only one segment is in memory at a time. Raises Corrupt or ForeignData.
+    replaced the log. Entries up to `after` may be left out too. Only one segment is in memory at a
+    time. Raises Corrupt or ForeignData.
     """
     replay: _Replay | None = None
     previous: Segment | None = None
     for name in names:
         segment = read_segment(files, wal_dir, name)
+        begin = 1
         if replay is None or previous is None:
             replay = _Replay(segment.head)
+            begin = _skip_records(segment, replay, after)
         else:
             _check_continuity(previous, segment, replay)
             replay.state = segment.head.state
         taken_at = 0
-        for record in segment.scan.records[1:]:
+        for record in segment.scan.records[begin:]:
             if record.kind == RecordKind.SNAPSHOT or record.offset - taken_at > _BATCH_BYTES:
                 yield from replay.take(min(replay.state.commit, last))
                 taken_at = record.offset
@@ -273,6 +276,19 @@ def committed_entries(
         previous = segment = _without_contents(segment)
     if replay is not None:
         yield from replay.take(last)
+
+
+def _skip_records(segment: Segment, replay: _Replay, after: int) -> int:
+    """Move a new replay to the last batch that begins by entry `after` + 1; return its number.
+
+    That batch replaces any later entries of the records before it, so those need no decoding.
+    """
+    records = segment.scan.records
+    for number in range(len(records) - 1 if after else 0, 0, -1):
+        if records[number].kind == RecordKind.ENTRIES and records[number].position <= after + 1:
+            replay.base, replay.base_term = records[number].position - 1, 0
+            return number
+    return 1
 
 
 def first_needed_segment(names: list[SegmentName], index: int) -> int:

@@ -59,6 +59,7 @@ FORMAT: Final = 1
 SUFFIX: Final = ".wal"
 _HEX_DIGITS: Final = 16
 _PAGE_BYTES: Final = 4096
+_new_tuple: Final = tuple.__new__  # twice as fast as the constructor of a NamedTuple
 
 
 class RecordKind(IntEnum):
@@ -177,7 +178,9 @@ def decode_state(fields: list[object]) -> HardState:
 def decode_entries(fields: list[object]) -> list[Entry]:
     """Decode the entries of an ENTRIES record; the checksum makes type checks needless."""
     rows = cast("list[list[Any]]", fields[3])
-    return [Entry(*row) for row in rows]
+    if set(map(len, rows)) - {len(Entry._fields)}:
+        raise TypeError("an entry has the wrong number of fields")
+    return [_new_tuple(Entry, row) for row in rows]
 
 
 def decode_snapshot(fields: list[object]) -> SnapshotRecord:

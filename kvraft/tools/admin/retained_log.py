@@ -311,7 +311,7 @@ class RetainedLog:
         names = self._segments()
         names = names[max(0, recover.first_needed_segment(names, base)) :]
         stamp, index = self._stamps.get(base, Stamp()), base
-        for entries in recover.committed_entries(self._files, self._paths.wal, names, last):
+        for entries in recover.committed_entries(self._files, self._paths.wal, names, last, base):
             if entries[0].index > index + 1:
                 break
             if entries[-1].index > index:

@@ -6,6 +6,7 @@ import msgpack
 import pytest
 
 from jepsen_like.sim.storage.history import (
+    HISTORIES,
     MEMBERS,
     SNAP,
     WAL,
@@ -22,9 +23,9 @@ from jepsen_like.sim.storage.history import (
 from kvraft.core.raft.entry import Entry, HardState, SnapshotMeta
 from kvraft.core.storage import Recovered
 from kvraft.core.storage.record import Framer, scan
-from kvraft.core.storage.recover import first_needed_segment
+from kvraft.core.storage.recover import committed_entries, first_needed_segment
 from kvraft.core.storage.snapshots import snapshot_name
-from kvraft.core.storage.wal import RecordKind, SegmentName
+from kvraft.core.storage.wal import RecordKind, SegmentName, segment_names
 from kvraft.errors import Corrupt, StorageError
 from tests.core.storage.fakedisk import FakeDisk
 
@@ -324,3 +325,27 @@ def test_replaced_earlier_segment_is_rejected() -> None:
     disk.put(first, other.contents(first))
     with pytest.raises(Corrupt, match="missing before the next segment"):
         reopen(disk)
+
+
+@pytest.mark.parametrize("history", HISTORIES)
+def test_skipping_records_keeps_every_later_committed_entry(history: str) -> None:
+    disk, model = stopped(HISTORIES[history])
+    names, last = segment_names(disk.list_dir(WAL)), model.state.commit
+
+    def read(after: int, skip: int) -> list[Entry]:
+        needed = names[max(0, first_needed_segment(names, after)) :]
+        batches = committed_entries(disk, WAL, needed, last, skip)
+        return [entry for batch in batches for entry in batch if entry.index > after]
+
+    for after in range(last):
+        assert read(after, after) == read(after, 0)
+
+
+def test_skipped_records_are_not_decoded_and_replaced_entries_stay_replaced() -> None:
+    disk = FakeDisk()
+    storage = create(disk, segment_bytes=1 << 20)
+    for term, indices, commit in ((1, (2, 3), 1), (1, (4, 5), 1), (2, (3, 4), 1), (2, (5,), 5)):
+        storage.save(HardState(term, 0, commit), [Entry(term, i, 0, b"x") for i in indices], True)
+    storage.close()
+    batches = committed_entries(disk, WAL, segment_names(disk.list_dir(WAL)), 5, after=3)
+    assert [entry[:2] for batch in batches for entry in batch] == [(2, 3), (2, 4), (2, 5)]
