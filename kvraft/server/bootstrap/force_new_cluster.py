@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import ssl
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -65,7 +66,7 @@ Probe = Callable[[int, Sequence["MemberInfo"]], Awaitable[list[ActiveMember]]]
 
 
 class ClusterNotLost(Exception):
-    """The cluster still has a leader; the message has the remedy."""
+    """The cluster still has a leader, or may have one; the message has the remedy."""
 
 
 def other_members(storage: Storage, recovered: Recovered, store: Store) -> list[MemberInfo]:
@@ -170,19 +171,23 @@ def _membership_changes(
 
 
 async def probe_members(
-    cluster_id: int, others: Sequence[MemberInfo], context: ContextSource
+    cluster_id: int, others: Sequence[MemberInfo], context: ContextSource, strict: bool = False
 ) -> list[ActiveMember]:
-    """Return the other members that respond and have a leader; `context` is for https URLs."""
+    """Return the other members that respond and have a leader; `context` is for https URLs.
+
+    `strict` is for certificates that may not be the member's own: a failed TLS handshake then
+    raises ClusterNotLost, because it shows that the other member is running.
+    """
     peers = [(info.id, url) for info in others for url in info.peer_urls]
     await asyncio.gather(*(DNS_CACHE.prepare(server_address(url).host) for _, url in peers))
     responses = await asyncio.gather(
-        *(_probe(cluster_id, member, url, context) for member, url in peers)
+        *(_probe(cluster_id, member, url, context, strict) for member, url in peers)
     )
     return [response for response in responses if response is not None]
 
 
 async def _probe(
-    cluster_id: int, member: int, url: str, context: ContextSource
+    cluster_id: int, member: int, url: str, context: ContextSource, strict: bool
 ) -> ActiveMember | None:
     """Probe one member; None if it is unreachable, in another cluster, or without a leader."""
     try:
@@ -192,7 +197,12 @@ async def _probe(
         if parse_id(found.cluster_id) != cluster_id or not document["leader"]:
             return None
         return ActiveMember(member, url, parse_id(document["leader"]))
-    except (OSError, ValueError, TypeError, LookupError, RecursionError):
+    except (OSError, ValueError, TypeError, LookupError, RecursionError) as error:
+        if strict and isinstance(error, ssl.SSLError) and not isinstance(error, ssl.SSLEOFError):
+            raise ClusterNotLost(
+                f"member {format_id(member)} may still be running, but TLS with {url} has failed"
+                f" ({error.reason}); specify this member's peer certificates, or stop that member"
+            ) from error
         return None
 
 

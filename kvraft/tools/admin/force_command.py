@@ -77,7 +77,7 @@ def _force(settings: server_settings.ServerSettings) -> int:
                 " the member's --env-file, or its --peer-trusted-ca-file, --peer-cert-file and"
                 " --peer-key-file"
             )
-        probe = partial(forcing.probe_members, context=context)
+        probe = partial(forcing.probe_members, context=context, strict=True)
         own_urls = settings.initial_advertise_peer_urls
         try:
             forced = asyncio.run(

@@ -34,6 +34,7 @@ from tests.core.replica.replicas import infos
 from tests.server import directories
 from tests.server.bootstrap.helpers import no_context
 from tests.server.inprocess import Cluster, running
+from tests.server.transport.authority import Authority
 
 FALLBACK = ("http://localhost:2380", "http://localhost:7001")
 
@@ -248,3 +249,19 @@ async def probe_cluster(cluster, cluster_id=None):
 
     number = own.cluster_id if cluster_id is None else cluster_id
     return await probe_members(number, others, no_context)
+
+
+@pytest.mark.asyncio
+@pytest.mark.ci
+async def test_strict_probe_does_not_take_a_failed_handshake_for_a_lost_member(tmp_path):
+    theirs, ours = Authority(tmp_path), Authority(tmp_path, "other").context
+    server = await asyncio.start_server(
+        lambda *_: None, "127.0.0.1", 0, ssl=theirs.server_context()
+    )
+    async with server:
+        url = f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        others = [MemberInfo(2, "b", (url,), ())]
+        assert await probe_members(9, others, ours) == []
+        with pytest.raises(ClusterNotLost, match="member 2 may still be running"):
+            await probe_members(9, others, ours, strict=True)
+    assert await probe_members(9, others, ours, strict=True) == []

@@ -109,7 +109,7 @@ def test_files_that_root_creates_belong_to_the_member(restore, run, tmp_path, mo
 def test_force_new_cluster_removes_the_other_members_once(
     restore, run, member, tmp_path, monkeypatch
 ):
-    async def no_leader(*_, context):
+    async def no_leader(*_, **__):
         return []
 
     monkeypatch.setattr("kvraft.server.bootstrap.force_new_cluster.probe_members", no_leader)
