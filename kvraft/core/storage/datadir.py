@@ -146,6 +146,11 @@ class Paths(NamedTuple):
         """The file that exists once the member has been started."""
         return f"{self.member}/{_STARTS_NAME}"
 
+    @property
+    def forced(self) -> str:
+        """The file that exists if the last start had --force-new-cluster."""
+        return f"{self.member}/{_FORCED_NAME}"
+
     def dirs_from_flags(self) -> tuple[str, ...]:
         """Return the directories that flags name; the operator may have created them."""
         return (self.data,) if parent(self.wal) == self.member else (self.data, self.wal)
@@ -404,7 +409,7 @@ class Storage:
     def is_forced(self) -> bool:
         """Return what `set_forced` has recorded."""
         with disk_errors(self._paths.member):
-            return self._files.exists(f"{self._paths.member}/{_FORCED_NAME}")
+            return self._files.exists(self._paths.forced)
 
     def set_forced(self, forced: bool) -> None:
         """Record durably whether this start has --force-new-cluster."""
@@ -415,7 +420,7 @@ class Storage:
             if forced:
                 self._files.close(write_atomically(self._files, directory, _FORCED_NAME, b""))
             else:
-                _remove(self._files, directory, [f"{directory}/{_FORCED_NAME}"])
+                _remove(self._files, directory, [self._paths.forced])
 
     def free_bytes(self) -> int:
         """Free space for the log or for snapshots, whichever is less."""

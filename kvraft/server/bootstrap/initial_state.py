@@ -51,9 +51,9 @@ _NOTHING_TO_FORCE = (
     " of the surviving member, or restore a backup (see kvraft restore --help)"
 )
 _LEFTOVER_FLAG = (
-    "ignoring --force-new-cluster: it was also set at the last start, and members have been added"
-    " since, which may have writes that this member lacks; remove the setting. If the quorum is"
-    " permanently lost again, stop this member and run kvraft force-new-cluster"
+    "ignoring --force-new-cluster: it was already set before the other members were added or"
+    " restored, and they may have writes that this member lacks; remove the setting. If the quorum"
+    " is permanently lost again, stop this member and run kvraft force-new-cluster"
 )
 
 _log = logs.logger("etcdserver")

@@ -57,8 +57,8 @@ directory of etcd 2.0 to 3.5. Keys, indices, TTLs, users and roles are kept, and
 history and leases. The cluster and member IDs are new, so members of the old cluster cannot join.
 
 Run it once on each member, with the same source and the same initial cluster. A flag overrides the
-setting in --env-file. If root runs it, the files belong to the owner of an existing data directory.
-To serve v3 data, start the members with --enable-v3.
+setting in --env-file, but --data-dir must agree with it. If root runs it, the files belong to the
+owner of an existing data directory. To serve v3 data, start the members with --enable-v3.
 
     kvraft restore monday.backup --data-dir /var/lib/kvraft
     kvraft restore snapshot.db --data-dir /var/lib/kvraft
@@ -133,11 +133,13 @@ def restore(argv: list[str]) -> int:
         parser.error(f"--bump-revision must be between 0 and {MAX_REVISION_BUMP}")
     if flags.mark_compacted and not flags.bump_revision:
         parser.error("--mark-compacted requires --bump-revision")
+    configured = None
     if flags.env_file is not None:
         member = server_settings.parse([], member_files.read_env_file(parser, flags.env_file))
         if isinstance(member, server_settings.Exit):
             return server_settings.report(member, sys.stdout, sys.stderr)
         _complete_flags(parser, flags, member)
+        configured = member
     if flags.data_dir is None:
         parser.error("the following arguments are required: --data-dir")
     values = {name: getattr(flags, name.replace("-", "_")) for name in _MEMBER_FLAGS}
@@ -155,7 +157,7 @@ def restore(argv: list[str]) -> int:
         failure = server_settings.Exit(1, lines=error.lines)
         return server_settings.report(failure, sys.stdout, sys.stderr)
     _check_source_flags(parser, flags, len(settings.initial_cluster))
-    return run_reporting_errors(partial(_restore, flags, settings))
+    return run_reporting_errors(partial(_restore, flags, settings, configured or settings))
 
 
 def _complete_flags(
@@ -164,8 +166,11 @@ def _complete_flags(
     member: server_settings.ServerSettings,
 ) -> None:
     """Take the flags that the command line omits from the member's settings."""
-    if flags.initial_cluster is None and (member.discovery or member.discovery_srv):
+    only_joins = member.join and "initial-cluster" not in member.given
+    if flags.initial_cluster is None and (member.discovery or member.discovery_srv or only_joins):
         parser.error(f"{flags.env_file} does not list the members; add --initial-cluster")
+    if "data-dir" in member.given:
+        member_files.check_data_dir(parser, flags.data_dir, member.data_dir)
     values = member._asdict() | {
         "initial_cluster": server_settings.format_cluster(member.initial_cluster),
         "initial_advertise_peer_urls": ",".join(member.initial_advertise_peer_urls),
@@ -348,17 +353,28 @@ def _has_member(files: PosixFiles, paths: Paths, replace: bool) -> bool:
     """True if the target holds a member; with `replace`, also if only parts of one."""
     try:
         has_log = Storage.exists(files, paths.data, paths.wal, restoring=True)
+    except ForeignData as error:  # its advice is for a member's start
+        raise ForeignData(
+            f"cannot restore: {' or '.join(paths.dirs_from_flags())} contains etcd's files; nothing"
+            " was changed. Give kvraft its own data directory and WAL directory"
+        ) from error
     except Corrupt:
         if not replace:
             raise
         return True
     # An interrupted restore may have had another WAL directory.
-    return has_log or (replace and files.exists(paths.lock))
+    return has_log or (replace and any(map(files.exists, (paths.lock, f"{paths.data}/proxy"))))
 
 
-def _restore(flags: argparse.Namespace, settings: server_settings.ServerSettings) -> int:
+def _restore(
+    flags: argparse.Namespace,
+    settings: server_settings.ServerSettings,
+    configured: server_settings.ServerSettings,
+) -> int:
+    """`settings` describe the new cluster; `configured` is what the member will start with."""
     files, paths = member_files.files_for(flags.data_dir), Paths.of(flags.data_dir, flags.wal_dir)
     has_member = _has_member(files, paths, flags.replace)
+    has_force_flag = configured.force_new_cluster or (has_member and files.exists(paths.forced))
     if has_member and not flags.replace:
         return fail(
             f"cannot restore: {flags.wal_dir or flags.data_dir} already contains a member; add"
@@ -386,8 +402,12 @@ def _restore(flags: argparse.Namespace, settings: server_settings.ServerSettings
             member_files.check_new_ids(files, paths, restored.identity)
             marker.enter_context(mark_incomplete(files, flags.data_dir))
             moved = member_files.move_aside(files, paths)
-        remarks = new_cluster.restore(files, verified, restored, flags.data_dir, flags.wal_dir)
+        remarks = new_cluster.restore(
+            files, verified, restored, flags.data_dir, flags.wal_dir, has_force_flag
+        )
     remarks += [f"moved the previous files to {path}; delete them later" for path in moved]
+    if files.exists(f"{paths.data}/proxy"):
+        remarks.append(f"remove {paths.data}/proxy, or the member will refuse to start")
     if etcd is not None:
         remarks += [f"skipped the corrupt snapshot {problem}" for problem in etcd.problems]
         remarks += etcd.notes
@@ -409,18 +429,20 @@ def _restore(flags: argparse.Namespace, settings: server_settings.ServerSettings
             ),
         ]
     )
-    _print_next_steps(flags, settings, verified)
+    _print_next_steps(flags, settings, configured, verified)
     return 0
 
 
 def _print_next_steps(
     flags: argparse.Namespace,
     settings: server_settings.ServerSettings,
+    configured: server_settings.ServerSettings,
     verified: new_cluster.VerifiedBackup,
 ) -> None:
     is_directory = PosixFiles().is_dir(flags.source)
     if verified.v3 is not None:
-        print_error("note: start the members with --enable-v3 to serve the v3 keys")
+        if not configured.enable_v3:
+            print_error("note: start the members with --enable-v3 to serve the v3 keys")
         if verified.v3.size_bytes > server_settings.V3Config().quota_bytes:
             print_error("note: the v3 data exceeds the default quota; set --quota-backend-bytes")
         # A data directory has etcd's last revision, so watches resume.
@@ -428,6 +450,12 @@ def _print_next_steps(
             print_error("note: without --bump-revision, restart all v3 clients that watch")
     elif flags.bump_revision:
         print_error("note: --bump-revision has no effect, because the backup has no v3 data")
+    listed, voters = len(settings.initial_cluster), len(verified.info.meta.membership.voters)
+    if flags.env_file is not None and listed < voters:  # its list predates the added members
+        print_error(
+            f"warning: the source cluster had {voters} members, but the new one has {listed}; if"
+            " that is a mistake, list all in ETCD_INITIAL_CLUSTER, and restore again with --replace"
+        )
     others = sorted(settings.initial_cluster.keys() - {settings.name})
     if others:
         same = "a copy of this same directory" if is_directory else "the same file"

@@ -39,7 +39,9 @@ def force_new_cluster(argv: list[str]) -> int:
         words += [f"--{name}={value}"] if value else []
     environ = dict(os.environ)
     if flags.env_file is not None:
-        environ |= member_files.read_env_file(parser, flags.env_file)
+        variables = member_files.read_env_file(parser, flags.env_file)
+        member_files.check_data_dir(parser, flags.data_dir, variables.get("ETCD_DATA_DIR", ""))
+        environ |= variables
     settings = server_settings.parse(words, environ)
     if isinstance(settings, server_settings.Exit):
         return server_settings.report(settings, sys.stdout, sys.stderr)

@@ -44,6 +44,19 @@ def read_env_file(parser: argparse.ArgumentParser, path: str) -> dict[str, str]:
     return variables
 
 
+def check_data_dir(parser: argparse.ArgumentParser, flag: str | None, configured: str) -> None:
+    """Reject a --data-dir that the member would not use: it would start on its old data.
+
+    A relative setting cannot be compared, because the member's working directory is unknown.
+    """
+    real_path = PosixFiles().real_path
+    if flag and configured.startswith("/") and real_path(flag) != real_path(configured):
+        parser.error(
+            f"the member's settings have the data directory {configured}, not {flag}; omit"
+            " --data-dir, or change the settings"
+        )
+
+
 def files_for(data_dir: str) -> PosixFiles:
     """Return a file system whose new files belong to the member's user, if root creates them."""
     files, paths = PosixFiles(), Paths.of(data_dir, None)
@@ -97,7 +110,7 @@ def check_new_ids(files: PosixFiles, paths: Paths, identity: Identity) -> None:
 
 
 def move_aside(files: PosixFiles, paths: Paths) -> list[str]:
-    """Move a stopped member's files into new subdirectories, and return those.
+    """Move a stopped member's or proxy's files into new subdirectories, and return those.
 
     The subdirectories are a data directory and its WAL directory. The data directory must be
     marked incomplete, so that no member starts on what an interruption leaves.
@@ -111,8 +124,8 @@ def move_aside(files: PosixFiles, paths: Paths) -> list[str]:
     )
     moved = []
     with disk_errors(paths.data):
-        if files.exists(paths.member):
-            moved.append(_move(files, paths.data, ["member"], name))
+        if kinds := [kind for kind in ("member", "proxy") if files.exists(f"{paths.data}/{kind}")]:
+            moved.append(_move(files, paths.data, kinds, name))
     with disk_errors(paths.wal):
         names = files.list_dir(paths.wal) if files.exists(paths.wal) else []
         if segments := [each for each in sorted(names) if wal.SUFFIX in each]:

@@ -121,8 +121,12 @@ def restore(
     cluster: NewCluster,
     data_dir: str,
     wal_dir: str | None = None,
+    has_force_flag: bool = False,
 ) -> list[str]:
     """Create one member's data directory, durably. Returns warnings about its location.
+
+    `has_force_flag`: the member's settings still have --force-new-cluster, which must not make its
+    first start remove the other members.
 
     Raises Corrupt if it already holds a member, or a disk error; nothing is left behind then.
     """
@@ -142,7 +146,8 @@ def restore(
             chunks=_replace_members(source, cluster),
             restoring=True,
         )
-    storage.close()
+    with closing(storage):
+        storage.set_forced(has_force_flag)
     return storage.remarks
 
 

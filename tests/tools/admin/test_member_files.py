@@ -2,12 +2,15 @@
 
 import os
 from contextlib import closing
+from shutil import rmtree
 
 import pytest
 
 from kvraft.core.storage import PosixFiles, Storage
 from kvraft.core.storage.datadir import next_start
 from kvraft.core.store.request import Op
+from kvraft.server.bootstrap.force_new_cluster import is_leftover
+from kvraft.server.bootstrap.initial_state import load_data
 from tests.server import directories
 from tests.tools.admin.recorded import RecordedCluster
 from tests.tools.admin.test_commands import THREE, URLS
@@ -83,7 +86,12 @@ def test_interrupted_replace_is_rejected_until_it_is_repeated(
 
 
 @pytest.mark.parametrize(
-    ("text", "error"), [("name: a\n", "is not a file of lines"), ("ETCD_DATA_DIR=d\n", "relative")]
+    ("text", "error"),
+    [
+        ("name: a\n", "is not a file of lines"),
+        ("ETCD_DATA_DIR=d\n", "relative"),
+        (f"ETCD_JOIN={URLS['a']}\nETCD_INITIAL_ADVERTISE_PEER_URLS={URLS['b']}", "does not list"),
+    ],
 )
 def test_unusable_settings_file_is_a_usage_error(restore, tmp_path, text, error):
     (tmp_path / "env").write_text(text)
@@ -123,3 +131,54 @@ def test_force_new_cluster_removes_the_other_members_once(
         assert (result.code, result.out.count("removed member")) == (0, removed)
         assert f"({URLS['b']}) is the only member" in result.out
     assert "keys 1 " in " ".join(run("verify", member[0], "--wal-dir", member[1]).out.split())
+
+
+@pytest.mark.parametrize("command", [("restore", "b"), ("force-new-cluster",)])
+def test_data_dir_must_be_the_one_that_the_member_uses(
+    restore, run, tmp_path, monkeypatch, command
+):
+    monkeypatch.chdir(tmp_path)
+    result = run(*command, "--env-file", "env", "--data-dir", "other")
+    assert (result.code, f"data directory {tmp_path}/data, not other" in result.err) == (2, True)
+    assert not (tmp_path / "other").exists()
+    assert run(*command, "--env-file", "env", "--data-dir", "./data/").code != 2
+
+
+@pytest.mark.parametrize("where", ["settings file", "last start", "nowhere"])
+def test_leftover_force_flag_does_not_shrink_the_restored_cluster(restore, member, tmp_path, where):
+    restore()
+    with closing(Storage.open(PosixFiles(), *member)[0]) as old:
+        old.set_forced(where == "last start")
+    with (tmp_path / "env").open("a") as settings:
+        print(f"ETCD_FORCE_NEW_CLUSTER={where == 'settings file'}", file=settings)
+    assert restore("--replace").code == 0
+    storage, recovered, store = load_data(PosixFiles(), *member)
+    with closing(storage):
+        assert is_leftover(storage, recovered, store) == (where != "nowhere")
+
+
+def test_settings_with_fewer_members_than_the_source_get_a_warning(restore, run, member, tmp_path):
+    assert "warning" not in restore().err
+    run("backup", "--data-dir", member[0], "--wal-dir", member[1], "--out", tmp_path / "b")
+    assert "warning" not in restore("--replace").err
+    result = restore("--replace", "--initial-cluster", f"b={URLS['b']}")
+    assert (result.code, "had 3 members, but the new one has 1" in result.err) == (0, True)
+
+
+def test_directory_of_a_proxy_is_moved_aside_or_reported(restore, tmp_path):
+    proxy = tmp_path / "data" / "proxy"
+    proxy.mkdir(parents=True)
+    assert f"remove {proxy}" in restore().err
+    rmtree(tmp_path / "data" / "member")
+    rmtree(tmp_path / "wal")
+    assert restore("--replace").code == 0
+    assert (proxy.exists(), len(list(tmp_path.glob("data/replaced-*/proxy")))) == (False, 1)
+
+
+def test_wal_directory_of_etcd_is_named_and_left_alone(restore, tmp_path):
+    segment = tmp_path / "wal" / f"{0:016x}-{0:016x}.wal"
+    segment.parent.mkdir()
+    segment.write_bytes(bytes(8) + b"\x08\x04")
+    result = restore("--replace")
+    assert (result.code, f"{tmp_path}/wal contains etcd's files" in result.err) == (1, True)
+    assert list(segment.parent.iterdir()) == [segment]
