@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from kvraft.core.raft.disk_lag import DiskLag
-
 from jepsen_like.mutants.mutant import Function, ProcessRun, SimRuns, define, replaces, wraps
 from jepsen_like.sim.config import SimConfig
+from kvraft.core.raft.disk_lag import DiskLag
 from kvraft.core.raft.progress import Progress
 
 if TYPE_CHECKING:
