@@ -50,6 +50,7 @@ _main_log = logs.logger("etcdmain")
 
 async def run(settings: ServerSettings) -> ExitStatus:
     """Run a member or a proxy until a signal or a failure."""
+    memory.shrink_thread_stacks()
     return await daemon.run(partial(_start, settings))
 
 

@@ -34,6 +34,7 @@ _CGROUPS: Final = {
 _INHERITED_LIMIT: Final = "hierarchical_memory_limit"  # cgroup v1: also of hidden ancestors
 _UNLIMITED_BYTES: Final = 1 << 62  # cgroup v1 shows no limit as a number above this
 _RESERVE_BYTES: Final = 4 << 20  # for the last log line; Python allocates in arenas of 1 MiB
+_THREAD_STACK_BYTES: Final = 1 << 20  # as in Alpine's Python; no job of a thread recurses deeply
 
 _reserve: list[bytes] = []  # address space only: its pages are never touched
 _log = logs.logger("etcdserver")
@@ -60,6 +61,12 @@ def nearest_limit(root: str = "") -> Usage:
 def available_bytes(root: str = "") -> int | None:
     """Return the memory that the smallest limit allows this process; None if it has no limit."""
     return min(map(_usable_bytes, (*_resource_usages(root), *_cgroup_usages(root))), default=None)
+
+
+def shrink_thread_stacks() -> None:
+    """Give later threads small stacks if a resource limit counts their unused 8 MB each."""
+    if any(_resource_usages("")):
+        threading.stack_size(_THREAD_STACK_BYTES)
 
 
 def _usable_bytes(usage: Usage) -> int:

@@ -2,6 +2,7 @@
 
 import errno
 import resource
+import threading
 
 import pytest
 
@@ -94,3 +95,13 @@ def test_failed_allocation_is_recognized_in_the_exception_chain(cause, expected)
     error = ValueError()
     error.__context__ = cause
     assert memory.is_exhaustion(error) is expected
+
+
+@pytest.mark.parametrize(("limit", "sizes"), [(1 << 40, [1 << 20]), (resource.RLIM_INFINITY, [])])
+@pytest.mark.linux
+def test_thread_stacks_shrink_only_under_a_resource_limit(monkeypatch, limit, sizes):
+    requested = []
+    monkeypatch.setattr(resource, "getrlimit", lambda _: (limit, limit))
+    monkeypatch.setattr(threading, "stack_size", requested.append)
+    memory.shrink_thread_stacks()
+    assert requested == sizes
