@@ -119,7 +119,8 @@ class Snapshots:
         If the result is True, clients are no longer served. The driver may then free the keys,
         and must call `loaded`.
         """
-        if self._core.installing is not None:
+        previous = self._core.installing  # mypyc would assume that a tested attribute stays None
+        if previous is not None:
             return False  # as in `receive`
         self._received.clear()
         self._core.step(message)

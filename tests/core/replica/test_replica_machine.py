@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import inspect
 import weakref
 from threading import Lock
@@ -291,6 +292,7 @@ def test_concurrent_and_abandoned_snapshots_do_not_compete_for_a_lock() -> None:
     while not lock.locked():
         next(abandoned)
     del abandoned
+    gc.collect()  # compiled generators are reference cycles
     assert not lock.locked()
     pairs = list(zip(store.snapshot().chunks(100), store.snapshot().chunks(100), strict=True))
     assert [numbers_in(chunks) for chunks in zip(*pairs, strict=True)] == [[1], [1]]
