@@ -6,7 +6,7 @@ collector does. An object is *private* if all references to it come from private
 iterator is isolated if everything else that it or its code can reach is immutable.
 
 The result is conservative: files, locks, the machine's attributes and unknown modules all count as
-live state. Only the methods of copied values are trusted to read nothing but their own object.
+live state. Only special methods, such as `__str__`, are trusted to read just their own object.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import dis
 from collections.abc import Collection
 from enum import Enum
 from gc import get_referents
-from inspect import getattr_static
+from inspect import getattr_static, isdatadescriptor
 from itertools import pairwise
 from struct import Struct
 from sys import getrefcount
@@ -43,6 +43,8 @@ _PURE_MODULES: Final = _SCALAR_MODULES | {
     *("hashlib", "itertools", "json", "marshal", "math", "msgpack", "operator", "orjson", "pickle"),
     *("struct", "time", "zlib"),
 }
+_READING_METHODS: Final = {"__next__", "__call__", "__iter__", "__getitem__", "__getattr__"}
+_GENERATED_ATTRIBUTES: Final = {"_abc_impl", "_asdict", "_field_defaults", "_make", "_replace"}
 _REFLECTION: Final = {"eval", "exec", "globals", "locals", "super", "__import__"}
 
 
@@ -134,8 +136,7 @@ class IsolationCheck:
             else:
                 if kind not in self._kinds:
                     self._kinds.add(kind)
-                    methods = (getattr(kind, name, None) for name in ("__next__", "__call__"))
-                    self._shared.append([each for each in methods if type(each) is FunctionType])
+                    self._shared.append(_class_attributes(kind))
                 referents += get_referents(*items)
         if referents:
             queue.append(referents)
@@ -237,6 +238,23 @@ def _is_definition(value: object) -> bool:
 def _is_pure(definition: Any) -> bool:
     module = definition.__name__ if type(definition) is ModuleType else definition.__module__
     return str(module).lstrip("_").partition(".")[0] in _PURE_MODULES
+
+
+def _class_attributes(kind: type) -> list[Any]:
+    """Return the methods and class variables through which an instance can reach other state."""
+    found = []
+    for base in kind.__mro__:
+        for name, value in () if _is_pure(base) else vars(base).items():
+            is_special = name.startswith("__") and name.endswith("__")
+            if (is_special and name not in _READING_METHODS) or name in _GENERATED_ATTRIBUTES:
+                continue
+            if isinstance(value, property):
+                found.append(value.fget)
+            elif isinstance(value, staticmethod | classmethod):
+                found.append(value.__func__)
+            elif not (isdatadescriptor(value) and _is_pure(type(value))):  # a slot or a field
+                found.append(value)
+    return found
 
 
 def _is_safe(kind: type, *, private: bool) -> bool:

@@ -36,6 +36,15 @@ class Mutable:
     value: int
 
 
+class ClassRows:
+    rows = GLOBAL_ROWS
+
+
+class GlobalRows:
+    def first(self):
+        return GLOBAL_ROWS[0]
+
+
 def encode(value):
     return json.dumps(value).encode()
 
@@ -158,6 +167,8 @@ LIVE = [
     lambda state: map(read_total, range(3)),
     lambda state: (Path(name).read_bytes() for name in [__file__] * 2),
     lambda state: (open for _ in "ab"),
+    lambda state: (each.rows[0] for each in [ClassRows(), ClassRows()]),
+    lambda state: (each.first() for each in [GlobalRows(), GlobalRows()]),
     State.copy_twice,
     State.copy_in_a_loop,
     State.hold_lock,
