@@ -79,10 +79,13 @@ def test_member_at_its_quota_restarts_sends_and_receives_a_snapshot(
 ):
     cluster = start_cluster(2, "--enable-v3")
     sender, receiver = cluster.members
-    put = {"key": "YQ=="}
-    assert call(sender.client_url, "POST", "/v3/kv/put", document=put).status == 200
+
+    def stored_replica():
+        return open_directory(PosixFiles(), str(sender.data_dir), None).replica
+
+    wait_until("v3 is enabled on the disk", lambda: stored_replica().store.v3 is not None, 60)
     cluster.kill()
-    replica = open_directory(PosixFiles(), str(sender.data_dir), None).replica
+    replica = stored_replica()
     fill(replica.store, data_within(limit_mib << 20), size, has_ttl)
     replace_state(receiver, replica, 1000)
     replica.store.apply(Request(Op.SET, b"/newest", b"v"))
