@@ -70,6 +70,12 @@ async def follower_with_keys(cluster):
     return cluster.others(leader)[0]
 
 
+async def stop_others(cluster, member):
+    for other in cluster.others(member):
+        other.running.pause()  # otherwise the leader may transfer leadership to this member
+    await asyncio.gather(*(other.stop() for other in cluster.others(member)))
+
+
 async def test_clients_wait_or_are_rejected_while_the_keys_are_replaced(tmp_path, gap):
     reached, proceed = gap
     small_log = {"snapshot_count": 10, "snapshot_keep_entries": 2}
@@ -107,7 +113,7 @@ async def test_serving_member_keeps_its_v2_watchers_and_ends_its_v3_calls(tmp_pa
         await leader.put("d/a", b"new")
         chunks = list(leader.replica.store.snapshot().chunks(1))
         assert await offer(member, chunks, leader.replica.applied_index + 100)
-        await asyncio.gather(*(other.stop() for other in cluster.others(member)))
+        await stop_others(cluster, member)
         member.member.resume()
         await reached.wait()
         assert b"loading a snapshot" in (await stream).body
@@ -133,7 +139,7 @@ async def test_second_snapshot_is_rejected_until_the_first_is_installed(tmp_path
     monkeypatch.setattr(limits, "SNAPSHOT_RETRY_S", 0)
     async with running(3, tmp_path, enable_v3=True) as cluster:
         member = await follower_with_keys(cluster)
-        await asyncio.gather(*(other.stop() for other in cluster.others(member)))
+        await stop_others(cluster, member)
         chunks = list(member.replica.store.snapshot().chunks(1))
         assert await offer(member, chunks, 1000)
         await reached.wait()
@@ -149,7 +155,7 @@ async def test_snapshot_in_memory_does_not_overtake_the_one_that_is_loading(tmp_
     reached, proceed = gap
     async with running(3, tmp_path, enable_v3=True) as cluster:
         member = await follower_with_keys(cluster)
-        await asyncio.gather(*(other.stop() for other in cluster.others(member)))
+        await stop_others(cluster, member)
         chunks = list(member.replica.store.snapshot().chunks(1))
         assert await offer(member, chunks, 1000)
         member.replica.receive_snapshot(message_for(member, 2000), Store.restore(chunks))
