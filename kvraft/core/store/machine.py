@@ -136,8 +136,8 @@ def restore_state(machine: Machine, parts: list[bytes]) -> None:
 
 
 def _reject_coroutine(result: object, machine: Machine, method: str) -> None:
-    """A decorator can hide an `async def` until it is called."""
-    if isinstance(result, CoroutineType):
+    """A decorator can hide an `async def` until it is called. Another coroutine is a result."""
+    if isinstance(result, CoroutineType) and (method == "restore" or result.__name__ == method):
         result.close()
         raise MachineFailed(
             f"{type(machine).__name__}.{method}() returned a coroutine, which is never awaited;"

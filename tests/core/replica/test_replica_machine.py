@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import inspect
 import weakref
 from threading import Lock
@@ -291,8 +290,8 @@ def test_concurrent_and_abandoned_snapshots_do_not_compete_for_a_lock() -> None:
     abandoned = store.snapshot().chunks(100)
     while not lock.locked():
         next(abandoned)
+    abandoned.close()
     del abandoned
-    gc.collect()  # compiled generators are reference cycles
     assert not lock.locked()
     pairs = list(zip(store.snapshot().chunks(100), store.snapshot().chunks(100), strict=True))
     assert [numbers_in(chunks) for chunks in zip(*pairs, strict=True)] == [[1], [1]]
@@ -328,11 +327,22 @@ def test_cannot_apply_is_fatal_and_names_the_entry() -> None:
         store.command(b"1", 7)
 
 
-def test_method_that_returns_a_coroutine_is_fatal() -> None:
-    async def never_awaited() -> None: ...
+def test_apply_may_return_a_coroutine_for_the_submitter() -> None:
+    async def notify() -> None: ...
 
     machine, store = Adder(), Store()
-    machine.apply = machine.restore = lambda *_: never_awaited()
+    machine.apply = lambda *_: notify()
+    store.attach(machine)
+    result = store.command(b"1", 1).result
+    assert result.__name__ == "notify"
+    result.close()
+
+
+def test_method_that_returns_a_coroutine_is_fatal() -> None:
+    async def apply() -> None: ...
+
+    machine, store = Adder(), Store()
+    machine.apply = machine.restore = lambda *_: apply()
     store.attach(machine)
     with pytest.raises(MachineFailed, match=r"Adder.apply\(\) returned a coroutine"):
         store.command(b"1", 1)
