@@ -197,6 +197,8 @@ class IsolationCheck:
             elif operation == "IMPORT_NAME" and operand not in _PURE_MODULES:
                 raise MayChange
             elif operation == "LOAD_GLOBAL":
+                if operand.isupper() and _is_assigned(operand, scope, type(self._machine)):
+                    raise MayChange
                 self._add_constant(operand, scope.get(operand))
             elif "FAST" in operation or "DEREF" in operation:
                 *others, last = operand if type(operand) is tuple else (operand,)
@@ -215,6 +217,17 @@ class IsolationCheck:
         if name in _REFLECTION or not (name.isupper() or _is_definition(value)):
             raise MayChange  # a command may assign to it
         self._shared.append([value])
+
+
+def _is_assigned(name: str, scope: dict[str, Any], machine: type) -> bool:
+    """True if a function of the module, or a method, assigns to this global variable."""
+    return any(
+        each.opname == "STORE_GLOBAL" and each.argval == name
+        for owner in (*scope.values(), *machine.__mro__)
+        for function in (vars(owner).values() if isinstance(owner, type) else (owner,))
+        if type(function) is FunctionType and name in function.__code__.co_names
+        for each in dis.get_instructions(function)
+    )
 
 
 def _take(queue: list[list[Any]]) -> list[Any]:

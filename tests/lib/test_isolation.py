@@ -19,6 +19,7 @@ from kvraft.lib.isolation import IsolationCheck, MayChange
 SIZE = 2500  # several batches
 GLOBAL_ROWS = [b"1", b"2", b"3"]
 global_total = 0
+NEXT_ID = 0
 
 
 class Pair(NamedTuple):
@@ -52,6 +53,11 @@ def encode(value):
 def encode_all(values):
     for value in values:
         yield encode(value)
+
+
+def take_id():
+    global NEXT_ID
+    NEXT_ID += 1
 
 
 def read_total(_):
@@ -169,6 +175,7 @@ LIVE = [
     lambda state: (open for _ in "ab"),
     lambda state: (each.rows[0] for each in [ClassRows(), ClassRows()]),
     lambda state: (each.first() for each in [GlobalRows(), GlobalRows()]),
+    lambda state: (NEXT_ID for _ in "ab"),
     State.copy_twice,
     State.copy_in_a_loop,
     State.hold_lock,

@@ -72,7 +72,7 @@ async def follower_with_keys(cluster):
 
 async def stop_others(cluster, member):
     for other in cluster.others(member):
-        other.running.pause()  # otherwise the leader may transfer leadership to this member
+        other.running.pause()  # otherwise the last one to stop may elect this member
     await asyncio.gather(*(other.stop() for other in cluster.others(member)))
 
 
