@@ -455,6 +455,7 @@ upgrade:
 	$(BIN)/python -m pip install --quiet --upgrade $(EDITABLE) '.[dev,plots]' auditwheel build patchelf
 	sed -i '/^[^#]/d' constraints.txt
 	$(BIN)/python -m pip freeze --all --exclude-editable --exclude pip >> constraints.txt
+	sed -i '/^cryptography==/s/$$/; platform_system != "Darwin" or platform_machine != "x86_64"/' constraints.txt
 	touch $(KVRAFT) $(READY) $(PLOTS)
 
 $(ALIASES):
