@@ -19,6 +19,8 @@ from kvraft.lib.versions import version_text
 
 TOOLS = ("backup", "force-new-cluster", "log", "restore", "restore-keys", "verify")
 """Subcommands for operators, in `kvraft/tools/admin`."""
+INIT = "init"
+"""The subcommand that writes the certificates and settings of a cluster."""
 DEV = "dev"
 """The subcommand that runs a cluster in one process."""
 LAB = "lab"
@@ -41,6 +43,11 @@ def main(argv: list[str] | None = None) -> None:
 
         gc.set_threshold(_TOOLS_GC_THRESHOLD)
         sys.exit(COMMANDS[words[0]](words[1:]))
+    if words and words[0] == INIT:
+        system.exit_if(system.unix_only("kvraft init"))
+        from kvraft.tools.init.main import main as init
+
+        sys.exit(init(words[1:]))
     if words and words[0] == DEV:
         from kvraft.tools.dev.main import main as dev
 
@@ -106,7 +113,7 @@ def _suggestion(words: list[str]) -> str:
     from difflib import get_close_matches
     from shlex import join
 
-    close = get_close_matches(words[0], (*TOOLS, DEV, LAB, "version", "help"), n=1)
+    close = get_close_matches(words[0], (*TOOLS, INIT, DEV, LAB, "version", "help"), n=1)
     return f'did you mean "{join(["kvraft", *close, *words[1:]])}"?' if close else ""
 
 

@@ -17,6 +17,7 @@ RUN python3 -m venv /opt/kvraft
 COPY constraints.txt pyproject.toml setup.cfg setup.py README.md LICENSE ./
 COPY kvraft ./kvraft
 COPY kvraft_cli ./kvraft_cli
+COPY packaging/prometheus/alerts.yml ./packaging/prometheus/
 # The versions that the tests ran with.
 RUN KVRAFT_COMPILED=1 PIP_CONSTRAINT=/src/constraints.txt PIP_BUILD_CONSTRAINT=/src/constraints.txt \
     /opt/kvraft/bin/pip install --no-cache-dir .

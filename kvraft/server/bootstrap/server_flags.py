@@ -37,6 +37,7 @@ usage: kvraft [flags]           start a cluster member or a proxy
        kvraft --check [flags]   validate the configuration and exit
        kvraft --version         print the version
        kvraft --help            list all flags, with examples
+       kvraft init              write the certificates and settings of a secure cluster
        kvraft dev               start an in-memory cluster for development
        kvraft lab               simulate the hosts of a CoreOS guide on this machine
        kvraft backup, kvraft verify, kvraft restore

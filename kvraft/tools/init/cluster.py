@@ -1,0 +1,114 @@
+"""The description of a cluster, and how the arguments of `kvraft init` change it. Pure."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Sequence
+from dataclasses import asdict, dataclass, field
+from ipaddress import ip_address
+from typing import Final
+
+from kvraft.errors import CallerError
+
+# A name is a directory, which may be on a file system that ignores case, and must fit into the 64
+# characters of a certificate's organization.
+_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,49}")
+_RESERVED: Final = ("ca", "clients", "prometheus", "admin", "admin.env", "root.password")
+_HOST_NAME: Final = re.compile(
+    r"(?=.{1,253}$)((?!-)[a-z0-9-]{1,63}(?<!-)\.)*(?![0-9]+$)(?!-)[a-z0-9-]{1,63}(?<!-)"
+)
+
+
+@dataclass
+class Cluster:
+    """What earlier runs have decided."""
+
+    token: str
+    quota_bytes: int = 500_000_000  # for each API; both fit into a machine with 4 GB
+    enable_v3: bool = False
+    members: dict[str, str] = field(default_factory=dict)
+    """The host of each member, by name."""
+    joining: list[str] = field(default_factory=list)
+    """The members that were added after the first run, and so join a running cluster."""
+    clients: list[str] = field(default_factory=list)
+    digests: dict[str, list[str]] = field(default_factory=dict)
+    """The digests of what we wrote to each path. A file with other content was edited."""
+
+    def encode(self) -> bytes:
+        return json.dumps(asdict(self), indent=1).encode() + b"\n"
+
+    @classmethod
+    def decode(cls, data: bytes) -> Cluster:
+        """Raises ValueError."""
+        found, empty = json.loads(data), asdict(cls(""))
+        types = {key: type(value) for key, value in empty.items()}
+        if not isinstance(found, dict) or {key: type(found[key]) for key in found} != types:
+            raise ValueError("it has unexpected fields")
+        return cls(**found)
+
+    def add_members(self, words: Sequence[str], *, is_new: bool, replace: bool) -> list[str]:
+        """Apply NAME=ADDRESS words; return the added or replaced names. Raises CallerError."""
+        given, added = set(), []
+        for word in words:
+            name, equals, address = word.partition("=")
+            if not equals:
+                raise CallerError(f"{word!r} is not NAME=ADDRESS, such as infra0=10.0.0.1")
+            host = _parse_host(address)
+            if name in given:
+                raise CallerError(f"the member {name} is given twice")
+            given.add(name)
+            if name not in self.members:
+                if replace:
+                    raise CallerError(f"cannot replace {name}: there is no such member")
+                _validate_name(name, list(self.members))
+            elif not replace:
+                if self.members[name] == host:
+                    continue
+                raise CallerError(f"{name} has the address {self.members[name]}; add --replace")
+            self.members[name] = host
+            added.append(name)
+            if not is_new and name not in self.joining:
+                self.joining.append(name)
+        hosts = list(self.members.values())
+        if shared := [host for host in hosts if hosts.count(host) > 1]:
+            raise CallerError(f"two members have the address {shared[0]}; each needs its own")
+        if not hosts:
+            raise CallerError("a cluster needs a member; add NAME=ADDRESS, such as infra0=10.0.0.1")
+        return added
+
+    def add_client(self, name: str) -> None:
+        """Raises CallerError."""
+        if name not in self.clients:
+            _validate_name(name, self.clients)
+            self.clients.append(name)
+
+    def remove_member(self, name: str) -> None:
+        """Raises CallerError."""
+        if self.members.pop(name, None) is None:
+            raise CallerError(f"cannot remove {name}: there is no such member")
+
+
+def _validate_name(name: str, others: Sequence[str]) -> None:
+    if not _NAME.fullmatch(name):
+        raise CallerError(
+            f"invalid name {name!r}: use a letter or digit, then up to 49 of these and . _ -"
+        )
+    if name.lower() in map(str.lower, (*_RESERVED, *others)):
+        raise CallerError(f"the name {name} is reserved or in use; choose another")
+
+
+def _parse_host(address: str) -> str:
+    """Return a host name or IP address in its canonical form, without brackets."""
+    try:
+        ip = ip_address(address[1:-1] if address[:1] + address[-1:] == "[]" else address)
+    except ValueError:
+        if address.isascii() and _HOST_NAME.fullmatch(address.lower()):
+            return address.lower()
+    else:
+        if not (ip.is_unspecified or ip.is_multicast or "%" in address):
+            return str(getattr(ip, "ipv4_mapped", None) or ip)
+    raise CallerError(
+        f"invalid address {address!r}: give the host name or IP address at which others reach the "
+        "member, without a scheme or port"
+    )

@@ -1,0 +1,340 @@
+"""`kvraft init` on a real directory. `tests/docs/test_production_guide.py` runs its clusters."""
+
+import errno
+import os
+import signal
+import ssl
+import stat
+import subprocess
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pytest
+import yaml
+from cryptography import x509
+
+from kvraft.lib import system
+from kvraft.server.bootstrap import settings as server_settings
+from kvraft.server.bootstrap.certificates import peer_port_warnings
+from kvraft.server.transport.tls import Tls
+from kvraft.tools.init.main import main
+
+pytestmark = pytest.mark.unix
+
+HOSTS = {"a": "10.0.0.1", "b": "2001:db8::2", "c": "db.example.com"}
+MEMBERS = ["a=10.0.0.1", "b=[2001:DB8:0::2]", "c=DB.example.com"]
+
+
+@pytest.fixture(autouse=True)
+def no_sync(monkeypatch):
+    monkeypatch.setattr(system, "sync_file", lambda handle: None)
+
+
+@pytest.fixture
+def site(tmp_path):
+    directory = tmp_path / "it's $my cluster"
+    assert init(directory, *MEMBERS, "--client", "root") == 0
+    return directory
+
+
+def init(directory, *words):
+    try:
+        return main([str(directory), *words])
+    except SystemExit as stop:
+        return stop.code
+
+
+def contents(directory):
+    paths = directory.rglob("*")
+    return {str(p.relative_to(directory)): p.is_file() and p.read_bytes() for p in paths}
+
+
+def changes(directory, *words):
+    """Run the command, and return the files that it has created or changed."""
+    before = contents(directory)
+    assert init(directory, *words) == 0
+    after = contents(directory)
+    assert before.keys() <= after.keys()
+    return {path for path, data in after.items() if data and data != before.get(path)}
+
+
+def settings(site, name):
+    lines = (site / name / "kvraft.env").read_text().splitlines()
+    pairs = (line.split("=", 1) for line in lines if line.startswith("ETCD_"))
+    return {key: value.replace("/etc/kvraft", str(site / name)) for key, value in pairs}
+
+
+def handshake(server, client, server_ca, client_ca, host):
+    """Connect two certificates in memory, with the strict verification of Python 3.13."""
+    ends, incoming, outgoing = [], ssl.MemoryBIO(), ssl.MemoryBIO()
+    for protocol, stem, ca in (
+        (ssl.PROTOCOL_TLS_CLIENT, client, server_ca),
+        (ssl.PROTOCOL_TLS_SERVER, server, client_ca),
+    ):
+        context = ssl.SSLContext(protocol)
+        context.verify_mode = ssl.CERT_REQUIRED
+        context.verify_flags |= ssl.VERIFY_X509_STRICT
+        context.load_verify_locations(ca)
+        context.load_cert_chain(f"{stem}.pem", f"{stem}.key")
+        ends.append(context.wrap_bio(incoming, outgoing, bool(ends), None if ends else host))
+        incoming, outgoing = outgoing, incoming
+    for end in ends * 2:
+        with suppress(ssl.SSLWantReadError):
+            end.do_handshake()
+    return [end.getpeercert() for end in ends]
+
+
+def connect(site, name, host, client="admin/client"):
+    tls = site / name / "tls"
+    cas = site / "admin/ca.pem", tls / "clients-ca.pem"
+    return handshake(tls / "server", site / client, *cas, host)
+
+
+@pytest.mark.parametrize("name", HOSTS)
+def test_strict_verification_accepts_clients_peers_and_joining_members(site, name):
+    tls, host = site / name / "tls", HOSTS[name]
+    ca = tls / "members-ca.pem"
+    assert all(handshake(tls / "peer", site / "a/tls/peer", ca, ca, host))
+    for client in ("admin/client", "prometheus/client", "clients/root/client", "a/tls/server"):
+        _, certificate = connect(site, name, host, client)
+        assert "commonName" not in str(certificate["subject"])  # it would be a v3 user
+
+
+def test_a_client_can_act_neither_as_a_peer_nor_as_a_server(site):
+    tls, client = site / "a/tls", site / "clients/root/client"
+    members, clients = tls / "members-ca.pem", tls / "clients-ca.pem"
+    with pytest.raises(ssl.SSLCertVerificationError):
+        handshake(tls / "peer", client, members, members, HOSTS["a"])
+    with pytest.raises(ssl.SSLCertVerificationError):
+        handshake(client, client, clients, clients, HOSTS["a"])
+
+
+@pytest.mark.parametrize(
+    ("name", "listen"), [("a", "10.0.0.1"), ("b", "[2001:db8::2]"), ("c", "0.0.0.0")]
+)
+def test_the_server_accepts_the_settings_without_a_warning(site, name, listen):
+    assert init(site, "--enable-v3") == 0
+    found = server_settings.parse([], settings(site, name))
+    assert (found.name, found.enable_v3, found.quota_bytes) == (name, True, 500_000_000)
+    assert found.listen_peer_urls == (f"https://{listen}:2380",)
+    assert found.client_tls.client_cert_auth
+    client, peer = Tls.load(found.client_tls, peer=False), Tls.load(found.peer_tls, peer=True)
+    assert not list(peer_port_warnings(found, client, peer))
+    now_s = datetime.now(UTC).timestamp()
+    assert client.problems(now_s) + peer.problems(now_s) == []
+
+
+def test_files_are_private_from_their_creation_and_members_get_no_secret(tmp_path, monkeypatch):
+    modes, site = set(), tmp_path / "new"
+    tmp_path.chmod(0o700)
+    monkeypatch.setattr(system, "sync_file", lambda handle: modes.add(os.fstat(handle).st_mode))
+    umask = os.umask(0)
+    try:
+        assert init(site, *MEMBERS) == 0
+    finally:
+        assert os.umask(umask) == 0
+    modes |= {path.stat().st_mode for path in (site, *site.rglob("*"))}
+    assert modes == {stat.S_IFREG | 0o600, stat.S_IFDIR | 0o700}
+    files = contents(site)
+    for secret in ("ca/members.key", "ca/clients.key", "root.password"):
+        holders = [path for path, data in files.items() if data and files[secret].strip() in data]
+        assert holders == [secret]
+
+
+def test_each_cluster_has_its_own_token_and_password(site, tmp_path):
+    other = tmp_path / "other"
+    assert init(other, *MEMBERS) == 0
+    key = "ETCD_INITIAL_CLUSTER_TOKEN"
+    assert settings(site, "a")[key] == settings(site, "b")[key] != settings(other, "a")[key]
+    assert (site / "root.password").read_text() != (other / "root.password").read_text()
+
+
+@pytest.mark.ci
+def test_admin_env_works_from_any_directory(site, monkeypatch):
+    monkeypatch.chdir(site)
+    assert changes(Path()) == set()
+    script = '. "$0"; cat "$ETCDCTL_CACERT" "$ETCDCTL_CERT" "$ETCDCTL_KEY" >/dev/null; env'
+    printed = subprocess.check_output(["sh", "-ec", script, site / "admin.env"], cwd="/", text=True)
+    assert f"ETCDCTL_PASSWORD={(site / 'root.password').read_text()}" in printed
+    assert "=https://10.0.0.1:2379,https://[2001:db8::2]:2379,https://db.example" in printed
+
+
+def test_prometheus_scrapes_all_members_with_the_shipped_rules(site):
+    job = yaml.safe_load((site / "prometheus/prometheus.yml").read_text())["scrape_configs"][0]
+    targets = ["10.0.0.1:2379", "[2001:db8::2]:2379", "db.example.com:2379"]
+    assert job["static_configs"] == [{"targets": targets}]
+    rules = Path(__file__).parents[3] / "packaging/prometheus/alerts.yml"
+    assert (site / "prometheus/alerts.yml").read_bytes() == rules.read_bytes()
+
+
+def test_repeating_the_command_changes_nothing(site):
+    assert changes(site, *MEMBERS, "--client", "root") == set()
+
+
+def test_an_added_member_joins_and_options_are_remembered(site):
+    assert init(site, "--enable-v3", "--quota-backend-bytes", "1000") == 0
+    changed = {path for path in changes(site, "d=10.0.0.4") if not path.startswith("d/")}
+    lists = {"admin.env", "prometheus/prometheus.yml", "ca/cluster.json"}
+    assert changed == {*lists, *(f"{name}/kvraft.env" for name in HOSTS)}
+    old, new = settings(site, "a"), settings(site, "d")
+    assert [one["ETCD_INITIAL_CLUSTER_STATE"] for one in (old, new)] == ["new", "existing"]
+    assert old["ETCD_INITIAL_CLUSTER"] == new["ETCD_INITIAL_CLUSTER"]
+    assert new["ETCD_AUTO_COMPACTION_RETENTION"] == "1h"
+    assert new["ETCD_QUOTA_BACKEND_BYTES"] == "1000"
+    assert all(connect(site, "d", "10.0.0.4"))
+
+
+def test_a_member_is_replaced_at_a_new_address_or_removed(site):
+    assert init(site, "--replace", "a=10.0.0.9", "--remove", "b") == 0
+    found = settings(site, "a")
+    assert found["ETCD_INITIAL_CLUSTER"] == "a=https://10.0.0.9:2380,c=https://db.example.com:2380"
+    assert found["ETCD_INITIAL_CLUSTER_STATE"] == "existing"
+    assert all(connect(site, "a", "10.0.0.9"))
+
+
+def test_renewal_replaces_every_certificate_and_nothing_else(site):
+    stems = [f"{name}/tls/{role}" for name in HOSTS for role in ("peer", "server")]
+    stems += [f"{name}/client" for name in ("admin", "prometheus", "clients/root")]
+    paths = {f"{stem}.pem" for stem in stems}
+    assert changes(site, "--renew", "--days", "700") == {*paths, "ca/cluster.json"}
+    for path in paths:
+        end = x509.load_pem_x509_certificate((site / path).read_bytes()).not_valid_after_utc
+        assert round((end - datetime.now(UTC)) / timedelta(days=1)) == 700
+    assert all(connect(site, "a", HOSTS["a"]))
+
+
+@pytest.mark.parametrize("path", ["a/kvraft.env", "a/tls/peer.pem", "prometheus/alerts.yml"])
+def test_an_edited_file_is_kept_until_it_is_deleted(site, path, capsys):
+    (site / path).write_bytes((site / path).read_bytes() + b"# mine\n")
+    for words in (["d=10.0.0.4"], ["--renew"]):
+        assert path not in changes(site, *words)
+        assert f"kept the edited file {site / path}" in capsys.readouterr().err
+    (site / path).unlink()
+    assert path in changes(site)
+
+
+def test_a_deleted_key_is_replaced_with_its_certificate(site):
+    (site / "admin/client.key").unlink()
+    assert changes(site) == {"admin/client.key", "admin/client.pem", "ca/cluster.json"}
+    assert all(connect(site, "a", HOSTS["a"]))
+
+
+def test_secrets_that_were_moved_away_are_not_created_again(site, capsys):
+    for path in ("root.password", "ca/members.key"):
+        (site / path).unlink()
+    assert "root.password" not in changes(site, "--client", "web")
+    before = contents(site)
+    assert init(site, "--renew") == 1
+    assert "ca/members.key is missing" in capsys.readouterr().err
+    assert contents(site) == before
+
+
+@pytest.mark.parametrize(
+    ("path", "data", "message"),
+    [
+        ("ca/cluster.json", b"[]", "cannot read"),
+        ("ca/cluster.json", b"{", "cannot read"),
+        ("ca/clients.key", b"junk", "not an unencrypted"),
+        ("ca/clients.key", "ca/members.key", "does not match"),
+        ("admin/client.key", b"", "not an unencrypted"),
+    ],
+)
+def test_corrupt_files_are_reported(site, path, data, message, capsys):
+    (site / path).write_bytes(data if isinstance(data, bytes) else (site / data).read_bytes())
+    before = contents(site)
+    assert init(site, "--renew") == 1
+    assert message in capsys.readouterr().err
+    assert contents(site) == before
+
+
+BAD_ADDRESSES = ["", "0.0.0.0", "::", "10.0.0.256", "10.0.0.1:2379", "https://a", "fe80::1%eth0"]
+BAD_ADDRESSES += ["a b", "a,b", "a\n", "*.example.com", "a_b", "-a", "a..b", "é", "a" * 64, "[a]"]
+
+
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        *(([f"x={address}"], "invalid address") for address in BAD_ADDRESSES),
+        *(([f"{name}=10.0.0.7"], "invalid name") for name in ("", "../x", ".x", "x,y", "x" * 51)),
+        *(([f"{name}=10.0.0.7"], "reserved or in use") for name in ("ca", "Admin.env", "A")),
+        (["x"], "is not NAME=ADDRESS"),
+        (["x=10.0.0.1"], "two members have the address"),
+        (["x=10.0.0.7", "x=10.0.0.8"], "given twice"),
+        (["--client", "../x"], "invalid name"),
+        (["--remove", "x"], "no such member"),
+        (["--replace", "x=10.0.0.7"], "no such member"),
+        (["--days", "0"], "--days must be"),
+        (["--quota-backend-bytes", "0"], "must be a positive"),
+    ],
+)
+def test_bad_input_writes_nothing(tmp_path, words, message, capsys):
+    assert init(tmp_path / "new", "a=10.0.0.1", *words) in (1, 2)
+    assert message in capsys.readouterr().err
+    assert contents(tmp_path) == {}
+
+
+def test_mistakes_in_a_later_run_change_nothing(site, capsys):
+    before = contents(site.parent)
+    for directory, words, message in (
+        (site, ["a=10.0.0.9"], "add --replace"),
+        (site, ["--remove", "a", "--remove", "b", "--remove", "c"], "needs a member"),
+        (site.parent, MEMBERS, "is not empty"),
+        (site.parent / "typo", ["--renew"], "needs a member"),
+        (site.parent / "a=10.0.0.1", ["b=10.0.0.2"], "must be a directory"),
+    ):
+        assert init(directory, *words) in (1, 2)
+        assert message in capsys.readouterr().err
+    assert contents(site.parent) == before
+
+
+def test_a_concurrent_run_is_rejected(site, capsys):
+    handle = os.open(site, os.O_RDONLY)
+    system.try_lock(handle)
+    assert init(site, "--renew") == 1
+    os.close(handle)
+    assert "another kvraft init" in capsys.readouterr().err
+
+
+def test_a_full_disk_changes_nothing(site, monkeypatch):
+    def sync_file(handle):
+        if os.fstat(handle).st_size > 5000:  # the alert rules, which come last
+            raise OSError(errno.ENOSPC, "No space left on device")
+
+    (site / "prometheus/alerts.yml").unlink()
+    before = contents(site.parent)
+    monkeypatch.setattr(system, "sync_file", sync_file)
+    assert init(site, "--renew") == init(site.parent / "new", *MEMBERS) == 1
+    assert contents(site.parent) == before
+
+
+def test_ctrl_c_waits_until_all_files_are_written(site, monkeypatch):
+    monkeypatch.setattr(system, "sync_file", lambda _: signal.raise_signal(signal.SIGINT))
+    assert init(site, "d=10.0.0.4") == 1
+    monkeypatch.setattr(system, "sync_file", lambda _: None)
+    assert changes(site, "d=10.0.0.4") == set()
+
+
+@pytest.mark.parametrize("renames", range(6))
+@pytest.mark.parametrize("is_new", [True, False])
+def test_a_run_that_stops_between_renames_can_be_repeated(
+    tmp_path, monkeypatch, capsys, is_new, renames
+):
+    site, words, allowed = tmp_path / "new", ["a=10.0.0.9"], iter(range(renames))
+    if not is_new:
+        assert init(site, "a=10.0.0.1") == 0
+        words += ["--replace"]
+
+    def rename(old, new):
+        if next(allowed, None) is None:
+            raise OSError(errno.EIO, "Input/output error")
+        os.rename(old, new)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "rename", rename)
+        assert init(site, *words) == 1
+    assert init(site, *words) == 0
+    assert "edited" not in capsys.readouterr().err
+    assert changes(site) == set()
+    assert (site / "root.password").exists()
+    assert all(connect(site, "a", "10.0.0.9"))
