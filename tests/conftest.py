@@ -88,6 +88,14 @@ def seed(pytestconfig: pytest.Config) -> int:
     return seed
 
 
+@pytest.fixture(scope="module")
+def quick_hashes() -> Iterator[None]:
+    """Hash passwords with the lowest cost of bcrypt."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("kvraft.server.api.password.BCRYPT_COST", 4)
+        yield
+
+
 def pytest_asyncio_loop_factories(
     item: pytest.Item,
 ) -> dict[str, Callable[[], asyncio.AbstractEventLoop]]:

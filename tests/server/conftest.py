@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from pathlib import Path
 
+import pytest
 import pytest_asyncio
 
 from tests.server.inprocess import Cluster, Running, running
+from tests.support.loops import TIMEOUT_S
 
 
 @pytest_asyncio.fixture
@@ -21,3 +23,12 @@ async def member(tmp_path: Path) -> AsyncIterator[Running]:
     """The leader of a single-member cluster."""
     async with running(1, tmp_path) as cluster:
         yield await cluster.leader()
+
+
+@pytest.fixture
+def long_proxy_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Use long timeouts, so that a busy machine does not count as unresponsive."""
+    monkeypatch.setattr("kvraft.server.proxy.main.PROBE_TIMEOUT_S", TIMEOUT_S)
+    for module in ("follower", "replica"):
+        monkeypatch.setattr(f"kvraft.server.observer.{module}.SOURCE_SILENCE_S", TIMEOUT_S)
+    monkeypatch.setattr("kvraft.server.feed.feeds._STALE_NS", int(TIMEOUT_S * 1e9))

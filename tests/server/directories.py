@@ -81,3 +81,11 @@ def _snapshot(storage: Storage, log: Recovered, index: int) -> None:
 def contents(path: Path) -> dict[str, bytes]:
     """All files below a directory."""
     return {str(file): file.read_bytes() for file in path.rglob("*") if file.is_file()}
+
+
+class UnsyncedFiles(PosixFiles):
+    def sync(self, handle: int) -> None:
+        pass
+
+    def sync_dir(self, path: str) -> bool:
+        return True

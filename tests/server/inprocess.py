@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import errno
 import os
+import re
 import threading
 from collections.abc import AsyncIterator
 from functools import partial
@@ -22,6 +23,7 @@ from kvraft.core.store.request import Op, Request
 from kvraft.embedded.startup import bootstrap_data, open_storage
 from kvraft.lib.clock import Clock
 from kvraft.lib.http.guards import Guards
+from kvraft.server.api.request_metrics import HttpMetrics
 from kvraft.server.bootstrap.addresses import ListenGroup, bind_all
 from kvraft.server.bootstrap.settings import V3Config
 from kvraft.server.running_member import MemberConfig, RunningMember, bound_url
@@ -216,3 +218,29 @@ async def running(
 # For tests that need the first leader to last even if the machine stalls. Initial members also
 # campaign one tick apart, so with a short tick several could campaign at once.
 steady = partial(running, tick_ms=200)
+
+
+async def scrape(member: Running, metrics: HttpMetrics | None = None) -> str:
+    made: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+    member.member.diagnostics.metrics(metrics or HttpMetrics(), made.set_result)
+    return (await made).decode()
+
+
+def shown(text: str) -> dict[str, tuple[str, tuple[str, ...], list[float]]]:
+    """The type, labels and buckets of each exposed metric."""
+    names = {}
+    for name, kind in re.findall(r"^# TYPE (\S+) (\S+)$", text, re.MULTILINE):
+        samples = re.findall(rf"^{name}(?:_bucket|_sum|_count)?(?:\{{(.*)\}})? ", text, re.M)
+        labels = {label for sample in samples for label in re.findall(r"(\w+)=", sample)} - {"le"}
+        bounds = {float(le) for sample in samples for le in re.findall(r'le="([^"]*)"', sample)}
+        names[name] = kind, tuple(sorted(labels)), sorted(bounds - {float("inf")})
+    return names
+
+
+def value(text: str, name: str) -> float:
+    (found,) = re.findall(rf"^{re.escape(name)} (\S+)$", text, re.MULTILINE)
+    return float(found)
+
+
+def snapshot_files(member: Running) -> list[str]:
+    return sorted(path.name for path in Path(member.data_dir, "member", "snap").iterdir())

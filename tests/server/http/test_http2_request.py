@@ -10,60 +10,15 @@ from kvraft.lib.http.guards import Guards
 from kvraft.server.http import http2 as h2
 from kvraft.server.http.header_blocks import encode_block
 from kvraft.server.http.http2_request import HIGH_WATER_BYTES
+from tests.server import gateway_client as http1
+from tests.server import grpc_client as grpc
+from tests.server.grpc_client import FORM, STREAM, MixedClient
 from tests.server.http import frames
-from tests.server.v3 import test_gateway as http1
-from tests.server.v3 import test_grpc as grpc
 from tests.server.v3.transports import without_leaks
 from tests.support.loops import until
 from tests.support.raw_http import request
 
 pytestmark = [pytest.mark.ci, pytest.mark.asyncio]
-
-FORM = "application/x-www-form-urlencoded"
-STREAM = "/v2/keys/k?wait=true&stream=true"
-
-
-class Client(grpc.Client):
-    """Also sends requests that are not gRPC."""
-
-    def begin(self, method, path, body=None, flags=h2.END_STREAM, **fields):
-        self._last_stream = stream = self._last_stream + 2
-        fields = {":method": method, ":path": path, ":authority": "localhost", **fields}
-        block = encode_block((k.replace("_", "-").encode(), v.encode()) for k, v in fields.items())
-        parts = h2.split_block(block, flags if body is None else 0)
-        self.send_only(*(frames.Frame(kind, bits, stream, part) for kind, bits, part in parts))
-        if body is not None:
-            self.send_only(*frames.data(stream, body, flags))
-        return stream
-
-    def body(self, stream):
-        return b"".join(self.payloads(stream, h2.DATA))
-
-    def _has_ended(self, stream):
-        self.send_only()
-        return frames.Frame(h2.DATA, h2.END_STREAM, stream) in self._received
-
-    async def response(self, stream):
-        await until(lambda: self._has_ended(stream))
-        return self.payloads(stream, h2.HEADERS)[-1], self.body(stream)
-
-    async def status_of(self, *arguments, **fields):
-        return (await self.response(self.begin(*arguments, **fields)))[0][":status"]
-
-    async def set(self, value):
-        assert await self.status_of("PUT", "/v2/keys/k", b"value=" + value, content_type=FORM) in (
-            "200",
-            "201",
-        )
-
-    async def watch(self):
-        stream = self.begin("GET", STREAM)
-        await until(lambda: self.payloads(stream, h2.HEADERS))
-        return stream
-
-    async def reset_code(self, stream):
-        await until(lambda: self.payloads(stream, h2.RST_STREAM))
-        return int.from_bytes(self.payloads(stream, h2.RST_STREAM)[0])
 
 
 @pytest_asyncio.fixture
@@ -75,7 +30,7 @@ async def server(tmp_path):
 
 
 async def test_responses_equal_those_of_http_1(server):
-    client, other = server.connect(Client), server.connect(http1.Client)
+    client, other = server.connect(MixedClient), server.connect(http1.Client)
     await client.set(b"v" * 100_000)
     for method, path in [
         *(("GET", path) for path in ("/version", "/health", "/v2/keys/k", "/v2/keys/none")),
@@ -91,21 +46,21 @@ async def test_responses_equal_those_of_http_1(server):
 
 
 async def test_a_head_request_gets_only_headers(server):
-    client = server.connect(Client)
+    client = server.connect(MixedClient)
     await client.set(b"v")
     fields, body = await client.response(client.begin("HEAD", "/v2/keys/k"))
     assert (fields[":status"], fields["content-type"], body) == ("200", "application/json", b"")
 
 
 async def test_a_request_needs_no_authority(server):
-    client = server.connect(Client)
+    client = server.connect(MixedClient)
     block = encode_block([(b":method", b"GET"), (b":scheme", b"https"), (b":path", b"/version")])
     client.send_only(frames.Frame(h2.HEADERS, h2.END_HEADERS | h2.END_STREAM, 1, block))
     assert (await client.response(1))[0][":status"] == "200"
 
 
 async def test_large_bodies_and_urls_are_served(server):
-    client, body = server.connect(Client), b"value=" + b"v" * 1_000_000
+    client, body = server.connect(MixedClient), b"value=" + b"v" * 1_000_000
     fields = {"content_type": FORM, "content_length": str(len(body)), "expect": "100-continue"}
     stream = client.begin("PUT", "/v2/keys/k", None, 0, **fields)
     await until(lambda: client.payloads(stream, h2.HEADERS) == [{":status": "100"}])
@@ -115,7 +70,7 @@ async def test_large_bodies_and_urls_are_served(server):
 
 
 async def test_an_early_response_lets_the_upload_finish(server):
-    client = server.connect(Client)
+    client = server.connect(MixedClient)
     stream = client.begin("PUT", "/nothing", None, 0, content_length="3", expect="unknown")
     assert (await client.response(stream))[0][":status"] == "417"
     client.send_only(*frames.data(stream, b"abc", h2.END_STREAM))
@@ -127,7 +82,7 @@ async def test_an_early_response_lets_the_upload_finish(server):
 
 async def test_host_and_origin_checks_apply(server):
     server.port.guards = Guards(["member.test"])
-    client = server.connect(Client)
+    client = server.connect(MixedClient)
     for host, origin, status in [
         ("member.test", "https://member.test", "201"),
         ("member.test", "https://other.test", "403"),
@@ -153,7 +108,7 @@ async def test_host_and_origin_checks_apply(server):
     ],
 )
 async def test_a_malformed_request_is_not_executed(server, path, body, fields):
-    client = server.connect(Client)
+    client = server.connect(MixedClient)
     assert await client.reset_code(client.begin("PUT", path, body, **fields)) == h2.PROTOCOL_ERROR
     assert await client.status_of("GET", "/v2/keys/k?quorum=true") == "404"
 
@@ -167,7 +122,7 @@ async def test_a_relayed_connection_serves_only_grpc(server, preface):
 
 
 async def test_a_slow_watcher_pauses_its_stream_and_misses_nothing(server):
-    watcher, writer = server.connect(Client), server.connect(Client)
+    watcher, writer = server.connect(MixedClient), server.connect(MixedClient)
     watcher.send_only(frames.initial_window(0))
     stream = await watcher.watch()
     for _ in range(4):
@@ -179,7 +134,7 @@ async def test_a_slow_watcher_pauses_its_stream_and_misses_nothing(server):
 
 
 async def test_a_stalled_response_is_reset(server):
-    client = server.connect(Client)
+    client = server.connect(MixedClient)
     client.send_only(frames.initial_window(0))
     stream = client.begin("GET", "/version")
     await until(lambda: server.port.unsent_bytes)
@@ -188,7 +143,7 @@ async def test_a_stalled_response_is_reset(server):
 
 
 async def test_an_unfinished_request_times_out(server):
-    client = server.connect(Client)
+    client = server.connect(MixedClient)
     stream = client.begin("PUT", "/v2/keys/k", b"val", 0)
     await until(lambda: server.port.buffered_bytes)
     client.protocol.check_deadline(server.port.now_s + server.port.timeouts.request_s + 1)
@@ -196,7 +151,7 @@ async def test_an_unfinished_request_times_out(server):
 
 
 async def test_concurrent_requests_count_toward_the_connection_limit(server):
-    client, port = server.connect(Client), server.port
+    client, port = server.connect(MixedClient), server.port
     others = port.max_connections - 2
     port.max_connections -= others
     watches = [await client.watch() for _ in range(2)]
@@ -207,7 +162,7 @@ async def test_concurrent_requests_count_toward_the_connection_limit(server):
 
 
 async def test_a_stop_ends_a_watch_after_its_queued_events(server):
-    watcher, writer = server.connect(Client), server.connect(Client)
+    watcher, writer = server.connect(MixedClient), server.connect(MixedClient)
     watcher.send_only(frames.initial_window(0))
     stream = await watcher.watch()
     await writer.set(b"last")
@@ -219,9 +174,9 @@ async def test_a_stop_ends_a_watch_after_its_queued_events(server):
 
 
 async def test_clients_may_disconnect_at_any_step(server):
-    await server.connect(Client).set(b"v" * 100_000)
+    await server.connect(MixedClient).set(b"v" * 100_000)
     for iterations in (0, 1, 2, 5, 40):
-        client = server.connect(Client)
+        client = server.connect(MixedClient)
         client.send_only(frames.initial_window(10))
         client.begin("GET", STREAM)
         client.begin("GET", "/v2/keys/k")
@@ -236,7 +191,7 @@ async def test_clients_may_disconnect_at_any_step(server):
 
 
 async def test_a_stream_of_the_gateway_is_full_duplex(server):
-    client = server.connect(Client)
+    client = server.connect(MixedClient)
     stream = client.begin("POST", "/v3/lease/keepalive", b'{"ID":1}', 0)
     await until(lambda: client.body(stream))
     client.send_only(*frames.data(stream, b'{"ID":2}', h2.END_STREAM))

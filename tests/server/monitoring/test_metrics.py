@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import gc
 import re
 from pathlib import Path
@@ -19,7 +18,7 @@ from kvraft.server.api.request_metrics import GET, PUT, HttpMetrics
 from kvraft.server.monitoring.metric_families import message_name
 from kvraft.server.monitoring.metrics import DELAYS_KEPT, DelayCause, Delays, Metrics, Probe
 from kvraft.server.runtime.frames import FRAME_NUMBERS
-from tests.server.inprocess import Running, running, steady
+from tests.server.inprocess import Running, running, scrape, shown, steady, value
 from tests.support.loops import until
 
 
@@ -234,28 +233,6 @@ def test_startup_full_disk_and_apply_backlog_are_delay_causes(
 
 
 # --- exposition -------------------------------------------------------------------------
-
-
-async def scrape(member: Running, metrics: HttpMetrics | None = None) -> str:
-    made: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
-    member.member.diagnostics.metrics(metrics or HttpMetrics(), made.set_result)
-    return (await made).decode()
-
-
-def shown(text: str) -> dict[str, tuple[str, tuple[str, ...], list[float]]]:
-    """The type, labels and buckets of each exposed metric."""
-    names = {}
-    for name, kind in re.findall(r"^# TYPE (\S+) (\S+)$", text, re.MULTILINE):
-        samples = re.findall(rf"^{name}(?:_bucket|_sum|_count)?(?:\{{(.*)\}})? ", text, re.M)
-        labels = {label for sample in samples for label in re.findall(r"(\w+)=", sample)} - {"le"}
-        bounds = {float(le) for sample in samples for le in re.findall(r'le="([^"]*)"', sample)}
-        names[name] = kind, tuple(sorted(labels)), sorted(bounds - {float("inf")})
-    return names
-
-
-def value(text: str, name: str) -> float:
-    (found,) = re.findall(rf"^{re.escape(name)} (\S+)$", text, re.MULTILINE)
-    return float(found)
 
 
 def used_metrics() -> HttpMetrics:

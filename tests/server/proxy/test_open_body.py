@@ -5,11 +5,11 @@ import json
 import pytest
 
 from kvraft.server.proxy.open_body import DUPLEX_TARGETS
-from tests.server.v3.test_gateway import GET, Client, chunk, open_body
-from tests.server.v3.test_proxies import _long_timeouts, through  # noqa: F401
+from tests.server.gateway_client import GET, Client, chunk, open_body
+from tests.server.v3.services import through
 from tests.support.loops import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.usefixtures("long_proxy_timeouts")]
 
 
 @pytest.mark.parametrize("mode", ["on", "readonly", "observe"])

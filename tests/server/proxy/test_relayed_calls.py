@@ -8,15 +8,15 @@ import pytest
 from kvraft.core.mvcc import messages as mvcc
 from kvraft.server.http import http2 as h2
 from kvraft.server.proxy.relayed_calls import WINDOW_BYTES
-from tests.server.http import frames, test_http2_request
-from tests.server.v3.test_grpc import CREATE, GET, OK, PUT, RANGE, WATCH, framed
-from tests.server.v3.test_proxies import _long_timeouts, through  # noqa: F401
+from tests.server.grpc_client import CREATE, GET, OK, PUT, RANGE, WATCH, MixedClient, framed
+from tests.server.http import frames
+from tests.server.v3.services import through
 from tests.support.loops import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.usefixtures("long_proxy_timeouts")]
 
 
-class Client(test_http2_request.Client):
+class Client(MixedClient):
     def get_extra_info(self, name):
         return True if name == "ssl_object" else super().get_extra_info(name)
 

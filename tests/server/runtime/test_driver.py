@@ -27,7 +27,7 @@ from kvraft.server.transport import limits as transport_limits
 from kvraft.server.transport.codec import FrameEncoder
 from kvraft.server.transport.handshake import HandshakeError, Hello
 from kvraft.server.transport.snapshot import send_snapshot
-from tests.server.inprocess import Cluster, Running, running, steady
+from tests.server.inprocess import Cluster, Running, running, snapshot_files, steady
 from tests.support.compiled import shorten
 from tests.support.loops import until
 
@@ -345,10 +345,6 @@ async def test_a_clock_that_disagrees_with_the_log_is_logged_once(
 
 
 # --- snapshots ---------------------------------------------------------------------------
-
-
-def snapshot_files(member: Running) -> list[str]:
-    return sorted(path.name for path in Path(member.data_dir, "member", "snap").iterdir())
 
 
 @pytest.mark.ci

@@ -15,8 +15,7 @@ from kvraft.core.replica import limits
 from kvraft.core.store.store import Store
 from kvraft.lib.program import memory
 from kvraft.server.runtime import snapshot_loader
-from tests.server.inprocess import running
-from tests.server.runtime.test_driver import snapshot_files
+from tests.server.inprocess import running, snapshot_files
 from tests.support.loops import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.ci, pytest.mark.timeout(60)]

@@ -10,8 +10,7 @@ from kvraft.core.raft.message import InstallSnapshot
 from kvraft.core.storage import Storage
 from kvraft.core.storage.datadir import SnapshotWriter
 from kvraft.errors import DiskFailed
-from tests.server.inprocess import running
-from tests.server.runtime.test_driver import snapshot_files
+from tests.server.inprocess import running, snapshot_files
 from tests.support.loops import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(60)]

@@ -14,25 +14,18 @@ import pytest
 from jepsen_like.sim.storage.history import IDENTITY, MEMBERS, write_snapshot
 from kvraft.core.raft.entry import Entry, HardState, SnapshotMeta
 from kvraft.core.replica import limits as replica_limits
-from kvraft.core.storage import PosixFiles, Storage, snapshots, wal
+from kvraft.core.storage import Storage, snapshots, wal
 from kvraft.core.store.store import Store
 from kvraft.server.bootstrap import initial_state, settings
 from kvraft.server.runtime import wal_retention
 from tests.core.storage.fakedisk import FIRST, STATE
 from tests.server.bootstrap.helpers import no_context, parsed
+from tests.server.directories import UnsyncedFiles
 from tests.server.inprocess import running
 from tests.support.compiled import shorten
 from tests.support.loops import until
 
 HOUR_S = 3600
-
-
-class UnsyncedFiles(PosixFiles):
-    def sync(self, handle: int) -> None:
-        pass
-
-    def sync_dir(self, path: str) -> bool:
-        return True
 
 
 def test_flag_takes_a_duration_and_is_off_by_default() -> None:

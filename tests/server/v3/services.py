@@ -2,8 +2,11 @@
 
 import asyncio
 import contextlib
+import json
 import struct
 from functools import partialmethod
+from http.client import HTTPConnection
+from types import SimpleNamespace
 from urllib.parse import unquote, urlsplit
 
 import hpack
@@ -13,9 +16,13 @@ from kvraft.core.mvcc.errors import Code, RpcError
 from kvraft.lib import protobuf
 from kvraft.lib.clock import ShiftedClock
 from kvraft.server.bootstrap.settings import V3Config
+from kvraft.server.observer.server import ObserverServer
+from kvraft.server.proxy.main import MemberUrls, ProxyServer
 from kvraft.server.v3 import messages
+from kvraft.server.v3 import messages as m
 from tests.server import inprocess
-from tests.support.loops import until
+from tests.server.proxy.fakes import settings
+from tests.support.loops import TIMEOUT_S, until
 
 DATA, HEADERS, SETTINGS, WINDOW_UPDATE = 0, 1, 4, 8
 END_HEADERS, INITIAL_WINDOW_SIZE, WINDOW_BYTES, FRAME_BYTES = 4, 4, 1 << 30, 16384
@@ -42,6 +49,8 @@ RESPONSES = {
     "Snapshot": messages.SnapshotResponse,
 }
 EMPTY = mvcc.EmptyRequest()
+
+READ = mvcc.RangeRequest(b"app/k", serializable=True)
 
 
 class Stream:
@@ -155,3 +164,66 @@ async def failure(awaitable):
     except RpcError as error:
         return error.code, error.message
     raise AssertionError(f"expected an error, not {response}")
+
+
+async def login(client, name, password="secret"):
+    return (await client.call("Auth/Authenticate", m.AuthenticateRequest(name, password))).token
+
+
+async def protect(client):
+    """Enable auth, and return the tokens of `root` and of `app`, which owns the prefix `app/`."""
+    for method, request in (
+        ("UserAdd", m.UserAddRequest("root", "secret")),
+        ("UserAdd", m.UserAddRequest("app", "secret")),
+        ("RoleAdd", m.RoleAddRequest("app")),
+        ("RoleGrantPermission", m.GrantRequest("app", mvcc.Permission(2, b"app/", b"app0"))),
+        ("UserGrantRole", m.GrantRoleRequest("root", "root")),
+        ("UserGrantRole", m.GrantRoleRequest("app", "app")),
+        ("AuthEnable", EMPTY),
+    ):
+        await client.call(f"Auth/{method}", request)
+    return await login(client, "root"), await login(client, "app")
+
+
+async def http(client, method, path, document=None, authorization=None):
+    def send():
+        address = urlsplit(client.member.url).netloc
+        with contextlib.closing(HTTPConnection(address, timeout=TIMEOUT_S)) as connection:
+            headers = {"Authorization": authorization} if authorization else {}
+            headers["Content-Type"] = "application/json"
+            connection.request(method, path, document and json.dumps(document), headers)
+            response = connection.getresponse()
+            return response.status, response.read()
+
+    return await asyncio.to_thread(send)
+
+
+@contextlib.asynccontextmanager
+async def through(mode, directory, *flags, first=(), **config):
+    """Yield a client of a proxy or observer, and one of the member; `first` are other endpoints."""
+    async with serving(directory, tick_ms=20, **config) as [direct]:
+        running, fatal = direct.member.running, []
+        await running.listen_for_observers("http://127.0.0.1:0", 1)
+        urls = MemberUrls((running.observer_url,), (direct.member.url,))
+        long_timeouts = ("--election-timeout=30000", "--proxy-dial-timeout=0")
+        given = settings(
+            directory / "proxy", f"--proxy={mode}", "--enable-v3", *long_timeouts, *flags
+        )
+        if mode == "observe":
+            server = ObserverServer(given, (), fatal.append, members=lambda: urls)
+        else:
+            server = ProxyServer(given, (), fatal.append)
+            server._known_members = lambda: urls
+        await server.start()
+        try:
+            await until(lambda: server.ready() and server._director.available())
+            server._director.available = lambda: [*first, direct.member.url]
+            url = "http://{}:{}".format(*server.addresses[0])
+            front = SimpleNamespace(
+                url=url, member=direct.member.member, server=server, fatal=fatal
+            )
+            with contextlib.ExitStack() as exits:
+                yield Client(front, exits), direct
+        finally:
+            await server.stop()
+        assert not fatal

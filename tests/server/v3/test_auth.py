@@ -1,14 +1,11 @@
 """Logins, tokens and permissions on running members. `tests/core/mvcc` has the rules themselves."""
 
 import asyncio
-import contextlib
 import json
 import sys
 import tempfile
 from base64 import b64encode
 from functools import partial
-from http.client import HTTPConnection
-from urllib.parse import urlsplit
 
 import pytest
 
@@ -17,50 +14,12 @@ from kvraft.core.mvcc import messages as mvcc
 from kvraft.lib.output_file import OutputFile
 from kvraft.server.v3 import messages as m
 from kvraft.tools.admin.download import BackupSource, download
-from tests.server.v3.services import EMPTY, failure, serving
-from tests.support.loops import TIMEOUT_S, until
+from tests.server.v3.services import EMPTY, READ, failure, http, login, protect, serving
+from tests.support.loops import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.usefixtures("quick_hashes")]
 
 PUT = mvcc.PutRequest(b"app/k", b"v")
-READ = mvcc.RangeRequest(b"app/k", serializable=True)
-
-
-@pytest.fixture(autouse=True)
-def quick_hashes(monkeypatch):
-    monkeypatch.setattr("kvraft.server.api.password.BCRYPT_COST", 4)
-
-
-async def login(client, name, password="secret"):
-    return (await client.call("Auth/Authenticate", m.AuthenticateRequest(name, password))).token
-
-
-async def protect(client):
-    """Enable auth, and return the tokens of `root` and of `app`, which owns the prefix `app/`."""
-    for method, request in (
-        ("UserAdd", m.UserAddRequest("root", "secret")),
-        ("UserAdd", m.UserAddRequest("app", "secret")),
-        ("RoleAdd", m.RoleAddRequest("app")),
-        ("RoleGrantPermission", m.GrantRequest("app", mvcc.Permission(2, b"app/", b"app0"))),
-        ("UserGrantRole", m.GrantRoleRequest("root", "root")),
-        ("UserGrantRole", m.GrantRoleRequest("app", "app")),
-        ("AuthEnable", EMPTY),
-    ):
-        await client.call(f"Auth/{method}", request)
-    return await login(client, "root"), await login(client, "app")
-
-
-async def http(client, method, path, document=None, authorization=None):
-    def send():
-        address = urlsplit(client.member.url).netloc
-        with contextlib.closing(HTTPConnection(address, timeout=TIMEOUT_S)) as connection:
-            headers = {"Authorization": authorization} if authorization else {}
-            headers["Content-Type"] = "application/json"
-            connection.request(method, path, document and json.dumps(document), headers)
-            response = connection.getresponse()
-            return response.status, response.read()
-
-    return await asyncio.to_thread(send)
 
 
 @pytest.mark.ci

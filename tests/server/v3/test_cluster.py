@@ -8,12 +8,14 @@ import pytest
 from kvraft.core.mvcc import errors
 from kvraft.server.v3 import messages as m
 from kvraft.server.v3.administrators import V2_ROOT_REQUIRED
-from tests.server.v3.services import failure, serving
-from tests.server.v3.test_auth import http, login, protect, quick_hashes  # noqa: F401
-from tests.server.v3.test_proxies import _long_timeouts, through  # noqa: F401
+from tests.server.v3.services import failure, http, login, protect, serving, through
 from tests.support.loops import until
 
-pytestmark = [pytest.mark.ci, pytest.mark.asyncio]
+pytestmark = [
+    pytest.mark.ci,
+    pytest.mark.asyncio,
+    pytest.mark.usefixtures("quick_hashes", "long_proxy_timeouts"),
+]
 
 NEW, OTHER = "http://127.0.0.1:1", "http://127.0.0.1:2"  # these members never start
 

@@ -10,57 +10,20 @@ import pytest_asyncio
 from kvraft.core.mvcc import errors
 from kvraft.lib.http.guards import Guards
 from kvraft.server.v3.gateway import BINARY_RESPONSE, MAX_CHUNK_BYTES, MAX_JOINED_BYTES
-from tests.server.http.frames import Transport
+from tests.server.gateway_client import GET, WATCH, Client, chunk, open_body, post
 from tests.server.v3.transports import without_leaks
 from tests.support.loops import until
-from tests.support.raw_http import parse_response, parse_responses, request
+from tests.support.raw_http import parse_response, request
 
 pytestmark = [pytest.mark.ci, pytest.mark.asyncio]
-
-
-def post(path, body=b"", *headers, **options):
-    return request(b"POST", b"/v3/" + path, body, *headers, **options)
 
 
 def put(value, key=b"k"):
     return post(b"kv/put", b'{"key":"%b","value":"%b"}' % (b64encode(key), b64encode(value)))
 
 
-GET = post(b"kv/range", b'{"key":"aw=="}')
 GET_ALL = post(b"kv/range", b'{"key":"AA==","range_end":"AA=="}')
-WATCH = post(b"watch", b'{"create_request":{"key":"aw=="}}')
 LOCK = post(b"lock/lock", b'{"name":"bA=="}')
-
-
-class Client(Transport):
-    """Stops reading after each write while `is_slow`."""
-
-    is_slow = False
-
-    def write(self, data):
-        super().write(data)
-        if self.is_slow and not self.protocol.paused:
-            self.unsent = len(data)
-            self.protocol.pause_writing()
-
-    def catch_up(self):
-        self.is_slow = False
-        self.protocol.resume_writing()
-
-    async def responses(self, sent=b""):
-        if sent:
-            self.protocol.data_received(sent)
-        await until(lambda: self.sent and self.protocol.is_evictable() or self.closed)
-        received, self.sent = bytes(self.sent), bytearray()
-        return parse_responses(received)
-
-    async def request(self, sent):
-        (response,) = await self.responses(sent)
-        return response
-
-    async def watch(self, sent=WATCH):
-        self.protocol.data_received(sent)
-        await until(lambda: b'"created":true' in self.sent)
 
 
 @pytest_asyncio.fixture
@@ -243,15 +206,6 @@ async def test_waiting_request_counts_toward_buffered_bytes(server):
     body = b'{"name":"%b"}' % b64encode(bytes(10_000))
     server.connect(Client).protocol.data_received(post(b"election/observe", body))
     await until(lambda: server.backend.call_count and server.port.buffered_bytes == len(body))
-
-
-def chunk(data):
-    return b"%x\r\n%b\r\n" % (len(data), data)
-
-
-def open_body(path, first):
-    head = b"POST /v3/%b HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n"
-    return head % path + chunk(first)
 
 
 async def test_a_watch_takes_requests_while_its_body_is_open(server):

@@ -3,7 +3,6 @@
 import asyncio
 import gzip
 import zlib
-from urllib.parse import unquote
 
 import pytest
 import pytest_asyncio
@@ -25,62 +24,25 @@ from kvraft.server.v3.messages import (
     LockResponse,
     UnlockRequest,
 )
+from tests.server.grpc_client import (
+    CREATE,
+    GET,
+    KEEP_ALIVE,
+    OK,
+    PUT,
+    RANGE,
+    TXN,
+    WATCH,
+    Client,
+    framed,
+)
 from tests.server.http import frames
 from tests.server.v3.transports import without_leaks
 from tests.support.loops import until
 
 pytestmark = pytest.mark.asyncio
 
-PUT, RANGE, TXN = (f"/etcdserverpb.KV/{name}" for name in ("Put", "Range", "Txn"))
-WATCH, KEEP_ALIVE = "/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"
 LOCK = "/v3lockpb.Lock/Lock"
-OK = 0, ""
-
-
-def framed(message):
-    payload = message if isinstance(message, bytes) else protobuf.encode(message)
-    return b"\0" + len(payload).to_bytes(4) + payload
-
-
-GET = framed(mvcc.RangeRequest(b"k"))
-CREATE = framed(mvcc.WatchRequest(mvcc.WatchCreateRequest(b"k")))
-
-
-class Client(frames.Client):
-    def __init__(self, port):
-        super().__init__(port)
-        self._last_stream = -1
-        self._received = self.send(h2.PREFACE, frames.Frame(h2.SETTINGS))
-        self.send_only(frames.initial_window(1 << 30), frames.window_update(0, 1 << 30))
-
-    def send_only(self, *sent):
-        self._received += self.send(*sent)
-
-    def open(self, path, body, flags=h2.END_STREAM, **fields):
-        self._last_stream = stream = self._last_stream + 2
-        self.send_only(frames.headers(stream, path, **fields), *frames.data(stream, body, flags))
-        return stream
-
-    def payloads(self, stream, kind):
-        self.send_only()
-        return [one.payload for one in self._received if (one.stream, one.kind) == (stream, kind)]
-
-    def messages(self, stream, message):
-        rest, found = b"".join(self.payloads(stream, h2.DATA)), []
-        while len(rest) >= (end := 5 + int.from_bytes(rest[1:5])):
-            found.append(protobuf.decode(message, rest[5:end], 10_000))
-            rest = rest[end:]
-        return found
-
-    async def status(self, stream):
-        await until(lambda: any("grpc-status" in one for one in self.payloads(stream, h2.HEADERS)))
-        blocks = self.payloads(stream, h2.HEADERS)
-        assert (blocks[0][":status"], blocks[0]["content-type"]) == ("200", "application/grpc")
-        assert len(blocks) == 1 + bool(self.payloads(stream, h2.DATA))
-        return int(blocks[-1]["grpc-status"]), unquote(blocks[-1].get("grpc-message", ""))
-
-    async def put(self, value):
-        assert await self.status(self.open(PUT, framed(mvcc.PutRequest(b"k", value)))) == OK
 
 
 @pytest_asyncio.fixture

@@ -11,7 +11,7 @@ import pytest
 from kvraft.core.mvcc import messages as mvcc
 from kvraft.core.mvcc.errors import Code
 from kvraft.server.v3.messages import CampaignRequest
-from tests.server.monitoring.test_metrics import scrape, shown, value
+from tests.server.inprocess import scrape, shown, value
 from tests.server.v3.services import failure, serving
 from tests.support.loops import until
 

@@ -1,10 +1,8 @@
 """The v3 API through proxies and observers that run in this process."""
 
 import asyncio
-import contextlib
 import json
 import socket
-from types import SimpleNamespace
 
 import pytest
 
@@ -12,58 +10,18 @@ from kvraft.core.mvcc import errors
 from kvraft.core.mvcc import messages as mvcc
 from kvraft.core.mvcc.errors import Code
 from kvraft.server.observer.replica import ClusterReplaced, SourceFrames
-from kvraft.server.observer.server import ObserverServer
-from kvraft.server.proxy.main import MemberUrls, ProxyServer
 from kvraft.server.v3 import messages as m
-from tests.server.proxy.fakes import settings
-from tests.server.v3.services import Client, failure, serving
-from tests.server.v3.test_auth import READ, http, protect, quick_hashes  # noqa: F401
+from tests.server.v3.services import READ, failure, http, protect, through
 from tests.support.loops import TIMEOUT_S, until
 
-pytestmark = [pytest.mark.ci, pytest.mark.asyncio]
+pytestmark = [
+    pytest.mark.ci,
+    pytest.mark.asyncio,
+    pytest.mark.usefixtures("quick_hashes", "long_proxy_timeouts"),
+]
 
 GET = mvcc.RequestOp(mvcc.RangeRequest(b"k"))
 PUT = mvcc.RequestOp(None, mvcc.PutRequest(b"k"))
-
-
-@pytest.fixture(autouse=True)
-def _long_timeouts(monkeypatch):
-    """Use long timeouts, so that a busy machine does not count as unresponsive."""
-    monkeypatch.setattr("kvraft.server.proxy.main.PROBE_TIMEOUT_S", TIMEOUT_S)
-    for module in ("follower", "replica"):
-        monkeypatch.setattr(f"kvraft.server.observer.{module}.SOURCE_SILENCE_S", TIMEOUT_S)
-    monkeypatch.setattr("kvraft.server.feed.feeds._STALE_NS", int(TIMEOUT_S * 1e9))
-
-
-@contextlib.asynccontextmanager
-async def through(mode, directory, *flags, first=(), **config):
-    """Yield a client of a proxy or observer, and one of the member; `first` are other endpoints."""
-    async with serving(directory, tick_ms=20, **config) as [direct]:
-        running, fatal = direct.member.running, []
-        await running.listen_for_observers("http://127.0.0.1:0", 1)
-        urls = MemberUrls((running.observer_url,), (direct.member.url,))
-        long_timeouts = ("--election-timeout=30000", "--proxy-dial-timeout=0")
-        given = settings(
-            directory / "proxy", f"--proxy={mode}", "--enable-v3", *long_timeouts, *flags
-        )
-        if mode == "observe":
-            server = ObserverServer(given, (), fatal.append, members=lambda: urls)
-        else:
-            server = ProxyServer(given, (), fatal.append)
-            server._known_members = lambda: urls
-        await server.start()
-        try:
-            await until(lambda: server.ready() and server._director.available())
-            server._director.available = lambda: [*first, direct.member.url]
-            url = "http://{}:{}".format(*server.addresses[0])
-            front = SimpleNamespace(
-                url=url, member=direct.member.member, server=server, fatal=fatal
-            )
-            with contextlib.ExitStack() as exits:
-                yield Client(front, exits), direct
-        finally:
-            await server.stop()
-        assert not fatal
 
 
 @pytest.mark.parametrize("mode", ["on", "observe"])

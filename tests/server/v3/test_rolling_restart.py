@@ -12,7 +12,7 @@ from benchmarks import clientv3
 from jepsen_like.cluster.members import KVRAFT, Cluster, call, wait_until
 from kvraft.core.mvcc import messages as mvcc
 from kvraft.lib import protobuf
-from tests.server.v3.test_grpcio import OPTIONS, Stub
+from tests.support.grpcio_stub import OPTIONS, Stub
 from tests.support.loops import TIMEOUT_S
 
 pytestmark = pytest.mark.slow

@@ -13,15 +13,17 @@ from kvraft.server.api.backup import MAX_BACKUPS
 from kvraft.server.runtime.slow_readers import SlowReaders
 from kvraft.server.v3.messages import SnapshotResponse
 from kvraft.tools.admin import etcd_import
+from tests.server import grpc_client
 from tests.server.http import frames
-from tests.server.v3 import test_grpc
-from tests.server.v3.services import EMPTY, failure, serving
-from tests.server.v3.test_auth import http, protect, quick_hashes  # noqa: F401
-from tests.server.v3.test_proxies import _long_timeouts, through  # noqa: F401
+from tests.server.v3.services import EMPTY, failure, http, protect, serving, through
 from tests.server.v3.transports import without_leaks
 from tests.support.loops import until
 
-pytestmark = [pytest.mark.ci, pytest.mark.asyncio]
+pytestmark = [
+    pytest.mark.ci,
+    pytest.mark.asyncio,
+    pytest.mark.usefixtures("quick_hashes", "long_proxy_timeouts"),
+]
 
 SNAPSHOT = "Maintenance/Snapshot"
 MB = bytes(10**6)
@@ -53,9 +55,9 @@ def value_in(found):
 
 def stalled_call(server):
     """Start a call whose client has no room for a response."""
-    client = server.connect(test_grpc.Client)
+    client = server.connect(grpc_client.Client)
     client.send_only(frames.initial_window(0))
-    return client, client.open(f"/etcdserverpb.{SNAPSHOT}", test_grpc.framed(b""))
+    return client, client.open(f"/etcdserverpb.{SNAPSHOT}", grpc_client.framed(b""))
 
 
 async def test_a_follower_sends_all_acknowledged_writes_and_needs_no_quorum(tmp_path):
@@ -113,21 +115,21 @@ async def test_an_observer_names_the_alternatives(tmp_path):
 
 async def test_a_stalled_reader_queues_one_message_and_can_finish(tmp_path):
     async with without_leaks(tmp_path) as server:
-        writer = server.connect(test_grpc.Client)
+        writer = server.connect(grpc_client.Client)
         await writer.put(MB)
         client, stream = stalled_call(server)
         await until(lambda: server.port.response_buffers.used_bytes)
         await writer.put(b"later")
         assert server.port.response_buffers.used_bytes < 40_000
         client.send_only(frames.initial_window(1 << 30))
-        assert await client.status(stream) == test_grpc.OK
+        assert await client.status(stream) == grpc_client.OK
         blobs = [response.blob for response in client.messages(stream, SnapshotResponse)]
         assert value_in(imported(blobs, tmp_path)) == MB
 
 
 async def test_both_formats_share_one_limit_and_a_vanished_reader_frees_its_slot(tmp_path):
     async with without_leaks(tmp_path) as server:
-        await server.connect(test_grpc.Client).put(MB)
+        await server.connect(grpc_client.Client).put(MB)
         views = server.backend.replica.store.views
         calls = [stalled_call(server) for _ in range(MAX_BACKUPS)]
         await until(lambda: len(views.all_open()) == MAX_BACKUPS)
@@ -142,7 +144,7 @@ async def test_both_formats_share_one_limit_and_a_vanished_reader_frees_its_slot
 
 async def test_a_reader_that_keeps_too_much_old_data_is_disconnected(tmp_path):
     async with without_leaks(tmp_path) as server:
-        writer, store = server.connect(test_grpc.Client), server.backend.replica.store
+        writer, store = server.connect(grpc_client.Client), server.backend.replica.store
         for _ in range(20):
             await writer.put(MB)
         readers = SlowReaders(store, 1)

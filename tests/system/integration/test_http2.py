@@ -13,7 +13,7 @@ from jepsen_like.cluster.members import Proxy, free_ports, wait_until
 from kvraft.server.http import http2 as h2
 from tests.server.http.frames import Frame, headers
 from tests.server.transport.authority import Authority
-from tests.server.v3.test_grpcio import Stub
+from tests.support.grpcio_stub import Stub
 from tests.system.integration.support import tls_flags
 
 pytestmark = [pytest.mark.ci, pytest.mark.timeout(120)]

@@ -10,7 +10,7 @@ import pytest
 from jepsen_like.cluster.members import call, wait_until
 from kvraft.core.mvcc import errors
 from tests.server.transport.authority import Authority
-from tests.server.v3.test_grpcio import Stub, failure
+from tests.support.grpcio_stub import Stub, failure
 from tests.system.integration.support import log_of, run_member, tls_flags, wait_for_log
 
 pytestmark = pytest.mark.timeout(120)

@@ -15,12 +15,12 @@ from jepsen_like.cluster.members import ETCD, KVRAFT, Cluster, call, wait_until
 from kvraft.core.mvcc.slices import finish
 from kvraft.core.mvcc.snapshot import hash_keys
 from kvraft.tools.admin import etcd_import
+from tests.support.admin import contents, restore_cluster
 from tests.system.conformance.replay_v3 import KVRAFT_V3
 from tests.system.sidebyside import test_snapshot_save as saved
 from tests.system.sidebyside.test_snapshot_save import EVERYTHING, Gateway, b64
 from tests.system.sidebyside.test_v2_import_random import has_own_cluster_version
 from tests.tools.admin.conftest import run  # noqa: F401
-from tests.tools.admin.test_etcd_import import contents, restore_cluster
 
 # ruff: noqa: F811
 pytestmark = pytest.mark.timeout(600)

@@ -14,7 +14,7 @@ from kvraft.server.bootstrap import replica_builder
 from kvraft.server.bootstrap.replay import summarize_store
 from tests.core.mvcc.drive import encode
 from tests.core.replica.replicas import Cluster, Completion, infos
-from tests.server.runtime.test_wal_retention import UnsyncedFiles
+from tests.server.directories import UnsyncedFiles
 
 BEGIN = datetime(2020, 1, 1, tzinfo=UTC)
 

@@ -21,7 +21,6 @@ from kvraft.core.storage import PosixFiles, Storage, datadir_status
 from kvraft.core.storage.backups import open_state
 from kvraft.core.store.event import Event
 from kvraft.core.store.request import Op, Request
-from kvraft.core.store.store import Store
 from kvraft.errors import Corrupt
 from kvraft.lib.program.process import StartRefused
 from kvraft.server.api.client_port import ClientPort
@@ -35,24 +34,8 @@ from tests.cli.conftest import closed_url
 from tests.server import directories
 from tests.server.inprocess import running
 from tests.server.transport.authority import Authority
+from tests.support.admin import THREE, URLS, flipped, store_of
 from tests.support.scripted import Stub, breaks, by_path, http_response, responds, sends
-
-THREE = "a=http://127.0.0.1:1,b=http://127.0.0.1:2,c=http://127.0.0.1:3"
-URLS = dict(part.split("=") for part in THREE.split(","))
-
-
-def store_of(path):
-    """The store in the snapshot that a directory begins with."""
-    files = PosixFiles()
-    found = datadir_status.read(files, str(path))
-    return Store.restore(
-        datadir_status.read_snapshot(files, str(path), found.identity, found.snapshot)
-    )
-
-
-def flipped(data, place):
-    return data[:place] + bytes([data[place] ^ 0x40]) + data[place + 1 :]
-
 
 # --- the command lines ----------------------------------------------------------------------
 

@@ -21,10 +21,10 @@ from kvraft.lib.go import bbolt
 from kvraft.lib.go.bbolt_writer import Writer
 from kvraft.tools.admin import etcd_import
 from tests.core.mvcc.drive import command, with_empty_tree
-from tests.server.v3.services import serving
-from tests.server.v3.test_auth import http, protect, quick_hashes  # noqa: F401
-from tests.tools.admin import test_v3
-from tests.tools.admin.test_commands import store_of
+from tests.server.v3.services import http, protect, serving
+from tests.support.admin import ROOT, back_up, store_of
+
+pytestmark = pytest.mark.usefixtures("quick_hashes")
 
 META = SnapshotMeta(9, 2, Membership((1,), ()))
 ETCD = ("--format", "etcd")
@@ -218,8 +218,8 @@ def sources(tmp_path_factory):
             await client.grant(600, 7)
             await client.put(b"k", b"v", 7)
             await protect(client)
-            await test_v3.back_up(client, directory / "backup", *test_v3.ROOT)
-            await test_v3.back_up(client, directory / "online", *test_v3.ROOT, *ETCD)
+            await back_up(client, directory / "backup", *ROOT)
+            await back_up(client, directory / "online", *ROOT, *ETCD)
 
     asyncio.run(save())
     (member,) = directory.glob("*/member")

@@ -18,17 +18,26 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from urllib.parse import quote
 
-import google_crc32c
 import pytest
 
 from jepsen_like.cluster.members import ETCD, KVRAFT, Cluster, call, wait_until
 from kvraft.core.store.event import rfc3339
 from kvraft.lib.protobuf import encode
 from kvraft.tools.admin import etcd_files as files
-from kvraft.tools.admin.etcd_import import _MemberChange, _V2Request, _V3Request
+from kvraft.tools.admin.etcd_import import _MemberChange, _V3Request
+from tests.support.admin import (
+    THREE,
+    URLS,
+    contents,
+    flipped,
+    nodes_of,
+    restore_cluster,
+    store_of,
+    values_of,
+)
 from tests.system.conformance.replay_v3 import KVRAFT_V3
 from tests.system.sidebyside import test_etcdctl_v3 as v3
-from tests.tools.admin.test_commands import THREE, URLS, flipped, store_of
+from tests.tools.admin.etcd_logs import build, commit, entry, log_of, save_snapshot, write
 
 SAMPLES = ("2.3-snapshot", "3.4-snapshot", "3.4-log-only")
 YEAR_2001, YEAR_2100 = 10**18, 4102444800 * 10**9
@@ -41,35 +50,6 @@ def samples(tmp_path_factory):
         archive.extraction_filter = getattr(tarfile, "data_filter", None)
         archive.extractall(directory)
     return directory
-
-
-def nodes_of(directory):
-    found, waiting = {}, [(b"", store_of(directory).get(b"/"))]
-    for path, node in waiting:
-        waiting += [(path + b"/" + name, child) for name, child in node.children.items()]
-        found[path] = node
-    return {path: node for path, node in found.items() if path}
-
-
-def values_of(directory):
-    return {
-        path: node.value for path, node in nodes_of(directory).items() if hasattr(node, "value")
-    }
-
-
-def contents(directory):
-    return {p: (p.stat().st_mtime_ns, p.is_file() and p.read_bytes()) for p in directory.rglob("*")}
-
-
-def restore_cluster(run, source, cluster, *words):
-    for member in cluster.members:
-        done = run(
-            *("restore", source, "--data-dir", member.data_dir, "--name", member.name, *words),
-            *("--initial-cluster", member.initial_cluster),
-            *("--initial-advertise-peer-urls", member.peer_url),
-        )
-        assert done.code == 0, done.err
-    return done
 
 
 # --- the samples ----------------------------------------------------------------------------
@@ -160,67 +140,10 @@ def test_a_single_file_of_etcd_is_rejected_with_a_pointer_to_the_directory(
 # --- directories that are built here --------------------------------------------------------
 
 
-def write(path, value=b"", method=b"PUT", **fields):
-    # proto3 omits a 0, which prevExist must have
-    absent = b"\x40\x00" if fields.get("prev_exist") == 0 else b""
-    request = encode(_V2Request(1, method, path, value, **fields))
-    return request.replace(b"\x40" + b"\xff" * 9 + b"\x01", b"") + absent
-
-
-def entry(index, data=b"", term=1, kind=0):
-    return 2, encode(files.Entry(kind, term, index, data))
-
-
-def commit(index):
-    return 3, encode(files._State(index))
-
-
-def log_of(*requests):
-    entries = [
-        entry(at, encode(each), kind=1) if isinstance(each, tuple) else entry(at, each)
-        for at, each in enumerate(requests, 1)
-    ]
-    return [*entries, commit(1), commit(len(entries))]
-
-
 def change(kind, member, url="", **more):
     return _MemberChange(
         1, kind, member, json.dumps({"peerURLs": [url or member], **more}).encode()
     )
-
-
-def build(directory, *segments, layout="member/wal"):
-    """Write one log file for each list of (type, data), and return their paths."""
-    (directory / layout).mkdir(parents=True)
-    checksum, paths = 0, []
-    for number, records in enumerate(segments):
-        content = b""
-        for kind, data in [(4, b""), (1, encode(files.Identity(7, 8))), *records]:
-            checksum = google_crc32c.extend(checksum, data)
-            record = encode(files._Record(kind, checksum, data))
-            padding = -len(record) % 8
-            word = len(record) | (0x80 | padding) << 56 if padding else len(record)
-            content += word.to_bytes(8, "little") + record + bytes(padding)
-        paths.append(directory / layout / f"{number:016x}-{number * 10:016x}.wal")
-        paths[-1].write_bytes(content)
-    return paths
-
-
-def save_snapshot(directory, index, term, path, expires="0001-01-01T00:00:00Z"):
-    """Write a snapshot with one key and the etcd index 50, and return its record for the log."""
-    fields = '{"Path":"%s","CreatedIndex":2,"ModifiedIndex":3,"ExpireTime":"%s","Value":"%s"'
-    names = path.split("/")
-    text = ""
-    for depth, name in enumerate(names[1:], 1):
-        parent = "/".join(names[:depth]) or "/"
-        text += fields % (parent, "0001-01-01T00:00:00Z", "") + f',"Children":{{"{name}":'
-    text += fields % (path, expires, "old") + ',"Children":null}' + "}}" * (len(names) - 1)
-    document = f'{{"Root":{text},"CurrentIndex":50}}'.encode()
-    data = encode(files._Snapshot(document, files._SnapshotMeta(index, term)))
-    (directory / "member/snap").mkdir(parents=True, exist_ok=True)
-    file = directory / f"member/snap/{term:016x}-{index:016x}.snap"
-    file.write_bytes(encode(files._SnapshotFile(google_crc32c.value(data), data)))
-    return 5, encode(files.Mark(index, term))
 
 
 @pytest.fixture

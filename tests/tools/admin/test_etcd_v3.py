@@ -31,17 +31,8 @@ from kvraft.lib.protobuf import encode
 from kvraft.server.v3 import messages as v3
 from kvraft.tools.admin import etcd_database, etcd_import
 from kvraft.tools.admin.etcd_v3_replay import Request, _Header, _PasswordChange, _UserAdd
-from tests.tools.admin.test_commands import THREE, URLS, flipped, store_of
-from tests.tools.admin.test_etcd_import import (
-    build,
-    commit,
-    contents,
-    entry,
-    log_of,
-    save_snapshot,
-    values_of,
-    write,
-)
+from tests.support.admin import THREE, URLS, contents, flipped, store_of, values_of
+from tests.tools.admin.etcd_logs import build, commit, entry, log_of, save_snapshot, write
 
 PAGE = bbolt.PAGE_BYTES
 AUTH_REVISION = 9

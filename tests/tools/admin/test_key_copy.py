@@ -10,13 +10,11 @@ from kvraft.core.store.request import Op, Request
 from kvraft.tools.admin.changes import walk
 from tests.cli.conftest import closed_url
 from tests.server.transport.authority import Authority
-from tests.server.v3.services import serving
-from tests.server.v3.test_auth import protect
+from tests.server.v3.services import protect, serving
 from tests.support.scripted import Stub, http_response
 from tests.tools.admin.recorded import RecordedCluster
-from tests.tools.admin.test_v3 import quick_hashes  # noqa: F401
 
-pytestmark = pytest.mark.ci
+pytestmark = [pytest.mark.ci, pytest.mark.usefixtures("quick_hashes")]
 
 
 @pytest.fixture

@@ -12,8 +12,8 @@ from kvraft.core.store.request import Op
 from kvraft.server.bootstrap.force_new_cluster import is_leftover
 from kvraft.server.bootstrap.initial_state import load_data
 from tests.server import directories
+from tests.support.admin import THREE, URLS
 from tests.tools.admin.recorded import RecordedCluster
-from tests.tools.admin.test_commands import THREE, URLS
 
 pytestmark = pytest.mark.ci
 

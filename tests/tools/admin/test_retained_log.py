@@ -18,8 +18,8 @@ from kvraft.core.store.request import Op, Request, encode_request
 from kvraft.tools.admin import new_cluster
 from tests.core.mvcc.drive import encode
 from tests.core.replica.replicas import Completion
+from tests.support.admin import flipped
 from tests.tools.admin.recorded import RecordedCluster
-from tests.tools.admin.test_commands import flipped
 
 pytestmark = pytest.mark.ci
 SECOND = 10**9

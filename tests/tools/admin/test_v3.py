@@ -1,8 +1,6 @@
 """`backup`, `verify` and `restore` with the v3 key space."""
 
 import asyncio
-import contextlib
-import io
 
 import pytest
 
@@ -11,30 +9,12 @@ from kvraft.core.mvcc.errors import Code, RpcError
 from kvraft.core.mvcc.slices import finish
 from kvraft.core.storage import PosixFiles, datadir_status
 from kvraft.server.v3.messages import HashKvRequest
-from kvraft.tools.admin import commands
-from tests.server.v3.services import EMPTY, failure, serving
-from tests.server.v3.test_auth import READ, login, protect
-from tests.tools.admin.test_commands import store_of
+from tests.server.v3.services import EMPTY, READ, failure, login, protect, serving
+from tests.support.admin import ROOT, back_up, run, store_of
 
-ROOT = ("--user", "root:secret")
+pytestmark = pytest.mark.usefixtures("quick_hashes")
+
 BUMP = ("--bump-revision", "1000", "--mark-compacted")
-
-
-def run(name, *words):
-    with contextlib.redirect_stdout(io.TextIOWrapper(io.BytesIO())) as out:
-        assert commands.COMMANDS[name]([*map(str, words)]) == 0
-    return out.buffer.getvalue().decode()
-
-
-def back_up(client, file, *words):
-    return asyncio.to_thread(run, "backup", "--endpoint", client.member.url, "--out", file, *words)
-
-
-@pytest.fixture(scope="module", autouse=True)
-def quick_hashes():
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("kvraft.server.api.password.BCRYPT_COST", 4)
-        yield
 
 
 @pytest.fixture(scope="module")
