@@ -23,7 +23,7 @@ from hypothesis import settings
 from jepsen_like.cluster.members import Member
 from kvraft.lib import system
 from kvraft.testing.virtual import VirtualLoop
-from tests.support import forkserver, tiers
+from tests.support import forkserver, kvraftctl, tiers
 from tests.support.compiled import COMPILED, REPLACES_COMPILED, GuardedMonkeyPatch
 from tests.support.leftovers import end_with_this_process
 from tests.support.loops import LOOPS, forget_where_things_were_made
@@ -94,6 +94,14 @@ def quick_hashes() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("kvraft.server.api.password.BCRYPT_COST", 4)
         yield
+
+
+@pytest.fixture
+def close_transports() -> Iterator[None]:
+    """Close the connections that `tests.support.kvraftctl.session` has opened."""
+    yield
+    while kvraftctl.transports:
+        kvraftctl.transports.pop().close()
 
 
 def pytest_asyncio_loop_factories(

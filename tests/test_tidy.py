@@ -38,6 +38,8 @@ EVALUATED: Final = frozenset(
     )
 )
 UNFINISHED: Final = re.compile(r"\b(TODO|FIXME|XXX|HACK)\b")
+# Finds the few files that may import a test module: parsing all of them again would take seconds.
+MENTIONS_TEST_MODULE: Final = re.compile(r"test_(?<!def test_)(?<!\wtest_)")
 LIMITS: Final = [path for path in SOURCES if path.name == "limits.py"]
 FUNCTION: Final = ast.FunctionDef | ast.AsyncFunctionDef
 
@@ -105,6 +107,34 @@ def test_modules_follow_the_house_style() -> None:
     assert len(SOURCES) > 1000
     violations = [line for path in SOURCES for line in style_violations(path)]
     assert not violations, "\n".join(violations)
+
+
+def imported_test_modules(text: str) -> list[str]:
+    """The test modules that this source imports, or imports names from."""
+    names = []
+    for node in ast.walk(parse(text)):
+        if isinstance(node, ast.Import):
+            names += [alias.name for alias in node.names]
+        elif isinstance(node, ast.ImportFrom):
+            names += [f"{node.module}.{alias.name}" for alias in node.names]
+    return [name for name in names if name.startswith("tests.") and ".test_" in name]
+
+
+def test_no_module_imports_a_test_module() -> None:
+    assert imported_test_modules(
+        "import tests.test_a, tests.b\n"
+        "from aiohttp.test_utils import TestClient\n"
+        "from tests.test_c import d\n"
+        "def f():\n    from tests.e import (\n        g,\n        test_h as h,\n    )\n"
+    ) == ["tests.test_a", "tests.test_c.d", "tests.e.test_h"]
+    violations = [
+        f"{path}: imports {name}"
+        for path in SOURCES
+        if MENTIONS_TEST_MODULE.search(text := text_of(path))
+        for name in imported_test_modules(text)
+    ]
+    advice = "Move shared fixtures to a conftest.py, and helpers to a module without tests:"
+    assert not violations, "\n".join([advice, *violations])
 
 
 def limit_violations(path: Path) -> list[str]:

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from tests.cli.conftest import Ran, kvraftctl
-from tests.cli.test_member import Cluster
+from tests.cli.fakes import Cluster
 
 AL = "/v2/auth/users/al"
 R = "/v2/auth/roles/r"

@@ -13,7 +13,7 @@ from kvraft_cli.commands.import_snapshot import SnapshotImport
 from kvraft_cli.mirror.export_file import ExportHeader, KeyRecord, encode
 from kvraft_cli.snapshot_04 import Snapshot
 from tests.cli.conftest import Ran, kvraftctl
-from tests.cli.test_snapshot_04 import NOW, directory, file
+from tests.cli.fakes import NOW, directory, file
 from tests.support.scripted import Stub, http_response
 
 STAMP = re.compile(r"^\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{6} I \| ", re.MULTILINE)

@@ -3,48 +3,21 @@
 from __future__ import annotations
 
 import json
-from typing import NamedTuple
 
 import pytest
 
 from kvraft_cli.commands.keys import MAX_STDIN_BYTES
 from tests.cli.conftest import Ran, kvraftctl
-from tests.support.scripted import Seen, Stub, http_response
+from tests.cli.fakes import ran_against
+from tests.support.scripted import Stub, http_response
 
 FILE = {"key": "/k", "value": "v", "createdIndex": 3, "modifiedIndex": 4}
 DIRECTORY = {"key": "/d", "dir": True, "createdIndex": 3, "modifiedIndex": 4}
 
 
-class Exchange(NamedTuple):
-    """The result of a command, and the requests that it sent."""
-
-    code: int
-    out: str
-    err: str
-    requests: list[Seen]
-
-    @property
-    def sent(self):
-        """The one request, as text."""
-        (request,) = self.requests
-        return f"{request.method} {request.target} {request.body.decode()}".strip()
-
-
 def ran(*words, typed=b"", node=FILE, action="set"):
     reply = http_response(200, {"action": action, "node": node}, X_Etcd_Index="9")
     return ran_against([reply], words, typed)
-
-
-def ran_against(replies, words, typed=b""):
-    """Run one command on a server that sends these responses, repeating the last one."""
-    waiting = list(replies)
-
-    def respond(_):
-        return waiting.pop(0) if len(waiting) > 1 else waiting[0]
-
-    with Stub(respond) as stub:
-        code, out, err = kvraftctl("--no-sync", "--endpoints", stub.url, *words, typed=typed)
-    return Exchange(code, out, err.replace(stub.url, "URL"), stub.seen)
 
 
 @pytest.mark.parametrize(

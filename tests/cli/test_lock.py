@@ -5,73 +5,21 @@ import os
 import re
 import signal
 import socket
-import subprocess
-import time
 from unittest.mock import Mock
 
 import pytest
 
 from jepsen_like.cluster.members import ETCD, Cluster
 from kvraft.client.errors import KeyNotFound
-from kvraft.client.sync import SyncClient
 from kvraft.testing.fakekeys import FakeKeys, Fault
 from kvraft_cli.commands import lock
 from tests.cli.conftest import closed_url, kvraftctl
-from tests.cli.test_main import finished, start
+from tests.support.kvraftctl import LASTING, PLACES, Machines, finished
 from tests.support.scripted import Stub, http_response
 
 pytestmark = pytest.mark.ci
 
 VIRTUAL = pytest.mark.asyncio(loop_factories=["virtual"])
-PLACES = "/_locks/x"
-# Runs until SIGTERM, and prints a line at startup and on the signal.
-LASTING = "trap 'echo told to end; exit 0' TERM; echo runs; while :; do sleep 0.05 & wait; done"
-
-
-class Machines:
-    """Processes that share one server."""
-
-    def __init__(self, url):
-        self.url = url
-        self.client = SyncClient(url)
-        self.started = []
-
-    def __enter__(self):
-        return self
-
-    def __exit__(self, *error):
-        for process in self.started:
-            process.kill()
-            process.communicate()
-        self.client.close()
-
-    def lock(self, *words, **options):
-        """Start `kvraftctl lock`."""
-        process = start(
-            *("--endpoints", self.url, "lock", *words),
-            **{"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True, **options},
-        )
-        self.started.append(process)
-        return process
-
-    def lasting(self, *options):
-        """Start `kvraftctl lock` with a long-running command, and wait until the command runs."""
-        process = self.lock(*options, "x", "--", "sh", "-c", LASTING)
-        assert process.stdout.readline() == "runs\n"
-        return process
-
-    def places(self):
-        """The queue keys of the lock's holder and waiters."""
-        try:
-            return sorted(node.key for node in self.client.get(PLACES, quorum=True).node.nodes)
-        except KeyNotFound:
-            return []
-
-    def wait_places(self, count):
-        """Wait until the lock's directory has this many keys."""
-        while len(places := self.places()) != count:
-            time.sleep(0.01)
-        return places
 
 
 @pytest.fixture

@@ -20,33 +20,11 @@ from kvraft_cli.context import Context
 from kvraft_cli.help_text import application_help, command_help, group_help
 from kvraft_cli.table import AUTH, COMMANDS, EXTRA_COMMANDS, GLOBAL_FLAGS, PROGRAM, Group
 from tests.cli.conftest import Stream, kvraftctl
+from tests.support.kvraftctl import PROGRAM_WORDS, finished, start
 from tests.support.scripted import Stub, http_response
 
-PROGRAM_WORDS = (sys.executable, "-m", "kvraft_cli.main")
 NODE = {"key": "/k", "value": "é", "createdIndex": 3, "modifiedIndex": 4}
 SET = http_response(200, json.dumps({"action": "set", "node": NODE}, ensure_ascii=False))
-
-
-def environment(**more):
-    kept = {k: v for k, v in os.environ.items() if not k.startswith(("ETCDCTL_", "LC_", "LANG"))}
-    return {**kept, **more}
-
-
-def start(*words, **options):
-    return subprocess.Popen(
-        [*PROGRAM_WORDS, *words], **{"stdin": subprocess.DEVNULL, "env": environment(), **options}
-    )
-
-
-def finished(*words, stdin=b"", **env):
-    done = subprocess.run(
-        [*PROGRAM_WORDS, *words],
-        input=stdin,
-        capture_output=True,
-        env=environment(**env),
-        check=False,
-    )
-    return done.returncode, done.stdout, done.stderr
 
 
 @pytest.mark.ci

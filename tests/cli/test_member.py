@@ -5,9 +5,8 @@ import json
 import pytest
 
 from tests.cli.conftest import Ran, kvraftctl
-from tests.support.scripted import Stub, http_response
+from tests.cli.fakes import FIRST, Cluster
 
-FIRST = {"id": "1a", "name": "n1", "peerURLs": ["http://a:1", "http://a:2"], "clientURLs": ["u"]}
 NEW = {"id": "4d", "name": "", "peerURLs": ["http://d:1"], "clientURLs": []}
 
 
@@ -15,31 +14,6 @@ UPDATE_ARGUMENTS = (
     "Provide an ID and a list of comma separated peerURL"
     " (0xabcd http://example.com,http://example1.com)"
 )
-
-
-class Cluster:
-    """A fake cluster that responds by method and path. By default it has one member."""
-
-    def __init__(self):
-        self.responses = {}
-        self.members(FIRST)
-        self.put("GET", "/v2/members/leader", 200, FIRST)
-        self.stub = Stub(self._respond)
-
-    def put(self, method, path, status, body=""):
-        text = body if isinstance(body, str) else json.dumps(body)
-        self.responses[method, path] = http_response(status, text)
-
-    def members(self, *members):
-        self.put("GET", "/v2/members", 200, {"members": members})
-
-    def ctl(self, *words, typed=b""):
-        return kvraftctl("--no-sync", "--endpoints", self.stub.url, *words, typed=typed)
-
-    def _respond(self, request):
-        return self.responses.get(
-            (request.method, request.target), http_response(404, "404 page not found\n")
-        )
 
 
 @pytest.fixture

@@ -17,34 +17,12 @@ from kvraft.lib.cli.http import Transport
 from kvraft.lib.cli.url import parse_url
 from kvraft_cli.session import Session
 from tests.cli.conftest import closed_url
-from tests.lib.cli.test_http import no_tls
 from tests.server.transport.authority import Authority
+from tests.support.kvraftctl import no_tls, session, transports
 from tests.support.scripted import Stub, by_path, http_response
 from tests.support.sockets import silent_address
 
-transports = []
-
-
-@pytest.fixture(autouse=True)
-def close_transports():
-    yield
-    while transports:
-        transports.pop().close()
-
-
-def session(*urls, timeout_s=5.0, total_timeout_s=10.0, credentials=None, lines=None):
-    transports.append(Transport(no_tls))
-    api = Session(
-        transports[-1],
-        [],
-        timeout_s=timeout_s,
-        total_timeout_s=total_timeout_s,
-        credentials=credentials,
-        report=None if lines is None else lines.append,
-    )
-    # in the order given: these tests count attempts
-    api.endpoints = [parse_url(url) for url in urls]
-    return api
+pytestmark = pytest.mark.usefixtures("close_transports")
 
 
 def unavailable(call):

@@ -1,23 +1,11 @@
 """Snapshots of etcd 0.4: their keys, the order of the keys, and their TTLs."""
 
 import json
-from datetime import UTC, datetime
 
 import pytest
 
 from kvraft_cli.snapshot_04 import Directory, Key, LookupFailed, Snapshot
-
-NOW = datetime(2026, 11, 21, 12, 0, 0, tzinfo=UTC)
-NEVER = "0001-01-01T00:00:00Z"
-
-
-def file(path, value, expires=NEVER):
-    return {"Path": path, "Value": value, "ExpireTime": expires, "ACL": "", "Children": None}
-
-
-def directory(path, *nodes):
-    children = {node["Path"].rpartition("/")[2]: node for node in nodes}
-    return {"Path": path, "Value": "", "ExpireTime": NEVER, "Children": children}
+from tests.cli.fakes import NEVER, NOW, directory, file
 
 
 def snapshot(*nodes):

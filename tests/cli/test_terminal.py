@@ -17,7 +17,7 @@ from kvraft_cli.full_screen import full_screen
 from kvraft_cli.table import GLOBAL_FLAGS
 from kvraft_cli.terminal import read_password
 from tests.cli.conftest import Ran, Stream
-from tests.lib.cli.test_sanitize import EVIL, SHOWN
+from tests.support.terminals import EVIL, SHOWN
 
 
 @pytest.mark.parametrize(

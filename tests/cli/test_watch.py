@@ -9,7 +9,7 @@ import pytest
 from kvraft.lib.cli.errors import Failure
 from kvraft_cli.commands import watch
 from kvraft_cli.commands.watch import split_key_and_command, start_error_text
-from tests.cli.test_keys import ran_against
+from tests.cli.fakes import ran_against
 from tests.support.scripted import http_response
 
 END = http_response(400, '{"errorCode":401,"message":"cleared","cause":"c","index":9}')

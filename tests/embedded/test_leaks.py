@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import os
 import threading
 import time
 from collections import Counter
@@ -19,12 +18,9 @@ from jepsen_like.cluster.members import free_ports
 from kvraft.embedded.cluster import Cluster
 from kvraft.embedded.node import Node
 from tests.support.loops import LOOPS
+from tests.support.sockets import descriptors
 
 CLUSTERS = 100
-
-
-def descriptors() -> int:
-    return len(os.listdir("/proc/self/fd"))
 
 
 def timers(loop: asyncio.AbstractEventLoop) -> int:

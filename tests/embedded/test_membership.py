@@ -12,10 +12,9 @@ from kvraft.embedded.errors import NodeRemoved, NodeStopped, StartFailed
 from kvraft.server.bootstrap import admission, initial_state, limits, replica_builder
 from kvraft.server.running_member import RunningMember
 from tests.core.replica.machines import Adder
-from tests.embedded.test_leaks import descriptors
-from tests.embedded.test_options import ANY, mutual_tls
-from tests.server.transport.authority import Authority
+from tests.server.transport.authority import Authority, mutual_tls
 from tests.support.loops import TIMEOUT_S, until
+from tests.support.sockets import ANY, descriptors
 
 virtual = pytest.mark.asyncio(loop_factories=["virtual"])
 # Short heartbeats for fast tests, and a long election timeout for busy machines.

@@ -14,27 +14,15 @@ from kvraft import Client, Cluster, Node
 from kvraft.embedded.errors import StartFailed
 from kvraft.embedded.options import NodeOptions
 from kvraft.server.bootstrap import server_flags
-from tests.server.transport.authority import Authority
+from tests.server.transport.authority import Authority, mutual_tls
 from tests.support.loops import TIMEOUT_S
+from tests.support.sockets import ANY
 
-ANY = "http://127.0.0.1:0"
 NOT_EMBEDDED = """
     ca_file check config_file debug discovery_fallback enable_v2 log_format log_level log_outputs
     log_package_levels logger max_behind peer_ca_file proxy proxy_dial_timeout proxy_failure_wait
     proxy_read_timeout proxy_refresh_interval proxy_write_timeout version
 """.split()
-
-
-def mutual_tls(authority, name="member"):
-    """The arguments for mutual TLS on both ports, with `Path` objects."""
-    files = authority.issue(name)
-    side = {
-        "cert_file": authority.directory / files.cert_file,
-        "key_file": authority.directory / files.key_file,
-        "trusted_ca_file": authority.file,
-        "client_cert_auth": True,
-    }
-    return side | {f"peer_{keyword}": value for keyword, value in side.items()}
 
 
 def test_every_server_flag_is_accepted_or_deliberately_rejected():

@@ -10,7 +10,6 @@ import json
 import re
 import tarfile
 import tempfile
-from base64 import b64encode
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -20,51 +19,11 @@ import pytest
 from jepsen_like.cluster import released
 from jepsen_like.cluster.members import KVRAFT, Cluster, Member, free_ports, wait_until
 from tests.released.contents import request
-from tests.released.test_released import Start, run_kvraft, start, state_of  # noqa: F401
-from tests.released.test_upgrade import restart, wait_for_corruption_check
+from tests.released.members import Start, restart, run_kvraft, state_of, wait_for_corruption_check
+from tests.released.v3_contents import V3, contents, fill
 
 ARCHIVE: Final = Path(__file__).with_name("format-2.tar.xz")
 LAST_WITHOUT_V3: Final = "59d648a2"
-V3: Final = "--enable-v3"
-ALL_KEYS: Final = {"key": b"\0", "range_end": b"\0"}
-YEARS_S: Final = 2_000_000_000
-
-
-def call(member: Member, path: str, token: str = "", **fields: Any) -> Any:
-    document = json.loads(json.dumps(fields, default=lambda raw: b64encode(raw).decode()))
-    return request(member.client_url, "POST", f"/v3/{path}", document=document, token=token)
-
-
-def fill(member: Member) -> None:
-    """Apply every kind of command, except an expiry."""
-    request(member.client_url, "PUT", "/v2/keys/beside", {"value": "v3"})
-    for lease in (1, -2, 3):
-        call(member, "lease/grant", ID=lease, TTL=YEARS_S)
-    for number in range(40):
-        lease = (0, 1, -2, 3)[number % 4]
-        call(member, "kv/put", key=b"\xff%d" % (number % 9), value=b"%d" % number, lease=lease)
-    call(member, "kv/deleterange", key=b"\xff1", range_end=b"\xff3")
-    call(member, "kv/compaction", revision=38)
-    compare = {"key": b"\xff1", "target": "CREATE", "create_revision": 0}
-    call(member, "kv/txn", compare=[compare], success=[{"request_put": {"key": b"by a txn"}}])
-    call(member, "lease/revoke", ID=3)
-    call(member, "lease/keepalive", ID=1)
-    call(member, "maintenance/alarm", action="ACTIVATE", memberID=7, alarm="NOSPACE")
-
-
-def contents(member: Member, token: str = "") -> list[Any]:
-    get = partial(call, member, token=token)
-    found = [
-        *(get("kv/range", revision=revision, **ALL_KEYS) for revision in (0, 38)),
-        *(get("lease/timetolive", ID=lease, keys=True) for lease in (1, -2, 3)),
-        get("maintenance/hash"),
-        get("maintenance/alarm"),
-    ]
-    for response in found:
-        response["header"] = response["header"].get("revision")
-        response.pop("TTL", None)
-    size = get("maintenance/status")["dbSize"]
-    return [*found, size, request(member.client_url, "GET", "/v2/keys/beside")["node"]["value"]]
 
 
 @pytest.fixture
@@ -87,7 +46,7 @@ def test_stored_data_has_the_recorded_digest(stored: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("way", ["restart", "restore", "offline backup", "kvraftctl backup"])
-def test_stored_v3_data_is_fully_loaded(way: str, stored: Path, start: Start) -> None:  # noqa: F811
+def test_stored_v3_data_is_fully_loaded(way: str, stored: Path, start: Start) -> None:
     source, backup, copy = stored / "m1.data", stored / "all.backup", stored / "copy"
     flags = [V3]
     if way == "restart":

@@ -7,29 +7,21 @@ from __future__ import annotations
 
 import asyncio
 import json
-import subprocess
-import sys
 import tarfile
-from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
-from kvraft.server.backup import open_directory
 
 import kvraft
-from jepsen_like.cluster.members import KVRAFT, Cluster, Member
-from kvraft.core.storage import PosixFiles
-from kvraft.server.bootstrap.replay import summarize_store
 from tests.released.contents import ROOT_PASSWORD, SHORT_TTL_KEY, contents, request
 from tests.released.counter import Counter
+from tests.released.members import Start, run_kvraft, state_of
 
 RELEASE = Path(__file__).parent / "eae3917"
 EXPECTED = json.loads((RELEASE / "expected.json").read_text())
 SINGLE_MEMBER = "1-m1"
 DIRECTORIES = sorted(EXPECTED["states"])  # named <size of the cluster>-<member>
-
-Start = Callable[..., Member]
 
 
 @pytest.fixture
@@ -39,41 +31,6 @@ def data(tmp_path: Path) -> Path:
     with tarfile.open(RELEASE / "data.tar.xz") as packed:
         packed.extractall(place, filter="tar")  # keeps the modes, which `data` does not
     return place
-
-
-@pytest.fixture
-def start(tmp_path: Path) -> Iterator[Start]:
-    """Starts a single member of the current version on a data directory."""
-    with Cluster(KVRAFT, 1, tmp_path) as cluster:
-        member = cluster.members[0]
-
-        def begin(data_dir: Path, *flags: str) -> Member:
-            member.data_dir, member.extra_flags = data_dir, flags
-            member.start()
-            member.wait_ready()
-            return member
-
-        yield begin
-        print(cluster.logs())
-
-
-def run_kvraft(*words: object, module: str = "kvraft") -> str:
-    """Run a command that must succeed, and return its output."""
-    done = subprocess.run(
-        [sys.executable, "-m", module, *map(str, words)],
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-        check=False,
-    )
-    assert done.returncode == 0, done.stdout
-    return done.stdout
-
-
-def state_of(data_dir: Path) -> dict[str, Any]:
-    store = open_directory(PosixFiles(), str(data_dir), None).replica.store
-    *counts, digest = summarize_store(store)
-    return {"index": store.index, "counts": counts, "digest": digest.hex()}
 
 
 @pytest.mark.parametrize("name", DIRECTORIES)

@@ -17,12 +17,13 @@ import pytest
 
 from jepsen_like.cluster import released
 from kvraft.layers.fleet.unit_file import UnitFile
-from tests.layers.fleet.process.test_unit_cases import FILES, may_change_rights
 from tests.layers.fleet.process.units import (
+    FILES,
     MACHINE,
     at_rest,
     backend_in,
     logged,
+    may_change_rights,
     service,
     unit_in,
     wait_for_line,

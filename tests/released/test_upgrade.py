@@ -8,17 +8,17 @@ import os
 import subprocess
 import sys
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final, Self
 
 import pytest
 
 from jepsen_like.cluster import released
-from jepsen_like.cluster.connection import Response
-from jepsen_like.cluster.members import KVRAFT, Cluster, Member, wait_until
+from jepsen_like.cluster.members import KVRAFT, Cluster, Member
 from kvraft import ClientError, SyncClient
 from tests.released.contents import ROOT_PASSWORD, request
+from tests.released.members import restart, run_under_leader, wait_for_corruption_check
 
 pytestmark = pytest.mark.released
 
@@ -49,13 +49,6 @@ def old_cluster(tmp_path: Path, program: Path) -> Iterator[Cluster]:
         request(url, "DELETE", "/v2/auth/roles/guest")
         yield cluster
         print(cluster.logs())
-
-
-def restart(member: Member) -> None:
-    """Restart the member with the current version."""
-    member.terminate()
-    member.command = KVRAFT
-    member.start()
 
 
 class Writers:
@@ -97,37 +90,6 @@ def assert_only_root_can_write(members: list[Member]) -> None:
         )
         response = member.call("PUT", f"/v2/keys/{member.name}", {"value": "a guest's"})
         assert response.status == 401, response
-
-
-def wait_for_corruption_check(members: list[Member]) -> None:
-    """Wait until a corruption check passes on all members, at the current index or later."""
-
-    def metrics(name: str) -> list[int | None]:
-        responses = [member.call("GET", "/metrics") for member in members]
-        return [Response(one.status, one.headers, one.body).metric(name) for one in responses]
-
-    before = max(metrics("kvraft_applied_index"))
-
-    def equal() -> bool:
-        entries = metrics("kvraft_corrupt_check_index")
-        return len(set(entries)) == 1 and entries[0] >= before
-
-    wait_until("the members compare their data", equal)
-    assert set(metrics("kvraft_corrupt_check_failures_total")) == {0}
-
-
-def run_under_leader(cluster: Cluster, leaders: list[Member], act: Callable[[], None]) -> None:
-    """Call `act` while one of `leaders` is the leader; restart any other leader."""
-    while True:
-        leader = cluster.leader()
-        if leader in leaders:
-            act()
-            if cluster.leader() is leader:
-                return
-        else:
-            leader.terminate()
-            leader.start()
-            cluster.wait_ready()
 
 
 @pytest.mark.slow

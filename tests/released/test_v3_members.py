@@ -4,8 +4,8 @@ import pytest
 
 from jepsen_like.cluster import released
 from jepsen_like.cluster.members import KVRAFT, Cluster
-from tests.released.test_upgrade import restart, wait_for_corruption_check
-from tests.system.integration.test_v3_members import FLAGS, add, etcdctl, retry
+from tests.released.members import restart, wait_for_corruption_check
+from tests.support.etcdctl import FLAGS, add, etcdctl, retry
 
 pytestmark = [pytest.mark.slow, pytest.mark.released, pytest.mark.etcdctl]
 

@@ -20,9 +20,14 @@ import pytest
 from jepsen_like.cluster import released
 from jepsen_like.cluster.members import KVRAFT, Cluster, Member
 from tests.released.contents import ROOT_PASSWORD
-from tests.released.test_format_2 import V3, YEARS_S, call, contents, fill
-from tests.released.test_released import Start, run_kvraft, start  # noqa: F401
-from tests.released.test_upgrade import restart, run_under_leader, wait_for_corruption_check
+from tests.released.members import (
+    Start,
+    restart,
+    run_kvraft,
+    run_under_leader,
+    wait_for_corruption_check,
+)
+from tests.released.v3_contents import V3, YEARS_S, call, contents, fill
 
 COMMITS: Final = [one for one in released.RELEASES.values() if one not in released.WITHOUT_V3]
 SOURCES: Final = [
@@ -90,7 +95,7 @@ def stored(commit: str, tmp_path: Path) -> Path:
 def test_released_data_keeps_its_keys_leases_and_users(
     source: str,
     stored: Path,
-    start: Start,  # noqa: F811
+    start: Start,
 ) -> None:
     expected, data_dir = json.loads((stored / "expected.json").read_text()), stored / source
     if source == "all.backup":

@@ -1,12 +1,15 @@
-"""Sockets for tests of listeners and connection timeouts."""
+"""Sockets for tests of listeners, connection timeouts and leaked descriptors."""
 
 from __future__ import annotations
 
 import contextlib
+import os
 import socket
 from collections.abc import Iterator
 
 from kvraft.server.bootstrap.addresses import ListenGroup, bind_all
+
+ANY = "http://127.0.0.1:0"
 
 
 async def sockets_at(url: str) -> tuple[socket.socket, ...]:
@@ -25,3 +28,7 @@ def silent_address() -> Iterator[tuple[str, int]]:
             waiting.setblocking(False)
             waiting.connect_ex(listener.getsockname())
         yield listener.getsockname()
+
+
+def descriptors() -> int:
+    return len(os.listdir("/proc/self/fd"))

@@ -6,7 +6,7 @@ import pytest
 
 from kvraft.core.raft.core import RaftCore
 from tests.core.raft.cluster import Cluster
-from tests.core.raft.test_paper import leading, member
+from tests.core.raft.drive import leading, member
 
 
 @pytest.fixture

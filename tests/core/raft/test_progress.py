@@ -5,7 +5,7 @@ from __future__ import annotations
 from kvraft.core.raft.core import RaftCore
 from kvraft.core.raft.message import Append, AppendReply, HeartbeatReply
 from kvraft.core.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress
-from tests.core.raft.test_paper import member, sent
+from tests.core.raft.drive import member, sent
 
 
 def progress() -> Progress:

@@ -31,7 +31,7 @@ from kvraft.core.raft.message import (
 from kvraft.core.raft.settings import RaftSettings
 from kvraft.errors import DataLost
 from tests.core.raft.cluster import Cluster
-from tests.core.raft.test_paper import flush, leading, member, sent
+from tests.core.raft.drive import flush, leading, member, sent
 
 
 def change_entry(term: int, index: int, kind: ConfChangeKind, subject: int) -> Entry:

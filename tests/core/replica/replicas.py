@@ -27,6 +27,7 @@ from kvraft.core.store.request import Op, Request
 from kvraft.core.store.store import Store
 from kvraft.lib.clock import ManualClock
 from kvraft.server.bootstrap import replica_builder
+from tests.core.mvcc.drive import encode
 
 TICK_MS = 100
 ELECTION_TICKS = 10
@@ -251,3 +252,15 @@ def led_by_one(
     cluster.elect(1)
     cluster.tick(2)
     return cluster
+
+
+def submit(cluster: Cluster, number: int, **request: Any) -> Completion:
+    done = Completion()
+    timed = "grant" in request or "keep_alive" in request
+    cluster[number].submit_v3(encode(**request), done, timed=timed)
+    return done
+
+
+def assert_equal(cluster: Cluster) -> None:
+    cluster.tick()
+    assert len({replica.store.digest() for replica in cluster.replicas.values()}) == 1

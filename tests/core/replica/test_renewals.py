@@ -4,8 +4,7 @@ import pytest
 
 from kvraft.core.mvcc import messages as m
 from kvraft.core.raft.limits import MAX_INFLIGHT_APPENDS
-from tests.core.replica.replicas import led_by_one
-from tests.core.replica.test_replica_v3 import assert_equal, submit
+from tests.core.replica.replicas import assert_equal, led_by_one, submit
 
 LEASE = m.LeaseRef(1)
 TTL_S = 2

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from hashlib import sha256
-from typing import Any
 
 import pytest
 
@@ -16,8 +15,15 @@ from kvraft.core.replica.v3_activation import GRACE_ELECTIONS
 from kvraft.core.storage import Identity, Recovered
 from kvraft.core.store.request import Op, decode_request, encode_request, op_of
 from kvraft.core.store.store import Store
-from tests.core.mvcc.drive import encode, keys_of
-from tests.core.replica.replicas import ELECTION_TICKS, Cluster, Completion, led_by_one
+from tests.core.mvcc.drive import keys_of
+from tests.core.replica.replicas import (
+    ELECTION_TICKS,
+    Cluster,
+    Completion,
+    assert_equal,
+    led_by_one,
+    submit,
+)
 
 KEYS = 600  # deleting them takes several slices
 TTL_TICKS = 30
@@ -35,13 +41,6 @@ def cluster() -> Cluster:
     return cluster
 
 
-def submit(cluster: Cluster, number: int, **request: Any) -> Completion:
-    done = Completion()
-    timed = "grant" in request or "keep_alive" in request
-    cluster[number].submit_v3(encode(**request), done, timed=timed)
-    return done
-
-
 def count(cluster: Cluster, number: int) -> int:
     return len(keys_of(cluster[number].store.v3))
 
@@ -53,11 +52,6 @@ def restart(cluster: Cluster, number: int, *, enable_v3: bool) -> None:
     cluster.incarnation += 1
     cluster.restart(number)
     cluster.tick(3)
-
-
-def assert_equal(cluster: Cluster) -> None:
-    cluster.tick()
-    assert len({replica.store.digest() for replica in cluster.replicas.values()}) == 1
 
 
 def test_v3_is_enabled_once_all_members_have_the_flag() -> None:

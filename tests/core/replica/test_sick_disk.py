@@ -7,8 +7,7 @@ from kvraft.core.raft import Role, limits
 from kvraft.core.raft.entry import Entry
 from kvraft.core.raft.message import Append, AppendReply, InstallSnapshot
 from kvraft.core.store.store import Store
-from tests.core.replica.replicas import ELECTION_TICKS, led_by_one
-from tests.core.replica.test_replica_v3 import assert_equal, submit
+from tests.core.replica.replicas import ELECTION_TICKS, assert_equal, led_by_one, submit
 
 LARGE = bytes(1 << 20)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from random import Random
 from typing import Any, Final
 
 import pytest
@@ -95,3 +96,28 @@ def chunks_of(store: Store, max_nodes: int = 7) -> list[bytes]:
 def copy_of(store: Store) -> Store:
     """Copy the store through a snapshot."""
     return Store.restore(chunks_of(store))
+
+
+def random_change(store: Store, rng: Random) -> None:
+    """Apply a random operation to a small set of paths, ignoring errors."""
+    above = b"".join(b"/" + rng.choice([b"a", b"b", b"c", b"_h"]) for _ in range(rng.randint(1, 3)))
+    path = above if rng.random() < 0.1 else b"%b/%03d" % (above, rng.randrange(300))
+    op = rng.choice([Op.SET, Op.SET, Op.SET, Op.CREATE, Op.UPDATE, Op.DELETE, Op.CREATE_IN_ORDER])
+    request = Request(
+        op,
+        path,
+        b"%d" % rng.randrange(1000) if op is not Op.UPDATE or rng.random() < 0.5 else b"",
+        directory=rng.random() < 0.2,
+        recursive=rng.random() < 0.3,
+        ttl_seconds=rng.choice([None, None, 1, 5, 50]),
+    )
+    if rng.random() < 0.03:
+        request = Request(Op.DELETE, above, recursive=True)
+    try:
+        store.apply(request)
+    except StoreError:
+        pass
+    if rng.random() < 0.05:
+        at(store, store.now_ns + rng.randrange(2 * NS))
+    if rng.random() < 0.1:
+        store.reclaim(rng.randrange(50))

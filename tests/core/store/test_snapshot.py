@@ -21,13 +21,13 @@ from tests.core.store.drive import (
     copy_of,
     do,
     put,
+    random_change,
     remove,
     shown,
     started,
     taken,
     text,
 )
-from tests.core.store.test_view import random_change
 
 
 def populated_store() -> Store:

@@ -21,7 +21,16 @@ from kvraft.core.store.request import Op, Request
 from kvraft.core.store.store import Store
 from kvraft.core.store.ttl import Expirations
 from kvraft.core.store.view import DirectoryView, NameQuery, OpenViews, Reclaimer
-from tests.core.store.drive import NOW, NS, at, chunks_of, keys_of, put, remove, shown, started
+from tests.core.store.drive import (
+    NOW,
+    chunks_of,
+    keys_of,
+    put,
+    random_change,
+    remove,
+    shown,
+    started,
+)
 
 
 def wide(count: int, parent: bytes = b"/w") -> Store:
@@ -139,31 +148,6 @@ def test_closing_the_chunk_iterator_closes_the_view() -> None:
     chunks.close()
     put(store, b"/w/new")
     assert not view.saved
-
-
-def random_change(store: Store, rng: Random) -> None:
-    """Apply a random operation to a small set of paths, ignoring errors."""
-    above = b"".join(b"/" + rng.choice([b"a", b"b", b"c", b"_h"]) for _ in range(rng.randint(1, 3)))
-    path = above if rng.random() < 0.1 else b"%b/%03d" % (above, rng.randrange(300))
-    op = rng.choice([Op.SET, Op.SET, Op.SET, Op.CREATE, Op.UPDATE, Op.DELETE, Op.CREATE_IN_ORDER])
-    request = Request(
-        op,
-        path,
-        b"%d" % rng.randrange(1000) if op is not Op.UPDATE or rng.random() < 0.5 else b"",
-        directory=rng.random() < 0.2,
-        recursive=rng.random() < 0.3,
-        ttl_seconds=rng.choice([None, None, 1, 5, 50]),
-    )
-    if rng.random() < 0.03:
-        request = Request(Op.DELETE, above, recursive=True)
-    try:
-        store.apply(request)
-    except StoreError:
-        pass
-    if rng.random() < 0.05:
-        at(store, store.now_ns + rng.randrange(2 * NS))
-    if rng.random() < 0.1:
-        store.reclaim(rng.randrange(50))
 
 
 @pytest.mark.ci

@@ -56,3 +56,13 @@ def stream(*documents: Any, index: int = 9) -> bytes:
 async def server(responder: Responder) -> AsyncIterator[OneMember]:
     async with scripted.Scripted(scripted.sends(lambda seen: responder(str(seen)))) as member:
         yield OneMember(member.port)
+
+
+def document(index: int, value: str = "") -> dict[str, Any]:
+    node = {"key": "/c/k", "value": value or str(index), "modifiedIndex": index}
+    return {"action": "set", "node": node}
+
+
+def chunk(index: int, value: str = "") -> bytes:
+    line = json.dumps(document(index, value)).encode() + b"\n"
+    return b"%x\r\n%b\r\n" % (len(line), line)

@@ -10,11 +10,8 @@ from kvraft.lib.cli import http
 from kvraft.lib.cli.errors import DeadlineExceeded, HeaderTimeout, TransportError
 from kvraft.lib.cli.http import Transport
 from kvraft.lib.cli.url import Url, parse_url
+from tests.support.kvraftctl import no_tls
 from tests.support.scripted import Stub, head, http_response
-
-
-def no_tls():
-    raise AssertionError("TLS must not be used")
 
 
 @pytest.fixture

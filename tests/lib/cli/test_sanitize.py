@@ -4,9 +4,7 @@ import pytest
 
 from kvraft.lib.cli.sanitize import on_one_line
 from kvraft.lib.quoting import escape_controls
-
-EVIL = "a\x1b]0;title\x07\x1b[2J\x9b1m\x85\u202egpj\u2028\u2066\x7f\x08\rz"
-SHOWN = "a\\x1b]0;title\\x07\\x1b[2J\\x9b1m\\x85\\u202egpj\\u2028\\u2066\\x7f\\x08\\x0dz"
+from tests.support.terminals import EVIL, SHOWN
 
 
 @pytest.mark.parametrize(

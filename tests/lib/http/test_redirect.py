@@ -7,8 +7,10 @@ import pytest
 from kvraft import DidNotHappen, SyncClient
 from kvraft.lib.http.redirect import redirect_url
 from kvraft.server.bootstrap.discovery_client import DiscoveryClient, ServiceUnreachable
-from tests.cli.test_session import close_transports, session  # noqa: F401
+from tests.support.kvraftctl import session
 from tests.support.scripted import RESULT, Scripted, Stub, http_response, responds, sends
+
+pytestmark = pytest.mark.usefixtures("close_transports")
 
 # In Latin-1, bytes of these characters are line ends or spaces.
 KEYS = ("/Åland", "/voilà", "/日本 語", "/a\u2028b", "/a;")

@@ -11,7 +11,7 @@ from kvraft.lib.program.background import logged_task
 from kvraft.server.api.keys import StartupQueue
 from kvraft.server.bootstrap import certificates, settings
 from kvraft.server.runtime import clock_probe
-from tests.lib.program.test_daemon import Manager, Server
+from tests.lib.program.fakes import Manager, Server
 from tests.support.loops import until
 
 pytestmark = pytest.mark.asyncio

@@ -10,37 +10,9 @@ import pytest
 
 from kvraft.lib.program import daemon, logs, process
 from kvraft.lib.program.daemon import Hangup, StatusReporter
-from kvraft.lib.program.notify import Notifier
 from kvraft.lib.program.process import start_refused
+from tests.lib.program.fakes import Manager, Server
 from tests.support.loops import until
-
-
-class Manager(Notifier):
-    """A service manager that records the notifications that it receives."""
-
-    def __init__(self, connected=True):
-        super().__init__({})
-        self.received = []
-        self._connected = connected
-
-    @property
-    def connected(self):
-        return self._connected
-
-    def _send(self, text):
-        self.received.append(text)
-
-
-class Server:
-    """A server that becomes ready when the test sets `is_ready`."""
-
-    is_ready = False
-
-    def ready(self):
-        return self.is_ready
-
-    def status(self):
-        return "serving" if self.is_ready else "waiting"
 
 
 @pytest.fixture(autouse=True)

@@ -21,8 +21,7 @@ from kvraft.lib.program.process_tree import (
     send,
 )
 from kvraft_cli.commands.lock import EXIT_LOCK_HELD, EXIT_LOCK_LOST
-from tests.cli.test_lock import PLACES, Machines
-from tests.cli.test_main import PROGRAM_WORDS, environment
+from tests.support.kvraftctl import PLACES, PROGRAM_WORDS, Machines, environment
 
 # A daemon in a session of its own, whose parent has exited. It prints its process id.
 DAEMON = "(setsid sh -c '{}echo $$; exec sleep 1000' &)"

@@ -18,8 +18,7 @@ from kvraft.server.lifecycle import start_member
 from tests.support.loops import until
 from tests.system.conformance import replay
 from tests.system.conformance.attempts import dealt, in_time
-from tests.system.conformance.test_admin import CASES as ADMIN_CASES
-from tests.system.conformance.test_keys import LATE, TIMED, cases
+from tests.system.conformance.recordings import ADMIN_CASES, KEYS_LATE, KEYS_TIMED, cases
 
 MEMBERS = 8  # concurrently: the cases mostly wait for expiry and for idle watches
 
@@ -63,5 +62,5 @@ def test_members_respond_as_recorded(fresh, tmp_path):
             runs = (replay_on_new_member(share, tmp_path) for share in shares)
             return "".join(pool.map(asyncio.run, runs))
 
-    if report := in_time(lines, replay_all(lines), replay_all, late=LATE, timed=TIMED):
+    if report := in_time(lines, replay_all(lines), replay_all, late=KEYS_LATE, timed=KEYS_TIMED):
         pytest.fail(report, pytrace=False)

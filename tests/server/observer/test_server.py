@@ -17,7 +17,7 @@ from jepsen_like.cluster.members import KVRAFT, Cluster, Proxy, free_ports, wait
 from kvraft.server.bootstrap import proxy_state
 from kvraft.server.transport.codec import record_header
 from kvraft.server.transport.handshake import OBSERVE_PATH, POSITION_HEADER, Hello, upgrade_request
-from tests.system.integration.test_proxy import initial
+from tests.system.integration.support import initial
 
 pytestmark = pytest.mark.ci
 

@@ -76,3 +76,15 @@ def encrypt(key: bytes) -> bytes:
         serialization.PrivateFormat.PKCS8,
         serialization.BestAvailableEncryption(b"word"),
     )
+
+
+def mutual_tls(authority, name="member"):
+    """The arguments for mutual TLS on both ports, with `Path` objects."""
+    files = authority.issue(name)
+    side = {
+        "cert_file": authority.directory / files.cert_file,
+        "key_file": authority.directory / files.key_file,
+        "trusted_ca_file": authority.file,
+        "client_cert_auth": True,
+    }
+    return side | {f"peer_{keyword}": value for keyword, value in side.items()}

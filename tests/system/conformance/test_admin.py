@@ -13,9 +13,8 @@ from typing import Final
 
 import pytest
 
-from tests.system.conformance.test_keys import run_fresh_replay
+from tests.system.conformance.recordings import ADMIN_CASES, run_fresh_replay
 
-CASES: Final = Path(__file__).with_name("admin.jsonl").read_text("utf-8").splitlines()
 CASE_COUNT: Final = 48
 REPLAYERS: Final = 4
 
@@ -23,13 +22,13 @@ pytestmark = pytest.mark.timeout(400)
 
 
 def test_new_members_respond_as_recorded(tmp_path: Path) -> None:
-    assert len(CASES) == CASE_COUNT
-    assert all(json.loads(line)["fresh"] for line in CASES)
+    assert len(ADMIN_CASES) == CASE_COUNT
+    assert all(json.loads(line)["fresh"] for line in ADMIN_CASES)
 
     def replay_share(number: int) -> str:
         directory = tmp_path / str(number)
         directory.mkdir()
-        return run_fresh_replay(CASES[number::REPLAYERS], directory)
+        return run_fresh_replay(ADMIN_CASES[number::REPLAYERS], directory)
 
     with ThreadPoolExecutor(REPLAYERS) as pool:
         failures = "".join(pool.map(replay_share, range(REPLAYERS)))

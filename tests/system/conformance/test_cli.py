@@ -8,8 +8,6 @@ runs its cases sequentially, because indices are compared.
 
 from __future__ import annotations
 
-import json
-import shlex
 import sys
 import tempfile
 from collections.abc import Sequence
@@ -21,50 +19,47 @@ import pytest
 
 from jepsen_like.cluster.members import KVRAFT, Cluster
 from tests.system.conformance.attempts import dealt, in_time, run_replay
+from tests.system.conformance.recordings import (
+    CLI,
+    CLI_AT_ONCE,
+    CLI_CASES,
+    CLI_LATE,
+    CLI_TIMED,
+    members_needed,
+)
 
-CASES: Final = Path(__file__).with_name("etcdctl.jsonl").read_text("utf-8").splitlines()
 CASE_COUNT: Final = 191
 SERVERS: Final = 6
-LATE: Final = "cluster is unavailable or misconfigured"  # no response within a second
-TIMED: Final = {  # a command has to start while another waits, or before a key expires
-    json.loads(line)["name"] for line in CASES if '"background"' in line or '"sleep"' in line
-}
-CLI: Final = shlex.join([sys.executable, "-m", "kvraft_cli.main"])
 EACH: Final = (sys.executable, str(Path(__file__).with_name("replay_cli.py")), "--cli", CLI)
-AT_ONCE: Final = (sys.executable, "-m", "tests.system.conformance.cli_at_once", "--cli", CLI)
 
 pytestmark = pytest.mark.timeout(300)
 
 
-def members_needed(line: str) -> int:
-    return int(json.loads(line).get("needs", {}).get("members", 1))
-
-
 def test_recording_has_all_cases() -> None:
-    assert len(CASES) == CASE_COUNT
+    assert len(CLI_CASES) == CASE_COUNT
 
 
 def test_kvraftctl_matches_the_recording_on_one_member(tmp_path: Path) -> None:
-    lines = [line for line in CASES if members_needed(line) == 1]
+    lines = [line for line in CLI_CASES if members_needed(line) == 1]
 
     def replay(some: Sequence[str]) -> str:
         directory = Path(tempfile.mkdtemp(dir=tmp_path))
         with Cluster(KVRAFT, 1, directory) as cluster:
             (member,) = cluster.start().members
             options = ("--url", member.client_url, "--data-dir", str(member.data_dir))
-            return run_replay((*AT_ONCE, *options), some, directory)
+            return run_replay((*CLI_AT_ONCE, *options), some, directory)
 
     with ThreadPoolExecutor(SERVERS) as pool:
         failures = "".join(pool.map(replay, dealt(lines, SERVERS)))
     # Each password check costs a server 50 ms of CPU time, and a request times out after one
     # second. A watch must be registered before the change that it prints.
-    failures = in_time(lines, failures, replay, late=LATE, timed=TIMED)
+    failures = in_time(lines, failures, replay, late=CLI_LATE, timed=CLI_TIMED)
     if failures:
         pytest.fail(failures, pytrace=False)
 
 
 def test_kvraftctl_matches_the_recording_on_three_members(tmp_path: Path) -> None:
-    lines = [line for line in CASES if members_needed(line) > 1]
+    lines = [line for line in CLI_CASES if members_needed(line) > 1]
     assert lines
     with Cluster(KVRAFT, 3, tmp_path) as cluster:
         member = cluster.start().followers()[0]

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from jepsen_like.cluster.members import Cluster, Proxy
-from tests.system.conformance.test_keys import replay_on_clusters
+from tests.system.conformance.recordings import replay_on_clusters
 
 # A member counts the reads that it serves, but an observer serves reads itself.
 COUNT_READS = ("stats-read-1", "stats-disconnect-0")

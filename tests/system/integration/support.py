@@ -161,3 +161,7 @@ class Connection(http.client.HTTPConnection):
         self.request(method, path, None if body is None else body.encode(), headers)
         response = self.getresponse()
         return response.status, response.headers, response.read()
+
+
+def initial(cluster: Cluster) -> str:
+    return cluster.members[0].initial_cluster

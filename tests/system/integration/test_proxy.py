@@ -13,13 +13,7 @@ import pytest
 
 from jepsen_like.cluster.members import Cluster, Proxy, wait_until
 from tests.system.integration.conftest import StartCluster
-from tests.system.integration.support import (
-    SERVERS,
-    log_of,
-    put,
-    start,
-    value_of,
-)
+from tests.system.integration.support import SERVERS, initial, log_of, put, start, value_of
 
 pytestmark = pytest.mark.timeout(120)
 
@@ -54,10 +48,6 @@ def cluster(
     command: Sequence[str] = request.param
     with Cluster(command, 3, tmp_path_factory.mktemp("members")) as running:
         yield running.start()
-
-
-def initial(cluster: Cluster) -> str:
-    return cluster.members[0].initial_cluster
 
 
 def test_proxy_forwards_requests_to_the_members(cluster: Cluster, start_proxy: StartProxy) -> None:

@@ -11,7 +11,7 @@ from typing import Final
 
 import pytest
 
-from tests.system.packaging.test_files import PACKAGING, alerts
+from tests.system.packaging.files import PACKAGING, alerts
 
 ZERO: Final = "0x20"
 ONE: Final = "1x20"

@@ -17,27 +17,26 @@ from typing import Any, Final
 
 import pytest
 import yaml
-from prometheus_client import CollectorRegistry, GCCollector, PlatformCollector, ProcessCollector
 
 from kvraft.lib.net.tls import default_context
-from kvraft.server.bootstrap import server_flags
 from kvraft.server.bootstrap.settings import ServerSettings, parse
 from kvraft.server.discovery import settings as discovery_settings
 from tests.server.transport.authority import Authority
 from tests.support.scripted import Stub, http_response
+from tests.system.packaging.files import (
+    METRIC,
+    PACKAGING,
+    ROOT,
+    SUFFIXES,
+    alerts,
+    shown_metrics,
+    variables,
+)
 
-ROOT: Final = Path(__file__).parents[3]
-PACKAGING: Final = ROOT / "packaging"
 UNITS: Final = sorted(PACKAGING.glob("systemd/*.service"))
 # The others change the host, or run what the store's keys say, as root.
 RESTRICTED: Final = [PACKAGING / "systemd" / f"{x}.service" for x in ("kvraft", "kvraft-discovery")]
 DOCKERFILE: Final = PACKAGING / "docker" / "Dockerfile"
-METRIC_SOURCES: Final = (
-    "kvraft/server/monitoring/metric_families.py",
-    "kvraft/server/proxy/metrics.py",
-)
-METRIC: Final = re.compile(r"\b(?:etcd|grpc_server|kvraft|process|python)_[a-z_]+\b")
-SUFFIXES: Final = re.compile(r"_(?:bucket|sum|count|total|created|info)$")
 VARIABLE: Final = re.compile(r"\b(ETCD_[A-Z_]+)\b")
 
 
@@ -233,10 +232,6 @@ def test_build_tools_are_pinned_for_old_and_new_pip(file: Path) -> None:
     assert re.search(r"PIP_CONSTRAINT=(\S+) PIP_BUILD_CONSTRAINT=\1\s", file.read_text())
 
 
-def variables() -> set[str]:
-    return {name.upper().replace("-", "_") for name in server_flags.new_flag_set()._flags}
-
-
 @pytest.fixture
 def healthcheck() -> ModuleType:
     path = PACKAGING / "docker" / "healthcheck.py"
@@ -324,20 +319,6 @@ def test_the_health_check_fails_without_a_server(
 # --- monitoring ------------------------------------------------------------------------
 
 
-def shown_metrics() -> set[str]:
-    """The metrics of members and proxies, without their type-specific suffixes."""
-    names: set[str] = set()
-    for source in METRIC_SOURCES:
-        text = (ROOT / source).read_text()
-        names |= set(METRIC.findall(text))
-        names |= set(re.findall(r'InfoMetricFamily\("(\w+)"', text))
-    registry = CollectorRegistry()
-    for collector in (ProcessCollector, PlatformCollector, GCCollector):
-        collector(registry=registry)
-    names |= {family.name for family in registry.collect()}
-    return {SUFFIXES.sub("", name) for name in names}
-
-
 def dashboard() -> dict[str, Any]:
     document = json.loads((PACKAGING / "grafana" / "kvraft.json").read_text())
     assert isinstance(document, dict)
@@ -353,13 +334,6 @@ def expressions() -> Iterator[tuple[str, str]]:
         if variable["type"] == "query":
             yield variable["name"], variable["query"]
     yield from alerts().items()
-
-
-def alerts() -> dict[str, str]:
-    text = (PACKAGING / "prometheus" / "alerts.yml").read_text()
-    found = re.findall(r"- alert: (\w+)\n\s+expr: (.+)\n", text)
-    assert len(found) == text.count("- alert:")
-    return dict(found)
 
 
 def test_every_queried_metric_exists() -> None:

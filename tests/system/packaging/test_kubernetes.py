@@ -15,15 +15,14 @@ from pathlib import Path
 from typing import Any, Final
 
 import pytest
-import yaml
 
 from jepsen_like.cluster import probes
 from jepsen_like.cluster.members import Member, call, launch, wait_until
 from jepsen_like.cluster.namespaces import Namespaces
 from kvraft.server.bootstrap import sizing
 from tests.system.integration.support import log_of, members_of, put, value_of, wait_for_log
+from tests.system.packaging.files import pod_specs, spec_of
 
-DIRECTORY: Final = Path(__file__).parents[3] / "packaging/kubernetes"
 NAMESPACE: Final = "store"
 # The interpreter may be installed in root's home directory, so the user may read all files.
 CONTAINER: Final = """
@@ -36,21 +35,6 @@ mount -o remount,bind,ro /
 exec setpriv --reuid {runAsUser} --regid {runAsGroup} --groups {fsGroup} --no-new-privs \\
     --inh-caps +dac_read_search --ambient-caps +dac_read_search "$@"
 """
-
-
-def manifests() -> list[dict[str, Any]]:
-    files = yaml.safe_load((DIRECTORY / "kustomization.yaml").read_text())["resources"]
-    return [one for file in files for one in yaml.safe_load_all((DIRECTORY / file).read_text())]
-
-
-def spec_of(kind: str) -> dict[str, Any]:
-    return next(dict(one["spec"]) for one in manifests() if one["kind"] == kind)
-
-
-def pod_specs() -> tuple[dict[str, Any], dict[str, Any]]:
-    """Return the specs of a member's pod and of the backup's."""
-    owners = spec_of("StatefulSet"), spec_of("CronJob")["jobTemplate"]["spec"]
-    return owners[0]["template"]["spec"], owners[1]["template"]["spec"]
 
 
 class Kubelet:

@@ -14,7 +14,7 @@ from kvraft.server.bootstrap import server_flags
 from kvraft.tools.admin import commands as tools
 from kvraft_cli import table
 from kvraft_cli.extra_command import build_parser
-from tests.system.packaging.test_files import (
+from tests.system.packaging.files import (
     METRIC,
     PACKAGING,
     ROOT,

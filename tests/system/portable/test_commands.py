@@ -12,7 +12,7 @@ import sys
 import pytest
 
 from kvraft.lib import system
-from tests.system.portable.test_library import TIMEOUT_S, fetch, kvraftctl
+from tests.system.portable.clients import TIMEOUT_S, fetch, kvraftctl
 
 WINDOWS, NOT_LINUX = system.WINDOWS, not system.LINUX
 KVRAFT, KVRAFTCTL = "kvraft.main", "kvraft_cli.main"

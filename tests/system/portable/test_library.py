@@ -4,9 +4,7 @@
 """
 
 import asyncio
-import io
 import json
-import urllib.request
 
 import pytest
 
@@ -14,24 +12,7 @@ import kvraft
 from kvraft.client.errors import KeyNotFound, LockTimeout
 from kvraft.errors import KvraftError
 from kvraft.lib import system
-from kvraft_cli.main import run
-
-TIMEOUT_S = 60
-
-
-def kvraftctl(url, *words):
-    """Run a command in this process; return its exit code and all of its output."""
-    stdin, output = io.TextIOWrapper(io.BytesIO()), io.TextIOWrapper(io.BytesIO(), "utf-8")
-    timeouts = ["--timeout", f"{TIMEOUT_S}s", "--total-timeout", f"{TIMEOUT_S}s"]
-    code = run(["--endpoints", url, *timeouts, *words], stdin, output, output)
-    output.seek(0)
-    return code, output.read()
-
-
-def fetch(url, document=None):
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    with opener.open(url, document and json.dumps(document).encode(), TIMEOUT_S) as response:
-        return response.read()
+from tests.system.portable.clients import TIMEOUT_S, fetch, kvraftctl
 
 
 def test_blocking_client_writes_watches_and_locks(kvraft_server):

@@ -5,15 +5,12 @@ The control is etcd 3.5. The scripts also run with 3.4, whose etcdctl is the one
 """
 
 import re
-import shlex
-import shutil
-import signal
-import subprocess
 
 import pytest
 
 from jepsen_like.cluster import etcd35
 from jepsen_like.cluster.members import ETCD, Cluster, wait_until
+from tests.support.etcdctl import run, start
 from tests.system.conformance.replay_v3 import KVRAFT_V3
 
 pytestmark = pytest.mark.timeout(400)
@@ -183,32 +180,6 @@ VARIABLE = (
     (r"3\.\d\.\d+, [\d.]+ .?B(, false, false)(, \d+){3}", r"VERSION, SIZE\1"),
     (r"(?m)^ADDRESS, \d+$", "ADDRESS, HASH"),
 )
-
-
-def start(url, line, etcdctl="etcdctl"):
-    flags = f"--endpoints={url}" * ("--endpoints" not in line)
-    return subprocess.Popen(
-        [shutil.which(etcdctl), *shlex.split(f"{flags} --command-timeout=60s {line}")],
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        env={"ETCDCTL_DIAL_TIMEOUT": "60s"},
-        bufsize=0,
-    )
-
-
-def run(url, line, etcdctl="etcdctl"):
-    line, _, count = line.partition(" ^ ")
-    line, _, typed = line.partition(" < ")
-    with start(url, line, etcdctl) as process:
-        try:
-            output = b"".join(process.stdout.readline() for _ in range(int(count or 0)))
-            if count:
-                process.send_signal(signal.SIGINT)
-            output += process.communicate(typed.replace(";", "\n").encode(), 90)[0]
-        finally:
-            process.kill()
-    return process.returncode, output.decode()
 
 
 def transcript(cluster, script, etcdctl):

@@ -8,6 +8,7 @@ from jepsen_like.cluster import etcd35
 from jepsen_like.cluster.members import ETCD, Cluster, wait_until
 from kvraft.core.store.event import rfc3339
 from kvraft.tools.admin import etcd_import
+from tests.system.sidebyside.gateway import has_own_cluster_version
 
 REQUESTS = 1500
 PATHS = ["", "/a", "/a/b", "/a/b/c", "/a/d", "/e", "/e/f", "/g"]
@@ -28,11 +29,6 @@ def random_request(rng, index):
     query = "&".join(f"{name}={rng.choice(options[name])}" for name in names)
     (method,) = rng.choices(["PUT", "POST", "DELETE"], [12, 1, 4])
     return method, f"/v2/keys{rng.choice(PATHS)}?{query}"
-
-
-def has_own_cluster_version(member):
-    versions = member.call("GET", "/version").body
-    return versions["etcdcluster"][:4] == versions["etcdserver"][:4]
 
 
 def listed_by_etcd(member):

@@ -17,9 +17,8 @@ from kvraft.core.mvcc.snapshot import hash_keys
 from kvraft.tools.admin import etcd_import
 from tests.support.admin import contents, restore_cluster
 from tests.system.conformance.replay_v3 import KVRAFT_V3
-from tests.system.sidebyside import test_snapshot_save as saved
-from tests.system.sidebyside.test_snapshot_save import EVERYTHING, Gateway, b64
-from tests.system.sidebyside.test_v2_import_random import has_own_cluster_version
+from tests.system.sidebyside.gateway import EVERYTHING, Gateway, b64, has_own_cluster_version
+from tests.system.sidebyside.gateway import run as run_program
 from tests.tools.admin.conftest import run  # noqa: F401
 
 # ruff: noqa: F811
@@ -251,7 +250,7 @@ def test_random_history_survives_the_move_to_kvraft_and_back(
 
     def save(member, name):
         login = "--endpoints", member.client_url, "--user", "root:two"
-        saved.run(etcdctl, *login, "--command-timeout=90s", "snapshot", "save", files / name)
+        run_program(etcdctl, *login, "--command-timeout=90s", "snapshot", "save", files / name)
         return files / name
 
     with Cluster((*command, *FLAGS), 1, tmp_path_factory.mktemp("etcd")) as old:
@@ -278,7 +277,7 @@ def test_random_history_survives_the_move_to_kvraft_and_back(
 
     with Cluster(command, 1, tmp_path_factory.mktemp("back")) as back:
         (member,) = back.members
-        saved.run(
+        run_program(
             *(etcdutl, "snapshot", "restore", way_back, "--data-dir", member.data_dir),
             *("--name", member.name, "--initial-cluster", member.initial_cluster),
             *("--initial-advertise-peer-urls", member.peer_url),
@@ -320,7 +319,7 @@ def test_no_acknowledged_v3_write_is_lost_when_etcd_is_killed_under_load(
         loads = pool.map(load, itertools.count(), urls)
         wait_until("etcd has taken writes", lambda: len(acknowledged) > 1500, 300)
         # In another process, since the clients' threads would starve it.
-        running = saved.run(*KVRAFT, "verify", old.members[0].data_dir)
+        running = run_program(*KVRAFT, "verify", old.members[0].data_dir)
         keys, revision = map(int, re.search(r"v3 keys +(\d+), revision (\d+)", running).groups())
         assert keys == revision - 1
         for member in old.members:

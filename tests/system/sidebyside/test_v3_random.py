@@ -8,6 +8,7 @@ import pytest
 from jepsen_like.cluster import etcd35
 from jepsen_like.cluster.members import Cluster
 from tests.system.conformance.replay_v3 import KVRAFT_V3, send
+from tests.system.sidebyside.gateway import comparable
 
 REQUESTS = 1000
 # Fewer than 12, above which etcd's sort is not stable.
@@ -83,17 +84,6 @@ class Requests(random.Random):
         ]
         ((_, path, body),) = self.choices(weighted, [weight for weight, *_ in weighted])
         return {"path": f"/v3/{path}", "body": body}
-
-
-def comparable(response):
-    """Debian builds etcd 3.5 with version 2 of grpc-gateway, which does not repeat an error's
-    message in `error`, and maps FailedPrecondition to 400 instead of 412."""
-    status, *messages = response
-    if status == 200:
-        return response
-    (error,) = messages
-    text = error.get("both", error.get("message"))
-    return [400 if status == 412 else status, {"code": error["code"], "message": text}]
 
 
 @pytest.mark.etcd35

@@ -5,7 +5,7 @@ import pytest
 from jepsen_like.cluster import etcd35
 from jepsen_like.cluster.members import Cluster
 from tests.system.conformance.replay_v3 import load_steps, send
-from tests.system.sidebyside.test_v3_random import comparable
+from tests.system.sidebyside.gateway import comparable
 
 
 @pytest.mark.etcd35

@@ -7,7 +7,7 @@ import pytest
 
 from jepsen_like.cluster import etcd35
 from jepsen_like.cluster.members import KVRAFT
-from tests.system.v3_clients.test_kubernetes import CACHED, UNCACHED, ApiServer, version_of
+from tests.system.v3_clients.apiserver import CACHED, UNCACHED, ApiServer, version_of
 
 pytestmark = [pytest.mark.v3clients, pytest.mark.timeout(1200)]
 

@@ -18,9 +18,9 @@ import pytest
 from jepsen_like.cluster import released
 from jepsen_like.cluster.members import wait_until
 from tests.system.integration.conftest import StartCluster
-from tests.system.packaging.test_kubernetes import DIRECTORY
+from tests.system.packaging.files import KUBERNETES
+from tests.system.v3_clients.apiserver import ApiServer, Object
 from tests.system.v3_clients.support import TIMEOUT_S, StartProgram, installed
-from tests.system.v3_clients.test_kubernetes import ApiServer, Object
 
 pytestmark = [pytest.mark.v3clients, pytest.mark.released, pytest.mark.timeout(1200)]
 
@@ -82,7 +82,7 @@ class Kubernetes:
         self.kubectl("patch", "pod", name, "--subresource=status", "-p", patch)
 
     def rollout(self, timeout_s: float) -> subprocess.CompletedProcess[str]:
-        return self.run(DIRECTORY / "rollout.sh", "default", f"{timeout_s:.0f}")
+        return self.run(KUBERNETES / "rollout.sh", "default", f"{timeout_s:.0f}")
 
 
 @pytest.fixture
@@ -112,7 +112,7 @@ def test_rollout_stops_no_member_while_another_is_down(
         kubernetes.report(name, ready=name != "kvraft-1")
     kubernetes.wait_for_status("availableReplicas", 2)
     kubernetes.wait_for_status("currentHealthy", 2, BUDGET)
-    kubernetes.kubectl("apply", "-k", DIRECTORY)
+    kubernetes.kubectl("apply", "-k", KUBERNETES)
     kubernetes.kubectl("set", "image", "statefulset/kvraft", "kvraft=kvraft.invalid/broken")
     assert kubernetes.replaced_since(uids) == []
 
@@ -139,7 +139,7 @@ def test_rollout_stops_no_member_while_another_is_down(
 
 def test_all_pods_start_while_none_is_ready(kubernetes: Kubernetes) -> None:
     """No member is ready without a quorum: at the first start, and after a total outage."""
-    kubernetes.kubectl("apply", "-k", DIRECTORY)
+    kubernetes.kubectl("apply", "-k", KUBERNETES)
     uids = kubernetes.uids()
     kubernetes.kubectl("delete", "pods", *NAMES, "--wait=false")
     assert kubernetes.replaced_since(uids) == NAMES

@@ -25,6 +25,7 @@ from kvraft.core.store.event import rfc3339
 from kvraft.lib.protobuf import encode
 from kvraft.tools.admin import etcd_files as files
 from kvraft.tools.admin.etcd_import import _MemberChange, _V3Request
+from tests.support import etcdctl as v3
 from tests.support.admin import (
     THREE,
     URLS,
@@ -36,7 +37,6 @@ from tests.support.admin import (
     values_of,
 )
 from tests.system.conformance.replay_v3 import KVRAFT_V3
-from tests.system.sidebyside import test_etcdctl_v3 as v3
 from tests.tools.admin.etcd_logs import build, commit, entry, log_of, save_snapshot, write
 
 SAMPLES = ("2.3-snapshot", "3.4-snapshot", "3.4-log-only")

@@ -16,7 +16,7 @@ from kvraft.tools.dev import frontends
 from kvraft.tools.dev.frontends import PipeFrontend, TerminalFrontend
 from kvraft.tools.dev.terminal import Screen
 from tests.support.loops import until
-from tests.tools.dev.test_terminal import Terminal
+from tests.support.terminals import Terminal
 
 pytestmark = pytest.mark.asyncio
 

@@ -18,11 +18,7 @@ import pytest
 from kvraft.tools.dev import terminal
 from kvraft.tools.dev.terminal import HISTORY_LINES, Editor, Keyboard, Screen, visible_part
 from tests.support.loops import until
-
-
-class Terminal(io.StringIO):
-    def isatty(self) -> bool:
-        return True
+from tests.support.terminals import Terminal
 
 
 class Broken(io.StringIO):

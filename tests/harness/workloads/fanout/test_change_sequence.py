@@ -6,7 +6,7 @@ import pytest
 
 from jepsen_like.base import Violation
 from jepsen_like.workloads.fanout.holder import MAX_STEPS, ChangeSequence, Progress
-from tests.harness.workloads.fanout.test_holder import chunk
+from tests.harness.workloads.scripted import chunk
 
 
 def test_each_watcher_advances_from_its_own_position() -> None:

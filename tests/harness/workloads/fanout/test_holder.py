@@ -4,28 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import json
 import re
-from typing import Any
 
 import pytest
 
 from jepsen_like.cluster.deadline import Deadline, end_tasks
 from jepsen_like.workloads.fanout import holder
 from jepsen_like.workloads.fanout.holder import Directory, HolderSettings, PoolStatus, WatcherPool
-from tests.harness.workloads.scripted import Responder, response, server, stream
+from tests.harness.workloads.scripted import Responder, document, response, server, stream
 from tests.support import scripted
-
-
-def document(index: int, value: str = "") -> dict[str, Any]:
-    node = {"key": "/c/k", "value": value or str(index), "modifiedIndex": index}
-    return {"action": "set", "node": node}
-
-
-def chunk(index: int, value: str = "") -> bytes:
-    line = json.dumps(document(index, value)).encode() + b"\n"
-    return b"%x\r\n%b\r\n" % (len(line), line)
-
 
 pytestmark = pytest.mark.asyncio
 

@@ -22,23 +22,11 @@ import pytest
 from jepsen_like.cluster import machines
 from kvraft.layers.fleet.process.lifecycle import ACTIVE_STATE, State
 from kvraft.layers.fleet.unit_file import parse
-from tests.layers.fleet.process.units import PAUSE_S, backend_in, unit_in
+from tests.layers.fleet.process.units import FILES, PAUSE_S, backend_in, may_change_rights, unit_in
 
 pytestmark = pytest.mark.ci
 
 _FILE = Path(__file__).with_name("unitcases.txt")
-FILES = {
-    "1.env": 'OPTS=-Dname="a b"\nPEM="one\ntwo"\n',
-    "2.env": "GONE=1\nKEPT=kept\n",
-    "who": "echo $(id -u) $(umask) $(ulimit -n) $(pwd)\ngrep -E 'CapBnd|NoNew' /proc/self/status\n",
-    "ready.py": """import os, socket
-address = os.environ["NOTIFY_SOCKET"].replace("@", chr(0))
-with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as speaking:
-    speaking.sendto(b"STATUS=serving\\nREADY=1", address)
-os.execlp("sleep", "sleep", "1000")
-""",
-    "end": "echo $1 $SERVICE_RESULT $EXIT_CODE $EXIT_STATUS\n",
-}
 SETTLE_TIMEOUT_S = 60.0  # generous, for a busy machine
 UNSETTLED = {state for state in State if ACTIVE_STATE[state].endswith("activating")} | {
     State.WAITING
@@ -169,11 +157,6 @@ def results_on_systemd(expected, machine):
         lines = [each["MESSAGE"] for each in entries if each.get("_SYSTEMD_UNIT") == name]
         found[name] = (state, order if sorted(lines) == sorted(order) else lines)
     return found
-
-
-def may_change_rights():
-    """Whether this process is privileged enough to switch users and create mount namespaces."""
-    return not subprocess.run(["unshare", "--mount", "true"], check=False).returncode
 
 
 @pytest.mark.skipif(not may_change_rights(), reason="this user cannot create mount namespaces")

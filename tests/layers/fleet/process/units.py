@@ -3,6 +3,7 @@
 import asyncio
 import os
 import select
+import subprocess
 from contextlib import aclosing, asynccontextmanager
 from pathlib import Path
 
@@ -12,6 +13,19 @@ from kvraft.layers.fleet.unit_file import parse
 
 PAUSE_S = 0.02
 MACHINE = "0682a8f2b6f04ae5a1bbdc6ce4a49a65"
+
+FILES = {
+    "1.env": 'OPTS=-Dname="a b"\nPEM="one\ntwo"\n',
+    "2.env": "GONE=1\nKEPT=kept\n",
+    "who": "echo $(id -u) $(umask) $(ulimit -n) $(pwd)\ngrep -E 'CapBnd|NoNew' /proc/self/status\n",
+    "ready.py": """import os, socket
+address = os.environ["NOTIFY_SOCKET"].replace("@", chr(0))
+with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as speaking:
+    speaking.sendto(b"STATUS=serving\\nREADY=1", address)
+os.execlp("sleep", "sleep", "1000")
+""",
+    "end": "echo $1 $SERVICE_RESULT $EXIT_CODE $EXIT_STATUS\n",
+}
 
 
 def service(*lines, unit=""):
@@ -79,3 +93,8 @@ async def wait_for_line(backend, name, text):
         async for line in lines:
             if line == text:
                 return
+
+
+def may_change_rights():
+    """Whether this process is privileged enough to switch users and create mount namespaces."""
+    return not subprocess.run(["unshare", "--mount", "true"], check=False).returncode

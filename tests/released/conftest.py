@@ -1,0 +1,27 @@
+"""Fixtures for the tests of the data of earlier releases."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from jepsen_like.cluster.members import KVRAFT, Cluster, Member
+from tests.released.members import Start
+
+
+@pytest.fixture
+def start(tmp_path: Path) -> Iterator[Start]:
+    """Starts a single member of the current version on a data directory."""
+    with Cluster(KVRAFT, 1, tmp_path) as cluster:
+        member = cluster.members[0]
+
+        def begin(data_dir: Path, *flags: str) -> Member:
+            member.data_dir, member.extra_flags = data_dir, flags
+            member.start()
+            member.wait_ready()
+            return member
+
+        yield begin
+        print(cluster.logs())
