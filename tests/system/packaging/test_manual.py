@@ -35,7 +35,7 @@ KVRAFT: Final = re.compile(r"(?:^|[;&|]\s*|\s)(?:/opt/kvraft/bin/)?kvraft(?=\s|$
 TOOLS: Final = tuple(tools.COMMANDS)
 # In running text a flag may also be one of these programs'.
 OTHERS: Final = frozenset(
-    ("no-block", "roles", "embedded", "build-arg", "format", "read-only", "learner")
+    ("no-block", "roles", "embedded", "build-arg", "format", "read-only", "learner", "http1")
 )
 
 
