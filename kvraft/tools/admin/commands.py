@@ -53,7 +53,7 @@ summary. Nothing is modified, so the member may be running.
 """
 _RESTORE_HELP: Final = """\
 Create a data directory for a new cluster from a backup, a file of etcdctl snapshot save, or a data
-directory of etcd 2.0 to 3.5. Keys, indices, TTLs, users and roles are kept, and so are v3's
+directory of etcd 2.0 to 3.6. Keys, indices, TTLs, users and roles are kept, and so are v3's
 history and leases. The cluster and member IDs are new, so members of the old cluster cannot join.
 
 Run it once on each member, with the same source and the same initial cluster. A flag overrides the

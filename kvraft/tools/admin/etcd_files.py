@@ -1,4 +1,4 @@
-"""Reads the files of etcd 2.0 to 3.5: the snapshots of its v2 data, and its write-ahead log.
+"""Reads the files of etcd 2.0 to 3.6: the snapshots of its v2 data, and its write-ahead log.
 
 `etcd_import.py` interprets their content. Invariants: nothing is opened for writing; every record
 and snapshot that is returned has a correct checksum; corruption raises Corrupt.
@@ -120,7 +120,7 @@ def read_log(member: Path, separate_wal_dir: str | None, progress: Progress) -> 
     if not segments:
         raise ForeignData(
             f"there is no log in {wal_dir}; specify the data directory of a member (not a proxy) of"
-            " etcd 2.0 to 3.5. If it ran with --wal-dir, pass that directory to kvraft restore as"
+            " etcd 2.0 to 3.6. If it ran with --wal-dir, pass that directory to kvraft restore as"
             " --source-wal-dir, or to kvraft verify as --wal-dir"
         )
     with segments[0][2].open("rb") as file:

@@ -117,7 +117,7 @@ def read(
             database = _member_database(member / "snap", log, replay.version, progress)
             uncommitted = replay.run(database, committed_only, progress)
         except (ValueError, LookupError, TypeError, AttributeError, StoreError) as error:
-            reason = f"not the data of etcd 2.0 to 3.5: {error!r}"
+            reason = f"not the data of etcd 2.0 to 3.6: {error!r}"
             raise Corrupt(str(member), 0, reason, etcd_files.ADVICE) from None
     notes = [*log.notes, *uncommitted]
     # `etcdctl snapshot restore` writes a log of the same form, but no v2 keys.
