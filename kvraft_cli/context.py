@@ -84,6 +84,10 @@ class Context:
                 return value
         return flag(name)
 
+    def warn(self, text: str) -> None:
+        """Print a warning on stderr."""
+        self._warn_once(f"warning: {text}")
+
     def _warn_once(self, line: str) -> None:
         if line not in self._warnings:
             self._warnings.add(line)
@@ -93,6 +97,12 @@ class Context:
     def api(self) -> Session:
         """The session, synchronized unless --no-sync. Raises Failure with the complete message."""
         return self.session(synchronised=self.syncs_endpoints)
+
+    def anonymous_api(self) -> Session:
+        """Create the session as `api` does, but without credentials."""
+        assert self._session is None
+        self._credentials = ""
+        return self.api
 
     def session(self, *, synchronised: bool) -> Session:
         """Return the session with the cluster; the first call creates it."""

@@ -113,6 +113,14 @@ class Session:
         other.transport = self.transport.clone()
         return other
 
+    def only(self, endpoint: Url) -> Session:
+        """Return a session for one endpoint, without failover, on the same connections."""
+        from copy import copy
+
+        other = copy(self)
+        other.endpoints, other._fallback_endpoints, other._pinned_index = [endpoint], [], 0
+        return other
+
     def restart_timeout(self) -> None:
         """Restart the total timeout with the next request."""
         self._deadline = None

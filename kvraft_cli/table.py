@@ -1,6 +1,6 @@
 """The table of kvraftctl's commands, in the order of the help; their code is in `commands/`.
 
-Those in `COMMANDS` have etcdctl's flags, help and errors.
+Those in `COMMANDS` have etcdctl's flags, help and errors; `auth setup` and `auth grant` are ours.
 """
 
 # Annotations are not postponed: `NamedTuple` would compile them at each start.
@@ -61,6 +61,15 @@ _SET_DESCRIPTION = (
     "Creates or overwrites a key. A value that begins with a dash\n"
     "   is parsed as a flag, unless you put two dashes before the key:\n"
     "   $ set -- <key> <value>"
+)
+_SETUP_DESCRIPTION = (
+    "Creates the user root, enables auth, and revokes all anonymous access. It can be repeated.\n"
+    "   The password comes from -u root:PASSWORD, ETCDCTL_PASSWORD, a prompt or standard input."
+)
+_GRANT_DESCRIPTION = (
+    "Creates the user if necessary, with a password from a prompt or standard input.\n"
+    "   For an existing user, the password may be empty. It can be repeated.\n"
+    "   $ kvraftctl -u root auth grant web /app"
 )
 
 
@@ -124,8 +133,22 @@ AUTH: Final = Group(
     "auth",
     "enable or disable authentication",
     (
-        Command("enable", "access:enable", "enable authentication", _NO_ARGUMENTS),
-        Command("disable", "access:disable", "disable authentication", _NO_ARGUMENTS),
+        Command(
+            "setup",
+            "auth_setup:setup",
+            "require a password in every API that is served",
+            _NO_ARGUMENTS,
+            description=_SETUP_DESCRIPTION,
+        ),
+        Command(
+            "grant",
+            "auth_setup:grant",
+            "give a user read and write access to a prefix in every API",
+            "<user> <prefix>",
+            description=_GRANT_DESCRIPTION,
+        ),
+        Command("enable", "access:enable", "enable v2 authentication", _NO_ARGUMENTS),
+        Command("disable", "access:disable", "disable v2 authentication", _NO_ARGUMENTS),
     ),
 )
 

@@ -66,7 +66,7 @@ def without_downgrades(given: Collection[object], advertised: Iterable[T]) -> li
 
 def has_password(target: str, body: bytes | None) -> bool:
     """Whether the body of a request may contain a password."""
-    return bool(body) and f"{USERS}/" in target
+    return bool(body) and (f"{USERS}/" in target or "/v3/auth/" in target)
 
 
 # --- nodes --------------------------------------------------------------------------------

@@ -128,7 +128,7 @@ async def _omitted_auth(source: Client, target: Client | None) -> list[str]:
     found = []
     try:
         if await source.auth.is_enabled() and not (target and await target.auth.is_enabled()):
-            found.append("authentication is enabled at the source; run `kvraftctl auth enable`")
+            found.append("authentication is enabled at the source; run `kvraftctl auth setup`")
         accounts = await _list_accounts(source)
         if accounts and target:
             accounts -= await _list_accounts(target)

@@ -260,14 +260,10 @@ def partial_protection(*, v2: bool, v3: bool) -> str:
     """Return a warning if auth is enabled for only one of the two APIs; else an empty string."""
     if v2 == v3:
         return ""
-    if v2:
-        return (
-            "auth is enabled for the v2 API only: any client can read and write v3 keys; "
-            "run `etcdctl auth enable`"
-        )
+    protected, unprotected = ("v2", "v3") if v2 else ("v3", "v2")
     return (
-        "auth is enabled for the v3 API only: any client can read and write v2 keys; run "
-        "`kvraftctl -u root auth enable`, and revoke the permissions of the role guest"
+        f"auth is enabled for the {protected} API only: any client can read and write "
+        f"{unprotected} keys; run `kvraftctl auth setup`"
     )
 
 

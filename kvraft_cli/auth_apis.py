@@ -1,0 +1,298 @@
+"""The users and roles of v2 and v3 behind one interface, for `auth setup` and `auth grant`.
+
+v3 is reached through its JSON gateway. Every change can be repeated, and is reported as soon as it
+has been made. Methods raise RequestError.
+"""
+
+from __future__ import annotations
+
+import json
+from abc import ABC, abstractmethod
+from base64 import b64encode
+from collections.abc import Callable, Collection, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+from kvraft.client import codec
+from kvraft.client.codec import (
+    AUTH_ENABLE,
+    JSON,
+    KEYS,
+    NEW_ONLY,
+    ROLES,
+    USERS,
+    list_of,
+    role_of,
+    text_of,
+)
+from kvraft.lib.cli.errors import RequestError
+from kvraft.lib.cli.url import clean_path
+from kvraft.lib.http.message import basic_auth
+from kvraft_cli.admin_api import AdminError
+
+if TYPE_CHECKING:
+    from kvraft_cli.session import Session
+
+ROOT: Final = "root"
+GUEST: Final = "guest"
+PROBE_KEY: Final = "kvraftctl-probe"  # only read, so it need not exist
+
+_KEY_NOT_FOUND: Final = 100
+_NOT_A_DIRECTORY: Final = 104
+_UNAUTHORIZED: Final = 110
+
+
+class AuthApi(ABC):
+    """The auth of one API. The session must have no credentials of its own."""
+
+    name: str
+    change_password_command: str  # takes the user's name
+
+    def __init__(self, session: Session, report: Callable[[str], None]) -> None:
+        self._session = session
+        self._report = report
+        self._login = ""  # the Authorization header of the administrator
+        self.is_enabled = False
+
+    def _send(
+        self,
+        method: str,
+        path: str,
+        login: str,
+        document: object = None,
+        headers: Sequence[tuple[str, str]] = (),
+    ) -> tuple[int, dict[str, Any]]:
+        self._session.restart_timeout()  # a command has many steps, and some hash a password
+        status, _, body = self._session.request(
+            method,
+            path,
+            None if document is None else json.dumps(document).encode(),
+            None if document is None else JSON,
+            query=[("quorum", "true")] if path.startswith(KEYS) else [],
+            headers=[*headers, ("Authorization", login)] if login else headers,
+        )
+        return status, codec.object_of(body) or {}
+
+    def _error(self, status: int, response: object) -> AdminError:
+        return AdminError(f"{self.name}: {text_of(response, 'message') or f'status {status}'}")
+
+    def _changed(self, what: str) -> None:
+        self._report(f"{self.name}: {what}")
+
+    def can_read(self, prefix: str, login: str = "") -> bool:
+        """Whether a read below the prefix is allowed; by default, for an anonymous client."""
+        return bool(self._read(prefix + PROBE_KEY, login))
+
+    @abstractmethod
+    def detect(self) -> bool:
+        """Return whether the API is served, and set `is_enabled`."""
+
+    @abstractmethod
+    def _read(self, key: str, login: str) -> bool | None:
+        """Return whether a linearizable read is allowed; None if the keys are not served."""
+
+    @abstractmethod
+    def use_administrator(self, user: str, password: str) -> bool:
+        """Send further requests as this user; return False if the password is rejected."""
+
+    @abstractmethod
+    def log_in(self, user: str, password: str) -> str | None:
+        """Return a user's Authorization header; None if the password is known to be wrong."""
+
+    @abstractmethod
+    def has_user(self, user: str) -> bool:
+        """Whether the user exists."""
+
+    @abstractmethod
+    def set_password(self, user: str, password: str, *, is_new: bool) -> None:
+        """Create the user, or replace its password."""
+
+    @abstractmethod
+    def grant(self, user: str, role: str, prefix: str) -> None:
+        """Give the user a role that may read and write below the prefix, which ends in a slash."""
+
+    @abstractmethod
+    def protect(self) -> None:
+        """Enable auth without any anonymous access. The user root must exist."""
+
+
+class V2(AuthApi):
+    """The auth of the v2 API."""
+
+    name = "v2"
+    change_password_command = "kvraftctl -u root user passwd"
+
+    def _call(
+        self, method: str, path: str, document: object = None, ignore: Collection[int] = ()
+    ) -> dict[str, Any] | None:
+        """Send a request as the administrator; return None for a status in `ignore`."""
+        status, response = self._send(method, path, self._login, document)
+        if status not in (200, 201, *ignore):
+            raise self._error(status, response)
+        return None if status in ignore else response
+
+    def _read(self, key: str, login: str) -> bool | None:
+        status, response = self._send("GET", f"{KEYS}/{key.lstrip('/')}", login)
+        code = response.get("errorCode")
+        if status == 200 or code in (_KEY_NOT_FOUND, _NOT_A_DIRECTORY, _UNAUTHORIZED):
+            return code != _UNAUTHORIZED
+        if status != 404:
+            raise self._error(status, response)
+        return None
+
+    def detect(self) -> bool:
+        if self._read(PROBE_KEY, "") is None:  # first, so that the member catches up
+            return False
+        self.is_enabled = self._call("GET", AUTH_ENABLE) == {"enabled": True}
+        return True
+
+    def use_administrator(self, user: str, password: str) -> bool:
+        self._login = basic_auth(f"{user}:{password}")  # also required by v3 auth alone
+        return not self.is_enabled or self._read(PROBE_KEY, self._login) is not False
+
+    def _user(self, user: str) -> object:
+        # Unlike the user's own route, the list works if one of its roles has been removed.
+        users = list_of(self._call("GET", USERS), "users")
+        return next((each for each in users if text_of(each, "user") == user), None)
+
+    def log_in(self, user: str, password: str) -> str | None:
+        # v2 has no login, and a wrong password looks like a missing permission. So this reads one
+        # of the user's own patterns as a key, which the pattern matches.
+        login = basic_auth(f"{user}:{password}")
+        roles = list_of(self._user(user), "roles")
+        keys = [each for role in roles for each in role_of(role)[1] if each == clean_path(each)]
+        return None if keys and self._read(keys[0], login) is False else login
+
+    def has_user(self, user: str) -> bool:
+        return self._user(user) is not None
+
+    def set_password(self, user: str, password: str, *, is_new: bool) -> None:
+        document = {"user": user, "password": password}
+        headers = NEW_ONLY if is_new else ()  # another client may have just created the user
+        status, response = self._send("PUT", f"{USERS}/{user}", self._login, document, headers)
+        if status not in (200, 201):
+            raise self._error(status, response)
+
+    def _patterns(self, role: str) -> dict[str, tuple[str, ...]]:
+        """Return the role's patterns by kind of access; a missing role is created without any."""
+        found = self._call("GET", f"{ROLES}/{role}", ignore=(404,))
+        if found is None:
+            self._call("PUT", f"{ROLES}/{role}", {"role": role})
+            self._changed(f"created the role {role}" + " without permissions" * (role == GUEST))
+        _, read, write = role_of(found)
+        return {"read": read, "write": write}
+
+    def grant(self, user: str, role: str, prefix: str) -> None:
+        # `/app*` would include `/apple`, and `/app/*` alone excludes the directory itself.
+        path = "/" + prefix.strip("/")
+        wanted = path, path.rstrip("/") + "/*"
+        held = self._patterns(role)
+        missing = {kind: [each for each in wanted if each not in held[kind]] for kind in held}
+        if any(missing.values()):
+            self._call("PUT", f"{ROLES}/{role}", {"role": role, "grant": {"kv": missing}})
+            self._changed(f"allowed the role {role} to read and write {' and '.join(wanted)}")
+        if self._call("PUT", f"{USERS}/{user}", {"user": user, "grant": [role]}, ignore=(409,)):
+            self._changed(f"granted the role {role} to the user {user}")
+
+    def protect(self) -> None:
+        # First, because enabling auth would create a missing guest role with full access.
+        held = self._patterns(GUEST)
+        if any(held.values()):
+            self._call("PUT", f"{ROLES}/{GUEST}", {"role": GUEST, "revoke": {"kv": held}})
+            lost = (f"{kind} {', '.join(each)}" for kind, each in held.items() if each)
+            self._changed(f"revoked from the role {GUEST}: {'; '.join(lost)}")
+        if not self.is_enabled:
+            self._call("PUT", AUTH_ENABLE)
+            self._changed("enabled auth")
+
+
+class V3(AuthApi):
+    """The auth of the v3 API."""
+
+    name = "v3"
+    change_password_command = "etcdctl --user root user passwd"
+
+    def _call(self, method: str, ignore: str = "", /, **request: object) -> dict[str, Any] | None:
+        """Call a method of the Auth service; return None for an error that contains `ignore`."""
+        status, response = self._send("POST", f"/v3/auth/{method}", self._login, request)
+        if status != 200 and not (ignore and ignore in text_of(response, "message")):
+            raise self._error(status, response)
+        return response if status == 200 else None
+
+    def _read(self, key: str, login: str) -> bool | None:
+        status, response = self._send("POST", "/v3/kv/range", login, {"key": _base64(key)})
+        if status == 403 or "user name is empty" in text_of(response, "message"):
+            return False
+        if status not in (200, 404):
+            raise self._error(status, response)
+        return True if status == 200 else None
+
+    def detect(self) -> bool:
+        is_allowed = self._read(PROBE_KEY, "")
+        self.is_enabled = is_allowed is False
+        return is_allowed is not None
+
+    def use_administrator(self, user: str, password: str) -> bool:
+        login = self.log_in(user, password) if self.is_enabled else ""
+        self._login = login or ""
+        return login is not None
+
+    def log_in(self, user: str, password: str) -> str | None:
+        response = self._call("authenticate", "authentication failed", name=user, password=password)
+        return None if response is None else text_of(response, "token")
+
+    def has_user(self, user: str) -> bool:
+        return self._call("user/get", "not found", name=user) is not None
+
+    def set_password(self, user: str, password: str, *, is_new: bool) -> None:
+        self._call("user/add" if is_new else "user/changepw", name=user, password=password)
+
+    def _permissions(self, role: str) -> list[object]:
+        """Return the role's permissions; a missing role is created without any."""
+        found = self._call("role/get", "not found", role=role)
+        if found is None:
+            self._call("role/add", name=role)
+            self._changed(f"created the role {role}")
+        return list(list_of(found, "perm"))
+
+    def _grant_role(self, user: str, role: str) -> None:
+        if role not in list_of(self._call("user/get", name=user), "roles"):
+            self._call("user/grant", user=user, role=role)
+            self._changed(f"granted the role {role} to the user {user}")
+
+    def grant(self, user: str, role: str, prefix: str) -> None:
+        end = prefix[:-1] + "0"  # the character after the slash
+        wanted = {"permType": "READWRITE", "key": _base64(prefix), "range_end": _base64(end)}
+        if wanted not in self._permissions(role):
+            self._call("role/grant", name=role, perm=wanted)
+            self._changed(f"allowed the role {role} to read and write the prefix {prefix}")
+        self._grant_role(user, role)
+
+    def protect(self) -> None:
+        if not self.is_enabled:
+            self._permissions(ROOT)
+            self._grant_role(ROOT, ROOT)
+            self._call("enable")
+            self._changed("enabled auth")
+
+
+def served_apis(
+    session: Session, report: Callable[[str], None], warn: Callable[[str], None]
+) -> list[AuthApi]:
+    """Return the APIs that the cluster serves; `report` receives their changes."""
+    v2, v3 = V2(session, report), V3(session, report)
+    found: list[AuthApi] = [api for api in (v2, v3) if api.detect()]
+    # Each member decides whether it serves the v2 keys.
+    for endpoint in () if v2 in found else session.endpoints:
+        v2 = V2(session.only(endpoint), report)
+        try:
+            if v2.detect():
+                return [v2, *found]
+        except RequestError:
+            warn(f"cannot check whether {endpoint} serves v2; repeat the command once it responds")
+    if not found:
+        raise AdminError("the endpoints serve neither v2 nor v3; check --endpoints")
+    return found
+
+
+def _base64(key: str) -> str:
+    return b64encode(key.encode()).decode()

@@ -1,0 +1,174 @@
+"""`kvraftctl auth setup` and `auth grant`, which act on every API that the cluster serves.
+
+Both check the passwords before the first change, and the result after the last. A password is never
+replaced where auth is enabled. Elsewhere it cannot be checked and protects nothing, so it is
+replaced, and the output says so: keeping an unknown password for root would lock the operator out.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import TYPE_CHECKING
+from urllib.parse import quote
+
+from kvraft.client import options
+from kvraft.lib.cli.errors import (
+    BAD_ARGUMENTS,
+    SUCCESS,
+    Failure,
+    RequestError,
+    bare_failure,
+    require_utf8,
+)
+from kvraft_cli.admin_api import AdminError
+from kvraft_cli.auth_apis import ROOT, AuthApi, served_apis
+from kvraft_cli.terminal import read_password
+
+if TYPE_CHECKING:
+    from kvraft.lib.cli.flags import Flags
+    from kvraft_cli.context import Context
+
+
+def setup(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
+    """Enable auth with the user root and without anonymous access."""
+    user, _, password = options.user(context.flags.text, context.environ).partition(":")
+    with _operation(context, "set up auth") as progress:
+        if arguments:
+            raise AdminError("this command takes no arguments; it prompts for root's password")
+        if user not in ("", ROOT):
+            raise AdminError(f"it needs the user root, not {user}; pass -u root")
+        apis = served_apis(context.anonymous_api(), progress, context.warn)
+        if not (password or user or context.flags.text("username")):
+            password = context.environ.get("ETCDCTL_PASSWORD", "")
+        is_new = not any(api.is_enabled for api in apis)
+        password = password or _ask(context, ROOT, confirm=is_new)
+        if not require_utf8(password, "the password"):
+            raise AdminError("the password is empty; type it, or pass it on standard input")
+        _log_in(apis, ROOT, password)
+        for api in apis:
+            if not api.is_enabled:
+                _set_password(api, ROOT, password, progress)
+            api.protect()
+        for api in apis:
+            if api.can_read("/"):
+                raise AdminError(f"{api.name} still accepts anonymous requests")
+            _check_access(api, ROOT, password, "/")
+    progress(f"Auth is enabled for {_names(apis)}; anonymous requests are rejected")
+    return SUCCESS
+
+
+def grant(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
+    """Give a user, which is created if necessary, read and write access to one prefix."""
+    with _operation(context, "grant access") as progress:
+        user, prefix = _parse_grant(arguments)
+        administrator, _, admin_password = (context.credentials() or "").partition(":")
+        apis = served_apis(context.anonymous_api(), progress, context.warn)
+        _log_in(apis, administrator, admin_password)
+        existing = [api for api in apis if api.has_user(user)]
+        password = require_utf8(_ask(context, user, confirm=not existing), "the password")
+        if not password and existing != apis:
+            raise AdminError("the password is empty; type it, or pass it on standard input")
+        for api in existing:
+            if password and api.is_enabled and api.log_in(user, password) is None:
+                raise _wrong_password(api, user)
+        for api in apis:
+            if password and not (api.is_enabled and api in existing):
+                _set_password(api, user, password, progress)
+            api.grant(user, _role_for(prefix), prefix)
+            if password and api.is_enabled:
+                _check_access(api, user, password, prefix)
+    progress(f"User {user} can read and write {prefix} in {_names(apis)}")
+    if open_ := _names([api for api in apis if not api.is_enabled]):
+        context.warn(f"any client can read and write {open_} keys; run `kvraftctl auth setup`")
+    return SUCCESS
+
+
+def _parse_grant(arguments: Sequence[str]) -> tuple[str, str]:
+    """Return the user, and the prefix with a trailing slash."""
+    if len(arguments) != 2:
+        raise AdminError("expected a user and a prefix, as in `kvraftctl auth grant web /app`")
+    user, path = (require_utf8(word, "an argument") for word in arguments)
+    if user in ("", ".", "..", ROOT) or "/" in user or ":" in user:
+        raise AdminError("the user needs a name without a slash or a colon, other than root")
+    prefix = path.removesuffix("/") + "/"
+    parts = prefix.removeprefix("/").split("/")[:-1]
+    if not path or "*" in path or any(part in ("", ".", "..") for part in parts):
+        raise AdminError(f"the prefix {path!r} is not a plain path such as /app")
+    return user, prefix
+
+
+def _role_for(prefix: str) -> str:
+    """Name the role after its prefix, so that a grant never affects another user or prefix.
+
+    A v2 name cannot contain a slash. In v3, `app/` and `/app/` are different prefixes.
+    """
+    name = quote(prefix.strip("/")).replace("/", ":")
+    return f"rw:{name}" if prefix.startswith("/") else f"rw-{name}"
+
+
+class _Progress:
+    """Prints a line for each change at once, so that an interrupted run shows its changes."""
+
+    def __init__(self, context: Context) -> None:
+        self._stdout = context.stdout
+        self.has_changes = False
+
+    def __call__(self, line: str) -> None:
+        self.has_changes = True
+        self._stdout.write(f"{line}\n")
+        self._stdout.flush()
+
+
+@contextmanager
+def _operation(context: Context, what: str) -> Iterator[_Progress]:
+    progress = _Progress(context)
+    try:
+        yield progress
+    except RequestError as error:
+        text = f"cannot {what}: {bare_failure(error).text}"
+        if progress.has_changes:
+            text += "The changes above remain; repeat the command to complete them.\n"
+        raise Failure(text, BAD_ARGUMENTS, error) from error
+
+
+def _ask(context: Context, user: str, *, confirm: bool) -> str:
+    streams = context.stdin.buffer, context.stdout
+    password = read_password(f"Password for {user}: ", *streams)
+    is_typed = context.stdin.isatty()
+    if password and confirm and is_typed and read_password("Repeat it: ", *streams) != password:
+        raise AdminError("the passwords differ")
+    return password
+
+
+def _log_in(apis: Sequence[AuthApi], user: str, password: str) -> None:
+    """Log in as the administrator wherever that is required."""
+    for api in apis:
+        if api.is_enabled and not user:
+            raise AdminError("it needs an administrator; pass -u root")
+        if user and not api.use_administrator(user, password):
+            raise _wrong_password(api, user)
+
+
+def _set_password(api: AuthApi, user: str, password: str, progress: _Progress) -> None:
+    is_new = not api.has_user(user)
+    api.set_password(user, password, is_new=is_new)
+    action = "created the user" if is_new else "replaced the password of the existing user"
+    progress(f"{api.name}: {action} {user}")
+
+
+def _check_access(api: AuthApi, user: str, password: str, prefix: str) -> None:
+    login = api.log_in(user, password)
+    if login is None or not api.can_read(prefix, login):
+        raise _wrong_password(api, user)
+
+
+def _wrong_password(api: AuthApi, user: str) -> AdminError:
+    return AdminError(
+        f"{api.name} rejects this password for {user}; pass the current password, or change it "
+        f"with `{api.change_password_command} {user}`"
+    )
+
+
+def _names(apis: Sequence[AuthApi]) -> str:
+    return " and ".join(api.name for api in apis)

@@ -1,0 +1,292 @@
+"""`auth setup` and `auth grant`, against members in this process."""
+
+from __future__ import annotations
+
+import json
+from base64 import b64encode
+from contextlib import ExitStack
+from http.client import HTTPConnection
+
+import bcrypt
+import pytest
+
+from kvraft.embedded.sync import SyncNode
+from kvraft.lib.cli.errors import DeadlineExceeded
+from kvraft.lib.http.message import basic_auth
+from kvraft_cli import main
+from kvraft_cli.session import Session
+from tests.cli.conftest import Ran, Stream, kvraftctl
+
+pytestmark = pytest.mark.ci
+
+PATIENT = ("--timeout", "60s", "--total-timeout", "60s")
+DONE = "Auth is enabled for v2 and v3; anonymous requests are rejected\n"
+ROOT = ("-u", "root:pw")
+
+
+class Server:
+    """One member, with requests that share no code with the commands."""
+
+    def __init__(self, url):
+        self.url = url
+
+    def ctl(self, *words, typed=b""):
+        return kvraftctl("--endpoints", self.url, *PATIENT, *words, typed=typed)
+
+    def send(self, method, target, login="", body=None):
+        connection = HTTPConnection(self.url.removeprefix("http://"), timeout=60)
+        try:
+            connection.request(method, target, body, {"Authorization": login} if login else {})
+            response = connection.getresponse()
+            return response.status, response.read()
+        finally:
+            connection.close()
+
+    def v2(self, method, target, user=""):
+        return self.send(method, f"/v2/keys{target}", user and basic_auth(user))[0]
+
+    def v3(self, method, login="", **request):
+        status, body = self.send("POST", f"/v3/{method}", login, json.dumps(request))
+        return status, json.loads(body)
+
+    def v3_put(self, key, user=""):
+        name, _, password = user.partition(":")
+        token = user and self.v3("auth/authenticate", name=name, password=password)[1].get("token")
+        return self.v3("kv/put", token, key=b64encode(key.encode()).decode())[0]
+
+    def writable(self, key, user=""):
+        """The APIs in which the user can write the key."""
+        statuses = {"v2": self.v2("PUT", f"{key}?value=1", user), "v3": self.v3_put(key, user)}
+        return {api for api, status in statuses.items() if status < 300}
+
+    def enable_v2(self, password="pw"):
+        assert self.ctl(*ROOT, "user", "add", f"root:{password}").code == 0
+        assert self.ctl(*ROOT, "auth", "enable").code == 0
+
+    def enable_v3(self, password="pw"):
+        self.v3("auth/user/add", name="root", password=password)
+        self.v3("auth/user/grant", user="root", role="root")
+        assert self.v3("auth/enable")[0] == 200
+
+    def assert_protected(self):
+        assert self.writable("/k") == set()
+        assert self.v2("GET", "/") == 401
+        assert self.writable("/k", "root:pw") == {"v2", "v3"}
+
+
+@pytest.fixture
+def start(monkeypatch):
+    gensalt = bcrypt.gensalt
+    monkeypatch.setattr(bcrypt, "gensalt", lambda *_, **options: gensalt(4, prefix=b"2a"))
+    with ExitStack() as running:
+
+        def start(**options):
+            node = SyncNode(name="n", client_url="http://127.0.0.1:0", **options)
+            return Server(running.enter_context(node).client_url)
+
+        yield start
+
+
+@pytest.fixture
+def server(start):
+    return start(enable_v3=True)
+
+
+@pytest.fixture
+def protected(server):
+    assert server.ctl(*ROOT, "auth", "setup").code == 0
+    return server
+
+
+def test_setup_protects_both_apis_and_a_second_run_changes_nothing(server):
+    assert server.ctl("auth", "setup", typed=b"pw\n") == Ran(
+        0,
+        "Password for root: \n"
+        "v2: created the user root\n"
+        "v2: created the role guest without permissions\n"
+        "v2: enabled auth\n"
+        "v3: created the user root\n"
+        "v3: created the role root\n"
+        "v3: granted the role root to the user root\n"
+        "v3: enabled auth\n" + DONE,
+        "",
+    )
+    server.assert_protected()
+    assert server.ctl(*ROOT, "auth", "setup") == Ran(0, DONE, "")
+
+
+def test_setup_without_v3_protects_v2(start):
+    server = start()
+    ran = server.ctl(*ROOT, "auth", "setup")
+    assert ran.out.endswith("Auth is enabled for v2; anonymous requests are rejected\n")
+    assert (server.v2("GET", "/"), server.v2("GET", "/", "root:pw")) == (401, 200)
+
+
+@pytest.mark.parametrize(
+    ("variables", "words", "typed"),
+    [
+        ({"ETCDCTL_USER": "root", "ETCDCTL_PASSWORD": "pw"}, (), b"other\n"),
+        ({"ETCDCTL_PASSWORD": "pw"}, (), b""),
+        ({"ETCDCTL_USER": "root"}, (), b"pw\n"),
+        ({"ETCDCTL_USER": "web", "ETCDCTL_PASSWORD": "other"}, ("-u", "root"), b"pw\n"),
+    ],
+)
+def test_setup_password_sources(server, monkeypatch, variables, words, typed):
+    for name, value in variables.items():
+        monkeypatch.setenv(name, value)
+    ran = server.ctl(*words, "auth", "setup", typed=typed)
+    assert (ran.code, ran.err) == (0, "")
+    server.assert_protected()
+
+
+def test_setup_rejects_a_mistyped_new_password(server, monkeypatch):
+    monkeypatch.setattr("kvraft.lib.system.without_echo", lambda *_, **__: ExitStack())
+    stdin, stderr = Stream(b"pw\npq\n", terminal=True), Stream()
+    assert main.run(("--endpoints", server.url, "auth", "setup"), stdin, Stream(), stderr) == 1
+    assert stderr.text() == "cannot set up auth: the passwords differ\n"
+    assert server.ctl("user", "list").out == ""
+
+
+@pytest.mark.parametrize("api", ["v2", "v3"])
+def test_setup_completes_a_half_protected_cluster_only_with_its_password(server, api):
+    getattr(server, f"enable_{api}")()
+    before = server.writable("/k")
+    ran = server.ctl("-u", "root:other", "auth", "setup")
+    assert (ran.code, ran.out) == (1, "")
+    assert ran.err.startswith(f"cannot set up auth: {api} rejects this password for root;")
+    assert server.writable("/k") == before
+    ran = server.ctl(*ROOT, "auth", "setup")
+    assert ("v2: revoked from the role guest: read /*; write /*\n" in ran.out) is (api == "v2")
+    server.assert_protected()
+
+
+def test_setup_reports_different_root_passwords_before_any_change(server):
+    server.enable_v2()
+    server.enable_v3("other")
+    ran = server.ctl(*ROOT, "auth", "setup")
+    assert (ran.code, ran.out) == (1, "")
+    assert "`etcdctl --user root user passwd root`" in ran.err
+
+
+def test_setup_reports_that_it_replaces_a_password_that_protected_nothing(server):
+    server.ctl("user", "add", "root:old")
+    server.v3("auth/user/add", name="root", password="old")
+    ran = server.ctl(*ROOT, "auth", "setup")
+    assert ran.out.count("replaced the password of the existing user root\n") == 2
+    server.assert_protected()
+
+
+def test_commands_interrupted_after_each_change_can_be_repeated(server, monkeypatch):
+    request, changes = Session.request, set()
+
+    def lose_response(session, method, path, body=None, *arguments, **options):
+        response = request(session, method, path, body, *arguments, **options)
+        is_change = method == "PUT" or path.endswith(("/add", "/grant", "/enable")) and body
+        if is_change and (path, body) not in changes:
+            changes.add((path, body))
+            raise DeadlineExceeded
+        return response
+
+    monkeypatch.setattr(Session, "request", lose_response)
+    failures = 0
+    for words in (("setup",), ("grant", "web", "/app")):
+        while server.ctl(*ROOT, "auth", *words, typed=b"s\n").code:
+            failures += 1
+            assert failures == len(changes)
+            if b"true" in server.send("GET", "/v2/auth/enable")[1]:
+                assert server.v2("GET", "/") == 401, "guests have access at no moment"
+    assert failures == 15
+    server.assert_protected()
+    assert server.writable("/app/k", "web:s") == {"v2", "v3"}
+
+
+def test_setup_fails_if_anonymous_requests_still_succeed(server, monkeypatch):
+    monkeypatch.setattr("kvraft_cli.auth_apis.V3.protect", lambda _: None)
+    ran = server.ctl(*ROOT, "auth", "setup")
+    assert ran.code == 1
+    assert ran.err.startswith("cannot set up auth: v3 still accepts anonymous requests\n")
+
+
+def test_grant_gives_one_prefix_in_both_apis_and_a_second_run_changes_nothing(protected):
+    done = "User web can read and write /app/ in v2 and v3\n"
+    assert protected.ctl("-u", "root", "auth", "grant", "web", "/app", typed=b"pw\ns\n") == Ran(
+        0,
+        "Password: \nPassword for web: \n"
+        "v2: created the user web\n"
+        "v2: created the role rw:app\n"
+        "v2: allowed the role rw:app to read and write /app and /app/*\n"
+        "v2: granted the role rw:app to the user web\n"
+        "v3: created the user web\n"
+        "v3: created the role rw:app\n"
+        "v3: allowed the role rw:app to read and write the prefix /app/\n"
+        "v3: granted the role rw:app to the user web\n" + done,
+        "",
+    )
+    for method, target, status in (
+        ("GET", "/app/?recursive=true", 404),
+        ("PUT", "/app?dir=true", 201),
+        ("POST", "/app?value=1", 201),
+        ("GET", "/app", 200),
+        ("GET", "/app/?recursive=true", 200),
+        ("GET", "/app/?recursive=true&wait=true&waitIndex=1", 200),
+        ("DELETE", "/app/?recursive=true", 200),
+        ("GET", "/", 401),
+    ):
+        assert protected.v2(method, target, "web:s") == status, target
+    assert protected.writable("/app/a/b", "web:s") == {"v2", "v3"}
+    assert protected.writable("/apple", "web:s") == protected.writable("/app0", "web:s") == set()
+    again = protected.ctl(*ROOT, "auth", "grant", "web", "/app/", typed=b"s\n")
+    assert again == Ran(0, f"Password for web: \n{done}", "")
+
+
+def test_grant_keeps_the_password_of_an_existing_user(protected):
+    grant = (*ROOT, "auth", "grant", "web")
+    protected.ctl(*grant, "/a", typed=b"s\n")
+    ran = protected.ctl(*grant, "/b", typed=b"other\n")
+    assert ran.err.startswith("cannot grant access: v2 rejects this password for web;")
+    assert protected.writable("/b/k", "web:s") == set()
+    assert protected.ctl(*grant, "/b").code == 0
+    assert protected.writable("/b/k", "web:s") == {"v2", "v3"}
+
+
+def test_grant_keeps_similar_prefixes_apart(protected):
+    prefixes = "/a/b", "/a:b", "/a%3Ab", "/ü ?#"
+    for number, prefix in enumerate(prefixes):
+        assert protected.ctl(*ROOT, "auth", "grant", f"u{number}", prefix, typed=b"s\n").code == 0
+    allowed = [protected.v3_put(f"{prefix}/k", "u1:s") == 200 for prefix in prefixes]
+    assert allowed == [False, True, False, False]
+    protected.ctl(*ROOT, "auth", "grant", "bare", "a/b", typed=b"s\n")
+    assert (protected.v3_put("a/b/k", "bare:s"), protected.v3_put("/a/b/k", "bare:s")) == (200, 403)
+
+
+def test_grant_before_setup_warns_and_takes_effect_later(server):
+    ran = server.ctl("auth", "grant", "web", "/app", typed=b"s\n")
+    warning = "warning: any client can read and write v2 and v3 keys; run `kvraftctl auth setup`\n"
+    assert (ran.code, ran.err) == (0, warning)
+    server.ctl(*ROOT, "auth", "setup")
+    assert server.writable("/app/k", "web:s") == {"v2", "v3"}
+
+
+@pytest.mark.parametrize(
+    ("words", "cause"),
+    [
+        (("auth", "setup"), "the password is empty"),
+        (("auth", "setup", "pw"), "takes no arguments"),
+        (("-u", "web:pw", "auth", "setup"), "needs the user root, not web"),
+        (("-u", "root:\udce9", "auth", "setup"), "not UTF-8"),
+        (("auth", "grant", "web", "/app"), "needs an administrator"),
+        (("-u", "root:other", "auth", "grant", "web", "/app"), "rejects this password for root"),
+        ((*ROOT, "auth", "grant", "web", "/app"), "the password is empty"),
+        ((*ROOT, "auth", "grant", "web"), "expected a user and a prefix"),
+        *(
+            ((*ROOT, "auth", "grant", user, "/a"), "needs a name")
+            for user in ("root", "a/b", "a:b")
+        ),
+        *(((*ROOT, "auth", "grant", "web", path), "plain path") for path in ("", "/a*", "/a/..")),
+    ],
+)
+def test_bad_input_changes_nothing(protected, words, cause):
+    ran = protected.ctl(*words)
+    assert ran.code == 1
+    assert cause in ran.err
+    assert protected.ctl(*ROOT, "user", "list").out == "root\n"
