@@ -22,11 +22,11 @@ from kvraft.lib.cli.errors import (
     Topic,
     Usage,
 )
-from kvraft.lib.cli.flags import BOOL, HELP, Command, parse
+from kvraft.lib.cli.flags import BOOL, HELP, Command, Flags, parse
 from kvraft.lib.go.flag import is_flag
 from kvraft.lib.quoting import without_credentials
-from kvraft_cli.help_text import align_columns
-from kvraft_cli.table import COMMANDS, EXTRA_COMMANDS, GLOBAL_FLAGS, PROGRAM, Group
+from kvraft_cli.help_text import align_columns, group_help, short_group_help
+from kvraft_cli.table import AUTH, COMMANDS, EXTRA_COMMANDS, GLOBAL_FLAGS, PROGRAM, Group
 from kvraft_cli.usage_errors import V3_FLAGS
 
 _HINTS_BY_ERROR_CODE = {
@@ -61,6 +61,10 @@ _SUBCOMMAND_SYNONYMS: Final = {
 }
 _NO_SERVER_HINT: Final = "hint: is a server running there? `kvraft dev` starts a local test cluster"
 _USERNAME_FLAGS: Final = ("--username", "-username", "-u", "--u")
+_CONNECTION_FLAGS: Final = (
+    *(name for name, _ in PRECEDENCE),
+    *("discovery-srv", "ca-file", "cert-file", "key-file"),
+)
 _INSUFFICIENT_CREDENTIALS: Final = (
     "Insufficient credentials"  # the only message that user, role and auth get
 )
@@ -100,7 +104,9 @@ def usage_hint(usage: Usage, words: Sequence[str]) -> str:
     if usage.topic is Topic.VERSION:
         return f"{PROGRAM} version {__version__}\n"
     if usage.topic is Topic.COMMANDS:
-        return _extra_commands()
+        return _extra_commands(EXTRA_COMMANDS, PROGRAM)
+    if usage.text in (group_help(AUTH), short_group_help(AUTH)):
+        return _extra_commands(AUTH.extra, f"{PROGRAM} {AUTH.name}")
     if not usage.code:
         return ""
     translated = _suggest_from_v3(words)
@@ -156,12 +162,12 @@ def _translate_v3_flags(words: Sequence[str]) -> Iterator[str]:
             yield V3_FLAGS.get(name, name) + equals + value
 
 
-def _extra_commands() -> str:
+def _extra_commands(commands: Sequence[Command], parent: str) -> str:
     """List the extra commands, which etcdctl's help omits."""
-    rows = align_columns((command.name, command.summary) for command in EXTRA_COMMANDS)
+    rows = align_columns((command.name, command.summary) for command in commands)
     return (
         f"COMMANDS THAT ETCDCTL DOES NOT HAVE:\n{rows}\n"
-        f"`{PROGRAM} COMMAND --help` explains each command.\n"
+        f"`{parent} COMMAND --help` explains each command.\n"
     )
 
 
@@ -172,7 +178,8 @@ def _suggest_command(unknown: str, words: Sequence[str]) -> str:
     arguments = parse(GLOBAL_FLAGS, words).arguments
     group = _find_command(arguments[0])
     if isinstance(group, Group):
-        names, other_names = [each.name for each in group.commands], _SUBCOMMAND_SYNONYMS
+        names = [each.name for each in (*group.commands, *group.extra)]
+        other_names = _SUBCOMMAND_SYNONYMS
     else:
         names, other_names = [each.name for each in (*COMMANDS, *EXTRA_COMMANDS)], _SYNONYMS
     close = get_close_matches(unknown, names, n=1)
@@ -228,6 +235,8 @@ def failure_hint(failure: Failure, words: Sequence[str], environ: Mapping[str, s
         return _suggest_schemes(words, environ)
     if "unrecognized arguments" in failure.text:  # of our own commands
         return _suggest_flag_order(words)
+    if failure.text.startswith("Found a member named"):
+        return f"hint: or select the member by its name: `{PROGRAM} member remove --name NAME`\n"
     if "does not look like a TLS handshake" in failure.text:
         return "hint: this port does not serve HTTPS; is the endpoint an http:// URL?\n"
     attempts = reason.attempts if isinstance(reason, ClusterUnavailable) else []
@@ -269,15 +278,15 @@ def _login_hint(name: str) -> str:
     return f"hint: the user name or password is wrong{lacks}\n"
 
 
-def guest_write_hint(read: Sequence[str], write: Sequence[str]) -> str:
-    """Warn after `auth enable` if the guest role may still write; otherwise return ""."""
+def guest_write_hint(write: Sequence[str], flags: Flags) -> str:
+    """Warn after `auth enable` if the guest role may still write; `flags` are the global ones."""
     if not write:
         return ""
-    path = write[0]
-    kind = "--readwrite" if path in read else "--write"
-    line = _command_line(["-u", "root", "role", "revoke", "guest", "--path", path, kind])
+    options = [f"--{name}={flags.text(name)}" for name in _CONNECTION_FLAGS if flags.text(name)]
+    line = _command_line([*options, *["--no-sync"] * flags.boolean("no-sync"), "auth", "setup"])
     return (
-        f"hint: any client can still write to {path} without a password; to stop that: `{line}`\n"
+        f"hint: any client can still write to {write[0]} without a password; "
+        f"to stop that: `{line}`\n"
     )
 
 

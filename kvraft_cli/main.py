@@ -169,7 +169,9 @@ def _help_output(words: Sequence[str], group: Group | None = None) -> Usage:
 
 def _find_command(group: Group | None, name: str) -> Command | Group:
     """Look up a command of a group, or of the program. Raises Usage if there is none."""
-    commands: Sequence[Command | Group] = group.commands if group else (*COMMANDS, *EXTRA_COMMANDS)
+    commands: Sequence[Command | Group] = (
+        (*group.commands, *group.extra) if group else (*COMMANDS, *EXTRA_COMMANDS)
+    )
     for command in commands:
         if command.name == name:
             return command

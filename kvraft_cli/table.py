@@ -1,6 +1,6 @@
 """The table of kvraftctl's commands, in the order of the help; their code is in `commands/`.
 
-Those in `COMMANDS` have etcdctl's flags, help and errors; `auth setup` and `auth grant` are ours.
+Those in `COMMANDS` have etcdctl's flags, help and errors.
 """
 
 # Annotations are not postponed: `NamedTuple` would compile them at each start.
@@ -21,6 +21,7 @@ class Group(NamedTuple):
     name: str
     summary: str
     commands: tuple[Command, ...]
+    extra: tuple[Command, ...] = ()  # not in etcdctl, so the help lists them only on a terminal
 
 
 GLOBAL_FLAGS: Final = (
@@ -55,6 +56,7 @@ _RECURSIVE_WATCH = Flag(
     ("recursive",), BOOL, "also watch everything below the key", unlisted=("r",)
 )
 _ROLES = Flag(("roles",), LIST, "role name; can be repeated")
+_NAME = Flag(("name",), STRING, "select the member by its name instead of <memberID>")
 _NO_ARGUMENTS = " "
 
 _SET_DESCRIPTION = (
@@ -88,8 +90,16 @@ MEMBER: Final = Group(
     (
         Command("list", "member:list_", "list the members of the cluster", _NO_ARGUMENTS),
         Command("add", "member:add", "add a member to the cluster", "<name> <peerURL>"),
-        Command("remove", "member:remove", "remove a member from the cluster", "<memberID>"),
-        Command("update", "member:update", "change a member's peer URLs", "<memberID> <peerURLs>"),
+        Command(
+            "remove", "member:remove", "remove a member from the cluster", "<memberID>", (_NAME,)
+        ),
+        Command(
+            "update",
+            "member:update",
+            "change a member's peer URLs",
+            "<memberID> <peerURLs>",
+            (_NAME,),
+        ),
     ),
 )
 USER: Final = Group(
@@ -133,6 +143,10 @@ AUTH: Final = Group(
     "auth",
     "enable or disable authentication",
     (
+        Command("enable", "access:enable", "enable authentication", _NO_ARGUMENTS),
+        Command("disable", "access:disable", "disable authentication", _NO_ARGUMENTS),
+    ),
+    (
         Command(
             "setup",
             "auth_setup:setup",
@@ -147,8 +161,6 @@ AUTH: Final = Group(
             "<user> <prefix>",
             description=_GRANT_DESCRIPTION,
         ),
-        Command("enable", "access:enable", "enable v2 authentication", _NO_ARGUMENTS),
-        Command("disable", "access:disable", "disable v2 authentication", _NO_ARGUMENTS),
     ),
 )
 

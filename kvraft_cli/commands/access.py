@@ -247,7 +247,7 @@ def _set_auth_enabled(context: Context, flags: Flags, arguments: Sequence[str], 
     api = _session(context)
     hint = ""
     if on and context.stderr.isatty():
-        hint = _hint_for_guest(api)  # once auth is on, only an administrator may read roles
+        hint = _hint_for_guest(api, context.flags)  # later, only an administrator may read roles
     request(api, "PUT" if on else "DELETE", AUTH_ENABLE, expected=SUCCESS_STATUSES)
     context.stdout.write(f"Authentication {'Enabled' if on else 'Disabled'}\n")
     context.stdout.flush()
@@ -255,14 +255,14 @@ def _set_auth_enabled(context: Context, flags: Flags, arguments: Sequence[str], 
     return SUCCESS
 
 
-def _hint_for_guest(api: Session) -> str:
+def _hint_for_guest(api: Session, flags: Flags) -> str:
     from kvraft_cli.hints import guest_write_hint
 
     try:
-        _, read, write = _fetch_role(api, "guest")
+        _, _, write = _fetch_role(api, "guest")
     except AdminError:
-        read = write = ["/*"]  # no guest role yet: the server will create it with these
-    return guest_write_hint(read, write)
+        write = ["/*"]  # no guest role yet: the server will create it with these
+    return guest_write_hint(write, flags)
 
 
 enable: Final = partial(_set_auth_enabled, on=True)

@@ -57,7 +57,7 @@ def all_commands() -> list[CompletedCommand]:
             entry.name,
             entry.summary,
             help_,
-            subcommands=tuple(map(_describe_command, entry.commands)),
+            subcommands=tuple(map(_describe_command, (*entry.commands, *entry.extra))),
         )
         for entry in COMMANDS
     ]

@@ -55,8 +55,8 @@ def add(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
 
 
 def update(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
-    _require(len(arguments) == 2, _UPDATE_ARGUMENTS)
-    member_id, urls = arguments
+    _require(len(arguments) == (1 if flags.text("name") else 2), _UPDATE_ARGUMENTS)
+    member_id, urls = _selected_id(context, flags, arguments), arguments[-1]
     api = context.api
     document = {"peerURLs": _parse_peer_urls(urls.split(","))}
     with bare_failures():
@@ -67,9 +67,9 @@ def update(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
 
 
 def remove(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
-    """Remove a member by its id. For a name, print the id that belongs to it."""
-    _require(len(arguments) == 1, "Provide a single member ID")
-    [member_id] = arguments
+    """Remove a member by its id or --name. As in etcdctl, a name as the argument is an error."""
+    _require(len(arguments) == (0 if flags.text("name") else 1), "Provide a single member ID")
+    member_id = _selected_id(context, flags, arguments)
     api = context.api
     try:
         found = list_members(api)
@@ -92,6 +92,18 @@ def remove(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
         raise _failure(text, error) from error
     context.stdout.write(f"Removed member {member_id} from cluster\n")
     return SUCCESS
+
+
+def _selected_id(context: Context, flags: Flags, arguments: Sequence[str]) -> str:
+    """Return the id of the only member that --name matches, or else the first argument."""
+    name = flags.text("name")
+    if not name:
+        return arguments[0]
+    with bare_failures():
+        ids = [member.id for member in list_members(context.api) if member.name == name]
+    _require(bool(ids), f"no member is named {name}; see `kvraftctl member list`")
+    _require(len(ids) == 1, f"several members are named {name}; pass an ID: {', '.join(ids)}")
+    return ids[0]
 
 
 def _require(condition: bool, text: str) -> None:

@@ -40,7 +40,7 @@ def test_every_command_and_flag_is_in_the_script(shell):
     assert (ran.code, ran.err) == (0, "")
     for entry in COMMANDS:
         assert entry.name in ran.out
-        commands = (entry,) if isinstance(entry, Command) else entry.commands
+        commands = (entry,) if isinstance(entry, Command) else (*entry.commands, *entry.extra)
         for flag in (flag for command in commands for flag in command.flags):
             assert flag.names[0] in ran.out
     for name in (*EXTRA_NAMES, *(flag.names[0] for flag in GLOBAL_FLAGS)):

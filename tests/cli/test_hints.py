@@ -149,16 +149,23 @@ def test_hint_suggests_the_other_url_scheme():
         assert "an https:// URL?" in hint_for("--endpoints", stub.url, "get", "/a")
 
 
+def test_auth_help_lists_setup_and_grant_on_a_terminal():
+    hint = kvraftctl("auth", "--help", terminal=True).err
+    assert "\n   setup\t" in hint
+    assert "\n   grant\t" in hint
+    assert "`kvraftctl auth setup`" in kvraftctl("auth", "set-up", terminal=True).err
+
+
 @pytest.mark.ci
 def test_auth_enable_warns_while_guests_can_write(start_member):
     member = start_member()
     member.client.auth.add_user("root", "pw")
     access = ("--endpoints", member.url, "-u", "root:pw", "auth")
-    revoke = "kvraftctl -u root role revoke guest --path"
+    setup = f"kvraftctl --endpoints={member.url} auth setup"
     warning = "any client can still write to {} without a password; to stop that:".format
     for guest, hint in (
-        (None, f"{warning('/*')} `{revoke} '/*' --readwrite`"),
-        ((["/r"], ["/w"]), f"{warning('/w')} `{revoke} /w "),
+        (None, f"{warning('/*')} `{setup}`"),
+        ((["/r"], ["/w"]), f"{warning('/w')} `{setup}`"),
         ((["/*"], []), ""),
     ):
         if guest is not None:

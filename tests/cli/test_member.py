@@ -159,6 +159,31 @@ def test_remove_by_name_fails_and_suggests_the_id(cluster):
     assert {request.method for request in cluster.stub.seen} == {"GET"}
 
 
+def test_remove_and_update_select_a_member_by_name(cluster):
+    cluster.members(NEW, FIRST)
+    cluster.put("DELETE", "/v2/members/1a", 204)
+    cluster.put("PUT", "/v2/members/1a", 204)
+    updated = cluster.ctl("member", "update", "--name", "n1", "http://a:3")
+    assert updated == Ran(0, "Updated member with ID 1a in cluster\n", "")
+    removed = cluster.ctl("member", "remove", "--name", "n1")
+    assert removed == Ran(0, "Removed member 1a from cluster\n", "")
+
+
+@pytest.mark.parametrize(
+    ("words", "text"),
+    [
+        (("n1",), "several members are named n1; pass an ID: 1a, 2b"),
+        (("1a",), "no member is named 1a; see `kvraftctl member list`"),
+        (("",), "Provide a single member ID"),
+        (("n1", "1a"), "Provide a single member ID"),
+    ],
+)
+def test_remove_requires_a_unique_name(cluster, words, text):
+    cluster.members(FIRST, {**FIRST, "id": "2b"}, NEW)
+    assert cluster.ctl("member", "remove", "--name", *words) == Ran(1, "", f"{text}\n")
+    assert {request.method for request in cluster.stub.seen} <= {"GET"}
+
+
 def test_remove_prefers_an_id_over_an_equal_name(cluster):
     cluster.members({**FIRST, "name": "2b"}, {**FIRST, "id": "2b"})
     cluster.put("DELETE", "/v2/members/2b", 204)

@@ -77,15 +77,15 @@ export async function usersCard(space) {
     table(["User", "Roles"], userRows),
     table(["Role", "Permissions"], roleRows),
   );
-  const advice = `Add them with ${space === v3 ? "etcdctl" : "kvraftctl"} user add.`;
   return card(
     `${space.api} API`,
     [
       total > MAX_ROWS ? `first ${MAX_ROWS} rows` : null,
+      isEnabled ? null : h("code", null, "kvraftctl auth setup"),
       isEnabled ? badge("auth enabled", "good") : badge("auth disabled", "warn"),
     ],
     users.length || roles.some(([name]) => name !== "root")
       ? tables
-      : emptyState("users", "No users", advice),
+      : emptyState("users", "No users", "Add them with kvraftctl auth setup and auth grant."),
   );
 }
