@@ -7,7 +7,6 @@ from base64 import b64encode
 from contextlib import ExitStack
 from http.client import HTTPConnection
 
-import bcrypt
 import pytest
 
 from kvraft.embedded.sync import SyncNode
@@ -17,7 +16,7 @@ from kvraft_cli import main
 from kvraft_cli.session import Session
 from tests.cli.conftest import Ran, Stream, kvraftctl
 
-pytestmark = pytest.mark.ci
+pytestmark = [pytest.mark.ci, pytest.mark.usefixtures("quick_hashes")]
 
 PATIENT = ("--timeout", "60s", "--total-timeout", "60s")
 DONE = "Auth is enabled for v2 and v3; anonymous requests are rejected\n"
@@ -75,9 +74,7 @@ class Server:
 
 
 @pytest.fixture
-def start(monkeypatch):
-    gensalt = bcrypt.gensalt
-    monkeypatch.setattr(bcrypt, "gensalt", lambda *_, **options: gensalt(4, prefix=b"2a"))
+def start():
     with ExitStack() as running:
 
         def start(**options):
