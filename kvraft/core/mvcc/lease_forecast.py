@@ -33,6 +33,11 @@ from kvraft.lib.limits import MAX_ENTRY_BYTES
 MAX_NEW_KEYS: Final = 256  # of a lease, whose permissions are checked for each renewal: 0.5 ms
 
 
+def is_renewal(payload: bytes) -> bool:
+    """True if this short command renews a lease."""
+    return protobuf.decode(Command, payload, len(payload)).keep_alive is not None
+
+
 class LeaseForecast:
     """The leases of a store after further commands; valid until that store is ahead of it.
 

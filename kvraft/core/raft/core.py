@@ -144,6 +144,7 @@ class RaftCore:
         "install_pending",
         "installing",
         "leader",
+        "leader_commit",
         "leader_reads",
         "log",
         "member_id",
@@ -218,8 +219,7 @@ class RaftCore:
         # Follower: its leader was reported down. Candidate: it retries at once after a split vote.
         self.failover = False
         self.ticks = 0  # since the start; the core's only clock
-        self.elapsed = 0  # ticks since the election timer was restarted
-        self.timeout = 0  # the randomized election timeout, in ticks
+        self.elapsed = self.timeout = 0  # the election timer's ticks; and its randomized limit
         self.context = 0  # the driver's value for heartbeats and for replies
 
         self.progress: dict[int, Progress] = {}  # leader: replication state of each other member
@@ -232,6 +232,7 @@ class RaftCore:
         self.send_pending = False  # leader: followers lack entries or the commit index
         self.leader_reads: LeaderReads | None = None  # leader: reads that await a heartbeat round
         self.forwarded = ForwardedReads(rng.randrange(0, 1 << 48))  # follower: reads for the leader
+        self.leader_commit = 0  # follower: the commit index in the last append
         self.acknowledged_round = 0  # follower: the last read round it has confirmed
         self.withheld_reply: AppendReply | None = None  # follower: until it has applied more
 
@@ -536,6 +537,15 @@ class RaftCore:
         return self.log.offset(self.commit) - self.log.offset(self.applied) > (
             limits.MAX_UNAPPLIED_BYTES
         )
+
+    def is_behind_in_writing(self) -> bool:
+        """True if a majority has stored a term or entries that this follower lacks on its disk.
+
+        The leader may then send nothing more until the outstanding write is complete.
+        """
+        if self._outstanding_persist is None or self.role is not FOLLOWER or not self.leader:
+            return False
+        return self._durable_term != self.term or self.leader_commit > self.log.last
 
     def redeliver(self) -> None:
         """Deliver the entries after `applied` again: the driver has stopped before them."""

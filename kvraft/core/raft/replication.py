@@ -367,6 +367,7 @@ def handle_append(core: RaftCore, message: Append) -> None:
     leader = message.sender
     election.note_leader_contact(core, leader)
     log = core.log
+    core.leader_commit = message.commit
     previous, entries = message.prev_index, message.entries
     if message.read_round > core.acknowledged_round:
         _confirm_round(core, leader, message.read_round)

@@ -3,7 +3,8 @@
 An entry is applied only once it is durable here, and after all earlier ones. A client that waits so
 long for a renewal gives up its lease, although a majority has stored the renewal in time. Its
 response follows from the committed entries alone, so this member reads ahead in them
-(`mvcc.lease_forecast`).
+(`mvcc.lease_forecast`). If the disk also keeps it from receiving entries, it fails the renewals
+early, so that their clients have time to try another member.
 
 Invariant: only committed entries are read, so a confirmed renewal is durable on a majority.
 """
@@ -13,6 +14,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from kvraft.core.raft.entry import Entry, EntryKind
+from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.store.machine import Applied
 from kvraft.core.store.request import Op, decode_request, op_of
 
@@ -24,6 +26,7 @@ if TYPE_CHECKING:
     from kvraft.lib.clock import Clock
 
 SLICE_BYTES: Final = 8 << 10  # of entries that are read at once: at most 100, in about 1 ms
+DISK_STALLED: Final = "etcdserver: request timed out, waiting for the disk of this member"
 
 
 class RenewalLookahead:
@@ -35,17 +38,22 @@ class RenewalLookahead:
         self._proposals = proposals
         self._forecast: LeaseForecast | None = None  # None while applying keeps up
         self._last_commit = 0  # at the previous tick
+        self._stalled_ticks = 0  # for which the disk has kept the commit index from advancing
         self._first_commit = 0  # when the forecast started
         self._index = 0  # the last entry that it has read
         self._term = 0  # of that entry
         self._log_ns = 0  # the log time at that entry
 
-    def tick(self, store: Store) -> None:
+    def tick(self, store: Store, tick_ns: int) -> None:
         """Start to read ahead if a renewal may be waiting.
 
         Starting only at a tick spares a member that keeps up from decoding entries twice.
         """
         core = self._core
+        is_stalled = core.commit == self._last_commit and core.is_behind_in_writing()
+        self._stalled_ticks = self._stalled_ticks + 1 if is_stalled else 0
+        if self._stalled_ticks >= core.settings.election_ticks and store.v3 is not None:
+            self._fail_renewals(core.settings.election_ticks * tick_ns)
         lags = core.applied < self._last_commit or core.applied == core.log.durable < core.commit
         self._last_commit = core.commit
         if core.applied >= self._first_commit:
@@ -58,6 +66,14 @@ class RenewalLookahead:
             self._forecast = lease_forecast.LeaseForecast(store.v3)
             self._index, self._first_commit = core.applied, core.commit
             self._term, self._log_ns = core.log.term_at(core.applied), store.now_ns
+
+    def _fail_renewals(self, min_age_ns: int) -> None:
+        from kvraft.core.mvcc.lease_forecast import is_renewal
+
+        for request_id, pending in self._proposals.overdue(self._clock.monotonic_ns() - min_age_ns):
+            is_timed_command = pending.timed and op_of(pending.payload) == Op.V3
+            if is_timed_command and is_renewal(decode_request(pending.payload)[1].value):
+                self._proposals.complete(request_id, Unavailable(DISK_STALLED))
 
     def work(self) -> bool:
         """Read a slice of entries, and complete the renewals in it. True if it has read any."""

@@ -227,7 +227,7 @@ class Replica:
             self.proposals.complete(request_id, self._timeout_outcome(pending.created_ns, definite))
         self._reads.tick(limit_ns, self._timeout_outcome(limit_ns, definite=True))
         self._tick_changes(limit_ns)
-        self._renewals.tick(self.store)
+        self._renewals.tick(self.store, self.settings.tick_ms * _NANOS_PER_MS)
         self.retention.tick()
         if not self._published and self.core.leader:
             self._publish()
