@@ -145,6 +145,25 @@ async def test_a_leader_resigns_while_its_disk_hangs(
         assert isinstance(await leader.propose("c"), Event)
 
 
+@pytest.mark.ci
+async def test_shutdown_says_that_it_waits_for_a_hung_disk(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with running(3, tmp_path, tick_ms=60) as cluster:
+        leader = await cluster.leader()
+        await leader.put("a")
+        leader.files.syncing.clear()
+        try:
+            leader.propose("b")
+            await until(lambda: "sync pending for" in caplog.text)
+            stopping = asyncio.create_task(leader.running.stop())
+            await until(lambda: "the shutdown waits for a sync" in caplog.text)
+            assert not stopping.done()
+        finally:
+            leader.files.syncing.set()
+        await stopping
+
+
 # --- the disk is full --------------------------------------------------------------------
 
 
