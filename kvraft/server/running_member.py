@@ -65,6 +65,7 @@ class MemberConfig(NamedTuple):
     log_clock: Clock | None = None  # for TTLs; None: the system clock
     v3: V3Config = V3Config()
     required_files: tuple[int, int] = (1, 1)  # see `ServerSettings.required_files`
+    disable_v2: bool = False
 
 
 def member_config(settings: ServerSettings, certificates: Certificates) -> MemberConfig:
@@ -87,6 +88,7 @@ def member_config(settings: ServerSettings, certificates: Certificates) -> Membe
         certificates=certificates,
         v3=settings.v3,
         required_files=settings.required_files,
+        disable_v2=settings.disable_v2,
     )
 
 
@@ -258,7 +260,9 @@ def _warn_that_v3_is_not_served() -> None:
 
 def _client_port(member: Member, config: MemberConfig) -> ClientPort:
     """Build the client port with everything that it serves."""
-    port = ClientPort(member, asyncio.get_running_loop(), config.guards)
+    port = ClientPort(
+        member, asyncio.get_running_loop(), config.guards, disable_v2=config.disable_v2
+    )
     if config.slow_request_ms:
         port.slow.limit_s = config.slow_request_ms / 1000
     if config.enable_pprof:

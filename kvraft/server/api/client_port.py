@@ -7,6 +7,8 @@ are optional, add theirs to `router` afterwards.
 from __future__ import annotations
 
 from asyncio import AbstractEventLoop
+from collections.abc import Callable
+from functools import partial
 from typing import Any, Final, Protocol
 
 from kvraft.lib.http.guards import Guards
@@ -16,11 +18,12 @@ from kvraft.server.api.auth import add_auth_routes
 from kvraft.server.api.backup import BackupSlots, add_backup_route
 from kvraft.server.api.keys import Keys, StartupQueue
 from kvraft.server.api.keys_route import METHODS, PREFIX, KeysRoute
-from kvraft.server.api.member_connection import MemberConnection
+from kvraft.server.api.member_connection import GatedConnection, MemberConnection
 from kvraft.server.api.members import add_member_routes
 from kvraft.server.api.request_metrics import HttpMetrics, SlowRequests
 from kvraft.server.api.service import Service
 from kvraft.server.api.status_routes import add_status_routes
+from kvraft.server.api.v2_gate import V2Gate
 from kvraft.server.http.exchange import Exchange
 from kvraft.server.http.port import Port
 from kvraft.server.http.response import JSON, LAST_CHUNK, METRICS, status_line
@@ -54,6 +57,8 @@ class ClientPort(Port):
         loop: AbstractEventLoop,
         guards: Guards | None = None,
         upstream: Upstream | None = None,
+        *,
+        disable_v2: bool = False,
     ) -> None:
         self.service = service
         self._upstream = upstream
@@ -63,11 +68,15 @@ class ClientPort(Port):
         """The bytes after the target of earlier plain requests, and the size of their bodies."""
         router: Router[MemberConnection] = Router()
         self.router = router
+        self.v2_gate = V2Gate(self, is_open=not disable_v2)
+        serve: Callable[[Any], None] = router.serve if upstream is None else self._serve_or_forward
         super().__init__(
             loop,
             Guards() if guards is None else guards,
-            router.serve if upstream is None else self._serve_or_forward,
-            new_connection=lambda _: MemberConnection(self, forward),
+            partial(self.v2_gate.serve, serve) if disable_v2 else serve,
+            new_connection=lambda _: (
+                GatedConnection(self, forward) if disable_v2 else MemberConnection(self, forward)
+            ),
             max_connections=connection_cap(),
             max_body_bytes=MAX_FORM_BYTES,
         )
@@ -82,7 +91,7 @@ class ClientPort(Port):
         router.add(PREFIX + b"/", METHODS, route)
         add_auth_routes(router, service, self.access, loop)
         add_member_routes(router, service)
-        add_status_routes(router, service, self.metrics)
+        add_status_routes(router, service, self.metrics, protect_log_level=disable_v2)
         router.add(b"/metrics", (), self._show_metrics)
         self.backup_slots = BackupSlots()
         add_backup_route(router, service, self.backup_slots, loop)

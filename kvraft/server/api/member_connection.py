@@ -520,3 +520,12 @@ class MemberConnection(ForwardingConnection):
             local = reads or kind in (GET, HEAD)
             self.member.metrics.slow += 1
             self.member.slow.note(method, self.path, self._began_s, took_s, client_s, local)
+
+
+class GatedConnection(MemberConnection):
+    """A connection with `--enable-v2=false`: only the general path can open the `V2Gate`."""
+
+    __slots__ = ()
+
+    def _start_plain(self, method: bytes, path: bytes, query: bytes) -> bool:
+        return self.member.v2_gate.is_open and super()._start_plain(method, path, query)

@@ -83,6 +83,9 @@ class StatusRoutes:
         else:
             exchange.respond_message(400, f"Invalid log level {level}")
 
+    def protected_log_level(self, exchange: MemberConnection) -> None:
+        exchange.member.access.require_root(exchange, lambda: self.log_level(exchange))
+
 
 def _parse_log_level(body: bytes) -> str:
     """Parse "Level" from the first JSON value; as in Go, in any case, and the last one wins."""
@@ -105,7 +108,10 @@ def _parse_log_level(body: bytes) -> str:
 
 
 def add_status_routes(
-    router: Router[MemberConnection], service: Service, metrics: HttpMetrics
+    router: Router[MemberConnection],
+    service: Service,
+    metrics: HttpMetrics,
+    protect_log_level: bool,
 ) -> None:
     routes = StatusRoutes(service)
     router.add(b"/version", _GET, routes.version)
@@ -117,4 +123,5 @@ def add_status_routes(
     router.add(b"/v2/stats/observers", _GET, routes.observers)
     router.add(b"/v2/stats/store", _GET, routes.store)
     router.add(b"/debug/vars", _GET, routes.variables)
-    router.add(b"/config/local/log", (b"PUT",), routes.log_level)
+    log_level = routes.protected_log_level if protect_log_level else routes.log_level
+    router.add(b"/config/local/log", (b"PUT",), log_level)

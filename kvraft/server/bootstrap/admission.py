@@ -36,6 +36,7 @@ from kvraft.lib.files import PosixFiles, disk_errors
 from kvraft.lib.net import tls
 from kvraft.lib.net.urls import parse_address
 from kvraft.lib.program.logs import logger
+from kvraft.server.api.v2_gate import RESERVATION_PREFIX
 from kvraft.server.bootstrap import limits, running_cluster
 from kvraft.server.bootstrap.running_cluster import JoinedCluster, JoinError, RemoteCluster
 
@@ -282,7 +283,7 @@ def _describe_member(member: MemberInfo) -> str:
 def _reservation(settings: ServerSettings) -> tuple[str, str]:
     """Return the key that reserves this member's name, and its value."""
     name = settings.name.encode(errors="replace").hex()
-    return f"/_kvraft-joining-{name}", ",".join(settings.initial_advertise_peer_urls)
+    return RESERVATION_PREFIX + name, ",".join(settings.initial_advertise_peer_urls)
 
 
 async def _reserve_name(client: Client, settings: ServerSettings) -> None:

@@ -189,6 +189,11 @@ def _uses_tls(flags: FlagSet) -> bool:
     )
 
 
+def wants_no_v2(flags: FlagSet) -> bool:
+    """Whether `--enable-v2=false` is explicit; unlike in etcd 3, it is not the default."""
+    return "enable-v2" in flags.given and not flags.boolean("enable-v2")
+
+
 def check(flags: FlagSet, is_etcd3: bool) -> None:
     """Raise StartRefused for unsupported flags, and log what differs from etcd 3."""
     problems = [
@@ -217,14 +222,16 @@ def check(flags: FlagSet, is_etcd3: bool) -> None:
     ignored = sorted(name for name in flags.given if name.removeprefix("experimental-") in IGNORED)
     if ignored:
         log(logging.INFO, f"ignoring flags that only apply to etcd: --{', --'.join(ignored)}")
-    wants_no_v2 = "enable-v2" in flags.given and not flags.boolean("enable-v2")
-    if wants_no_v2:
+    no_v2 = wants_no_v2(flags)
+    if no_v2 and flags.text("proxy") in ("on", "readonly"):
+        log(logging.WARNING, "--enable-v2=false has no effect on a proxy; set it on the members")
+    elif no_v2 and not flags.boolean("enable-v3"):
         log(
             logging.WARNING,
-            "--enable-v2=false has no effect: the v2 API is always served, with its own keys and "
-            "users; to restrict it, run `kvraftctl auth enable` and revoke the guest role's access",
+            "--enable-v2=false has no effect without --enable-v3; to require a password for the v2 "
+            "API, run `kvraftctl auth setup`",
         )
-    has_etcd3_flags = ignored or wants_no_v2 or flags.given.intersection((*REJECTED, *_ADOPTED))
+    has_etcd3_flags = ignored or no_v2 or flags.given.intersection((*REJECTED, *_ADOPTED))
     if has_etcd3_flags and "enable-v3" not in flags.given:
         log(
             logging.WARNING,

@@ -148,8 +148,8 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
             _number(
                 "snapshot-count",
                 DEFAULT_SNAPSHOT_COUNT,
-                "Log entries between snapshots; 64 MB of entries also trigger one; 0 selects"
-                " the default",
+                "Log entries between snapshots; large entries trigger one sooner, and a large "
+                "store later; 0 selects the default",
             ),
             _time("heartbeat-interval", 100, "ms", "Milliseconds between heartbeats"),
             _time(
@@ -423,7 +423,9 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
             ),
             _boolean("version", "Print the version and exit", action=True),
             _boolean(
-                "enable-v2", "Accepted for compatibility with etcd 3; the v2 API is always served"
+                "enable-v2",
+                "With --enable-v3, --enable-v2=false disables the v2 keys, unless the store has "
+                "some; without this flag they are served",
             ),
         ),
     ),

@@ -151,6 +151,7 @@ class ServerSettings(NamedTuple):
     from_environment: frozenset[str] = frozenset()
     memory: MemoryLimits = MemoryLimits()
     min_quota_bytes: int = 0  # of each API, if they share `quota_bytes`; 0: each has its own quota
+    disable_v2: bool = False  # see `api.v2_gate`
 
     @property
     def required_files(self) -> tuple[int, int]:
@@ -349,6 +350,7 @@ def build_settings(flags: FlagSet, has_etcd3_flags: bool) -> ServerSettings:
         corrupt_check_interval_s=flags.number("corrupt-check-interval"),
         quota_bytes=flags.number("quota-backend-bytes"),
         v3=_v3_config(flags),
+        disable_v2=flags.boolean("enable-v3") and etcd3_flags.wants_no_v2(flags),
         given=frozenset(flags.given),
         from_environment=frozenset(flags.variables),
     )

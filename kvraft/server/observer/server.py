@@ -136,7 +136,8 @@ class ObserverServer(ProxyServer):
             enable_v3=settings.enable_v3,
         )
         loop = asyncio.get_running_loop()
-        port = ClientPort(service, loop, build_guards(self._settings), upstream)
+        guards = build_guards(settings)
+        port = ClientPort(service, loop, guards, upstream, disable_v2=settings.disable_v2)
         port.max_body_bytes = MAX_BODY_BYTES
         state.once_applied(1, port.refresh_headers)  # the first read needs the cluster id
         if settings.enable_v3:

@@ -175,11 +175,12 @@ class Upkeep:
     async def run_once(self) -> None:
         """Called about once a second, after v3 has been enabled."""
         self._warn_about_quota()
-        v2_auth = self._backend.replica.store.is_auth_enabled()
-        warning = partial_protection(v2=v2_auth, v3=self._backend.store.auth.is_enabled)
+        backend = self._backend
+        v2_auth, v3_auth = backend.replica.store.is_auth_enabled(), backend.store.auth.is_enabled
+        is_v2_closed = backend.port.v2_gate.is_closed()
+        warning = partial_protection(v2=v2_auth or (is_v2_closed and v3_auth), v3=v3_auth)
         self._auth_warnings.update(*([warning] if warning else []))
         revision = self._revision_to_compact() if self._keep_s else 0
-        backend = self._backend
         if revision > 0 and not status_of(backend.replica).is_leader:
             # A follower acts one sample later, in case the leader does not have the flags.
             revision, self._deferred_revision = self._deferred_revision, revision

@@ -32,6 +32,7 @@ from kvraft.lib.program import memory, process
 from kvraft.lib.program.logs import NOTICE
 from kvraft.lib.program.process import StartRefused
 from kvraft.lib.quoting import one_line, without_credentials
+from kvraft.server.api import v2_gate
 from kvraft.server.bootstrap import (
     addresses,
     admission,
@@ -590,7 +591,7 @@ def _check_member_data(
         store = open_directory(files, settings.data_dir, settings.wal_dir).replica.store
         yield from _check_quotas(store, settings)
         if settings.enable_v3:
-            yield from _check_auth(store)
+            yield from _check_auth(store, settings.disable_v2)
     newest = max(files.modified_s(f"{paths.wal}/{name}") for name in files.list_dir(paths.wal))
     if newest > time.time() + CLOCK_BACKWARD_S:
         yield warning(
@@ -618,10 +619,14 @@ def _check_quotas(store: Store, settings: ServerSettings) -> Iterator[Finding]:
             yield ok(f"{text}.")
 
 
-def _check_auth(store: Store) -> Iterator[Finding]:
+def _check_auth(store: Store, disable_v2: bool) -> Iterator[Finding]:
     from kvraft.core.mvcc.auth import partial_protection  # only clusters with v3 load it
 
     has_v3_auth = store.v3 is not None and store.v3.auth.is_enabled
+    if disable_v2 and v2_gate.has_keys(store):
+        yield warning(_sentence(v2_gate.HAS_KEYS))
+    elif disable_v2 and has_v3_auth:
+        return
     if text := partial_protection(v2=store.is_auth_enabled(), v3=has_v3_auth):
         yield warning(_sentence(text))
 

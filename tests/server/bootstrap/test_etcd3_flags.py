@@ -272,13 +272,23 @@ def test_ignored_tuning_flags_share_one_log_line_and_defaults_are_accepted():
         ("--log-level=WARN --enable-v3=false", []),
         ("--enable-v3 --trusted-ca-file=/ca", []),
         ("--pre-vote", ["need --enable-v3"]),
-        ("--enable-v2=false", ["v2 API is always served", "need --enable-v3"]),
+        ("--enable-v2=false", ["run `kvraftctl auth setup`", "need --enable-v3"]),
+        ("--enable-v2=false --enable-v3", []),
+        ("--enable-v2=false --enable-v3 --proxy=on", ["set it on the members"]),
         ("--enable-v3 --cipher-suites=TLS_RSA_WITH_RC4_128_SHA", ["only TLS 1.3"]),
     ],
 )
 def test_differences_from_etcd_3_are_logged(words, warnings):
     lines = [line for line in shown(parsed("--data-dir=d", *words.split())) if line[0] == "W"]
     assert all(text in line for text, line in zip(warnings, lines, strict=True))
+
+
+def test_only_an_explicit_setting_disables_v2_and_only_beside_v3(config):
+    assert parsed("--enable-v3", "--enable-v2=false").disable_v2
+    assert parsed("--enable-v3", environ={"ETCD_ENABLE_V2": "false"}).disable_v2
+    assert parsed("--enable-v3", config("enable-v2: false")).disable_v2
+    for words in ("--enable-v3", "--enable-v3 --enable-v2", "--enable-v2=false"):
+        assert not parsed(*words.split(), environ={"ETCD_ENABLE_V2": ""}).disable_v2
 
 
 def test_trusted_ca_implies_client_cert_auth_only_with_etcd_3_settings(config):

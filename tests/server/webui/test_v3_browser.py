@@ -6,6 +6,8 @@ import re
 
 import pytest
 
+from jepsen_like.cluster.members import KVRAFT
+from jepsen_like.cluster.members import Cluster as Processes
 from tests.server.webui.conftest import (
     choose_action,
     click,
@@ -276,3 +278,16 @@ def test_keys_below_the_slash_are_shown_and_counted_with_their_remaining_time(pa
     expect(remaining).to_have_text("7 h")
     page.get_by_role("link", name="Leases").click()
     expect(page.get_by_role("cell")).to_have_text([f"{LEASE:x}", "7 h", "10 h", "session"])
+
+
+def test_only_v3_is_offered_if_v2_is_disabled(page, tmp_path):
+    with Processes(KVRAFT, 1, tmp_path) as processes:
+        (member,) = processes.members
+        member.extra_flags = ("--enable-v3", "--enable-v2=false")
+        processes.start()
+        visit(page, f"{member.client_url}/ui/#/")
+        expect(page).to_have_url(re.compile("#!v3:$"))
+        put(member.client_url, "live", "1")
+        expect(row(page, "live")).to_be_visible()
+        expect(page.locator("#apis")).to_be_hidden()
+        expect(page.locator("#notice")).to_be_hidden()

@@ -4,7 +4,14 @@ import pytest
 
 from jepsen_like.cluster.members import Observer, Proxy, call, free_ports, wait_until
 from kvraft.client.sync import SyncClient
-from tests.system.integration.support import kvraftctl, put, start, value_of
+from tests.system.integration.support import (
+    kvraftctl,
+    log_of,
+    put,
+    start,
+    value_of,
+    wait_for_log,
+)
 
 
 def v3(member, path, **request):
@@ -25,6 +32,34 @@ def test_v3_settings_apply_and_keys_survive_a_start_without_the_flag(one):
     one.kill()
     start(one, "--enable-v3")
     assert v3(one, "kv/range", key="keyA").body["kvs"][0]["version"] == "2"
+
+
+def test_disabled_v2_is_served_only_if_it_has_keys_and_members_can_join(new_cluster, tmp_path):
+    one, joiner = new_cluster(2).members
+    one.initial_cluster = f"{one.name}={one.peer_url}"
+
+    def set_log_level():
+        return call(one.client_url, "PUT", "/config/local/log", document={"level": "INFO"}).status
+
+    put(start(one), "old", "v")
+    one.terminate()
+    one.extra_flags = ("--enable-v3", "--enable-v2=false")
+    wait_for_log(start(one), "despite --enable-v2=false")
+    assert one.call("DELETE", "/v2/keys/old").status == 200
+    assert set_log_level() == 204
+    assert v3(one, "auth/user/add", name="root", password="pw").status == 200
+    assert v3(one, "auth/user/grant", user="root", role="root").status == 200
+    assert v3(one, "auth/enable").status == 200
+    one.terminate()
+    assert start(one).call("PUT", "/v2/keys/new", {"value": "v"}).status == 404
+    assert one.call("PUT", "/v2/keys/_kvraft-joining-61", {"value": "v"}).status == 401
+    assert set_log_level() == 401
+    (password := tmp_path / "password").write_text("pw")
+    joiner.initial_cluster, joiner.extra_flags = "", one.extra_flags
+    start(joiner, f"--join={one.client_url}", f"--join-password-file={password}")
+    for member in (one, joiner):
+        assert member.call("PUT", "/v2/keys/new", {"value": "v"}).status == 404
+    assert "any client can read and write v2 keys" not in log_of(joiner)
 
 
 @pytest.mark.slow

@@ -206,17 +206,20 @@ async function route() {
 
 // --- start ---------------------------------------------------------------------------------
 
-/** Offer v3 once it is enabled, and prefer it if only v3 has keys. */
-async function offerV3({ v3Keys }) {
-  byId("apis").hidden = v3Keys === null && directories.space === v2;
-  if (v3Keys === null || views.spaces.includes(v3)) return;
+/** Offer v3 once it is enabled, and prefer it if only v3 has keys, or if v2 is disabled. */
+async function offerV3({ v2Index, v3Keys }) {
+  const isV2Off = v2Index === null;
+  byId("apis").hidden = directories.space === v2 ? v3Keys === null : isV2Off;
+  const spaces = isV2Off ? [v3] : [v2, v3];
+  if (v3Keys === null || (views.spaces.includes(v3) && views.spaces[0] === spaces[0])) return;
   document.querySelector("nav [data-view=leases]").hidden = false;
-  views.spaces = [v2, v3];
+  views.spaces = spaces;
   views.refresh();
-  const root = directories.space === v2 && (await directories.load(v2.root).catch(() => null));
-  if (v3Keys && root?.entries?.length === 0 && selection.path === null) {
+  if (directories.space === v3) return;
+  const root = isV2Off ? null : await directories.load(v2.root).catch(() => null);
+  if (isV2Off || (v3Keys && root?.entries?.length === 0 && selection.path === null)) {
     useSpace(v3);
-    await tree.load();
+    await (selection.path === null ? tree.load() : open(v3.root, { replace: true }));
   }
 }
 

@@ -41,7 +41,7 @@ export async function follow(api, user, listener, signal) {
       }
       // A reverse proxy cuts idle streams, so a long one gets a second try without a warning.
       if (Date.now() - openedAt <= STABLE_MS) {
-        listener.connected(error.isV3Off === true);
+        listener.connected(error.isV3Off === true || error.status === 404); // the API is disabled
         waitMs = RETRY_MS;
       }
     }
