@@ -146,6 +146,7 @@ class RunningMember:
             make_log_queue=config.make_log_queue,
         )
         self.member.max_observers = config.max_observers
+        self.member.diagnostics.certificates = config.certificates
         self.member.space.required_files = config.required_files
         self.client_port: ClientPort = _client_port(self.member, config)
         self.v3: V3Api | None = None

@@ -164,3 +164,23 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "the proxy {{ $labels.instance }} cannot reach any member"
+
+      - alert: KvraftCertificateExpiresSoon
+        expr: kvraft_certificate_expiry_timestamp_seconds - time() < 30 * 86400 >= 7 * 86400
+        labels: {severity: ticket}
+        annotations:
+          summary: "The {{ $labels.side }} certificate {{ $labels.common_name }} ({{ $labels.usage }}) of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+
+      - alert: KvraftCertificateExpires
+        expr: kvraft_certificate_expiry_timestamp_seconds - time() < 7 * 86400
+        labels: {severity: page}
+        annotations:
+          summary: "The {{ $labels.side }} certificate {{ $labels.common_name }} ({{ $labels.usage }}) of {{ $labels.instance }} expires within 7 days, or has expired"
+
+      # The backup script of the guide writes this gauge, and a node exporter serves it.
+      - alert: KvraftBackupMissing
+        expr: up{job="kvraft-backup"} unless on (job, instance) (time() - kvraft_backup_success_timestamp_seconds < 26 * 3600)
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has reported no successful backup for 26 hours"

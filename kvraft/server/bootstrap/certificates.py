@@ -14,12 +14,13 @@ from typing import TYPE_CHECKING, Final
 
 from kvraft.lib.program.background import log_errors
 from kvraft.lib.program.logs import DedupLogger, logger
-from kvraft.server.transport.tls import Tls, TlsFiles, prepare
+from kvraft.server.transport.tls import Tls, TlsFiles, Validity, prepare
 
 if TYPE_CHECKING:
     from kvraft.server.bootstrap.settings import ServerSettings
 
 CERTIFICATE_CHECK_S: Final = 60  # between checks of the files; a renewal has days
+MAX_EXPIRIES: Final = 20  # reported per side: a system's bundle has 150 CAs
 
 _log = logger("etcdmain")
 
@@ -52,6 +53,16 @@ class Certificates:
         """List the reasons why others reject these certificates, or soon will."""
         now_s = time.time()
         return [*self.peer.problems(now_s), *self.client.problems(now_s)]
+
+    def expiries(self) -> list[tuple[str, Validity]]:
+        """List the certificates and CAs in use, with their sides; of many, the first to expire."""
+        return [
+            (tls.side, validity)
+            for tls in (self.client, self.peer)
+            for validity in sorted(tls.validities, key=lambda one: (one.usage != "own", one.end_s))[
+                :MAX_EXPIRIES
+            ]
+        ]
 
     def start(self) -> None:
         """Log current problems, and start watching the files."""

@@ -25,6 +25,7 @@ from kvraft.server.monitoring.status import status_of
 if TYPE_CHECKING:
     from kvraft.core.replica.replica import Replica
     from kvraft.server.api.request_metrics import HttpMetrics
+    from kvraft.server.bootstrap.certificates import Certificates
     from kvraft.server.monitoring.metrics import Metrics
     from kvraft.server.monitoring.peer_stats import PeerStats
     from kvraft.server.transport.hub import PeerLinks
@@ -52,6 +53,7 @@ class MemberDiagnostics:
 
     def __init__(self, parts: MemberParts) -> None:
         self._parts = parts
+        self.certificates: Certificates | None = None
         # Imported lazily: prometheus_client is a fifth of the startup, and few members are scraped.
         self._families_module: Any = None
 
@@ -78,7 +80,7 @@ class MemberDiagnostics:
             )
             loading.add_done_callback(partial(self._on_module_loaded, http, done))
             return
-        families = self._families_module.collect_families(self._parts, http)
+        families = self._families_module.collect_families(self._parts, http, self.certificates)
         formatting = loop.run_in_executor(None, self._families_module.format_families, families)
         formatting.add_done_callback(partial(_deliver, done))
 

@@ -39,6 +39,7 @@ from kvraft.core.replica.quota import keys_limit_bytes
 from kvraft.lib.program.memory import nearest_limit
 from kvraft.lib.versions import BUILD, V3_SERVER_VERSION, major_minor
 from kvraft.server.api.request_metrics import METHOD_LABELS
+from kvraft.server.monitoring.certificate_expiry import certificate_metrics
 from kvraft.server.monitoring.status import status_of
 
 if TYPE_CHECKING:
@@ -48,6 +49,7 @@ if TYPE_CHECKING:
     from kvraft.core.store.stats import Stats
     from kvraft.server.api.request_metrics import HttpMetrics
     from kvraft.server.api.v3_metrics import V3Metrics
+    from kvraft.server.bootstrap.certificates import Certificates
     from kvraft.server.monitoring.diagnostics import MemberParts
     from kvraft.server.monitoring.metrics import Metrics
 
@@ -157,7 +159,9 @@ class _Families(CollectorRegistry):
         return iter(self._families)
 
 
-def collect_families(parts: MemberParts, http: HttpMetrics) -> list[Metric]:
+def collect_families(
+    parts: MemberParts, http: HttpMetrics, certificates: Certificates | None
+) -> list[Metric]:
     """Collect a consistent snapshot of a member's metrics; `http` are its client port's."""
     families = [
         *_server_metrics(parts),
@@ -167,6 +171,7 @@ def collect_families(parts: MemberParts, http: HttpMetrics) -> list[Metric]:
         *_consensus_metrics(parts),
         *_peer_metrics(parts),
         *_process_metrics(parts, http),
+        *certificate_metrics(certificates),
     ]
     families += [_renamed(family) for family in families if family.name in _ETCD_3_NAMES]
     families += _peer_network_metrics(parts)

@@ -124,7 +124,7 @@ class ObserverServer(ProxyServer):
         )
         self._peers = ObserverPeers(state, follower, self._settings.max_observers)
         self._start_following()
-        metrics = ObserverMetrics(state, follower)
+        metrics = ObserverMetrics(state, follower, self.certificates)
         service = ObserverService(state, follower, metrics)
         settings, proxy_context = self._settings, proxy_context._replace(metrics=metrics)
         upstream = ObserverUpstream(

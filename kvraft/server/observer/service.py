@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from kvraft.core.store.store import Store
     from kvraft.server.api.request_metrics import HttpMetrics
     from kvraft.server.api.service import BarrierDone, WriteDone
+    from kvraft.server.bootstrap.certificates import Certificates
     from kvraft.server.observer.follower import SourceFollower
     from kvraft.server.observer.replica import ObserverState
 
@@ -35,11 +36,13 @@ _NEEDS_MEMBER = Unavailable(
 class ObserverMetrics(ProxyMetrics):
     """The metrics of one observer."""
 
-    def __init__(self, state: ObserverState, follower: SourceFollower) -> None:
+    def __init__(
+        self, state: ObserverState, follower: SourceFollower, certificates: Certificates
+    ) -> None:
         self._state = state
         self._follower = follower
         self.http: HttpMetrics | None = None  # of the client port, which is created later
-        super().__init__()
+        super().__init__(certificates)
 
     def collect(self) -> Iterator[Metric]:
         """Yield the metrics of a proxy, of v3 calls, and of the copy."""

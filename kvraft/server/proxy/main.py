@@ -202,7 +202,7 @@ class ProxyServer(Server):
         # The name is unique, so a request that carries it in Via is in a forwarding loop.
         name = f"kvraft-{secrets.token_hex(_VIA_NAME_BYTES)}".encode()
         self._port = port = self._create_port(
-            ProxyContext(self._director, upstream, health, ProxyMetrics(), name)
+            ProxyContext(self._director, upstream, health, ProxyMetrics(self.certificates), name)
         )
         port.limit_buffers(settings.memory.request_bytes, settings.memory.response_bytes)
         port.start()

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 from itertools import accumulate
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
 from prometheus_client.core import CounterMetricFamily, HistogramMetricFamily
@@ -16,6 +16,10 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
 from kvraft.core.histogram import Histogram, exponential_buckets
+from kvraft.server.monitoring.certificate_expiry import certificate_metrics
+
+if TYPE_CHECKING:
+    from kvraft.server.bootstrap.certificates import Certificates
 
 CONTENT_TYPE: Final = b"Content-Type: text/plain; version=0.0.4; charset=utf-8\r\n"
 _BUCKET_BOUNDS_S: Final = exponential_buckets(0.0005, 13)
@@ -42,7 +46,8 @@ class _MethodStats:
 class ProxyMetrics(Collector):
     """The counters of one proxy."""
 
-    def __init__(self) -> None:
+    def __init__(self, certificates: Certificates | None = None) -> None:
+        self._certificates = certificates
         self._responses: dict[bytes, _MethodStats] = {}
         self._dropped: Counter[tuple[bytes, str]] = Counter()
         self._registry = CollectorRegistry()
@@ -92,3 +97,4 @@ class ProxyMetrics(Collector):
             durations.add_metric((method.decode(),), list(buckets), stats.durations.total)
         # As in etcd, a metric without samples is omitted.
         yield from (family for family in (handled, dropped, durations) if family.samples)
+        yield from certificate_metrics(self._certificates)

@@ -133,6 +133,9 @@ class Validity(NamedTuple):
     what: str
     begin_s: float
     end_s: float
+    usage: str  # "own", "chain" for a CA in the certificate file, or "ca"
+    common_name: str
+    serial: str
 
 
 class _LoadedContexts(NamedTuple):
@@ -290,6 +293,7 @@ def _load(files: TlsFiles, peer: bool) -> _LoadedContexts:
             f"[key: {files.key_file}, cert: {files.cert_file}]"
         )
     server = None
+    is_usable = False
     dates: list[Validity] = []
     remarks: list[str] = []
     client = bare_client_context()
@@ -303,18 +307,25 @@ def _load(files: TlsFiles, peer: bool) -> _LoadedContexts:
         for context in (server, client):
             load_certificate(context, files.cert_file, files.key_file)
         remarks += _key_file_warnings(files.key_file)
+        own: dict[str, Any] = {}
         try:
-            dates += _parse_validity(
-                f"the certificate in {files.cert_file}", _decode_certificate(files, peer)
-            )
+            own = _decode_certificate(files, peer)
+            is_usable = True
         except ssl.SSLError as error:
             remarks.append(
                 f"the certificate in {files.cert_file} is not usable: {openssl_error_text(error)}"
                 + ("; a peer certificate must allow both server and client authentication" * peer)
             )
+            for as_client in (False, True):  # one role may be enough, as for a proxy's peer side
+                with suppress(ssl.SSLError):
+                    own = _decode_certificate(files, False, as_client=as_client)
+        dates += _parse_validity(f"the certificate in {files.cert_file}", "own", own)
+        for issuer in _chain(files.cert_file):
+            if issuer != own:
+                dates += _parse_validity(f"a CA certificate in {files.cert_file}", "chain", issuer)
     for context in filter(None, (server, client)):
         _restrict(context, files)
-    if dates and files.ciphers and files.min_version == ssl.TLSVersion.TLSv1_2:
+    if is_usable and files.ciphers and files.min_version == ssl.TLSVersion.TLSv1_2:
         try:
             _decode_certificate(files, False, only_tls12=True)
         except ssl.SSLError:
@@ -328,7 +339,7 @@ def _load(files: TlsFiles, peer: bool) -> _LoadedContexts:
         load_trusted_cas(server, files.trusted_ca_file)
     if files.trusted_ca_file:
         for authority in client.get_ca_certs():
-            dates += _parse_validity(f"a certificate in {files.trusted_ca_file}", authority)
+            dates += _parse_validity(f"a certificate in {files.trusted_ca_file}", "ca", authority)
     return _LoadedContexts(server, client, tuple(dates), tuple(remarks))
 
 
@@ -360,13 +371,17 @@ def _key_file_warnings(path: str) -> list[str]:
 
 
 def _decode_certificate(
-    files: TlsFiles, both_roles: bool, host: str = "", only_tls12: bool = False
+    files: TlsFiles,
+    both_roles: bool,
+    host: str = "",
+    only_tls12: bool = False,
+    as_client: bool = False,
 ) -> dict[str, Any]:
     """Decode our certificate, as seen by a client that trusts it and ignores its dates.
 
-    With a host, the client also verifies that name or address. The standard library decodes
-    certificates only during a handshake, so one is run in memory. Raises ssl.SSLError if the
-    certificate does not allow its intended use.
+    With a host, the client also verifies that name or address; `as_client`: only a server verifies
+    the certificate. The standard library decodes certificates only during a handshake, so one is
+    run in memory. Raises ssl.SSLError if the certificate does not allow its intended use.
     """
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -378,8 +393,10 @@ def _decode_certificate(
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN | _NO_CHECK_TIME
         if only_tls12:
             _restrict(context, files._replace(max_version=ssl.TLSVersion.TLSv1_2))
-    if both_roles:
+    if both_roles or as_client:
         server.verify_mode = ssl.CERT_REQUIRED
+    if as_client:
+        client.verify_mode = ssl.CERT_NONE
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     client_end = client.wrap_bio(to_client, to_server, server_hostname=host or None)
     sides = [client_end, server.wrap_bio(to_server, to_client, server_side=True)]
@@ -391,19 +408,30 @@ def _decode_certificate(
             except ssl.SSLWantReadError:
                 continue
             waiting.remove(side)
-    return sides[0].getpeercert() or {}
+    return sides[1 if as_client else 0].getpeercert() or {}
 
 
-def _parse_validity(what: str, certificate: dict[str, Any]) -> list[Validity]:
+def _chain(cert_file: str) -> list[Any]:
+    """Decode the CA certificates in a certificate file."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    with suppress(OSError):  # the file is being replaced, and will be loaded again
+        context.load_verify_locations(cert_file)
+    return context.get_ca_certs()
+
+
+def _parse_validity(what: str, usage: str, certificate: dict[str, Any]) -> list[Validity]:
     try:
-        begin, end = certificate["notBefore"], certificate["notAfter"]
-        return [Validity(what, ssl.cert_time_to_seconds(begin), ssl.cert_time_to_seconds(end))]
+        begin_s = ssl.cert_time_to_seconds(certificate["notBefore"])
+        end_s = ssl.cert_time_to_seconds(certificate["notAfter"])
     except (KeyError, ValueError):
         return []
+    subject = dict(pair for part in certificate.get("subject", ()) for pair in part)
+    name, serial = subject.get("commonName", ""), certificate.get("serialNumber", "")
+    return [Validity(what, begin_s, end_s, usage, name, serial)]
 
 
 def _date_problems(dates: Sequence[Validity], now_s: float) -> Iterator[str]:
-    for what, begin_s, end_s in dates:
+    for what, begin_s, end_s, *_ in dates:
         if now_s < begin_s:
             begin = _format_date(begin_s)
             yield f"{what} is not valid before {begin} and will be rejected until then"

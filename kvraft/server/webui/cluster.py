@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from time import monotonic
+from time import monotonic, time
 from typing import TYPE_CHECKING, Any, Final
 
 from kvraft import __version__
@@ -23,6 +23,7 @@ from kvraft.server.bootstrap.peer_documents import REPORT_PATH, NotServed
 from kvraft.server.transport.handshake import HandshakeError
 
 if TYPE_CHECKING:
+    from kvraft.server.bootstrap.certificates import Certificates
     from kvraft.server.running_member import RunningMember
 
 REFRESH_S: Final = 0.9  # between two fetches of a report; each opens a connection
@@ -48,6 +49,7 @@ def report(running: RunningMember) -> dict[str, Any]:
         "version": __version__,
         "raft": member.diagnostics.raft_status(),
         "alarm": member.write_rejection_reason,
+        "certificate": _next_expiry(running.config.certificates),
         "elections": member.elections(),
         "memory": memory,
         "clock": monotonic(),
@@ -56,6 +58,14 @@ def report(running: RunningMember) -> dict[str, Any]:
         "observers": tree["observers"][:MAX_OBSERVERS],
         "moreObservers": tree["more"] + len(tree["observers"][MAX_OBSERVERS:]),
     }
+
+
+def _next_expiry(certificates: Certificates | None) -> dict[str, object] | None:
+    expiries = certificates.expiries() if certificates else []
+    if not expiries:
+        return None
+    side, first = min(expiries, key=lambda each: each[1].end_s)
+    return {"side": side, "isCa": first.usage != "own", "secondsLeft": first.end_s - time()}
 
 
 class ClusterStatus:

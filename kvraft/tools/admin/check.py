@@ -309,7 +309,7 @@ def _check_tls(
         return None
     for text in (*warnings, *tls.problems(time.time())):
         yield warning(f"{side} TLS: {text.removesuffix('.')}.")
-    for what, _begin_s, end_s in tls.validities:
+    for what, _begin_s, end_s, *_ in tls.validities:
         days = int((end_s - time.time()) // _DAY_S)
         if days * _DAY_S >= transport_limits.CERTIFICATE_NOTICE_S:
             yield ok(f"{what[0].upper()}{what[1:]} is valid for another {days} days.")

@@ -224,6 +224,7 @@ def test_peer_certificate_must_allow_server_and_client_authentication(
     for peer, count in ((False, client_side), (True, peer_side)):
         problems = load(files, peer=peer).problems(time.time())
         assert len(problems) == count
+        assert load(files, peer=peer).validities[0].end_s == FAR.timestamp()
         assert all("unsuitable certificate purpose" in problem for problem in problems)
         assert all(("both server and client authentication" in p) == peer for p in problems)
 

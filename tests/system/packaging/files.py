@@ -15,6 +15,7 @@ ROOT: Final = Path(__file__).parents[3]
 PACKAGING: Final = ROOT / "packaging"
 KUBERNETES: Final = PACKAGING / "kubernetes"
 METRIC_SOURCES: Final = (
+    "kvraft/server/monitoring/certificate_expiry.py",
     "kvraft/server/monitoring/metric_families.py",
     "kvraft/server/proxy/metrics.py",
 )

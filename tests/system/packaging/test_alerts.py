@@ -16,6 +16,9 @@ from tests.system.packaging.files import PACKAGING, alerts
 ZERO: Final = "0x20"
 ONE: Final = "1x20"
 GROWING: Final = "0+5x20"
+DAY_S: Final = 86_400  # the clock of a test starts at 0
+EXPIRY: Final = "kvraft_certificate_expiry_timestamp_seconds"
+BACKED_UP: Final = "kvraft_backup_success_timestamp_seconds"
 
 
 def histogram(name: str) -> dict[str, tuple[str, str]]:
@@ -70,7 +73,10 @@ CASES: Final = {
     "KvraftProxyWithoutMembers": {
         'etcd_proxy_dropped_total{proxying_error="zero_endpoints"}': (GROWING, ONE)
     },
+    "KvraftCertificateExpiresSoon": {EXPIRY: (f"{29 * DAY_S}x20", f"{31 * DAY_S}x20")},
+    "KvraftCertificateExpires": {EXPIRY: (f"{6 * DAY_S}x20", f"{8 * DAY_S}x20")},
 }
+BACKUPS: Final = {"up": (ONE, ONE), BACKED_UP: (f"-{27 * 3600}x20", f"-{25 * 3600}x20")}
 # A proxy retries its endpoints after 5 s, so infrequent requests never find zero endpoints.
 QUIET_PROXY: Final = {
     'etcd_proxy_dropped_total{proxying_error="failed_getting_response"}': (GROWING, GROWING),
@@ -96,7 +102,7 @@ def rule_test(
 
 
 def test_each_alert_has_a_test_case() -> None:
-    assert list(CASES) == list(alerts())
+    assert [*CASES, "KvraftBackupMissing"] == list(alerts())
 
 
 def run_promtool(directory: Path, tests: list[dict[str, object]]) -> None:
@@ -120,6 +126,20 @@ def run_promtool(directory: Path, tests: list[dict[str, object]]) -> None:
 def test_each_alert_fires_for_the_bad_instance_only(job: str, tmp_path: Path) -> None:
     cases = [*CASES.items(), ("KvraftProxyWithoutMembers", QUIET_PROXY)]
     run_promtool(tmp_path, [rule_test(alert, case, job) for alert, case in cases])
+
+
+@pytest.mark.ci
+def test_expired_certificates_and_missing_backups(tmp_path: Path) -> None:
+    expired = {EXPIRY: (ZERO, f"{31 * DAY_S}x20")}
+    never = {**BACKUPS, BACKED_UP: ("_x20", ZERO)}
+    tests = [
+        rule_test("KvraftCertificateExpires", expired),
+        rule_test("KvraftCertificateExpiresSoon", expired, fires=False),
+        rule_test("KvraftBackupMissing", BACKUPS, "kvraft-backup"),
+        rule_test("KvraftBackupMissing", never, "kvraft-backup"),
+        rule_test("KvraftBackupMissing", never, fires=False),
+    ]
+    run_promtool(tmp_path, tests)
 
 
 @pytest.mark.ci

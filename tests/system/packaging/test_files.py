@@ -337,7 +337,7 @@ def expressions() -> Iterator[tuple[str, str]]:
 
 
 def test_every_queried_metric_exists() -> None:
-    known = shown_metrics()
+    known = shown_metrics() | {"kvraft_backup_success_timestamp_seconds"}  # of the backup script
     assert "kvraft_has_leader" in known
     assert "etcd_proxy_handled" in known
     wrong = [

@@ -22,6 +22,8 @@ const WINDOW_S = 60; // of the charts
 const SAMPLE_S = 1;
 const MAX_ELECTIONS = 6;
 const QUOTA_WARNING = 0.8; // as in the members' logs
+const DAY_S = 86400;
+const EXPIRY_WARNING_S = 30 * DAY_S; // as in alerts.yml
 
 const MAX_COUNTED_BYTES = 64 << 20; // of v2 keys: a count visits all of them
 const MAX_COUNT_PAUSE_MS = 5000; // a slow network must not leave the count outdated
@@ -239,6 +241,16 @@ const percent = ({ bytes, quota }) => `${((100 * bytes) / quota).toFixed(1)}%`;
 
 // --- alarms and elections ------------------------------------------------------------------
 
+const expiresSoon = ({ report }) => report?.certificate?.secondsLeft < EXPIRY_WARNING_S;
+
+function expiryAlarm({ name, report }) {
+  const { side, isCa, secondsLeft } = report.certificate;
+  const subject = `${side} ${isCa ? "CA" : "certificate"}`;
+  if (secondsLeft <= 0) return ["bad", name, `${subject} has expired; renew it`];
+  const days = count(Math.ceil(secondsLeft / DAY_S), "day");
+  return ["warn", name, `${subject} expires within ${days}; renew it`];
+}
+
 function alarmsOf({ members, self, quotaAlarm }) {
   const unwell = members.filter(({ tone }) => tone === "bad" || tone === "warn");
   const full = Object.entries(self?.report.memory ?? {}).filter(
@@ -249,6 +261,7 @@ function alarmsOf({ members, self, quotaAlarm }) {
     .filter(({ tone }) => tone === "bad");
   return [
     ...unwell.map(({ tone, name, state, alarm }) => [tone, name, alarm || state]),
+    ...members.filter(expiresSoon).map(expiryAlarm),
     ...missing.map(({ name }) => ["warn", name, "observer disconnected"]),
     ...(quotaAlarm
       ? [["warn", "Quota", quotaAlarm]]
