@@ -238,13 +238,29 @@ def check(flags: FlagSet, is_etcd3: bool) -> None:
             "these are settings of etcd 3, but v3 clients such as Kubernetes need --enable-v3; "
             "--enable-v3=false hides this hint",
         )
-    requires_certificate = is_etcd3 or flags.boolean("client-cert-auth") or flags.text("ca-file")
-    if has_etcd3_flags and flags.text("trusted-ca-file") and not requires_certificate:
-        log(
-            logging.WARNING,
-            "unlike in etcd 3, --trusted-ca-file alone admits clients without a certificate; "
-            "add --client-cert-auth",
-        )
+    for text in _implied_certificate_rules(flags, is_etcd3):
+        log(logging.WARNING, text)
+
+
+def _implied_certificate_rules(flags: FlagSet, is_etcd3: bool) -> Iterator[str]:
+    """Say what a CA file alone means, since that depends on unrelated settings."""
+    for prefix, callers in (("", "clients"), ("peer-", "peers")):
+        ca, explicit = f"{prefix}trusted-ca-file", f"{prefix}client-cert-auth"
+        is_explicit = flags.boolean(explicit) or flags.text(f"{prefix}ca-file")
+        if is_explicit or not (flags.text(ca) and flags.text(f"{prefix}cert-file")):
+            continue
+        if prefix and flags.text("proxy") != "off" and "listen-peer-urls" not in flags.given:
+            continue  # the files are only for outgoing connections
+        if is_etcd3:
+            yield (
+                f"--{ca} requires a certificate from {callers}, as in etcd 3, because other "
+                f"settings are those of etcd 3; add --{explicit} to make this explicit"
+            )
+        elif explicit not in flags.given:
+            yield (
+                f"--{ca} alone admits {callers} without a certificate, as in etcd 2.3; add "
+                f"--{explicit} to require one, or --{explicit}=false to make this explicit"
+            )
 
 
 def read_cipher_suites(text: str) -> tuple[str, ...]:

@@ -299,11 +299,28 @@ peer-transport-security: {<<: *tls, cert-file: /p}"""
         found = parsed(*words.split(), more, environ={"ETCD_METRICS": "basic"})
         is_open = more == "--debug"
         assert found.client_tls.client_cert_auth == found.peer_tls.client_cert_auth != is_open
-        assert ("add --client-cert-auth" in "".join(shown(found))) == is_open
+        said = [line for line in shown(found) if "client-cert-auth to" in line]
+        assert ["without a certificate" in line for line in said] == [is_open] * 2
     for more, environ in [(["--enable-v3"], {}), ([], {"ETCD_ENABLE_V3": "true"})]:
         found = parsed(*words.split(), *more, environ=environ)
         assert found.client_tls.client_cert_auth is found.peer_tls.client_cert_auth is True
     assert not parsed(config(text), "--enable-v3").v3.trusts_common_name
+
+
+@pytest.mark.parametrize(
+    ("more", "said"),
+    [
+        ("", "admits clients without a certificate"),
+        ("--log-level=warn", "requires a certificate from clients"),
+        ("--quota-backend-bytes=1000000 --client-cert-auth=false", "requires a certificate"),
+        ("--client-cert-auth=false", ""),
+        ("--client-cert-auth --enable-v3", ""),
+    ],
+)
+def test_the_meaning_of_a_trusted_ca_alone_is_always_logged(more, said):
+    found = parsed("--cert-file=/c", "--trusted-ca-file=/ca", *more.split())
+    lines = [line for line in shown(found) if "add --client-cert-auth" in line]
+    assert [said in line for line in lines] == ([True] if said else [])
 
 
 def test_cipher_suites_must_fit_the_key(tmp_path):
