@@ -163,6 +163,9 @@ class MvccView:
             self._uncollected = iter(())
 
 
+_EMPTY_HASH: Final = 1_084_519_789  # as in etcd; JSON would omit 0
+
+
 def hash_keys(keyspace: KeySpace, revision: int) -> Steps[int]:
     """Return a checksum of the records up to a readable revision; equal on equal members.
 
@@ -177,7 +180,7 @@ def hash_keys(keyspace: KeySpace, revision: int) -> Steps[int]:
             yield
     finally:
         keyspace.unpin(compacted)
-    return checksum
+    return checksum or _EMPTY_HASH
 
 
 def _record_groups(keyspace: KeySpace, compacted: int, revision: int) -> Iterator[list[KeyValue]]:

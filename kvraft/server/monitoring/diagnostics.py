@@ -13,7 +13,7 @@ from collections.abc import Callable
 from functools import partial
 from importlib import import_module
 from types import ModuleType
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from kvraft.core.ids import format_id
 from kvraft.core.raft.progress import ProgressState
@@ -38,6 +38,12 @@ _PROGRESS_STATE_NAMES = {
 _http_log = logs.logger("etcdhttp")
 
 
+class Transfers(Protocol):
+    """The snapshot transfers of a member."""
+
+    sender_id: int
+
+
 class MemberParts(NamedTuple):
     """The parts of a member that its metrics are read from."""
 
@@ -46,6 +52,7 @@ class MemberParts(NamedTuple):
     hub: PeerLinks
     peers: PeerStats
     metrics: Metrics
+    transfers: Transfers
 
 
 class MemberDiagnostics:

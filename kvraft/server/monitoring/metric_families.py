@@ -32,6 +32,7 @@ from prometheus_client.utils import floatToGoString
 from kvraft import __version__
 from kvraft.core.ids import format_id
 from kvraft.core.raft import message
+from kvraft.core.raft.progress import ProgressState
 from kvraft.core.replica.changes import ChangeReply, ChangeRequest
 from kvraft.core.replica.digests import CheckReport, CheckVerdict
 from kvraft.core.replica.forwarder import Forward, ForwardReply
@@ -177,6 +178,7 @@ def collect_families(
     families += _peer_network_metrics(parts)
     if http.v3 is not None:
         families += [*_member_metrics(parts, http), *grpc_metrics(http.v3)]
+        families += _snapshot_transfer_metrics(parts)
         if parts.replica.store.v3 is not None:
             quota_bytes = parts.replica.v3_quota_bytes(http.v3.quota_bytes)
             families += _mvcc_metrics(parts.replica.store.v3, quota_bytes)
@@ -379,6 +381,26 @@ def _peer_network_metrics(parts: MemberParts) -> Iterator[Metric]:
         failures.add_metric(label, failed)
         round_trips.add_metric(label, *_buckets(parts.peers.round_trips(member_id)))
     yield from _with_samples(failures, round_trips)
+
+
+def _snapshot_transfer_metrics(parts: MemberParts) -> Iterator[Metric]:
+    sending = GaugeMetricFamily(
+        "etcd_network_snapshot_send_inflights_total",
+        "1 while this member, as the leader, transfers a snapshot to the peer.",
+        labels=("To",),
+    )
+    receiving = GaugeMetricFamily(
+        "etcd_network_snapshot_receive_inflights_total",
+        "1 while a snapshot arrives from the peer.",
+        labels=("From",),
+    )
+    followers = parts.replica.core.progress if status_of(parts.replica).is_leader else {}
+    lagging = {peer for peer, each in followers.items() if each.state is ProgressState.SNAPSHOT}
+    for member_id in _other_members(parts):
+        label = (format_id(member_id),)
+        sending.add_metric(label, member_id in lagging)
+        receiving.add_metric(label, member_id == parts.transfers.sender_id)
+    yield from _with_samples(sending, receiving)
 
 
 def _member_metrics(parts: MemberParts, http: HttpMetrics) -> Iterator[Metric]:

@@ -139,9 +139,8 @@ class Member:
         self._network = network
         self._clock_probe: ClockProbe | None = None
         self._hub = self._create_links(identity, network)
-        self.diagnostics = MemberDiagnostics(
-            MemberParts(identity.member_id, replica, self._hub, self._stats, self.metrics)
-        )
+        parts = identity.member_id, replica, self._hub, self._stats, self.metrics
+        self.diagnostics = MemberDiagnostics(MemberParts(*parts, self._driver.transfers))
         self.corruption = CorruptionCheck(
             replica,
             self.metrics,

@@ -48,6 +48,7 @@ class SnapshotTransfers:
     ) -> None:
         """`on_received` gets each snapshot that is complete and durable; None is for `loader`."""
         self.disk_full_errors = 0  # of incoming snapshots
+        self.sender_id = 0  # of the snapshot that is arriving; 0: none
         self._storage = storage
         self._disk = disk
         self._loader = loader
@@ -118,7 +119,7 @@ class SnapshotTransfers:
             return False
         finally:
             if self._receiver is asyncio.current_task():
-                self._receiver = None
+                self._receiver, self.sender_id = None, 0
         self._no_space_logged = False
         self._on_received(message, store)
         return True
@@ -133,6 +134,7 @@ class SnapshotTransfers:
     ) -> tuple[InstallSnapshot, Store | None]:
         message = await anext(parts)
         assert type(message) is InstallSnapshot, "a snapshot begins with its message"
+        self.sender_id = message.sender
         run, meta, restorer = self._disk.run, message.meta, Restorer()
         fits = True
         # The job that creates the file also runs if this task is canceled while it waits for it.

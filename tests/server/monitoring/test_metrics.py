@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import gc
 import re
+from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Final
 
 import pytest
 
-from kvraft.core.raft.entry import Entry
+from kvraft.core.raft.entry import Entry, SnapshotMeta
 from kvraft.core.raft.message import Append, InstallSnapshot
 from kvraft.core.raft.ready import Persist
 from kvraft.errors import DiskFull
@@ -276,6 +278,33 @@ async def test_metric_names_match_etcd_and_the_manual(tmp_path: Path) -> None:
     described = set(re.findall(r"^\| `(kvraft_\w+)", DOCUMENT.read_text("utf-8"), re.MULTILINE))
     assert own | {"kvraft_leases", "kvraft_nospace_alarm"} == described  # those need v3
     assert all(f"`{name}`" in DOCUMENT.read_text("utf-8") for name in ETCD)
+
+
+@pytest.mark.ci
+@pytest.mark.asyncio
+async def test_snapshots_in_flight_are_shown_by_peer(tmp_path: Path) -> None:
+    async with steady(2, tmp_path, enable_v3=True) as cluster:
+        leader = await cluster.leader()
+        await cluster.settled()
+        (follower,) = cluster.others(leader)
+        http = leader.running.client_port.metrics
+        sending = (
+            f'etcd_network_snapshot_send_inflights_total{{To="{follower.member.member_id:x}"}}'
+        )
+        assert value(await scrape(leader, http), sending) == 0
+
+        async def stalled() -> AsyncIterator[InstallSnapshot]:
+            yield InstallSnapshot(follower.member.member_id, sender, 1, meta)
+            await asyncio.Event().wait()
+
+        sender, meta = leader.member.member_id, SnapshotMeta(9, 1, leader.replica.core.membership)
+        receiving = f'etcd_network_snapshot_receive_inflights_total{{From="{sender:x}"}}'
+        transfer = asyncio.create_task(follower.member.receive_snapshot_parts(stalled()))
+        await asyncio.sleep(0)
+        assert value(await scrape(follower, http), receiving) == 1
+        transfer.cancel()
+        await asyncio.wait([transfer])
+        assert value(await scrape(follower, http), receiving) == 0
 
 
 @pytest.mark.asyncio

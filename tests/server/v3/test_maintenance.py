@@ -46,6 +46,11 @@ async def test_hashes_agree_between_members_and_depend_on_the_revision(tmp_path)
         assert await failure(hash_at(clients[1], 6)) == errors.FUTURE_REVISION
 
 
+async def test_an_empty_store_has_the_hash_of_etcds(tmp_path):
+    async with serving(tmp_path) as [client]:
+        assert (await client.call("Maintenance/Hash")).checksum == 1084519789
+
+
 async def test_the_quota_warns_then_rejects_puts_until_the_operator_recovers(tmp_path, caplog):
     async with serving(tmp_path, quota_bytes=100_000) as [client]:
         for _ in range(2):
