@@ -19,12 +19,14 @@ from kvraft.core.replica.replica import ReplicaSettings
 from kvraft.lib.clock import SystemClock
 from kvraft.lib.http.guards import Guards
 from kvraft.lib.net.urls import format_url, parse_address
-from kvraft.lib.program.background import logged_task
-from kvraft.lib.program.logs import logger
+from kvraft.lib.program.background import log_errors, logged_task
+from kvraft.lib.program.logs import DedupLogger, logger
 from kvraft.server.api.client_port import ClientPort
 from kvraft.server.bootstrap import addresses, replica_builder
 from kvraft.server.bootstrap.addresses import ListenGroup, SocketsByUrl
+from kvraft.server.bootstrap.peer_documents import MAX_REPORT_BYTES, REPORT_PATH
 from kvraft.server.bootstrap.settings import ServerSettings, V3Config
+from kvraft.server.bootstrap.shared_settings import differences, shared_settings
 from kvraft.server.http.listener import Listener, listen
 from kvraft.server.monitoring.status import RaftStatus, status_of
 from kvraft.server.runtime.disk_queue import AdaptiveQueue, MakeQueue, ThreadQueue
@@ -42,6 +44,8 @@ if TYPE_CHECKING:
     from kvraft.server.v3.api import V3Api
 
 DRAIN_S: Final = 0.5  # requests that take longer are cut off when the member stops
+FIRST_COMPARISON_S: Final = 5  # of the members' settings; by then the members are connected
+COMPARISON_INTERVAL_S: Final = 60  # each opens a connection to every member
 
 
 class MemberConfig(NamedTuple):
@@ -167,7 +171,7 @@ class RunningMember:
         self._listeners: list[Listener] = []
         self._monitoring = monitoring
         self._follow_up = opened.follow_up
-        self._follow_up_task: asyncio.Task[None] | None = None
+        self._tasks: list[asyncio.Task[None]] = []
 
     async def start(self) -> None:
         """Serve peers and clients. Raises OSError; `stop` must be called even then."""
@@ -186,7 +190,21 @@ class RunningMember:
         if config.certificates is not None:
             config.certificates.start()
         if self._follow_up is not None:
-            self._follow_up_task = logged_task(self._follow_up(self.member), "startup follow-up")
+            self._tasks.append(logged_task(self._follow_up(self.member), "startup follow-up"))
+        self._tasks.append(logged_task(self._compare_settings(), "settings comparison"))
+
+    async def _compare_settings(self) -> None:
+        """Warn once about each setting that differs on another member."""
+        member, warnings = self.member, DedupLogger(logger("etcdserver"))
+        own = shared_settings(self.config.replica, self.config.v3)
+        fetch = partial(member.fetch_document, path=REPORT_PATH, max_bytes=MAX_REPORT_BYTES)
+        await asyncio.sleep(FIRST_COMPARISON_S)
+        while True:
+            with log_errors("settings comparison"):
+                connected = set() if self.paused else member.diagnostics.connected()
+                peers = {m.id: f"member {m.name}" for m in member.members() if m.id in connected}
+                warnings.update(*await differences(own, peers, fetch))
+            await asyncio.sleep(COMPARISON_INTERVAL_S)
 
     def campaign(self, *, first: bool = False) -> None:
         """Start an election without waiting for the timeout, if there cannot be a leader yet.
@@ -234,9 +252,10 @@ class RunningMember:
         """Drain the clients' requests, then stop the member and release its addresses."""
         if transfer_leadership:
             await self.member.transfer_leadership()
-        if self._follow_up_task is not None:
-            self._follow_up_task.cancel()
-            await asyncio.wait((self._follow_up_task,))
+        for task in self._tasks:
+            task.cancel()
+        if self._tasks:
+            await asyncio.wait(self._tasks)
         if self._monitoring is not None:
             await self._monitoring.stop()
         for listener in self._listeners:

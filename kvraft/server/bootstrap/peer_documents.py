@@ -28,7 +28,8 @@ CALLERS_PATH: Final = "/raft/callers"
 LEADER_PATH: Final = "/raft/leader"
 """The leader that a member follows."""
 REPORT_PATH: Final = "/raft/report"
-"""A member's status, for the web UI of the others."""
+"""A member's status and shared settings, for the others and their web UI."""
+MAX_REPORT_BYTES: Final = 256 << 10  # parsed within 3 ms; a report has about 1 KB
 
 
 class NotServed(ValueError):

@@ -157,7 +157,7 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
                 1000,
                 "ms",
                 "Milliseconds without a leader before an election, from 5 heartbeat "
-                "intervals to 50000; use the same value on all members",
+                "intervals to 50000",
             ),
             _urls("listen-peer-urls", DEFAULT_PEER_URLS, "URLs to listen on for other members"),
             _urls("listen-client-urls", DEFAULT_CLIENT_URLS, "URLs to listen on for clients"),

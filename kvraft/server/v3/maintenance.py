@@ -42,6 +42,7 @@ if TYPE_CHECKING:
 SERVER_VERSION: Final = V3_SERVER_VERSION
 CLUSTER_VERSION: Final = "3.5.0"
 
+UNCOMPACTED_REVISIONS: Final = 10_000  # beyond one for each key; more than a trial needs
 QUOTA_WARNING_SHARE: Final = 0.8  # leaves time to compact before writes fail
 REVISION_MODE_AGE_S: Final = 5.0  # newer revisions are kept too, so that a paged list can finish
 MAX_SAMPLE_INTERVAL_S: Final = 360.0  # between two periodic compactions; else retention / 10
@@ -171,10 +172,12 @@ class Upkeep:
         self._deferred_revision = 0
         self._warnings = DedupLogger(_log)
         self._auth_warnings = DedupLogger(_log)
+        self._expects_compaction = not self._keep_s
 
     async def run_once(self) -> None:
         """Called about once a second, after v3 has been enabled."""
         self._warn_about_quota()
+        self._warn_about_history()
         backend = self._backend
         v2_auth, v3_auth = backend.replica.store.is_auth_enabled(), backend.store.auth.is_enabled
         is_v2_closed = backend.port.v2_gate.is_closed()
@@ -203,6 +206,18 @@ class Upkeep:
         while now_s - samples[0].time_s >= self._keep_s:
             revision = samples.popleft().revision
         return revision - self._backend.config.keep_revisions
+
+    def _warn_about_history(self) -> None:
+        """Warn once if the history grows, and neither the members nor a client compact it."""
+        keyspace = self._backend.store.keyspace
+        if not self._expects_compaction or keyspace.compacted:
+            return
+        if keyspace.revision > keyspace.index.live_count() + UNCOMPACTED_REVISIONS:
+            self._expects_compaction = False
+            _log.warning(
+                "the v3 history has never been compacted, and will fill the quota; set "
+                "--auto-compaction-retention, such as 1h"
+            )
 
     def _warn_about_quota(self) -> None:
         backend = self._backend

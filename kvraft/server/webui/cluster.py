@@ -4,7 +4,8 @@ Each member serves a report on its peer port. The member that serves the UI fetc
 reports only while a tab polls, and at most once a second however many do. A response never waits
 for them, and the state of the peer connections is always current, so a crash shows at once.
 
-The document needs no credentials: it has the data of `/metrics`, `/v2/members` and `/v2/stats`.
+The document needs no credentials: it has the data of `/metrics`, `/v2/members` and `/v2/stats`,
+and the timeouts and the retention.
 """
 
 from __future__ import annotations
@@ -19,7 +20,8 @@ from kvraft.core.ids import format_id
 from kvraft.core.replica.quota import keys_limit_bytes
 from kvraft.lib.program.background import logged_task
 from kvraft.server.api.request_metrics import OTHER
-from kvraft.server.bootstrap.peer_documents import REPORT_PATH, NotServed
+from kvraft.server.bootstrap.peer_documents import MAX_REPORT_BYTES, REPORT_PATH, NotServed
+from kvraft.server.bootstrap.shared_settings import shared_settings
 from kvraft.server.transport.handshake import HandshakeError
 
 if TYPE_CHECKING:
@@ -29,7 +31,6 @@ if TYPE_CHECKING:
 REFRESH_S: Final = 0.9  # between two fetches of a report; each opens a connection
 FETCH_TIMEOUT_S: Final = 1.5  # a slower member is shown as unresponsive
 MAX_AGE_S: Final = 5.0  # of a report that is shown; older ones date from an earlier visit
-MAX_REPORT_BYTES: Final = 256 << 10  # parsed within 3 ms; a report has about 1 KB
 MAX_OBSERVERS: Final = 32  # listed per member: more do not fit into a diagram
 
 
@@ -50,6 +51,7 @@ def report(running: RunningMember) -> dict[str, Any]:
         "raft": member.diagnostics.raft_status(),
         "alarm": member.write_rejection_reason,
         "certificate": _next_expiry(running.config.certificates),
+        "settings": shared_settings(running.config.replica, running.config.v3),
         "elections": member.elections(),
         "memory": memory,
         "clock": monotonic(),

@@ -55,8 +55,10 @@ from kvraft.server.bootstrap.certificates import (
 )
 from kvraft.server.bootstrap.initial_state import may_bootstrap
 from kvraft.server.bootstrap.optional_ports import without_unusable_ports
+from kvraft.server.bootstrap.peer_documents import MAX_REPORT_BYTES, REPORT_PATH, fetch
 from kvraft.server.bootstrap.process_kind import ProcessKind, find_held_lock, name_warning
 from kvraft.server.bootstrap.running_cluster import JoinError
+from kvraft.server.bootstrap.shared_settings import differences, shared_settings
 from kvraft.server.runtime.backup import open_directory
 from kvraft.server.transport import limits as transport_limits
 from kvraft.server.transport.tls import Tls, TlsFiles, prepare
@@ -148,7 +150,15 @@ def examine(settings: ServerSettings) -> Iterator[Finding]:
         settings, lines = sizing.fit_to_memory(settings, memory.available_bytes())
         for line in lines:
             yield (warning if line.level > NOTICE else ok)(_sentence(line.text))
-    yield from check_disk(settings, kind, os.geteuid())
+        if settings.enable_v3 and "auto-compaction-retention" not in settings.given:
+            yield warning(
+                "Without compaction the v3 history fills the quota; set "
+                "--auto-compaction-retention, such as 1h, or 0 if a client such as Kubernetes "
+                "compacts."
+            )
+        if tls is not None and is_new_member(settings):
+            yield from _compare_settings(settings, _initial_peers(settings, tls), tls)
+    yield from check_disk(settings, kind, os.geteuid(), peer_tls=tls)
     yield from _check_log_files(settings.log_outputs)
     yield from _check_clock(time.time())
     if kind is not ProcessKind.PROXY:
@@ -414,6 +424,27 @@ def _check_join_existing(settings: ServerSettings, peer_tls: Tls | None) -> Iter
         yield ok(f"Will join cluster {cluster} as member {own}.")
 
 
+def _initial_peers(settings: ServerSettings, peer_tls: Tls) -> Iterable[Sequence[str]]:
+    if settings.join and not settings.initial_cluster:
+        return asyncio.run(admission.peer_urls(settings, peer_tls.client_context)).values()
+    return settings.initial_cluster.values()
+
+
+def _compare_settings(
+    settings: ServerSettings, members: Iterable[Sequence[str]], peer_tls: Tls
+) -> Iterator[Finding]:
+    """Compare the settings with those of the running members, given by their peer URLs."""
+
+    async def fetch_report(url: str) -> bytes:
+        return (await fetch(url, REPORT_PATH, peer_tls.client_context, MAX_REPORT_BYTES)).body
+
+    own_urls = set(settings.initial_advertise_peer_urls)
+    peers = {urls[0]: urls[0] for urls in members if urls and own_urls.isdisjoint(urls)}
+    own = shared_settings(replica_builder.replica_settings(settings), settings.v3)
+    for text in asyncio.run(differences(own, peers, fetch_report)):
+        yield warning(_sentence(text))
+
+
 def _check_discovery(settings: ServerSettings) -> Iterator[Finding]:
     try:
         host = urlsplit(settings.discovery).hostname or ""
@@ -495,6 +526,7 @@ def check_disk(
     kind: ProcessKind,
     own_uid: int,
     timer: Callable[[], float] = time.perf_counter,
+    peer_tls: Tls | None = None,
 ) -> Iterator[Finding]:
     """Check the data and WAL directories."""
     files = PosixFiles()
@@ -502,7 +534,7 @@ def check_disk(
     for given in (settings.data_dir, settings.wal_dir or ""):
         if reason := name_warning(given):
             yield warning(f"{reason}.")
-    yield from _check_data_dir_content(files, settings, kind, paths)
+    yield from _check_data_dir_content(files, settings, kind, paths, peer_tls)
     try:
         yield from _check_permissions(files, paths, own_uid)
     except OSError as problem:
@@ -547,7 +579,11 @@ def _nearest_existing(files: PosixFiles, path: str) -> str:
 
 
 def _check_data_dir_content(
-    files: PosixFiles, settings: ServerSettings, kind: ProcessKind, paths: Paths
+    files: PosixFiles,
+    settings: ServerSettings,
+    kind: ProcessKind,
+    paths: Paths,
+    peer_tls: Tls | None,
 ) -> Iterator[Finding]:
     try:
         if kind is ProcessKind.PROXY:
@@ -561,7 +597,7 @@ def _check_data_dir_content(
                     f"Another process is using {paths.data} (it holds {lock}); stop it first, or "
                     "choose another --data-dir."
                 )
-            yield from _check_member_data(files, settings, paths, is_running=bool(lock))
+            yield from _check_member_data(files, settings, paths, peer_tls, is_running=bool(lock))
         else:
             yield ok(f"{paths.data} has no member data yet; a new member will be created.")
     except StorageError as problem:
@@ -572,7 +608,12 @@ def _check_data_dir_content(
 
 
 def _check_member_data(
-    files: PosixFiles, settings: ServerSettings, paths: Paths, *, is_running: bool
+    files: PosixFiles,
+    settings: ServerSettings,
+    paths: Paths,
+    peer_tls: Tls | None,
+    *,
+    is_running: bool,
 ) -> Iterator[Finding]:
     found = datadir_status.read_status(files, settings.data_dir, settings.wal_dir)
     recovered = found.recovered
@@ -587,11 +628,15 @@ def _check_member_data(
     for text in [*found.remarks, *recovered.repaired]:
         yield warning(f"{text}.")
     # A running member may share its memory limit with this process.
-    if settings.enable_v3 or (settings.quota_bytes and not is_running):
-        store = open_directory(files, settings.data_dir, settings.wal_dir).replica.store
-        yield from _check_quotas(store, settings)
+    if settings.enable_v3 or not is_running:
+        replica = open_directory(files, settings.data_dir, settings.wal_dir).replica
+        yield from _check_quotas(replica.store, settings)
         if settings.enable_v3:
-            yield from _check_auth(store, settings.disable_v2)
+            yield from _check_auth(replica.store, settings.disable_v2)
+        if peer_tls is not None:
+            others = replica.members.keys() - {recovered.identity.member_id}
+            urls = [replica.members[other].peer_urls for other in sorted(others)]
+            yield from _compare_settings(settings, urls, peer_tls)
     newest = max(files.modified_s(f"{paths.wal}/{name}") for name in files.list_dir(paths.wal))
     if newest > time.time() + CLOCK_BACKWARD_S:
         yield warning(

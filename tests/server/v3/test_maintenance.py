@@ -51,6 +51,16 @@ async def test_an_empty_store_has_the_hash_of_etcds(tmp_path):
         assert (await client.call("Maintenance/Hash")).checksum == 1084519789
 
 
+async def test_a_history_that_nothing_compacts_causes_one_warning(tmp_path, caplog, monkeypatch):
+    monkeypatch.setattr("kvraft.server.v3.maintenance.UNCOMPACTED_REVISIONS", 2)
+    async with serving(tmp_path) as [client]:
+        for keys, warnings in ((b"abcd", 0), (b"aaaa", 1)):
+            for key in keys:
+                await client.put(bytes([key]), b"v")
+                await client.member.running.v3._upkeep.run_once()
+            assert caplog.text.count("never been compacted") == warnings
+
+
 async def test_the_quota_warns_then_rejects_puts_until_the_operator_recovers(tmp_path, caplog):
     async with serving(tmp_path, quota_bytes=100_000) as [client]:
         for _ in range(2):

@@ -348,6 +348,17 @@ def test_quota_is_compared_with_the_stored_keys(
     assert part in _only_finding(severity, _examine(place, *flags), "The v2 keys use")
 
 
+def test_v3_without_a_decision_on_compaction_is_a_warning(place):
+    for flags, expected in (([], 1), (["--auto-compaction-retention=0"], 0)):
+        warnings = _texts(WARNING, _examine(place, "--enable-v3", *flags))
+        assert sum("Without compaction" in text for text in warnings) == expected
+
+
+def test_v2_keys_are_a_warning_if_v2_is_disabled(place):
+    place.create_member(Request(Op.SET, b"/k", b"v"))
+    _only_finding(WARNING, _examine(place, "--enable-v3", "--enable-v2=false"), "served despite")
+
+
 def test_locked_data_directory_is_an_error(place):
     place.create_member()
     lock = PosixFiles().lock(f"{place.data}/member/lock")

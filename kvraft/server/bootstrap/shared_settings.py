@@ -1,0 +1,64 @@
+"""The settings that should be equal on all members, and the warnings if they are not.
+
+Each member lists them in the report on its peer port. Members before 0.6.0 list none, so they are
+not compared.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Awaitable, Callable, Mapping
+from math import isclose
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from kvraft.errors import drop_tracebacks
+from kvraft.server.bootstrap.limits import BOOTSTRAP_PROBE_S
+from kvraft.server.transport.handshake import HandshakeError
+
+if TYPE_CHECKING:
+    from kvraft.core.replica.replica import ReplicaSettings
+    from kvraft.server.bootstrap.settings import V3Config
+
+QUOTA_TOLERANCE: Final = 0.05  # of quotas that follow from the memory limits of similar machines
+_QUOTA: Final = "the quota in bytes (--quota-backend-bytes, or derived from the memory limit)"
+
+Peer = TypeVar("Peer")
+
+
+def shared_settings(replica: ReplicaSettings, v3: V3Config) -> dict[str, float]:
+    """Return the values by their names in warnings. Other releases compare by these names."""
+    values: dict[str, float] = {
+        "--heartbeat-interval": replica.tick_ms,
+        "--election-timeout": replica.tick_ms * replica.election_ticks,
+        _QUOTA: replica.quota_bytes,
+    }
+    if replica.enable_v3:
+        values["--auto-compaction-retention in seconds"] = v3.keep_history_s
+        values["--auto-compaction-retention in revisions"] = v3.keep_revisions
+    return values
+
+
+async def differences(
+    own: Mapping[str, float],
+    peers: Mapping[Peer, str],
+    fetch_report: Callable[[Peer], Awaitable[bytes]],
+) -> list[str]:
+    """Return a warning for each setting of a peer that differs; `peers` has their names."""
+
+    async def compare(peer: Peer) -> list[str]:
+        try:
+            async with asyncio.timeout(BOOTSTRAP_PROBE_S):
+                theirs = json.loads(await fetch_report(peer))["settings"]
+            return [
+                f"{name} is {value:.12g} here, but {theirs[name]:.12g} on {peers[peer]}; "
+                "use the same value on all members"
+                for name, value in own.items()
+                if name in theirs
+                and not isclose(value, theirs[name], rel_tol=QUOTA_TOLERANCE * (name == _QUOTA))
+            ]
+        except (OSError, HandshakeError, ValueError, KeyError, TypeError, RecursionError) as error:
+            drop_tracebacks(error)
+            return []  # an unreachable member is logged elsewhere
+
+    return [text for texts in await asyncio.gather(*map(compare, peers)) for text in texts]
