@@ -48,8 +48,8 @@ class MemberServices:
         self.contenders = Contenders(backend, self.kv, reads.elections, reads.watches)
         self.maintenance = MemberMaintenance(backend, reads.maintenance)
         self.cluster = ClusterService(backend)
-        self.auth = AuthWrites(backend, port.access.passwords)
-        self.snapshots = SnapshotService(backend, port.backup_slots)
+        self.auth: AuthWrites = AuthWrites(backend, port.access.passwords)
+        self.snapshots: SnapshotService = SnapshotService(backend, port.backup_slots)
 
 
 class Route(NamedTuple):
