@@ -6,7 +6,7 @@ import pytest
 
 from jepsen_like.cluster.members import Proxy, call, wait_until
 from tests.server.transport.authority import Authority
-from tests.system.integration.support import run, tls_flags
+from tests.system.integration.support import run, start, tls_flags
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -57,3 +57,21 @@ def test_commands_work_with_a_certificate_that_names_root(new_cluster, tmp_path,
     assert member.call("GET", "/v2/keys/app/a/k").status == 401
     put = call(member.client_url, "POST", "/v3/kv/put", None, 60, member.context, {"key": "aw=="})
     assert put.status == 400
+
+
+def test_v2_auth_is_set_up_once_any_member_serves_v2(new_cluster):
+    cluster = new_cluster(2, "--enable-v3", "--enable-v2=false").start()
+    closed, other = cluster.members
+
+    def setup():
+        done = run(*KVRAFTCTL, f"--endpoints={closed.client_url}", "-u=root:pw", "auth", "setup")
+        assert (done.returncode, done.stderr) == (0, "")
+        return done.stdout
+
+    assert "Auth is enabled for v3;" in setup()
+    assert closed.call("GET", "/v2/auth/enable").body == {"enabled": False}
+    other.kill()
+    start(other, "--enable-v2=true")
+    wait_until("v2 is open", lambda: other.call("GET", "/v2/keys/?quorum=true").status == 200)
+    assert "Auth is enabled for v2 and v3;" in setup()
+    assert other.call("GET", "/v2/keys/").status == 401
