@@ -43,6 +43,7 @@ class Progress:
         "backlog",
         "commit_sent",
         "forgotten_bytes",
+        "forgotten_index",
         "has_replied",
         "inflight",
         "inflight_bytes",
@@ -79,7 +80,8 @@ class Progress:
         self.max_bytes = max_bytes
         self.inflight: deque[tuple[int, int]] = deque()
         self.inflight_bytes = 0
-        self.forgotten_bytes = 0  # sent since `match` last advanced, and dropped by `free_one`
+        self.forgotten_bytes = 0  # of the appends that `free_one` has dropped from the window
+        self.forgotten_index = 0  # their last entry; they count until it is acknowledged
 
     def may_send(self) -> bool:
         """True if an append may be sent now."""
@@ -97,7 +99,8 @@ class Progress:
         """Record that the member has all entries up to `index`."""
         if index > self.match:
             self.match = index
-            self.forgotten_bytes = 0
+            if index >= self.forgotten_index:
+                self.forgotten_bytes = 0
             if self.next <= index:
                 self.next = index + 1
         inflight = self.inflight
@@ -107,7 +110,7 @@ class Progress:
     def free_one(self) -> None:
         """Forget the oldest in-flight append if the window is full: its reply may be lost."""
         if self.inflight and not self.may_send():
-            size = self.inflight.popleft()[1]
+            self.forgotten_index, size = self.inflight.popleft()
             self.inflight_bytes -= size
             self.forgotten_bytes += size
 

@@ -22,6 +22,18 @@ def test_only_one_probe_is_sent_at_a_time() -> None:
     assert not one.may_send()
 
 
+def test_appends_dropped_from_the_window_count_until_they_are_acknowledged() -> None:
+    one = progress()
+    one.replicate()
+    for index in range(5, 10):
+        one.free_one()
+        one.sent(index, 25)
+    one.acknowledged(5)
+    assert one.is_saturated()
+    one.acknowledged(7)
+    assert not one.is_saturated()
+
+
 def test_the_window_is_full_by_count_and_by_bytes() -> None:
     one = progress()
     one.replicate()
