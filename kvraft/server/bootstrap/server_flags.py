@@ -424,8 +424,8 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
             _boolean("version", "Print the version and exit", action=True),
             _boolean(
                 "enable-v2",
-                "With --enable-v3, --enable-v2=false disables the v2 keys, unless the store has "
-                "some; without this flag they are served",
+                "Serve the v2 keys, as by default; with --enable-v3, false disables them unless "
+                "the store has some",
             ),
         ),
     ),

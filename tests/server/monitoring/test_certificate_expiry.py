@@ -4,8 +4,9 @@ import datetime
 
 from kvraft.server.bootstrap import certificates as loading
 from kvraft.server.monitoring.certificate_expiry import certificate_metrics
+from kvraft.server.webui import cluster
 from tests.server.bootstrap.helpers import parsed
-from tests.server.transport.authority import FAR, Authority
+from tests.server.transport.authority import FAR, OUTDATED, Authority
 
 
 def load(files):
@@ -41,3 +42,8 @@ def test_a_renewed_certificate_replaces_its_series(tmp_path):
     certificates.peer.reload_if_changed()
     (own,) = [sample for sample in samples(certificates) if sample.labels["usage"] == "own"]
     assert (own.labels["common_name"], own.value) == ("renewed", later.timestamp())
+
+
+def test_the_web_ui_gets_the_first_expiry(tmp_path):
+    first = cluster._next_expiry(load(Authority(tmp_path).issue("own", **OUTDATED)))
+    assert (first["side"], first["isCa"], first["secondsLeft"] < 0) == ("peer", False, True)
