@@ -36,7 +36,7 @@ find "$site" -type f \( -name '*.pyi' -o -name '*.pyx' -o -name '*.pxd' -o -name
     -o -name '*.c' -o -name '*.h' -o -name '*.hash' -o -name py.typed \) -delete
 find "$site" -path '*.dist-info/*' -type f \
     ! \( -name METADATA -o -name entry_points.txt -o -ipath '*licen[cs]e*' -o -iname 'copying*' \
-    -o -iname 'notice*' \) -delete
+    -o -iname 'notice*' -o -path '*/sboms/*' \) -delete
 find "$site" -type d -empty -delete
 find "$site" -name '*.so*' -type f -exec strip --strip-unneeded {} +
 "$place/pip/bin/python" -m compileall -q --invalidation-mode unchecked-hash \

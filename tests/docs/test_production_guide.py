@@ -1,65 +1,82 @@
 """The guide's pages on setting up and operating a cluster work as written, one after the other.
 
 Each machine is a directory and a loopback address, to which the pages' paths and addresses are
-mapped. `systemctl`, `scp` and the commands that install software or change users are stand-ins.
+mapped. `systemctl`, `rsync` and the commands that install software or change users are stand-ins.
 """
 
 import os
 import re
+import shutil
+import signal
+import socket
+import ssl
 import subprocess
 import sys
-from itertools import groupby
+import threading
+import time
+from base64 import b64encode
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from http.client import HTTPSConnection
 from pathlib import Path
 
 import pytest
 
-from jepsen_like.cluster.members import KVRAFT, Member, free_ports, wait_until
+from jepsen_like.cluster.members import FORM, KVRAFT, Member, free_ports, wait_until
 from tests.docs import markdown
 from tests.docs.runner import ROOT
 from tests.docs.shell import Shell
 
 pytestmark = [pytest.mark.linux, pytest.mark.etcdctl, pytest.mark.timeout(600)]
 
-PAGES = [ROOT / "docs" / "guide" / name for name in ("production.md", "operating.md")]
+PRODUCTION, OPERATING = (ROOT / "docs/guide" / name for name in ("production.md", "operating.md"))
 BIN = Path(sys.executable).parent
 TIMEOUT_S = 90
-SETTINGS = "etc/kvraft/kvraft.env"
+PASSWORD = "typed-at-the-prompt"
 STAND_INS = f"""
-apt() {{ :; }}; python3() {{ :; }}; pip() {{ :; }}; ln() {{ :; }}
-systemd-sysusers() {{ :; }}; journalctl() {{ :; }}
-chown() {{ test -d "$3"; }}
+apt() {{ :; }}; journalctl() {{ :; }}; systemctl() {{ :; }}
 runuser() {{ shift 3; "$@"; }}
-install() {{ command install $(echo " $*" | sed -E 's/ -[og] [a-z]+//g'); }}
-scp() {{ to=${{!#}}; cp "${{@:2:$#-2}}" "$SITE/${{to/:/}}"; }}
+rsync() {{ to=${{!#}}; [[ $to = /* ]] || to=$SITE/${{to/:/}}; cp -a "${{@:3:$#-3}}" "$to"; }}
 # Password hashing is slow on a busy machine.
 kvraftctl() {{ {BIN}/kvraftctl --timeout 30s --total-timeout 30s "$@"; }}
 etcdctl() {{ command etcdctl --dial-timeout 30s --command-timeout 30s "$@"; }}
 """
-MEMBER_ID = re.compile(r"\b[0-9a-f]{12,16}\b")
+PACKAGED_DIRECTORIES = ("etc/prometheus", "etc/cron.daily", "var/lib/prometheus/node-exporter")
 
 
 class Machine(Member):
     """A machine whose member is configured only by its settings file."""
 
     def __init__(self, site, number, ports):
-        super().__init__(KVRAFT, f"infra{number - 1}", site, ports)
+        super().__init__(KVRAFT, f"infra{number - 1}", site, ports, f"127.0.10.{number}")
         self.address = f"10.0.0.{number}"
-        self.root = site / f"127.0.10.{number}"
-        self.root.mkdir()
-        (self.root / "packaging").symlink_to(ROOT / "packaging")
+        self.root = site / self.host
+        self.settings = self.root / "etc/kvraft/kvraft.env"
 
     def arguments(self):
         return list(self.command)
 
-    def systemctl(self, action):
-        if action in ("stop", "restart") and self.process is not None:
+    def apt(self):
+        self.settings.parent.mkdir(parents=True, exist_ok=True)
+        if self.running:  # an upgrade
             self.terminate()
-        if action in ("enable", "start", "restart"):
-            text = (self.root / SETTINGS).read_text()
+            self.systemctl("start")
+
+    def systemctl(self, action):
+        if action == "reload":
+            self.process.send_signal(signal.SIGHUP)
+        elif action == "stop" and self.running:
+            self.terminate()
+        elif action in ("enable", "start"):
+            text = self.settings.read_text()
             self.environment = dict(re.findall(r"^(ETCD_\w+)=(.*)", text, re.MULTILINE))
             self.environment["ETCD_DATA_DIR"] = str(self.root / "var/lib/kvraft")
             self.environment["ETCD_ELECTION_TIMEOUT"] = "3000"  # no elections on a busy machine
             self.start()
+
+    def lose(self):
+        self.kill()
+        shutil.rmtree(self.root)
 
 
 class Site:
@@ -69,87 +86,129 @@ class Site:
         self.root = root
         self.ports = tuple(free_ports(2))
         self.machines = [Machine(root, number, self.ports) for number in (1, 2, 3)]
-        self.admin = root / "admin"
-        self.admin.mkdir()
+        self.home = root / "root"
+        for directory in ("root", *PACKAGED_DIRECTORIES):
+            (root / directory).mkdir(parents=True)
         path = os.pathsep.join([str(BIN), os.environ["PATH"]])
         self.environment = {"PATH": path, "SITE": str(root), "PYTHONPATH": str(ROOT)}
-        self.shell = Shell(self.admin, self.environment)
+        self.shell = Shell(self.home, self.environment)
         self.shell.run(STAND_INS, TIMEOUT_S)
-        self.ids = {}  # the member IDs that the page shows, and the real ones
-        self.checks = []  # the output of `kvraft --check`
+        self.commands = 0
 
     def real(self, text, root):
-        """Map the page's addresses and IDs, and its paths to those below `root`."""
-        text = text.replace("10.0.0.", "127.0.10.").replace("/opt/kvraft/bin/pip", "pip")
-        text = text.replace(":2379", f":{self.ports[0]}").replace(":2380", f":{self.ports[1]}")
-        text = re.sub(r"(?<=[ =])/(?=etc/|var/|backup\b)", f"{root}/", text)
-        text = MEMBER_ID.sub(lambda found: self.ids.get(found[0], found[0]), text)
-        return text.replace("/opt/kvraft/bin", str(BIN))
+        """Map the page's addresses, and its paths to those below `root`."""
+        text = text.replace("10.0.0.", "127.0.10.")
+        text = re.sub(r":2379\b", f":{self.ports[0]}", text)
+        text = re.sub(r":2380\b", f":{self.ports[1]}", text)
+        return re.sub(r"(?<![^ =\n])/(?=etc/|var/(?:lib|backups)/|root/cluster/)", f"{root}/", text)
 
     def documented(self, line):
         line = line.replace(f":{self.ports[0]}", ":2379").replace(f":{self.ports[1]}", ":2380")
         return line.replace("127.0.10.", "10.0.0.")
 
-    def run(self, block):
-        if block.mark == "file":
-            (self.admin / block.argument).write_text(
-                self.real("\n".join([*block.text, ""]), self.root)
+    def follow(self, text):
+        for block in markdown.parse(text).blocks:
+            if block.mark == "file":
+                script = self.real("\n".join([*block.text, ""]), self.root)
+                (self.home / block.argument).write_text(script)
+            elif block.language == "sh":
+                for machine in self.machines:
+                    if block.text[0] in ("# on each", f"# on {machine.address}"):
+                        for line in block.text[1:]:
+                            self.run_on(machine, line)
+            else:
+                for typed in markdown.typed(block):
+                    self.type(typed.command, typed.expected)
+
+    def run_on(self, machine, line):
+        self.commands += 1
+        program, action, *_ = line.split()
+        if program == "apt":
+            machine.apt()
+        elif program == "systemctl":
+            if action == "enable":
+                machine.settings.write_text(self.real(machine.settings.read_text(), machine.root))
+            machine.systemctl(action)
+        else:
+            script = STAND_INS + self.real(line, machine.root)
+            subprocess.run(
+                ["bash", "-ec", script], env=self.environment, timeout=TIMEOUT_S, check=True
             )
-        elif block.language == "ini":
-            for machine in self.machines:
-                self.configure(machine, "\n".join([*block.text, ""]))
-        elif block.language == "sh":
-            for machine in self.machines:
-                if block.text[0] in ("# on each", f"# on {machine.address}"):
-                    self.run_on(machine, block.text)
-        elif block.language == "console":
-            for typed in markdown.typed(block):
-                if typed.command.endswith("grep infra2"):  # the member that has lost its disk
-                    self.machines[2].kill()
-                self.type(typed)
 
-    def configure(self, machine, text):
-        own, heading, shared = text.partition("# The same on all members")
-        own = own.replace("infra0", machine.name).replace("10.0.0.1", machine.address)
-        with (machine.root / SETTINGS).open("a") as file:
-            file.write(self.real(own + heading + shared, machine.root))
-
-    def run_on(self, machine, lines):
-        for is_systemctl, group in groupby(lines, lambda line: line.startswith("systemctl")):
-            if is_systemctl:
-                for line in group:
-                    machine.systemctl(line.split()[1])
-                continue
-            script = self.real("\n".join(group), machine.root)
-            done = subprocess.run(
-                ["bash", "-ec", STAND_INS + script],
-                cwd=machine.root,
-                env=self.environment,
-                capture_output=True,
-                text=True,
-                timeout=TIMEOUT_S,
-                check=False,
-            )
-            assert done.returncode == 0, (script, done.stdout, done.stderr)
-            if "--check" in script:
-                self.checks.append(done.stdout)
-
-    def type(self, typed):
+    def type(self, command, expected):
         """Compare a command's output. A reader repeats the commands that wait for a member."""
+        self.commands += 1
         printed = []
+        keyboard = f" <<<{PASSWORD}" if "auth grant" in command else ""
 
         def matches():
-            _, screen = self.shell.run(self.real(typed.command, self.root), TIMEOUT_S)
+            status, screen = self.shell.run(self.real(command, self.root) + keyboard, TIMEOUT_S)
             printed[:] = map(self.documented, screen.lines())
-            print(*typed.shown, *printed, sep="\n")
-            return markdown.same(typed.expected, printed)
+            print(f"$ {command}", *printed, sep="\n")
+            return status == 0 and markdown.same(expected, printed)
 
-        if typed.command.startswith(("curl", "kvraftctl cluster-health", "kvraftctl member list")):
-            wait_until(f"`{typed.command}` prints what the page shows", matches, TIMEOUT_S)
+        if command.startswith(("curl", "kvraftctl cluster-health", "kvraftctl member list")):
+            wait_until(f"`{command}` prints what the page shows", matches, TIMEOUT_S)
         else:
-            assert matches(), (typed.command, printed)
-        if "member list" in typed.command:
-            self.ids[typed.expected[0].partition(":")[0]] = printed[0].partition(":")[0]
+            assert matches(), (command, printed)
+        if command.startswith("kvraft init"):
+            admin_env = self.home / "cluster/admin.env"
+            admin_env.write_text(self.real(admin_env.read_text(), self.root))
+
+    def context(self, client, ca):
+        context = ssl.create_default_context(cafile=self.home / "cluster" / ca)
+        context.verify_flags |= ssl.VERIFY_X509_STRICT
+        context.load_cert_chain(*(self.home / f"cluster/{client}.{end}" for end in ("pem", "key")))
+        return context
+
+    def serves_current_certificates(self, machine):
+        for port, role, ca in zip(
+            self.ports, ("server", "peer"), ("clients", "members"), strict=True
+        ):
+            stem = f"{machine.name}/tls/{role}"
+            context = self.context(stem, f"ca/{ca}.pem")
+            with (
+                socket.create_connection((machine.host, port), TIMEOUT_S) as plain,
+                context.wrap_socket(plain, server_hostname=machine.host) as connection,
+            ):
+                served = ssl.DER_cert_to_PEM_cert(connection.getpeercert(binary_form=True))
+            if served != (self.home / f"cluster/{stem}.pem").read_text():
+                return False
+        return True
+
+    def write_as_web(self, machine):
+        """Write with a new connection and the application's current files, without a retry."""
+        context = self.context("clients/web/client", "clients/web/ca.pem")
+        login = b64encode(f"web:{PASSWORD}".encode()).decode()
+        headers = {"Authorization": f"Basic {login}", "Content-Type": FORM}
+        address = machine.host, self.ports[0]
+        with closing(HTTPSConnection(*address, timeout=TIMEOUT_S, context=context)) as connection:
+            connection.request("PUT", "/v2/keys/app/color", "value=blue", headers)
+            with connection.getresponse() as response:
+                assert response.status in (200, 201), response.read()
+
+    @contextmanager
+    def load(self):
+        """Write through every member before, during and after the block; no write may fail."""
+        stop = threading.Event()
+
+        def write_to_all():
+            for machine in self.machines:
+                self.write_as_web(machine)
+
+        def keep_writing():
+            while not stop.is_set():
+                write_to_all()
+
+        write_to_all()
+        with ThreadPoolExecutor() as pool:
+            writer = pool.submit(keep_writing)
+            try:
+                yield
+            finally:
+                stop.set()
+            writer.result()
+        write_to_all()
 
 
 @pytest.fixture
@@ -163,18 +222,59 @@ def site(tmp_path):
             machine.kill()
 
 
-def test_a_cluster_is_set_up_backed_up_repaired_and_restarted(site):
-    for page in PAGES:
-        for block in markdown.parse(page.read_text()).blocks:
-            site.run(block)
+def renew_under_load(site, section):
+    paths = (path for path in site.root.rglob("*.pem") if path.stem in ("peer", "server", "client"))
+    before = {path: path.read_bytes() for path in paths}
+    with site.load():
+        site.follow(section)
+        for machine in site.machines:
+            wait_until("a reload", lambda one=machine: site.serves_current_certificates(one))
+    assert len(before) == 16  # in the directory, on the members and at Prometheus
+    assert not [path for path, old in before.items() if path.read_bytes() == old]
 
-    assert ["Ready to start" in output for output in site.checks] == [True] * 3
-    # The replaced member has the keys of both APIs, and the scheduled backup prints no errors.
-    for command, expected in (
-        ("kvraftctl --no-sync get /app/color", ["blue"]),
-        ("etcdctl get /app/color --consistency s", ["/app/color", "green"]),
-        ("sh /backup/backup.sh >/dev/null", []),
-    ):
-        site.type(
-            markdown.Typed(f"ETCDCTL_ENDPOINTS=https://10.0.0.3:2379 {command}", [], expected)
-        )
+
+def check_backup_job(site):
+    """The job deletes old backups and reports a success only after it has saved a new one."""
+    job = "/etc/cron.daily/kvraft-backup"
+    backups = site.root / "var/backups/kvraft"
+    report = site.root / "var/lib/prometheus/node-exporter/kvraft.prom"
+    report.unlink()
+    for age_days in (20, 2):
+        (backups / f"{age_days}.backup").touch()
+        os.utime(backups / f"{age_days}.backup", (time.time() - age_days * 86400,) * 2)
+    site.type("mv cluster/admin away", [])
+    site.type(f"{job} || echo failed", ["kvraft: ...", "failed"])
+    assert (report.exists(), len(list(backups.iterdir()))) == (False, 3)
+    site.type("mv away cluster/admin", [])
+    site.type(f"(cd /; env -i PATH=$PATH PYTHONPATH=$PYTHONPATH {job})", [])
+    assert not (backups / "20.backup").exists()
+    assert (backups / "2.backup").exists()
+    metric, _ = report.read_text().split()
+    assert metric in (site.root / "etc/prometheus/alerts.yml").read_text()
+
+
+def test_a_cluster_is_set_up_backed_up_repaired_renewed_and_upgraded(site):
+    text = PRODUCTION.read_text()
+    site.follow(text)
+    assert site.commands <= 15
+    assert "<!-- file:" not in text
+    site.write_as_web(site.machines[0])
+    site.type("etcdctl put /app/color green", ["OK"])
+
+    for section in re.split(r"^## ", OPERATING.read_text(), flags=re.MULTILINE):
+        if section.startswith("Replacing"):
+            site.machines[2].lose()
+        if section.startswith("Renewing"):
+            renew_under_load(site, section)
+        else:
+            site.follow(section)
+
+    site.type("kvraftctl cluster-health | grep -c 'is healthy'", ["4"])
+    check_backup_job(site)
+    # The replaced member has the keys of both APIs, which need a password.
+    site.type("export ETCDCTL_ENDPOINTS=https://10.0.0.3:2379", [])
+    site.type("kvraftctl --no-sync get /app/color", ["blue"])
+    site.type("etcdctl get /app/color --consistency s", ["/app/color", "green"])
+    site.type("unset ETCDCTL_USER ETCDCTL_PASSWORD", [])
+    site.type("! kvraftctl get /app/color", ["...requires user authentication...", "..."])
+    site.type("! etcdctl get /app/color", ["...", "Error: etcdserver: permission denied"])

@@ -113,6 +113,8 @@ def _run(directory: Path, flags: argparse.Namespace) -> int:
     for path in planned.edited:
         print_error(f"warning: kept the edited file {directory / path}; delete it to regenerate it")
     _report(directory, [*files, *planned.files], is_new=state is None)
+    for name in added if state else ():
+        print_line(f"{name} will join the running cluster, which requires kvraftctl member add")
     for name in flags.remove:
         print_line(f"removed {name} from the settings; its files remain in {directory / name}")
     return 0

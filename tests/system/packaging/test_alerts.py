@@ -11,6 +11,8 @@ from typing import Final
 
 import pytest
 
+from kvraft.tools.init.cluster import Cluster
+from kvraft.tools.init.contents import prometheus_config
 from tests.system.packaging.files import PACKAGING, alerts
 
 ZERO: Final = "0x20"
@@ -151,7 +153,6 @@ def test_alerts_on_common_metrics_skip_etcd_and_other_programs(tmp_path: Path) -
     run_promtool(tmp_path, tests)
 
 
-def test_documented_prometheus_job_name_matches_etcd_alerts() -> None:
-    text = (PACKAGING.parent / "docs/guide/operating.md").read_text()
-    (job,) = re.findall(r"job_name: (\S+)", text)
+def test_generated_prometheus_job_name_matches_etcd_alerts() -> None:
+    job, _ = re.findall(r"job_name: (\S+)", prometheus_config(Cluster("token")))
     assert "etcd" in job

@@ -12,6 +12,7 @@ import pytest
 from kvraft.layers.fleet.settings import USAGE as FLEETD_USAGE
 from kvraft.server.bootstrap import server_flags
 from kvraft.tools.admin import commands as tools
+from kvraft.tools.init.main import main as init
 from kvraft_cli import table
 from kvraft_cli.extra_command import build_parser
 from tests.system.packaging.files import (
@@ -32,7 +33,7 @@ OPERATIONS: Final = [
 PAGES: Final = [*OPERATIONS, DOCS / "members.md", DOCS / "proxy.md"]
 FLAG: Final = re.compile(r"(?<![\w-])--([a-z][a-z0-9-]*)")
 KVRAFT: Final = re.compile(r"(?:^|[;&|]\s*|\s)(?:/opt/kvraft/bin/)?kvraft(?=\s|$)")
-TOOLS: Final = tuple(tools.COMMANDS)
+TOOLS: Final = {**tools.COMMANDS, "init": init}
 # In running text a flag may also be one of these programs'.
 OTHERS: Final = frozenset(
     ("no-block", "roles", "embedded", "build-arg", "format", "read-only", "learner", "http1")
@@ -47,7 +48,7 @@ def command_lines(page: Path) -> Iterator[str]:
 
 def flags_of_tool(command: str, capsys: pytest.CaptureFixture[str]) -> set[str]:
     with pytest.raises(SystemExit):
-        tools.COMMANDS[command](["--help"])
+        TOOLS[command](["--help"])
     return set(FLAG.findall(capsys.readouterr().out))
 
 

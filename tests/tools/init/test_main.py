@@ -172,9 +172,10 @@ def test_repeating_the_command_changes_nothing(site):
     assert changes(site, *MEMBERS, "--client", "root") == set()
 
 
-def test_an_added_member_joins_and_options_are_remembered(site):
+def test_an_added_member_joins_and_options_are_remembered(site, capsys):
     assert init(site, "--enable-v3", "--quota-backend-bytes", "1000") == 0
     changed = {path for path in changes(site, "d=10.0.0.4") if not path.startswith("d/")}
+    assert "d will join the running cluster" in capsys.readouterr().out
     lists = {"admin.env", "prometheus/prometheus.yml", "ca/cluster.json"}
     assert changed == {*lists, *(f"{name}/kvraft.env" for name in HOSTS)}
     old, new = settings(site, "a"), settings(site, "d")
