@@ -43,6 +43,7 @@ if TYPE_CHECKING:
 EMPTY_BYTES, RECORD_BYTES, LEASE_BYTES = 4096, 256, 512  # what counts towards the quota
 MAX_STEP_NS: Final = 100 * MILLISECOND_NS  # a longer pause between two commits is an outage
 LATE_NS: Final = 2 * SECOND_NS  # of commits, while an expiry waits behind a backlog
+EMPTY_HASH: Final = 1_084_519_789  # what etcd 3.5 reports for a store without records
 
 
 class V3Audit:
@@ -94,7 +95,7 @@ class V3Audit:
         records, rows, expected = self._retained(compacted, revision), snapshot.SECTION_ROWS, 0
         for start in range(0, len(records), rows):
             expected = crc32(packb(records[start : start + rows]), expected)
-        if value != expected:
+        if value != (expected or EMPTY_HASH):
             raise Violation(f"{number} has a wrong hash of revisions {compacted} to {revision}")
 
     def _retained(self, compacted: int, revision: int) -> list[KeyValue]:
