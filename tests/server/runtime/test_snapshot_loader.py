@@ -15,7 +15,7 @@ from kvraft.core.replica import limits
 from kvraft.core.store.store import Store
 from kvraft.lib.program import memory
 from kvraft.server.runtime import snapshot_loader
-from tests.server.inprocess import running, snapshot_files
+from tests.server.inprocess import running, snapshot_files, steady
 from tests.support.loops import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.ci, pytest.mark.timeout(60)]
@@ -167,7 +167,7 @@ async def test_snapshot_in_memory_does_not_overtake_the_one_that_is_loading(tmp_
 
 @pytest.mark.parametrize("damage", ["truncated", "v2 row", "v3 row", "outdated"])
 async def test_useless_snapshot_leaves_the_store_alone(tmp_path, damage):
-    async with running(3, tmp_path, enable_v3=True) as cluster:
+    async with steady(3, tmp_path, enable_v3=True) as cluster:
         member = await follower_with_keys(cluster)
         store = member.replica.store
         documents = [unpackb(chunk) for chunk in store.snapshot().chunks(1)]
