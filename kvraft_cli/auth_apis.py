@@ -69,6 +69,8 @@ class AuthApi(ABC):
             None if document is None else JSON,
             query=[("quorum", "true")] if path.startswith(KEYS) else [],
             headers=[*headers, ("Authorization", login)] if login else headers,
+            # On a busy member, hashing outlasts --timeout; the total timeout still applies.
+            waits=isinstance(document, dict) and "password" in document,
         )
         return status, codec.object_of(body) or {}
 
@@ -105,6 +107,10 @@ class AuthApi(ABC):
     @abstractmethod
     def set_password(self, user: str, password: str, *, is_new: bool) -> None:
         """Create the user, or replace its password."""
+
+    @abstractmethod
+    def exceeds(self, role: str, prefix: str) -> bool:
+        """Whether the role exists with a permission that `grant` would not give it."""
 
     @abstractmethod
     def grant(self, user: str, role: str, prefix: str) -> None:
@@ -181,10 +187,12 @@ class V2(AuthApi):
         _, read, write = role_of(found)
         return {"read": read, "write": write}
 
+    def exceeds(self, role: str, prefix: str) -> bool:
+        _, read, write = role_of(self._call("GET", f"{ROLES}/{role}", ignore=(404,)))
+        return not {*read, *write}.issubset(_v2_patterns(prefix))
+
     def grant(self, user: str, role: str, prefix: str) -> None:
-        # `/app*` would include `/apple`, and `/app/*` alone excludes the directory itself.
-        path = "/" + prefix.strip("/")
-        wanted = path, path.rstrip("/") + "/*"
+        wanted = _v2_patterns(prefix)
         held = self._patterns(role)
         missing = {kind: [each for each in wanted if each not in held[kind]] for kind in held}
         if any(missing.values()):
@@ -259,9 +267,13 @@ class V3(AuthApi):
             self._call("user/grant", user=user, role=role)
             self._changed(f"granted the role {role} to the user {user}")
 
+    def exceeds(self, role: str, prefix: str) -> bool:
+        held = list_of(self._call("role/get", "not found", role=role), "perm")
+        wanted = _v3_range(prefix).items()
+        return any(text_of(each, field) != value for each in held for field, value in wanted)
+
     def grant(self, user: str, role: str, prefix: str) -> None:
-        end = prefix[:-1] + "0"  # the character after the slash
-        wanted = {"permType": "READWRITE", "key": _base64(prefix), "range_end": _base64(end)}
+        wanted = {"permType": "READWRITE", **_v3_range(prefix)}
         if wanted not in self._permissions(role):
             self._call("role/grant", name=role, perm=wanted)
             self._changed(f"allowed the role {role} to read and write the prefix {prefix}")
@@ -292,6 +304,17 @@ def served_apis(
     if not found:
         raise AdminError("the endpoints serve neither v2 nor v3; check --endpoints")
     return found
+
+
+def _v2_patterns(prefix: str) -> tuple[str, str]:
+    # `/app*` would include `/apple`, and `/app/*` alone excludes the directory itself.
+    path = "/" + prefix.strip("/")
+    return path, path.rstrip("/") + "/*"
+
+
+def _v3_range(prefix: str) -> dict[str, str]:
+    end = prefix[:-1] + "0"  # the character after the slash
+    return {"key": _base64(prefix), "range_end": _base64(end)}
 
 
 def _base64(key: str) -> str:

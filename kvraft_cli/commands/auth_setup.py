@@ -65,6 +65,12 @@ def grant(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
         administrator, _, admin_password = (context.credentials() or "").partition(":")
         apis = served_apis(context.anonymous_api(), progress, context.warn)
         _log_in(apis, administrator, admin_password)
+        role = _role_for(prefix)
+        if wider := _names([api for api in apis if api.exceeds(role, prefix)]):
+            raise AdminError(
+                f"the role {role} has other permissions in {wider}, which {user} would get too; "
+                "move them to another role"
+            )
         existing = [api for api in apis if api.has_user(user)]
         password = require_utf8(_ask(context, user, confirm=not existing), "the password")
         if not password and existing != apis:
@@ -75,12 +81,15 @@ def grant(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
         for api in apis:
             if password and not (api.is_enabled and api in existing):
                 _set_password(api, user, password, progress)
-            api.grant(user, _role_for(prefix), prefix)
+            api.grant(user, role, prefix)
             if password and api.is_enabled:
                 _check_access(api, user, password, prefix)
+        has_guests = any(api.is_enabled and api.can_read(prefix) for api in apis)
     progress(f"User {user} can read and write {prefix} in {_names(apis)}")
     if open_ := _names([api for api in apis if not api.is_enabled]):
         context.warn(f"any client can read and write {open_} keys; run `kvraftctl auth setup`")
+    elif has_guests:
+        context.warn(f"the role guest lets any client read {prefix}; run `kvraftctl auth setup`")
     return SUCCESS
 
 

@@ -11,6 +11,7 @@ import pytest
 
 from kvraft.embedded.sync import SyncNode
 from kvraft.lib.cli.errors import DeadlineExceeded
+from kvraft.lib.cli.http import Transport
 from kvraft.lib.http.message import basic_auth
 from kvraft_cli import main
 from kvraft_cli.session import Session
@@ -254,6 +255,40 @@ def test_grant_keeps_similar_prefixes_apart(protected):
     assert allowed == [False, True, False, False]
     protected.ctl(*ROOT, "auth", "grant", "bare", "a/b", typed=b"s\n")
     assert (protected.v3_put("a/b/k", "bare:s"), protected.v3_put("/a/b/k", "bare:s")) == (200, 403)
+
+
+@pytest.mark.parametrize("api", ["v2", "v3"])
+def test_grant_rejects_an_existing_role_with_other_permissions(server, api):
+    if api == "v2":
+        server.ctl("role", "add", "rw:app")
+        server.ctl("role", "grant", "rw:app", "--path", "/*", "--read")
+    else:
+        server.v3("auth/role/add", name="rw:app")
+        server.v3("auth/role/grant", name="rw:app", perm={"key": "AA==", "range_end": "AA=="})
+    ran = server.ctl("auth", "grant", "web", "/app", typed=b"s\n")
+    assert (ran.code, ran.out) == (1, "")
+    assert f"the role rw:app has other permissions in {api}, which web" in ran.err
+    assert server.ctl("user", "list").out == ""
+
+
+def test_grant_warns_if_guests_can_read_the_prefix(start):
+    server = start()
+    server.enable_v2()
+    ran = server.ctl(*ROOT, "auth", "grant", "web", "/app", typed=b"s\n")
+    warning = "warning: the role guest lets any client read /app/; run `kvraftctl auth setup`\n"
+    assert (ran.code, ran.err) == (0, warning)
+
+
+def test_setting_a_password_may_outlast_the_header_timeout(server, monkeypatch):
+    exchange = Transport.exchange
+
+    def hash_slowly(transport, method, url, **options):
+        if b'"password"' in (options.get("body") or b"") and options["header_timeout_s"]:
+            raise DeadlineExceeded
+        return exchange(transport, method, url, **options)
+
+    monkeypatch.setattr(Transport, "exchange", hash_slowly)
+    assert server.ctl(*ROOT, "auth", "setup").out.endswith(DONE)
 
 
 def test_grant_before_setup_warns_and_takes_effect_later(server):
