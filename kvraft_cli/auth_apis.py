@@ -291,16 +291,22 @@ def served_apis(
     session: Session, report: Callable[[str], None], warn: Callable[[str], None]
 ) -> list[AuthApi]:
     """Return the APIs that the cluster serves; `report` receives their changes."""
-    v2, v3 = V2(session, report), V3(session, report)
-    found: list[AuthApi] = [api for api in (v2, v3) if api.detect()]
-    # Each member decides whether it serves the v2 keys.
-    for endpoint in () if v2 in found else session.endpoints:
-        v2 = V2(session.only(endpoint), report)
-        try:
-            if v2.detect():
-                return [v2, *found]
-        except RequestError:
-            warn(f"cannot check whether {endpoint} serves v2; repeat the command once it responds")
+
+    def find(kind: type[V2 | V3]) -> AuthApi | None:
+        if (api := kind(session, report)).detect():
+            return api
+        for endpoint in session.endpoints:  # each member decides which APIs it serves
+            try:
+                if (api := kind(session.only(endpoint), report)).detect():
+                    return api
+            except RequestError:
+                warn(
+                    f"cannot check whether {endpoint} serves {kind.name}; "
+                    "repeat the command once it responds"
+                )
+        return None
+
+    found = [api for api in (find(V2), find(V3)) if api]
     if not found:
         raise AdminError("the endpoints serve neither v2 nor v3; check --endpoints")
     return found

@@ -120,6 +120,14 @@ def test_setup_without_v3_protects_v2(start):
     assert (server.v2("GET", "/"), server.v2("GET", "/", "root:pw")) == (401, 200)
 
 
+def test_setup_protects_v3_if_only_a_later_endpoint_serves_it(start, server, monkeypatch):
+    monkeypatch.setattr("kvraft_cli.session.shuffled", list)
+    endpoints = f"{start().url},{server.url}"
+    ran = kvraftctl("--no-sync", "--endpoints", endpoints, *PATIENT, *ROOT, "auth", "setup")
+    assert ran.out.endswith(DONE)
+    assert "v3" not in server.writable("/k")
+
+
 @pytest.mark.parametrize(
     ("variables", "words", "typed"),
     [
