@@ -33,6 +33,7 @@ BROKEN_SUFFIX: Final = ".broken"  # a corrupt file, kept for inspection and neve
 DIRECTORY_MODE: Final = 0o700
 FILE_MODE: Final = 0o600
 
+_WRITE_BYTES: Final = 1 << 20  # copied at once, so that a large file needs no second copy
 _MAX_ZERO_BYTES: Final = 512 << 10  # written at once; a longer extension begins with a hole
 _ZERO_PAGE: Final = bytes(4096)
 _NO_SPACE: Final = frozenset((errno.ENOSPC, errno.EDQUOT))
@@ -389,7 +390,12 @@ def write_all(files: Files, handle: int, data: bytes) -> None:
 
 
 def write_atomically(
-    files: Files, directory: str, name: str, data: bytes, *, sync_directory: bool = True
+    files: Files,
+    directory: str,
+    name: str,
+    data: bytes | memoryview,
+    *,
+    sync_directory: bool = True,
 ) -> int:
     """Write a file atomically and durably; returns it open for appending.
 
@@ -402,7 +408,8 @@ def write_atomically(
     handle = -1
     try:
         handle = files.create(temporary)
-        write_all(files, handle, data)
+        for start in range(0, len(data), _WRITE_BYTES):
+            write_all(files, handle, bytes(data[start : start + _WRITE_BYTES]))
         files.sync(handle)
         files.rename(temporary, path)
         if sync_directory:

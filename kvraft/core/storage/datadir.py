@@ -629,7 +629,7 @@ def _repair(files: Files, paths: Paths, plan: recover.RecoveryPlan, segment_byte
     replaced last.
     """
     last = plan.last
-    valid = last.data[: last.scan.end]
+    valid = memoryview(last.data)[: last.scan.end]  # a copy would add a third to the peak memory
     file_name = last.name.file_name()
     if plan.torn:
         files.close(write_atomically(files, paths.wal, file_name + BROKEN_SUFFIX, last.data))

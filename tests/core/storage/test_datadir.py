@@ -6,6 +6,7 @@ import errno
 import itertools
 import os
 import random
+import tracemalloc
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -632,3 +633,23 @@ def test_unreadable_start_number_raises_corrupt() -> None:
     files.close(handle)
     with pytest.raises(Corrupt, match="not a number"):
         next_start(files, "/data", 1000)
+
+
+@pytest.mark.ci
+def test_start_holds_only_the_last_segment_and_its_entries(tmp_path) -> None:
+    files, data, size = PosixFiles(), str(tmp_path), 8_000_000
+    storage = Storage.create(files, data, IDENTITY, FIRST, STATE)
+    for index in range(FIRST[-1].index + 1, FIRST[-1].index + 9):
+        storage.save(None, [Entry(STATE.term, index, 0, bytes(size // 8))], True)
+    storage.close()
+    (segment,) = tmp_path.glob("member/wal/*.wal")
+    os.truncate(segment, size + 100_000)  # preallocated, as after a crash
+    tracemalloc.start()
+    try:
+        storage, recovered = Storage.open(files, data)
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    storage.close()
+    assert len(recovered.entries) == len(FIRST) + 8
+    assert peak < 2.6 * size
