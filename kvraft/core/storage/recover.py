@@ -168,6 +168,7 @@ class _Replay:
         index, term = (0, 0) if snapshot is None else (snapshot.index, snapshot.term)
         last = min(self.state.commit, self.last_index - 1)
         if last <= max(index, self.base):
+            next(self.take(last), None)  # the snapshot covers them, and they may fill a segment
             return
         if self.evicted is None:
             if self.base > index or (snapshot is not None and not self.contains(snapshot)):

@@ -635,21 +635,49 @@ def test_unreadable_start_number_raises_corrupt() -> None:
         next_start(files, "/data", 1000)
 
 
-@pytest.mark.ci
-def test_start_holds_only_the_last_segment_and_its_entries(tmp_path) -> None:
-    files, data, size = PosixFiles(), str(tmp_path), 8_000_000
-    storage = Storage.create(files, data, IDENTITY, FIRST, STATE)
-    for index in range(FIRST[-1].index + 1, FIRST[-1].index + 9):
-        storage.save(None, [Entry(STATE.term, index, 0, bytes(size // 8))], True)
-    storage.close()
-    (segment,) = tmp_path.glob("member/wal/*.wal")
-    os.truncate(segment, size + 100_000)  # preallocated, as after a crash
+SEGMENT_BYTES = 8_000_000
+
+
+def save_large_entries(storage: Storage, first: int, count: int) -> None:
+    for index in range(first, first + count):
+        entries = [Entry(STATE.term, index, 0, bytes(SEGMENT_BYTES // 16))]
+        storage.save(STATE._replace(commit=index), entries, True)
+
+
+def peak_of_start(directory: Path) -> tuple[float, int]:
+    """Return the peak memory in segments, and the last recovered index."""
     tracemalloc.start()
     try:
-        storage, recovered = Storage.open(files, data)
+        storage, recovered = Storage.open(PosixFiles(), str(directory), evict=True)
         _, peak = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
     storage.close()
-    assert len(recovered.entries) == len(FIRST) + 8
-    assert peak < 2.6 * size
+    return peak / SEGMENT_BYTES, recovered.entries[-1].index
+
+
+@pytest.mark.ci
+def test_start_does_not_copy_a_preallocated_segment_in_memory(tmp_path) -> None:
+    storage = Storage.create(PosixFiles(), str(tmp_path), IDENTITY, FIRST, STATE)
+    save_large_entries(storage, len(FIRST) + 1, 16)
+    storage.close()
+    (segment,) = tmp_path.glob("member/wal/*.wal")
+    os.truncate(segment, SEGMENT_BYTES + 100_000)  # as after a crash
+    peak, last = peak_of_start(tmp_path)
+    assert last == len(FIRST) + 16
+    assert peak < 2.6
+
+
+@pytest.mark.ci
+def test_start_does_not_keep_the_entries_before_the_snapshot(tmp_path) -> None:
+    storage = Storage.create(
+        PosixFiles(), str(tmp_path), IDENTITY, FIRST, STATE, segment_bytes=SEGMENT_BYTES
+    )
+    save_large_entries(storage, len(FIRST) + 1, 15)
+    write_snapshot(storage, SnapshotMeta(len(FIRST) + 15, STATE.term, MEMBERS), [1])
+    save_large_entries(storage, len(FIRST) + 16, 16)
+    storage.close()
+    assert len([*tmp_path.glob("member/wal/*.wal")]) == 2
+    peak, last = peak_of_start(tmp_path)
+    assert last == len(FIRST) + 31
+    assert peak < 2.6
