@@ -55,7 +55,7 @@ export ETCDCTL_CACERT={quote(f"{directory}/admin/ca.pem")}
 export ETCDCTL_CERT={quote(f"{directory}/admin/client.pem")}
 export ETCDCTL_KEY={quote(f"{directory}/admin/client.key")}
 export ETCDCTL_USER=root
-export ETCDCTL_PASSWORD="$(cat {quote(f"{directory}/root.password")})"
+export ETCDCTL_PASSWORD="$(tr -d '\\r' <{quote(f"{directory}/root.password")})"
 """
 
 

@@ -110,13 +110,18 @@ def _run(directory: Path, flags: argparse.Namespace) -> int:
         if cluster.encode() != state:
             files[STATE] = cluster.encode()
         _write(directory, files | planned.files)
-    for path in planned.edited:
-        print_error(f"warning: kept the edited file {directory / path}; delete it to regenerate it")
     _report(directory, [*files, *planned.files], is_new=state is None)
     for name in added if state else ():
         print_line(f"{name} will join the running cluster, which requires kvraftctl member add")
     for name in flags.remove:
         print_line(f"removed {name} from the settings; its files remain in {directory / name}")
+    for path, missing in planned.edited.items():
+        print_error(f"warning: kept the edited file {directory / path}; delete it to regenerate it")
+        for line in missing:
+            print_error(f"  it lacks: {line}")
+    if planned.not_issued:
+        paths = ", ".join(str(directory / path) for path in planned.not_issued)
+        raise CallerError(f"did not reissue {paths}; delete or replace each edited certificate")
     return 0
 
 

@@ -12,6 +12,7 @@ Invariants:
 
 from __future__ import annotations
 
+from codecs import BOM_UTF8
 from collections.abc import Callable, Collection, Iterator
 from hashlib import sha256
 from typing import Final, NamedTuple
@@ -48,18 +49,21 @@ class Plan(NamedTuple):
     """The files to write, in order, and the edited files that stay."""
 
     files: dict[str, bytes]
-    edited: list[str]
+    edited: dict[str, list[str]]
+    """For each edited file, the settings that we would write and that it lacks."""
+    not_issued: list[str]
+    """The edited certificates that were due."""
 
 
 def plan(cluster: Cluster, inputs: Inputs, *, renew: bool, added: Collection[str]) -> Plan:
     """Plan the files of the members and clients, and record their digests in `cluster`."""
-    result = Plan({}, [])
+    result = Plan({}, {}, [])
 
     def is_edited(path: str) -> bool:
         found = inputs.read(path)
         edited = found is not None and _digest(found) not in cluster.digests.get(path, ())
         if edited:
-            result.edited.append(path)
+            result.edited[path] = []
         return edited
 
     def write(path: str, data: bytes) -> None:
@@ -73,7 +77,10 @@ def plan(cluster: Cluster, inputs: Inputs, *, renew: bool, added: Collection[str
         path, key_path = f"{certificate.stem}.pem", f"{certificate.stem}.key"
         key = inputs.read(key_path)
         is_due = renew or path.partition("/")[0] in added or None in (key, inputs.read(path))
-        if not is_edited(path) and is_due:
+        if is_edited(path):
+            if is_due:
+                result.not_issued.append(path)
+        elif is_due:
             new_key = inputs.new_key() if key is None else key
             write(path, inputs.issue(certificate, new_key))
             if key is None:  # second, so that an old certificate never remains with a new key
@@ -81,7 +88,15 @@ def plan(cluster: Cluster, inputs: Inputs, *, renew: bool, added: Collection[str
     for path, data in _other_files(cluster, inputs):
         if inputs.read(path) == data or not is_edited(path):
             write(path, data)
+        elif path.endswith((".env", "prometheus.yml")):
+            result.edited[path] = _missing_lines(inputs.read(path) or b"", data)
     return result
+
+
+def _missing_lines(found: bytes, wanted: bytes) -> list[str]:
+    present = {line.strip() for line in _normalize(found).splitlines()}
+    lines = (line.strip() for line in wanted.splitlines() if line and not line.startswith(b"#"))
+    return [line.decode(errors="replace") for line in lines if line not in present]
 
 
 def _client_directories(cluster: Cluster) -> list[str]:
@@ -101,9 +116,9 @@ def _other_files(cluster: Cluster, inputs: Inputs) -> Iterator[tuple[str, bytes]
     for name in cluster.members:
         yield f"{name}/kvraft.env", contents.member_env(cluster, name).encode()
         for ca in CAS:
-            yield f"{name}/tls/{ca}-ca.pem", inputs.ca_certificates[ca]
+            yield f"{name}/tls/{ca}-ca.pem", _normalize(inputs.ca_certificates[ca])
     for directory in _client_directories(cluster):
-        yield f"{directory}/ca.pem", inputs.ca_certificates["clients"]
+        yield f"{directory}/ca.pem", _normalize(inputs.ca_certificates["clients"])
     yield (
         "admin.env",
         contents.admin_env(cluster, inputs.directory).encode(errors="surrogateescape"),
@@ -113,4 +128,9 @@ def _other_files(cluster: Cluster, inputs: Inputs) -> Iterator[tuple[str, bytes]
 
 
 def _digest(data: bytes) -> str:
-    return sha256(data).hexdigest()
+    return sha256(_normalize(data)).hexdigest()
+
+
+def _normalize(data: bytes) -> bytes:
+    """Undo what a transfer through Windows does to a text file, which is not an edit."""
+    return data.removeprefix(BOM_UTF8).replace(b"\r\n", b"\n")

@@ -208,11 +208,46 @@ def test_renewal_replaces_every_certificate_and_nothing_else(site):
 @pytest.mark.parametrize("path", ["a/kvraft.env", "a/tls/peer.pem", "prometheus/alerts.yml"])
 def test_an_edited_file_is_kept_until_it_is_deleted(site, path, capsys):
     (site / path).write_bytes((site / path).read_bytes() + b"# mine\n")
-    for words in (["d=10.0.0.4"], ["--renew"]):
-        assert path not in changes(site, *words)
-        assert f"kept the edited file {site / path}" in capsys.readouterr().err
+    assert path not in changes(site, "d=10.0.0.4")
+    assert f"kept the edited file {site / path}" in capsys.readouterr().err
     (site / path).unlink()
     assert path in changes(site)
+
+
+def test_the_warning_lists_the_settings_that_an_edited_file_lacks(site, capsys):
+    with open(site / "c/kvraft.env", "a") as file:
+        file.write("ETCD_HEARTBEAT_INTERVAL=200\n")
+    assert "c/kvraft.env" not in changes(site, "--replace", MEMBERS[2], "--enable-v3")
+    assert capsys.readouterr().err.splitlines()[1:] == [
+        "  it lacks: ETCD_INITIAL_CLUSTER_STATE=existing",
+        "  it lacks: ETCD_ENABLE_V3=true",
+        "  it lacks: ETCD_AUTO_COMPACTION_RETENTION=1h",
+    ]
+
+
+def test_a_renewal_that_skips_an_edited_certificate_fails(site, capsys):
+    path = site / "a/tls/peer.pem"
+    path.write_bytes(path.read_bytes() + b"# mine\n")
+    before = contents(site)
+    assert init(site, "--renew") == 1
+    assert f"did not reissue {path};" in capsys.readouterr().err
+    assert path.read_bytes() == before["a/tls/peer.pem"]
+    assert (site / "b/tls/peer.pem").read_bytes() != before["b/tls/peer.pem"]
+
+
+def test_windows_line_endings_and_byte_order_marks_are_not_edits(site, capsys):
+    before = contents(site)
+    for path, data in before.items():
+        if data:
+            mark = b"" if path == "root.password" else b"\xef\xbb\xbf"
+            (site / path).write_bytes(mark + data.replace(b"\n", b"\r\n"))
+    assert "a/tls/peer.pem" in changes(site, "--renew")
+    assert capsys.readouterr().err == ""
+    for path in ("a/kvraft.env", "a/tls/members-ca.pem", "admin/ca.pem"):
+        assert (site / path).read_bytes() == before[path]
+    script = '. "$0"; echo "$ETCDCTL_PASSWORD"'
+    password = subprocess.check_output(["sh", "-c", script, site / "admin.env"])
+    assert password == before["root.password"]
 
 
 def test_a_deleted_key_is_replaced_with_its_certificate(site):
