@@ -70,6 +70,11 @@ class Cluster:
             added.append(name)
             if not is_new and name not in self.joining:
                 self.joining.append(name)
+        if not (is_new or replace) and len(added) > 1:
+            # A joining member's ETCD_INITIAL_CLUSTER must list exactly the registered members.
+            raise CallerError(
+                f"members join one at a time; add and start {added[0]} before you add {added[1]}"
+            )
         hosts = list(self.members.values())
         if shared := [host for host in hosts if hosts.count(host) > 1]:
             raise CallerError(f"two members have the address {shared[0]}; each needs its own")

@@ -314,6 +314,7 @@ def test_mistakes_in_a_later_run_change_nothing(site, capsys):
     before = contents(site.parent)
     for directory, words, message in (
         (site, ["a=10.0.0.9"], "add --replace"),
+        (site, ["d=10.0.0.4", "e=10.0.0.5"], "add and start d before you add e"),
         (site, ["--remove", "a", "--remove", "b", "--remove", "c"], "needs a member"),
         (site.parent, MEMBERS, "is not empty"),
         (site.parent / "typo", ["--renew"], "needs a member"),
