@@ -126,10 +126,10 @@ def _forgets_removals(original: Function, forecast: LeaseForecast, lease_id: int
 
 
 @wraps(RenewalLookahead, "tick")
-def _starts_before_commit(original: Function, lookahead: RenewalLookahead, store: Any) -> None:
+def _starts_before_commit(original: Function, lookahead: RenewalLookahead, *args: Any) -> None:
     core = lookahead._core
     commit, core.commit = core.commit, core.log.last
-    original(lookahead, store)
+    original(lookahead, *args)
     lookahead.work()
     core.commit, lookahead._forecast = commit, None
 
