@@ -29,6 +29,7 @@ try() {
     local folder=$1 build=$2 member url
     shift 2
     "$@" "$folder/kvraft" --version | grep "($build build)"
+    : >"$place/dev.log" # the background job may truncate the previous log too late
     "$@" "$folder/kvraft" dev --nodes 1 --observers 1 --client-port 0 >"$place/dev.log" 2>&1 &
     member=$!
     until grep -q 'curl http' "$place/dev.log"; do
