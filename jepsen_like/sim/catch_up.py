@@ -105,6 +105,13 @@ class CatchUp:
         laggard.kill()
         network.heal()
 
+    def _relays(self, laggard: Source) -> int:
+        """Count the observers between a process and a member; each has a write in transit."""
+        observers, chain = self._cluster.observers, [laggard.number]
+        while chain[-1] in observers and len(chain) <= len(observers):
+            chain.append(observers[chain[-1]].follows())
+        return sum(number in observers for number in chain[1:])
+
     def _check(self, laggard: Source) -> None:
         cluster, world = self._cluster, self._world
         kind = "observer" if laggard.number in cluster.observers else "member"
@@ -118,7 +125,8 @@ class CatchUp:
         laggard.start()
 
         def lag() -> int:
-            return len(cluster.agreed.entries) - laggard.replica.applied_index
+            missing = len(cluster.agreed.entries) - laggard.replica.applied_index
+            return max(0, missing - self._relays(laggard))
 
         def snapshots() -> int:
             return laggard.received_snapshots - before
