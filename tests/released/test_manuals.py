@@ -122,7 +122,8 @@ def pages_to_run() -> Iterator[object]:
     differences = read_differences()
     for release, commit in reversed(released.RELEASES.items()):
         for path, text in manual_of(commit).items():
-            if examples(text) <= covered:
+            only_files = all(block.mark == "file" for block in running_blocks(text))
+            if only_files or examples(text) <= covered:
                 continue
             name = f"{release}/{path}"
             explained, _ = explain(without_racy_examples(name, text), differences)

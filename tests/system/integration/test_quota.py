@@ -9,6 +9,7 @@ from itertools import count
 
 import pytest
 
+from jepsen_like.cluster.members import wait_until
 from kvraft import DidNotHappen, SyncClient
 from tests.system.integration.support import (
     Connection,
@@ -111,7 +112,8 @@ def test_default_quotas_reject_writes_before_memory_runs_out(one, limit, size, v
     assert one.call("GET", "/v2/admin/backup").status == 200
     one.kill()
     start(one, *flags)
-    assert len(value_of(one, "0")) == size
+    # A request times out while a busy machine replays the log.
+    assert len(wait_until("the log is replayed", lambda: value_of(one, "0"))) == size
     assert one.call("GET", "/health").status == 503
     assert one.call("DELETE", "/v2/keys/0").status == 200
 
