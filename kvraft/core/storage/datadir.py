@@ -25,7 +25,7 @@ Invariants:
   - A snapshot is durable, and then recorded in the log, before anything older is removed; two
     snapshots are kept, and the log from the older one on.
   - Nothing is repaired or removed before the whole state has been read and validated. Only the
-    copy of the last segment, which has the same records, may precede the reading of the snapshot.
+    copy of the last segment, which has the same bytes, may precede the reading of the snapshot.
 """
 
 from __future__ import annotations
@@ -326,6 +326,9 @@ class Storage:
             verify = verify or files.exists(paths.marker)
             plan = recover.recover(files, paths.wal, paths.snap, evict=evict, verify=verify)
             log = _repair(files, paths, plan, segment_bytes)
+        if not (verify or plan.torn):
+            with suppress(OSError):  # keep the preallocated zeros: the start may still be refused
+                files.extend_to(log.handle, len(plan.last.data))
         return cls(files, paths, locks, log), recovered(plan)
 
     def save(self, hard_state: HardState | None, entries: Sequence[Entry], sync: bool) -> None:

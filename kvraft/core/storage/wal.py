@@ -436,7 +436,8 @@ class Wal:
         finally:
             if not self._failure_reason:
                 self._failure_reason = f"{self.path}: closed"
-                self._truncate_preallocation()
+                if self._preallocated_bytes or self._pending_steps:  # else it has added no tail
+                    self._truncate_preallocation()
             handle, self._handle = self._handle, -1
             self._files.close(handle)
 

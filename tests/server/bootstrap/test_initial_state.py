@@ -192,14 +192,14 @@ async def test_corrupt_snapshot_is_replaced_by_the_older_one(position):
     assert len(notes) == 1
 
 
-@pytest.mark.parametrize("repair", ["none", "torn tail", "orphan", "marker"])
+@pytest.mark.parametrize("repair", ["none", "preallocation", "torn tail", "orphan", "marker"])
 async def test_nothing_is_repaired_without_an_intact_snapshot(repair):
     disk, snapshots = _disk_with_snapshots()
     for path in snapshots:
         disk.flip(path, -1)
-    if repair == "torn tail":
+    if tail := {"preallocation": bytes(5000), "torn tail": b"kvR"}.get(repair):
         last = disk.paths(WAL, ".wal")[-1]
-        disk.put(last, disk.contents(last) + b"kvR")
+        disk.put(last, disk.contents(last) + tail)
     elif repair != "none":
         disk.put(
             f"{SNAP}/{1:016x}-{9:016x}.snap" if repair == "orphan" else f"{DATA}/incomplete", b""
