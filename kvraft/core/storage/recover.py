@@ -155,12 +155,17 @@ class _Replay:
         self.evicted = None
         self.state = adopted_state(self.state, meta)
 
-    def take(self, last: int) -> Iterator[list[Entry]]:
-        """Remove the entries up to index `last`, and yield them unless there are none."""
+    def remove(self, last: int) -> list[Entry]:
+        """Remove and return the entries up to index `last`."""
         taken = self.entries[: max(0, last - self.base)]
         if taken:
             del self.entries[: len(taken)]
             self.base, self.base_term = taken[-1].index, taken[-1].term
+        return taken
+
+    def take(self, last: int) -> Iterator[list[Entry]]:
+        """As `remove`, but yield the entries as one batch, unless there are none."""
+        if taken := self.remove(last):
             yield taken
 
     def evict(self, snapshot: SnapshotMeta | None) -> None:
@@ -168,7 +173,7 @@ class _Replay:
         index, term = (0, 0) if snapshot is None else (snapshot.index, snapshot.term)
         last = min(self.state.commit, self.last_index - 1)
         if last <= max(index, self.base):
-            next(self.take(last), None)  # the snapshot covers them, and they may fill a segment
+            self.remove(last)  # the snapshot covers them, and they may fill a segment
             return
         if self.evicted is None:
             if self.base > index or (snapshot is not None and not self.contains(snapshot)):
@@ -179,8 +184,7 @@ class _Replay:
         configs += [entry for entry in batch if entry.kind == EntryKind.CONFIG]
         log.append_durable(batch)
         log.evict(last)
-        del self.entries[: last - self.base]
-        self.base, self.base_term = last, batch[-1].term
+        self.remove(last)
 
 
 def recover(
