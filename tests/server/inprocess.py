@@ -168,9 +168,18 @@ class Cluster:
         self.members = [Running(self, name) for name in self.urls]
 
     async def leader(self) -> Running:
-        """Wait for a leader, and return it."""
-        await until(lambda: any(member.leads for member in self.members))
-        return next(member for member in self.members if member.leads)
+        """Wait for a leader that has committed in the highest term, and return it.
+
+        On a busy machine the initial campaigns overlap, and a later one deposes the first winner.
+        """
+
+        def is_established(member: Running) -> bool:
+            core = member.replica.core
+            term = max(other.replica.core.term for other in self.members)
+            return member.leads and core.log.term_at(core.commit) == term
+
+        await until(lambda: any(map(is_established, self.members)))
+        return next(filter(is_established, self.members))
 
     def others(self, member: Running) -> list[Running]:
         return [other for other in self.members if other is not member]
