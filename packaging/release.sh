@@ -3,11 +3,12 @@
 #
 # Each wheel is installed into an empty environment, where a member must accept a write and an
 # observer must return it. The Debian package gets the same smoke test.
-set -euo pipefail
+set -Eeuo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 place=$(mktemp -d)
-trap 'rm -rf "$place"' EXIT
+trap 'jobs -p | xargs -r kill; rm -rf "$place"' EXIT
+trap 'echo "$0: line $LINENO failed with status $?: $BASH_COMMAND" >&2' ERR
 export PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_QUIET=1
 export PIP_CONSTRAINT=$PWD/constraints.txt PIP_BUILD_CONSTRAINT=$PWD/constraints.txt
 
