@@ -19,6 +19,7 @@ and the grace period, and keep no lease alive. For a lease of 10 s:
 from __future__ import annotations
 
 from bisect import bisect_left, insort
+from itertools import islice
 from typing import Final, NamedTuple
 
 from kvraft.lib.protobuf import new_message
@@ -27,7 +28,6 @@ MAX_TTL_S: Final = 9_000_000_000  # as etcd
 RECONNECT_GRACE_NS: Final = 1_000_000_000  # added to a restarted TTL: the default election timeout
 
 _NS: Final = 1_000_000_000
-_ID_OFFSET: Final = 1 << 63  # ids are signed
 _RESTARTED: Final = -1  # as a lease's epoch: leader changes have extended it since its renewal
 
 
@@ -40,9 +40,42 @@ class Lease(NamedTuple):
     epoch: int  # `LeaseClock.epoch` at the last renewal, or _RESTARTED
 
 
-def _rank(lease: Lease) -> int:
-    """Order by deadline, then by id. Numbers compare several times faster than tuples."""
-    return (lease.deadline_ns << 64) + _ID_OFFSET + lease.id
+class _DeadlineIndex:
+    """Lease ids by deadline. The renewals of a batch share one, so most of them need no search."""
+
+    def __init__(self) -> None:
+        self._deadlines: list[int] = []  # ascending
+        self._ids: dict[int, int | dict[int, None]] = {}  # a single id needs no table
+
+    def add(self, deadline_ns: int, lease_id: int) -> None:
+        ids = self._ids.get(deadline_ns)
+        if ids is None:
+            self._ids[deadline_ns] = lease_id
+            insort(self._deadlines, deadline_ns)
+        elif isinstance(ids, int):
+            self._ids[deadline_ns] = {ids: None, lease_id: None}
+        else:
+            ids[lease_id] = None
+
+    def remove(self, deadline_ns: int, lease_id: int) -> None:
+        ids = self._ids[deadline_ns]
+        if isinstance(ids, int):
+            del self._ids[deadline_ns], self._deadlines[bisect_left(self._deadlines, deadline_ns)]
+            return
+        del ids[lease_id]
+        if len(ids) == 1:
+            self._ids[deadline_ns] = next(iter(ids))
+        elif len(ids) in (4, 32, 256):  # a table does not shrink by itself
+            self._ids[deadline_ns] = dict(ids)
+
+    def due(self, now_ns: int, count: int) -> list[int]:
+        due: list[int] = []
+        for deadline_ns in self._deadlines:
+            if deadline_ns > now_ns or len(due) == count:
+                break
+            ids = self._ids[deadline_ns]
+            due += [ids] if isinstance(ids, int) else sorted(islice(ids, count - len(due)))
+        return due
 
 
 class LeaseClock(NamedTuple):
@@ -60,7 +93,7 @@ class Leases:
     def __init__(self, clock: LeaseClock) -> None:
         self.clock = clock
         self.by_id: dict[int, Lease] = {}
-        self._by_deadline: list[int] = []  # the `_rank` of each lease
+        self._by_deadline = _DeadlineIndex()
         self.grants = self.renewals = self.revocations = 0  # applied here; only for metrics
 
     def advance(self, log_ns: int) -> None:
@@ -95,16 +128,17 @@ class Leases:
 
     def put(self, lease: Lease) -> None:
         """Add a lease, or replace the one with its id."""
-        old, ordered = self.by_id.get(lease.id), self._by_deadline
+        lease_id = lease.id
+        old = self.by_id.get(lease_id)
         if old is not None:
-            del ordered[bisect_left(ordered, _rank(old))]
-        self.by_id[lease.id] = lease
-        insort(ordered, _rank(lease))
+            self._by_deadline.remove(old.deadline_ns, lease_id)
+        self.by_id[lease_id] = lease
+        self._by_deadline.add(lease.deadline_ns, lease_id)
 
     def remove(self, lease_id: int) -> None:
         """Remove a lease, which must exist; the caller deletes its keys."""
         self.revocations += 1
-        del self._by_deadline[bisect_left(self._by_deadline, _rank(self.by_id.pop(lease_id)))]
+        self._by_deadline.remove(self.by_id.pop(lease_id).deadline_ns, lease_id)
 
     def remaining_s(self, lease: Lease, log_ns: int) -> int:
         """Return the whole seconds until a lease expires, at this estimate of log time."""
@@ -112,8 +146,7 @@ class Leases:
 
     def due(self, log_ns: int, count: int) -> list[int]:
         """Return up to `count` ids for which `check_expiry` has work at this log time."""
-        end = bisect_left(self._by_deadline, (self._now_ns(log_ns) + 1) << 64)
-        return [rank % (1 << 64) - _ID_OFFSET for rank in self._by_deadline[: min(end, count)]]
+        return self._by_deadline.due(self._now_ns(log_ns), count)
 
     def check_expiry(self, lease_id: int) -> bool:
         """True if the lease has expired. If only a leader change has saved it, it is restarted."""
