@@ -188,9 +188,9 @@ class TlsTransport(asyncio.Protocol):
         if self._output_ended or self._tcp.is_closing():
             return
         records: list[bytes] = []
-        start = 0
+        start, view = 0, memoryview(data) if len(data) > RECORD_BYTES else data
         while start < len(data):
-            start += self._tls.write(data[start : start + RECORD_BYTES])
+            start += self._tls.write(view[start : start + RECORD_BYTES])
             records.append(self._outgoing.read())
         self._tcp.write(b"".join(records))
 
