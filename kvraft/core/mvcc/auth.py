@@ -76,9 +76,11 @@ class KeyRanges:
 
     def reach(self, key: bytes) -> bytes | None:
         """Return the first key from `key` on that is not covered; None if all are."""
-        position = bisect_right(self._starts, key)
+        starts = self._starts
+        # Most roles have one interval, and a comparison costs much less than a search.
+        position = len(starts) if starts and starts[-1] <= key else bisect_right(starts, key)
         end = self._ends[position - 1] if position else key
-        return None if end is None else max(key, end)
+        return end if end is None or end > key else key
 
 
 class _RoleRanges:

@@ -23,7 +23,7 @@ from kvraft.core.mvcc.messages import (
 
 
 class Rights:
-    """What one caller may do now; it must not be kept across a change of the store."""
+    """What one caller may do now; it must not be kept across a change of users or roles."""
 
     def __init__(self, auth: AuthStore, keyspace: KeySpace, caller: Caller) -> None:
         """Raises RpcError if auth is enabled and the caller is not a user."""

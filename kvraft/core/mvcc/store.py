@@ -71,6 +71,7 @@ class MvccStore:
         self._unfinished: Steps[None] | None = None  # the rest of a partly applied command
         self._response: Message | RpcError | None = None  # left by `_execute` for `apply`
         self._renewal = RenewalTemplate(Command())  # of the last one: they come in batches
+        self._renewal_rights: Rights | None = None  # of its caller, until any other command
         self._header = header_at(0)  # of its response
         self._replaced: list[KeySpace] = []  # key spaces that a snapshot replaced, until freed
 
@@ -98,8 +99,11 @@ class MvccStore:
                 lease_id = self._renewal.lease_id(payload)
                 if lease_id and not self._meter.spend(RENEWAL_COST_US):
                     if self.auth.is_enabled:
-                        self.rights(self._renewal.caller).require_lease(messages.WRITE, lease_id)
+                        if self._renewal_rights is None:
+                            self._renewal_rights = self.rights(self._renewal.caller)
+                        self._renewal_rights.require_lease(messages.WRITE, lease_id)
                     return self._renew(lease_id, responds)
+                self._renewal_rights = None
                 steps = self._execute(payload, responds)
                 if lease_id:  # the slice is used up
                     self._unfinished = steps

@@ -1,4 +1,4 @@
-"""Encodes the two messages that come in thousands from templates, instead of field by field.
+"""Encodes the messages that come in thousands from templates, instead of field by field.
 
 Invariant: the bytes are those of `lib.protobuf` and `lib.protobuf_json`. What does not fit a
 template, such as a tombstone or a negative lease ID, is left to them.
@@ -10,7 +10,14 @@ from binascii import b2a_base64
 from collections.abc import Sequence
 from typing import Final
 
-from kvraft.core.mvcc.messages import ANONYMOUS, Command, KeysOnly, KeyValue, LeaseRef
+from kvraft.core.mvcc.messages import (
+    ANONYMOUS,
+    Command,
+    KeysOnly,
+    KeyValue,
+    LeaseRef,
+    LeaseResponse,
+)
 from kvraft.lib import protobuf
 from kvraft.lib.protobuf import varint
 
@@ -28,7 +35,7 @@ class RecordTemplate(protobuf.ListTemplate):
         run: list[bytes] = []
         if not isinstance(records, list):
             return run
-        for position in range(at, min(len(records), at + protobuf.RUN_ITEMS)):
+        for position in range(at, _end_of_run(records, at, room, has_values)):
             record: KeyValue = records[position]
             key, value = record.key, record.value if has_values else b""
             if len(key) + len(value) >= room:
@@ -44,6 +51,20 @@ class RecordTemplate(protobuf.ListTemplate):
             run.append(data)
             room -= len(data)
         return run
+
+
+def _end_of_run(records: list[KeyValue], at: int, room: int, has_values: bool) -> int:
+    """Return the position from which no record can fit.
+
+    Records are scattered in memory. In so short a loop the CPU overlaps their cache misses, which
+    the encoder would otherwise wait for one by one.
+    """
+    end = min(len(records), at + protobuf.RUN_ITEMS)
+    while at < end and room > 0:
+        record = records[at]
+        room -= len(record.key) + (len(record.value) if has_values else 0)
+        at += 1
+    return at
 
 
 def _as_field(
@@ -88,24 +109,38 @@ class RenewalTemplate:
 
     def encode(self, request: LeaseRef) -> bytes:
         """Return the command that has this request as `keep_alive`."""
-        data = b"\x08" + varint(request.id) if request.id > 0 else protobuf.encode(request)
+        return self.wrap(protobuf.encode(request))
+
+    def wrap(self, data: bytes) -> bytes:
+        """As `encode`, for a request that is already encoded."""
         return b"%b%b%b%b" % (self._start, varint(len(data)), data, self._end)
 
     def lease_id(self, payload: bytes) -> int:
         """Return the positive ID that a command renews; 0 if it does not fit this template."""
-        at, end = len(self._start) + 2, len(payload) - len(self._end)
-        if not (
-            0 < end - at <= _MAX_ID_BYTES
+        at, end = len(self._start) + 1, len(payload) - len(self._end)
+        fits = (
+            at < end
+            and payload[at - 1] == end - at
             and payload.startswith(self._start)
             and payload.endswith(self._end)
-            and payload[at - 2] == end - at + 1
-            and payload[at - 1] == 0x08
-            and payload[end - 1] < 0x80
-        ):
+        )
+        return lease_id_in(payload, at, end) if fits else 0
+
+
+def lease_id_in(data: bytes, at: int, end: int) -> int:
+    """Return the ID of the `LeaseRef` at these positions; 0 unless it has only a positive ID."""
+    if not (1 < end - at <= 1 + _MAX_ID_BYTES and data[at] == 0x08 and 0 < data[end - 1] < 0x80):
+        return 0
+    lease_id = data[end - 1]
+    for position in range(end - 2, at, -1):
+        if data[position] < 0x80:
             return 0
-        lease_id = payload[end - 1]
-        for position in range(end - 2, at - 1, -1):
-            if payload[position] < 0x80:
-                return 0
-            lease_id = lease_id << 7 | payload[position] & 0x7F
-        return lease_id
+        lease_id = lease_id << 7 | data[position] & 0x7F
+    return lease_id
+
+
+def lease_fields(response: LeaseResponse) -> bytes | None:
+    """Encode the fields after the header, as `protobuf.encode_if_small`."""
+    if response.id <= 0 or response.ttl <= 0:
+        return protobuf.encode_if_small(response, 1)
+    return b"\x10%b\x18%b" % (varint(response.id), varint(response.ttl))

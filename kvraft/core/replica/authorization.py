@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.core.auth.model import RECORDS
 from kvraft.core.auth.permission import RECORD_BITS, V3_AUTH_BIT, record_bit
+from kvraft.core.replica import v3_entries
 from kvraft.core.store.request import Op, decode_request, op_of, v3_command_offset
 
 if TYPE_CHECKING:
@@ -119,7 +120,7 @@ def may_change_auth(payload: bytes) -> bool:
 
 
 def _changes_v3_auth(payload: bytes) -> bool:
-    if _IS_ABOUT_AUTH(payload, v3_command_offset(payload)) is None:
+    if v3_entries.is_timed(payload) or _IS_ABOUT_AUTH(payload, v3_command_offset(payload)) is None:
         return False
     from kvraft.core.mvcc.messages import Command  # only clusters with v3 load these
     from kvraft.lib import protobuf

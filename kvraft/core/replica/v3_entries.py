@@ -39,9 +39,14 @@ def short_command(data: bytes) -> bytes | None:
         and data[_COMMAND_AT - 1] == end - _COMMAND_AT
         and data[10:14] == _AFTER_ID
         and data.startswith(_START)
-        and data[end:] in (_TIMED_END, _UNTIMED_END)
+        and (is_timed(data) or data.endswith(_UNTIMED_END))
     )
     return data[_COMMAND_AT:end] if is_short else None
+
+
+def is_timed(data: bytes) -> bool:
+    """True if the payload of a v3 entry starts a TTL: that of a lease or a token."""
+    return data.endswith(_TIMED_END)
 
 
 def request_id(data: bytes) -> int:

@@ -25,12 +25,14 @@ from kvraft.core.mvcc.messages import (
     ANONYMOUS,
     Caller,
     EmptyResponse,
+    LeaseResponse,
     ResponseHeader,
     TxnRequest,
     WatchResponse,
     header_at,
 )
 from kvraft.core.mvcc.slices import Steps, advance, collect
+from kvraft.core.mvcc.templates import lease_fields
 from kvraft.core.replica import replica as causes
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.lib import protobuf, protobuf_json
@@ -55,6 +57,8 @@ MAX_ENABLE_WAIT_S: Final = 4.0  # for members that have not started; etcdctl giv
 START_POLL_S: Final = 0.002  # while calls wait for the start, for at most the request timeout
 
 _UNKNOWN_TOKEN: Final = Caller("", password_revision=-1)  # no user has it, so checks fail
+
+_SHORT_PREFIXES: Final = [size.to_bytes(5, "big") for size in range(256)]
 
 T = TypeVar("T")
 
@@ -151,7 +155,10 @@ class Backend:
         is_watch = type(response) is WatchResponse
         if is_watch and response == last.watch_response:
             return last.watch_message
-        rest = _encode_fields(response, 1, is_binary)
+        if is_binary and type(response) is LeaseResponse:
+            rest = lease_fields(response)
+        else:
+            rest = _encode_fields(response, 1, is_binary)
         if rest is None:
             message = b""
         elif is_binary:
@@ -341,7 +348,7 @@ def is_shared(response: protobuf.Message) -> bool:
 
 def message_prefix(size: int) -> bytes:
     """Return what precedes a gRPC message: a flag that it is not compressed, and its size."""
-    return size.to_bytes(5, "big")
+    return _SHORT_PREFIXES[size] if size < len(_SHORT_PREFIXES) else size.to_bytes(5, "big")
 
 
 def complete(future: asyncio.Future[T], outcome: T) -> None:

@@ -227,6 +227,13 @@ class Call:
         """Return the user that the client's certificate names; empty if that does not count."""
         return ""
 
+    def take_lease_refs(self, limit: int) -> list[bytes]:
+        """Consume a run of valid `LeaseRef` messages, and return them undecoded.
+
+        The run may end before any request, even the first; `_take_request` then takes that one.
+        """
+        return []
+
     def _may_have_request(self) -> bool:
         """False if `_take_request` has nothing to do."""
         return True

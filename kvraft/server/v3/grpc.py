@@ -7,6 +7,7 @@ from typing import Final
 
 from kvraft.core.mvcc.errors import TOO_MANY_REQUESTS, Code, RpcError
 from kvraft.core.mvcc.slices import Steps
+from kvraft.core.mvcc.templates import lease_id_in
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.lib import protobuf
 from kvraft.lib.protobuf import Message
@@ -140,8 +141,22 @@ class GrpcCall(Call):
             raise RpcError(Code.INTERNAL, "grpc: the last message is truncated")
         return None
 
-    def _take_message(self, size: int, *, is_compressed: bool) -> Message | LongRequest:
-        data = self._input[self._at + _PREFIX_BYTES : self._at + size]
+    def take_lease_refs(self, limit: int) -> list[bytes]:
+        messages: list[bytes] = []
+        buffer, at = self._input, self._at
+        while len(messages) < limit and at + _PREFIX_BYTES < len(buffer):
+            is_short = not (buffer[at] or buffer[at + 1] or buffer[at + 2] or buffer[at + 3])
+            start = at + _PREFIX_BYTES
+            end = start + buffer[at + 4]
+            if not (is_short and end <= len(buffer) and lease_id_in(buffer, start, end)):
+                break
+            messages.append(buffer[start:end])
+            at = end
+        if messages:
+            self._consume(at - self._at)
+        return messages
+
+    def _consume(self, size: int) -> None:
         self._at += size
         if 2 * self._at >= len(self._input):  # consumed input is not counted, so keep little
             self._input, self._at = self._input[self._at :], 0
@@ -149,6 +164,10 @@ class GrpcCall(Call):
         self.method.metrics.received_bytes += size
         self._has_request = True
         self._last_input_s = self.backend.port.now_s
+
+    def _take_message(self, size: int, *, is_compressed: bool) -> Message | LongRequest:
+        data = self._input[self._at + _PREFIX_BYTES : self._at + size]
+        self._consume(size)
         if is_compressed:
             data = decompress(self._encoding, data, self.backend.max_message_bytes)
             if not self._stream.has_room_for(len(data)):

@@ -120,13 +120,13 @@ class KvReads:
 
 
 class _Renewal:
-    """A proposed renewal; cheaper than a future."""
+    """A proposed renewal, and its callback; cheaper than a future or a bound method."""
 
     def __init__(self, call: Call) -> None:
         self.outcome: Outcome | None = None
         self._call = call
 
-    def complete(self, outcome: Outcome) -> None:
+    def __call__(self, outcome: Outcome) -> None:
         self.outcome = outcome
         self._call.wake()
 
@@ -211,13 +211,18 @@ class KvWrites:
             if template is None:  # renewals need no quota; with a constant one, they all look alike
                 command = backend.command(call.caller)
                 template = RenewalTemplate(command._replace(quota_bytes=backend.config.quota_bytes))
-            renewal = _Renewal(call)
-            backend.submit_encoded(template.encode(request), renewal.complete, timed=True)
-            renewals.append(renewal)
+            renewals.append(self._renew(template.encode(request), call))
+            for data in call.take_lease_refs(MAX_PIPELINED_RENEWALS - len(renewals)):
+                renewals.append(self._renew(template.wrap(data), call))
             if budget.full or len(renewals) == MAX_PIPELINED_RENEWALS:
                 break
         budget.spend(RENEWAL_COST_US * len(renewals))
         return renewals
+
+    def _renew(self, command: bytes, call: Call) -> _Renewal:
+        renewal = _Renewal(call)
+        self._backend.submit_encoded(command, renewal, timed=True)
+        return renewal
 
 
 def _has_succeeded(renewal: _Renewal) -> bool:

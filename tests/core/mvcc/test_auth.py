@@ -210,3 +210,11 @@ def test_each_renewal_of_a_batch_is_authorized(store):
     assert command(store, caller=APP, keep_alive=m.LeaseRef(99)).ttl == 0
     assert command(store, caller=APP, keep_alive=m.LeaseRef(1)) == DENIED
     assert store.leases.renewals == 100
+
+
+def test_a_revoked_role_ends_a_run_of_renewals():
+    store = protected([(m.WRITE, b"secret")])
+    for _ in range(3):
+        assert command(store, caller=APP, keep_alive=m.LeaseRef(1)).ttl == 60
+    change(store, m.USER_REVOKE_ROLE, "app", "0")
+    assert command(store, caller=APP, keep_alive=m.LeaseRef(1)) == DENIED

@@ -9,9 +9,17 @@ from typing import NamedTuple
 
 import pytest
 
-from kvraft.core.mvcc.messages import Caller, Command, KeysOnly, KeyValue, LeaseRef, RangeResponse
+from kvraft.core.mvcc.messages import (
+    Caller,
+    Command,
+    KeysOnly,
+    KeyValue,
+    LeaseRef,
+    LeaseResponse,
+    RangeResponse,
+)
 from kvraft.core.mvcc.slices import finish
-from kvraft.core.mvcc.templates import RenewalTemplate
+from kvraft.core.mvcc.templates import RenewalTemplate, lease_fields
 from kvraft.lib import protobuf, protobuf_json
 
 
@@ -84,3 +92,10 @@ def test_renewals_are_encoded_and_decoded_as_without_a_template(seed):
         if lease_id := template.lease_id(other):
             expected = command._replace(keep_alive=LeaseRef(lease_id))
             assert protobuf.decode(Command, other, 99) == expected
+
+
+def test_lease_responses_are_encoded_as_without_a_template():
+    random = Random(0)
+    for _ in range(300):
+        response = LeaseResponse(None, draw_number(random), draw_number(random))
+        assert lease_fields(response) == protobuf.encode(response)

@@ -3,6 +3,7 @@
 import asyncio
 import gzip
 import zlib
+from random import Random
 
 import pytest
 import pytest_asyncio
@@ -181,6 +182,27 @@ async def test_messages_are_reassembled_across_data_frames(server):
     client.send_only(*frames.data(stream, b"", h2.END_STREAM))
     assert await client.status(stream) == OK
     assert [each.id for each in client.messages(stream, mvcc.LeaseResponse)] == [1, 2, 3]
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("seed", range(3))
+async def test_pipelined_renewals_of_any_encoding_get_their_responses_in_order(server, seed):
+    random, client = Random(seed), server.connect(Client)
+    unusual = [b"", b"\x08\x81\x00", b"\x08\x01\x08\x02", b"\x08\x01\x12\xfd\x01" + bytes(253)]
+    unusual.append(protobuf.encode(mvcc.LeaseRef(-5)))
+    ids = [random.getrandbits(random.randrange(64)) for _ in range(600)]
+    requests = [protobuf.encode(mvcc.LeaseRef(number)) for number in ids] + unusual
+    random.shuffle(requests)
+    body, stream = b"".join(map(framed, requests)), client.open(KEEP_ALIVE, b"", 0)
+    while body:
+        size = random.choice([1, 7, 100, 4000])
+        client.send_only(*frames.data(stream, body[:size]))
+        body = body[size:]
+        await asyncio.sleep(0)
+    client.send_only(*frames.data(stream, b"", h2.END_STREAM))
+    assert await client.status(stream) == OK
+    expected = [protobuf.decode(mvcc.LeaseRef, request, 9).id for request in requests]
+    assert [each.id for each in client.messages(stream, mvcc.LeaseResponse)] == expected
 
 
 @pytest.mark.ci
