@@ -52,7 +52,7 @@ class RenewalLookahead:
         core = self._core
         is_stalled = core.commit == self._last_commit and core.is_behind_in_writing()
         self._stalled_ticks = self._stalled_ticks + 1 if is_stalled else 0
-        if self._stalled_ticks >= core.settings.election_ticks and store.v3 is not None:
+        if self.is_cut_off() and store.v3 is not None:
             self._fail_renewals(core.settings.election_ticks * tick_ns)
         lags = core.applied < self._last_commit or core.applied == core.log.durable < core.commit
         self._last_commit = core.commit
@@ -66,6 +66,10 @@ class RenewalLookahead:
             self._forecast = lease_forecast.LeaseForecast(store.v3)
             self._index, self._first_commit = core.applied, core.commit
             self._term, self._log_ns = core.log.term_at(core.applied), store.now_ns
+
+    def is_cut_off(self) -> bool:
+        """True if the disk has kept this member from receiving entries for an election timeout."""
+        return self._stalled_ticks >= self._core.settings.election_ticks
 
     def _fail_renewals(self, min_age_ns: int) -> None:
         from kvraft.core.mvcc.lease_forecast import is_renewal

@@ -181,7 +181,7 @@ class Replica:
         self.on_apply_error: Callable[[Applied], None] = _ignore  # if no submitter waits here
         self.proposals = ProposalTable(settings.max_pending_bytes)  # of this member's clients
         self._reads = ReadQueue()  # pending quorum reads
-        self._renewals = RenewalLookahead(core, self.proposals, clock)  # while the disk is slow
+        self.renewals = RenewalLookahead(core, self.proposals, clock)  # while the disk is slow
         self._outbox = ForwardOutbox(member_id, incarnation)  # writes forwarded to the leader
         self._inbox = ForwardInbox(member_id)  # as leader: the followers' forwarding sessions
         # The last id used. A wiped member can repeat its incarnation, hence the wall clock:
@@ -227,7 +227,7 @@ class Replica:
             self.proposals.complete(request_id, self._timeout_outcome(pending.created_ns, definite))
         self._reads.tick(limit_ns, self._timeout_outcome(limit_ns, definite=True))
         self._tick_changes(limit_ns)
-        self._renewals.tick(self.store, self.settings.tick_ms * _NANOS_PER_MS)
+        self.renewals.tick(self.store, self.settings.tick_ms * _NANOS_PER_MS)
         self.retention.tick()
         if not self._published and self.core.leader:
             self._publish()
@@ -455,7 +455,7 @@ class Replica:
             return Work([], loaded, [])
         # Requests that are rejected here and reauthorized return to these queues. So the caller
         # must call again after each step, even if the step put nothing into the core.
-        progressed = self._renewals.work()
+        progressed = self.renewals.work()
         proposals = self.proposals
         queue = proposals.queue
         if queue and self._may_propose() and not proposals.batching.should_wait(len(queue)):

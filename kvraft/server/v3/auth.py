@@ -110,6 +110,7 @@ class AuthWrites:
         An unknown user gets the same error as a wrong password.
         """
         backend = self._backend
+        backend.reject_if_cut_off()
         await backend.read_barrier()
         if not backend.store.auth.is_enabled:
             raise RpcError(*errors.AUTH_NOT_ENABLED)  # clients then continue without a token

@@ -35,6 +35,7 @@ from kvraft.core.mvcc.slices import Steps, advance, collect
 from kvraft.core.mvcc.templates import lease_fields
 from kvraft.core.replica import replica as causes
 from kvraft.core.replica.outcomes import Unavailable
+from kvraft.core.replica.renewals import DISK_STALLED
 from kvraft.lib import protobuf, protobuf_json
 from kvraft.server.http.scheduling import Share, Slots
 
@@ -221,9 +222,20 @@ class Backend:
         """Return who a client is. The permission checks reject one that is not a user."""
         caller = self.known_caller(token, common_name)
         if caller is None:
+            if token:
+                self.reject_if_cut_off()
             await self.catch_up()
             caller = self.known_caller(token, common_name)
         return caller or (_UNKNOWN_TOKEN if token else Caller(common_name))
+
+    def reject_if_cut_off(self) -> None:
+        """Fail a login or a new token at once if the disk keeps this member from catching up.
+
+        etcd's client logs in before it reopens its renewal stream. Its lease would expire within
+        the request timeout, whereas another member can serve it.
+        """
+        if self.replica.renewals.is_cut_off():
+            raise RpcError(Code.UNAVAILABLE, DISK_STALLED)
 
     def renew_token(self, token: bytes, share: float) -> Token | None:
         """Return a token unless it has expired, and renew it if less than this share of its TTL
