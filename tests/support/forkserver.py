@@ -15,6 +15,7 @@ import signal
 import socket
 import subprocess
 import sys
+import threading
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import cache
@@ -48,6 +49,7 @@ class Fork(subprocess.Popen[bytes]):
         self.args = arguments
         self.stdin = self.stdout = self.stderr = None
         self.returncode = None
+        self._status_lock = threading.Lock()  # one thread may poll while another waits
         request = json.dumps([arguments[len(KVRAFT) :], dict(environment), os.getcwd()])
         status_reader, status_writer = os.pipe()
         socket.send_fds(_forkserver(), [request.encode()], [log.fileno(), status_writer])
@@ -59,20 +61,28 @@ class Fork(subprocess.Popen[bytes]):
         return self._wait_for_status(0)
 
     def wait(self, timeout: float | None = None) -> int:
-        status = self._wait_for_status(None if timeout is None else timeout * 1000)
+        status = self._wait_for_status(-1 if timeout is None else max(0, timeout))
         if status is None:
             assert timeout is not None
             raise subprocess.TimeoutExpired(self.args, timeout)
         return status
 
-    def _wait_for_status(self, timeout_ms: float | None) -> int | None:
-        if self.returncode is None:
-            poll = select.poll()
-            poll.register(self._status_reader, select.POLLIN)
-            if poll.poll(timeout_ms):
-                with self._status_reader:
-                    self.returncode = int(self._status_reader.readline())
+    def _wait_for_status(self, timeout_s: float) -> int | None:
+        """A timeout of -1 is none."""
+        if self._status_lock.acquire(timeout=timeout_s):
+            try:
+                if self.returncode is None:
+                    self._read_status(timeout_s)
+            finally:
+                self._status_lock.release()
         return self.returncode
+
+    def _read_status(self, timeout_s: float) -> None:
+        poll = select.poll()
+        poll.register(self._status_reader, select.POLLIN)
+        if poll.poll(timeout_s * 1000):
+            with self._status_reader:
+                self.returncode = int(self._status_reader.readline())
 
 
 def start(
