@@ -297,7 +297,7 @@ cover-core: $(READY)
 	@$(BIN)/coverage report --fail-under $(CORE_COVERAGE)
 
 # Builds the container image on a local Debian, and runs it; 5 minutes. Without root, buildah or
-# debootstrap, pytest reports that it did not run.
+# debootstrap, pytest reports that it did not run. Parallel test processes would each build it.
 image: $(READY)
 	@echo "--- pytest on the container image"
 	@BUILD_IMAGE=1 $(BIN)/pytest -q tests/system/packaging/test_image.py $(ARGS)
@@ -423,8 +423,8 @@ dist: $(READY)
 
 release: packages ## build the release files into dist; test them, the image and the whole fault matrix
 	@.ci/install release
-	@$(MAKE) --no-print-directory $(READY) library
-	@BUILD_IMAGE=1 $(BIN)/$(PYTEST) --tier release
+	@$(MAKE) --no-print-directory image library
+	@$(BIN)/$(PYTEST) --tier release -m 'not image'
 	$(BIN)/python -m jepsen_like run --build compiled --minutes $(MINUTES)
 
 # The source archive, the wheels and the Debian packages, each with a smoke test; 3 minutes per Python.
