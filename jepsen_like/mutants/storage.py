@@ -179,9 +179,7 @@ MUTANTS: Final = (
         "sync without space believed", "Data whose sync failed on a full disk counts as durable.",
         _sync_without_space_believed,
         SimRuns(
-            ROUGH._replace(
-                faults=("full disk", "cut power", "cut power to all"), fault_every_ms=200
-            ),
+            ROUGH._replace(faults=("full disk", "full disk", "cut power"), fault_every_ms=300),
             "refuses its undamaged disk|recovered less",
         ),
     ),
