@@ -45,6 +45,7 @@ PURGE_INTERVAL_S: Final = 30  # how often old files are purged; as etcd 2.3
 # --- observability -----------------------------------------------------------------------
 CLOCK_DIFFERENCE_S: Final = 1.0  # a larger one between members logs a warning, as etcd 2.3
 CLOCK_SKEW_S: Final = 0.25  # above the usual skew of synchronized clocks and message delay
+STAMP_SEARCH_ENTRIES: Final = 8192  # in 2 ms; about the most that arrive between two heartbeats
 LOG_TIME_MIN_LAG_S: Final = 0.05  # a restart drops a smaller lag, so that jitter does not add up
 LOG_TIME_LAG_S: Final = 30.0  # exceeds any message delay; beyond it the wall clock was wrong
 

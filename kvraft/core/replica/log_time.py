@@ -113,6 +113,15 @@ class LogTime:
             self._set(max(reported_ns, self._stamp_ns))
         self._term = term
 
+    def adopt_lag(self, stamp_ns: int, lag_ns: int) -> None:
+        """Go back to where a restart after this stamp would continue, if that is earlier.
+
+        For a candidate that has received a leader's entries, but none of its heartbeats.
+        """
+        if _MIN_LAG_NS < lag_ns <= _MAX_LAG_NS:
+            restart_ns = max(self._clock.wall_ns() - lag_ns, stamp_ns, self._stamp_ns)
+            self._set(min(self.now_ns(), restart_ns))
+
     def note_follower_time(self, reported_ns: int) -> None:
         """Note a follower's time: if it is ahead, this leader's clock is slow."""
         self._behind_ns = max(self._behind_ns, reported_ns - self.now_ns())

@@ -279,6 +279,10 @@ class Replica:
         log: writes acknowledged since then had their TTLs counted in a later leader's time.
         """
         core, log_time = self.core, self.log_time
+        if core.role is Role.CANDIDATE and not log_time.leader_time_ns(core.log.last_term()):
+            stamp = _last_stamp(core.log.entries[-limits.STAMP_SEARCH_ENTRIES :])
+            if stamp is not None:
+                log_time.adopt_lag(stamp.time_ns, stamp.lag_ns)
         if not frame.context or frame.term < core.term:
             return
         if isinstance(frame, Heartbeat):
@@ -905,12 +909,19 @@ def _lag_at_last_stamp(core: RaftCore, store: Store, wall_ns: int) -> int:
     That is unknown once compaction has dropped the last stamp. If keys could expire early, log time
     then continues from that stamp, unless more time has passed than can be lag.
     """
-    for entry in reversed(core.log.entries):
+    stamp = _last_stamp(core.log.entries)
+    if stamp is not None:
+        return stamp.lag_ns
+    return wall_ns - store.now_ns if store.has_ttls() else 0
+
+
+def _last_stamp(entries: list[Entry]) -> Request | None:
+    for entry in reversed(entries):
         if entry.kind == EntryKind.NORMAL and entry.data and op_of(entry.data) == Op.SYNC:
             stamp = decode_request(entry.data)[1]
             if stamp.time_ns:
-                return stamp.lag_ns
-    return wall_ns - store.now_ns if store.has_ttls() else 0
+                return stamp
+    return None
 
 
 def _ignore(*_: object) -> None:

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from kvraft.core.raft.message import Heartbeat
 from kvraft.core.replica.log_time import LogTime
 from kvraft.lib.clock import ManualClock
+from tests.core.replica.replicas import led_by_one
 
 SECOND = 10**9
 HOUR = 3600 * SECOND
@@ -230,3 +232,19 @@ def test_wall_clock_ahead_does_not_speed_up_log_time() -> None:
         log_time.tick()
     assert log_time.now_ns() == BOOT + 100 * SECOND
     assert log_time.ahead_ns() == -HOUR
+
+
+@pytest.mark.parametrize("commits", [True, False])
+def test_new_leader_continues_from_stamps_that_came_without_a_heartbeat(commits: bool) -> None:
+    cluster = led_by_one()
+    cluster.clock.jump(5 * SECOND)  # log time now lags, which restarted members do not know
+    for number in (2, 3):
+        cluster.restart(number)
+    cluster.drop = lambda frame: type(frame) is Heartbeat or (frame.to == 1 and not commits)
+    cluster.put(1, b"/lock", ttl=4)
+    cluster.settle()
+    cluster.isolate(1)
+    cluster.tick(39)
+    assert cluster.value(2, b"/lock") == b"v"
+    cluster.tick(7)
+    assert cluster.value(2, b"/lock") is None
