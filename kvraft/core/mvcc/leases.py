@@ -144,9 +144,9 @@ class Leases:
         """Return the whole seconds until a lease expires, at this estimate of log time."""
         return max(0, self._deadline_ns(lease) - self._now_ns(log_ns)) // _NS
 
-    def due(self, log_ns: int, count: int) -> list[int]:
-        """Return up to `count` ids for which `check_expiry` has work at this log time."""
-        return self._by_deadline.due(self._now_ns(log_ns), count)
+    def due(self, log_ns: int, count: int, grace_ns: int = 0) -> list[int]:
+        """Return up to `count` ids for which `check_expiry` has had work for the grace period."""
+        return self._by_deadline.due(self._now_ns(log_ns) - grace_ns, count)
 
     def check_expiry(self, lease_id: int) -> bool:
         """True if the lease has expired. If only a leader change has saved it, it is restarted."""

@@ -116,9 +116,9 @@ class MvccStore:
         response, self._response = self._response, None
         return response
 
-    def expiry_commands(self, log_ns: int) -> list[bytes]:
+    def expiry_commands(self, log_ns: int, grace_ns: int = 0) -> list[bytes]:
         """Return the commands that a leader must append after a stamp of this log time."""
-        due = self.leases.due(log_ns, EXPIRE_LEASES)
+        due = self.leases.due(log_ns, EXPIRE_LEASES, grace_ns)
         return [protobuf.encode(Command(expire=LeaseRef(lease_id))) for lease_id in due]
 
     def _execute(self, payload: bytes, responds: bool) -> Steps[None]:

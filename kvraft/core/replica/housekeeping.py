@@ -143,7 +143,8 @@ class Housekeeping:
 
     def _expire_leases(self, *, has_leases: bool) -> bool:
         replica = self._replica
-        expiries = self._lease_expiries()
+        # Holders count a TTL by their own clocks, so catching up with a follower must not count.
+        expiries = self._lease_expiries(replica.log_time.gained_ns)
         since_ns = replica.clock.monotonic_ns() - self._last_sync_ns
         # The lease clock counts only from the first to the last stamp of a term. So a new
         # leader stamps at once, then at doubling intervals: short terms must count too.
@@ -154,9 +155,9 @@ class Housekeeping:
         self.append(expiries, timed=True)
         return True
 
-    def _lease_expiries(self) -> list[bytes]:
-        v3 = self._replica.store.v3
-        commands = [] if v3 is None else v3.expiry_commands(self._replica.log_time.now_ns())
+    def _lease_expiries(self, grace_ns: int = 0) -> list[bytes]:
+        v3, log_ns = self._replica.store.v3, self._replica.log_time.now_ns()
+        commands = [] if v3 is None else v3.expiry_commands(log_ns, grace_ns)
         return [encode_request(0, Request.v3(command)) for command in commands]
 
     def _expire_keys(self, now_ns: int) -> None:

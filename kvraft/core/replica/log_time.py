@@ -47,6 +47,7 @@ class LogTime:
         self._log_ns = max(last_stamp_ns, clock.wall_ns() - known_lag_ns)
         self._term = 0  # the term whose leader supplied this time; 0: derived from the wall clock
         self._slow = False
+        self.gained_ns = 0  # on the monotonic clock, as leader of this term; at most the usual skew
         self._behind_ns = 0  # by how much a follower was ahead of this leader since the last tick
         self._last_tick_ns = self._monotonic_ns
         self._wall_offset_ns = clock.wall_ns() - self._monotonic_ns
@@ -64,6 +65,7 @@ class LogTime:
         ticked_ns, self._last_tick_ns = self._last_tick_ns, self._clock.monotonic_ns()
         gain_ns = min(self._behind_ns, (self._last_tick_ns - ticked_ns) // _SLEW_DIVISOR)
         self._set(self.now_ns() + gain_ns)
+        self.gained_ns = min(self.gained_ns + gain_ns, _SKEW_NS)
         self._behind_ns = 0
         self._detect_wall_clock_jump()
         self._slow = self.ahead_ns() > _MAX_AHEAD_NS
@@ -89,7 +91,8 @@ class LogTime:
 
     def lead(self, term: int) -> int:
         """Make this member's time authoritative as the leader of `term`, and return it."""
-        self._term = term
+        if term != self._term:
+            self._term, self.gained_ns = term, 0
         return self.now_ns()
 
     def observe(self, stamp_ns: int) -> None:

@@ -103,3 +103,14 @@ def test_renewals_bypass_entries_that_take_long_to_apply(slow):
     cluster.settle()
     assert_equal(cluster)
     assert LEASE.id in cluster[slow].store.v3.leases.by_id
+
+
+def test_lease_lasts_its_ttl_while_the_leader_catches_up_with_a_followers_time():
+    cluster = led_by_one(enable_v3=True)
+    log_time, leases = cluster[FOLLOWER].log_time, cluster[LEADER].store.v3.leases.by_id
+    log_time.follow(log_time.now_ns() + 200_000_000, cluster[LEADER].core.term)
+    submit(cluster, LEADER, grant=m.LeaseGrantRequest(10, LEASE.id))
+    cluster.tick(99)
+    assert LEASE.id in leases
+    cluster.tick()
+    assert LEASE.id not in leases
