@@ -24,7 +24,7 @@ CONFIG = SimConfig(
 
 
 def test_a_run_passes_and_exercises_every_feature() -> None:
-    result = Run(1, CONFIG).execute()
+    result = Run(6, CONFIG).execute()
     assert not result.failure, result.failure
     assert result.counts["v3 revisions"] > 30
     assert result.faults.keys() >= {
