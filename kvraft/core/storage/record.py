@@ -34,10 +34,12 @@ in a last frame whose payload holds a whole block of zeros remains undecidable.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from enum import Enum
 from struct import Struct
 from typing import Final, NamedTuple
-from zlib import crc32
+
+from kvraft.lib.checksum import crc32
 
 _HEAD: Final = Struct("<IIQI")  # tag, length, position, crc: what chain and check cover
 _CHECKSUMS: Final = Struct("<II")  # chain, check
@@ -156,25 +158,26 @@ class Unframer:
         self.offset += OVERHEAD_BYTES + header.length
         return payload
 
+    def records(self, data: bytes, max_payload_bytes: int) -> Iterator[Record]:
+        """Yield the whole, valid frames at the start of `data`, which was read at `offset`."""
+        view, origin = memoryview(data), self.offset
+        while True:
+            at = self.offset - origin
+            header = _header_at(view, at, self.seed + self.offset)
+            if header is None or header.length > max_payload_bytes:
+                return
+            start, stop = at + HEADER_BYTES, at + OVERHEAD_BYTES + header.length
+            rest: Payload = data[start:stop] if header.length < _VIEW_BYTES else view[start:stop]
+            payload = self.accept(header, data[at : at + HEAD_BYTES], rest)
+            if payload is None:
+                return
+            yield Record(header.kind, header.position, origin + at, payload)
+
 
 def scan(data: bytes, max_payload_bytes: int) -> Scan:
     """Read all frames of a whole file."""
     unframer = Unframer()
-    view = memoryview(data)
-    records: list[Record] = []
-    while unframer.offset < len(data):
-        offset = unframer.offset
-        header = _header_at(view, offset, unframer.seed + offset)
-        if header is None or header.length > max_payload_bytes:
-            break
-        start = offset + HEADER_BYTES
-        head = bytes(view[offset : offset + HEAD_BYTES])
-        stop = start + header.length + len(_END_MARK)
-        rest: Payload = data[start:stop] if header.length < _VIEW_BYTES else view[start:stop]
-        payload = unframer.accept(header, head, rest)
-        if payload is None:
-            break
-        records.append(Record(header.kind, header.position, offset, payload))
+    records = list(unframer.records(data, max_payload_bytes))
     end = unframer.offset
     if end == len(data):
         tail, reason, torn_position = Tail.CLEAN, "", None

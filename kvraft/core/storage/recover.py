@@ -35,7 +35,16 @@ from kvraft.core.raft.entry import Entry, EntryKind, SnapshotMeta
 from kvraft.core.raft.log import RaftLog
 from kvraft.core.storage import snapshots
 from kvraft.core.storage.advice import DAMAGED, DATA_DIR, MIXED, REPLACE
-from kvraft.core.storage.record import MAGIC, Record, Scan, Tail, scan
+from kvraft.core.storage.record import (
+    HEADER_BYTES,
+    MAGIC,
+    OVERHEAD_BYTES,
+    Record,
+    Scan,
+    Tail,
+    Unframer,
+    scan,
+)
 from kvraft.core.storage.wal import (
     WAL_RECORD_BYTES,
     Identity,
@@ -53,7 +62,7 @@ from kvraft.core.storage.wal import (
 from kvraft.errors import Corrupt, ForeignData
 from kvraft.lib.files import Files, unreadable_error
 
-EVICTION_BYTES: Final = 1 << 20  # of log between evictions: reused memory causes no page faults
+EVICTION_BYTES: Final = 1 << 20  # of log read at once: reused memory causes no page faults
 _BATCH_BYTES: Final = 64 << 10  # of log per batch of a replay: its entries stay in the CPU's cache
 _CORRUPT: Final = "corrupted snapshot file"
 
@@ -335,7 +344,10 @@ def read_segment(files: Files, wal_dir: str, name: SegmentName) -> Segment:
         raise Corrupt(path, 0, result.reason or "empty segment", DAMAGED)
     if result.tail is Tail.DAMAGED:
         raise Corrupt(path, result.end, result.reason, DAMAGED)
-    first = result.records[0]
+    return Segment(name, path, data, _segment_head(path, name, result.records[0]), result)
+
+
+def _segment_head(path: str, name: SegmentName, first: Record) -> SegmentHead:
     try:
         head = decode_head(first.payload)
     except (TypeError, ValueError) as error:
@@ -346,7 +358,44 @@ def read_segment(files: Files, wal_dir: str, name: SegmentName) -> Segment:
     begun_at = head.prior_index + 1 if name.sequence else 0
     if first.kind != RecordKind.HEAD or name != (head.sequence, begun_at):
         raise Corrupt(path, 0, "the segment's header does not match its file name", DAMAGED)
-    return Segment(name, path, data, head, result)
+    return head
+
+
+def read_block(files: Files, path: str, unframer: Unframer, size: int) -> bytes:
+    """Read `size` bytes of a segment at the unframer's offset, or a longer record. Raises OSError.
+
+    If no record begins there, the result is short; it is empty only at the end of the file.
+    """
+    handle = files.open_read(path)
+    try:
+        head = files.read_at(handle, HEADER_BYTES, unframer.offset)
+        header = unframer.header(head)
+        if header is None or header.length > WAL_RECORD_BYTES:
+            return head
+        return files.read_at(handle, max(size, OVERHEAD_BYTES + header.length), unframer.offset)
+    finally:
+        files.close(handle)
+
+
+def _read_in_parts(files: Files, wal_dir: str, name: SegmentName) -> Iterator[Segment]:
+    """As `read_segment`, but each part has only the next records. The last has the true tail."""
+    path, unframer = f"{wal_dir}/{name.file_name()}", Unframer()
+    head: SegmentHead | None = None
+    while True:
+        try:
+            data = read_block(files, path, unframer, EVICTION_BYTES)
+        except OSError as error:
+            raise unreadable_error(path, error, DAMAGED) from error
+        records = list(unframer.records(data, WAL_RECORD_BYTES))
+        if not records:
+            break
+        head = head or _segment_head(path, name, records[0])
+        so_far = Scan(records, unframer.offset, unframer.chain, unframer.seed, Tail.CLEAN, "", None)
+        yield Segment(name, path, b"", head, so_far)
+    if data or head is None:  # classifying the rest takes the whole file
+        whole = read_segment(files, wal_dir, name)
+        rest = [record for record in whole.scan.records if record.offset >= unframer.offset]
+        yield whole._replace(scan=whole.scan._replace(records=rest))
 
 
 def log_identity(files: Files, wal_dir: str) -> Identity | None:
@@ -411,14 +460,18 @@ def _replay(
     previous: Segment | None = None
     replay: _Replay | None = None
     for name in names[first:]:
-        segment = last if name == last.name else read_segment(files, wal_dir, name)
-        if replay is None or previous is None:
-            replay = _Replay(segment.head)
-        else:
-            _check_continuity(previous, segment, replay)
-            replay.state = segment.head.state
-        _replay_segment(segment, replay, base, evict and segment is not last)
-        previous = segment = _without_contents(segment)
+        for part in [last] if name == last.name else _read_in_parts(files, wal_dir, name):
+            if replay is None or previous is None:
+                replay = _Replay(part.head)
+            elif previous.name != name:
+                _check_continuity(previous, part, replay)
+                replay.state = part.head.state
+            for record in part.scan.records:
+                if record.offset:  # else it is the head
+                    _replay_or_raise(part.path, record, replay)
+            if evict and part is not last:
+                replay.evict(base)
+            previous = _without_contents(part)
     if replay is None:
         raise _log_gap_error(wal_dir, index, 0, context)
     _check_tail(last, replay)
@@ -474,19 +527,6 @@ def _check_continuity(previous: Segment, segment: Segment, replay: _Replay) -> N
     if head.prior_chain != previous.scan.chain or head.prior_index != replay.last_index:
         reason = "records are missing before the next segment"
         raise Corrupt(previous.path, previous.scan.end, reason, DAMAGED)
-
-
-def _replay_segment(
-    segment: Segment, replay: _Replay, base: SnapshotMeta | None, evict: bool
-) -> None:
-    evicted_at = 0
-    for record in segment.scan.records[1:]:
-        _replay_or_raise(segment.path, record, replay)
-        if evict and record.offset - evicted_at > EVICTION_BYTES:
-            replay.evict(base)
-            evicted_at = record.offset
-    if evict:
-        replay.evict(base)
 
 
 def _replay_or_raise(path: str, record: Record, replay: _Replay) -> None:

@@ -8,13 +8,14 @@ segment that it has just finished may be purged between two reads.
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import Final
 
 from kvraft.core.raft.entry import Entry
 from kvraft.core.storage import wal
 from kvraft.core.storage.advice import DAMAGED
-from kvraft.core.storage.record import HEADER_BYTES, OVERHEAD_BYTES, Unframer
-from kvraft.core.storage.recover import first_needed_segment
+from kvraft.core.storage.record import Unframer
+from kvraft.core.storage.recover import first_needed_segment, read_block
 from kvraft.errors import Corrupt
 from kvraft.lib.files import Files, unreadable_error
 
@@ -64,34 +65,13 @@ class WalReader:
     def _read_segment(self, name: wal.SegmentName) -> list[Entry] | None:
         """Decode the next records of a segment; None if it has no further valid one."""
         unframer, start = self._unframer, self._unframer.offset
-        data = self._read_block(f"{self._directory}/{name.file_name()}")
-        view = memoryview(data)
-        entries: list[Entry] = []
-        for _ in range(READ_RECORDS):
-            at = unframer.offset - start
-            head = data[at : at + HEADER_BYTES]
-            header = unframer.header(head)
-            if header is None:
-                break
-            rest = view[at + HEADER_BYTES : at + OVERHEAD_BYTES + header.length]
-            payload = unframer.accept(header, head, rest)
-            if payload is None:  # also if it continues beyond this block
-                break
-            if header.kind == wal.RecordKind.ENTRIES:
-                entries += wal.decode_entries(wal.unpack(payload))
-        return entries if unframer.offset > start else None
-
-    def _read_block(self, path: str) -> bytes:
-        """Read from the current offset; the result has the whole first record, if there is one."""
-        files, offset = self._files, self._unframer.offset
+        path = f"{self._directory}/{name.file_name()}"
         try:
-            handle = files.open_read(path)
+            data = read_block(self._files, path, unframer, READ_BYTES)
         except FileNotFoundError:
-            return b""
-        try:
-            header = self._unframer.header(files.read_at(handle, HEADER_BYTES, offset))
-            if header is None or header.length > wal.WAL_RECORD_BYTES:
-                return b""
-            return files.read_at(handle, max(READ_BYTES, OVERHEAD_BYTES + header.length), offset)
-        finally:
-            files.close(handle)
+            return None
+        entries: list[Entry] = []
+        for record in islice(unframer.records(data, wal.WAL_RECORD_BYTES), READ_RECORDS):
+            if record.kind == wal.RecordKind.ENTRIES:
+                entries += wal.decode_entries(wal.unpack(record.payload))
+        return entries if unframer.offset > start else None
