@@ -103,7 +103,7 @@ class Field(NamedTuple):
 
 
 class ListTemplate:
-    """A faster encoder for the lists of one message class; see `Schema.template`."""
+    """A faster codec for the lists of one message class; see `Schema.template`."""
 
     @abstractmethod
     def encode(self, items: Sequence[Value], at: int, room: int, tag: bytes) -> list[bytes]:
@@ -112,6 +112,13 @@ class ListTemplate:
         Each becomes a field with this tag, or a JSON object if the tag is empty. The run may end
         before any item, even the first.
         """
+
+    def decode(self, data: bytes, at: int, end: int) -> tuple[Value, int]:
+        """Return the item at these positions, and its number of fields at both of its levels.
+
+        That number is 0 if the item does not fit the template, or is invalid.
+        """
+        return None, 0
 
 
 class FieldSchema:
@@ -403,11 +410,14 @@ class Decoder(Generic[M]):
                 if field.is_varint:
                     value = _number(field, self._varint(end))
                 elif field.kind == MESSAGE:
-                    current = _OpenMessage(field.schema(), self._end_of_value(end), current, field)
-                    self._depth_left -= 1
-                    if self._depth_left < 0:
-                        raise TooManyFields("messages are nested too deeply")
-                    continue
+                    schema, end = field.schema(), self._end_of_value(end)
+                    value = schema.template and self._from_template(schema.template, end)
+                    if value is None:
+                        current = _OpenMessage(schema, end, current, field)
+                        self._depth_left -= 1
+                        if self._depth_left < 0:
+                            raise TooManyFields("messages are nested too deeply")
+                        continue
                 else:
                     end = self._end_of_value(end)
                     data, self._at = self._data[self._at : end], end
@@ -423,6 +433,15 @@ class Decoder(Generic[M]):
         """Decode the rest, and yield after each slice of work."""
         while (message := self.advance(SLICE_FIELDS)) is None:
             yield
+        return message
+
+    def _from_template(self, template: ListTemplate, end: int) -> Value:
+        """Decode a message at once; None if it does not fit the template or the limits."""
+        message, field_count = template.decode(self._data, self._at, end)
+        if not 0 < field_count <= self._fields_left or self._depth_left < 2:
+            return None
+        self._fields_left -= field_count
+        self._at = end
         return message
 
     def _unusual_field(self, current: _OpenMessage, tag: int) -> None:

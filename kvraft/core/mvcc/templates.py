@@ -1,4 +1,4 @@
-"""Encodes the messages that come in thousands from templates, instead of field by field.
+"""Templates for the messages that come in thousands, which are slow to handle field by field.
 
 Invariant: the bytes are those of `lib.protobuf` and `lib.protobuf_json`. What does not fit a
 template, such as a tombstone or a negative lease ID, is left to them.
@@ -17,11 +17,14 @@ from kvraft.core.mvcc.messages import (
     KeyValue,
     LeaseRef,
     LeaseResponse,
+    PutRequest,
+    RequestOp,
 )
 from kvraft.lib import protobuf
-from kvraft.lib.protobuf import varint
+from kvraft.lib.protobuf import new_message, varint
 
 _MAX_ID_BYTES: Final = 9  # of a positive lease ID, as a varint
+_COPY_BYTES: Final = 16 << 10  # one more copy of a longer value costs more than a template saves
 _base64: Final = b2a_base64  # compiled code looks up an imported name on each call
 
 
@@ -95,7 +98,63 @@ def _as_json(key: bytes, create: int, mod: int, version: int, value: bytes, leas
     )
 
 
+class PutTemplate(protobuf.ListTemplate):
+    """The operations of a Txn that put a key and a value, maybe with a lease."""
+
+    def encode(self, items: Sequence[RequestOp], at: int, room: int, tag: bytes) -> list[bytes]:
+        """See `ListTemplate.encode`."""
+        run: list[bytes] = []
+        for position in range(at, min(len(items), at + protobuf.RUN_ITEMS) if tag else at):
+            op = items[position]
+            put = op.request_put
+            if put is None or op.request_range or op.request_delete_range or op.request_txn:
+                break
+            if put.prev_kv or put.ignore_value or put.ignore_lease or put.lease < 0:
+                break
+            key, value = put.key, put.value
+            if len(key) == 0 or len(value) == 0 or len(key) + len(value) >= min(room, _COPY_BYTES):
+                break
+            start = b"\x0a%b%b\x12%b" % (varint(len(key)), key, varint(len(value)))
+            end = b"\x18" + varint(put.lease) if put.lease else b""
+            size = len(start) + len(value) + len(end)
+            inner = varint(size)
+            outer = varint(1 + len(inner) + size)
+            data = b"%b%b\x12%b%b%b%b" % (tag, outer, inner, start, value, end)
+            run.append(data)
+            room -= len(data)
+        return run
+
+    def decode(self, data: bytes, at: int, end: int) -> tuple[RequestOp | None, int]:
+        """See `ListTemplate.decode`."""
+        put_at, put_end = _field_span(data, at, end, 0x12)
+        if put_end != end:
+            return None, 0
+        key_at, key_end = _field_span(data, put_at, end, 0x0A)
+        value_at, value_end = _field_span(data, key_end, end, 0x12)
+        lease = lease_id_in(data, value_end, end, 0x18) if value_end < end else 0
+        if value_end != end and not lease:
+            return None, 0
+        key, value = data[key_at:key_end], data[value_at:value_end]
+        put = new_message(PutRequest, (key, value, lease, False, False, False))
+        return new_message(RequestOp, (None, put, None, None)), 4 if lease else 3
+
+
+def _field_span(data: bytes, at: int, end: int, tag: int) -> tuple[int, int]:
+    """Return where the value of a field with this tag and less than 16 KiB begins and ends.
+
+    If there is no such field at this position, the result ends beyond `end`.
+    """
+    if at + 2 < end and data[at] == tag:
+        low, high = data[at + 1], data[at + 2]
+        if low < 0x80:
+            return at + 2, at + 2 + low
+        if high < 0x80:
+            return at + 3, at + 3 + (high << 7 | low & 0x7F)
+    return end, end + 1
+
+
 protobuf.schema_of(KeyValue).template = RecordTemplate()
+protobuf.schema_of(RequestOp).template = PutTemplate()
 
 
 class RenewalTemplate:
@@ -127,9 +186,12 @@ class RenewalTemplate:
         return lease_id_in(payload, at, end) if fits else 0
 
 
-def lease_id_in(data: bytes, at: int, end: int) -> int:
-    """Return the ID of the `LeaseRef` at these positions; 0 unless it has only a positive ID."""
-    if not (1 < end - at <= 1 + _MAX_ID_BYTES and data[at] == 0x08 and 0 < data[end - 1] < 0x80):
+def lease_id_in(data: bytes, at: int, end: int, tag: int = 0x08) -> int:
+    """Return the ID of the `LeaseRef` at these positions; 0 unless it has only a positive ID.
+
+    `tag` selects the lease field of another message instead.
+    """
+    if not (1 < end - at <= 1 + _MAX_ID_BYTES and data[at] == tag and 0 < data[end - 1] < 0x80):
         return 0
     lease_id = data[end - 1]
     for position in range(end - 2, at, -1):
