@@ -43,6 +43,7 @@ PAGE_KEYS: Final = 1024  # a fuller page is split; inserting into one moves 8 KB
 
 MOD_REVISION: Final = itemgetter(KeyValue._fields.index("mod_revision"))
 _FIRST: Final = itemgetter(0)
+_chr: Final = chr  # compiled code looks up a built-in name on each call
 
 Versions = KeyValue | list[KeyValue]
 """The retained records of a key, oldest first. Most keys have only one, and need no list."""
@@ -79,7 +80,7 @@ def _position_at(versions: list[KeyValue], revision: int) -> int:
 
 def _fingerprint(key: bytes) -> str:
     """Return 16 bits of a key's hash as a character, since `str.find` scans those fastest."""
-    return chr(hash(key) & 0xFFFF)
+    return _chr(hash(key) & 0xFFFF)
 
 
 class Page:
@@ -162,6 +163,8 @@ class KeyIndex:
         self._bounds = [b""]  # page n has the keys from bounds[n] up to bounds[n + 1]
         self._page_number = 0  # where the last `_find` ended
         self._position = 0
+        self._is_scanning = False  # the last two keys were in the same page
+        self._absent: bytes | None = None  # the key of the last `_find`, while the index lacks it
 
     def _find(self, key: bytes) -> int:
         """Set `_page_number` to a key's page, and return its position there, or -1.
@@ -169,16 +172,23 @@ class KeyIndex:
         A put looks its key up twice, and a deletion visits keys in their order. Both pass the
         index's own key object, which proves the position whatever has changed since the last call.
         """
+        if key is self._absent:
+            return -1
+        self._absent = None
         if self._page_number < len(self._pages):
             keys, at = self._pages[self._page_number].keys, self._position
             if at < len(keys) and keys[at] is key:
                 return at
-            if at + 1 < len(keys) and keys[at + 1] is key:
+            # Otherwise reading the next key would only be a cache miss.
+            if self._is_scanning and at + 1 < len(keys) and keys[at + 1] is key:
                 self._position = at + 1
                 return at + 1
-        self._page_number = self._page_of(key)
-        at = self._pages[self._page_number].find(key)
-        self._position = max(at, 0)
+        number = self._page_of(key)
+        at = self._pages[number].find(key)
+        self._is_scanning = number == self._page_number
+        self._page_number, self._position = number, max(at, 0)
+        if at < 0:
+            self._absent = key
         return at
 
     def versions(self, key: bytes) -> Versions | None:
@@ -237,6 +247,7 @@ class KeyIndex:
         if record.version:
             page.live += 1
         if at < 0:
+            self._absent = None
             page.insert(record)
             if len(page.keys) > PAGE_KEYS:
                 self._split(number)
@@ -267,7 +278,8 @@ class KeyIndex:
         modified = max(map(MOD_REVISION, records))
         fingerprints = "".join([_fingerprint(key) for key in keys])
         self._pages.append(Page(keys, list(records), fingerprints, modified))
-        self._bounds.append(keys[0])
+        self._bounds.append(bytes(memoryview(keys[0])))  # copies lie closer together in memory
+        self._absent = None
         return True
 
     def _page_of(self, key: bytes) -> int:
@@ -288,6 +300,9 @@ class KeyIndex:
         versions = page.versions[at]
         if not isinstance(versions, list):
             versions = [versions]
+        elif (newest := versions[-1]).version and newest.mod_revision <= revision:
+            page.versions[at] = newest  # the usual case, which need not read the older records
+            return len(versions) - 1
         first = _position_at(versions, revision)
         if not versions[first].version and versions[first].mod_revision < revision:
             first += 1

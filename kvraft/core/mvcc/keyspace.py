@@ -103,6 +103,7 @@ class KeySpace:
 
     def append(self, record: KeyValue) -> None:
         """Add the newest version of a key, or its tombstone. Readers see it after `commit`."""
+        self._written_bytes += size_of(record.key, record.value)
         self._garbage_bytes += self._add(record)
         if record.mod_revision >= self.compacted:  # else it comes from a snapshot
             self._history.append(record)
@@ -113,7 +114,9 @@ class KeySpace:
     def extend(self, records: list[KeyValue]) -> None:
         """Append the records of a snapshot; those that precede the history, a page at a time."""
         precede_history = all(record.mod_revision < self.compacted for record in records)
-        if not (precede_history and self._add_page(records)):
+        if precede_history and self._add_page(records):
+            self._count_written(records)
+        else:
             for record in records:
                 self.append(record)
 
@@ -126,6 +129,7 @@ class KeySpace:
         if sum(record.version == 1 for record in records) <= SORTED_SHARE * len(records):
             self.extend(records)
             return
+        self._count_written(records)  # in the order of their memory
         by_key = sorted(records, key=attrgetter("key"))
         by_key.reverse()  # so that it can shrink while the index grows
         first, garbage = len(self._history), self._garbage
@@ -145,13 +149,15 @@ class KeySpace:
             self._garbage_bytes += garbage[at]
             garbage[at] = self._garbage_bytes
 
+    def _count_written(self, records: list[KeyValue]) -> None:
+        for record in records:
+            self._written_bytes += size_of(record.key, record.value)
+
     def _add(self, record: KeyValue) -> int:
         """Index a record; return the bytes that a compaction frees because of it."""
         key = record.key
         previous = self.index.add(record)
-        size = size_of(key, record.value)
-        self._written_bytes += size
-        garbage_bytes = 0 if record.version else size
+        garbage_bytes = 0 if record.version else size_of(key, record.value)
         old_lease = 0
         if previous is not None and previous.version:
             old_lease = previous.lease
@@ -167,7 +173,6 @@ class KeySpace:
             return False
         self.record_count += len(records)
         for record in records:
-            self._written_bytes += size_of(record.key, record.value)
             if record.lease:
                 self._move_to_lease(record.key, 0, record.lease)
         return True
@@ -292,7 +297,8 @@ class KeySpace:
                 self.record_count -= self.index.trim(record.key, oldest)
             if record.mod_revision < oldest:
                 history[at] = _TRIMMED
-                self._blocks.pop(self._dropped + at, None)
+                if self._blocks:
+                    self._blocks.pop(self._dropped + at, None)
                 self._head = at + 1
             self._trim_at = at + 1
         return True

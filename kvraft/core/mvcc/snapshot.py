@@ -55,6 +55,8 @@ USERS: Final = 5
 ROLES: Final = 6
 TOKENS: Final = 7
 
+_RECORD_FIELDS: Final = len(KeyValue._fields)
+
 Section: TypeAlias = list[object]
 """A kind, followed by its fields as the module's docstring lists them."""
 
@@ -240,7 +242,7 @@ class MvccRestorer:
         self._row_count += len(rows)
         if kind == RECORDS:
             keyspace = self.store.keyspace
-            records = [self._read_record(row) for row in rows]
+            records = self._read_records(rows)
             if self._is_discarding:
                 return
             if self.in_bulk and records and records[0].mod_revision > keyspace.compacted:
@@ -285,18 +287,31 @@ class MvccRestorer:
             digest, deadline_ns, caller = _typed(row, bytes, int, list)
             auth.tokens[digest] = Token(digest, deadline_ns, Caller(*_typed(caller, str, int)))
 
-    def _read_record(self, row: Any) -> KeyValue:
-        key, created, modified, version, value, lease = row
-        _require(type(key) is type(value) is bytes)
-        _require(type(created) is type(modified) is type(version) is type(lease) is int)
-        keyspace = self.store.keyspace
-        _require(bool(key) and self._last_revision <= modified <= keyspace.revision)
-        record: KeyValue = new_message(KeyValue, row)
-        # A deleted key on a lease could never be detached from it.
-        _require(version > 0 or record == KeyValue(key, 0, modified))
-        if modified >= keyspace.compacted:
-            self._last_revision = modified
-        return record
+    def _read_records(self, rows: Any) -> list[KeyValue]:
+        """Equal revisions share one object, as before the snapshot, which saves memory."""
+        keyspace, records = self.store.keyspace, []
+        shared: object = None
+        shared_revision = -1
+        for untyped in rows:
+            row: list[Any] = untyped
+            _require(len(row) == _RECORD_FIELDS and type(row[0]) is type(row[4]) is bytes)
+            _require(type(row[1]) is type(row[2]) is type(row[3]) is type(row[5]) is int)
+            created: int = row[1]
+            modified: int = row[2]
+            _require(self._last_revision <= modified <= keyspace.revision)
+            if modified != shared_revision:
+                shared, shared_revision = row[2], modified
+            row[2] = shared
+            if created == modified:
+                row[1] = shared
+            record: KeyValue = new_message(KeyValue, row)
+            _require(len(record.key) > 0)
+            # A deleted key on a lease could never be detached from it.
+            _require(record.version > 0 or record == KeyValue(record.key, 0, modified))
+            if modified >= keyspace.compacted:
+                self._last_revision = modified
+            records.append(record)
+        return records
 
 
 def _integers(row: list[Any]) -> list[int]:
