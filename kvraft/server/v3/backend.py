@@ -204,7 +204,9 @@ class Backend:
                 )
             if waited_s > self.timeout_s:
                 raise RpcError(*errors.TIMED_OUT)
-            await asyncio.sleep(max(START_POLL_S, waited_s / 10))
+            # Only many calls must back off; a few would just be late after a long start.
+            backoff_s = min(waited_s / 10, 5 * START_POLL_S * (1 + self.call_count))
+            await asyncio.sleep(max(START_POLL_S, backoff_s))
 
     # --- auth ------------------------------------------------------------------------------
 
