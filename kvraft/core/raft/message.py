@@ -260,9 +260,8 @@ def _decode_entries(raw: Any, index: int, term: int, message_term: int) -> list[
     if term > message_term:
         raise MalformedMessage("an append's term is below that of its previous entry")
     entries: list[Entry] = []
-    add = entries.append
     for item in raw:
-        if type(item) not in (list, tuple) or len(item) != 4:
+        if not (type(item) is tuple or type(item) is list) or len(item) != 4:
             raise MalformedMessage("an entry does not have four fields")
         entry_term, entry_index, kind, data = item
         index += 1
@@ -276,7 +275,7 @@ def _decode_entries(raw: Any, index: int, term: int, message_term: int) -> list[
         ):
             raise MalformedMessage(f"entry {index} is invalid")
         term = entry_term
-        add(make_entry((term, index, kind, data)))
+        entries.append(make_entry((term, index, kind, data)))
     return entries
 
 

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from kvraft.core.raft.core import RaftCore
     from kvraft.core.replica.outcomes import Authorizer
 
-RECORD_OPS: Final = (Op.PUT_RECORD, Op.DELETE_RECORD)
+RECORD_OPS: Final = frozenset((int(Op.PUT_RECORD), int(Op.DELETE_RECORD)))
 """Operations on records, users and roles among them."""
 _BELOW_RECORDS: Final = RECORDS + b"/"
 # Fields of a v3 `Command` are encoded in order. If only its two numbers precede `caller` or `auth`,

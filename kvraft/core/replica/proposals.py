@@ -7,10 +7,9 @@ entry for it exists. Every proposal is completed exactly once, or by its authori
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any
+from typing import Any, Final
 
 from kvraft.core.histogram import Histogram, exponential_buckets
 from kvraft.core.replica import limits
@@ -61,9 +60,9 @@ Outcome = Event | StoreError | Applied | Unavailable
 Done = Callable[[Event | StoreError | Unavailable], None]
 CommandDone = Callable[[Applied | Unavailable], None]
 
-DURATION_BOUNDS_S = exponential_buckets(0.001, 14)
+DURATION_BOUNDS_S: Final = exponential_buckets(0.001, 14)
 
-NOT_SENT = 0
+NOT_SENT: Final = 0
 """The term of a proposal that no leader has been given, or that is certainly lost."""
 
 
@@ -206,10 +205,7 @@ class ProposalTable:
             if type(outcome) is Unavailable:
                 self.failed += 1
             else:
-                took_s = (self._now_ns - pending.created_ns) / 1e9
-                durations = self.durations  # `Histogram.observe`, inlined for speed
-                durations.counts[bisect_left(DURATION_BOUNDS_S, took_s)] += 1
-                durations.total += took_s
+                self.durations.observe((self._now_ns - pending.created_ns) / 1e9)
             pending.done(outcome)
 
     def requeue_lost(self, applied_term: int) -> None:

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.core import ids
 from kvraft.core.raft import confchange
@@ -107,7 +107,10 @@ DISK_FULL = "etcdserver: no space left on the device of the data directory"
 _WITH_LOG_TIME = (Heartbeat, HeartbeatReply, PreVoteReply, VoteReply)
 _VOTE_REQUESTS = (PreVote, Vote)
 _NANOS_PER_MS = 1_000_000
-_MAX_UINT64 = 2**64 - 1
+_MAX_UINT64: Final = 2**64 - 1
+# These are needed for each entry, and compiled code looks up or compares other forms slowly.
+_CONFIG: Final = int(EntryKind.CONFIG)
+_new_tuple: Final = tuple.__new__
 
 
 class ReplicaSettings(NamedTuple):
@@ -504,6 +507,7 @@ class Replica:
         """
         store_apply = self.store.apply
         complete = self.proposals.complete
+        has_proposals = len(self.proposals) > 0
         self.proposals.begin_completing(self.clock.monotonic_ns())
         for entry in committed:
             assert entry.index == self.applied_index + 1, "hole in the applied entries"
@@ -517,13 +521,13 @@ class Replica:
                 if self.store.v3 is not None:
                     self.store.v3.leases.leader_changed()
             self.applied_index = entry.index
-            if entry.kind == EntryKind.CONFIG:
+            if entry.kind == _CONFIG:
                 self._apply_conf_change(entry)
                 continue
-            if not entry.data:
+            if len(entry.data) == 0:
                 continue
             if (command := v3_entries.short_command(entry.data)) is not None:
-                request_id = v3_entries.request_id(entry.data) if self.proposals else 0
+                request_id = v3_entries.request_id(entry.data) if has_proposals else 0
                 if self._apply_v3(request_id, command, entry.data):
                     continue
                 break
@@ -654,7 +658,7 @@ class Replica:
     def _apply_v3(self, request_id: int, command: bytes, entry: bytes) -> bool:
         """Apply a slice of a v3 entry; False if it needs more, and will be delivered again."""
         store = self.store
-        if not command:
+        if len(command) == 0:
             if not self.members_without_v3():  # one may have restarted without it meanwhile
                 if store.v3 is None:
                     self.snapshots.v3_enabled()
@@ -668,7 +672,7 @@ class Replica:
             self._redeliver()
             return False
         if responds:
-            applied = tuple.__new__(Applied, (outcome, None, self.applied_index))  # for speed
+            applied = _new_tuple(Applied, (outcome, None, self.applied_index))
             self.proposals.complete(request_id, applied, entry)
         return True
 
