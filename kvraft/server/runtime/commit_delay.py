@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from asyncio import AbstractEventLoop, TimerHandle
 from collections.abc import Callable, Sequence
+from time import monotonic
 from typing import Final
 
 from kvraft.core.raft.message import Append, Heartbeat
@@ -67,7 +68,7 @@ class CommitDelay:
         if not held:
             self.cancel()
         elif self._timer is None:
-            self._timer = self._loop.call_later(HOLD_S, self._release)
+            self._timer = self._loop.call_later(HOLD_S, self._release, monotonic())
         return due
 
     def _can_append_wait(self, append: Append, now_s: float) -> bool:
@@ -89,7 +90,11 @@ class CommitDelay:
             self._timer = None
             self._held.clear()
 
-    def _release(self) -> None:
+    def _release(self, held_since_s: float) -> None:
+        if monotonic() - held_since_s < HOLD_S / 2:
+            # uvloop counts whole milliseconds, so on a busy loop the timer may expire at once.
+            self._timer = self._loop.call_later(HOLD_S, self._release, held_since_s - HOLD_S)
+            return
         frames = list(self._held.values())
         self.cancel()
         self._send(frames)
