@@ -362,11 +362,10 @@ class Reclaimer:
                 name, node = children.popitem()
                 budget -= 1
                 self.freed += 1
-                below = path + b"/" + name
                 if node.expiration_ns:
-                    self._expirations.cancel(below, node)
+                    self._expirations.cancel(path + b"/" + name, node)
                 if type(node) is Directory:
-                    self._enter(below, node)
+                    self._enter(path + b"/" + name, node)
                     break
             else:
                 if not children:
