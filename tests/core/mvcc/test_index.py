@@ -42,3 +42,11 @@ def test_a_lookup_finds_its_key_after_the_pages_have_changed(monkeypatch):
             known.add(model[key])
         for each in (key, *keys[keys.index(key) + 1 :][:2]):
             assert known.get(each, revision) == model.get(each)
+
+
+def test_an_absent_key_is_found_once_a_page_has_brought_it():
+    keys = index.KeyIndex()
+    records = [KeyValue(b"%04d" % number, 2, 2, 1) for number in range(index.PAGE_KEYS)]
+    assert keys.get(records[7].key, 2) is None
+    assert keys.append_page(records)
+    assert keys.get(records[7].key, 2) == records[7]

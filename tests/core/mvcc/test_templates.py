@@ -12,11 +12,16 @@ import pytest
 from kvraft.core.mvcc.messages import (
     Caller,
     Command,
+    Compare,
     KeysOnly,
     KeyValue,
     LeaseRef,
     LeaseResponse,
+    PutRequest,
+    RangeRequest,
     RangeResponse,
+    RequestOp,
+    TxnRequest,
 )
 from kvraft.core.mvcc.slices import finish
 from kvraft.core.mvcc.templates import RenewalTemplate, lease_fields
@@ -99,3 +104,53 @@ def test_lease_responses_are_encoded_as_without_a_template():
     for _ in range(300):
         response = LeaseResponse(None, draw_number(random), draw_number(random))
         assert lease_fields(response) == protobuf.encode(response)
+
+
+class GenericOp(RequestOp):
+    """A subclass has no template."""
+
+
+class GenericTxn(NamedTuple):
+    compare: Sequence[Compare] = ()
+    success: Sequence[GenericOp] = ()
+    failure: Sequence[GenericOp] = ()
+
+
+def draw_op(random):
+    sizes = [0, 1, 2, random.randrange(110, 135), random.randrange(16_360, 16_390)]
+    key, value = map(random.randbytes, random.choices(sizes, [2, 9, 9, 9, 1], k=2))
+    flags = [random.random() < 0.05 for _ in range(3)]
+    put = PutRequest(key, value, random.choice([0, draw_number(random)]), *flags)
+    others = [RequestOp(), RequestOp(RangeRequest(key)), RequestOp(RangeRequest(), put)]
+    return random.choice(others) if random.random() < 0.1 else RequestOp(request_put=put)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_puts_are_encoded_as_without_a_template(seed):
+    random = Random(seed)
+    for count in [1, 2, 3, 10] * 20:
+        ops = [draw_op(random) for _ in range(count)]
+        ours, generic = TxnRequest(success=ops), GenericTxn(success=ops)
+        assert protobuf.encode(ours) == protobuf.encode(generic)
+        assert protobuf.decode(TxnRequest, protobuf.encode(ours), 1000) == ours
+        for codec in (protobuf, protobuf_json):
+            expected = b"".join(finish(codec.encode_in_slices(generic)))
+            assert b"".join(finish(codec.encode_in_slices(ours))) == expected
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_corrupt_puts_and_limits_are_handled_as_without_a_template(seed):
+    def outcome(message, *arguments):
+        try:
+            return protobuf.decode(message, *arguments)
+        except protobuf.DecodeError as error:
+            return repr(error)
+
+    random = Random(seed)
+    for _ in range(1000):
+        data = bytearray(protobuf.encode(TxnRequest(success=[draw_op(random), draw_op(random)])))
+        for _ in range(random.randrange(3)):
+            at = random.randrange(-12, 12) % len(data)
+            data[at] = random.choice([0, 0x80, (data[at] + 1) % 256, (data[at] - 1) % 256])
+        arguments = bytes(data), random.randrange(3, 20), random.randrange(1, 8)
+        assert outcome(TxnRequest, *arguments) == outcome(GenericTxn, *arguments)

@@ -21,7 +21,7 @@ from jepsen_like.sim.storage.history import (
     write_snapshot,
 )
 from kvraft.core.raft.entry import Entry, HardState, SnapshotMeta
-from kvraft.core.storage import Recovered
+from kvraft.core.storage import Recovered, recover
 from kvraft.core.storage.record import Framer, scan
 from kvraft.core.storage.recover import committed_entries, first_needed_segment
 from kvraft.core.storage.snapshots import snapshot_name
@@ -349,3 +349,12 @@ def test_skipped_records_are_not_decoded_and_replaced_entries_stay_replaced() ->
     storage.close()
     batches = committed_entries(disk, WAL, segment_names(disk.list_dir(WAL)), 5, after=3)
     assert [entry[:2] for batch in batches for entry in batch] == [(2, 3), (2, 4), (2, 5)]
+
+
+@pytest.mark.parametrize("block_bytes", [1, 700, 1500])
+def test_recovery_does_not_depend_on_the_size_of_its_reads(monkeypatch, block_bytes) -> None:
+    disk, _ = stopped([Save((300, 9), advance=2)] * 20)
+    assert len(segments(disk)) > 2
+    expected = started(disk.copy())
+    monkeypatch.setattr(recover, "EVICTION_BYTES", block_bytes)
+    assert started(disk) == expected
