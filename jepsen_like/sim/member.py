@@ -645,6 +645,9 @@ class KillableSnapshots:
         self._member.count_within_command("snapshot")
         return self._snapshots.begin()
 
+    def offer(self, meta: SnapshotMeta | None) -> None:
+        self._snapshots.offer(meta)
+
     def done(self, meta: SnapshotMeta) -> None:
         self._member.may_be_killed_here()
         self._snapshots.done(meta)

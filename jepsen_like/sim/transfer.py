@@ -7,15 +7,16 @@ and stores each chunk as it arrives, and processes the message once everything i
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import chain, islice
 from typing import TYPE_CHECKING
 
 from jepsen_like.base import MILLISECOND_NS
 from jepsen_like.sim.net import PACKET_BYTES
 from kvraft.core.store.snapshot import Restorer
 from kvraft.core.store.store import Store
-from kvraft.errors import DiskFull
+from kvraft.errors import DiskFull, StorageError
 
 if TYPE_CHECKING:
     from jepsen_like.sim.member import Member
@@ -45,22 +46,41 @@ def start_transfer(sender: Member, message: InstallSnapshot, ended: Callable[[bo
     peer = sender.cluster.members.get(message.to)
     if peer is None:  # added, but not started yet
         sender.world.after(MILLISECOND_NS, lambda: ended(False))
+    elif message.meta == sender.replica.core.snapshot_unfinished:
+        sender.world.faults["unfinished snapshot sent"] += 1
+        stored = sender.storage.follow_snapshot(message.meta)
+
+        def on_opened(first: list[bytes], error: BaseException | None) -> None:
+            if error is None:
+                _Transfer(sender, peer, message, chain(first, stored), ended).connect()
+            elif isinstance(error, StorageError):
+                ended(False)
+            else:
+                raise error
+
+        sender.write_files(lambda: list(islice(stored, 1)), on_opened)
     else:
-        sender.world.after(MILLISECOND_NS, _Transfer(sender, peer, message, ended).connect)
+        chunks = iter([*sender.storage.read_snapshot(message.meta)])
+        sender.world.after(MILLISECOND_NS, _Transfer(sender, peer, message, chunks, ended).connect)
 
 
 class _Transfer:
     """The sender's side of one transfer."""
 
     def __init__(
-        self, sender: Member, peer: Member, message: InstallSnapshot, ended: Callable[[bool], None]
+        self,
+        sender: Member,
+        peer: Member,
+        message: InstallSnapshot,
+        chunks: Iterator[bytes],
+        ended: Callable[[bool], None],
     ) -> None:
         self._sender, self._peer = sender, peer
         self._incarnations = sender.incarnation, peer.incarnation
         self._world = world = sender.world
         self._network = sender.cluster.network
         self._link = (sender.number, peer.number)
-        self._chunks = [*sender.storage.read_snapshot(message.meta)]
+        self._chunks = chunks
         self._sent_chunks = 0
         self._ended = ended
         self._over = False
@@ -90,27 +110,43 @@ class _Transfer:
         self._peer.deliver(self._incarnations[1], action)
 
     def _send_next_chunk(self) -> None:
-        if not self._is_connected() or self._is_reset():
+        if self._is_connected() and self._is_reset():
             self._abort()
-        elif self._sent_chunks == len(self._chunks):
+        else:
+            self._read_chunk()
+
+    def _read_chunk(self) -> None:
+        if not self._is_connected():
+            self._abort()
+            return
+        try:
+            chunk = next(self._chunks, None)
+        except StorageError:  # the sender could not save it
+            self._abort()
+            return
+        if chunk is None:
             self._deliver(self._receiver.finish)
             self._wait_for_report()
+        elif not chunk:  # not written yet
+            self._world.after(5 * MILLISECOND_NS, self._read_chunk)
         elif self._network.bytes_per_s(self._peer.number):
-            self._send_packets(len(self._chunks[self._sent_chunks]))
+            self._send_packets(chunk, len(chunk))
         else:
-            self._deliver_chunk()
+            self._deliver_chunk(chunk)
 
-    def _send_packets(self, unsent_bytes: int) -> None:
+    def _send_packets(self, chunk: bytes, unsent_bytes: int) -> None:
         if not self._is_connected():
             self._abort()
         elif unsent_bytes > 0:
             packet_ns = self._network.transmit_ns(self._link, min(unsent_bytes, PACKET_BYTES))
-            self._world.after(packet_ns, partial(self._send_packets, unsent_bytes - PACKET_BYTES))
+            self._world.after(
+                packet_ns, partial(self._send_packets, chunk, unsent_bytes - PACKET_BYTES)
+            )
         else:
-            self._deliver_chunk()
+            self._deliver_chunk(chunk)
 
-    def _deliver_chunk(self) -> None:
-        self._deliver(partial(self._receiver.take, self._chunks[self._sent_chunks]))
+    def _deliver_chunk(self, chunk: bytes) -> None:
+        self._deliver(partial(self._receiver.take, chunk))
         # Chunks are pipelined, so only the first one waits for the link's latency.
         lag_ns = 0 if self._sent_chunks else self._network.lag_ns(self._link)
         self._sent_chunks += 1

@@ -162,6 +162,7 @@ class RaftCore:
         "snapshot",
         "snapshot_is_stale",
         "snapshot_requested",
+        "snapshot_unfinished",
         "state_changed",
         "term",
         "term_start_index",
@@ -211,6 +212,7 @@ class RaftCore:
         self.snapshot: SnapshotMeta | None = snapshot  # the newest durable one, for slow followers
         self.installing: SnapshotMeta | None = None  # received, but not yet restored by the driver
         self.snapshot_is_stale = self.snapshot_requested = False  # see `set_snapshot_stale`
+        self.snapshot_unfinished: SnapshotMeta | None = None
         self.install_pending = False  # `installing` is not part of a Persist yet
 
         self.role: Role = FOLLOWER  # in `term`
@@ -486,6 +488,13 @@ class RaftCore:
     def set_snapshot_stale(self, is_stale: bool) -> None:
         """While it is stale, a leader sets `snapshot_requested` instead of sending its snapshot."""
         self.snapshot_is_stale = is_stale
+
+    def set_snapshot_unfinished(self, meta: SnapshotMeta | None) -> None:
+        """Offer a snapshot that is still being written in place of a stale one; None withdraws it.
+
+        It has only committed entries, so a receiver does not depend on its being durable here.
+        """
+        self.snapshot_unfinished = meta
 
     def snapshot_attempt_ended(self) -> None:
         """Let waiting members have the newest snapshot, whether or not the attempt succeeded."""

@@ -111,10 +111,12 @@ def _send_snapshot(core: RaftCore, progress: Progress) -> None:
     """
     if core.ticks - progress.active_tick >= core.settings.election_ticks:
         return
-    if core.snapshot_is_stale:
-        core.snapshot_requested = True
-        return
     meta = core.snapshot
+    if core.snapshot_is_stale:
+        meta = core.snapshot_unfinished
+        if meta is None or meta.index < core.log.compacted:  # a received one has overtaken it
+            core.snapshot_requested = True
+            return
     assert meta is not None, "compaction without a snapshot"
     assert meta.index >= core.log.compacted, "compaction beyond the snapshot"
     core.messages.append(InstallSnapshot(progress.member, core.member_id, core.term, meta))

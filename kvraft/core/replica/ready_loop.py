@@ -62,6 +62,7 @@ class SnapshotSource(Protocol):
 
     def is_due(self) -> bool: ...
     def begin(self) -> SnapshotJob: ...
+    def offer(self, meta: SnapshotMeta | None) -> None: ...
     def done(self, meta: SnapshotMeta) -> None: ...
     def failed(self) -> None: ...
 
@@ -274,8 +275,11 @@ class ReadyLoop:
             self._defer_snapshot(error)
         else:
             SnapshotTask(self._runtime, job, self._on_snapshot_done).begin(self._storage)
+            if not self._snapshot_backoff_s:  # else it will probably fail too, and its transfer
+                self._snapshots.offer(job.meta)
 
     def _on_snapshot_done(self, task: SnapshotTask, error: SnapshotError | None) -> None:
+        self._snapshots.offer(None)
         if error is not None:
             self._defer_snapshot(error)
             return

@@ -81,6 +81,10 @@ class Snapshots:
         meta = SnapshotMeta(replica.applied_index, replica.applied_term, self._core.membership)
         return SnapshotJob(meta, self._retention.counted(view.chunks(SNAPSHOT_CHUNK_NODES)))
 
+    def offer(self, meta: SnapshotMeta | None) -> None:
+        """Let the running snapshot be sent while it is written; None once the writing has ended."""
+        self._core.set_snapshot_unfinished(meta)
+
     def done(self, meta: SnapshotMeta) -> None:
         """Record that a snapshot is durable, and compact the log."""
         if self._view is not None and self._view.has_v3:

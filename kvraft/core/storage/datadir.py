@@ -199,6 +199,7 @@ class Storage:
         """Takes the snapshot directory; `purge` spares these indices and the log after them."""
         self._wal = log
         self._writer_numbers = count(1)
+        self._newest_file: snapshots.SnapshotFile | None = None
         self._mutex = Lock()  # around the log: a snapshot is recorded while batches are saved
 
     def with_advice(self, lost: DataLost) -> StorageError:
@@ -343,7 +344,7 @@ class Storage:
     def snapshot_writer(self, meta: SnapshotMeta) -> SnapshotWriter:
         """Begin to write a local or received snapshot."""
         log = self._wal
-        file = snapshots.SnapshotFile(
+        file = self._newest_file = snapshots.SnapshotFile(
             self._files,
             self._paths.snap,
             log.identity.cluster_id,
@@ -363,6 +364,17 @@ class Storage:
         cluster_id = self._wal.identity.cluster_id
         try:
             yield from snapshots.read_chunks(self._files, self._paths.snap, cluster_id, meta)
+        except Corrupt as error:
+            raise advice.with_data_dir(error, self._paths.data) from error
+
+    def follow_snapshot(self, meta: SnapshotMeta) -> Iterator[bytes]:
+        """As `read_snapshot`, or as `SnapshotFile.follow` while the snapshot is being written."""
+        file = self._newest_file
+        if file is None or file.meta != meta or not file.is_writing:
+            yield from self.read_snapshot(meta)
+            return
+        try:
+            yield from file.follow()
         except Corrupt as error:
             raise advice.with_data_dir(error, self._paths.data) from error
 

@@ -25,7 +25,7 @@ from kvraft.core.raft.entry import SnapshotMeta
 from kvraft.core.storage.advice import DAMAGED
 from kvraft.core.storage.record import HEADER_BYTES, OVERHEAD_BYTES, Framer, Unframer
 from kvraft.core.storage.wal import decode_meta, encode_meta, parse_hex_pair, unpack
-from kvraft.errors import Corrupt
+from kvraft.errors import Corrupt, StorageError
 from kvraft.lib import system
 from kvraft.lib.files import (
     TEMPORARY_SUFFIX,
@@ -184,8 +184,10 @@ class SnapshotFile:
         "_files",
         "_framer",
         "_handle",
+        "_is_finished",
         "_temporary_path",
         "_total_bytes",
+        "is_writing",
         "meta",
     )
 
@@ -207,6 +209,8 @@ class SnapshotFile:
         self._chunks = 0
         self._total_bytes = 0
         self._handle = -1
+        self._is_finished = False
+        self.is_writing = True  # until the file is durable or discarded
         try:
             self._handle = files.create(self._temporary_path)
         except OSError as error:
@@ -239,12 +243,35 @@ class SnapshotFile:
             self._files.rename(self._temporary_path, self.path)
             self._files.sync_dir(self._directory)
             self._files.close(handle)
+            self._is_finished = True
         except OSError as error:
             discard(self._files, handle, self._temporary_path)
             raise disk_error(self.path, error) from error
+        finally:
+            self.is_writing = False
+
+    def follow(self) -> Iterator[bytes]:
+        """Yield the chunks of an open file as they are written, and b"" while there is no new one.
+
+        The first step opens the file, so it must run in the thread that renames it. The last chunk
+        is followed by b"" until the file is durable. Raises StorageError as soon as the writer has
+        failed, so that the file takes no more space on a full disk.
+        """
+        with closing(SnapshotReader(self._files, self._temporary_path)) as reader:
+            chunks, count = reader.chunks(), 0
+            while self.is_writing:
+                if count == self._chunks:
+                    yield b""
+                else:
+                    count += 1
+                    yield next(chunks)
+            if not self._is_finished:
+                raise StorageError(f"{self.path} could not be saved")
+            yield from chunks
 
     def abort(self) -> None:
         """Remove the unfinished file; harmless if it is finished or gone."""
+        self.is_writing = False
         if self._handle >= 0:
             handle, self._handle = self._handle, -1
             discard(self._files, handle, self._temporary_path)

@@ -112,6 +112,7 @@ class Driver:
             storage,
             self._snapshot_queue,
             self._loader,
+            make_queue=make_queue,
             on_received=self.receive_snapshot,
             on_fatal=self.fail,
         )
@@ -175,6 +176,7 @@ class Driver:
         self.abort()
         self._metrics.record_shutdown()
         await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self.transfers.close()
         await self._wal_queue.close()
         await self._snapshot_queue.close()
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from functools import partial
+from itertools import chain, islice
 from typing import TYPE_CHECKING
 
 from kvraft.core.raft.message import InstallSnapshot
@@ -26,9 +27,10 @@ from kvraft.server.transport.handshake import HandshakeError
 from kvraft.server.transport.snapshot import acknowledge_snapshot, read_chunks, read_snapshot_parts
 
 if TYPE_CHECKING:
+    from kvraft.core.raft.entry import SnapshotMeta
     from kvraft.core.storage import Storage
     from kvraft.core.storage.datadir import SnapshotWriter
-    from kvraft.server.runtime.disk_queue import DiskQueue
+    from kvraft.server.runtime.disk_queue import DiskQueue, MakeQueue
     from kvraft.server.transport.hub import PeerLinks
 
 _log = logger("etcdserver")
@@ -43,6 +45,7 @@ class SnapshotTransfers:
         disk: DiskQueue,
         loader: SnapshotLoader,
         *,
+        make_queue: MakeQueue,
         on_received: Callable[[InstallSnapshot, Store | None], None],
         on_fatal: Callable[[BaseException], None],
     ) -> None:
@@ -51,6 +54,8 @@ class SnapshotTransfers:
         self.sender_id = 0  # of the snapshot that is arriving; 0: none
         self._storage = storage
         self._disk = disk
+        self._make_queue = make_queue
+        self._read_queue: DiskQueue | None = None  # most members never send a snapshot
         self._loader = loader
         self._on_received = on_received
         self._on_fatal = on_fatal
@@ -59,10 +64,9 @@ class SnapshotTransfers:
         self._no_space_logged = False
 
     async def send(self, message: InstallSnapshot, links: PeerLinks) -> bool:
-        """Send the stored snapshot that the message describes. Returns whether that succeeded."""
+        """Send the snapshot that the message describes. Returns whether that succeeded."""
         try:
-            chunks = read_chunks(self._disk.run, self._storage.read_snapshot(message.meta))
-            if not await links.send_snapshot(message, chunks):
+            if not await links.send_snapshot(message, self._chunks(message.meta)):
                 return False
         except (OSError, TimeoutError, HandshakeError, StorageError) as error:
             drop_tracebacks(error)
@@ -76,6 +80,20 @@ class SnapshotTransfers:
         self._send_errors.pop(message.to, None)
         _log.info("sent a snapshot at index %d to member %x", message.meta.index, message.to)
         return True
+
+    async def _chunks(self, meta: SnapshotMeta) -> AsyncIterator[bytes]:
+        """Read a snapshot in a queue of its own: syncing a large one blocks the other for long."""
+        stored = self._storage.follow_snapshot(meta)
+        first = await self._disk.run(lambda: list(islice(stored, 1)))  # see `SnapshotFile.follow`
+        if self._read_queue is None:
+            self._read_queue = self._make_queue(asyncio.get_running_loop(), "kvraft-send")
+        async for chunk in read_chunks(self._read_queue.run, chain(first, stored)):
+            yield chunk
+
+    async def close(self) -> None:
+        """Wait for the last read; call it once nothing is being sent."""
+        if self._read_queue is not None:
+            await self._read_queue.close()
 
     async def receive_stream(
         self, member_id: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter

@@ -34,6 +34,7 @@ if TYPE_CHECKING:
 
 _ACK = b"\x01"
 _READ_BYTES = 256 << 10
+_WRITER_POLL_S = 0.005  # for more of a snapshot that is being written: the time of a few chunks
 _TIMEOUT_S = limits.SNAPSHOT_TRANSFER_TIMEOUT_MS / 1000
 
 
@@ -113,7 +114,10 @@ async def read_chunks(
 ) -> AsyncIterator[bytes]:
     """Yield the chunks of a stored snapshot; `run` reads each while the previous one is sent."""
     while (chunk := await run(lambda: next(chunks, None))) is not None:
-        yield chunk
+        if chunk:
+            yield chunk
+        else:
+            await asyncio.sleep(_WRITER_POLL_S)
 
 
 async def acknowledge_snapshot(writer: asyncio.StreamWriter) -> None:

@@ -64,3 +64,15 @@ def test_regular_purges_do_not_pile_up_behind_a_hung_disk() -> None:
     finished([], None)
     loop.purge_regularly()
     assert len(callbacks) == 2
+
+
+def test_a_failed_snapshot_is_withdrawn_and_its_retry_is_not_offered() -> None:
+    timer, snapshots, callbacks, offers = Timer(), Stub(), [], []
+    timer.write_files = lambda job, finished: callbacks.append(finished)
+    snapshots.begin, snapshots.offer = lambda: SnapshotJob(META, iter(())), offers.append
+    replica = SimpleNamespace(snapshots=snapshots, retention=Stub())
+    loop = ReadyLoop(replica, Stub(), timer, Stub(), max_snapshots=1, max_wals=1)
+    loop.take_snapshot()
+    callbacks.pop()(None, DiskFull("full"))
+    loop.take_snapshot()
+    assert offers == [META, None]

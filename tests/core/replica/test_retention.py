@@ -177,6 +177,25 @@ def test_leader_tries_to_replace_a_stale_snapshot_before_sending_it(saves):
     assert cluster[3].store.digest() == cluster.leader.store.digest()
 
 
+def test_leader_sends_the_replacement_of_a_stale_snapshot_before_it_is_saved():
+    def begin_only(replica):
+        job = replica.snapshots.begin()
+        cluster.snapshots[job.meta.index] = Store.restore(job.chunks)
+        replica.snapshots.offer(job.meta)
+
+    cluster = StoredCluster(snapshot_log_bytes=20_000)
+    cluster.isolate(3)
+    cluster.write_values(12, distinct=12)
+    cluster.write_until_snapshots(1)
+    cluster.write_values(5)
+    cluster.tick(ELECTION_TICKS + 1)
+    cluster._take_snapshot = begin_only
+    cluster.heal()
+    cluster.tick(3)
+    assert cluster[3].retention.snapshot_index > cluster.leader.retention.snapshot_index
+    assert cluster[3].store.digest() == cluster.leader.store.digest()
+
+
 def test_backlog_beyond_its_limit_is_dropped_and_reported():
     cluster = StoredCluster()
     transfer = cluster.begin_transfer()

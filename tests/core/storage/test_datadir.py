@@ -34,7 +34,15 @@ from kvraft.core.raft.entry import Entry, HardState, SnapshotMeta
 from kvraft.core.storage import Files, Identity, PosixFiles, Storage, datadir_status
 from kvraft.core.storage.datadir import next_start
 from kvraft.core.storage.memory import MemoryFiles
-from kvraft.errors import Corrupt, DiskFailed, DiskFull, ForeignData, Locked, OverloadError
+from kvraft.errors import (
+    Corrupt,
+    DiskFailed,
+    DiskFull,
+    ForeignData,
+    Locked,
+    OverloadError,
+    StorageError,
+)
 from kvraft.lib.files import make_dirs
 from tests.core.storage.fakedisk import FIRST, STATE, FakeDisk, entry
 
@@ -530,6 +538,26 @@ def test_two_writers_of_one_snapshot_do_not_share_a_file() -> None:
     assert list(storage.read_snapshot(meta)) == [b"whole"]
     second.abort()
     assert list(storage.read_snapshot(meta)) == [b"whole"]
+    storage.close()
+
+
+@pytest.mark.parametrize("is_saved", [True, False])
+def test_a_snapshot_is_followed_until_it_is_durable_or_discarded(is_saved) -> None:
+    storage = create(FakeDisk())
+    writer = storage.snapshot_writer(META)
+    chunks = storage.follow_snapshot(META)
+    assert next(chunks) == b""
+    writer.write(b"one")
+    assert [next(chunks), next(chunks)] == [b"one", b""]
+    writer.write(b"two")
+    if is_saved:
+        writer.seal()
+        assert list(chunks) == [b"two"]
+        assert list(storage.follow_snapshot(META)) == [b"one", b"two"]
+    else:
+        writer.abort()
+        with pytest.raises(StorageError, match="could not be saved"):
+            next(chunks)
     storage.close()
 
 

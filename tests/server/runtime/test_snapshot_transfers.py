@@ -1,15 +1,20 @@
-"""An incoming snapshot that is canceled or fails leaves no file, and the next one is accepted."""
+"""A transfer that is canceled or fails leaves no file, and the next one is accepted."""
 
 import asyncio
 import threading
+from types import SimpleNamespace
 
 import pytest
 
+from jepsen_like.sim.storage import history
 from kvraft.core.raft.entry import SnapshotMeta
 from kvraft.core.raft.message import InstallSnapshot
 from kvraft.core.storage import Storage
 from kvraft.core.storage.datadir import SnapshotWriter
 from kvraft.errors import DiskFailed
+from kvraft.server.runtime.disk_queue import ThreadQueue
+from kvraft.server.runtime.snapshot_transfers import SnapshotTransfers
+from tests.core.storage.fakedisk import FakeDisk
 from tests.server.inprocess import running, snapshot_files
 from tests.support.loops import until
 
@@ -90,3 +95,30 @@ async def test_failed_write_of_any_chunk_is_fatal(tmp_path, monkeypatch, positio
         assert not await receive(member, chunks)
         assert snapshot_files(member) == []
         assert [str(error) for error in member.fatal] == ["broken"]
+
+
+@pytest.mark.parametrize("is_saved", [True, False])
+async def test_a_snapshot_is_sent_while_its_writer_is_blocked(is_saved):
+    async def send_snapshot(_, chunks):
+        async for chunk in chunks:
+            sent.put_nowait(chunk)
+        return True
+
+    sent, proceed, fatal = asyncio.Queue(), threading.Event(), []
+    storage, meta = history.create(FakeDisk()), SnapshotMeta(42, 3, history.MEMBERS)
+    disk = ThreadQueue(asyncio.get_running_loop(), "writer")
+    transfers = SnapshotTransfers(
+        storage, disk, None, make_queue=ThreadQueue, on_received=None, on_fatal=fatal.append
+    )
+    writer, links = storage.snapshot_writer(meta), SimpleNamespace(send_snapshot=send_snapshot)
+    writer.write(b"one")
+    transfer = asyncio.create_task(transfers.send(InstallSnapshot(2, 1, 3, meta), links))
+    assert await sent.get() == b"one"
+    disk.submit_as_future(lambda: (writer.write(b"two"), proceed.wait()))
+    assert await sent.get() == b"two"
+    assert not transfer.done()
+    proceed.set()
+    await disk.run(writer.seal if is_saved else writer.abort)
+    assert (await transfer, fatal) == (is_saved, [])
+    await transfers.close()
+    await disk.close()
