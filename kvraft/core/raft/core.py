@@ -200,8 +200,7 @@ class RaftCore:
         self.log = evicted or RaftLog(base_index, base_term, [])  # after the last compaction
         self.log.append_durable(entries)
         self.replay = Backlog(self.log, applied)  # reads back the evicted entries for applying
-        self.term = hard_state.term  # the latest term seen
-        self.vote = hard_state.vote  # the candidate voted for in `term`; 0: none
+        self.term, self.vote = hard_state.term, hard_state.vote  # the latest term; its vote, or 0
         self.commit = max(hard_state.commit, base_index)  # the highest index known to be committed
         assert self.commit <= self.log.last, "the commit index is beyond the end of the log"
         assert base_index <= applied <= self.commit, "the applied index is out of range"
@@ -212,7 +211,7 @@ class RaftCore:
         self.snapshot: SnapshotMeta | None = snapshot  # the newest durable one, for slow followers
         self.installing: SnapshotMeta | None = None  # received, but not yet restored by the driver
         self.snapshot_is_stale = self.snapshot_requested = False  # see `set_snapshot_stale`
-        self.snapshot_unfinished: SnapshotMeta | None = None
+        self.snapshot_unfinished: SnapshotMeta | None = None  # sent in place of a stale one
         self.install_pending = False  # `installing` is not part of a Persist yet
 
         self.role: Role = FOLLOWER  # in `term`
