@@ -145,10 +145,11 @@ def _drops_last_deletion(
         yield [record for record in batch if record.version or record.mod_revision > first]
 
 
-@wraps(MvccRestorer, "_read_record")
-def _restarts_versions(original: Function, restorer: MvccRestorer, row: list[Any]) -> Any:
-    compacted = row[2] < restorer.store.keyspace.compacted
-    return original(restorer, [*row[:3], 1, *row[4:]] if compacted else row)
+@wraps(MvccRestorer, "_read_records")
+def _restarts_versions(original: Function, restorer: MvccRestorer, rows: list[Any]) -> Any:
+    compacted = restorer.store.keyspace.compacted
+    changed = [[*row[:3], 1, *row[4:]] if row[2] < compacted else row for row in rows]
+    return original(restorer, changed)
 
 
 @wraps(MvccStore, "_check_quota")
