@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from unittest.mock import Mock
 
 import pytest
 
@@ -62,6 +63,20 @@ async def test_only_the_last_commit_index_of_a_run_is_sent():
     assert await leader.released.get() == [commit(2, leader.index), commit(3, leader.index)]
     assert leader.released.empty()
     assert leader.write(after_s=2 * HOLD_S) == [2, 3]
+
+
+@pytest.mark.parametrize(("elapsed_s", "timers"), [(0, 2), (HOLD_S, 1)])
+async def test_a_timer_that_expires_early_is_restarted_once(monkeypatch, elapsed_s, timers):
+    leader, loop, send, clock = Leader(), Mock(), Mock(), Mock(return_value=0.0)
+    monkeypatch.setattr("kvraft.server.runtime.commit_delay.monotonic", clock)
+    leader.delay = CommitDelay(loop, send)
+    leader.begin_run()
+    clock.return_value = elapsed_s
+    for _ in range(timers):
+        send.assert_not_called()
+        _, callback, *args = loop.call_later.call_args.args
+        callback(*args)
+    send.assert_called_once_with([commit(2, leader.index), commit(3, leader.index)])
 
 
 async def test_another_frame_does_not_overtake_the_commit_index():
