@@ -82,7 +82,7 @@ class Heartbeats:
             self._written.setdefault(key, _WrittenKey(value, 0, 0.0))
 
     def mark_missing(self, keys: Iterable[str], index: int) -> None:
-        """Rewrite these keys on the next call: the store lacked them at this index."""
+        """Rewrite these keys on the next call: the store lacked their values at this index."""
         for key in keys:
             if (written := self._written.get(key)) and written.version <= index:
                 self._written[key] = written._replace(version=0)

@@ -122,7 +122,7 @@ class StateReporter:
                     await self._store_log_tail(name)
 
     def _compare_with_registry(self) -> None:
-        """Find keys that the registry lacks, and keys of units that this machine does not have."""
+        """Find missing and outdated keys, and keys of units that this machine does not have."""
         cache, keys = self._cache, self._keys
         if cache.changes == self._last_compared_change:
             return
@@ -136,10 +136,14 @@ class StateReporter:
             {keys.state(name, self._machine): None for name in sorted(reported_units)}
         )
         self._heartbeats.adopt({keys.job(name, "job-state"): self._machine for name in started})
-        missing = (
-            keys.state(name, self._machine) for name in sorted(self.states.keys() - reported_units)
+        # A write that timed out may arrive late, and replace a newer state.
+        outdated = (
+            keys.state(name, self._machine)
+            for name, state in self.states.items()
+            if fleet.states.get((name, self._machine))
+            != UnitState(name, self._machine, *state, self._agent.loaded.get(name, ""))
         )
-        self._heartbeats.mark_missing(missing, cache.index)
+        self._heartbeats.mark_missing(outdated, cache.index)
 
     async def _write_heartbeats(self) -> None:
         self._withdraw_removed_units()

@@ -328,6 +328,21 @@ async def test_unit_of_lost_machine_starts_elsewhere_within_ttl(cluster, m1, m2)
     await until(lambda: m2.backend.running == ["a.service"], within_s=TTL + 3)
 
 
+@pytest.mark.parametrize("outdated", [{"hash": "0" * 40}, {"active": "activating"}])
+async def test_state_that_a_late_write_replaced_is_rewritten_once(cluster, m1, outdated):
+    await cluster.run(m1, "a.service")
+    await asyncio.sleep(2)
+    store, key = cluster.store, KEYS.state("a.service", "m1")
+    current = store.nodes[key].value
+    late = records.decode_state("a.service", current)._replace(**outdated)
+    await store.set(key, records.encode_state(late))
+    await until(lambda: store.nodes[key].value == current, within_s=3)
+    rewritten = store.nodes[key]
+    await cluster.run(m1, "b.service")
+    await asyncio.sleep(TTL)
+    assert store.nodes[key] == rewritten
+
+
 async def test_unit_starts_only_after_conflicting_unit_stops(cluster, m1):
     await cluster.run(m1, "old.service")
     m1.backend.slow_s["old.service"] = 10
