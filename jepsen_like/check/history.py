@@ -29,13 +29,14 @@ class Operation:
     __slots__ = (
         "action", "client", "ended_ns", "error", "index", "invoked_ns", "member", "node_path",
         "node_modified", "node_value", "number", "outcome", "previous", "quorum", "request", "tag",
-        "listing", "tree",
+        "listing", "tree", "at_observer",
     )  # fmt: skip
 
     def __init__(self, number: int, client: int, member: int, invoked_ns: int) -> None:
         self.number = number
         self.client = client
         self.member = member  # another number after each of its starts
+        self.at_observer = False
         self.invoked_ns = invoked_ns
         self.ended_ns = -1
         self.outcome = Outcome.PENDING

@@ -7,7 +7,7 @@ indexes, so linearizability means that index order agrees with real time.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from jepsen_like.base import Violation
 from jepsen_like.check.history import Operation, Outcome
@@ -18,6 +18,9 @@ if TYPE_CHECKING:
 
     from jepsen_like.check.committed_log import Applied, CommittedLog, Result
     from jepsen_like.check.model import Model
+
+# An observer's shortest wait for a forwarded request's index, less the resolution of its timer.
+OBSERVER_TIMEOUT_NS: Final = 499_000_000
 
 
 def check_responses(operations: Iterable[Operation], agreed: CommittedLog) -> None:
@@ -139,14 +142,20 @@ def check_order(operations: Iterable[Operation]) -> None:
 def check_local_reads(operations: Iterable[Operation]) -> None:
     """Within one process of a member, indexes never decrease, although local reads may lag.
 
-    `Operation.member` identifies the process: it changes with each start.
+    `Operation.member` identifies the process: it changes with each start. An observer may lag
+    behind a response that it has held until its timeout; `check_order` covers such a response.
     """
     incarnations: dict[int, list[Operation]] = {}
     for operation in operations:
         if operation.outcome in (Outcome.OK, Outcome.REFUSED):
             incarnations.setdefault(operation.member, []).append(operation)
     for completed in incarnations.values():
-        _check_sweep(completed)
+        _check_sweep([each for each in completed if not _may_be_ahead_of_observer(each)])
+
+
+def _may_be_ahead_of_observer(operation: Operation) -> bool:
+    is_forwarded = operation.at_observer and (operation.request is not None or operation.quorum)
+    return is_forwarded and operation.ended_ns - operation.invoked_ns >= OBSERVER_TIMEOUT_NS
 
 
 def sweep(

@@ -1,0 +1,34 @@
+"""When a local read may be older than an earlier response of the same server."""
+
+from contextlib import nullcontext
+
+import pytest
+
+from jepsen_like.base import Violation
+from jepsen_like.check.history import Operation, Outcome
+from jepsen_like.check.responses import check_local_reads
+from kvraft.core.store.request import Op, Request
+
+
+@pytest.mark.parametrize(
+    ("at_observer", "kind", "duration_ms", "is_allowed"),
+    [
+        (True, "write", 500, True),
+        (True, "quorum read", 500, True),
+        (True, "write", 490, False),
+        (True, "local read", 500, False),
+        (False, "write", 500, False),
+    ],
+)
+def test_stale_read_is_allowed_only_after_an_observers_timeout(
+    at_observer, kind, duration_ms, is_allowed
+):
+    first, read = Operation(0, 0, 1, 0), Operation(1, 0, 1, 10**9)
+    first.ended_ns, read.ended_ns = duration_ms * 10**6, 10**9 + 1
+    first.index, read.index = 9, 8
+    first.outcome = read.outcome = Outcome.OK
+    first.at_observer = read.at_observer = at_observer
+    first.request = Request(Op.SET, b"/k") if kind == "write" else None
+    first.quorum = kind == "quorum read"
+    with nullcontext() if is_allowed else pytest.raises(Violation, match="comes before it"):
+        check_local_reads([first, read])
