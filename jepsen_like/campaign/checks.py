@@ -22,6 +22,7 @@ from jepsen_like.check.checkers import check_history
 from jepsen_like.check.history import Evidence, FinalRead, Moment
 from jepsen_like.check.result import CheckResult, Verdict
 from jepsen_like.cluster.members import KVRAFT
+from jepsen_like.cluster.process_cluster import STARTS_PER_MEMBER
 from jepsen_like.workloads.clients import ROOT
 
 TRACEBACK: Final = "Traceback (most recent call last)"
@@ -112,6 +113,8 @@ def _workloads(test_run: TestRun) -> list[CheckResult]:
 def evidence_of(test_run: TestRun) -> Evidence:
     """Collect what clients and watchers recorded, and when faults were active."""
     history, job = test_run.recorder.history, test_run.job
+    for operation in history.operations:
+        operation.at_observer = operation.member // STARTS_PER_MEMBER in test_run.cluster.observers
     zero_ns = time.monotonic_ns() - round(test_run.fault_context.now_s * SECOND_NS)
     moments = [
         Moment(

@@ -203,7 +203,6 @@ class Client:
         try:
             connection = await self._connected()
             operation.member = self._incarnation
-            operation.at_observer = self._member in self._cluster.observers
             wait_s = min(
                 self._timeout_s * self._timeout_factor, max(self._timeout_s, MAX_TIMEOUT_S)
             )
