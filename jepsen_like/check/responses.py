@@ -150,7 +150,7 @@ def check_local_reads(operations: Iterable[Operation]) -> None:
         if operation.outcome in (Outcome.OK, Outcome.REFUSED):
             incarnations.setdefault(operation.member, []).append(operation)
     for completed in incarnations.values():
-        _check_sweep([each for each in completed if not _may_be_ahead_of_observer(each)])
+        _check_sweep(completed, may_be_ahead=_may_be_ahead_of_observer)
 
 
 def _may_be_ahead_of_observer(operation: Operation) -> bool:
@@ -174,12 +174,14 @@ def sweep(
         yield one, by_end[first:place]
 
 
-def _check_sweep(done: list[Operation]) -> None:
+def _check_sweep(
+    done: list[Operation], may_be_ahead: Callable[[Operation], bool] = lambda _: False
+) -> None:
     latest: Operation | None = None
     by_number = sorted(done, key=lambda operation: operation.number)
     for operation, ended in sweep(by_number, lambda o: o.invoked_ns, lambda o: o.ended_ns):
         for other in ended:
-            if latest is None or other.index > latest.index:
+            if (latest is None or other.index > latest.index) and not may_be_ahead(other):
                 latest = other
         if latest is None:
             continue

@@ -32,3 +32,13 @@ def test_stale_read_is_allowed_only_after_an_observers_timeout(
     first.quorum = kind == "quorum read"
     with nullcontext() if is_allowed else pytest.raises(Violation, match="comes before it"):
         check_local_reads([first, read])
+
+
+def test_slow_forwarded_response_must_not_be_older_than_an_earlier_local_read():
+    read, forwarded = Operation(0, 0, 1, 0), Operation(1, 0, 1, 2)
+    read.ended_ns, forwarded.ended_ns = 1, 10**9
+    read.index, forwarded.index = 9, 8
+    read.outcome = forwarded.outcome = Outcome.OK
+    read.at_observer = forwarded.at_observer = forwarded.quorum = True
+    with pytest.raises(Violation, match="comes before it"):
+        check_local_reads([read, forwarded])
