@@ -254,8 +254,7 @@ V2_MANY: Final = Keys("many", 2, 1000, status, is_v2=True)
 OLDEST: Final = v3_list(limit=1, sort_order=m.ASCEND, sort_target=m.BY_CREATE)  # a lock's owner
 SORTED: Final = v2_list("recursive=true&sorted=true")
 
-# The geometric mean covers exactly these rows, so that it stays comparable between releases.
-MAIN_ROWS: Final = (
+ROWS: Final = (
     Row("v2 PUT, 2 KB of JSON", 32, DOCUMENTS, put),
     Row("v2 GET, 2 KB of JSON", 32, DOCUMENTS, get),
     Row("v2 list, 10 JSON values", 32, V2_FEW, v2_list("recursive=true"), has_writer=True),
@@ -276,9 +275,6 @@ MAIN_ROWS: Final = (
     Row("Gateway put", 32, FEW, gateway_put),
     Row("Gateway range, 10 keys", 32, FEW, gateway_list, has_writer=True),
     Row("Gateway range, 10,000 keys", 4, MANY, gateway_list, has_writer=True),
-)
-ROWS: Final = (
-    *MAIN_ROWS,
     *(
         Row(f"v2 {method}, 2 KB of {kind}", 32, Keys(kind[:3], 5, 100, value, is_v2=True), request)
         for kind, value in TEXTS.items()

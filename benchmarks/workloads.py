@@ -37,7 +37,7 @@ from benchmarks.runner import (
 )
 from benchmarks.v3 import SERVER_OPTIONS, sides
 from benchmarks.workload_client import HTTP1_TLS, Caller, Client, drive
-from benchmarks.workload_rows import MAIN_ROWS, ROWS, Keys, Request, Row, gateway
+from benchmarks.workload_rows import ROWS, Keys, Request, Row, gateway
 from jepsen_like.cluster.members import LOCALHOST, Cluster
 from kvraft.testing.certificates import create_certificates
 
@@ -242,15 +242,13 @@ def cells(row: Row, figures: Figures) -> dict[str, str]:
 
 
 def summary(results: Mapping[str, Figures], server: str) -> str:
-    """The geometric mean of the main rows' ratios, and the worst of all rows."""
-    ratios = {row.name: ratio(results[row.name], server) for row in ROWS if row.name in results}
-    parts = []
-    if main := [ratios[row.name] for row in MAIN_ROWS if row.name in ratios]:
-        mean = statistics.geometric_mean(main)
-        parts.append(f"geometric mean of the first {len(main)} rows {mean:.2f}")
-    worst = min(ratios, key=ratios.__getitem__)
-    parts.append(f"worst row {ratios[worst]:.2f} ({worst})")
-    return f"* {server}: {'; '.join(parts)}."
+    """The geometric mean of the rows' ratios, and the worst row."""
+    ratios = {name: ratio(figures, server) for name, figures in results.items()}
+    mean, worst = statistics.geometric_mean(ratios.values()), min(ratios, key=ratios.__getitem__)
+    return (
+        f"* {server}: geometric mean of {len(ratios)} rows {mean:.2f}; "
+        f"worst row {ratios[worst]:.2f} ({worst})."
+    )
 
 
 def as_text(results: Mapping[str, Figures], names: Sequence[str]) -> str:

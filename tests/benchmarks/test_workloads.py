@@ -47,7 +47,7 @@ def test_error_status_ends_the_run() -> None:
         asyncio.run(drive([call], [rows.gateway_put(rows.FEW, 0)]))
 
 
-def test_mean_covers_the_main_rows_and_the_worst_row_may_be_any() -> None:
+def test_summary_has_the_mean_of_all_rows_and_the_worst_row() -> None:
     def figures(per_s: float, load: float = 0.3) -> dict[str, dict[str, float]]:
         rates = {"kvraft": per_s, "etcd": 100, "plain": per_s / 2}
         return {name: {"per_s": r, "cpu_us": 1, "client_load": load} for name, r in rates.items()}
@@ -55,8 +55,8 @@ def test_mean_covers_the_main_rows_and_the_worst_row_may_be_any() -> None:
     last = rows.ROWS[-1].name
     results = {"Put": figures(100), "Range": figures(400, load=0.99), last: figures(50)}
     assert as_text(results, ["kvraft", "etcd", "plain"]).splitlines()[-3:] == [
-        f"* kvraft: geometric mean of the first 2 rows 2.00; worst row 0.50 ({last}).",
-        f"* plain: geometric mean of the first 2 rows 1.00; worst row 0.25 ({last}).",
+        f"* kvraft: geometric mean of 3 rows 1.26; worst row 0.50 ({last}).",
+        f"* plain: geometric mean of 3 rows 0.63; worst row 0.25 ({last}).",
         "* The client may have limited this row, so compare its CPU times: Range.",
     ]
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import statistics
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
@@ -164,3 +165,8 @@ def test_readme_speeds_match_the_benchmarks_page() -> None:
     shown = {name: ratios for name, *ratios in cells if name in measured}
     assert shown or not measured
     assert shown == {name: [f"{float(ratio):.1f}" for ratio in measured[name]] for name in shown}
+    means = [
+        statistics.geometric_mean(map(float, each)) for each in zip(*measured.values(), strict=True)
+    ]
+    assert f"all {len(measured)} workloads | {means[0]:.1f} | {means[1]:.1f} |" in readme
+    assert f"| **{means[0]:.2f}** | **{means[1]:.2f}** |" in text
