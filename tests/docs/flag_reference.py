@@ -16,6 +16,11 @@ _INTRODUCTION: Final = """\
 # Server flags
 
 Flags can also be set as [environment variables](server.md#configuration), such as `ETCD_DATA_DIR`.
+
+Subcommands have their own flags:
+[`backup`, `verify`, `restore`, `force-new-cluster`](operations/backup.md),
+[`log`, `restore-keys`](operations/undo.md), [`init`](commands/kvraft-init.md),
+[`dev`](commands/kvraft-dev.md) and [`lab`](lab.md).
 """
 _CODE: Final = re.compile(r"--[\w-]+|\*|/debug/\w+|\w+=[\w=,]+")
 
@@ -25,11 +30,11 @@ def page_text() -> str:
     lines = [_INTRODUCTION]
     for title, group in server_flags._GROUPS:
         heading = title.capitalize() if title.islower() else title
-        lines += [f"## {heading}\n", "| Flag | Default | Description |", "|---|---|---|"]
+        lines += [f"## {heading}\n", "| Flag | Description |", "|---|---|"]
         for flag in group:
             default = server_flags.default_text(flag)
-            cell = f" `{default}` " if default else " "
-            lines.append(f"| `--{flag.name}` |{cell}| {_with_code(flag.help)} |")
+            suffix = f" (default: `{default}`)" if default else ""
+            lines.append(f"| `--{flag.name}` | {_with_code(flag.help)}{suffix} |")
         lines.append("")
     lines.append("## Obsolete\n")
     for title, names in server_flags._OBSOLETE_HELP:

@@ -271,9 +271,8 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
                 "quota-backend-bytes",
                 _read_quota,
                 0,
-                help="Memory for v2 keys and their history, and as much again for v3; 0 means one "
-                "quota for both that fits the memory limit, or without one no quota for v2, and "
-                "2 GiB for v3",
+                help="Memory for the keys and history of each API; 0 derives a quota from the "
+                "memory limit, and a negative value disables it",
             ),
             _choice(
                 "auto-compaction-mode",
