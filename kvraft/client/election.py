@@ -16,7 +16,7 @@ from typing import Final, Self
 
 from kvraft.client.errors import KeyNotFound
 from kvraft.client.held_lock import LockBase
-from kvraft.client.lock_queue import QueueEntry, index_of, queue_directory, queue_nodes
+from kvraft.client.lock_queue import QueueEntry, index_of, queue_nodes
 from kvraft.client.model import KeyNode
 from kvraft.client.operations import KeyOperations
 from kvraft.client.refresher import Clock, boot_time
@@ -59,9 +59,10 @@ class Election(LockBase):
         directory: str = ELECTIONS,
         clock: Clock = boot_time,
     ) -> None:
-        path = queue_directory(directory, name)
-        entry = QueueEntry(operations, path, lambda: f"{uuid.uuid4().hex} {value}", ttl, clock)
-        super().__init__(entry, path)
+        entry = QueueEntry(
+            operations, directory, name, lambda: f"{uuid.uuid4().hex} {value}", ttl, clock
+        )
+        super().__init__(entry, entry.directory)
         self._operations = operations
         self._observes_only = value is None
 

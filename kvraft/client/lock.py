@@ -13,9 +13,9 @@ A partitioned holder does not learn at once that it has lost the lock. It stops 
 most one TTL after it sent its last successful refresh, before the servers admit another client.
 
 Locks are granted in the order of the requests. Names, order and keys are those of python-etcd's
-lock (`/_locks/NAME/<index>`), so the two exclude each other. The directory is never deleted. An
-administrator frees a lock by deleting the first key; the holder notices at its next refresh, within
-a third of the TTL.
+lock (`/_locks/NAME/<index>`), so the two exclude each other. The last client to leave removes the
+directories of NAME. An administrator frees a lock by deleting the first key; the holder notices at
+its next refresh, within a third of the TTL.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ import time
 import uuid
 
 from kvraft.client.held_lock import MutexBase
-from kvraft.client.lock_queue import QueueEntry, queue_directory
+from kvraft.client.lock_queue import QueueEntry
 from kvraft.client.operations import KeyOperations
 from kvraft.client.refresher import Clock, boot_time
 
@@ -59,8 +59,8 @@ class Lock(MutexBase):
         directory: str = LOCKS,
         clock: Clock = boot_time,
     ) -> None:
-        path = queue_directory(directory, name)
-        super().__init__(QueueEntry(operations, path, _holder_value, ttl, clock), path)
+        entry = QueueEntry(operations, directory, name, _holder_value, ttl, clock)
+        super().__init__(entry, entry.directory)
 
 
 def _holder_value() -> str:

@@ -10,6 +10,11 @@ such an outcome the queue is read, and a key with our mark is ours. If there is 
 may still be in flight, and another key is created. A duplicate that appears later is deleted when
 it is seen; it is not refreshed, so it expires after its TTL at the latest. A client relies only on
 a key that it has seen, so a duplicate can delay others, but never admit two holders.
+
+**Whoever leaves removes the directory, if it is empty.** Otherwise each name would use up quota
+forever. The store checks and deletes in one step, and creating a key creates its directories, so
+this cannot race with a new candidate. A client tries even if it has seen other keys, because their
+owners may have left since then, while its own key kept the directory.
 """
 
 from __future__ import annotations
@@ -17,12 +22,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Final
 
 from kvraft.client.errors import (
     ClientError,
     DidNotHappen,
+    EtcdError,
     KeyNotFound,
     OutcomeUnknown,
 )
@@ -30,6 +36,7 @@ from kvraft.client.model import KeyNode, Result, Resync
 from kvraft.client.operations import KeyOperations
 from kvraft.client.refresher import RELEASE_TIMEOUT_S, RETRY_PAUSE_S, Clock, Refresher, check_ttl
 from kvraft.client.requests import stored_key
+from kvraft.client.tree import parent_of
 
 IN_ORDER_NAME_DIGITS: Final = 20  # of the name of an in-order key
 
@@ -59,6 +66,34 @@ def queue_directory(parent: str, name: str) -> str:
     return stored_key(f"{parent}/{name}")
 
 
+async def remove_empty_directories(operations: KeyOperations, directory: str, parent: str) -> None:
+    """Remove a queue's directory and those above it, up to but excluding `parent`, if empty.
+
+    The caller must have seen that it is a directory: the request would also delete a file.
+    """
+    try:
+        while len(directory) > len(parent):
+            async with asyncio.timeout(RELEASE_TIMEOUT_S):
+                await _delete_with_retries(operations.delete_dir, directory)
+            directory = parent_of(directory)
+    except EtcdError:
+        pass  # it is not empty, or this user may write only inside it
+    except (ClientError, TimeoutError) as error:
+        log.info("cannot remove the directory %s: %s", directory, str(error) or "no response")
+
+
+async def _delete_with_retries(delete: Callable[[str], Awaitable[Result]], key: str) -> None:
+    """Only for what is harmless to delete twice: an in-order key, or an empty directory."""
+    while True:
+        try:
+            with contextlib.suppress(KeyNotFound):
+                await delete(key)
+            return
+        except (DidNotHappen, OutcomeUnknown) as error:
+            log.info("cannot delete %s, retrying: %s", key, error)
+            await asyncio.sleep(RETRY_PAUSE_S)
+
+
 class QueueEntry:
     """One client's position in a queue, from `acquire()` to `release()`; reusable afterwards.
 
@@ -69,14 +104,17 @@ class QueueEntry:
     def __init__(
         self,
         operations: KeyOperations,
-        directory: str,
+        parent: str,
+        name: str,
         new_mark: Callable[[], str],
         ttl: int,
         clock: Clock,
     ) -> None:
         self.refresher: Refresher | None = None
         self._operations = operations
-        self._directory = directory
+        self.directory = queue_directory(parent, name)
+        self._parent = stored_key(parent)  # the application's; it is never removed
+        self._has_directory = False  # it was seen since the last release
         self._new_mark = new_mark
         self._mark = ""
         self._ttl = check_ttl(ttl)
@@ -111,7 +149,7 @@ class QueueEntry:
 
         Finishes even if the caller is cancelled, or other clients would have to wait for the TTL.
         """
-        leaving = asyncio.create_task(self._delete_own_keys(), name=f"leave {self._directory}")
+        leaving = asyncio.create_task(self._delete_own_keys(), name=f"leave {self.directory}")
         try:
             await asyncio.shield(leaving)
         except asyncio.CancelledError:
@@ -130,14 +168,17 @@ class QueueEntry:
         except (ClientError, TimeoutError) as error:
             why = str(error) or "no response in time"
             log.warning(
-                "cannot leave the queue %s; this client's key will expire: %s", self._directory, why
+                "cannot leave the queue %s; this client's key will expire: %s", self.directory, why
             )
+        else:
+            if self._has_directory:
+                await remove_empty_directories(self._operations, self.directory, self._parent)
         finally:
             if self._create_task is not None:
                 self._create_task.cancel()
                 self._create_task = None
             self._unresolved_create_s = None
-            self._may_have_duplicates = False
+            self._may_have_duplicates = self._has_directory = False
 
     # --- queueing up ----------------------------------------------------------------------------
 
@@ -155,7 +196,7 @@ class QueueEntry:
         sent_s = self._clock()
         # In its own task: if we are cancelled, the cleanup still needs the outcome.
         self._create_task = asyncio.create_task(
-            self._create(), name=f"queue up in {self._directory}"
+            self._create(), name=f"queue up in {self.directory}"
         )
         try:
             result = await asyncio.shield(self._create_task)
@@ -174,7 +215,9 @@ class QueueEntry:
         self.refresher.start()
 
     async def _create(self) -> Result:
-        return await self._operations.create_in_order(self._directory, self._mark, ttl=self._ttl)
+        result = await self._operations.create_in_order(self.directory, self._mark, ttl=self._ttl)
+        self._has_directory = True
+        return result
 
     async def _adopt(self, key: str, sent_s: float) -> None:
         """Keep a key with our mark alive; the request that created it was sent after `sent_s`."""
@@ -195,9 +238,10 @@ class QueueEntry:
     async def _read(self) -> tuple[list[KeyNode], int]:
         """Return the queue's keys and the store's index, from a linearizable read."""
         try:
-            result = await self._operations.get(self._directory, quorum=True)
+            result = await self._operations.get(self.directory, quorum=True)
         except KeyNotFound as error:
             return [], error.index
+        self._has_directory = result.node.dir
         return queue_nodes(result.node.nodes), result.etcd_index
 
     async def _read_keys_ahead(self) -> tuple[list[KeyNode], int]:
@@ -255,12 +299,4 @@ class QueueEntry:
                     await self._delete(node.key)
 
     async def _delete(self, key: str) -> None:
-        """Delete one of our keys. This is idempotent, since the name is never reused."""
-        while True:
-            try:
-                with contextlib.suppress(KeyNotFound):
-                    await self._operations.delete(key)
-                return
-            except (DidNotHappen, OutcomeUnknown) as error:
-                log.info("queue %s: cannot delete %s, retrying: %s", self._directory, key, error)
-                await asyncio.sleep(RETRY_PAUSE_S)
+        await _delete_with_retries(self._operations.delete, key)

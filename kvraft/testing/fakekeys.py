@@ -29,6 +29,7 @@ from kvraft.client.codec import KEYS
 from kvraft.client.errors import (
     CompareFailed,
     DidNotHappen,
+    DirectoryNotEmpty,
     KeyExists,
     KeyNotFound,
     OutcomeUnknown,
@@ -221,6 +222,10 @@ class FakeKeys(KeyMethods):
             return await self._run_with_fault(f"get {key}", lambda: self._read(key), changes=False)
         form = (request.body or b"").decode("ascii")
         params = dict(parse_qsl(f"{query}&{form}", keep_blank_values=True))
+        if request.method == "DELETE" and params.keys() == {"dir"} and key not in self.nodes:
+            # Locks do this on release. It changes nothing here, so it takes no operation number.
+            self.tree(key)
+            raise DirectoryNotEmpty(108, "Directory not empty", key, self.index)
         if "dir" in params:
             raise DidNotHappen("FakeKeys does not support directory operations")
         if request.method == "DELETE":

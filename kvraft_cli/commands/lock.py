@@ -19,9 +19,10 @@ from typing import TYPE_CHECKING, Final
 from kvraft.client.claim import Claim
 from kvraft.client.errors import ClientError, LockTimeout, OutcomeUnknown, Unauthorized
 from kvraft.client.lock import LOCKS
-from kvraft.client.lock_queue import queue_nodes
+from kvraft.client.lock_queue import queue_nodes, remove_empty_directories
 from kvraft.client.operations import rewrite
 from kvraft.client.refresher import RETRY_PAUSE_S
+from kvraft.client.tree import parent_of
 from kvraft.lib import system
 from kvraft.lib.program import process_tree
 from kvraft_cli.extra_command import (
@@ -194,6 +195,7 @@ class _Job:
                     await self._client.compare_and_delete(
                         self._once_key, prev_value=self._once_mark
                     )
+                    await remove_empty_directories(self._client, parent_of(self._once_key), LOCKS)
 
     async def _is_due(self) -> bool:
         period = self._settings.once_per

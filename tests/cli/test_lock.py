@@ -103,6 +103,13 @@ def test_once_per_does_not_count_attempts_that_never_got_the_lock(machines):
     assert machines.lock(*once, "x", "--", "echo", "yes").communicate()[0] == "yes\n"
 
 
+def test_withdrawn_once_per_mark_leaves_no_directory(machines):
+    machines.client.set("/roles/x", "another host")
+    words = ("--once-per", "1h", "--try", "--claim", "me", "roles/x", "--", "true")
+    assert machines.lock(*words).wait() == lock.EXIT_LOCK_HELD
+    assert machines.client.get("/_locks", quorum=True).node.nodes == ()
+
+
 def test_claim_publishes_its_value_while_the_command_runs(machines):
     process = machines.lock("--claim", "host-1", "/roles/x", "--", "sh", "-c", LASTING)
     assert process.stdout.readline() == "runs\n"

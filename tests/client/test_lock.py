@@ -7,7 +7,15 @@ import itertools
 
 import pytest
 
-from kvraft.client.errors import ClientError, DidNotHappen, LockLost, LockTimeout
+from kvraft.client.errors import (
+    ClientError,
+    DidNotHappen,
+    DirectoryNotEmpty,
+    LockLost,
+    LockTimeout,
+    OutcomeUnknown,
+    Unauthorized,
+)
 from kvraft.client.lock import Lock
 from kvraft.testing.fakekeys import FakeKeys, Fault
 from kvraft.testing.virtual import VirtualLoop, now
@@ -81,6 +89,34 @@ async def test_cancellation_while_leaving_the_queue_leaves_no_key() -> None:
             await trying
         assert held.held
         assert len(keys.keys(QUEUE_DIR)) == 1
+
+
+@pytest.mark.parametrize(
+    ("errors", "expected"),
+    [
+        ([], ["/_locks/a/b", "/_locks/a"]),
+        ([Unauthorized(110, "denied")], ["/_locks/a/b"]),
+        ([DirectoryNotEmpty(108, "not empty")], ["/_locks/a/b"]),
+        ([OutcomeUnknown("no response")], ["/_locks/a/b", "/_locks/a/b", "/_locks/a"]),
+    ],
+)
+@VIRTUAL
+async def test_removal_of_directories_is_quiet_and_retried_only_in_an_outage(
+    errors: list[ClientError], expected: list[str], caplog: pytest.LogCaptureFixture
+) -> None:
+    tried, failures = [], iter(errors)
+
+    class Failing(FakeKeys):
+        async def delete_dir(self, key: str) -> object:
+            tried.append(key)
+            if error := next(failures, None):
+                raise error
+            return await super().delete_dir(key)
+
+    async with Lock(Failing(), "a/b", clock=now):
+        pass
+    assert tried == expected
+    assert not [record for record in caplog.records if record.levelname == "WARNING"]
 
 
 # --- losing the lock ---------------------------------------------------------------------------

@@ -63,3 +63,4 @@ async def test_election_and_lease_work_on_a_node() -> None:
             await lease.create("/services/a", "here")
             assert (await node.get("/services/a")).node.ttl == 5
         assert (await node.get("/services")).node.nodes == ()
+        assert (await node.get("/_elections")).node.nodes == ()

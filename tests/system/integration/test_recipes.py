@@ -5,20 +5,25 @@ from __future__ import annotations
 import asyncio
 import random
 import signal
+import sys
 import threading
 import time
 import uuid
 from collections.abc import AsyncIterator
+from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
+from subprocess import PIPE, Popen
 from typing import Any, Final
 
 import etcd
 import pytest
 import pytest_asyncio
 
+from jepsen_like.cluster import released
 from jepsen_like.cluster.members import LOCALHOST, Cluster, Member
 from kvraft import Client, SyncClient
-from kvraft.client.errors import LeaseLost, LockLost, LockTimeout
+from kvraft.client.errors import KeyNotFound, LeaseLost, LockLost, LockTimeout, NotADirectory
 from kvraft.client.lock import Lock
 from kvraft.client.syncrecipes import SyncLock
 from tests.system.integration.support import SERVERS
@@ -65,8 +70,8 @@ async def test_lock_has_one_holder_at_a_time(client: Client, name: str, seed: in
     fences: list[int] = []
     await asyncio.gather(*(work(locks, number, fences, rng) for number in range(8)))
     assert len(fences) > 8
-    listing = await client.get(f"/_locks/{name}", quorum=True)
-    assert listing.node.nodes == ()
+    with pytest.raises(KeyNotFound):
+        await client.get(f"/_locks/{name}", quorum=True)
 
 
 @pytest.mark.asyncio
@@ -88,6 +93,104 @@ async def test_lock_shares_its_queue_with_python_etcd(
     await asyncio.wait_for(acquiring, TIMEOUT_S)
     assert ours.held
     await ours.release()
+
+
+CONTENDER: Final = """
+import random, sys, time, urllib.parse
+import kvraft
+url, name, library, turns = sys.argv[1:]
+with kvraft.SyncClient(url, timeout_s=60) as client:
+    if library == "python-etcd":
+        import etcd
+        theirs = etcd.Client("127.0.0.1", urllib.parse.urlsplit(url).port)
+    print(flush=True)
+    sys.stdin.read()
+    for _ in range(int(turns)):
+        lock = etcd.Lock(theirs, name) if library == "python-etcd" else client.lock(name, ttl=90)
+        with lock:
+            client.create(f"/{name}/holder", library)  # fails if there is another one
+            client.create_in_order(f"/{name}/log", getattr(lock, "lock_key", None) or lock.key)
+            client.delete(f"/{name}/holder")
+        time.sleep(random.Random(library + str(_)).random() / 20)  # so the queue is often empty
+"""
+
+
+@pytest.mark.released
+def test_this_release_0_6_0_and_python_etcd_exclude_each_other(
+    member: Member, name: str, tmp_path: Path
+) -> None:
+    """Only this release removes the directory, while the others keep joining its queue."""
+    released.unpack(tmp_path, released.RELEASES["0.6.0"], ("kvraft",))
+    today, turns = (sys.executable,), 25
+    old = ("env", f"PYTHONPATH={tmp_path}", sys.executable, "-P")
+    with ExitStack() as stack:
+        contenders = []
+        for library, python in {"new": today, "0.6.0": old, "python-etcd": today}.items():
+            words = (*python, "-c", CONTENDER, member.client_url, name, library, str(turns))
+            contenders.append(stack.enter_context(Popen(words, stdin=PIPE, stdout=PIPE)))
+            stack.callback(contenders[-1].kill)
+        for contender in contenders:
+            contender.stdout.readline()
+        for contender in contenders:
+            contender.stdin.close()
+        assert [contender.wait() for contender in contenders] == [0, 0, 0]
+    with SyncClient(member.client_url) as client:
+        keys = [node.value for node in client.get(f"/{name}/log", sorted=True).node.nodes]
+    assert len(keys) == 3 * turns
+    assert keys == sorted(set(keys))
+
+
+async def tree(client: Client, root: str) -> list[str]:
+    node = (await client.get(root, recursive=True, sorted=True, quorum=True)).node
+    return [each.key.removeprefix(root) for each in node.walk()][1:]
+
+
+@pytest.mark.asyncio
+async def test_last_client_to_leave_removes_the_directories_of_the_name(
+    client: Client, name: str
+) -> None:
+    root = f"/{name}"
+    make = partial(client.lock, "a/b/c", directory=root)
+    async with make() as first:
+        fence = first.fencing_index
+        assert not await make().try_acquire()
+        with pytest.raises(LockTimeout):
+            await make().acquire(timeout_s=0.01)
+        async with client.election("a/d", directory=root):
+            pass
+        assert await tree(client, root) == ["/a", "/a/b", "/a/b/c", first.key.removeprefix(root)]
+    assert await tree(client, root) == []
+
+    lost = await make().acquire()
+    assert lost.fencing_index > fence
+    await client.delete(lost.key)
+    await lost.release()
+    assert await tree(client, root) == []
+
+    for steps in range(8):
+        cancelled = asyncio.create_task((lock := make()).acquire())
+        for _ in range(steps):
+            await asyncio.sleep(0)
+        cancelled.cancel()
+        await asyncio.wait([cancelled])
+        await lock.release()
+        assert await tree(client, root) == []
+
+
+@pytest.mark.asyncio
+async def test_release_keeps_files_and_directories_with_hidden_keys(
+    client: Client, name: str
+) -> None:
+    root = f"/{name}"
+    await client.set(f"{root}/file", "kept")
+    await client.set(f"{root}/used/_note", "kept")
+    for taken in ("file", "file/below"):
+        with pytest.raises(NotADirectory):
+            await client.lock(taken, directory=root).acquire()
+    async with client.lock("used/job", directory=root):
+        pass
+    assert await tree(client, root) == ["/file", "/used"]
+    assert (await client.get(f"{root}/used/_note")).value == "kept"
 
 
 @pytest.mark.asyncio

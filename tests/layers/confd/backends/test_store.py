@@ -124,7 +124,7 @@ def test_lock_key_exists_only_while_lock_is_held(store, kvraft_server):
     with kvraft_server.client() as client:
         with store.lock("/locks/nginx", 30):
             assert len(client.get("/locks/nginx").node.nodes) == 1
-        assert client.get("/locks/nginx").node.nodes == ()
+        assert client.get("/locks").node.nodes == ()
 
 
 @pytest.mark.parametrize(
