@@ -13,6 +13,7 @@ from __future__ import annotations
 import os
 import re
 import ssl
+import stat
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import cache
@@ -98,14 +99,16 @@ class ReloadingContext:
         return self._context
 
     def _content_hash(self) -> int | None:
-        """Hash the files, whose times and sizes may survive a change; None if one is unreadable."""
+        """Hash the files, whose times and sizes may survive a change; None if one is missing."""
         paths = [path for path in self._paths if path]
-        if not all(map(os.path.isfile, paths)):  # reading a pipe would consume it
-            return None
         try:
+            if not all(stat.S_ISREG(os.stat(path).st_mode) for path in paths):
+                return None  # reading a pipe would consume it
             return hash(tuple(map(read_pem_file, paths)))
-        except TlsError:
+        except FileNotFoundError:
             return None
+        except (OSError, TlsError) as error:  # such as a renewed key of another user
+            return hash(str(error))
 
 
 def _log_rejected_files(error: TlsError) -> None:

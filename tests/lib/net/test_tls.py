@@ -205,6 +205,20 @@ def test_replaced_files_are_reloaded_once_usable(tmp_path, monkeypatch, caplog, 
     assert accepts(current(), server)
 
 
+def test_unreadable_renewed_file_is_reported_once(tmp_path, monkeypatch, caplog) -> None:
+    trusted = Signed(tmp_path, "ca", None, ca=True).file
+    current = ReloadingContext(client_context, str(trusted), "", "")
+    first = current()
+
+    def denied(*_):  # permissions would not stop root
+        raise PermissionError(13, "Permission denied")
+
+    monkeypatch.setattr("kvraft.lib.net.tls.open", denied, raising=False)
+    assert current() is current() is first
+    (message,) = caplog.messages
+    assert f"{trusted}: permission denied" in message
+
+
 @pytest.mark.linux
 @pytest.mark.parametrize(
     ("moved", "variable", "trusted"),
