@@ -16,6 +16,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 
+from kvraft.client.dispatch import hedging
 from kvraft.client.errors import (
     ClientError,
     CompareFailed,
@@ -140,7 +141,7 @@ class _ClaimedKey:
         if self.key in self._lease.keys:
             self._lease.detach(self.key)
         try:
-            async with asyncio.timeout(RELEASE_TIMEOUT_S):
+            async with hedging(RELEASE_TIMEOUT_S, is_urgent=False):
                 await self._delete_if_ours()
         except (ClientError, TimeoutError) as error:
             why = str(error) or "no response in time"

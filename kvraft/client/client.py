@@ -18,6 +18,7 @@ import os
 import random
 import ssl
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Self
 from weakref import WeakSet
 
@@ -51,8 +52,9 @@ class Client(KeyMethods):
     `endpoints` are client URLs of members or proxies, as a sequence or a comma-separated string.
     `timeout_s` limits a call including its retries, `connect_timeout_s` a connection attempt, and
     `attempt_timeout_s`, if given, a request to one endpoint. The first DNS lookup is excluded, and
-    can add 10 s if a name server is unreachable. With `sync_endpoints` the members' client URLs are
-    fetched before the first call and once a minute; the given endpoints remain as a fallback.
+    can add 10 s if a name server is unreachable. So is the wait behind other calls that are being
+    served. With `sync_endpoints` the members' client URLs are fetched before the first call and
+    once a minute; the given endpoints remain as a fallback.
 
     For TLS, pass either a context or files. `ca_file` verifies the servers instead of the system's
     CAs; `cert_file` and `key_file` are the client certificate for mutual TLS. If these files are
@@ -342,6 +344,7 @@ class Client(KeyMethods):
                 trusted=lambda url: origin_of(url) in self._trusted_origins,
             )
             self._dispatcher = Dispatcher(self._http, self._endpoints, self._timeouts, self._rng)
+            self._dispatcher.on_hang = partial(_check_watches, self._watches)
         elif loop is not self._loop:
             raise RuntimeError(
                 "cannot use this Client here: it belongs to the event loop that used it first; "
@@ -360,6 +363,11 @@ class Client(KeyMethods):
         return connector_dialer(
             self._connector, self._current_tls, self._timeouts.connect_timeout_s
         )
+
+
+def _check_watches(watches: WeakSet[Watch], url: str) -> None:
+    for watch in list(watches):
+        watch._check_now(url)
 
 
 def _authorization(username: str | None, password: str | None) -> str:

@@ -1,25 +1,67 @@
 """Failover: sends one request to as many endpoints as the retry rules allow.
 
 The rules are in `endpoints` (what may be retried) and `responses` (what a response means); this
-module adds connections and the clock. Invariant: once a change may have reached a server, nothing
-more is sent for that call.
+module adds connections, their `lanes`, and the clock. Invariant: once a change may have reached a
+server, nothing more is sent for that call, unless its caller has allowed that with `hedging`.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 import random
-from collections.abc import Callable, Sequence
+from collections import defaultdict
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
+from contextvars import ContextVar
 from typing import Final, NamedTuple
 
 from kvraft.client.endpoints import Endpoints, attempt_budget_s, format_failures
 from kvraft.client.errors import ClientError, DidNotHappen, OutcomeUnknown, ReadFailed
 from kvraft.client.http import AttemptFailed, Http
+from kvraft.client.lanes import Lane
 from kvraft.client.requests import Request
 from kvraft.client.responses import ApiResponse, Disposition, classify
 
 ROUNDS: Final = 3  # over all endpoints; a cluster that fails this often is reported as down
 ROUND_PAUSE_S: Final = 0.1  # before the second round; doubles for each further one
+HANG_S: Final = 0.75  # of waiting in vain; a member with a sound disk and a leader needs far less
+HEDGES_PER_LIMIT: Final = 4  # so the third endpoint still has half of the time
+MAX_HEDGE_DELAY_S: Final = 1.0  # a longer wait would only hold up the requests behind
+
+_STALLED: Final = "no response to earlier requests"
+
+_Attempt = asyncio.Task[ApiResponse | None]
+
+
+class _Hedging(NamedTuple):
+    task: object
+    limit_s: float
+    timeout: asyncio.Timeout
+    is_urgent: bool
+
+
+_HEDGING: Final[ContextVar[_Hedging | None]] = ContextVar("hedging", default=None)
+
+
+@asynccontextmanager
+async def hedging(limit_s: float | None, *, is_urgent: bool) -> AsyncIterator[None]:
+    """As `asyncio.timeout`, but this task's calls succeed in time even if an endpoint hangs.
+
+    They overtake ordinary calls. One that gets no response soon is also sent to the next endpoint,
+    and the first response counts. So each request must be harmless if it is applied twice, or late,
+    and its caller must expect the rejection of the second copy.
+
+    Urgent calls, the refreshes, have their own lane. For the others, the limit does not count the
+    wait behind calls that are being served.
+    """
+    async with asyncio.timeout(limit_s) as timeout:
+        task = asyncio.current_task()
+        token = _HEDGING.set(_Hedging(task, limit_s or math.inf, timeout, is_urgent))
+        try:
+            yield
+        finally:
+            _HEDGING.reset(token)
 
 
 class Timeouts(NamedTuple):
@@ -75,6 +117,10 @@ class Dispatcher:
         self._rng = rng
         self._now_s = asyncio.get_running_loop().time
         self.poll_only_urls: set[str] = set()  # endpoints that cannot stream a watch without loss
+        self.on_hang: Callable[[str], None] | None = None  # gets an endpoint that begins to hang
+        self._lanes: defaultdict[tuple[str, str], Lane] = defaultdict(Lane)  # by endpoint and name
+        self._hedged_lanes = {is_urgent: Lane() for is_urgent in (False, True)}
+        self._served_s = 0.0  # when the last response arrived
 
     async def call(
         self,
@@ -92,19 +138,18 @@ class Dispatcher:
         """
         await self.http.resolve(only or self.endpoints.urls)
         call = _Call(request, self._now_s() + self._timeouts.timeout_s)
+        hedged = _HEDGING.get()
         for number in range(rounds):
             if number and not await self._pause(number, call.deadline_s):
                 break
+            # A task that a callback starts inherits the variable, but has promised nothing.
+            if hedged is not None and hedged.task is asyncio.current_task():
+                if (response := await self._hedge(call, hedged)) is not None:
+                    return response
+                continue
             urls = only or self.endpoints.candidates(self._now_s())
             for tried, url in enumerate(urls):
-                remaining_s = call.deadline_s - self._now_s()
-                if remaining_s <= 0:
-                    raise call.all_failed_error()
-                attempt_timeout_s = self._timeouts.attempt_timeout_s
-                limit_s = attempt_budget_s(
-                    remaining_s, len(urls) - tried, request.changes, attempt_timeout_s
-                )
-                response = await self._attempt(url, call, limit_s)
+                response = await self._attempt_in_turn(url, call, len(urls) - tried)
                 if response is None:
                     continue
                 if is_acceptable is None or is_acceptable(response):
@@ -113,13 +158,131 @@ class Dispatcher:
                 call.record_failure(url, f"status {response.status}")
         raise call.all_failed_error()
 
+    def _budget_s(self, call: _Call, untried: int, changes: bool) -> float:
+        """Return the time for one attempt. Raises the call's error if none is left."""
+        remaining_s = call.deadline_s - self._now_s()
+        if remaining_s <= 0:
+            raise call.all_failed_error()
+        return attempt_budget_s(remaining_s, untried, changes, self._timeouts.attempt_timeout_s)
+
+    # --- taking turns -------------------------------------------------------------------
+
+    async def _attempt_in_turn(self, url: str, call: _Call, untried: int) -> ApiResponse | None:
+        """Wait for a slot at one endpoint, and try it; see `_attempt`."""
+        request = call.request
+        lane = self._lanes[url, request.lane]
+        if not lane.try_enter():
+            was_hung = self.endpoints.is_hung(url)
+            # Nothing is sent yet, so even a change can leave time for the other endpoints.
+            if not await self._wait_for_turn(lane, call, self._budget_s(call, untried, False)):
+                call.record_failure(url, _STALLED)
+                return None
+            if untried > 1 and not was_hung and self.endpoints.is_hung(url):
+                lane.leave(served=False)
+                call.record_failure(url, _STALLED)
+                return None
+        response, limit_s, began_s = None, 0.0, self._now_s()
+        try:
+            limit_s = self._budget_s(call, untried, request.changes)
+            response = await self._attempt(url, call, limit_s)
+        except asyncio.CancelledError:
+            if self._now_s() - began_s >= HANG_S:  # the caller's timeout may be shorter than ours
+                self._report_hang(url)
+            raise
+        finally:
+            self._leave(lane, response is not None, began_s, limit_s)
+        return response
+
+    async def _wait_for_turn(self, lane: Lane, call: _Call, stall_s: float) -> bool:
+        """As `Lane.enter`. The call's timeout restarts with each response that the client gets."""
+        entered = await lane.enter(stall_s)
+        call.deadline_s = max(call.deadline_s, self._served_s + self._timeouts.timeout_s)
+        return entered
+
+    def _leave(self, lane: Lane, served: bool, began_s: float, limit_s: float) -> None:
+        """Give up a slot. A lane widens only while its responses are far from their timeout."""
+        now_s = self._now_s()
+        if served:
+            self._served_s = now_s
+        if not served or now_s - began_s > limit_s / 4:
+            lane.narrow()
+        elif lane.has_waiters and self.http.can_dial:
+            lane.widen()
+        lane.leave(served)
+
+    # --- hedging ------------------------------------------------------------------------
+
+    async def _hedge(self, call: _Call, hedged: _Hedging) -> ApiResponse | None:
+        """Try all endpoints in one slot; None if none accepted. Raises OutcomeUnknown."""
+        lane = self._hedged_lanes[hedged.is_urgent]
+        if not lane.try_enter() and not await self._wait_for_hedged_turn(lane, call, hedged):
+            return None
+        after_s = min(hedged.limit_s / HEDGES_PER_LIMIT, MAX_HEDGE_DELAY_S)
+        attempts: dict[_Attempt, str] = {}
+        response, began_s = None, self._now_s()
+        try:
+            response = await self._race(call, after_s, attempts)
+        finally:
+            self._leave(lane, response is not None, began_s, after_s * HEDGES_PER_LIMIT)
+            for attempt in attempts:
+                attempt.cancel()
+            await asyncio.gather(*attempts, return_exceptions=True)
+        return response
+
+    async def _wait_for_hedged_turn(self, lane: Lane, call: _Call, hedged: _Hedging) -> bool:
+        ends_s = hedged.timeout.when()
+        if hedged.is_urgent or ends_s is None or hedged.timeout.expired():
+            return await self._wait_for_turn(lane, call, self._budget_s(call, 1, False))
+        hedged.timeout.reschedule(None)
+        try:
+            return await self._wait_for_turn(lane, call, ends_s - self._now_s())
+        finally:
+            hedged.timeout.reschedule(max(ends_s, self._served_s + hedged.limit_s))
+
+    async def _race(
+        self, call: _Call, after_s: float, attempts: dict[_Attempt, str]
+    ) -> ApiResponse | None:
+        """Add an attempt every `after_s` until one is served. Those that it overtakes hang."""
+        urls = self.endpoints.candidates(self._now_s())
+        unknown = None
+        while urls or attempts:
+            if urls and (remaining_s := call.deadline_s - self._now_s()) > 0:
+                limit_s = attempt_budget_s(remaining_s, 1, True, self._timeouts.attempt_timeout_s)
+                url = urls.pop(0)
+                attempts[asyncio.create_task(self._attempt(url, call, limit_s))] = url
+            elif not attempts:
+                break
+            await asyncio.wait(
+                attempts, timeout=after_s if urls else None, return_when=asyncio.FIRST_COMPLETED
+            )
+            overtaken = []
+            for attempt, url in list(attempts.items()):
+                if not attempt.done():
+                    overtaken.append(url)
+                    continue
+                del attempts[attempt]
+                if isinstance(error := attempt.exception(), OutcomeUnknown):
+                    unknown = error
+                elif (response := attempt.result()) is not None:
+                    for slow_url in overtaken:
+                        self._report_hang(slow_url)
+                    self.endpoints.succeeded(url)
+                    return response
+        if unknown is not None:
+            raise unknown
+        return None
+
+    # --- one attempt --------------------------------------------------------------------
+
     async def _attempt(self, url: str, call: _Call, limit_s: float) -> ApiResponse | None:
         """Try one endpoint; None if the next one may be tried. Raises OutcomeUnknown."""
         request = call.request
+        # A timer may fire slightly early.
+        hangs_at_s = self._now_s() + min(HANG_S, 0.9 * limit_s)
         try:
             response = await self.http.send(url, request, limit_s)
         except AttemptFailed as failed:
-            self.endpoints.failed(url, self._now_s())
+            self._report_failure(url, hangs_at_s)
             if failed.sent and request.changes:
                 raise call.outcome_unknown_error(url, failed.text) from failed
             call.record_failure(url, failed.text)
@@ -127,11 +290,23 @@ class Dispatcher:
         disposition, text = classify(response.status, response.body, request.expected)
         if disposition is Disposition.FINAL:
             return response
-        self.endpoints.failed(url, self._now_s())
+        self._report_failure(url, hangs_at_s)
         if disposition is Disposition.UNKNOWN and request.changes:
             raise call.outcome_unknown_error(url, text)
         call.record_failure(url, text)
         return None
+
+    def _report_failure(self, url: str, hangs_at_s: float) -> None:
+        if self._now_s() >= hangs_at_s:
+            self._report_hang(url)
+        else:
+            self.endpoints.failed(url, self._now_s())
+
+    def _report_hang(self, url: str) -> None:
+        was_hung = self.endpoints.is_hung(url)
+        self.endpoints.hung(url, self._now_s())
+        if self.on_hang is not None and not was_hung and self.endpoints.is_hung(url):
+            self.on_hang(url)
 
     async def _pause(self, number: int, deadline_s: float) -> bool:
         """Wait before another round over the endpoints; False if there is no time left for it."""

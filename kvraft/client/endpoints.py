@@ -6,6 +6,10 @@ Pure: time and randomness are passed in.
 responds: its reads are monotonic, and its connection is warm. An endpoint that failed is skipped
 with exponential backoff; if all have failed, the one whose backoff ends first is tried first.
 
+An endpoint that *hangs* comes last until all others have failed since. Neither time nor a success
+clears that: a member with a hung disk still serves local reads, and trying a write there would cost
+its whole timeout and leave its outcome unknown.
+
 **Retries** depend on whether the server may have executed the request:
 
     | Failure | Read | Change |
@@ -71,11 +75,12 @@ def origin_of(url: str) -> tuple[str, str, int]:
 
 
 class _Backoff:
-    __slots__ = ("failures", "backoff_until_s")
+    __slots__ = ("failures", "backoff_until_s", "behind")
 
     def __init__(self) -> None:
         self.failures = 0
         self.backoff_until_s = 0.0
+        self.behind: set[str] = set()  # the endpoints that have not failed since this one hung
 
 
 class Endpoints:
@@ -103,18 +108,24 @@ class Endpoints:
         self._rng.shuffle(added)
         self._order = [url for url in self._order if url in normalized] + added
         self._states = {url: self._states.get(url) or _Backoff() for url in self._order}
+        for state in self._states.values():
+            state.behind.intersection_update(normalized)
 
     def candidates(self, now_s: float) -> list[str]:
         """Return all endpoints, in the order in which one call tries them."""
         states = self._states
-        ready = [url for url in self._order if states[url].backoff_until_s <= now_s]
-        backing_off = [url for url in self._order if states[url].backoff_until_s > now_s]
-        return ready + sorted(backing_off, key=lambda url: states[url].backoff_until_s)
+        return sorted(
+            self._order,
+            key=lambda url: (len(states[url].behind), max(states[url].backoff_until_s, now_s)),
+        )
+
+    def is_hung(self, url: str) -> bool:
+        return url in self._states and bool(self._states[url].behind)
 
     def succeeded(self, url: str) -> None:
-        """Clear the endpoint's backoff, and prefer it from now on."""
+        """Clear the endpoint's backoff, and prefer it from now on, unless it hangs."""
         state = self._states.get(url)
-        if state is not None:
+        if state is not None and not state.behind:
             state.failures = 0
             state.backoff_until_s = 0.0
             if self._order[0] != url:
@@ -128,6 +139,16 @@ class Endpoints:
             backoff_s = min(BACKOFF_MIN_S * 2.0**state.failures, BACKOFF_MAX_S)
             state.failures = min(state.failures + 1, 16)
             state.backoff_until_s = now_s + backoff_s * (0.5 + self._rng.random() / 2)
+        for other in self._states.values():
+            other.behind.discard(url)
+
+    def hung(self, url: str, now_s: float) -> None:
+        """Record a failure, and put the endpoint last."""
+        self.failed(url, now_s)
+        if url in self._states:
+            self._order.remove(url)
+            self._states[url].behind = set(self._order)
+            self._order.append(url)
 
 
 def attempt_budget_s(

@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import ssl
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from functools import lru_cache
 from typing import Final, TypeVar
 from urllib.parse import quote
 
 from kvraft.client.codec import REDIRECTS, has_password, is_downgrade
+from kvraft.client.lanes import MIN_WIDTH, Lane
 from kvraft.client.requests import Request
 from kvraft.client.responses import ApiResponse
 from kvraft.lib import system
@@ -77,6 +79,8 @@ class Http:
         self._trusted = trusted
         self._resolves = dial is None
         self._resolved: set[str] = set()
+        self._stream_dials: defaultdict[str, Lane] = defaultdict(Lane)  # by origin
+        self._closed = False
         self._now_s = asyncio.get_running_loop().time
         self._pool = Pool(
             tls if callable(tls) else lambda: tls or default_context(),
@@ -84,8 +88,14 @@ class Http:
             dial=dial,
         )
 
+    @property
+    def can_dial(self) -> bool:
+        """Whether so few connections are being opened that another one would not delay them."""
+        return self._pool.dials < MIN_WIDTH
+
     async def close(self) -> None:
-        """Close all connections; requests in flight fail."""
+        """Close all connections; requests in flight fail, and so do those that are queued."""
+        self._closed = True
         await self._pool.close()
 
     async def resolve(self, endpoints: Sequence[str]) -> None:
@@ -124,12 +134,18 @@ class Http:
     async def open(self, endpoint: str, request: Request, timeout_s: float) -> Stream:
         """Send a request, and return as soon as the headers arrive. Raises AttemptFailed.
 
-        The caller reads the stream and closes it.
+        The caller reads the stream and closes it. Any number of streams may be open, but they take
+        turns to connect; that wait does not count against the timeout.
         """
         deadline_s = self._now_s() + timeout_s
 
         async def begin(origin: str, message: bytes) -> Stream:
-            return await self._pool.open(origin, message, deadline_s - self._now_s())
+            nonlocal deadline_s
+            lane, left_s = self._stream_dials[origin], deadline_s - self._now_s()
+            if not await lane.enter(left_s):
+                raise ConnectError("no connection in time")
+            deadline_s = self._now_s() + left_s
+            return await self._pool.open(origin, message, left_s, on_dialed=lane.leave)
 
         return await self._send_with_redirects(endpoint, request, begin)
 
@@ -142,6 +158,8 @@ class Http:
         """
         url, with_credentials = endpoint + request.target, True
         for _ in range(MAX_REDIRECTS + 1):
+            if self._closed:
+                raise AttemptFailed("the client is closed", sent=False)
             origin, target = _split_url(url)
             try:
                 head = await send(origin, self._encode(origin, target, request, with_credentials))

@@ -14,6 +14,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import Final, Self
 
+from kvraft.client.dispatch import hedging
 from kvraft.client.errors import (
     ClientError,
     CompareFailed,
@@ -217,7 +218,7 @@ class Lease:
 
     async def _remove(self, leased: _LeasedKey) -> None:
         """Delete a key unless another client has written it."""
-        async with self._request_slots:
+        async with self._request_slots, hedging(None, is_urgent=False):
             if leased.index_unknown and not await self._is_still_ours(leased):
                 return
             with contextlib.suppress(KeyNotFound, CompareFailed):
@@ -230,7 +231,7 @@ class Lease:
         key = leased.node.key
         limit_s = min(self._interval_s, leased.deadline_s - self._clock())
         try:
-            async with asyncio.timeout(max(0.0, limit_s)):
+            async with hedging(max(0.0, limit_s), is_urgent=True):
                 if leased.index_unknown and not await self._is_still_ours(leased):
                     return False
                 sent_s = self._clock()

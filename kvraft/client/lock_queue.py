@@ -25,6 +25,7 @@ import logging
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Final
 
+from kvraft.client.dispatch import hedging
 from kvraft.client.errors import (
     ClientError,
     DidNotHappen,
@@ -73,7 +74,7 @@ async def remove_empty_directories(operations: KeyOperations, directory: str, pa
     """
     try:
         while len(directory) > len(parent):
-            async with asyncio.timeout(RELEASE_TIMEOUT_S):
+            async with hedging(RELEASE_TIMEOUT_S, is_urgent=False):
                 await _delete_with_retries(operations.delete_dir, directory)
             directory = parent_of(directory)
     except EtcdError:
@@ -161,7 +162,7 @@ class QueueEntry:
         if refresher is not None:
             await refresher.stop()
         try:
-            async with asyncio.timeout(RELEASE_TIMEOUT_S):
+            async with hedging(RELEASE_TIMEOUT_S, is_urgent=False):
                 if refresher is not None:
                     await self._delete(refresher.key)
                 await self._delete_duplicates()

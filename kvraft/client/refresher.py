@@ -15,6 +15,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final, Protocol
 
+from kvraft.client.dispatch import hedging
 from kvraft.client.errors import ClientError, KeyNotFound
 from kvraft.client.operations import KeyOperations
 from kvraft.lib.system import boot_time as boot_time
@@ -75,12 +76,12 @@ class Refresher:
     async def refresh(self) -> None:
         """Refresh now; sets `deadline_s`, or `lost`."""
         sent_s = self._clock()
-        # One attempt gets only part of the time: the next one may reach a healthy member.
+        # One attempt gets only part of the time: its request may have been lost.
         limit_s = self._interval_s
         if self.deadline_s > sent_s:
             limit_s = min(limit_s, self.deadline_s - sent_s)
         try:
-            async with asyncio.timeout(limit_s):
+            async with hedging(limit_s, is_urgent=True):
                 await self._operations.refresh(self.key, self._ttl)
         except KeyNotFound:
             self.mark_lost("the key has expired or was deleted")

@@ -35,6 +35,7 @@ class Request(NamedTuple):
     outcome is unknown. `expected` are the error statuses that are a final response on this route,
     rather than a failure of the endpoint. `receiver` is called for each attempt, and returns the
     function that takes the body of a success in pieces; the response then has no body.
+    Requests wait only behind those of the same `lane`.
     """
 
     method: str
@@ -45,6 +46,7 @@ class Request(NamedTuple):
     expected: frozenset[int] = _NO_STATUS
     headers: tuple[tuple[str, str], ...] = ()
     receiver: Callable[[], Receiver] | None = None
+    lane: str = ""
 
 
 def clean_key(key: str) -> str:
@@ -167,7 +169,12 @@ def put(
     if directory:
         query["dir"] = "true"
     form = _encode_form(None if directory else value_bytes(value), ttl)
-    return Request("PUT", key_target(key, query), form, FORM, changes=True)
+    return _write("PUT", key_target(key, query), form, ttl)
+
+
+def _write(method: str, target: str, form: bytes, ttl: int | None) -> Request:
+    # The holder of a lock or lease counts its TTL from before the request was queued.
+    return Request(method, target, form, FORM, changes=True, lane="" if ttl is None else "ttl")
 
 
 def compare_and_swap(
@@ -182,7 +189,7 @@ def compare_and_swap(
     query = _conditions(prev_value, prev_index)
     target = key_target(key, query)
     form = _encode_form(value_bytes(value), ttl, prev_value)
-    return Request("PUT", target, form, FORM, changes=True)
+    return _write("PUT", target, form, ttl)
 
 
 def _conditions(prev_value: Value | None, prev_index: int | None) -> dict[str, str]:
@@ -197,13 +204,14 @@ def refresh(key: str, ttl: int, prev_index: int | None = None) -> Request:
     query = {"prevExist": "true", "refresh": "true"}
     if prev_index is not None:
         query["prevIndex"] = _format_index("prev_index", prev_index)
-    return Request("PUT", key_target(key, query), _encode_form(ttl=ttl), FORM, changes=True)
+    form = _encode_form(ttl=ttl)
+    return Request("PUT", key_target(key, query), form, FORM, changes=True, lane="refresh")
 
 
 def post(directory: str, *, value: Value, ttl: int | None = None) -> Request:
     """Build the creation of an in-order key, which is named after the index of the write."""
     form = _encode_form(value_bytes(value), ttl)
-    return Request("POST", key_target(directory), form, FORM, changes=True)
+    return _write("POST", key_target(directory), form, ttl)
 
 
 def delete(key: str, *, recursive: bool = False, directory: bool = False) -> Request:

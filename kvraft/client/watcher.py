@@ -154,8 +154,9 @@ class _Poll:
         self.url = url
         self.index = responses.header_number(stream.headers, INDEX_HEADER)
         self.cluster_id = stream.headers.get(CLUSTER_HEADER, "")
-        self.opened_s = now_s
+        self.opened_s = self.last_data_s = now_s
         self.idle_check_at_s = now_s  # when to check a silent poll; set by the watch
+        self.idle_timer: asyncio.Timeout | None = None  # while the watch waits for bytes
         self.has_events = False  # at least one event has arrived
         self._stream = stream
         self._buffer = bytearray()
@@ -444,13 +445,17 @@ class Watch:
 
     async def _listen(self, poll: _Poll) -> None:
         try:
-            async with asyncio.timeout_at(poll.idle_check_at_s):
-                received = await poll.read_more()
+            async with asyncio.timeout_at(poll.idle_check_at_s) as poll.idle_timer:
+                try:
+                    received = await poll.read_more()
+                finally:
+                    poll.idle_timer = None
         except TimeoutError:
             await self._check_idle_poll(poll)
             return
         if received:
-            poll.idle_check_at_s = asyncio.get_running_loop().time() + self._idle_interval_s
+            poll.last_data_s = asyncio.get_running_loop().time()
+            poll.idle_check_at_s = poll.last_data_s + self._idle_interval_s
             self._next_item = self._buffered_event()
         elif poll is self._poll:
             self._close_poll()
@@ -473,6 +478,15 @@ class Watch:
         return None
 
     # --- idle polls ---------------------------------------------------------------------
+
+    def _check_now(self, url: str) -> None:
+        """Advance the next check if the poll is at this endpoint, where another request hung."""
+        poll = self._poll
+        if poll is not None and poll.url == url:
+            # Not before the poll has been idle for long enough to show that the history is empty.
+            poll.idle_check_at_s = poll.last_data_s + POLL_IDLE_S
+            if poll.idle_timer is not None and not poll.idle_timer.expired():
+                poll.idle_timer.reschedule(poll.idle_check_at_s)
 
     async def _check_idle_poll(self, poll: _Poll) -> None:
         """Check a poll that has been silent for a while."""

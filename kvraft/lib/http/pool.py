@@ -74,6 +74,11 @@ class Pool:
         self._dials: dict[ResponseHandler, asyncio.Task[Connection]] = {}
         self._timer: asyncio.TimerHandle | None = None  # while there are connections
 
+    @property
+    def dials(self) -> int:
+        """The number of connections that are being opened."""
+        return len(self._dials)
+
     async def exchange(
         self,
         endpoint: str,
@@ -102,14 +107,26 @@ class Pool:
             del handler  # its future keeps the error, whose traceback has this frame
 
     async def open(
-        self, endpoint: str, request: bytes, timeout_s: float, *, safe: bool = True
+        self,
+        endpoint: str,
+        request: bytes,
+        timeout_s: float,
+        *,
+        safe: bool = True,
+        on_dialed: Callable[[bool], None] | None = None,
     ) -> Stream:
         """Send a request, and wait for the headers. Raises ConnectError or ConnectionLost.
 
-        The caller reads the stream and closes it. See `send` for `safe`.
+        The caller reads the stream and closes it. See `send` for `safe`. `on_dialed` is called
+        once, with whether the request has got a connection.
         """
         stream = Stream(self)
         self.send(endpoint, stream, request, safe=safe)
+        if on_dialed is not None:
+            if (dial := self._dials.get(stream)) is None:
+                on_dialed(True)
+            else:
+                dial.add_done_callback(lambda _: on_dialed(stream.connection is not None))
         try:
             async with asyncio.timeout(timeout_s):
                 await stream.headers_received

@@ -1,0 +1,335 @@
+"""Many calls at once, and members that hang: the real client on fake members, in virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from urllib.parse import parse_qs
+
+import pytest
+
+from kvraft import Client
+from kvraft.client.claim import Claim
+from kvraft.client.dispatch import hedging
+from kvraft.client.errors import DidNotHappen, OutcomeUnknown, ReadFailed
+from kvraft.client.lanes import MAX_WIDTH, MIN_WIDTH, Lane
+from kvraft.client.lease import Lease
+from kvraft.client.refresher import Refresher
+from kvraft.embedded.memory_client import connect_protocols
+from kvraft.testing import virtual
+from kvraft.testing.virtual import now
+from tests.client.conftest import InOrder
+from tests.support.scripted import head, http_response
+
+A, B, C = URLS = ["http://a:1", "http://b:1", "http://c:1"]
+
+
+class Member:
+    """`hangs` is "process", or "disk": then it forwards writes, and serves only local reads."""
+
+    def __init__(self) -> None:
+        self.hangs = ""
+        self.latency_s = 0.01
+        self.seen: list[str] = []
+        self.dials = 0
+
+    def count(self, word: str) -> int:
+        return sum(word in line for line in self.seen)
+
+
+class MemberConnection(asyncio.Protocol):
+    def __init__(self, client: FakeClient, member: Member) -> None:
+        self.client, self.member = client, member
+
+    def connection_made(self, transport) -> None:
+        self.transport = transport
+
+    def data_received(self, data: bytes) -> None:
+        member = self.member
+        method, target, _ = data.decode().split(" ", 2)
+        member.seen.append(f"{method} {target}")
+        if member.hangs == "process":
+            return
+        if "wait=true" in target:
+            self.transport.write(head(200, X_Etcd_Index=1, X_Kvraft_Stream="complete"))
+            return
+        response = self.client.apply(method, target)
+        if not member.hangs or (method == "GET" and "quorum" not in target):
+            asyncio.get_running_loop().call_later(member.latency_s, self.transport.write, response)
+
+
+class FakeClient(Client):
+    """Its members share one core for their handshakes, each of which takes 20 ms."""
+
+    def __init__(self, urls=URLS, **settings) -> None:
+        super().__init__(urls, rng=InOrder(), **settings)
+        self.at = {url: Member() for url in urls}
+        self.versions: dict[str, int] = {}
+        self._indices = itertools.count(2)
+        self._core = asyncio.Lock()
+
+    def _custom_dialer(self):
+        return self._dial
+
+    async def _dial(self, url, factory):
+        self.at[url].dials += 1
+        async with asyncio.timeout(1), self._core:
+            await asyncio.sleep(0.02)
+        connection = factory()
+        server = MemberConnection(self, self.at[url])
+        connect_protocols(asyncio.get_running_loop(), connection, server)
+        return connection
+
+    def apply(self, method: str, target: str) -> bytes:
+        key, _, query = target.removeprefix("/v2/keys").partition("?")
+        expected = parse_qs(query).get("prevIndex")
+        if expected and int(expected[0]) != self.versions.get(key):
+            return http_response(412, {"errorCode": 101, "message": "Compare failed"})
+        if method != "GET":
+            self.versions[key] = next(self._indices)
+        node = {"key": key, "value": "v", "modifiedIndex": self.versions.get(key, 1)}
+        return http_response(200, {"action": "set", "node": node}, X_Etcd_Index=1)
+
+    def set_latency(self, latency_s: float) -> None:
+        for member in self.at.values():
+            member.latency_s = latency_s
+
+    def writes(self, count: int):
+        calls = [self.set(f"/{number}", "v") for number in range(count)]
+        return asyncio.gather(*calls, return_exceptions=True)
+
+
+def run(scenario, *arguments, **settings) -> None:
+    async def main() -> None:
+        async with FakeClient(*arguments, **settings) as client:
+            await scenario(client)
+        assert len(asyncio.all_tasks()) == 1
+
+    virtual.run(main(), debug=False)
+
+
+def failures(results) -> list[type]:
+    return [type(result) for result in results if isinstance(result, Exception)]
+
+
+async def holds(client: FakeClient, ttl: int, seconds: float, fault) -> bool:
+    """Whether a lock's key and a leased key both outlive the fault."""
+    async with Lease(client, ttl, clock=now) as lease:
+        await lease.set("/leased", "v")
+        refresher = Refresher(client, "/held", ttl, now(), now)
+        refresher.start()
+        fault()
+        await asyncio.sleep(seconds)
+        await refresher.stop()
+        return not refresher.lost.is_set() and not lease.lost_keys
+
+
+# --- many calls ---------------------------------------------------------------------------
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("latency_s", [0.2, 2.0])
+def test_queued_calls_outlast_their_timeout_on_few_connections(latency_s) -> None:
+    async def scenario(client) -> None:
+        client.set_latency(latency_s)
+        began_s = now()
+        assert not failures(await client.writes(600))
+        assert now() - began_s > 5 * min(latency_s * 2, 1)
+        assert sum(member.count("PUT") for member in client.at.values()) == 600
+        assert sum(member.dials for member in client.at.values()) <= MAX_WIDTH
+
+    run(scenario, timeout_s=5 * min(latency_s * 2, 1))
+
+
+@pytest.mark.parametrize("urls", [[A], URLS])
+def test_queued_calls_fail_in_time_and_unsent_if_nothing_responds(urls) -> None:
+    async def scenario(client) -> None:
+        for member in client.at.values():
+            member.hangs = "process"
+        began_s = now()
+        kinds = failures(await client.writes(60))
+        assert now() - began_s == pytest.approx(5)
+        sent = sum(len(member.seen) for member in client.at.values())
+        assert sent == MIN_WIDTH * len(urls)
+        assert (kinds.count(OutcomeUnknown), kinds.count(DidNotHappen)) == (sent, 60 - sent)
+
+    run(scenario, urls)
+
+
+def test_queued_calls_leave_a_hung_member() -> None:
+    async def scenario(client) -> None:
+        client.at[A].hangs = "process"
+        assert failures(await client.writes(60)) == [OutcomeUnknown] * MIN_WIDTH
+
+    run(scenario)
+
+
+def test_cancelled_waiters_leak_no_slot() -> None:
+    async def main() -> None:
+        lane = Lane()
+        while lane.try_enter():
+            pass
+        admitted, waiting = (asyncio.create_task(lane.enter(5)) for _ in range(2))
+        await asyncio.sleep(1)
+        lane.leave(served=True)
+        admitted.cancel()
+        waiting.cancel()
+        await asyncio.wait((admitted, waiting))
+        assert [lane.try_enter(), lane.try_enter()] == [True, False]
+
+    virtual.run(main())
+
+
+def test_closing_sends_no_queued_call() -> None:
+    async def scenario(client) -> None:
+        client.set_latency(1)
+        writes = client.writes(40)
+        await asyncio.sleep(0.5)
+        await client.close()
+        assert failures(await writes).count(DidNotHappen) == 40 - MIN_WIDTH
+        assert sum(member.dials for member in client.at.values()) == MIN_WIDTH
+
+    run(scenario)
+
+
+@pytest.mark.ci
+def test_refreshes_and_leased_writes_overtake_bulk_calls() -> None:
+    async def scenario(client) -> None:
+        client.set_latency(0.8)
+        writes = client.writes(800)
+        await asyncio.sleep(0.5)
+        await client.refresh("/other", 3)
+        assert await holds(client, 3, 3.5, lambda: None)
+        assert client.at[A].count("PUT") < 800
+        await writes
+
+    run(scenario)
+
+
+@pytest.mark.ci
+def test_queued_releases_outlast_their_timeout() -> None:
+    async def scenario(client) -> None:
+        claims = [Claim(client, f"/{number}", "v", ttl=300, clock=now) for number in range(200)]
+        await asyncio.gather(*(claim.acquire() for claim in claims))
+        client.set_latency(0.6)
+        await asyncio.gather(*(claim.release() for claim in claims))
+        assert client.at[A].count("DELETE") == 200
+
+    run(scenario)
+
+
+@pytest.mark.ci
+def test_watches_connect_in_turn_and_are_not_limited() -> None:
+    async def scenario(client) -> None:
+        waits = [asyncio.ensure_future(client.wait("/a", after_index=1)) for _ in range(200)]
+        await asyncio.sleep(4.5)
+        assert (client.at[A].count("stream=true"), client.at[A].dials) == (200, 200)
+        await client.get("/a")
+        for wait in waits:
+            wait.cancel()
+        await asyncio.wait(waits)
+
+    run(scenario)
+
+
+# --- a member hangs -----------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("how", ["disk", "process"])
+@pytest.mark.parametrize("ttl", [1, 3, 20])
+def test_holders_outlive_a_hung_member(how, ttl) -> None:
+    async def scenario(client) -> None:
+        assert await holds(client, ttl, 4 * ttl, lambda: setattr(client.at[A], "hangs", how))
+        assert client.at[A].count("refresh") == 2  # only the first of each key
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("urls", [[A], URLS])
+def test_holders_stay_at_their_member_if_all_are_slow(urls) -> None:
+    async def scenario(client) -> None:
+        assert await holds(client, 9, 30, lambda: client.set_latency(2.8))
+        assert client.endpoints == urls
+
+    run(scenario, urls)
+
+
+def test_release_goes_to_another_member() -> None:
+    async def scenario(client) -> None:
+        async with Claim(client, "/role", "v", clock=now):
+            client.at[A].hangs = "process"
+        assert client.at[B].count("DELETE") == 1
+
+    run(scenario)
+
+
+def test_revoke_goes_to_another_member() -> None:
+    async def scenario(client) -> None:
+        async with Lease(client, 30, clock=now) as lease:
+            await lease.set("/leased", "v")
+            client.at[A].hangs = "process"
+        assert client.at[B].count("DELETE") == 1
+
+    run(scenario)
+
+
+def test_hung_member_is_used_again_only_after_the_others_have_failed() -> None:
+    async def scenario(client) -> None:
+        client.at[A].hangs = "disk"
+        with pytest.raises(OutcomeUnknown):
+            await client.set("/a", "v")
+        await asyncio.sleep(600)
+        await client.self_stats(A)  # proves nothing about its disk
+        await client.set("/a", "v")
+        assert client.at[A].count("PUT") == 1
+        client.at[A].hangs = ""
+        client.at[B].hangs = client.at[C].hangs = "process"
+        await client.get("/a")
+        await client.set("/a", "v")
+        assert client.at[A].count("PUT") == 2
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(("timeout_s", "first"), [(0.5, A), (1, B)])
+def test_only_a_long_wait_of_a_cancelled_call_counts(timeout_s, first) -> None:
+    async def scenario(client) -> None:
+        client.at[A].latency_s = 2
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(client.set("/a", "v"), timeout_s)
+        assert client.endpoints[0] == first
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(("how", "polls_elsewhere"), [("disk", 1), ("", 0)])
+def test_idle_watch_checks_its_member_when_a_call_hangs_there(how, polls_elsewhere) -> None:
+    async def scenario(client) -> None:
+        wait = asyncio.ensure_future(client.wait("/a", after_index=1))
+        await asyncio.sleep(85)  # by now it checks once a minute
+        client.at[A].hangs = "disk"
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(client.set("/a", "v"), 1)
+        client.at[A].hangs = how
+        await asyncio.sleep(6)
+        assert client.at[B].count("wait=true") == polls_elsewhere
+        wait.cancel()
+        await asyncio.wait([wait])
+
+    run(scenario)
+
+
+def test_hedged_calls_keep_the_meaning_of_their_errors() -> None:
+    async def scenario(client) -> None:
+        for member in client.at.values():
+            member.hangs = "process"
+        async with hedging(60, is_urgent=True):
+            with pytest.raises(OutcomeUnknown):
+                await client.refresh("/a", 5)
+            with pytest.raises(ReadFailed):
+                await client.get("/a")
+            with pytest.raises(OutcomeUnknown):
+                await asyncio.create_task(client.create_in_order("/a", "v"))
+        assert sum(member.count("POST") for member in client.at.values()) == 1
+
+    run(scenario)
