@@ -162,6 +162,7 @@ class Agent:
         self._machine = machine
         self._trusted_registry = trusted_registry or TrustedRegistry()
         self._orphans: Set[str] = frozenset()  # kept although the registry has lost them
+        self._earlier_jobs: Set[tuple[str, int]] = frozenset()  # name and `Unit.once`
         self._clock = clock
         self._backend = backend
         self._scan_due_s = 0.0
@@ -262,6 +263,9 @@ class Agent:
 
     async def _adopt_units(self, fleet: Fleet, found: Mapping[str, str]) -> dict[str, str]:
         """Adopt the units that a previous agent started; return those that it was stopping."""
+        # The machine may have rebooted since these jobs ran, so only the registry knows of them.
+        here = local_units(fleet, self._machine)
+        self._earlier_jobs = {(unit.name, unit.once) for unit in here if unit.once}
         reported = {unit for unit, machine in fleet.states if machine == self._machine}
         states = await self._backend.states(found.keys() | reported)
         if found:
@@ -306,6 +310,7 @@ class Agent:
             if name in steady
             and others & self.loaded.keys() <= steady
             and self.assigned[name].desired is DesiredState.LAUNCHED
+            and not self.assigned[name].once
         ]
 
     def _find_blocked_units(self, fleet: Fleet, tasks: Iterable[Task]) -> None:
@@ -377,7 +382,11 @@ class Agent:
         return False
 
     async def _perform_action(self, task: Task) -> None:
-        name = task.name
+        name, unit = task.name, self.assigned.get(task.name)
+        if task.action is Action.START and unit and (name, unit.once) in self._earlier_jobs:
+            self.launched.add(name)
+            _log.info("not starting %s: it is a job of an earlier `fleetctl run`", name)
+            return
         if task.action in _STOPPING_ACTIONS:
             await self._bound_units.before_stop(name, self.assigned, self.launched)
         elif name in self.launched:  # it has stopped with another unit, or is about to

@@ -81,7 +81,7 @@ class Registry:
         return await self._write_unit(name, desired, None)
 
     async def launch_once(self, name: str) -> int:
-        """Leave a launched unit as it is, but keep it from starting again when it moves.
+        """Leave a launched unit as it is, but keep it from starting again after a move or reboot.
 
         The record names the version of the desired state. So a later change voids it, even if the
         writer knows nothing of it.

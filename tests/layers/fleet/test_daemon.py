@@ -410,6 +410,35 @@ async def test_exited_unit_is_restarted_only_after_reboot(cluster, m1):
     await until(lambda: m1.backend.running == ["once.service"])
 
 
+async def test_job_of_run_is_not_repeated_after_a_reboot_until_it_is_restarted(cluster, m1):
+    await cluster.run(m1, "job.service")
+    m1.backend.lose("job.service")
+    await cluster.registry.launch_once("job.service")
+    await m1.kill()
+    m1.backend.reboot()
+    m1.start()
+    await asyncio.sleep(10)
+    assert ("job.service" in m1.backend.files, m1.backend.running) == (True, [])
+    await cluster.registry.set_desired_state("job.service", DesiredState.LOADED)
+    await until(lambda: not cluster.started_by("job.service"))
+    await cluster.registry.set_desired_state("job.service", DesiredState.LAUNCHED)
+    await until(lambda: m1.backend.running == ["job.service"])
+
+
+async def test_job_of_run_is_not_repeated_with_its_dependency(cluster, m1):
+    await cluster.assign(m1, "db.service")
+    job = parse("[Unit]\nRequires=db.service\n[Service]\nExecStart=/bin/true\n")
+    await cluster.assign(m1, "job.service", job)
+    await until(lambda: len(m1.backend.running) == 2)
+    await cluster.registry.launch_once("job.service")
+    m1.backend.lose("job.service")
+    m1.backend.lose("db.service")
+    for desired in (DesiredState.LOADED, DesiredState.LAUNCHED):
+        await cluster.registry.set_desired_state("db.service", desired)
+        await asyncio.sleep(5)
+    assert m1.backend.running == ["db.service"]
+
+
 @pytest.mark.ci
 async def test_bound_unit_restarts_with_its_dependency(cluster, m1):
     """After the dependency restarts, is replaced or fails, but not after the bound unit exits."""

@@ -65,14 +65,18 @@ def test_units_survive_daemon_restart_and_machine_loss(tmp_path):
 
 @pytest.mark.ci
 @pytest.mark.timeout(240)
-def test_job_that_remains_active_runs_once_although_it_moves(tmp_path):
+@pytest.mark.parametrize(("driver", "remains"), [("API", "no"), ("etcd", "no"), ("API", "yes")])
+def test_job_runs_once_although_it_is_started_and_moves(tmp_path, driver, remains):
     runs, job = tmp_path / "runs", tmp_path / "job.service"
     job.write_text(
-        f"[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=/bin/sh -c 'echo >>{runs}'\n"
+        f"[Service]\nType=oneshot\nRemainAfterExit={remains}\n"
+        f"ExecStart=/bin/sh -c 'echo >>{runs}'\n"
     )
     with Machines(tmp_path, dict.fromkeys(("m1", "m2"), "127.0.0.1")) as machines:
-        options = f"--endpoint={machines[0].url}", "--request-timeout=20"
-        assert run(*options, "run", str(job)).code == 0
+        url = machines[0].url if driver == "API" else machines.store.client_url
+        options = f"--driver={driver}", f"--endpoint={url}", "--request-timeout=20"
+        for command in ("run", "start", "roll"):
+            assert run(*options, command, str(job)).code == 0
         (unit,) = machines.fleet()["units"]
         assert unit["desiredState"] == "launched"
         assert run(*options, "drain", unit["machineID"]).code == 0

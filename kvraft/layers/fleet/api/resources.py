@@ -117,7 +117,7 @@ def fleet_document(fleet: Fleet) -> str:
         ],
         "states": [documents.state_document(state) for state in _matching_states(fleet, {})],
         "units": [
-            {"hash": unit.file.hash, **documents.unit_document(fleet, unit)}
+            {"hash": unit.file.hash, "once": unit.once, **documents.unit_document(fleet, unit)}
             for unit in _sorted_values(fleet.units)
         ],
     }

@@ -254,6 +254,7 @@ def _decode_unit(document: Mapping[str, Any]) -> Unit:
         DESIRED_STATES.get(text_field(document, "desiredState")),
         target,
         target if launched else "",
+        once if isinstance(once := document.get("once"), int) else 0,
     )
 
 

@@ -38,7 +38,6 @@ class FakeFleet:
         self.final_states = {}
         self.down = ""
         self.leader = ""
-        self.launched_once = set()
         self.tails = {}
         self.statuses = {}
         self.now_s = 0.0
@@ -83,11 +82,11 @@ class FakeFleet:
         self._check()
         if names.split(name).is_template and desired is not DesiredState.INACTIVE:
             raise DriverError(f'googleapi: Error 400: cannot activate template "{name}"')
-        self.units[name] = replace(self.units[name], desired=desired)
+        self.units[name] = replace(self.units[name], desired=desired, once=0)
 
     def launch_once(self, name):
         self._check()
-        self.launched_once.add(name)
+        self.units[name] = replace(self.units[name], once=1)
 
     def destroy(self, name):
         self._check()

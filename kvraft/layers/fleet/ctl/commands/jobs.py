@@ -43,7 +43,6 @@ UNLOAD_TIMEOUT_S: Final = 10.0  # for the state of an earlier run to disappear; 
 STEADY_S: Final = 5.0  # a service with bad settings or a taken port exits sooner
 SIGNALS: Final = {number.name.removeprefix("SIG"): number for number in signal.Signals}
 _MAIN_PID: Final = re.compile(r"Main PID: ([0-9]+)")
-_SIGNS_OF_A_RUN: Final = re.compile(r"Main PID: |Process: |: (Start(ing|ed)|Finished) ")
 _MAIN_EXIT: Final = re.compile(
     r"Main PID: .*\(code=(exited|killed|dumped), (?:status|signal)=(\w+)"
 )
@@ -94,8 +93,8 @@ def _require_steady(context: Context, flags: Flags, name: str) -> None:
     """Check a unit that already has the new content: an earlier roll may have failed on it."""
     if names.split(name).is_template:
         return
-    unit = require_unit(read_fleet(context, "units", only=[name]), name)
-    if unit.desired is not DesiredState.LAUNCHED:
+    unit = require_unit(read_fleet(context), name)  # the original API does not report `once`
+    if unit.desired is not DesiredState.LAUNCHED or unit.once:
         context.warn(f"{name} has the new content, and stays {unit.desired}")
         return
     wait_until_steady(context, flags, name, flags.seconds("wait"))
@@ -166,48 +165,24 @@ def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
             context.driver.set_desired_state(name, DesiredState.LAUNCHED)
         else:
             context.driver.create(name, file, DesiredState.LAUNCHED)
-    is_stopped = False
     try:
-        has_run = _wait_until_ended(context, name, flags.seconds("timeout"))
+        _wait_until_ended(context, name, flags.seconds("timeout"))
         fleet = read_fleet(context)
         unit = require_unit(fleet, name)
         reader = OutputReader(context, flags)
-        status = ""
-        try:
-            status = reader.status_text(fleet, unit)
-        finally:
-            if not flags.boolean("rm"):
-                has_run = has_run or bool(_SIGNS_OF_A_RUN.search(status))
-                is_stopped = _stop_finished(context, fleet, unit, has_run)
-        code = _exit_status(fleet, name, status)
+        code = _exit_status(fleet, name, reader.status_text(fleet, unit))
         reader.journal(fleet, unit, {"lines": str(flags.number("lines")), "output": "cat"})
     finally:  # also after Ctrl-C
         if flags.boolean("rm"):
             with on_driver_error(f"Error changing {name}"):
                 context.driver.destroy(name)
-        elif not is_stopped:
+        else:
             _prevent_rerun(context, name)
     return code
 
 
-def _stop_finished(context: Context, fleet: Fleet, unit: Unit, has_run: bool) -> bool:
-    """Make a job `loaded`, unless the stop would do more than mark it as finished."""
-    state = fleet.states.get((unit.name, unit.target))
-    if state is not None and state.active == "active":  # a stop would run ExecStop=
-        return False
-    if not has_run and unit.ordered_after():  # a stop would cancel a start that is still queued
-        return False
-    for other in fleet.units.values():
-        is_here = other.needs.is_global or other.target == unit.target
-        if is_here and other.desired is DesiredState.LAUNCHED and unit.name in other.bound_to():
-            return False
-    with on_driver_error(f"Error stopping {unit.name}, which has finished"):
-        context.driver.set_desired_state(unit.name, DesiredState.LOADED)
-    return True
-
-
 def _prevent_rerun(context: Context, name: str) -> None:
-    """Keep a job that stays launched from starting on each machine that gets it."""
+    """Keep a job from starting again. A stop would not do: the next `start` would rerun it."""
     try:
         context.driver.launch_once(name)
     except DriverError as error:
@@ -217,8 +192,8 @@ def _prevent_rerun(context: Context, name: str) -> None:
         )
 
 
-def _wait_until_ended(context: Context, name: str, timeout_s: float) -> bool:
-    """Wait until a unit has ended; False if it was only ever seen inactive. Raises Failure."""
+def _wait_until_ended(context: Context, name: str, timeout_s: float) -> None:
+    """Wait until a unit has run to its end. Raises Failure."""
     progress, reports = ProgressLine(context), ProgressReports(context)
     launched_s = None
     has_run = False
@@ -238,7 +213,7 @@ def _wait_until_ended(context: Context, name: str, timeout_s: float) -> bool:
             launched_s = now_s
         elif over and (has_run or now_s >= launched_s + STATE_REPORT_DELAY_S):
             progress.show("")
-            return has_run
+            return
     progress.show("")
     raise wait_failed(context, name, f"not finished after {timeout_s:g} s")
 

@@ -153,7 +153,7 @@ def test_run_times_out_and_leaves_job_launched(fleet, files):
         "",
         "job.service is not finished after 10 s: on aaaaaaaa.../10.0.0.1, active (running)\n",
     )
-    assert fleet.launched_once == {"job.service"}
+    assert fleet.units["job.service"].once
     result = fleetctl(fleet, "run", "job.service")
     assert (
         result.err == "job.service is already launched; first run: fleetctl destroy job.service\n"
@@ -177,30 +177,17 @@ def test_repeated_roll_does_not_pass_a_failed_unit_until_it_is_stopped(fleet, fi
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize("end", [("inactive", "dead"), ("failed", "failed")])
-def test_finished_job_is_not_started_on_its_next_machine(fleet, files, end):
+@pytest.mark.parametrize("end", [("inactive", "dead"), ("failed", "failed"), ("active", "exited")])
+def test_start_and_roll_leave_a_finished_job_alone(fleet, files, end):
     (files / "job.service").write_text("[Service]\nExecStart=/bin/job\n")
     fleet.final_states["job.service"] = ("loaded", *end)
     fleet.statuses["job.service"] = UnitStatus("", 3)
     fleetctl(fleet, "run", "job")
-    assert fleetctl(fleet, "drain", "aaaaaaaa").code == 0
-    fleet.sleep(5)
     job = fleet.units["job.service"]
-    assert (job.target, job.started_by) == ("bbbbbbbb22", "")
-
-
-@pytest.mark.ci
-@pytest.mark.parametrize("end", [("active", "exited"), ("inactive", "dead")])
-def test_run_does_not_stop_a_job_whose_stop_has_effects(files, end):
-    fleet = FakeFleet(Machine("aaaaaaaa11", "10.0.0.1"))
-    (files / "app.service").write_text("[Unit]\nRequires=job.service\n[Service]\nExecStart=/a\n")
-    (files / "job.service").write_text("[Service]\nExecStart=/bin/job\n")
-    fleet.final_states["job.service"] = ("loaded", *end)
-    fleet.statuses["job.service"] = UnitStatus("", 3)
-    fleetctl(fleet, "start", "app")
-    result = fleetctl(fleet, "run", "job")
-    assert (result.code, fleet.launched_once) == (0, {"job.service"})
-    assert fleet.units["job.service"].desired is DesiredState.LAUNCHED
+    assert (job.desired, job.once) == (DesiredState.LAUNCHED, 1)
+    for command in ("submit", "start", "roll"):
+        assert fleetctl(fleet, command, "job.service").code == 0
+        assert fleet.units["job.service"] == job
 
 
 @pytest.mark.ci
