@@ -2,13 +2,19 @@
 
 Only another address of the same interface can replace it. While DHCP has no address, the default
 route may lead into a network that the other hosts cannot reach.
+
+An address that the interface had beside the chosen one, or a floating one, is only a *fallback*:
+the daemon leaves it as soon as the lost address returns, or a new one appears.
 """
 
 from __future__ import annotations
 
 import logging
+from dataclasses import replace
 from ipaddress import IPv4Interface
+from typing import Final, NamedTuple
 
+from kvraft.client.refresher import Clock
 from kvraft.layers.flannel.interface import Interface, NoInterface, choose_interface, public_address
 from kvraft.layers.flannel.kernel import Kernel, KernelError
 from kvraft.layers.flannel.network_config import Backend
@@ -16,33 +22,63 @@ from kvraft.layers.flannel.routes import nat_problem
 from kvraft.layers.flannel.settings import FlannelSettings
 from kvraft.lib.program.logs import DedupLogger, logger
 
+# Before a fallback in another network is used, to which other hosts may have no route. A DHCP
+# client retries about once a minute.
+FALLBACK_GRACE_S: Final = 300.0
+MAX_USED_ADDRESSES: Final = 100  # remembered to return to; a host rarely has had more than three
+
 _log = logger("flannel")
+
+
+class _Rank(NamedTuple):
+    """Orders addresses: the lowest is preferred."""
+
+    is_floating: bool  # a /32, as keepalived and load balancers add them
+    was_passed_over: bool  # at the daemon's start
+    first_use: int
 
 
 class AddressMonitor:
     """Compares an interface with its state at the daemon's start."""
 
     def __init__(
-        self, kernel: Kernel, settings: FlannelSettings, backend: Backend, interface: Interface
+        self,
+        kernel: Kernel,
+        settings: FlannelSettings,
+        backend: Backend,
+        interface: Interface,
+        address: IPv4Interface,
+        clock: Clock,
     ) -> None:
         self._kernel = kernel
         self._settings = settings
         self._backend = backend
         self._interface = interface
+        self._clock = clock
+        self._first = address
+        self._used = [address.ip]
+        self._lost_s: float | None = None
         self._problems = DedupLogger(_log, logging.ERROR)
 
     async def replacement(self, address: IPv4Interface) -> IPv4Interface | None:
-        """Return the address that has replaced this one; log changes that cannot be followed."""
+        """Return the address to use instead of this one; log changes that cannot be followed."""
         name, mtu = self._interface.name, self._interface.mtu
         try:
             now = await self._kernel.interface(name)
         except KernelError as error:
             self._problems.update(str(error))
             return None
-        if now is None or address.ip not in (each.ip for each in now.addresses):
-            if now is not None and (moved := self._usable_address(now)):
-                _log.warning("the address of %s changed from %s to %s", name, address.ip, moved.ip)
-                return moved
+        is_lost = now is None or address.ip not in (each.ip for each in now.addresses)
+        if not is_lost:
+            self._lost_s = None
+        elif self._lost_s is None:
+            self._lost_s = self._clock()
+        if now is not None and (best := self._usable_address(now)) and self._is_due(address, best):
+            _log.warning("the address of %s changed from %s to %s", name, address.ip, best.ip)
+            self._used = [*dict.fromkeys([*self._used, best.ip])][-MAX_USED_ADDRESSES:]
+            self._lost_s = None
+            return best
+        if now is None or is_lost:
             self._problems.update(
                 f"{name} no longer has the address {address.ip}, so other hosts cannot reach this "
                 "one; restore the address, or correct -iface and -public-ip and restart"
@@ -56,12 +92,29 @@ class AddressMonitor:
             self._problems.update()
         return None
 
+    def _is_due(self, address: IPv4Interface, best: IPv4Interface) -> bool:
+        """Decide whether to move from the address in use to the best one."""
+        if self._lost_s is None:
+            return self._rank(best) < self._rank(address)
+        rank = self._rank(best)
+        if (rank.is_floating or rank.was_passed_over) and best.network != address.network:
+            return self._clock() >= self._lost_s + FALLBACK_GRACE_S
+        return True
+
+    def _rank(self, address: IPv4Interface) -> _Rank:
+        start = (each.ip for each in self._interface.addresses if each.ip != self._first.ip)
+        return _Rank(
+            address.network.num_addresses == 1 < self._first.network.num_addresses,
+            address.ip in start,
+            [*self._used, address.ip].index(address.ip),
+        )
+
     def _usable_address(self, interface: Interface) -> IPv4Interface | None:
-        """Return the address that the flags select on the interface, if the backend can use it."""
+        """Return the best address that the flags select on the interface, if the backend allows."""
         settings = self._settings
         try:
             _, address = choose_interface(
-                [interface],
+                [replace(interface, addresses=tuple(sorted(interface.addresses, key=self._rank)))],
                 interface.name,
                 settings.iface,
                 settings.iface_regex,

@@ -14,6 +14,7 @@ import logging
 import random
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
+from dataclasses import replace
 from ipaddress import IPv4Interface, IPv4Network
 from typing import Any, Final, TypeVar
 
@@ -33,7 +34,7 @@ from kvraft.client.tree import Tree, parent_of
 from kvraft.errors import StorageError
 from kvraft.layers.flannel import iptables, network_config
 from kvraft.layers.flannel.address_monitor import AddressMonitor
-from kvraft.layers.flannel.interface import choose_interface, public_address
+from kvraft.layers.flannel.interface import Interface, NoInterface, choose_interface, public_address
 from kvraft.layers.flannel.iptables import RuleSet
 from kvraft.layers.flannel.kernel import Kernel
 from kvraft.layers.flannel.kernel_sync import KernelSync
@@ -116,8 +117,13 @@ class Daemon:
         network = await self._wait_for_config()
         for warning in network.warnings:
             _log.warning("%s", warning)
+        if (leased := await self._leased_address(interface, subnet)) and leased != address:
+            _log.info("using the address %s instead, which the previous lease names", leased.ip)
+            address, public_ip = leased, leased.ip
         sync = KernelSync(self._kernel, network, interface, address, public_ip, previous)
-        monitor = AddressMonitor(self._kernel, settings, network.backend, interface)
+        monitor = AddressMonitor(
+            self._kernel, settings, network.backend, interface, address, self._clock
+        )
         former = None
         while True:
             try:
@@ -150,6 +156,23 @@ class Daemon:
         except (OSError, ValueError) as error:
             _log.warning("Couldn't parse previous subnet from subnet file at %s: %s", path, error)
             return None
+
+    async def _leased_address(
+        self, interface: Interface, subnet: IPv4Network | None
+    ) -> IPv4Interface | None:
+        """Find the previous lease's address: after a lapse, the kernel no longer lists it first."""
+        settings = self._settings
+        if subnet is None or settings.public_ip or len(interface.addresses) < 2:
+            return None
+        with suppress(ClientError, ValueError, NoInterface):
+            if lease := await self._leases.read(subnet):
+                leased = lease.attributes.public_ip
+                addresses = sorted(interface.addresses, key=lambda each: each.ip != leased)
+                ordered = [replace(interface, addresses=tuple(addresses))]
+                return choose_interface(
+                    ordered, interface.name, settings.iface, settings.iface_regex
+                )[1]
+        return None
 
     def _write_subnet_file(self, subnet_file: SubnetFile) -> None:
         try:

@@ -11,6 +11,7 @@ import json
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
+from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Interface
 from typing import Final, NamedTuple
 
@@ -27,6 +28,7 @@ from kvraft.layers.flannel.routes import (
     Attachment,
     DesiredState,
     Entry,
+    Route,
     desired_state,
     diff_entries,
     lease_entries,
@@ -121,7 +123,7 @@ def find_faults(state: NetworkState) -> Iterator[Fault]:
         host = lease.attributes.public_ip
         if lease.subnet == here.subnet and host not in (here.public_ip, *addresses):
             text = f"the lease of {here.subnet} names {host}, but this host is {here.public_ip}"
-            yield Fault(text, restart)
+            yield Fault(text, f"restore that address, or {restart}")
     if problem := nat_problem(state.config.backend, here.address, here.public_ip):
         yield Fault(problem, "kvraft-flanneld without -public-ip, or with another backend")
     if here.network != state.config.network:
@@ -259,6 +261,8 @@ async def _daemon_entries(
     with suppress(NoInterface):  # its routes have disappeared with its address
         interface, address = await _chosen_interface(settings, kernel, interfaces)
         device = interface.name
+    if tunnel and (vxlan := await kernel.tunnel(tunnel)):
+        device = vxlan.parent or device
     here = Attachment(device, address, address.ip, file.network, own, tunnel)
     config = file.config(Backend(HOST_GW))
     leases: tuple[Lease, ...] = ()
@@ -269,8 +273,32 @@ async def _daemon_entries(
                 config = stored
                 leases = (await Leases(store, settings.etcd_prefix).listing()).leases
     present = await kernel.entries(here)
+    if not (tunnel or settings.iface or settings.iface_regex or settings.public_ip):
+        here = replace(here, device=_routes_device(config, here, leases, present))
     leased = desired_state(config.backend, here, leases).entries
     return lease_entries(config, here, present) | (present & leased)
+
+
+def _routes_device(
+    config: NetworkConfig, here: Attachment, leases: Collection[Lease], present: Collection[Entry]
+) -> str:
+    """Find the interface of a daemon that may have had `-iface`. Raises CallerError if unsure."""
+    routes = [entry for entry in present if isinstance(entry, Route)]
+    hosts = {(lease.subnet, lease.attributes.public_ip) for lease in leases}
+    devices = {
+        route.device
+        for route in routes
+        if lease_entries(config, replace(here, device=route.device), [route])
+        and (not leases or (route.subnet, route.gateway) in hosts)
+    }
+    if not devices or here.device in devices:
+        return here.device
+    if leases:
+        return min(devices)
+    raise CallerError(
+        f"{min(devices)} has routes into {here.network}; repeat with -iface and the daemon's "
+        "interface, so that only its routes are removed"
+    )
 
 
 async def _read_config(settings: FlannelSettings, store: KeyOperations) -> NetworkConfig:
@@ -296,6 +324,10 @@ async def _read_state(
     interface, address = await _chosen_interface(settings, kernel, interfaces)
     name = _find_tunnel(file, interfaces) or f"flannel.{network.backend.vni}"
     tunnel = await kernel.tunnel(name)
+    listing = await Leases(store, settings.etcd_prefix).listing()
+    # An address that has lapsed and returned is no longer the interface's first.
+    leased = [each.attributes.public_ip for each in listing.leases if each.subnet == file.subnet]
+    address = next((each for each in interface.addresses if each.ip in leased), address)
     here = Attachment(
         tunnel.parent if tunnel and tunnel.parent else interface.name,
         address,
@@ -304,7 +336,6 @@ async def _read_state(
         file.subnet,
         name,
     )
-    listing = await Leases(store, settings.etcd_prefix).listing()
     hosts = sorted({lease.attributes.public_ip for lease in listing.leases} - {here.public_ip})
     return NetworkState(
         network,

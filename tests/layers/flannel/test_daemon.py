@@ -438,6 +438,61 @@ async def test_interface_change_that_cannot_be_followed_is_logged_once(
     assert caplog.text.count(logged) == 1
 
 
+FIRST, BESIDE, NEW = "192.168.77.1/24", "192.168.77.9/24", "192.168.77.50/24"
+OTHER, FLOATING, FAR = "172.20.0.5/24", "192.168.77.99/32", "192.168.88.1/24"
+
+
+@pytest.mark.parametrize(
+    ("grace_s", "history"),
+    [  # the addresses in the kernel's order; * marks the one in use, and ! one that is missing
+        (300, f"*{FIRST} {OTHER} | !{FIRST} {OTHER} | {OTHER} *{FIRST}"),
+        (0, f"*{FIRST} {OTHER} | *{OTHER} | {OTHER} *{FIRST}"),
+        (300, f"*{FIRST} {BESIDE} | *{BESIDE} | {BESIDE} *{FIRST}"),
+        (300, f"*{FIRST} | *{FIRST} {OTHER} | *{OTHER} | {OTHER} *{FIRST}"),
+        (300, f"*{FIRST} | *{FIRST} {FAR} | *{FAR} | {NEW} *{FAR} | *{NEW} | {NEW} *{FAR}"),
+        (300, f"*{FIRST} {OTHER} | *{FIRST} {OTHER} {FAR} | {OTHER} *{FAR}"),
+        (300, f"*{FIRST} {BESIDE} | *{BESIDE} | {BESIDE} {FLOATING} *{NEW}"),
+        (300, f"*{FIRST} | *{FIRST} {FLOATING} | !{FIRST} {FLOATING} | {FLOATING} *{FAR}"),
+        (300, f"*{FIRST} {BESIDE} | *{BESIDE} | *{BESIDE} {FLOATING}"),
+    ],
+)
+async def test_choice_among_several_addresses(store, tmp_path, monkeypatch, grace_s, history):
+    monkeypatch.setattr("kvraft.layers.flannel.address_monitor.FALLBACK_GRACE_S", grace_s)
+    await store.set(CONFIG, HOST_GW.replace("host-gw", "vxlan"))
+    kernel, options = FakeKernel(), make_settings(tmp_path)
+
+    def change(step):
+        present = [word.lstrip("*") for word in step.split() if word[0] != "!"]
+        kernel.set_interfaces(interface("eth0", *present))
+
+    first, *steps = history.split("|")
+    change(first)
+    async with running(store, kernel, options):
+        key = await own_key(store)
+        for step in steps:
+            change(step)
+            await wait_for_syncs(kernel)
+            (marked,) = (word for word in step.split() if word[0] in "*!")
+            address = marked[1:].partition("/")[0]
+            assert f'"{address}"' in (await store.get(key)).node.value, step
+            assert str(kernel.tunnels["flannel.1"].local) == address
+            output = []
+            status = await diagnostics.check(options, store, kernel, output.append)
+            assert (status, f"names {address}" in output[0]) == ("!" in step,) * 2, output
+
+
+@pytest.mark.parametrize(("args", "leases"), [([], 1), (["-iface", "172.20.0.5"], 2)])
+async def test_restart_keeps_an_address_that_is_no_longer_first(store, tmp_path, args, leases):
+    await store.set(CONFIG, HOST_GW)
+    kernel = FakeKernel()
+    async with running(store, kernel, make_settings(tmp_path)):
+        kernel.set_interfaces(interface("eth0", OTHER, FIRST))
+    async with running(store, kernel, make_settings(tmp_path, *args)):
+        await wait_for_syncs(kernel)
+        assert len((await store.get(SUBNETS)).node.nodes) == leases
+        assert await own_key(store)
+
+
 async def test_ignored_config_fields_are_named(store, tmp_path, caplog):
     await store.set(CONFIG, HOST_GW.replace('"}}', '", "MTU": 1300}, "EnableIPv6": true}'))
     async with running(store, FakeKernel(), make_settings(tmp_path)):

@@ -181,3 +181,20 @@ async def test_cleanup_spares_foreign_state_and_can_be_repeated(store, tmp_path,
     assert kernel.installed == foreign
     assert "wg0" not in "".join(output)
     assert removed == ["filter"]  # without -ip-masq, the NAT rules are the operator's
+
+
+@pytest.mark.ci
+@pytest.mark.asyncio
+async def test_cleanup_without_iface_finds_the_interface_or_asks(store, tmp_path, monkeypatch):
+    monkeypatch.setenv("PATH", "")  # no iptables
+    options, kernel = make_settings(tmp_path), FakeKernel()
+    write_subnet_file(options.subnet_file, SubnetFile(NETWORK, OWN, 1500, False))
+    await store.set("/coreos.com/network/config", CONFIG)
+    await store.set(f"{SUBNETS}/10.5.2.0-24", lease(2, 2).attributes.to_json())
+    foreign = Route(IPv4Network("10.5.9.0/24"), IPv4Address("172.20.0.1"), "eth2")
+    kernel.installed = {foreign, *(replace(route, device="eth1") for route in HEALTHY.entries)}
+    with pytest.raises(CallerError, match=r"eth1 has routes .* repeat with -iface"):
+        await diagnostics.clean_up(options, kernel, print)
+    assert len(kernel.installed) == 3
+    assert await diagnostics.clean_up(options, kernel, print, store) == 0
+    assert kernel.installed == {foreign}
