@@ -29,6 +29,7 @@ from kvraft.layers.cloudinit.validator import has_right_kind
 from kvraft.lib.go.goyaml.scalars import format_scalar
 
 DROP_IN_NAME: Final = "20-cloudinit.conf"
+_HOSTS_FILE: Final = "/etc/hosts"
 _UPDATE_FILE: Final = "/etc/coreos/update.conf"
 _UPDATE_DEFAULTS: Final = "/usr/share/coreos/update.conf"
 
@@ -87,24 +88,30 @@ def new_accounts(root: Item) -> set[str]:
 
 
 def _file_steps(root: Item, host: Host) -> Iterator[Write]:
-    paths = set()
+    paths, additions = set(), []
     for file in root.mappings("write_files"):
         if path := file.text_of("path"):
-            paths.add(path)
             append = file.is_true("append") or file.text_of("append").lower() == "true"
             mode = None if append and not file.text_of("permissions") else parse_mode(file)
-            yield Write(path, decode_content(file), mode, file.text_of("owner"), append)
+            step = Write(path, decode_content(file), mode, file.text_of("owner"), append)
+            if append and path in (_HOSTS_FILE, _UPDATE_FILE, ENVIRONMENT_FILE):
+                additions.append(step)  # last, or the generated file would replace it
+                continue
+            paths.add(path)
+            additions = [each for each in additions if each.path != path]
+            yield step
     if root.text_of("manage_etc_hosts"):
         name = root.text_of("hostname") or host.name
-        yield Write("/etc/hosts", encode(f"127.0.0.1 {name}\n"))
+        yield Write(_HOSTS_FILE, encode(f"127.0.0.1 {name}\n"))
     if update := _section_variables(root.at("coreos", "update"), schema.UPDATE, ""):
         present = host.read(_UPDATE_FILE) or host.read(_UPDATE_DEFAULTS)
-        yield Write(_UPDATE_FILE, encode(update_assignments(present, update)))
+        yield Write(_UPDATE_FILE, encode(update_assignments(present, update)), is_edit=True)
     if flannel := _section_variables(root.at("coreos", "flannel"), schema.FLANNEL, "FLANNELD_"):
         lines = [f"{name}={value}" for name, value in flannel.items()]
         yield Write("/run/flannel/options.env", encode("\n".join(lines)))
     if ENVIRONMENT_FILE not in paths:
         yield from environment_steps(host)
+    yield from additions
 
 
 def environment_steps(host: Host) -> Iterator[Write]:
@@ -112,7 +119,7 @@ def environment_steps(host: Host) -> Iterator[Write]:
     before = host.read(ENVIRONMENT_FILE)
     after = update_assignments(before, address_variables(host.environ))
     if after != before:
-        yield Write(ENVIRONMENT_FILE, encode(after))
+        yield Write(ENVIRONMENT_FILE, encode(after), is_edit=True)
 
 
 def _collect_units(root: Item) -> list[Unit]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import hashlib
 import os
 import re
+import shutil
 import stat
 import subprocess
 from collections.abc import Callable, Iterator, Sequence
@@ -150,7 +151,7 @@ def apply(steps: Sequence[Step], tree: RootDirectory, report: Callable[[str], No
     """Execute and report all steps. Raises CallerError, usually before anything has changed."""
     for obstacle in find_obstacles(steps, tree):
         raise obstacle
-    planned: dict[str, _File] = {}
+    planned: dict[str, tuple[_File, str]] = {}
     with ExitStack() as files:
         staged = {
             index: _stage(step, tree, files, planned)
@@ -173,24 +174,27 @@ def apply(steps: Sequence[Step], tree: RootDirectory, report: Callable[[str], No
 
 
 def _stage(
-    step: Write, tree: RootDirectory, files: ExitStack, planned: dict[str, _File]
+    step: Write, tree: RootDirectory, files: ExitStack, planned: dict[str, tuple[_File, str]]
 ) -> AtomicFile:
-    """Write the new file beside the old one; `planned` has the results of earlier steps."""
+    """Write the new file beside the old one; `planned` has what earlier steps staged, and where."""
     path = _destination(step, tree)
     _make_directories(os.path.dirname(path), files)
     base, content = _File(b"", DEFAULT_MODE), step.content
+    staged = files.enter_context(AtomicFile(path))
     if step.append:
-        base = planned.get(path) or tree.read_file(step.path) or base
+        base, source = planned.get(path) or (tree.read_file(step.path) or base, path)
         content = base.content + content
+        with suppress(OSError):  # there may be no file yet
+            shutil.copystat(source, staged.path)  # for its ACL and other extended attributes
     uid, gid = _resolve_owner(step, tree)
-    planned[path] = _File(
+    file = _File(
         content,
         base.mode if step.mode is None else step.mode,
         base.uid if uid is None else uid,
         base.gid if gid is None else gid,
     )
-    staged = files.enter_context(AtomicFile(path))
-    staged.fill(*planned[path])
+    staged.fill(*file)
+    planned[path] = file, staged.path
     return staged
 
 
@@ -208,12 +212,13 @@ def append_once(steps: Sequence[Step], tree: RootDirectory, workspace: str) -> l
     emptied: dict[int, Write] = {}
     records: list[Write] = []
     for group in by_path.values():
-        if not all(step.append for step in group):
+        edit = group.pop(0) if group[0].is_edit else None
+        if not group or not all(step.append for step in group):
             continue
         path, addition = group[0].path, b"".join(step.content for step in group)
         content = b""
         with suppress(CallerError):  # likewise
-            content = file.content if (file := tree.read_file(path)) else b""
+            content = file.content if (file := edit or tree.read_file(path)) else b""
         name = hashlib.sha256(encode(f"{path}\0") + addition).hexdigest()
         record = Write(f"{workspace}/appended/{name}", encode(f"{path}\n"), 0o600)
         if _has_lines(content, addition) or (addition in content and tree.read(record.path)):

@@ -78,6 +78,7 @@ class Write(NamedTuple):
     mode: int | None = DEFAULT_MODE
     owner: str = ""
     append: bool = False
+    is_edit: bool = False  # the content is based on the existing file, with its earlier additions
 
     def __str__(self) -> str:
         if self.append:

@@ -8,6 +8,7 @@ import hashlib
 import json
 import os
 import re
+import struct
 import subprocess
 import sys
 from pathlib import Path
@@ -556,6 +557,48 @@ def test_append_adds_content_once_and_keeps_the_file(tmp_path, before, additions
         assert apply_files(tmp_path, *files) == 0
         assert (target.read_bytes(), target.stat().st_mode & 0o777) == (after, 0o600)
     assert link.is_symlink()
+
+
+@pytest.mark.parametrize(
+    ("path", "generated"),
+    [
+        ("/etc/hosts", "127.0.0.1 a\n"),
+        ("/etc/coreos/update.conf", "GROUP=beta\n"),
+        (
+            "/etc/environment",
+            "COREOS_PRIVATE_IPV4=192.168.50.14\nCOREOS_PUBLIC_IPV4=203.0.113.29\n",
+        ),
+    ],
+)
+def test_append_continues_a_generated_file_once(tmp_path, monkeypatch, path, generated):
+    document = tmp_path / "generated.yml"
+    document.write_text(
+        "#cloud-config\nhostname: a\nmanage_etc_hosts: localhost\ncoreos: {update: {group: beta}}\n"
+        f'write_files: [{{path: {path}, content: "A=1\\n", append: true}}]\n'
+    )
+    for address in ("203.0.113.29", "203.0.113.29", "203.0.113.30"):
+        monkeypatch.setenv("COREOS_PUBLIC_IPV4", address)
+        assert run("--from-file", document, "--root", tmp_path / "root") == 0
+        expected = generated.replace("203.0.113.29", address) + "A=1\n"
+        assert (tmp_path / f"root{path}").read_text() == expected
+
+
+@pytest.mark.ci
+@pytest.mark.linux
+def test_append_keeps_the_acl(tmp_path):
+    (tmp_path / "root").mkdir()
+    target, name = tmp_path / "root/a", "system.posix_acl_access"
+    target.write_text("0\n")
+    # The owner, a named user, the group, the mask and all others.
+    entries = (1, 6, -1), (2, 4, os.getuid()), (4, 0, -1), (16, 4, -1), (32, 0, -1)
+    acl = struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *entry) for entry in entries)
+    try:
+        os.setxattr(target, name, acl)
+    except OSError as error:
+        pytest.skip(f"the file system has no ACLs: {error}")
+    files = [{"path": "/a", "content": text, "append": True} for text in ("1\n", "2\n")]
+    assert apply_files(tmp_path, *files) == 0
+    assert (target.read_text(), os.getxattr(target, name)) == ("0\n1\n2\n", acl)
 
 
 def test_append_continues_a_file_of_the_same_document(tmp_path):
