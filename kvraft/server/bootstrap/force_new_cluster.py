@@ -6,7 +6,7 @@ them, and their writes may have been acknowledged without this member's knowledg
 have survived if this member had been elected.
 
 Computing the new log is pure. A probe first checks whether the other members still form a cluster,
-to prevent a split brain under one cluster ID.
+to prevent a split brain under one cluster ID, and whether one of them has a newer log.
 
 `kvraft force-new-cluster` does this once, and exits. The flag can stay in the settings by mistake,
 so it never removes members at two consecutive starts: see `is_leftover`.
@@ -18,6 +18,7 @@ import asyncio
 import json
 import ssl
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.core.ids import format_id, parse_id
@@ -38,7 +39,7 @@ from kvraft.lib.net.addresses import server_address
 from kvraft.lib.net.dns_cache import DNS_CACHE
 from kvraft.lib.program import logs
 from kvraft.server.bootstrap.limits import PROBE_BODY_BYTES
-from kvraft.server.bootstrap.peer_documents import LEADER_PATH, fetch
+from kvraft.server.bootstrap.peer_documents import LEADER_PATH, MAX_REPORT_BYTES, REPORT_PATH, fetch
 from kvraft.server.bootstrap.replay import last_index, members_at
 
 if TYPE_CHECKING:
@@ -49,24 +50,28 @@ if TYPE_CHECKING:
     from kvraft.server.transport.tls import ContextSource
 
 FORCE_PROBE_TIMEOUT_MS: Final = 2000  # a slower member cannot be a leader
+_PROBE_ERRORS: Final = (OSError, ValueError, TypeError, LookupError, OverflowError, RecursionError)
 
 _log: Final = logs.logger("etcdserver")
 
 
 class ActiveMember(NamedTuple):
-    """Another member that responds, and the leader that it follows."""
+    """Another member that responds, and what it reports; 0 stands for none or unknown."""
 
     member: int
     url: str
     leader: int
+    log_end: tuple[int, int] | None = None  # term and index; 0.6.0 has only the next two fields
+    commit: int = 0
+    leader_term: int = 0  # of the last leader that it has followed
 
 
 Probe = Callable[[int, Sequence["MemberInfo"]], Awaitable[list[ActiveMember]]]
-"""Takes the cluster ID and the other members; returns those that respond and have a leader."""
+"""Takes the cluster ID and the other members; returns those that respond."""
 
 
 class ClusterNotLost(Exception):
-    """The cluster may still have a leader, or this member has no data; the text has the remedy."""
+    """The cluster may still have a leader, or this member lacks data; the text has the remedy."""
 
 
 def other_members(storage: Storage, recovered: Recovered, store: Store) -> list[MemberInfo]:
@@ -93,7 +98,8 @@ async def force_new_cluster(
     """Make the owner of this data directory the only member; durable on return.
 
     `store` is the snapshot's and is not modified; `peer_urls` are used only if none are stored.
-    Raises ClusterNotLost while other members have a leader, StorageError if the disk fails.
+    Raises ClusterNotLost while another member has a leader or a newer log, and StorageError if the
+    disk fails.
     """
     own_id = recovered.identity.member_id
     if not last_index(recovered):
@@ -102,8 +108,9 @@ async def force_new_cluster(
             "or restore a backup"
         )
     active = await probe(recovered.identity.cluster_id, other_members(storage, recovered, store))
-    if active:
-        raise ClusterNotLost(_not_lost_message(own_id, active))
+    if led := [found for found in active if found.leader]:
+        raise ClusterNotLost(_not_lost_message(own_id, led))
+    _compare_logs(recovered, active)
     forced = forced_log(recovered, store, peer_urls, storage.log_reader)
     entries = forced.entries[len(recovered.entries) :]
     loop = asyncio.get_running_loop()
@@ -118,6 +125,38 @@ async def force_new_cluster(
     commit = forced.hard_state.commit
     _log.info("forcing restart of member %s in cluster %s at commit index %d", own, cluster, commit)
     return forced
+
+
+def _compare_logs(recovered: Recovered, survivors: Sequence[ActiveMember]) -> None:
+    """Raise ClusterNotLost if a survivor has a newer log by Raft's rule; else warn about each."""
+    last = recovered.entries[-1] if recovered.entries else recovered.snapshot
+    assert last is not None
+
+    def is_newer(other: ActiveMember) -> bool:
+        if other.log_end is not None:
+            return other.log_end > (last.term, last.index)
+        # A leader of a later term may have replaced the entries after this member's commit index.
+        was_replaced = other.leader_term > last.term
+        return other.commit > (recovered.hard_state.commit if was_replaced else last.index)
+
+    if newer := [other for other in survivors if is_newer(other)]:
+        best = max(newer, key=lambda other: other.log_end or (other.leader_term, other.commit))
+        raise ClusterNotLost(
+            f"member {format_id(best.member)} ({best.url}) is running and has a newer log, so"
+            " acknowledged writes could be lost; nothing was changed. Start this member normally,"
+            " which may restore the quorum, or force that member instead. To discard its writes,"
+            " stop it and try again"
+        )
+    for other in survivors:
+        _log.warning(
+            "removing member %s (%s), which is still running; %s",
+            format_id(other.member),
+            other.url,
+            "its log is not newer than this member's. Stop it"
+            if other.log_end is not None
+            else "its release does not report the end of its log, which may be newer. Stop it, and"
+            " keep its data until you have checked the latest writes with kvraft log",
+        )
 
 
 def forced_log(
@@ -178,7 +217,7 @@ def _membership_changes(
 async def probe_members(
     cluster_id: int, others: Sequence[MemberInfo], context: ContextSource, strict: bool = False
 ) -> list[ActiveMember]:
-    """Return the other members that respond and have a leader; `context` is for https URLs.
+    """Return the other members that respond; `context` is for https URLs.
 
     `strict` is for certificates that may not be the member's own: a failed TLS handshake then
     raises ClusterNotLost, because it shows that the other member is running.
@@ -194,21 +233,35 @@ async def probe_members(
 async def _probe(
     cluster_id: int, member: int, url: str, context: ContextSource, strict: bool
 ) -> ActiveMember | None:
-    """Probe one member; None if it is unreachable, in another cluster, or without a leader."""
+    """Probe one member; None if it is unreachable or in another cluster."""
     try:
         async with asyncio.timeout(FORCE_PROBE_TIMEOUT_MS / 1000):
             found = await fetch(url, LEADER_PATH, context, PROBE_BODY_BYTES)
         document = json.loads(found.body)
-        if parse_id(found.cluster_id) != cluster_id or not document["leader"]:
+        if parse_id(found.cluster_id) != cluster_id:
             return None
-        return ActiveMember(member, url, parse_id(document["leader"]))
-    except (OSError, ValueError, TypeError, LookupError, RecursionError) as error:
+        active = ActiveMember(member, url, parse_id(document["leader"] or "0"))
+        if "lastIndex" not in document:
+            return await _add_report(active, context)
+        return active._replace(log_end=(int(document["lastTerm"]), int(document["lastIndex"])))
+    except _PROBE_ERRORS as error:
         if strict and isinstance(error, ssl.SSLError) and not isinstance(error, ssl.SSLEOFError):
             raise ClusterNotLost(
                 f"member {format_id(member)} may still be running, but TLS with {url} has failed"
                 f" ({error.reason}); specify this member's peer certificates, or stop that member"
             ) from error
         return None
+
+
+async def _add_report(active: ActiveMember, context: ContextSource) -> ActiveMember:
+    """Add what a member of an earlier release reports about its log, if anything."""
+    with suppress(*_PROBE_ERRORS):
+        async with asyncio.timeout(FORCE_PROBE_TIMEOUT_MS / 1000):
+            found = await fetch(active.url, REPORT_PATH, context, MAX_REPORT_BYTES)
+        report = json.loads(found.body)
+        term = max((int(election["term"]) for election in report["elections"]), default=0)
+        return active._replace(commit=int(report["raft"]["commit"]), leader_term=term)
+    return active
 
 
 def _conf_change(kind: ConfChangeKind, member: int, peer_urls: Sequence[str]) -> ConfChange:

@@ -13,7 +13,7 @@ DISCOVERY_MAX_REGISTRATIONS: Final = 20_000  # under one token; clusters have le
 MAX_INDEX_DIGITS: Final = 20  # of a store's index in a header: it has 64 bits
 
 # --- requests to other members -----------------------------------------------------------
-PROBE_BODY_BYTES: Final = 4096  # of a response; ours has 60
+PROBE_BODY_BYTES: Final = 4096  # of a response; ours has 100
 
 # --- membership --------------------------------------------------------------------------
 JOIN_TIMEOUT_S: Final = 10  # for one peer to send the member list; as in etcd 2.3

@@ -26,7 +26,7 @@ MAX_HEADER_BYTES: Final = 1 << 16  # of a response; ours have 200 bytes
 CALLERS_PATH: Final = "/raft/callers"
 """The members that have connected to this one since it started; not in etcd."""
 LEADER_PATH: Final = "/raft/leader"
-"""The leader that a member follows."""
+"""The leader that a member follows and, since 0.7.0, the end of its log."""
 REPORT_PATH: Final = "/raft/report"
 """A member's status and shared settings, for the others and their web UI."""
 MAX_REPORT_BYTES: Final = 256 << 10  # parsed within 3 ms; a report has about 1 KB

@@ -504,7 +504,9 @@ class Member:
             return Document("application/json", body.encode())
         if path == LEADER_PATH:
             leader = status_of(self._replica).leader
-            body = json.dumps({"leader": format_id(leader) if leader else ""})
+            log = self._replica.core.log
+            end = {"lastTerm": log.last_term(), "lastIndex": log.last}
+            body = json.dumps({"leader": format_id(leader) if leader else "", **end})
             return Document("application/json", body.encode(), has_cluster_id_header=True)
         if path == REPORT_PATH and self.report is not None:
             return Document("application/json", self.report())

@@ -24,8 +24,9 @@ IDs are kept. Make sure that the other members cannot return, then start this on
     kvraft force-new-cluster --data-dir /var/lib/kvraft
     kvraft force-new-cluster --data-dir /var/lib/kvraft --env-file /etc/kvraft/kvraft.env
 
-The command fails if the other members still have a leader. To contact them, it needs the member's
-peer certificates. It accepts all flags and ETCD_* variables of a member.
+The command fails if another member responds, and has a leader or a newer log. To contact the other
+members, it needs this member's peer certificates. It accepts all flags and ETCD_* variables of a
+member.
 """
 
 

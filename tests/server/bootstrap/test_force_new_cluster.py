@@ -35,6 +35,7 @@ from tests.server import directories
 from tests.server.bootstrap.helpers import no_context
 from tests.server.inprocess import Cluster, running
 from tests.server.transport.authority import Authority
+from tests.support.scripted import Stub, http_response
 
 FALLBACK = ("http://localhost:2380", "http://localhost:7001")
 
@@ -220,6 +221,56 @@ async def test_forcing_fails_while_the_cluster_has_a_leader(tmp_path):
 
 
 @pytest.mark.asyncio
+@pytest.mark.parametrize(
+    ("reported", "outcome"),
+    [
+        ({"log_end": (2, 7)}, "has a newer log"),
+        ({"log_end": (3, 5)}, "has a newer log"),
+        ({"log_end": (2, 6)}, "is not newer"),
+        ({"log_end": (1, 9)}, "is not newer"),
+        ({"commit": 7}, "has a newer log"),
+        ({"commit": 5, "leader_term": 3}, "has a newer log"),
+        ({"commit": 6, "leader_term": 2}, "may be newer"),
+        ({"commit": 4, "leader_term": 3}, "may be newer"),
+        ({}, "may be newer"),
+    ],
+)
+async def test_forcing_names_another_survivor_and_fails_if_that_is_newer(
+    tmp_path, caplog, reported, outcome
+):
+    own = log(3, [put("a"), put("b"), put("c")], commit=4)  # it ends at index 6 of term 2
+    Storage.create(PosixFiles(), str(tmp_path), own.identity, own.entries, own.hard_state).close()
+    storage, recovered = Storage.open(PosixFiles(), str(tmp_path))
+    probe = probe_finding(ActiveMember(2, "http://two:1", 0, **reported))
+    try:
+        await force_new_cluster(storage, recovered, Store(), FALLBACK, probe)
+        text = caplog.text
+    except ClusterNotLost as error:
+        text = str(error)
+    storage.close()
+    assert ("member 2 (http://two:1)" in text, outcome in text) == (True, True)
+    again, found = Storage.open(PosixFiles(), str(tmp_path))
+    again.close()
+    assert (found.entries == own.entries) == (outcome == "has a newer log")
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize(
+    ("report", "expected"),
+    [
+        (http_response(200, {"raft": {"commit": 7}, "elections": [{"term": 3}]}), (7, 3)),
+        (http_response(200, {"raft": None, "elections": []}), (0, 0)),
+        (http_response(404), (0, 0)),
+    ],
+)
+async def test_probe_reads_the_report_of_an_earlier_release(report, expected):
+    leader = http_response(200, {"leader": ""}, X_Etcd_Cluster_ID=9)
+    with Stub(lambda seen: report if seen.target == "/raft/report" else leader) as stub:
+        found = await probe_members(9, [MemberInfo(2, "b", (stub.url,), ())], no_context)
+    assert found == [ActiveMember(2, stub.url, 0, None, *expected)]
+
+
+@pytest.mark.asyncio
 async def test_probe_finds_members_that_have_a_leader(tmp_path):
     async with running(3, tmp_path) as cluster:
         await cluster.leader()
@@ -232,12 +283,14 @@ async def test_probe_finds_members_that_have_a_leader(tmp_path):
 
 
 @pytest.mark.asyncio
-async def test_probe_ignores_a_member_without_a_leader(tmp_path):
+async def test_probe_finds_the_end_of_the_log_of_a_member_without_a_leader(tmp_path):
     cluster = Cluster(3, tmp_path)
     only = cluster.members[0]
     await only.start()
     try:
-        assert await probe_cluster(cluster, cluster_id=only.member.cluster_id) == []
+        (found,) = await probe_cluster(cluster, cluster_id=only.member.cluster_id)
+        own = only.replica.core.log
+        assert (found.leader, found.log_end) == (0, (own.last_term(), own.last))
     finally:
         await only.stop()
         await asyncio.sleep(0.005)
