@@ -38,7 +38,10 @@ if TYPE_CHECKING:
     from kvraft.core.store.event import Event
 
 MAX_DELETION_PAUSE: Final = timedelta(minutes=1)  # within one mistake, even if it is typed by hand
-MAX_WRITTEN_KEYS: Final = 100_000  # remembered during a run of deletions: about 10 MB
+MAX_WRITTEN_KEYS: Final = (
+    100_000  # remembered during a run of deletions, like the deleted: 10 MB each
+)
+MAX_NAMED_KEYS: Final = 5  # in a warning; the listing has all
 
 _DELETIONS: Final = ("delete", "compareAndDelete")
 _ROW: Final = "%10s  %-25s  %-8s  %-3s  %-14s  %s"
@@ -314,17 +317,20 @@ def _json_line(entry: Entry, stamp: Stamp, change: Change, values: bool) -> str:
 class _Deletions:
     """The last run of listed deletions, which is the most likely mistake.
 
-    The state before its first deletion has each deleted key with its last value.
+    The state before its first deletion has each deleted key with its last value. So the deletion of
+    a rewritten key begins a new run, even within one mistake.
     """
 
     def __init__(self) -> None:
         self.first = self.last = self.count = 0  # raft indices, and the number of such entries
         self._time: datetime | None = None  # of the last one
         self._written: set[bytes] | None = None  # since the first one; None: the run is over
+        self._missing: dict[bytes, int] = {}  # deleted since the last pause, with the raft index
 
     def see(self, index: int, time: datetime | None, key: bytes, operation: str) -> None:
         written = self._written
         if operation not in _DELETIONS:
+            self._missing.pop(key, None)
             if written is not None and operation not in ("expire", "refresh"):
                 written.add(key)
                 if len(written) > MAX_WRITTEN_KEYS:
@@ -335,6 +341,25 @@ class _Deletions:
             self.first, self.last, self.count, self._written = index, index, 1, set()
         self.count += index != self.last
         self.last, self._time = index, time
+        if is_late:
+            self._missing.clear()
+        if len(self._missing) < MAX_WRITTEN_KEYS:
+            self._missing[key] = index
+
+    def omissions(self) -> list[str]:
+        """Return a warning if keys that were deleted just before the run are still missing."""
+        keys = [key for key, index in self._missing.items() if index < self.first]
+        if not keys:
+            return []
+        names = ", ".join(map(printable, keys[:MAX_NAMED_KEYS]))
+        if len(keys) > MAX_NAMED_KEYS:
+            names += f" and at least {len(keys) - MAX_NAMED_KEYS} more"
+        span = format_span(self._missing[keys[0]], self._missing[keys[-1]])
+        warning = (
+            f"warning: the command below leaves out the earlier deletion of {names} ({span}); to"
+            f" recover that too, repeat these steps with kvraft log --until {self.first - 1}"
+        )
+        return [warning]
 
     def end_run(self) -> None:
         self._written = None
@@ -361,7 +386,7 @@ class Listing:
         if not index:
             notes.insert(0, "no changes found")
         elif log.covers(index - 1) and not self._query.json:
-            notes.append(self._hint(index))
+            notes += [*self._deletions.omissions(), self._hint(index)]
         return notes
 
     def _hint(self, index: int) -> str:

@@ -93,6 +93,24 @@ def test_hint_does_not_go_back_beyond_the_last_value_of_a_deleted_key(cluster, l
         cluster.v2(Op.SET, b"/a")
         deletion = cluster.v2(Op.DELETE, b"/a")
     assert log().err.endswith(f"--until {deletion - 1}\n")
+    assert "leaves out" not in log().err
+
+
+@pytest.mark.parametrize("pause_s", [0, 3600])
+def test_hint_names_the_deletions_of_the_same_mistake_that_it_leaves_out(cluster, log, pause_s):
+    for number in range(6):
+        cluster.v2(Op.SET, b"/%d" % number)
+    first, *_, last = (cluster.v2(Op.DELETE, b"/%d" % number) for number in range(4))
+    cluster.v2(Op.SET, b"/1")
+    cluster.clock.advance(pause_s * SECOND)
+    rewrite = cluster.v2(Op.SET, b"/4")
+    for key in (b"/4", b"/5"):
+        cluster.v2(Op.DELETE, key)
+    notes = log().err
+    assert notes.endswith(f"--until {rewrite}\n")
+    assert (f"deletion of /0, /2, /3 (raft index {first} to {last})" in notes) == (not pause_s)
+    assert (f"kvraft log --until {rewrite}\n" in notes) == (not pause_s)
+    assert log("--until", rewrite).err.endswith(f"--until {first - 1}\n")
 
 
 def test_since_lists_a_change_that_may_be_later_than_its_stamp(cluster, rows):
