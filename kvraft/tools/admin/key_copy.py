@@ -43,6 +43,7 @@ TIMEOUT_S: Final = 15  # for one request: longer than a member waits for a leade
 _NOT_FOUND, _NOT_A_FILE, _NOT_A_DIRECTORY, _KEY_EXISTS = 100, 102, 104, 105  # error codes of v2
 # Escaping more than these bytes could triple the size of a value, beyond the limit of a form.
 _FORM_SYNTAX: Final = re.compile(rb"[%&+;]")
+_IN_ORDER_NAME: Final = re.compile(rb"/(0\d{19})\Z")  # the etcd index of the POST that created it
 _ABSENT_NAME: Final = b"_kvraft-restore-keys"
 # Rejections that every other key would get too: no login, no such API, no space.
 _FATAL_STATUSES: Final = (401, 404)
@@ -96,7 +97,7 @@ class Reporter(NamedTuple):
     """The receivers of single lines."""
 
     change: Callable[[str], None]  # what a dry run would write
-    failure: Callable[[str], None]  # a key that was not written
+    failure: Callable[[str], None]  # a key that was not written, or a warning
     progress: Callable[[str], None]
 
 
@@ -160,6 +161,7 @@ async def _write_all(
             for directory in directories:  # in order, or a child would create it without TTL
                 await writer.restore_v2(directory)
             await _concurrently(writer.restore_v2, files)
+            await writer.check_in_order_keys(nodes)
         if records:
             await writer.log_in_to_v3()
             await _concurrently(writer.restore_v3, records)
@@ -222,6 +224,18 @@ class _Writer:
         """Write a key or a directory; a directory must precede its children."""
         path, node = found
         await self._record("v2", path, self._write_v2(path, node), is_key=type(node) is File)
+
+    async def check_in_order_keys(self, nodes: list[_V2Node]) -> None:
+        """Warn if the cluster has yet to reach the index in the name of an in-order key."""
+        named = ((int(name[1]), path) for path, _ in nodes if (name := _IN_ORDER_NAME.search(path)))
+        highest, path = max(named, default=(0, b""))
+        index = (await self._read_below(path)).fields.get("index") if highest else None
+        if isinstance(index, int) and 0 < index < highest:
+            self._reporter.failure(
+                f"warning: the in-order key {printable(path)} is ahead of the cluster's etcd index"
+                f" {index}, so new keys sort before it, and a POST can fail because its key exists;"
+                " drain that queue first, or use kvraft restore, which keeps the index"
+            )
 
     async def restore_v3(self, record: KeyValue) -> None:
         await self._record("v3", record.key, self._write_v3(record), is_key=True)

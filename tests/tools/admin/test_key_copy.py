@@ -193,3 +193,16 @@ async def test_key_returns_to_a_directory_that_was_refreshed_since(tmp_path, too
         assert "restored: 0\nv2 keys skipped" in (await tool(*words)).out
         await write(client, Op.SET, b"/session", directory=True, ttl_seconds=900)
         assert (await tool(*words)).out == "v2 keys restored: 1\n"
+
+
+@pytest.mark.asyncio
+async def test_in_order_key_ahead_of_the_cluster_gets_a_warning(tmp_path, tool):
+    source, file = RecordedCluster(tmp_path / "source"), tmp_path / "before"
+    for directory, index in ((b"/old", 1), (b"/young", 5000)):
+        source.v2(Op.SET, b"%b/%020d" % (directory, index))
+    source.close()
+    await tool("backup", "--data-dir", source.path, "--out", file)
+    async with serving(tmp_path) as (client,):
+        assert (await tool("restore-keys", file, "/old", "-C", client.member.url)).err == ""
+        result = await tool("restore-keys", file, "/", "-C", client.member.url)
+    assert (result.code, f"/young/{5000:020} is ahead" in result.err) == (0, True)
