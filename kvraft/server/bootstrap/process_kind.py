@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from kvraft.core.storage import Files
 
 SEED_FILE: Final = "bootstrap-seed"  # see `rendezvous.py`
+REPLACED_PREFIX: Final = "replaced-"  # of what `kvraft restore --replace` has moved aside
 _PROBE_FILE: Final = ".touch"
 # Other names that a data directory may contain: created by mkfs, or by kvraft.
 _EXPECTED_NAMES: Final = frozenset(("lost+found", _PROBE_FILE, INCOMPLETE, SEED_FILE))
@@ -52,6 +53,7 @@ def detect_kind(files: Files, data_dir: str) -> tuple[ProcessKind, list[LogLine]
         for name in names
         if name not in (ProcessKind.MEMBER.value, ProcessKind.PROXY.value)
         and name not in _EXPECTED_NAMES
+        and not name.startswith(REPLACED_PREFIX)
     ]
     if len(found) > 1:
         both = start_refused("invalid datadir. Both member and proxy directories exist.")

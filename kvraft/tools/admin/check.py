@@ -62,6 +62,7 @@ from kvraft.server.bootstrap.shared_settings import differences, shared_settings
 from kvraft.server.runtime.backup import open_directory
 from kvraft.server.transport import limits as transport_limits
 from kvraft.server.transport.tls import Tls, TlsFiles, prepare
+from kvraft.tools.admin.member_files import find_mount
 
 if TYPE_CHECKING:
     from kvraft.core.store.store import Store
@@ -515,7 +516,6 @@ _RECOMMENDED_SYNC_MS: Final = 10.0
 """The 99th percentile of sync latency that etcd's manual recommends."""
 _PROBE_FILE: Final = ".kvraft-check.tmp"
 _GROUP_AND_OTHERS: Final = 0o077
-_MOUNTINFO: Final = "/proc/self/mountinfo"
 _MEMORY_FILE_SYSTEMS: Final = frozenset(("tmpfs", "ramfs"))
 _NETWORK_FILE_SYSTEMS: Final = frozenset(("nfs", "nfs4", "cifs", "smb3", "9p", "ceph", "glusterfs"))
 _OVERLAY_FILE_SYSTEMS: Final = frozenset(("overlay", "aufs"))
@@ -706,7 +706,7 @@ def _check_free_space(files: PosixFiles, path: str) -> Iterator[Finding]:
 
 
 def _check_file_system(files: PosixFiles, path: str) -> Iterator[Finding]:
-    kind = _file_system_type(files, path)
+    kind = find_mount(files, path)[1]
     if kind in _MEMORY_FILE_SYSTEMS:
         yield warning(
             f"{path} is on {kind}, so a reboot loses all data; use a disk, except for tests."
@@ -721,24 +721,6 @@ def _check_file_system(files: PosixFiles, path: str) -> Iterator[Finding]:
         )
     elif kind:
         yield ok(f"{path} is on {kind}.")
-
-
-def _file_system_type(files: PosixFiles, path: str) -> str:
-    """Return the file system type of a path; empty if the system does not report it."""
-    try:
-        lines = files.read(_MOUNTINFO).decode("utf-8", "replace").splitlines()
-    except OSError:
-        return ""
-    wanted = files.real_path(path)
-    found, kind = "", ""
-    for line in lines:
-        # 36 35 98:0 /root /mount/point rw,noatime master:1 - ext4 /dev/sda1 rw; proc(5)
-        front, _dash, back = line.partition(" - ")
-        point = front.split()[4].replace("\\040", " ")
-        inside = point == "/" or wanted == point or wanted.startswith(point + "/")
-        if inside and len(point) >= len(found):
-            found, kind = point, back.split()[0]
-    return kind
 
 
 def _check_sync_latency(

@@ -7,6 +7,7 @@ errors and their remedies go to stderr.
 from __future__ import annotations
 
 import argparse
+import os
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
@@ -57,8 +58,9 @@ directory of etcd 2.0 to 3.6. Keys, indices, TTLs, users and roles are kept, and
 history and leases. The cluster and member IDs are new, so members of the old cluster cannot join.
 
 Run it once on each member, with the same source and the same initial cluster. A flag overrides the
-setting in --env-file, but --data-dir must agree with it. If root runs it, the files belong to the
-owner of an existing data directory. To serve v3 data, start the members with --enable-v3.
+setting in --env-file, but --data-dir must agree with it. Without that file, a member's ETCD_*
+variables apply, unless a flag gives the peer URLs. If root runs it, the files belong to the owner
+of an existing data directory. To serve v3 data, start the members with --enable-v3.
 
     kvraft restore monday.backup --data-dir /var/lib/kvraft
     kvraft restore snapshot.db --data-dir /var/lib/kvraft
@@ -81,6 +83,11 @@ _MEMBER_FLAGS: Final = {
     "initial-cluster-token": "token that distinguishes clusters restored from the same file",
     "initial-advertise-peer-urls": "peer URLs of this member",
 }
+# Other variables may be valid only together with the flags of the member's own command line.
+_MEMBER_VARIABLES: Final = tuple(
+    f"ETCD_{name.upper().replace('-', '_')}"
+    for name in (*_MEMBER_FLAGS, "join", "discovery", "discovery-srv", "config-file")
+) + ("ETCD_FORCE_NEW_CLUSTER", "ETCD_ENABLE_V3")
 
 
 def verify(argv: list[str]) -> int:
@@ -133,13 +140,15 @@ def restore(argv: list[str]) -> int:
         parser.error(f"--bump-revision must be between 0 and {MAX_REVISION_BUMP}")
     if flags.mark_compacted and not flags.bump_revision:
         parser.error("--mark-compacted requires --bump-revision")
-    configured = None
-    if flags.env_file is not None:
-        member = server_settings.parse([], member_files.read_env_file(parser, flags.env_file))
-        if isinstance(member, server_settings.Exit):
-            return server_settings.report(member, sys.stdout, sys.stderr)
-        _complete_flags(parser, flags, member)
-        configured = member
+    configured: server_settings.ServerSettings | server_settings.Exit | None
+    if flags.env_file is None:
+        configured = _settings_from_environment(flags)
+    else:
+        configured = server_settings.parse([], member_files.read_env_file(parser, flags.env_file))
+    if isinstance(configured, server_settings.Exit):
+        return server_settings.report(configured, sys.stdout, sys.stderr)
+    if configured is not None:
+        _complete_flags(parser, flags, configured)
     if flags.data_dir is None:
         parser.error("the following arguments are required: --data-dir")
     values = {name: getattr(flags, name.replace("-", "_")) for name in _MEMBER_FLAGS}
@@ -160,15 +169,53 @@ def restore(argv: list[str]) -> int:
     return run_reporting_errors(partial(_restore, flags, settings, configured or settings))
 
 
+def _settings_from_environment(flags: argparse.Namespace) -> server_settings.ServerSettings | None:
+    """Return the settings in the ETCD_* variables; `given` names those that apply to this restore.
+
+    In a container they are the member's own, and ignoring them makes each member a cluster. But
+    flags may describe another cluster, and a rehearsal uses another directory.
+    """
+    variables = {name: os.environ[name] for name in _MEMBER_VARIABLES if name in os.environ}
+    if "ETCD_INITIAL_ADVERTISE_PEER_URLS" not in variables:  # which ETCD_JOIN requires
+        variables.pop("ETCD_JOIN", None)
+    member = server_settings.parse([], variables)
+    if not variables or isinstance(member, server_settings.Exit):
+        return None
+    real_path, has_dir = PosixFiles().real_path, "data-dir" in member.given
+    is_own = has_dir and real_path(flags.data_dir or member.data_dir) == real_path(member.data_dir)
+    names = {"data-dir", "wal-dir"} if is_own else set()
+    if flags.initial_cluster is not None:
+        own = server_settings.format_cluster({member.name: member.initial_advertise_peer_urls})
+        if own in flags.initial_cluster:
+            names |= {"name", "initial-advertise-peer-urls"}
+    elif flags.initial_advertise_peer_urls is None and len(member.initial_cluster) != 1:
+        # The image sets ETCD_DATA_DIR, which the member's command line may override.
+        if is_own or not has_dir or _replaced_members(flags) > 1:
+            print_error(
+                "note: using the ETCD_* variables; to restore a single member instead, add"
+                " --initial-cluster NAME=PEER-URL"
+            )
+            return member._replace(given=member.given - ({"data-dir", "wal-dir"} - names))
+    if flags.initial_cluster is None and len(member.initial_cluster) > 1:
+        print_error("warning: ignoring ETCD_INITIAL_CLUSTER; to use it, specify --initial-cluster")
+    return member._replace(given=member.given & names, join=(), discovery="", discovery_srv="")
+
+
+def _replaced_members(flags: argparse.Namespace) -> int:
+    paths = Paths.of(flags.data_dir, flags.wal_dir)
+    return member_files.count_members(PosixFiles(), paths) if flags.replace else 0
+
+
 def _complete_flags(
     parser: argparse.ArgumentParser,
     flags: argparse.Namespace,
     member: server_settings.ServerSettings,
 ) -> None:
     """Take the flags that the command line omits from the member's settings."""
+    origin = flags.env_file or "the environment"
     only_joins = member.join and "initial-cluster" not in member.given
     if flags.initial_cluster is None and (member.discovery or member.discovery_srv or only_joins):
-        parser.error(f"{flags.env_file} does not list the members; add --initial-cluster")
+        parser.error(f"{origin} does not list the members; add --initial-cluster")
     if "data-dir" in member.given:
         member_files.check_data_dir(parser, flags.data_dir, member.data_dir)
     values = member._asdict() | {
@@ -180,7 +227,7 @@ def _complete_flags(
         if getattr(flags, field) is not None:
             continue
         if field.endswith("_dir") and values[field] and not values[field].startswith("/"):
-            parser.error(f"{flags.env_file} has the relative path {values[field]}; add --{name}")
+            parser.error(f"{origin} has the relative path {values[field]}; add --{name}")
         setattr(flags, field, values[field])
 
 
@@ -373,6 +420,9 @@ def _restore(
 ) -> int:
     """`settings` describe the new cluster; `configured` is what the member will start with."""
     files, paths = member_files.files_for(flags.data_dir), Paths.of(flags.data_dir, flags.wal_dir)
+    is_confirmed = flags.env_file is not None and "data-dir" in configured.given
+    if flags.replace and not is_confirmed:
+        member_files.check_adjacent(files, paths)
     has_member = _has_member(files, paths, flags.replace)
     has_force_flag = configured.force_new_cluster or (has_member and files.exists(paths.forced))
     if has_member and not flags.replace:
@@ -381,6 +431,7 @@ def _restore(
             " --replace to move its files aside, or choose another directory"
         )
     etcd, source, moved = None, flags.source, []
+    previous = _replaced_members(flags) if flags.initial_cluster is None else 0
     with ExitStack() as marker, progress_line() as progress:
         if has_member:  # it stays as it is until the source is verified
             member_files.require_stopped(files, paths)
@@ -406,6 +457,8 @@ def _restore(
             files, verified, restored, flags.data_dir, flags.wal_dir, has_force_flag
         )
     remarks += [f"moved the previous files to {path}; delete them later" for path in moved]
+    if flags.replace and not moved:
+        remarks.append(f"nothing was replaced, because {paths.data} had no member")
     if files.exists(f"{paths.data}/proxy"):
         remarks.append(f"remove {paths.data}/proxy, or the member will refuse to start")
     if etcd is not None:
@@ -429,7 +482,7 @@ def _restore(
             ),
         ]
     )
-    _print_next_steps(flags, settings, configured, verified)
+    _print_next_steps(flags, settings, configured, verified, previous)
     return 0
 
 
@@ -438,6 +491,7 @@ def _print_next_steps(
     settings: server_settings.ServerSettings,
     configured: server_settings.ServerSettings,
     verified: new_cluster.VerifiedBackup,
+    previous_members: int,
 ) -> None:
     is_directory = PosixFiles().is_dir(flags.source)
     if verified.v3 is not None:
@@ -451,7 +505,8 @@ def _print_next_steps(
     elif flags.bump_revision:
         print_error("note: --bump-revision has no effect, because the backup has no v3 data")
     listed, voters = len(settings.initial_cluster), len(verified.info.meta.membership.voters)
-    if flags.env_file is not None and listed < voters:  # its list predates the added members
+    is_variable = "initial-cluster" in configured.given & configured.from_environment
+    if (flags.env_file or is_variable) and listed < voters:  # that list predates the added members
         print_error(
             f"warning: the source cluster had {voters} members, but the new one has {listed}; if"
             " that is a mistake, list all in ETCD_INITIAL_CLUSTER, and restore again with --replace"
@@ -460,6 +515,12 @@ def _print_next_steps(
     if others:
         same = "a copy of this same directory" if is_directory else "the same file"
         print_line(f"next, restore {same} with the same --initial-cluster on {', '.join(others)}")
+    elif previous_members > 1:
+        print_error(
+            f"warning: the replaced member was one of {previous_members}, but this is a"
+            " single-member cluster, separate from any other restored member; if that is a mistake,"
+            " restore again with --env-file or --initial-cluster"
+        )
     elif "initial-cluster" not in settings.given:
         print_error("note: this is a single-member cluster; use --initial-cluster for more members")
 

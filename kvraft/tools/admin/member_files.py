@@ -6,16 +6,19 @@ These commands usually run as root, beside a service that has its own user and s
 from __future__ import annotations
 
 import os
+import posixpath
 from contextlib import suppress
 from datetime import UTC, datetime
-from itertools import count
+from itertools import chain, count
 from typing import TYPE_CHECKING, Final
 
-from kvraft.core.storage import PosixFiles, recover, wal
-from kvraft.core.storage.datadir import Paths
+from kvraft.core.raft.entry import ConfChangeKind, EntryKind, decode_conf_change
+from kvraft.core.storage import PosixFiles, Storage, recover, wal
+from kvraft.core.storage.datadir import Paths, recovered
 from kvraft.errors import KvraftError, Locked
 from kvraft.lib.files import disk_errors, make_dirs, read_at_most
-from kvraft.server.bootstrap.process_kind import find_held_lock
+from kvraft.server.bootstrap.process_kind import REPLACED_PREFIX, find_held_lock
+from kvraft.server.bootstrap.replica_builder import evicted_configs
 
 if TYPE_CHECKING:
     import argparse
@@ -24,10 +27,15 @@ if TYPE_CHECKING:
 
 MAX_ENV_FILE_BYTES: Final = 1 << 20  # far more than settings take; the path may be a mistake
 ENV_FILE_HELP: Final = "read the member's settings from this file of ETCD_* variables"
+_MOUNTINFO: Final = "/proc/self/mountinfo"
 
 
 class IdsInUse(KvraftError):
     """A restore would create the member that it replaces, without its votes and its log."""
+
+
+class WrongDirectory(KvraftError):
+    """A restore would leave the member that it should replace with its old data."""
 
 
 def read_env_file(parser: argparse.ArgumentParser, path: str) -> dict[str, str]:
@@ -109,6 +117,58 @@ def check_new_ids(files: PosixFiles, paths: Paths, identity: Identity) -> None:
         )
 
 
+def count_members(files: PosixFiles, paths: Paths) -> int:
+    """Return the size of a member's cluster, without loading its keys; 0 if it is unreadable."""
+    with suppress(KvraftError, OSError, ValueError):
+        if Storage.exists(files, paths.data, paths.wal):
+            state = recovered(recover.recover(files, paths.wal, paths.snap, evict=True))
+            members = set(chain(*state.snapshot.membership)) if state.snapshot else set()
+            for entry in chain(evicted_configs(state), state.entries):
+                if entry.kind == EntryKind.CONFIG:
+                    change = decode_conf_change(entry.data)
+                    is_removal = change.kind == ConfChangeKind.REMOVE
+                    (members.discard if is_removal else members.add)(change.member)
+            return len(members)
+    return 0
+
+
+def check_adjacent(files: PosixFiles, paths: Paths) -> None:
+    """Raise WrongDirectory if the member is not in this directory, but just above or below it."""
+    names: list[str] = []
+    with suppress(OSError):
+        if files.exists(paths.member) or files.exists(paths.marker):
+            return
+        names = sorted(files.list_dir(paths.data))
+    above = posixpath.dirname(files.real_path(paths.data))
+    below = [f"{paths.data}/{name}" for name in names if not name.startswith(REPLACED_PREFIX)]
+    for directory in (above.removesuffix("/member") or "/", *below):
+        with suppress(OSError):  # such as lost+found
+            if files.exists(Paths.of(directory, None).lock):
+                raise WrongDirectory(
+                    f"cannot restore: {paths.data} has no member to replace, but {directory} has"
+                    f" one; nothing was changed. Use --data-dir {directory}, or omit --replace to"
+                    " create a separate data directory"
+                )
+
+
+def find_mount(files: PosixFiles, path: str) -> tuple[str, str]:
+    """Return the mount point and file system type of a path; empty if they are not reported."""
+    try:
+        lines = files.read(_MOUNTINFO).decode("utf-8", "replace").splitlines()
+    except OSError:
+        return "", ""
+    wanted = files.real_path(path)
+    found, kind = "", ""
+    for line in lines:
+        # 36 35 98:0 /root /mount/point rw,noatime master:1 - ext4 /dev/sda1 rw; proc(5)
+        front, _dash, back = line.partition(" - ")
+        point = front.split()[4].replace("\\040", " ")
+        inside = point == "/" or wanted == point or wanted.startswith(point + "/")
+        if inside and len(point) >= len(found):
+            found, kind = point, back.split()[0]
+    return found, kind
+
+
 def move_aside(files: PosixFiles, paths: Paths) -> list[str]:
     """Move a stopped member's or proxy's files into new subdirectories, and return those.
 
@@ -116,26 +176,42 @@ def move_aside(files: PosixFiles, paths: Paths) -> list[str]:
     marked incomplete, so that no member starts on what an interruption leaves.
     """
     require_stopped(files, paths)
-    now = datetime.now(UTC).strftime("replaced-%Y%m%d-%H%M%S")
+    now = datetime.now(UTC).strftime(f"{REPLACED_PREFIX}%Y%m%d-%H%M%S")
     name = next(
         name
         for name in (f"{now}.{number}" if number else now for number in count())
         if not (files.exists(f"{paths.data}/{name}") or files.exists(f"{paths.wal}/{name}"))
     )
-    moved = []
+    moved, keeps_wal = [], _has_attached_wal(files, paths)
+    kinds = ("proxy",) if keeps_wal else ("member", "proxy")
     with disk_errors(paths.data):
-        if kinds := [kind for kind in ("member", "proxy") if files.exists(f"{paths.data}/{kind}")]:
-            moved.append(_move(files, paths.data, kinds, name))
+        if found := [kind for kind in kinds if files.exists(f"{paths.data}/{kind}")]:
+            moved.append(_move(files, paths.data, found, f"{paths.data}/{name}"))
     with disk_errors(paths.wal):
         names = files.list_dir(paths.wal) if files.exists(paths.wal) else []
         if segments := [each for each in sorted(names) if wal.SUFFIX in each]:
-            moved.append(_move(files, paths.wal, segments, name))
-    return moved
+            moved.append(_move(files, paths.wal, segments, f"{paths.wal}/{name}"))
+    if keeps_wal:
+        # After the log, which a member would start on. The lock shows a repeated restore that
+        # there is more to move.
+        with disk_errors(paths.member):
+            rest = sorted(set(files.list_dir(paths.member)) - {"wal", "lock"})
+            _move(files, paths.member, rest, f"{paths.data}/{name}/member")
+        moved.insert(0, f"{paths.data}/{name}")
+    return list(dict.fromkeys(moved))
 
 
-def _move(files: PosixFiles, directory: str, names: list[str], subdirectory: str) -> str:
-    """Move files within a directory, which may be a mount point."""
-    target = f"{directory}/{subdirectory}"
+def _has_attached_wal(files: PosixFiles, paths: Paths) -> bool:
+    """True if `member/wal` is a link or a mount point, which the new log must use too."""
+    own = f"{files.real_path(paths.data)}/member/wal"
+    if files.real_path(paths.wal) != files.real_path(own) or not files.exists(own):
+        return False
+    is_link = os.path.islink(own) and not os.path.islink(paths.member)
+    return is_link or find_mount(files, own)[0] == own
+
+
+def _move(files: PosixFiles, directory: str, names: list[str], target: str) -> str:
+    """Move files out of a directory, which may be a mount point, but not to another disk."""
     make_dirs(files, target)
     for name in names:
         files.rename(f"{directory}/{name}", f"{target}/{name}")

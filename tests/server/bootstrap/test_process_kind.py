@@ -56,7 +56,8 @@ def test_missing_data_directory_counts_as_empty(tmp_path):
 
 
 def test_unexpected_entries_log_a_warning(tmp_path):
-    _found, lines = detect_kind(PosixFiles(), _make(tmp_path, "wal", "a", "member"))
+    names = ("wal", "a", "member", "replaced-20260301-140500")
+    _found, lines = detect_kind(PosixFiles(), _make(tmp_path, *names))
     texts = [line.text for line in lines if line.level == logging.WARNING]
     assert texts == [
         f"found invalid file/dir {name} under data dir {tmp_path} "

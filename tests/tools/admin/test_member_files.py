@@ -182,3 +182,104 @@ def test_wal_directory_of_etcd_is_named_and_left_alone(restore, tmp_path):
     result = restore("--replace")
     assert (result.code, f"{tmp_path}/wal contains etcd's files" in result.err) == (1, True)
     assert list(segment.parent.iterdir()) == [segment]
+
+
+@pytest.fixture
+def in_container(restore, run, tmp_path, monkeypatch):
+    """Restores with the same settings as variables, and with those of the image."""
+    for line in (tmp_path / "env").read_text().replace('"', "").splitlines()[1:]:
+        monkeypatch.setenv(*line.split("=", 1))
+    monkeypatch.setenv("ETCD_LISTEN_CLIENT_URLS", "http://0.0.0.0:2379")  # invalid by itself
+    monkeypatch.setenv("ETCD_JOIN", URLS["a"])
+    monkeypatch.chdir(tmp_path)
+    return lambda *words: run("restore", "b", *words)
+
+
+def members_of(result):
+    assert result.code == 0, result.err
+    return [line.split()[2] for line in result.out.splitlines() if line.startswith("  member ")]
+
+
+def test_variables_give_the_same_member_as_the_settings_file(restore, in_container, tmp_path):
+    expected = restore().out
+    assert in_container("--replace").out == expected
+    assert in_container("--replace", "--data-dir", tmp_path / "data").out == expected
+    assert len(list(tmp_path.glob("wal/replaced-*"))) == 2
+
+
+@pytest.mark.parametrize(
+    ("words", "name", "warns"),
+    [
+        (("--initial-cluster", f"b={URLS['b']}"), "b", False),
+        (("--name", "b", "--initial-advertise-peer-urls", URLS["b"]), "b", True),
+        (("--data-dir", "rehearsal"), "default", True),
+        (("--data-dir", "rehearsal", "--replace"), "default", True),
+    ],
+)
+def test_single_member_can_be_restored_beside_variables(in_container, tmp_path, words, name, warns):
+    result = in_container(*words)
+    assert members_of(result) == [name]
+    assert ("ignoring ETCD_INITIAL_CLUSTER" in result.err) == warns
+    assert (tmp_path / "wal").exists() == (name == "b")
+
+
+def test_variables_apply_to_a_replaced_member_in_another_directory(in_container):
+    assert len(members_of(in_container("--data-dir", "other", "--initial-cluster", THREE))) == 3
+    assert len(members_of(in_container("--data-dir", "other", "--replace"))) == 3
+
+
+def test_variables_that_do_not_list_the_members_are_a_usage_error(in_container, monkeypatch):
+    monkeypatch.delenv("ETCD_INITIAL_CLUSTER")
+    result = in_container()
+    assert (result.code, "add --initial-cluster" in result.err) == (2, True)
+    assert members_of(in_container("--initial-cluster", f"b={URLS['b']}")) == ["b"]
+
+
+def test_replacing_one_of_several_members_by_a_single_one_warns(restore, run, member, tmp_path):
+    restore()
+    words = ("restore", tmp_path / "b", "--data-dir", member[0], "--wal-dir", member[1])
+    assert "the replaced member was one of 3" in run(*words, "--replace").err
+    assert "warning" not in run(*words, "--replace").err
+
+
+@pytest.mark.parametrize("wrong", [".", "data/below", "data/member", "data/member/snap"])
+def test_replace_refuses_next_to_the_member(restore, run, tmp_path, wrong):
+    restore()
+    rmtree(tmp_path / "source")
+    before, words = sorted(tmp_path.rglob("*")), ("restore", tmp_path / "b", "--data-dir")
+    result = run(*words, tmp_path / wrong, "--replace")
+    assert (result.code, f"Use --data-dir {tmp_path}/data," in result.err) == (1, True)
+    assert sorted(tmp_path.rglob("*")) == before
+    assert run(*words, tmp_path / wrong).code == 0
+
+
+def test_replace_on_a_new_disk_says_that_nothing_was_replaced(restore, run, tmp_path):
+    assert "nothing was replaced" in restore("--replace").err  # beside the source's directory
+    assert "nothing was replaced" not in restore("--replace").err
+    for name in ("data/member", "wal"):
+        rmtree(tmp_path / name)
+    words = ("restore", tmp_path / "b", "--data-dir", tmp_path / "data", "--replace")
+    assert "nothing was replaced" in run(*words).err  # above the files that were moved aside
+    rmtree(tmp_path / "data/member")
+    (tmp_path / "source").rename(tmp_path / "data/saved")
+    assert restore("--replace").code == 0  # the settings confirm the directory
+
+
+@pytest.mark.parametrize("kind", ["link", "mount point"])
+def test_replace_leaves_an_attached_wal_directory_in_place(
+    restore, run, tmp_path, monkeypatch, kind
+):
+    data, wal = tmp_path / "data", tmp_path / "data/member/wal"
+    words = ("restore", tmp_path / "b", "--data-dir", data, "--replace")
+    run(*words)
+    old = run("verify", data).out.splitlines()[1:]
+    if kind == "link":
+        wal.symlink_to(wal.rename(tmp_path / "ssd"))
+    else:
+        (tmp_path / "mounts").write_text(f"36 35 98:0 / {wal} rw - ext4 /dev/sdb1 rw\n")
+        monkeypatch.setattr("kvraft.tools.admin.member_files._MOUNTINFO", f"{tmp_path}/mounts")
+    inode = wal.stat().st_ino
+    assert run(*words, "--initial-cluster-token", "new").code == 0
+    assert (wal.stat().st_ino, run("verify", data).code) == (inode, 0)
+    (old_data,), (old_wal,) = data.glob("replaced-*"), wal.glob("replaced-*")
+    assert run("verify", old_data, "--wal-dir", old_wal).out.splitlines()[1:] == old
