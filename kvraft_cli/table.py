@@ -71,7 +71,7 @@ _SETUP_DESCRIPTION = (
 _GRANT_DESCRIPTION = (
     "Creates the user if necessary, with a password from a prompt or standard input.\n"
     "   For an existing user, the password may be empty. It can be repeated.\n"
-    "   Recursive reads and watches of the prefix need its trailing slash.\n"
+    "   Locks need their own grant, such as /_locks/NAME.\n"
     "   $ kvraftctl -u root auth grant web /app"
 )
 

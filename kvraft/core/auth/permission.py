@@ -91,6 +91,19 @@ def below(path: bytes) -> bytes:
     return path if path.endswith(b"/") else path + b"/"
 
 
+def covers_subtree(
+    roles: Names, rules_of: Callable[[str], Rules | None], path: bytes, write: bool
+) -> bool:
+    """Whether a user's roles cover a path and all paths below it, as `/a` and `/a/*` do together.
+
+    etcd requires a single pattern for that, but the narrowest one, `/a*`, also opens `/ab`.
+    """
+    return (
+        decide_user(roles, rules_of, path, write, False).allowed
+        and decide_user(roles, rules_of, below(path), write, True).allowed
+    )
+
+
 def decide_guest(
     rules: Rules | None, path: bytes, write: bool, tree: bool = False
 ) -> PermissionVerdict:

@@ -29,6 +29,7 @@ from kvraft.core.auth.permission import (
     V3_AUTH_BIT,
     PermissionVerdict,
     below,
+    covers_subtree,
     decide_guest,
     decide_user,
     user_bits,
@@ -96,7 +97,7 @@ class NeededPermission(NamedTuple):
     path: bytes
     write: bool
     recursive: bool = False
-    """As in the client's request; a user then needs a pattern that ends in a star."""
+    """As in the client's request; a user then also needs the paths below."""
     tree: bool = False
     """The write may also remove everything below the path."""
 
@@ -224,12 +225,21 @@ class AccessControl:
         user = self.auth.user(name) if name else None
         if user is None or not self.passwords.cached_result(name, user.password, password):
             return 0
-        verdict = decide_user(user.roles or (), self.auth.rules, *needed[:3])
+        verdict = self._decide_user(user, needed)
         if not verdict.allowed:
             return 0
         self._service.store.stats.gets_success += 1
         self._count_role_lookups(verdict)
         return user_bits(user)
+
+    def _decide_user(self, user: User, needed: NeededPermission) -> PermissionVerdict:
+        """Authorize a user's request. The lookups in the verdict are those that etcd counts."""
+        roles, rules = user.roles or (), self.auth.rules
+        verdict = decide_user(roles, rules, needed.path, needed.write, needed.recursive)
+        if needed.tree or (needed.recursive and not verdict.allowed):
+            allowed = covers_subtree(roles, rules, needed.path, needed.write)
+            return PermissionVerdict(allowed, verdict.found, verdict.missing)
+        return verdict
 
     def admit(
         self, exchange: MemberConnection, needed: NeededPermission, run: Callable[[], None]
@@ -258,11 +268,8 @@ class AccessControl:
             if not self._service.accepting():  # a snapshot began to load during the password check
                 self.admit(exchange, needed, run)
                 return
-            roles = user.roles or ()
-            verdict = decide_user(roles, self.auth.rules, *needed[:3])
+            verdict = self._decide_user(user, needed)
             self._count_role_lookups(verdict)
-            if verdict.allowed and needed.tree:
-                verdict = decide_user(roles, self.auth.rules, below(needed.path), True, True)
             if verdict.allowed:
                 exchange.auth_records = user_bits(user)
                 run()

@@ -318,8 +318,31 @@ def test_removing_a_tree_requires_permission_for_all_of_it(wire, words):
     assert wire.service.store.get(b"/tree/a")
     assert guest_and_user_statuses(wire, (), ("/tree/*",), *attempt) == {401}, "/tree is removed"
     assert 401 not in guest_and_user_statuses(wire, (), ("/tree*",), *attempt)
-    if method != b"DELETE":  # for a user's DELETE, etcd requires a single pattern
-        assert 401 not in guest_and_user_statuses(wire, (), ("/tree", "/tree/*"), *attempt)
+    assert 401 not in guest_and_user_statuses(wire, (), ("/tree", "/tree/*"), *attempt)
+
+
+@pytest.mark.parametrize("query", [b"", b"&quorum=true", b"&wait=true&waitIndex=1"])
+def test_a_key_and_its_descendants_together_allow_recursive_reads(wire, client, query):
+    protect(wire.service)
+    put_user(wire.service, "u", "r")
+    for key in (b"/apple/a", b"/app/a"):
+        wire.service.store.apply(Request(Op.SET, key, b"v"))
+
+    def send(method, path):
+        target = b"/v2/keys" + path + b"?recursive=true" + (query if method == b"GET" else b"")
+        return wire.request(method, target, None, basic("u:p"), client=client)
+
+    for patterns in (("/app",), ("/app/*",), ("/app", "/app/a*"), ("/app", "/app/")):
+        put_role(wire.service, "r", patterns, ("/app", "/app/*"))
+        assert send(b"GET", b"/app").status == 401, patterns
+    put_role(wire.service, "r", ("/app", "/app/*"), ("/app",))
+    for path in (b"/app", b"/app/", b"/app"):  # the last one takes the fast path
+        body = send(b"GET", path).body
+        assert b'"/app/a"' in body
+        assert b"apple" not in body
+    for path in (b"", b"/", b"/ap", b"/apple", b"/apple/a", b"/app%2F..%2Fapple"):
+        assert send(b"GET", path).status in (301, 401), path
+    assert send(b"DELETE", b"/app").status == 401, "reading a tree does not allow deleting it"
 
 
 def test_an_exact_permission_is_enough_for_a_key_and_an_empty_directory(wire):

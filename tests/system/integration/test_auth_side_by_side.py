@@ -143,10 +143,15 @@ def random_key(rng: random.Random) -> Request:
 
 
 def differs_on_purpose(request: Request) -> bool:
-    """kvraft ignores a trailing slash, and requires more permissions to delete a tree."""
+    """kvraft ignores a trailing slash, and requires more permissions to delete a tree.
+
+    It also accepts the patterns `/a` and `/a/*` together for a user's recursive request.
+    """
     path, _, query = request.path.partition("?")
     if not path.startswith("/v2/keys/") or request.credentials == "root:p":
         return False
+    if path == "/v2/keys/a" and query and request.credentials:
+        return True
     return path != "/v2/keys/" and path.endswith("/") or bool(query) and request.method == "DELETE"
 
 
