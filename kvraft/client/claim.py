@@ -69,7 +69,7 @@ class Claim(MutexBase):
     ) -> None:
         key = stored_key(key)
         self._claimed_key = _ClaimedKey(operations, key, value, ttl, outranks, clock, resume)
-        super().__init__(self._claimed_key, key)
+        super().__init__(operations, self._claimed_key, key)
 
     @property
     def fencing_index(self) -> int:

@@ -95,6 +95,7 @@ class Client(KeyMethods):
         self._timeouts.check()
         self._timeout_s = timeout_s
         self._authorization = _authorization(username, password)
+        self._username = username  # for `grant_hint.py`
         self._current_tls = _tls_source(tls, ca_file, cert_file, key_file)
         self._connector = connector
         self._trusted_origins = frozenset(map(origin_of, self._given_urls))

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from typing import Final, Self
 
 from kvraft.client.errors import KeyNotFound
+from kvraft.client.grant_hint import naming_grant
 from kvraft.client.held_lock import LockBase
 from kvraft.client.lock_queue import QueueEntry, index_of, queue_nodes
 from kvraft.client.model import KeyNode
@@ -62,8 +63,7 @@ class Election(LockBase):
         entry = QueueEntry(
             operations, directory, name, lambda: f"{uuid.uuid4().hex} {value}", ttl, clock
         )
-        super().__init__(entry, entry.directory)
-        self._operations = operations
+        super().__init__(operations, entry, entry.directory)
         self._observes_only = value is None
 
     async def campaign(self, *, timeout_s: float | None = None) -> Self:
@@ -82,7 +82,8 @@ class Election(LockBase):
     async def leader(self) -> Leader | None:
         """Return the current leader, from a linearizable read; None if there is none."""
         try:
-            result = await self._operations.get(self.directory, quorum=True)
+            with naming_grant(self._operations, self.directory):
+                result = await self._operations.get(self.directory, quorum=True)
         except KeyNotFound:
             return None
         return _leader_of(result.node.nodes)
@@ -106,6 +107,7 @@ class LeaderChanges:
     """The iterator behind `Election.observe`. Unlike a generator, it survives a cancelled wait."""
 
     def __init__(self, election: Election) -> None:
+        self._operations = election._operations
         self._queue = Tree(election.directory)
         self._changes = election._operations.watch(election.directory, recursive=True, initial=True)
         self._has_yielded = False
@@ -121,7 +123,8 @@ class LeaderChanges:
 
     async def __anext__(self) -> Leader | None:
         while True:
-            self._queue.take(await anext(self._changes))
+            with naming_grant(self._operations, self._queue.root):
+                self._queue.take(await anext(self._changes))
             nodes = self._queue.files.values()
             leader = _leader_of(n for n in nodes if parent_of(n.key) == self._queue.root)
             if not self._has_yielded or leader != self._last_leader:

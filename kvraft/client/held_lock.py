@@ -22,7 +22,9 @@ from kvraft.client.errors import (
     fork_error_text,
     reject_fork,
 )
+from kvraft.client.grant_hint import naming_grant
 from kvraft.client.lock_queue import index_of
+from kvraft.client.operations import KeyOperations
 from kvraft.client.refresher import RETRY_PAUSE_S, KeyOwners
 
 WARN_INTERVAL_S: Final = 60  # between warnings while a lock cannot reach the cluster
@@ -77,8 +79,9 @@ class LockBase:
 
     _noun = "lock"  # what messages call this object
 
-    def __init__(self, contender: Contender, directory: str) -> None:
+    def __init__(self, operations: KeyOperations, contender: Contender, directory: str) -> None:
         self.directory = directory
+        self._operations = operations
         self._contender = contender
         self._key_owners = KeyOwners()  # the creating client replaces it with its own
         self._local_lock = asyncio.Lock()  # held from the start of acquiring until released
@@ -191,7 +194,8 @@ class LockBase:
         self._last_error, warn_at_s = "", now_s()
         while True:
             try:
-                return await self._contender.acquire(wait=wait)
+                with naming_grant(self._operations, self.directory):
+                    return await self._contender.acquire(wait=wait)
             except (DidNotHappen, OutcomeUnknown, ReadFailed) as error:
                 if not wait:
                     raise

@@ -24,6 +24,7 @@ from kvraft.client.errors import (
     OutcomeUnknown,
     ReadFailed,
 )
+from kvraft.client.grant_hint import naming_grant
 from kvraft.client.model import KeyNode, Result
 from kvraft.client.operations import KeyOperations
 from kvraft.client.refresher import (
@@ -104,16 +105,18 @@ class Lease:
         After OutcomeUnknown the key is not under the lease; if it was created, it expires.
         """
         sent_s = self._clock()
-        return self._start_refreshing(
-            await self._operations.create(key, value, ttl=self.ttl), sent_s
-        )
+        with naming_grant(self._operations, key):
+            result = await self._operations.create(key, value, ttl=self.ttl)
+        return self._start_refreshing(result, sent_s)
 
     async def set(self, key: str, value: Value) -> Result:
         """Set a key, whether it exists or not; from now on it is leased."""
         value_bytes(value)  # an invalid value must not end the lease of the existing key
         sent_s = self._clock()
         self._stop_refreshing(stored_key(key))  # a refresh must not race with this write
-        return self._start_refreshing(await self._operations.set(key, value, ttl=self.ttl), sent_s)
+        with naming_grant(self._operations, key):
+            result = await self._operations.set(key, value, ttl=self.ttl)
+        return self._start_refreshing(result, sent_s)
 
     async def adopt(self, node: KeyNode) -> Result:
         """Keep an existing key alive, such as one from before a restart; `node` is a read of it.

@@ -60,7 +60,7 @@ class Lock(MutexBase):
         clock: Clock = boot_time,
     ) -> None:
         entry = QueueEntry(operations, directory, name, _holder_value, ttl, clock)
-        super().__init__(entry, entry.directory)
+        super().__init__(operations, entry, entry.directory)
 
 
 def _holder_value() -> str:

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvraft.client.claim import Claim
 from kvraft.client.errors import ClientError, LockTimeout, OutcomeUnknown, Unauthorized
+from kvraft.client.grant_hint import naming_grant
 from kvraft.client.lock import LOCKS
 from kvraft.client.lock_queue import queue_nodes, remove_empty_directories
 from kvraft.client.operations import rewrite
@@ -146,14 +147,7 @@ class _Job:
             self._report("interrupted")
             return -(self._interrupted_by or signal.SIGINT)  # asyncio handles it at first
         except Unauthorized as error:
-            paths = [] if self._settings.claim is None else [self._lock.directory]
-            if not paths or self._settings.once_per:
-                paths.append(f"{LOCKS}/*")
-            grants = (f"`kvraftctl role grant ROLE --path '{path}' --readwrite`" for path in paths)
-            raise CommandFailed(
-                f"cannot lock {self._lock.directory}: {error}; check --username and its password, "
-                f"or run {' and '.join(grants)}"
-            ) from None
+            raise CommandFailed(f"cannot lock {self._lock.directory}: {error}") from None
 
     @contextlib.contextmanager
     def _receiving_signals(self) -> Iterator[None]:
@@ -199,9 +193,10 @@ class _Job:
 
     async def _is_due(self) -> bool:
         period = self._settings.once_per
-        return not period or await claim_period(
-            self._client, self._once_key, self._once_mark, period
-        )
+        with naming_grant(self._client, parent_of(self._once_key)):
+            return not period or await claim_period(
+                self._client, self._once_key, self._once_mark, period
+            )
 
     async def _acquire(self) -> bool:
         lock, wait_s = self._lock, self._settings.wait

@@ -172,12 +172,12 @@ def test_stdin_after_the_password_is_passed_to_the_command(machines):
     assert finished(*words, stdin=b"secret\ndata")[:2] == (0, b"data")
 
 
-def test_permission_error_suggests_the_role_grant():
+def test_permission_error_names_the_grant():
     denied = '{"errorCode":110,"message":"The request requires user authentication","index":0}'
     with Stub(lambda _: http_response(401, denied)) as stub:
         code, _, error = finished("--no-sync", "--endpoints", stub.url, "lock", "x", "--", "true")
     assert code == 2
-    assert b"`kvraftctl role grant ROLE --path '/_locks/*' --readwrite`" in error
+    assert b"`kvraftctl auth grant USER /_locks/x`" in error
 
 
 def test_lock_exits_with_the_signal_that_killed_the_command(machines):
