@@ -78,6 +78,8 @@ def _create_store_driver(options: Flags, endpoints: str, warn: Callable[[str], N
         endpoints = f"{parse_url(endpoints.partition(',')[0]).scheme}://{tunnel.address}"
     client = Client(
         endpoints,
+        username=options.text("etcd-username") or None,
+        password=options.text("etcd-password") or None,
         timeout_s=options.seconds("request-timeout"),
         ca_file=files.ca or None,
         cert_file=files.cert or None,

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from typing import TYPE_CHECKING, Final, ParamSpec, TypeVar
 
 from kvraft.client.client import Client
-from kvraft.client.errors import KeyNotFound
+from kvraft.client.errors import KeyNotFound, Unauthorized
 from kvraft.client.loopthread import Portal
 from kvraft.client.model import Resync
 from kvraft.errors import KvraftError
@@ -108,6 +108,9 @@ class StoreDriver:
     def _call(self, function: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs) -> T:
         try:
             return self._portal.call(function, *args, **kwargs)
+        except Unauthorized as error:
+            advice = f"pass --etcd-username and --etcd-password with access to {self._keys.root}"
+            raise DriverError(f"{error}; {advice}") from None
         except KvraftError as error:
             raise DriverError(str(error)) from None
 

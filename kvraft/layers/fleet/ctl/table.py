@@ -38,6 +38,8 @@ GLOBAL_FLAGS: Final = (
         "prefix of the fleet's keys in the store",
         "/_coreos.com/fleet/",
     ),
+    Flag(("etcd-username",), STRING, "user name for the store, with --driver=etcd"),
+    Flag(("etcd-password",), STRING, "password of that user"),
     Flag(("request-timeout",), SECONDS, "request timeout in seconds", "3.0"),
     Flag(("cert-file",), STRING, "client certificate for mutual TLS"),
     Flag(("key-file",), STRING, "private key of the client certificate"),
