@@ -1,5 +1,6 @@
 """The procedures of the page on disaster recovery work as written, on three members with TLS."""
 
+import shutil
 from contextlib import closing
 
 import pytest
@@ -16,9 +17,9 @@ START = ["# on each", "systemctl start kvraft"]
 
 
 @pytest.mark.parametrize("has_wal_dir", [False, True])
-def test_cluster_is_restored_and_then_forced_and_its_keys_are_copied(tmp_path, has_wal_dir):
+def test_cluster_is_restored_and_then_forced(tmp_path, has_wal_dir):
     blocks = markdown.parse(PAGE.read_text()).blocks
-    force, restore, copy = (block.text for block in blocks if block.language == "sh")
+    force, restore, *_ = (block.text for block in blocks if block.language == "sh")
     with closing(Site(tmp_path)) as site:
         survivor, *others = site.machines
         connection = f"{survivor.client_url} {V2_TLS.replace('-file ', f'-file {tmp_path}/')}"
@@ -50,9 +51,38 @@ def test_cluster_is_restored_and_then_forced_and_its_keys_are_copied(tmp_path, h
         expect("get --quorum /key", "newer")
         assert len(site.v2("member list").splitlines()) == 1
 
-        expect("set /_hidden value", "value")
-        wal_dir = " --wal-dir /var/lib/wal" if has_wal_dir else ""
-        site.run([copy[1] + wal_dir], survivor)
-        assert "Error" not in site.v2("rm /_hidden")
-        site.run([copy[2].replace("http://10.0.0.4:2379", connection)], survivor)
-        expect("get /_hidden", "value")
+
+def test_lost_root_password_is_reset(tmp_path):
+    blocks = markdown.parse(PAGE.read_text()).blocks
+    *_, save, restore = (block.text for block in blocks if block.language == "sh")
+    with closing(Site(tmp_path)) as site:
+        first, *others = site.machines
+
+        def expect(command, output, *login):
+            wait_until(command, lambda: site.v2(command, *login).endswith(output), TIMEOUT_S)
+
+        site.configure("kvraft", has_wal_dir=False)
+        for machine in site.machines:
+            with (machine.root / "etc/kvraft/kvraft.env").open("a") as settings:
+                settings.write("ETCD_ENABLE_V3=true\n")
+        site.on_each(START)
+        expect("auth setup", "v2 and v3; anonymous requests are rejected\n")
+        expect("auth grant web /app <<<pw", "/app/ in v2 and v3\n")
+        expect("set /app/k two", "two\n", "web:pw")
+        assert site.v3("put /app/k three", "web:pw") == "OK\n"
+        wait_until(
+            "the member has synced its commit index",
+            lambda: "omitted" not in site.run(save, first),
+            TIMEOUT_S,
+        )
+        for machine in others:
+            shutil.copy(first.root / "var/backups/locked.backup", machine.root / "var/backups")
+        site.on_each([*restore[:-1], f"{restore[-1]} <<<new"])
+        site.on_each(START)
+
+        for member in range(3):
+            for user in ("root:new", "web:pw"):
+                expect("get --quorum /app/k", "two\n", user, member)
+                assert site.v3("get /app/k", user, member) == "/app/k\nthree\n"
+            assert "Insufficient credentials" in site.v2("get /app/k", "root:secret", member)
+            assert "authentication failed" in site.v3("get /app/k", "root:secret", member)

@@ -23,7 +23,7 @@ from kvraft.lib.program.process import StartRefused
 from kvraft.server.bootstrap import settings as server_settings
 from kvraft.server.bootstrap.replay import StoreSummary, last_index, summarize_store
 from kvraft.server.runtime.backup import mark_incomplete, open_directory, retry_on_corruption
-from kvraft.tools.admin import member_files, new_cluster
+from kvraft.tools.admin import member_files, new_cluster, root_password
 from kvraft.tools.admin.backup_command import backup
 from kvraft.tools.admin.cli import (
     describe_uncommitted,
@@ -121,6 +121,7 @@ def restore(argv: list[str]) -> int:
         help="add N to the v3 revision, and compact the v3 history there",
     )
     parser.add_argument("--mark-compacted", action="store_true", help="implied by --bump-revision")
+    parser.add_argument("--root-password-file", metavar="FILE", help=root_password.HELP)
     etcd = parser.add_argument_group("options for a data directory of etcd")
     etcd.add_argument("--source-wal-dir", metavar="DIR", help="etcd's WAL directory, if separate")
     etcd.add_argument(
@@ -430,6 +431,7 @@ def _restore(
             f"cannot restore: {flags.wal_dir or flags.data_dir} already contains a member; add"
             " --replace to move its files aside, or choose another directory"
         )
+    password = root_password.read(flags.root_password_file)
     etcd, source, moved = None, flags.source, []
     previous = _replaced_members(flags) if flags.initial_cluster is None else 0
     with ExitStack() as marker, progress_line() as progress:
@@ -444,6 +446,7 @@ def _restore(
             verified = new_cluster.backup_of(etcd.store, etcd.info, progress)
         else:
             verified = new_cluster.verify_backup(files, source)
+        verified, notes = root_password.reset(verified, password)
         if verified.v3 is not None and flags.bump_revision:
             new_cluster.bump_revision(verified.v3, flags.bump_revision)
         restored = new_cluster.restored_cluster(
@@ -464,7 +467,7 @@ def _restore(
     if etcd is not None:
         remarks += [f"skipped the corrupt snapshot {problem}" for problem in etcd.problems]
         remarks += etcd.notes
-    for remark in remarks:
+    for remark in remarks + notes:
         print_error(f"note: {remark}")
     if etcd is not None and etcd.gap:
         print_error(f"WARNING: {etcd.gap}")
