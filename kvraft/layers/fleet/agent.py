@@ -265,7 +265,7 @@ class Agent:
         """Adopt the units that a previous agent started; return those that it was stopping."""
         # The machine may have rebooted since these jobs ran, so only the registry knows of them.
         here = local_units(fleet, self._machine)
-        self._earlier_jobs = {(unit.name, unit.once) for unit in here if unit.once}
+        self._earlier_jobs = {(unit.name, unit.once) for unit in here if unit.is_spent}
         reported = {unit for unit, machine in fleet.states if machine == self._machine}
         states = await self._backend.states(found.keys() | reported)
         if found:
@@ -310,7 +310,7 @@ class Agent:
             if name in steady
             and others & self.loaded.keys() <= steady
             and self.assigned[name].desired is DesiredState.LAUNCHED
-            and not self.assigned[name].once
+            and not self.assigned[name].is_spent
         ]
 
     def _find_blocked_units(self, fleet: Fleet, tasks: Iterable[Task]) -> None:

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final, NamedTuple
 
-from kvraft.layers.fleet.requirements import Requirements, expand
+from kvraft.layers.fleet.requirements import TRUE_VALUES, Requirements, expand
 from kvraft.layers.fleet.unit_file import UnitFile
 
 SHORT_ID_LENGTH: Final = 8  # length of the abbreviated machine ids that users see and type
@@ -81,6 +81,12 @@ class Unit:
     target: str = ""
     started_by: str = ""
     once: int = 0
+
+    @property
+    def is_spent(self) -> bool:
+        """True for a job of `run`, unless it remains active, and so is needed after a reboot."""
+        remains = self.file.values("Service", "RemainAfterExit")[-1:]
+        return bool(self.once) and "".join(remains).strip().lower() not in TRUE_VALUES
 
     def started_units(self) -> frozenset[str]:
         """Return the units that systemd starts with this one."""

@@ -425,6 +425,18 @@ async def test_job_of_run_is_not_repeated_after_a_reboot_until_it_is_restarted(c
     await until(lambda: m1.backend.running == ["job.service"])
 
 
+async def test_job_of_run_that_remains_active_is_repeated_after_a_reboot(cluster, m1):
+    job = parse("[Service]\nRemainAfterExit=yes\nExecStart=/bin/true\n")
+    await cluster.assign(m1, "job.service", job)
+    await until(lambda: m1.backend.running == ["job.service"])
+    await cluster.registry.launch_once("job.service")
+    await m1.kill()
+    m1.backend.reboot()
+    assert not m1.backend.running
+    m1.start()
+    await until(lambda: m1.backend.running == ["job.service"])
+
+
 async def test_job_of_run_is_not_repeated_with_its_dependency(cluster, m1):
     await cluster.assign(m1, "db.service")
     job = parse("[Unit]\nRequires=db.service\n[Service]\nExecStart=/bin/true\n")

@@ -293,7 +293,7 @@ COMMANDS: Final[tuple[Command, ...]] = (
         ),
         "The exit status is that of the unit's main process. After a timeout or an interrupt, the\n"
         "unit keeps running. Once this command has ended, the unit does not start again when it\n"
-        "moves to another machine, or after a reboot. To repeat it, use restart.",
+        "moves to another machine. To repeat it, use restart.",
         ("run --rm backup.service",),
         ours=True,
     ),

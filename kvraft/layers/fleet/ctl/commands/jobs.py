@@ -94,7 +94,7 @@ def _require_steady(context: Context, flags: Flags, name: str) -> None:
     if names.split(name).is_template:
         return
     unit = require_unit(read_fleet(context), name)  # the original API does not report `once`
-    if unit.desired is not DesiredState.LAUNCHED or unit.once:
+    if unit.desired is not DesiredState.LAUNCHED or unit.is_spent:
         context.warn(f"{name} has the new content, and stays {unit.desired}")
         return
     wait_until_steady(context, flags, name, flags.seconds("wait"))
