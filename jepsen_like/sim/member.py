@@ -585,6 +585,9 @@ class KillableReplica:
         self._pausing = False
         self._replica.begin_iteration()
 
+    def is_waiting_for_machine(self) -> bool:
+        return self._replica.is_waiting_for_machine()
+
     def take_work(self) -> Work | None:
         """Check the invariants between two rounds, then start the next round, if any."""
         if self._round:

@@ -1,13 +1,15 @@
-"""Reports mistakes in an application's state machine: unusable methods, and unseen exceptions."""
+"""Reports unusable methods and unseen exceptions of a state machine, and excuses its waits."""
 
 from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from types import FunctionType
 from typing import Final, cast
 
+from kvraft.core.replica.machine_wait import MachineWait
 from kvraft.core.store.machine import Applied, Machine
 from kvraft.lib.program.logs import logger
 
@@ -59,6 +61,26 @@ def _validate_methods(owner: object) -> None:
         except TypeError:
             expected = ", ".join(("self", *parameters))
             raise TypeError(f"{subject} must have the parameters ({expected})") from None
+
+
+@asynccontextmanager
+async def timeout_excluding(wait: MachineWait, timeout_s: float) -> AsyncIterator[None]:
+    """Like `asyncio.timeout`, but the member's wait for a snapshot of its machine is excluded."""
+    loop = asyncio.get_running_loop()
+
+    def expire(seen_ns: int) -> None:
+        nonlocal timer
+        if extension_ns := wait.excluded_ns - seen_ns:
+            timer = loop.call_later(extension_ns / 1e9, expire, wait.excluded_ns)
+        else:
+            timeout.reschedule(loop.time())
+
+    async with asyncio.timeout(None) as timeout:
+        timer = loop.call_later(timeout_s, expire, wait.excluded_ns)
+        try:
+            yield
+        finally:
+            timer.cancel()
 
 
 class ApplyErrorLog:

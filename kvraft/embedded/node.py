@@ -33,7 +33,13 @@ from kvraft.embedded.errors import (
     yields_before_retry,
 )
 from kvraft.embedded.keys import DirectKeys, set_result_if_pending
-from kvraft.embedded.machines import ApplyErrorLog, create_machine, is_factory, validate_machine
+from kvraft.embedded.machines import (
+    ApplyErrorLog,
+    create_machine,
+    is_factory,
+    timeout_excluding,
+    validate_machine,
+)
 from kvraft.embedded.options import NodeOptions, check_keywords
 from kvraft.embedded.settings import (
     ELECTION_TICKS,
@@ -598,14 +604,15 @@ class Node(DirectKeys, Generic[M]):
         A read of `state_machine` or of the keys after it is linearizable. It takes one round trip
         from the leader to a quorum, and writes nothing to the log.
 
-        `timeout_s`: by default that of a write, 5 s plus two election timeouts.
+        `timeout_s`: by default that of a write, 5 s plus two election timeouts. A wait for the
+        state machine's snapshot does not count.
 
         Raises BarrierTimeout, or NodeStopped if the node is not running or stops meanwhile.
         """
         if timeout_s is None:
             timeout_s = self._request_timeout_s
         try:
-            async with asyncio.timeout(timeout_s):
+            async with timeout_excluding(self.running_member.replica.machine_wait, timeout_s):
                 while not await self._try_read_barrier():  # noqa: ASYNC110 - a retry
                     await asyncio.sleep(self._starter.settings.server.heartbeat_ms / 1000)
         except TimeoutError:

@@ -256,6 +256,8 @@ class NodeStarter:
                 monitoring=monitoring,
             )
             running.replica.on_apply_error = on_apply_error
+            wait = running.replica.machine_wait
+            running.client_port.startup.excluded_ns = lambda: wait.excluded_ns
             with _as_start_failure(OSError):
                 await running.start()
         except BaseException as error:

@@ -4,5 +4,4 @@
 daemons, and `go` the Go formats that etcd and CoreOS's tools expose. A member does all disk I/O
 through `files` and reads time through `clock`, so that tests can replace both. `atomic_file` and
 `output_file` write the files of commands; `quoting` makes untrusted text safe to print.
-`isolation` determines whether an iterator reads only a private copy.
 """

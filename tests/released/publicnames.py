@@ -42,7 +42,9 @@ INTERNAL = (
     " unavailable unfollow"
 ).split()
 # Names of the modules in `API` that the manual excludes.
-EXCLUDED = "MachineSnapshots SnapshotParts apply_command restore_state yields_before_retry".split()
+EXCLUDED = """
+    MachineSnapshots SnapshotParts apply_command declares_copy restore_state yields_before_retry
+""".split()
 
 
 def parameters(function):

@@ -87,6 +87,7 @@ class ReadySource(Protocol):
     @property
     def retention(self) -> RetainedLog: ...
     def begin_iteration(self) -> None: ...
+    def is_waiting_for_machine(self) -> bool: ...
     def take_work(self) -> Work | None: ...
     def apply(self, committed: list[Entry]) -> None: ...
     def persisted(self, persist: Persist) -> Sequence[Frame]: ...
@@ -171,6 +172,7 @@ class ReadyLoop:
         """Do all available work. Returns True if some is left for another iteration."""
         replica = self._replica
         replica.begin_iteration()
+        left = True
         for _ in range(MAX_READY_PER_ITERATION):
             work = replica.take_work()
             if work is None:
@@ -182,8 +184,8 @@ class ReadyLoop:
                 self._persist(work.persist)
             if work.committed:
                 replica.apply(work.committed)
-        else:
-            left = True
+            if replica.is_waiting_for_machine():
+                break  # its parts may be slow, and several in a row would delay heartbeats
         if self._snapshots.is_due():
             self.take_snapshot()
         while (backlog := self._retention.wanted_read()) is not None:

@@ -56,6 +56,7 @@ from kvraft.core.replica.forwarder import (
 from kvraft.core.replica.housekeeping import Housekeeping
 from kvraft.core.replica.log_time import LogTime, lag_at_last_stamp, last_stamp
 from kvraft.core.replica.lookahead import RenewalLookahead
+from kvraft.core.replica.machine_wait import MachineWait
 from kvraft.core.replica.membership import Removals
 from kvraft.core.replica.outcomes import (
     Authorizer,
@@ -172,7 +173,6 @@ class Replica:
         election_ns = settings.election_ticks * tick_ns
         time = clock if log_clock is None else log_clock
         store.attach(machine)
-
         self.settings = settings  # fixed for the lifetime of the replica
         self.core = core  # the Raft state machine
         self.store = store  # the key space; replaced when a snapshot is installed
@@ -194,6 +194,7 @@ class Replica:
         self.on_v3_change: Callable[[], None] = _ignore  # called after `store.v3` may have changed
         self.on_apply_error: Callable[[Applied], None] = _ignore  # if no submitter waits here
         self.proposals = ProposalTable(settings.max_pending_bytes)  # of this member's clients
+        self.machine_wait = MachineWait(core, clock)  # of commands, for the machine's snapshots
         self._reads = ReadQueue()  # pending quorum reads
         self._lookahead = RenewalLookahead(core, self.proposals, clock)  # while applying lags
         self._outbox = ForwardOutbox(member_id, incarnation)  # writes forwarded to the leader
@@ -238,6 +239,7 @@ class Replica:
         self._send += self._outbox.tick()
         now_ns = self.clock.monotonic_ns()
         limit_ns = now_ns - self.settings.request_timeout_ms * _NANOS_PER_MS
+        limit_ns = self.machine_wait.timeout_limit_ns(limit_ns)
         for request_id, pending in self.proposals.overdue(limit_ns):
             definite = pending.term == 0
             self.proposals.complete(request_id, self._timeout_outcome(pending.created_ns, definite))
@@ -502,13 +504,18 @@ class Replica:
         """True if a batch waits for another iteration."""
         return self.proposals.batching.holding or self._reads.batching.holding
 
+    def is_waiting_for_machine(self) -> bool:
+        """True while the log waits for the parts of a state machine's snapshot."""
+        return self.machine_wait.is_waiting
+
     def take_work(self) -> Work | None:
         """Return the pending work; None if there is none."""
-        if self.readiness.is_loading and (loaded := self.snapshots.take_loaded()) is not None:
+        if self.snapshots.held is not None and (loaded := self.snapshots.take_loaded()) is not None:
             return Work([], loaded, [])
         # Requests that are rejected here and reauthorized return to these queues. So the caller
         # must call again after each step, even if the step put nothing into the core.
         progressed = self._lookahead.work()
+        progressed |= self.snapshots.held is not None and self.machine_wait.is_waiting
         progressed |= self.renewals.work()
         proposals = self.proposals
         queue = proposals.queue
@@ -535,7 +542,7 @@ class Replica:
             self._reads.release(self.applied_index)
         send: list[Frame] = [*self._send, *ready.messages] if self._send else list(ready.messages)
         self._send = []
-        if self.readiness.is_loading and self.snapshots.hold(ready.persist):
+        if ready.persist is not None and self.snapshots.hold(ready.persist):
             return Work(send, None, ready.committed)
         return Work(send, ready.persist, ready.committed)
 
@@ -783,7 +790,7 @@ class Replica:
                 self.store.v3.leases.advance(self.store.now_ns)
             return True
         calls_machine = request.op in (Op.COMMAND, Op.CHECK)
-        if calls_machine and not self.store.machine_snapshots.detach(self.clock.monotonic_ns):
+        if calls_machine and not self.machine_wait.step(self.store.machine_snapshots):
             self._redeliver()
             return False
         if request.op == Op.COMMAND:
@@ -886,7 +893,7 @@ class Replica:
 
     def _install_snapshot(self, meta: SnapshotMeta, store: Store) -> None:
         old, self.store = self.store, store
-        old.machine_snapshots.detach()
+        self.machine_wait.finish(old.machine_snapshots)  # of one begun while this one was saved
         self.store.attach(self._machine)
         # Must precede any completion: clients may still refer to `old`.
         self.store.take_over(old)

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from kvraft.core.raft.core import RaftCore
     from kvraft.core.raft.message import InstallSnapshot
     from kvraft.core.raft.ready import Persist
+    from kvraft.core.replica.machine_wait import MachineWait
     from kvraft.core.replica.reads import Readiness
     from kvraft.core.replica.retention import LogRetention
     from kvraft.core.store.snapshot import SnapshotView
@@ -38,6 +39,7 @@ class AppliedState(Protocol):
     applied_index: int
     applied_term: int
     readiness: Readiness
+    machine_wait: MachineWait
 
 
 class Snapshots:
@@ -55,14 +57,14 @@ class Snapshots:
         self._view: SnapshotView | None = None  # of the running snapshot, once that is open
         self._lacks_v3 = False  # so an earlier release would start on a log that it cannot read
         self._received: dict[SnapshotMeta, Store] = {}  # not installed yet
-        self._held: Persist | None = None  # it adopts the snapshot that is being loaded
+        self.held: Persist | None = None  # it adopts a snapshot that cannot be installed yet
         self.count_v3_calls: Callable[[], int] | None = None  # that may still read the store
 
     # --- local snapshots ------------------------------------------------------------------
 
     def is_due(self) -> bool:
         """True if a snapshot should begin now."""
-        if self.is_running or self._replica.readiness.is_loading:
+        if self.is_running or self._replica.readiness.is_loading or self.held is not None:
             return False
         store = self._replica.store
         records = 0 if store.v3 is None else store.v3.keyspace.record_count
@@ -131,22 +133,28 @@ class Snapshots:
         is_accepted = self._replica.readiness.is_loading = self._core.installing == message.meta
         return is_accepted
 
-    def hold(self, persist: Persist | None) -> bool:
-        """Keep the write that adopts a snapshot until `loaded`; False for any other write."""
-        if persist is None or persist.snapshot is None:
+    def hold(self, persist: Persist) -> bool:
+        """Keep the write that adopts a snapshot, if that must wait; False for any other write."""
+        if persist.snapshot is None or self._may_install():
             return False
-        self._held = persist
+        self.held = persist
         return True
+
+    def _may_install(self) -> bool:
+        """True once the snapshot is in memory, and `restore` cannot spoil one of the machine's."""
+        replica = self._replica
+        is_detached = replica.machine_wait.step(replica.store.machine_snapshots)
+        return is_detached and (bool(self._received) or not replica.readiness.is_loading)
 
     def loaded(self, meta: SnapshotMeta, store: Store) -> None:
         """Keep the store of the snapshot that `receive_stored` has accepted."""
         self._received[meta] = store
 
     def take_loaded(self) -> Persist | None:
-        """Return the write that `hold` has kept, once its snapshot is in memory."""
-        if not self._received:
+        """Return the write that `hold` has kept, once its snapshot can be installed."""
+        if not self._may_install():
             return None
-        held, self._held = self._held, None
+        held, self.held = self.held, None
         return held
 
     def take_received(self, meta: SnapshotMeta) -> Store:

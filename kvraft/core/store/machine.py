@@ -25,14 +25,12 @@ Paper: Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorith
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
-from inspect import isgeneratorfunction
+from inspect import getattr_static, isgeneratorfunction
 from types import CoroutineType
 from typing import Final, NamedTuple, Protocol
 from weakref import ref
 
 from kvraft.errors import ForeignData, KvraftError, StorageError
-from kvraft.lib.isolation import IsolationCheck
 
 _BYTES_LIKE: Final = (bytes, bytearray, memoryview)
 _SLICE_NS: Final = 1_000_000  # of detaching snapshots; then heartbeats and clients have their turn
@@ -58,8 +56,9 @@ class Machine(Protocol):
     def snapshot(self) -> Iterable[bytes] | bytes:
         """Return the whole state, or yield it in parts.
 
-        The event loop runs between parts. Commands are applied meanwhile if the parts come from a
-        copy; otherwise they wait for the last part.
+        The event loop runs between parts, but commands wait for the last one. With the attribute
+        `kvraft_snapshot_is_copy = True`, they wait only for the first. The machine then promises
+        that later parts read nothing that `apply` or `restore` changes, and hold no lock.
         """
 
     def restore(self, parts: Iterable[bytes]) -> None:
@@ -150,6 +149,11 @@ def state_of(machine: Machine) -> Iterator[bytes]:
     return iter(SnapshotParts(machine))
 
 
+def declares_copy(machine: object) -> bool:
+    """True if the parts after the first come from a copy. `__getattr__` cannot promise that."""
+    return getattr_static(machine, "kvraft_snapshot_is_copy", False) is True
+
+
 class SnapshotParts:
     """The parts of one `Machine.snapshot` call.
 
@@ -158,15 +162,13 @@ class SnapshotParts:
 
     def __init__(self, machine: Machine) -> None:
         self.is_live = True  # the unread parts may depend on the machine's current state
-        self._machine = machine
+        self._is_copy = declares_copy(machine)
         self._method = f"{type(machine).__name__}.snapshot()"
         self._parts: list[bytes] = []
         self._problem = ""
-        self._check: IsolationCheck | None = None
-        self._is_checked = False
         try:
             # Two running generators may wait for the same lock, so snapshots share one.
-            self.is_shared = isgeneratorfunction(machine.snapshot)
+            self.is_shared = isgeneratorfunction(machine.snapshot) and not self._is_copy
             state = machine.snapshot()
             self._unread: Iterator[object] | None = iter(
                 (state,) if isinstance(state, _BYTES_LIKE) else state
@@ -178,7 +180,7 @@ class SnapshotParts:
         position = 0
         while position < len(self._parts) or self._unread is not None:
             if position == len(self._parts):
-                self._read_part()
+                self.read_part()
                 continue
             yield self._parts[position]
             if not self.is_shared:
@@ -187,26 +189,14 @@ class SnapshotParts:
         if self._problem:
             raise MachineNotSaved(self._problem)
 
-    def detach_step(self) -> None:
-        """Work towards `is_live` being False: prove that the parts are a copy, or else read one."""
-        if self._check is not None:
-            with suppress(Exception):  # MayChange, or an odd object has failed the inspection
-                if not self._check.step():
-                    return
-                self.is_live = False
-            self._check = None
-            return
-        self._read_part()  # a generator may take its copy now
-        if self.is_live and not self._is_checked:
-            self._is_checked = True
-            self._check = IsolationCheck(self._unread, self._machine)
-
-    def _read_part(self) -> None:
+    def read_part(self) -> None:
+        """Read the next part into memory."""
         assert self._unread is not None
         try:
             part = next(self._unread)
             if isinstance(part, _BYTES_LIKE):
                 self._parts.append(bytes(part))
+                self.is_live = not self._is_copy  # a generator has taken its copy only now
                 return
             self._problem = (
                 f"{self._method} of the state machine returned {type(part).__name__} instead of"
@@ -216,7 +206,7 @@ class SnapshotParts:
             pass
         except Exception as error:  # for the readers, not for a waiting command
             self._problem = self._failure(error)
-        self._unread = self._check = None
+        self._unread = None
         self.is_live = False
 
     def _failure(self, error: Exception) -> str:
@@ -238,14 +228,18 @@ class MachineSnapshots:
         self._live.append(ref(parts))
         return parts
 
+    def any_live(self) -> bool:
+        """True if `detach` has parts to read."""
+        return bool(self._live and self._still_live())
+
     def detach(self, now_ns: Callable[[], int] | None = None) -> bool:
-        """Detach all snapshots; with a clock, work for one slice only. True if that is done."""
+        """Read all live parts; with a clock, work for one slice only. True if that is done."""
         if not self._live:
             return True
         ends_ns = 0 if now_ns is None else now_ns() + _SLICE_NS
         for parts in self._still_live():
             while parts.is_live:
-                parts.detach_step()
+                parts.read_part()
                 if now_ns is not None and now_ns() >= ends_ns:
                     return False
         return True

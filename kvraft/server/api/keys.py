@@ -49,20 +49,24 @@ class ErrorHandler(Protocol):
 class StartupQueue:
     """Holds operations back while the member is still catching up after its start."""
 
-    __slots__ = ("_loop", "_service", "_timer", "_waiting")
+    __slots__ = ("_loop", "_service", "_timer", "_waiting", "excluded_ns")
 
     def __init__(self, service: Service, loop: AbstractEventLoop) -> None:
         self._service = service
         self._loop = loop
         self._waiting: deque[tuple[float, Callable[[], None], ErrorHandler]] = deque()
         self._timer: TimerHandle | None = None
+        self.excluded_ns: Callable[[], int] = lambda: 0  # all waits for a state machine so far
+
+    def _now_s(self) -> float:
+        return self._loop.time() - self.excluded_ns() / 1e9
 
     def hold(self, resume: Callable[[], None], handler: ErrorHandler) -> None:
         """Call `resume` as soon as the member accepts requests, or reject after a timeout."""
         if len(self._waiting) >= MAX_WAITING_FOR_START:
             handler.on_error(RAFT_INTERNAL, TIMED_OUT, 0)
             return
-        self._waiting.append((self._loop.time() + START_WAIT_S, resume, handler))
+        self._waiting.append((self._now_s() + START_WAIT_S, resume, handler))
         self._poll_later()
 
     def _poll_later(self) -> None:
@@ -86,7 +90,7 @@ class StartupQueue:
                 with log_errors("held request"):
                     resume()
             return
-        now = self._loop.time()
+        now = self._now_s()
         while waiting and waiting[0][0] <= now:
             with log_errors("held request"):
                 waiting.popleft()[2].on_error(RAFT_INTERNAL, TIMED_OUT, 0)

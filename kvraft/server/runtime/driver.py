@@ -19,6 +19,7 @@ from kvraft.core.raft.message import InstallSnapshot
 from kvraft.core.replica import limits as replica_limits
 from kvraft.core.replica.ready_loop import ReadyLoop
 from kvraft.core.store.limits import RECLAIM_SLICE_NODES
+from kvraft.core.store.machine import declares_copy
 from kvraft.errors import DataLost
 from kvraft.lib.go.durations import go_duration
 from kvraft.lib.program.logs import logger
@@ -137,6 +138,7 @@ class Driver:
         self._hub = hub
         self._replica.wake = self.wake
         self._replica.retention.on_slow_receiver = self._metrics.record_slow_receiver
+        self._replica.machine_wait.on_long_wait = self._warn_of_long_wait
         self._replica.readiness.catch_up()
         self._start_ticking()
         self._ready_loop.purge_regularly()
@@ -307,6 +309,16 @@ class Driver:
                 "needed, submit it again as bytes",
                 *skipped_command,
             )
+
+    def _warn_of_long_wait(self) -> None:
+        machine = self._replica.store.machine
+        remedy = "yield the parts from a copy, and set kvraft_snapshot_is_copy = True in its class"
+        _log.warning(
+            "writes at member %r have waited over a second for %s.snapshot(); to avoid that, %s",
+            self._replica.settings.name,
+            type(machine).__name__,
+            "make its copy and its first part faster" if declares_copy(machine) else remedy,
+        )
 
     # --- work ---------------------------------------------------------------------------
 

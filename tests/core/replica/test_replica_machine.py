@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
-import weakref
 from threading import Lock
 from typing import Any
 
@@ -200,54 +198,22 @@ def test_empty_snapshot_resets_the_state_machine() -> None:
 
 
 class Encoded(Adder):
-    """Also keeps its state in encoded forms, which `snapshot` may return without copying."""
+    """Also keeps its state in encoded form, which `snapshot` may return without copying."""
 
     def __init__(self, snapshot: Any) -> None:
         super().__init__()
         self.parts: list[bytes] = []
-        self.buffer = bytearray()
         self.snapshot = lambda: snapshot(self)
 
     def apply(self, command: bytes, index: int) -> int:
         self.parts.append(command + b",")
-        self.buffer += command + b","
         return super().apply(command, index)
-
-
-def yield_parts(machine: Encoded) -> Any:
-    yield from machine.parts
 
 
 def numbers_in(chunks: Any) -> list[int]:
     machine = Adder()
     Store.restore(chunks).attach(machine)
     return machine.added
-
-
-@pytest.mark.parametrize(
-    "snapshot",
-    [
-        yield_parts,
-        lambda machine: iter(list(machine.parts)),
-        lambda machine: machine.parts,
-        lambda machine: (part for part in machine.parts),
-        lambda machine: map(bytes, machine.parts),
-        lambda machine: [machine.buffer],
-        lambda machine: [memoryview(machine.buffer)],
-        lambda machine: machine.buffer,
-        lambda machine: bytes(machine.buffer),
-    ],
-)
-def test_snapshot_holds_the_state_at_its_index(snapshot: Any) -> None:
-    store = Store()
-    store.attach(Encoded(snapshot))
-    store.command(b"1", 1)
-    first = store.snapshot()
-    assert store.command(b"2", 2).result == 3
-    second = store.snapshot()
-    assert store.command(b"3", 3).result == 6
-    assert numbers_in(first.chunks(100)) == [1]
-    assert numbers_in(second.chunks(100)) == [1, 2]
 
 
 def test_command_waits_while_a_slow_snapshot_is_read_in_slices() -> None:
@@ -355,29 +321,3 @@ def test_restore_that_returns_a_new_machine_is_fatal() -> None:
     machine.restore = lambda parts: Adder()
     with pytest.raises(MachineFailed, match="returned a new state machine"):
         restored_snapshot().attach(machine)
-
-
-def iterate_over_copy(machine: Encoded) -> Any:
-    return (b"%d," % number for number in list(machine.added))
-
-
-def copy_at_first_step(machine: Encoded) -> Any:
-    yield from list(machine.parts)
-
-
-@pytest.mark.parametrize("snapshot", [iterate_over_copy, copy_at_first_step])
-def test_commands_do_not_wait_for_the_parts_of_a_copy(snapshot: Any) -> None:
-    iterators = []
-
-    def record(machine: Encoded) -> Any:
-        iterators.append(weakref.ref(iterator := snapshot(machine)))
-        return iterator
-
-    store = Store()
-    store.attach(Encoded(record))
-    for index in range(1, 4):
-        store.command(b"1", index)
-    view = store.snapshot()
-    assert store.command(b"2", 4).result == 5
-    assert inspect.getgeneratorstate(iterators[0]()) == inspect.GEN_SUSPENDED
-    assert numbers_in(view.chunks(100)) == [1, 1, 1]
