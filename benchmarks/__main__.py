@@ -35,6 +35,7 @@ BENCHMARKS: Final = {
     "watchers": "delivery of one change to 10,000 watchers",
     "starting": "time to start, and to restart with a million keys",
     "replicated": "replicated writes per second, against PySyncObj",
+    "machine_snapshot": "the longest submit during the snapshot of a large state machine",
     "capacity": "connections, watchers and keys that one member holds",
     "recovery": "time without writes after the leader is killed; hung and slow disks",
     "proxy": "throughput through a proxy",
@@ -72,7 +73,7 @@ def add_option(parser: argparse.ArgumentParser, name: str, option: Option) -> No
 def main(arguments: Sequence[str]) -> int:
     default = "compare" if COMPARE_FLAGS & {word.split("=")[0] for word in arguments} else DEFAULT
     name, *words = arguments if arguments and arguments[0][:1] != "-" else (default, *arguments)
-    listing = "\n".join(f"  {each:<13}{summary}" for each, summary in BENCHMARKS.items())
+    listing = "\n".join(f"  {each:<18}{summary}" for each, summary in BENCHMARKS.items())
     parser = argparse.ArgumentParser(
         prog=f"python -m benchmarks {name if name in BENCHMARKS else 'NAME'}",
         epilog=f"benchmarks:\n{listing}",

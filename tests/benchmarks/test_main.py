@@ -34,6 +34,7 @@ SHORT_RUNS = (
     "crowd --v2 --alone --clients 9 --storm 9 --seconds 0.5",
     "replacement --megabytes 2 --link 10 --writes 1",
     "writer --bursts 1",
+    "machine_snapshot --megabytes 1 --rounds 1",
     "overload --seconds 0.1 --only ping --size 100",
     "watchers --watchers 10 --seconds 0.1",
     "starting --runs 1 --keys 100 --restarts 1",
