@@ -4,7 +4,7 @@ Start with `control.py`: its `AsyncCluster` injects faults into embedded members
 (`observer.py`) on the caller's event loop. `Cluster` and `Server` (`cluster.py`) run it in a
 child process (`host.py`), which they call through `remote.py`. `access.py` and `certificates.py`
 set up auth and TLS. `fakekeys.py` is a fake store for the virtual time of `virtual.py`.
-`machines.py` checks an application's state machine.
+`machines.py` checks an application's state machine, whose objects `plain_data.py` copies.
 
 Importing this package imports nothing else, since pytest does so in every run (see `plugin.py`).
 """

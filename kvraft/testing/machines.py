@@ -3,40 +3,47 @@
 from __future__ import annotations
 
 import reprlib
-from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Set
-from contextlib import suppress
-from copy import deepcopy
-from types import FunctionType, ModuleType
+from collections.abc import Callable, Iterable, Iterator
+from functools import cached_property
+from itertools import cycle
 from typing import NamedTuple
 
-from kvraft.core.store.machine import Machine, MachineFailed, apply_command, restore_state, state_of
+from kvraft.core.store.machine import (
+    Machine,
+    MachineFailed,
+    MachineNotSaved,
+    apply_command,
+    declares_copy,
+    restore_state,
+    state_of,
+)
 from kvraft.embedded.machines import create_machine
+from kvraft.testing.plain_data import LOCK_TYPE, PlainData
 
 _REPLAY_ADVICE = "apply() must be deterministic, and each machine must start with its own state"
 _RESTORE_ADVICE = "snapshot() and restore() must cover the whole state"
 _REPLACE_ADVICE = 'restore() must replace the whole state, and read b"".join(parts)'
+_COPY_ADVICE = "with kvraft_snapshot_is_copy, all parts after the first must come from a copy"
+_DIGEST_ADVICE = "add a method digest() that covers the whole state"
 
 
 class _State(NamedTuple):
     parts: list[bytes]
-    value: object  # the digest, or else the attributes
-    has_digest: bool
-
-    def differs_from(self, other: _State) -> bool:
-        # Equal states may be encoded differently, and attributes may hold caches.
-        return self.value != other.value and (self.has_digest or self.parts != other.parts)
+    digest: object
+    attributes: PlainData | None  # only without a digest
 
 
 def check_state_machine(factory: Callable[[], Machine], commands: Iterable[bytes]) -> None:
     """Check that replaying the commands, or restoring a snapshot after any, changes no outcome.
 
     `factory` creates an empty state machine, such as its class. The check compares the results and
-    exceptions of `apply`, and `digest()`; without that method, the attributes of machines whose
-    snapshots differ. Its time grows with the square of the number of commands.
+    exceptions of `apply`, and `digest()`. Without that method it compares snapshots, and the
+    attributes if those differ; so an attribute that no snapshot or result shows counts as a cache.
+    If the machine declares `kvraft_snapshot_is_copy`, the check also changes it between the parts
+    of each snapshot. Its time grows with the square of the number of commands.
 
-    Raises AssertionError, which names the first command that differs; TypeError for a machine that
-    a node would reject.
+    Raises AssertionError, which names the first command that differs, or asks for a `digest()` if
+    the states cannot be compared; TypeError for a machine that a node would reject.
     """
     __tracebackhide__ = True
     run = _Run(factory, [bytes(memoryview(command)) for command in commands])
@@ -44,8 +51,13 @@ def check_state_machine(factory: Callable[[], Machine], commands: Iterable[bytes
     if problem:
         raise AssertionError(f"when the commands are replayed, {problem}; {_REPLAY_ADVICE}")
     for count in range(len(run.states)):
-        if problem := run.restore(count):
+        if problem := run.restore(count) or run.change_between_parts(count):
             raise AssertionError(f"with a snapshot taken {run.position(count)}, {problem}")
+    if run.has_seen_no_state():
+        raise AssertionError(
+            "cannot compare the states: no command has changed the snapshot; snapshot() must return"
+            f" the whole state; if it does, pass commands that change it, or {_DIGEST_ADVICE}"
+        )
 
 
 class _Run:
@@ -55,6 +67,7 @@ class _Run:
         self._factory = factory
         self._commands = commands
         machine = create_machine(factory)
+        self._declares_copy = declares_copy(machine)
         self.states = [_state(machine)]  # by the number of applied commands
         self._outcomes = []
         for index, command in enumerate(commands, 1):
@@ -79,7 +92,7 @@ class _Run:
 
     def restore(self, count: int) -> str:
         """Restore the snapshot after `count` commands as a new member, then as a used one does."""
-        parts = [part for part in self.states[count].parts if part] or [b""]
+        parts = self.states[count].parts
         advice = _RESTORE_ADVICE
         try:
             machine = self._restored(parts)
@@ -98,17 +111,110 @@ class _Run:
             ) from error
         return problem and f"{problem}; {advice}"
 
+    def change_between_parts(self, count: int) -> str:
+        """Test a declared copy: no change after its first part may alter the snapshot."""
+        if not self._declares_copy:
+            return ""
+        later = self._commands[count:] + self._commands[:count]  # the last state needs some, too
+        schedules: dict[str, Iterator[list[bytes] | None]] = {
+            "a command after each part": ([command] for command in cycle(later)),
+            "one command after the first part": iter([later[:1]]),
+            "all commands after the first part": iter([later]),
+            "a restore() after the first part": iter([None]),
+        }
+        for name, changes in schedules.items():
+            try:
+                parts = self._read_while_changing(count, changes)
+                if b"".join(parts) == b"".join(self.states[count].parts):
+                    continue
+                problem = self._state_difference(self._restored(parts), count)
+            except (MachineFailed, MachineNotSaved) as error:
+                problem = str(error).partition("; ")[0]
+            if problem:
+                return f"and {name}, {problem}; {_COPY_ADVICE}"
+        return ""
+
+    def _read_while_changing(
+        self, count: int, changes: Iterator[list[bytes] | None]
+    ) -> list[bytes]:
+        """After each part, apply the next list of commands; None restores the empty state."""
+        machine, parts, index = create_machine(self._factory), [], count
+        for each, command in enumerate(self._commands[:count], 1):
+            apply_command(machine, command, each)
+        for part in state_of(machine):
+            parts.append(part)
+            attributes = getattr(machine, "__dict__", {}).values()
+            if any(isinstance(each, LOCK_TYPE) and each.locked() for each in attributes):
+                raise MachineNotSaved("snapshot() holds a lock, for which apply() may wait forever")
+            if (commands := next(changes, [])) is None:
+                _restore(machine, self.states[0].parts)
+            for command in commands or ():
+                index += 1
+                apply_command(machine, command, index)
+        return parts
+
+    def has_seen_no_state(self) -> bool:
+        """True if the commands must have had an effect that no digest or snapshot shows."""
+        if self.states[0].attributes is None or not self._commands:
+            return False
+        if len({b"".join(state.parts) for state in self.states}) > 1:
+            return False
+        return self._attributes_change or all(outcome is None for outcome in self._outcomes)
+
     def _restored(self, parts: list[bytes]) -> Machine:
         machine = create_machine(self._factory)
-        restore_state(machine, list(parts))
+        _restore(machine, parts)
         return machine
 
     def _state_difference(self, machine: Machine, count: int) -> str:
         state, expected = _state(machine), self.states[count]
-        if not state.differs_from(expected):
+        found, wanted, position = state.attributes, expected.attributes, self.position(count)
+        if found is None or wanted is None:
+            if state.digest == expected.digest:
+                return ""
+            return f"the digest {position} is {_contrast(state.digest, expected.digest)}"
+        # Attributes may hold caches, and equal states may be encoded differently.
+        if (
+            b"".join(state.parts) == b"".join(expected.parts)
+            and found.databases == wanted.databases
+        ):
             return ""
-        subject = "digest" if state.has_digest else "state"
-        return f"the {subject} {self.position(count)} is {_contrast(state.value, expected.value)}"
+        if found.value != wanted.value:
+            contrast = _contrast(found.value, wanted.value)
+            return f"the state {position} is {contrast} (if these are equal, {_DIGEST_ADVICE})"
+        if found.unreadable:
+            cause = f"cannot compare objects of type {', '.join(sorted(found.unreadable))}"
+        elif found.of_class != wanted.of_class or self._has_outside_state:
+            cause = "cannot compare state outside the machine's attributes"
+        else:
+            return ""
+        return (
+            f"the snapshot {position} is {_contrast(state.parts, expected.parts)}, and the check"
+            f" {cause} (if the states are equal, {_DIGEST_ADVICE})"
+        )
+
+    @cached_property
+    def _attributes_change(self) -> bool:
+        copies = [(each.value, each.of_class) for *_, each in self.states if each is not None]
+        return any(each != copies[0] for each in copies)
+
+    @cached_property
+    def _has_outside_state(self) -> bool:
+        """True if the snapshot reads state that is no attribute, such as a global or a file."""
+        if not self._attributes_change:
+            return len({b"".join(state.parts) for state in self.states}) > 1
+        # Twice, because a timestamp in the snapshot, as in gzip's, may have advanced.
+        return self._is_state_shared() and self._is_state_shared()
+
+    def _is_state_shared(self) -> bool:
+        idle, other = create_machine(self._factory), create_machine(self._factory)
+        try:
+            before, again = list(state_of(idle)), list(state_of(idle))
+            for index, command in enumerate(self._commands, 1):
+                apply_command(other, command, index)
+            return before == again != list(state_of(idle))
+        except MachineNotSaved:  # the factory has closed or deleted what they share
+            return True
 
     def _name(self, count: int) -> str:
         return f"commands[{count - 1}] ({reprlib.repr(self._commands[count - 1])})"
@@ -116,35 +222,21 @@ class _Run:
 
 def _outcome(machine: Machine, command: bytes, index: int) -> object:
     result, error, _ = apply_command(machine, command, index)
-    return _comparable(result) if error is None else (type(error).__name__, _comparable(error.args))
+    if error is None:
+        return PlainData(result).value
+    return type(error).__name__, PlainData(error.args).value
 
 
 def _state(machine: Machine) -> _State:
-    digest = getattr(machine, "digest", lambda: None)()
-    value = _comparable(machine) if digest is None else digest
-    return _State(list(state_of(machine)), value, digest is not None)
+    method = getattr(machine, "digest", None)
+    digest = PlainData(method()).value if callable(method) else None
+    attributes = PlainData(machine, with_class=True) if digest is None else None
+    return _State(list(state_of(machine)), digest, attributes)
 
 
-def _comparable(value: object, parents: tuple[int, ...] = ()) -> object:
-    """Copy a value into plain data; an object that is compared by identity becomes a dictionary."""
-    if id(value) in parents or isinstance(value, type | FunctionType | ModuleType):
-        return ...
-    parents += (id(value),)
-    if isinstance(value, Mapping):
-        return {key: _comparable(item, parents) for key, item in value.items()}
-    if isinstance(value, list | tuple | deque):
-        return [_comparable(item, parents) for item in value]
-    if isinstance(value, Set):
-        return set(value)
-    if value is None or isinstance(value, int | str | bytes):
-        return value
-    if value != value:
-        return "NaN"
-    with suppress(TypeError):  # an opaque object, such as a lock or a connection
-        if hasattr(value, "__dict__") or type(value).__eq__ is object.__eq__:
-            return _comparable(object.__getstate__(value), parents)  # includes `__slots__`
-        return deepcopy(value)
-    return ...
+def _restore(machine: Machine, parts: list[bytes]) -> None:
+    """Pass the parts as a member does, which stores no empty ones."""
+    restore_state(machine, [part for part in parts if part] or [b""])
 
 
 def _contrast(found: object, expected: object) -> str:

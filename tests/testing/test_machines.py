@@ -1,10 +1,19 @@
 """`check_state_machine` finds the mistakes that would make members differ, and no others."""
 
+import array
+import copy
+import gzip
+import hashlib
+import io
 import itertools
 import json
+import logging
 import pickle
 import sqlite3
 import threading
+from dataclasses import dataclass
+from decimal import Decimal
+from pathlib import Path
 
 import pytest
 
@@ -128,3 +137,258 @@ def test_machine_that_keeps_its_state_in_a_file_is_reported():
     with pytest.raises(AssertionError, match="must start with its own state"):
         check_state_machine(Persistent, COMMANDS)
     database.close()
+
+
+class Kept:
+    """Keeps the bytes of its commands wherever `get` and `put` do, and counts the commands."""
+
+    def __init__(self):
+        self.count = 0
+        self.put(b"")
+
+    def apply(self, command, index):
+        self.count += 1
+        self.put(self.get() + command)
+
+    def snapshot(self):
+        return b"%d:%b" % (self.count, self.get())
+
+    def restore(self, parts):
+        count, _, data = b"".join(parts).partition(b":")
+        self.count = int(count)
+        self.put(data)
+
+
+class Vector:
+    """Compares as numpy's arrays do."""
+
+    __hash__ = None
+
+    def __init__(self, data):
+        self.data = data
+
+    def __eq__(self, other):
+        return self
+
+    __ne__ = __eq__
+
+    def __bool__(self):
+        raise ValueError("the truth value is ambiguous")
+
+
+@dataclass(slots=True)
+class Slotted:
+    data: bytes
+    ratio: float
+
+
+class Opaque:
+    def __init__(self, data):
+        self.read = io.BufferedReader(io.BytesIO(data))
+
+
+def in_attribute(wrap, unwrap):
+    class Machine(Kept):
+        def get(self):
+            return unwrap(self.kept)
+
+        def put(self, data):
+            self.kept = wrap(data)
+
+    return Machine
+
+
+def in_database(data):
+    database = sqlite3.connect(":memory:", factory=Database)
+    database.execute("CREATE TABLE kept AS SELECT ? AS data", [data])
+    return database
+
+
+class Database(sqlite3.Connection):
+    def __del__(self):
+        self.close()
+
+
+class InClassVariable(Kept):
+    def get(self):
+        return InClassVariable.kept
+
+    def put(self, data):
+        InClassVariable.kept = data
+
+
+class InOtherClass(Kept):
+    def get(self):
+        return Entry.kept
+
+    def put(self, data):
+        Entry.kept = data
+
+
+class InFile(Kept):
+    def get(self):
+        return Path("state").read_bytes()
+
+    def put(self, data):
+        Path("state").write_bytes(data)
+
+
+def in_closure():
+    kept = b""
+
+    class Machine(Kept):
+        def get(self):
+            return kept
+
+        def put(self, data):
+            nonlocal kept
+            kept = data
+
+    return Machine()
+
+
+PLACES = {
+    "sqlite": in_attribute(in_database, lambda db: db.execute("SELECT * FROM kept").fetchone()[0]),
+    "array": in_attribute(lambda data: array.array("B", data), bytes),
+    "vector": in_attribute(Vector, lambda kept: kept.data),
+    "slots and NaN": in_attribute(lambda data: Slotted(data, float("nan")), lambda kept: kept.data),
+    "key without __eq__": in_attribute(lambda data: {Entry(data): 1}, lambda kept: [*kept][0].name),
+    "set without __eq__": in_attribute(lambda data: {Entry(data)}, lambda kept: [*kept][0].name),
+    "stream": in_attribute(io.BytesIO, lambda kept: kept.getvalue()),
+    "opaque": in_attribute(Opaque, lambda kept: kept.read.peek()),
+    "function": in_attribute(lambda data: lambda: data, lambda kept: kept()),
+    "class variable": InClassVariable,
+    "other class": InOtherClass,
+    "file": InFile,
+    "closure": in_closure,
+}
+
+
+def changed(factory, **methods):
+    def create():
+        machine = factory()
+        machine.__class__ = type("Changed", (type(machine),), methods)
+        return machine
+
+    return create
+
+
+def restore_only_the_count(self, parts):
+    self.count = int(b"".join(parts).partition(b":")[0])
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("place", PLACES)
+def test_state_is_compared_wherever_it_is_kept(place, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    factory, commands = PLACES[place], COMMANDS[:3]
+    check_state_machine(factory, commands)
+    for mistake in (
+        {"restore": lambda *_: None},
+        {"restore": restore_only_the_count},
+        {"restore": lambda *_: None, "snapshot": lambda _: b""},
+    ):
+        with pytest.raises(AssertionError, match=r"add a method digest\(\)"):
+            check_state_machine(changed(factory, **mistake), commands)
+
+
+def test_database_that_the_snapshot_omits_is_reported():
+    methods = {"snapshot": lambda self: b"%d" % self.count, "restore": restore_only_the_count}
+    with pytest.raises(AssertionError, match=r"the state before .*INSERT INTO"):
+        check_state_machine(changed(PLACES["sqlite"], **methods), COMMANDS)
+
+
+class Stamped(Adder):
+    """No two of its snapshots are equal."""
+
+    def __init__(self, extra=None):
+        super().__init__()
+        self.extra = extra
+
+    def snapshot(self):
+        return gzip.compress(b"".join(super().snapshot()), mtime=next(draws))
+
+    def restore(self, parts):
+        super().restore([gzip.decompress(b"".join(parts))])
+
+
+def test_equal_attributes_excuse_different_snapshots():
+    extra = [logging.getLogger(), threading.RLock(), Decimal("NaN"), Path(), len, Vector(b"")]
+    check_state_machine(lambda: Stamped([*extra, float("nan")]), COMMANDS)
+
+
+def test_unreadable_attribute_needs_a_digest_if_the_snapshots_differ():
+    def factory():
+        return Stamped(hashlib.sha256())
+
+    with pytest.raises(AssertionError, match=r"cannot compare objects of type .* digest\(\)"):
+        check_state_machine(factory, COMMANDS)
+    check_state_machine(changed(factory, digest=lambda self: repr(self.added)), COMMANDS)
+
+
+def test_machine_without_state_passes():
+    check_state_machine(changed(Adder, apply=lambda _, command, index: command), COMMANDS)
+
+
+class Lists:
+    kvraft_snapshot_is_copy = True
+
+    def __init__(self):
+        self.lists, self.lock = {"a": [], "b": [], "c": []}, threading.Lock()
+
+    def apply(self, command, index):
+        with self.lock:
+            self.lists["c"].append(index)
+
+    def restore(self, parts):
+        self.lists = dict(map(json.loads, b"".join(parts).splitlines()))
+
+
+def lines(items):
+    return (json.dumps(item).encode() + b"\n" for item in items)
+
+
+def deep_copy(self):
+    yield from lines(copy.deepcopy(self.lists).items())
+
+
+def shallow_copy(self):
+    return lines(self.lists.copy().items())
+
+
+def late_copy(self):
+    yield b""
+    yield from deep_copy(self)
+
+
+def locked_copy(self):
+    with self.lock:
+        yield from deep_copy(self)
+
+
+@pytest.mark.ci
+def test_declared_copy_passes():
+    check_state_machine(changed(Lists, snapshot=deep_copy), COMMANDS)
+    check_state_machine(changed(Stamped, kvraft_snapshot_is_copy=True), COMMANDS)
+
+
+@pytest.mark.parametrize("snapshot", [shallow_copy, late_copy, locked_copy])
+def test_false_declaration_of_a_copy_is_reported(snapshot):
+    check_state_machine(changed(Lists, snapshot=snapshot, kvraft_snapshot_is_copy=False), COMMANDS)
+    with pytest.raises(AssertionError, match=r"a command after each part, .*snapshot_is_copy"):
+        check_state_machine(changed(Lists, snapshot=snapshot), COMMANDS)
+
+
+def test_copy_that_restore_changes_is_reported():
+    def apply(self, command, index):
+        self.added = [*self.added, index]
+
+    def restore(self, parts):
+        self.added[:] = map(int, b"".join(parts).split())
+
+    def snapshot(self):
+        return (b"%d " % number for number in self.added)
+
+    methods = {"apply": apply, "restore": restore, "snapshot": snapshot}
+    with pytest.raises(AssertionError, match=r"a restore\(\) after the first part"):
+        check_state_machine(changed(Adder, kvraft_snapshot_is_copy=True, **methods), COMMANDS)
