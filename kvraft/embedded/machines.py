@@ -67,6 +67,7 @@ def _validate_methods(owner: object) -> None:
 async def timeout_excluding(wait: MachineWait, timeout_s: float) -> AsyncIterator[None]:
     """Like `asyncio.timeout`, but the member's wait for a snapshot of its machine is excluded."""
     loop = asyncio.get_running_loop()
+    timer: asyncio.TimerHandle
 
     def expire(seen_ns: int) -> None:
         nonlocal timer

@@ -11,11 +11,13 @@ from collections.abc import Iterable, Mapping, Set, ValuesView
 from contextlib import suppress
 from logging import Logger
 from numbers import Number
+from re import Pattern
+from struct import Struct
 from types import FunctionType, MethodType, ModuleType
 from typing import Any, Final
 
 LOCK_TYPE: Final = type(threading.Lock())
-_STATELESS: Final = (ModuleType, Logger, LOCK_TYPE, type(threading.RLock()))
+_STATELESS: Final = (ModuleType, Logger, Pattern, Struct, LOCK_TYPE, type(threading.RLock()))
 _SCALARS: Final = (type(None), int, str, bytes)
 _CONTAINERS: Final = (Mapping, Set, ValuesView, list, tuple, deque)
 

@@ -9,6 +9,7 @@ import itertools
 import json
 import logging
 import pickle
+import re
 import sqlite3
 import threading
 from dataclasses import dataclass
@@ -314,7 +315,7 @@ class Stamped(Adder):
 
 def test_equal_attributes_excuse_different_snapshots():
     extra = [logging.getLogger(), threading.RLock(), Decimal("NaN"), Path(), len, Vector(b"")]
-    check_state_machine(lambda: Stamped([*extra, float("nan")]), COMMANDS)
+    check_state_machine(lambda: Stamped([*extra, float("nan"), re.compile("a")]), COMMANDS)
 
 
 def test_unreadable_attribute_needs_a_digest_if_the_snapshots_differ():
