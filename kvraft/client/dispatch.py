@@ -181,7 +181,7 @@ class Dispatcher:
                 lane.leave(served=False)
                 call.record_failure(url, _STALLED)
                 return None
-        response, limit_s, began_s = None, 0.0, self._now_s()
+        response, limit_s, began_s, blocked_s = None, 0.0, self._now_s(), lane.blocked_s
         try:
             limit_s = self._budget_s(call, untried, request.changes)
             response = await self._attempt(url, call, limit_s)
@@ -191,12 +191,16 @@ class Dispatcher:
             raise
         finally:
             self._leave(lane, response is not None, began_s, limit_s)
+        call.deadline_s += lane.blocked_s - blocked_s  # the calls behind this one were starting
         return response
 
     async def _wait_for_turn(self, lane: Lane, call: _Call, stall_s: float) -> bool:
         """As `Lane.enter`. The call's timeout restarts with each response that the client gets."""
+        blocked_s = lane.blocked_s
         entered = await lane.enter(stall_s)
-        call.deadline_s = max(call.deadline_s, self._served_s + self._timeouts.timeout_s)
+        call.deadline_s = max(
+            call.deadline_s + lane.blocked_s - blocked_s, self._served_s + self._timeouts.timeout_s
+        )
         return entered
 
     def _leave(self, lane: Lane, served: bool, began_s: float, limit_s: float) -> None:
@@ -204,11 +208,7 @@ class Dispatcher:
         now_s = self._now_s()
         if served:
             self._served_s = now_s
-        if not served or now_s - began_s > limit_s / 4:
-            lane.narrow()
-        elif lane.has_waiters and self.http.can_dial:
-            lane.widen()
-        lane.leave(served)
+        lane.leave(served, is_fast=served and now_s - began_s < limit_s / 4)
 
     # --- hedging ------------------------------------------------------------------------
 

@@ -15,7 +15,7 @@ from typing import Final, TypeVar
 from urllib.parse import quote
 
 from kvraft.client.codec import REDIRECTS, has_password, is_downgrade
-from kvraft.client.lanes import MIN_WIDTH, Lane
+from kvraft.client.lanes import Lane
 from kvraft.client.requests import Request
 from kvraft.client.responses import ApiResponse
 from kvraft.lib import system
@@ -40,6 +40,7 @@ from kvraft.lib.net.tls import (
 )
 
 MAX_REDIRECTS: Final = 5  # of one request; a proxy or standby needs one
+MAX_DIALS: Final = 8  # per endpoint; handshakes share a core, and must meet the connect timeout
 MAX_ORIGINS: Final = 64  # servers whose Host header is cached; a cluster has a few
 LOOKUP_TIMEOUT_S: Final = 10  # for new names, before a call's timeout starts: one dead name server
 
@@ -86,12 +87,8 @@ class Http:
             tls if callable(tls) else lambda: tls or default_context(),
             dial_timeout_ms=max(1, round(connect_timeout_s * 1000)),
             dial=dial,
+            max_dials=MAX_DIALS,
         )
-
-    @property
-    def can_dial(self) -> bool:
-        """Whether so few connections are being opened that another one would not delay them."""
-        return self._pool.dials < MIN_WIDTH
 
     async def close(self) -> None:
         """Close all connections; requests in flight fail, and so do those that are queued."""
@@ -145,7 +142,7 @@ class Http:
             if not await lane.enter(left_s):
                 raise ConnectError("no connection in time")
             deadline_s = self._now_s() + left_s
-            return await self._pool.open(origin, message, left_s, on_dialed=lane.leave)
+            return await self._pool.open(origin, message, left_s, on_sent=lane.leave)
 
         return await self._send_with_redirects(endpoint, request, begin)
 

@@ -12,6 +12,7 @@ from kvraft import Client
 from kvraft.client.claim import Claim
 from kvraft.client.dispatch import hedging
 from kvraft.client.errors import DidNotHappen, OutcomeUnknown, ReadFailed
+from kvraft.client.http import MAX_DIALS
 from kvraft.client.lanes import MAX_WIDTH, MIN_WIDTH, Lane
 from kvraft.client.lease import Lease
 from kvraft.client.refresher import Refresher
@@ -25,7 +26,7 @@ A, B, C = URLS = ["http://a:1", "http://b:1", "http://c:1"]
 
 
 class Member:
-    """`hangs` is "process", or "disk": then it forwards writes, and serves only local reads."""
+    """`hangs` is "process", "handshake" or "disk"; the last forwards writes, and serves reads."""
 
     def __init__(self) -> None:
         self.hangs = ""
@@ -59,13 +60,14 @@ class MemberConnection(asyncio.Protocol):
 
 
 class FakeClient(Client):
-    """Its members share one core for their handshakes, each of which takes 20 ms."""
+    """Its members share one core for their handshakes."""
 
     def __init__(self, urls=URLS, **settings) -> None:
         super().__init__(urls, rng=InOrder(), **settings)
         self.at = {url: Member() for url in urls}
         self.versions: dict[str, int] = {}
         self._indices = itertools.count(2)
+        self.handshake_s = 0.02
         self._core = asyncio.Lock()
 
     def _custom_dialer(self):
@@ -73,8 +75,11 @@ class FakeClient(Client):
 
     async def _dial(self, url, factory):
         self.at[url].dials += 1
-        async with asyncio.timeout(1), self._core:
-            await asyncio.sleep(0.02)
+        async with asyncio.timeout(1):
+            if self.at[url].hangs == "handshake":
+                await asyncio.Event().wait()
+            async with self._core:
+                await asyncio.sleep(self.handshake_s)
         connection = factory()
         server = MemberConnection(self, self.at[url])
         connect_protocols(asyncio.get_running_loop(), connection, server)
@@ -148,7 +153,7 @@ def test_queued_calls_fail_in_time_and_unsent_if_nothing_responds(urls) -> None:
             member.hangs = "process"
         began_s = now()
         kinds = failures(await client.writes(60))
-        assert now() - began_s == pytest.approx(5)
+        assert now() - began_s == pytest.approx(5, abs=0.1)
         sent = sum(len(member.seen) for member in client.at.values())
         assert sent == MIN_WIDTH * len(urls)
         assert (kinds.count(OutcomeUnknown), kinds.count(DidNotHappen)) == (sent, 60 - sent)
@@ -160,6 +165,36 @@ def test_queued_calls_leave_a_hung_member() -> None:
     async def scenario(client) -> None:
         client.at[A].hangs = "process"
         assert failures(await client.writes(60)) == [OutcomeUnknown] * MIN_WIDTH
+
+    run(scenario)
+
+
+def test_calls_survive_the_time_that_starting_them_takes() -> None:
+    async def scenario(client) -> None:
+        async def slow_start(number):
+            asyncio.get_running_loop().now_s += 0.1
+            return await client.set(f"/{number}", "v")
+
+        assert len(await asyncio.gather(*map(slow_start, range(80)))) == 80
+
+    run(scenario)
+
+
+def test_handshakes_are_limited_and_calls_take_the_first_free_connection() -> None:
+    async def scenario(client) -> None:
+        client.handshake_s = 0.12  # nine at once would time out
+        assert not failures(await client.writes(40))
+        assert client.at[A].count("PUT") == 40
+
+    run(scenario)
+
+
+def test_calls_that_wait_for_a_dial_fail_over_with_it() -> None:
+    async def scenario(client) -> None:
+        client.at[A].hangs = "handshake"
+        began_s = now()
+        assert not failures(await client.writes(MIN_WIDTH))
+        assert (client.at[A].dials, now() - began_s < 1.5) == (MAX_DIALS, True)
 
     run(scenario)
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import ssl
+from collections import Counter
 from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, Final, TypeVar
@@ -53,11 +54,13 @@ class Pool:
         read_timeout_ms: int = 0,
         response_timeout_ms: int = 0,
         dial: Dial | None = None,
+        max_dials: int = 0,
     ) -> None:
         """A timeout of 0 means none. `context` returns the TLS context for each https connection.
 
         `response_timeout_ms` applies to all requests except watches. It counts from the end of the
         request, or from the last piece of the response. `dial` replaces connecting over TCP.
+        Beyond `max_dials` to one server, if given, requests wait for a dial or a free connection.
         """
         self._loop = asyncio.get_running_loop()
         self._context = context
@@ -72,12 +75,10 @@ class Pool:
         self.connections: set[Connection] = set()
         self._idle: dict[str, dict[Connection, None]] = {}  # last in, first out
         self._dials: dict[ResponseHandler, asyncio.Task[Connection]] = {}
+        self._max_dials = max_dials
+        self._dial_counts: Counter[str] = Counter()  # by endpoint; only with `max_dials`
+        self._queued: dict[str, dict[ResponseHandler, tuple[bytes, bool, float | None]]] = {}
         self._timer: asyncio.TimerHandle | None = None  # while there are connections
-
-    @property
-    def dials(self) -> int:
-        """The number of connections that are being opened."""
-        return len(self._dials)
 
     async def exchange(
         self,
@@ -113,21 +114,16 @@ class Pool:
         timeout_s: float,
         *,
         safe: bool = True,
-        on_dialed: Callable[[bool], None] | None = None,
+        on_sent: Callable[[bool], None] | None = None,
     ) -> Stream:
         """Send a request, and wait for the headers. Raises ConnectError or ConnectionLost.
 
-        The caller reads the stream and closes it. See `send` for `safe`. `on_dialed` is called
-        once, with whether the request has got a connection.
+        The caller reads the stream and closes it. See `send` for `safe`. `on_sent` is called
+        once: with True when the request is sent, or with False if it never is.
         """
-        stream = Stream(self)
-        self.send(endpoint, stream, request, safe=safe)
-        if on_dialed is not None:
-            if (dial := self._dials.get(stream)) is None:
-                on_dialed(True)
-            else:
-                dial.add_done_callback(lambda _: on_dialed(stream.connection is not None))
+        stream = Stream(self, on_sent)
         try:
+            self.send(endpoint, stream, request, safe=safe)
             async with asyncio.timeout(timeout_s):
                 await stream.headers_received
         except BaseException as error:
@@ -171,6 +167,11 @@ class Pool:
         timeout_s: float | None,
     ) -> None:
         """Send a request on a new connection; see `Connection.send`."""
+        if self._max_dials:
+            if self._dial_counts[endpoint] >= self._max_dials:
+                self._queued.setdefault(endpoint, {})[handler] = request, head_only, timeout_s
+                return
+            self._dial_counts[endpoint] += 1
         dial = self._connect(endpoint, partial(Connection, self, endpoint, self._loop))
         self._dials[handler] = task = self._loop.create_task(dial)
         task.add_done_callback(
@@ -183,6 +184,9 @@ class Pool:
             handler.connection.abort()
         elif (task := self._dials.pop(handler, None)) is not None:
             task.cancel()
+        else:
+            for queued in self._queued.values():
+                queued.pop(handler, None)
 
     async def close(self) -> None:
         """Close all connections."""
@@ -190,6 +194,7 @@ class Pool:
             self._timer.cancel()
         dials = list(self._dials.values())
         self._dials.clear()
+        self._queued.clear()
         for task in dials:
             task.cancel()
         if dials:
@@ -202,6 +207,11 @@ class Pool:
 
     def keep_idle(self, connection: Connection) -> None:
         """Keep a connection for the next request."""
+        queued = self._queued.get(connection.endpoint)
+        if queued and not connection.has_input():
+            handler = next(iter(queued))
+            connection.send(handler, *queued.pop(handler))
+            return
         idle = self._idle.get(connection.endpoint)
         if idle is None:
             idle = self._idle[connection.endpoint] = {}
@@ -256,6 +266,8 @@ class Pool:
         still_wanted = self._dials.get(handler) is task
         if still_wanted:
             del self._dials[handler]
+        if self._max_dials:
+            self._dial_next(endpoint, None if task.cancelled() else task.exception())
         if task.cancelled():
             return
         error = task.exception()
@@ -263,15 +275,23 @@ class Pool:
             if error is None:
                 task.result().abort()
         elif error is not None:
-            failure = ConnectError(_describe_dial_error(error, server_address(endpoint)))
-            failure.__cause__ = error
-            handler.on_error(failure)
+            handler.on_error(_dial_error(error, endpoint))
         elif task.result() in self.connections:
             if self._timer is None:
                 self._timer = self._loop.call_later(POOL_SWEEP_S, self._sweep)
             task.result().send(handler, request, head_only, timeout_s)
         else:  # the server closed it at once, perhaps because it rejects our certificate
             handler.on_error(ConnectError(task.result().loss_reason))
+
+    def _dial_next(self, endpoint: str, error: BaseException | None) -> None:
+        """A dial has ended. If it failed, so do the queued requests: they can go elsewhere."""
+        self._dial_counts[endpoint] -= 1
+        if error is not None:
+            for handler in self._queued.pop(endpoint, {}):
+                handler.on_error(_dial_error(error, endpoint))
+        elif queued := self._queued.get(endpoint):
+            handler = next(iter(queued))
+            self.dial(endpoint, handler, *queued.pop(handler))
 
     def _sweep(self) -> None:
         self._timer = None
@@ -356,8 +376,9 @@ class Stream:
     A slow reader makes the server wait. The reader must call `close`.
     """
 
-    def __init__(self, pool: Pool) -> None:
-        self.connection: Connection | None = None
+    def __init__(self, pool: Pool, on_sent: Callable[[bool], None] | None = None) -> None:
+        self._connection: Connection | None = None
+        self._on_sent = on_sent
         self.status = 0
         self.headers = Headers(b"")
         self.headers_received: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -366,6 +387,20 @@ class Stream:
         self._ended = False
         self._error: ConnectError | ConnectionLost | None = None
         self._readable = asyncio.Event()
+
+    @property
+    def connection(self) -> Connection | None:
+        return self._connection
+
+    @connection.setter
+    def connection(self, connection: Connection | None) -> None:
+        self._connection = connection
+        self._report_sent(True)
+
+    def _report_sent(self, sent: bool) -> None:
+        on_sent, self._on_sent = self._on_sent, None
+        if on_sent is not None:
+            on_sent(sent)
 
     @property
     def is_idle(self) -> bool:
@@ -389,6 +424,7 @@ class Stream:
         return data
 
     def close(self) -> None:
+        self._report_sent(False)
         if not self._ended:
             self._ended = True
             self._pool.cancel(self)
@@ -424,6 +460,12 @@ class Stream:
 def _timeout_error(handler: ResponseHandler) -> ConnectError | ReadTimeout:
     """Return the error for a request that timed out, while connecting or while reading."""
     return ConnectError("timeout") if handler.connection is None else ReadTimeout("timeout")
+
+
+def _dial_error(cause: BaseException, endpoint: str) -> ConnectError:
+    error = ConnectError(_describe_dial_error(cause, server_address(endpoint)))
+    error.__cause__ = cause
+    return error
 
 
 def _describe_dial_error(error: BaseException, address: ServerAddress) -> str:
