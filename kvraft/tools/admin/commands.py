@@ -41,6 +41,7 @@ from kvraft.tools.admin.undo_commands import log, restore_keys
 
 if TYPE_CHECKING:
     from kvraft.core.mvcc.store import MvccStore
+    from kvraft.tools.admin.etcd_import import Imported
 
 MAX_REVISION_BUMP: Final = 10**15  # revisions have 63 bits: room for thousands of restores
 _VERIFY_HELP: Final = """\
@@ -464,13 +465,7 @@ def _restore(
         remarks.append(f"nothing was replaced, because {paths.data} had no member")
     if files.exists(f"{paths.data}/proxy"):
         remarks.append(f"remove {paths.data}/proxy, or the member will refuse to start")
-    if etcd is not None:
-        remarks += [f"skipped the corrupt snapshot {problem}" for problem in etcd.problems]
-        remarks += etcd.notes
-    for remark in remarks + notes:
-        print_error(f"note: {remark}")
-    if etcd is not None and etcd.gap:
-        print_error(f"WARNING: {etcd.gap}")
+    _print_remarks(remarks + notes, etcd)
     member, cluster = (format_id(number) for number in restored.identity)
     print_line(f"restored {flags.data_dir}: member {member} of the new cluster {cluster}")
     _print_table(
@@ -487,6 +482,16 @@ def _restore(
     )
     _print_next_steps(flags, settings, configured, verified, previous)
     return 0
+
+
+def _print_remarks(remarks: list[str], etcd: Imported | None) -> None:
+    if etcd is not None:
+        remarks += [f"skipped the corrupt snapshot {problem}" for problem in etcd.problems]
+        remarks += etcd.notes
+    for remark in remarks:
+        print_error(f"note: {remark}")
+    if etcd is not None and etcd.gap:
+        print_error(f"WARNING: {etcd.gap}")
 
 
 def _print_next_steps(
