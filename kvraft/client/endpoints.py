@@ -27,6 +27,7 @@ raises ReadFailed, and a change that no server accepted raises DidNotHappen.
 **A change whose outcome is unknown is never retried, compare-and-swap included.** If the first
 attempt succeeded, the retry would raise CompareFailed, and the caller would conclude that another
 client changed the key. Only the application can find out: read with `quorum=True`, and compare.
+The recipes exempt their own refreshes and releases; see `dispatch.hedging`.
 """
 
 from __future__ import annotations
