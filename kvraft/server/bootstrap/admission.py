@@ -35,7 +35,7 @@ from kvraft.errors import KvraftError
 from kvraft.lib.files import PosixFiles, disk_errors
 from kvraft.lib.net import tls
 from kvraft.lib.net.urls import parse_address
-from kvraft.lib.program.logs import logger
+from kvraft.lib.program.logs import DedupLogger, logger
 from kvraft.server.api.v2_gate import RESERVATION_PREFIX
 from kvraft.server.bootstrap import limits, running_cluster
 from kvraft.server.bootstrap.running_cluster import JoinedCluster, JoinError, RemoteCluster
@@ -65,12 +65,15 @@ async def admit(settings: ServerSettings, context: ContextSource) -> JoinedClust
     `--initial-cluster` without a time limit, like `rendezvous.meet`.
     """
     why = "no response"
+    advice = DedupLogger(_log)
     try:
         async with asyncio.timeout(None if settings.initial_cluster else ADMISSION_TIMEOUT_S):
             while isinstance(outcome := await try_admit(settings, context), str):
                 if outcome != why:
                     why = outcome
                     _log.info("waiting to be added to the cluster: %s", why)
+                if settings.initial_cluster:
+                    advice.update(running_cluster.NO_DATA_ADVICE)
                 await asyncio.sleep(limits.ADMISSION_PAUSE_S)
             return outcome
     except TimeoutError:
@@ -152,7 +155,10 @@ def _join_error(settings: ServerSettings, cause: object) -> JoinError:
     if isinstance(cause, Unauthorized) and settings.join_password_file:
         cause = f"{cause}: the password is wrong, or the user does not have the root role"
     elif isinstance(cause, Unauthorized):
-        cause = f"{cause}: pass the root password with --join-password-file FILE"
+        cause = (
+            f"{cause}: pass the root password with --join-password-file FILE; or register this "
+            "member with kvraftctl member add, and start it without --join (kvraft init --replace)"
+        )
     return JoinError(f"--join {','.join(settings.join)}: {cause}")
 
 

@@ -424,6 +424,8 @@ async def _join(
         running_cluster.log_removal()
         raise StartRefused(code=0) from error
     except running_cluster.JoinError as error:
+        if not settings.join:
+            _log.warning(running_cluster.NO_DATA_ADVICE)
         raise start_refused(str(error)) from error
     storage = _create_storage(files, settings, joined.identity, [], NO_STATE)
     recovered = Recovered(joined.identity, NO_STATE, None, [], [])

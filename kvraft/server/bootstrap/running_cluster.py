@@ -53,6 +53,11 @@ _log = logger("etcdserver")
 OLDEST_VERSION = "2.2.0"
 """The oldest cluster version that this version can join."""
 
+NO_DATA_ADVICE: Final = (
+    "this member has no data, and can only join a running cluster that has a quorum and accepts it"
+    " (kvraftctl member add). Start the other members. If a majority has lost its data, run kvraft"
+    " force-new-cluster on a member that has data; if all have, run kvraft restore"
+)
 _ETCD_CLUSTER: Final = (
     "kvraft cannot be added to a cluster of etcd members; stop all of them, and move the data with "
     "`kvraft restore`"
@@ -214,24 +219,23 @@ def _match_own_member(
     remote: RemoteCluster,
     resolve: Callable[[str], str],
 ) -> MemberInfo:
-    """Return this member's record. Raises JoinError unless all URLs match the flags."""
+    """Return this member's record. Raises JoinError unless the flags list all members' URLs.
 
-    def rejection(why: str) -> JoinError:
-        return JoinError(f"error validating peerURLs {_format_go_syntax(remote)}: {why}")
-
-    if len(initial_cluster) != len(remote.members):
-        raise rejection("member count is unequal")
-    own: MemberInfo | None = None
+    The flags may list further members: a cluster regrows one member at a time after a quorum loss.
+    """
+    matches: dict[str, MemberInfo] = {}
     left = list(remote.members)
     for name, urls in initial_cluster.items():
-        found = next((one for one in left if same_urls(urls, one.peer_urls, resolve)), None)
-        if found is None:
-            raise rejection("unmatched member while checking PeerURLs")
-        left.remove(found)
-        if name == own_name:
-            own = found
-    assert own is not None, "the local name was validated earlier"
-    return own
+        if found := next((one for one in left if same_urls(urls, one.peer_urls, resolve)), None):
+            left.remove(found)
+            matches[name] = found
+    if own_name in matches and not left:
+        return matches[own_name]
+    why = "unmatched member while checking PeerURLs"
+    further = len(initial_cluster) - len(remote.members)
+    if further < 0 or (further and own_name not in matches):
+        why = "member count is unequal"
+    raise JoinError(f"error validating peerURLs {_format_go_syntax(remote)}: {why}")
 
 
 def _format_go_syntax(remote: RemoteCluster) -> str:

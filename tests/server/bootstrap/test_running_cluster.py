@@ -88,6 +88,15 @@ async def test_joining_member_gets_its_id_from_its_peers(peer):
     assert [member.id for member in joined.members] == [5, 7, 2**63]
 
 
+async def test_a_cluster_that_regrows_may_lack_members_of_the_flags(peer):
+    (down,) = free_ports(1)
+    cluster = {**flags(peer.url), "lost": (f"http://127.0.0.1:{down}",)}
+    assert (await running_cluster.join(cluster, "own", None)).identity == (2**63, CLUSTER)
+    peer.members.append({"id": 7, "peerURLs": ["http://127.0.0.1:2"]})
+    with pytest.raises(JoinError, match="unmatched member"):
+        await running_cluster.join(cluster, "own", None)
+
+
 @pytest.mark.parametrize(
     ("change", "text"),
     [
