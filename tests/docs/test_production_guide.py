@@ -35,6 +35,7 @@ TIMEOUT_S = 90
 PASSWORD = "typed-at-the-prompt"
 STAND_INS = f"""
 apt() {{ :; }}; journalctl() {{ :; }}; systemctl() {{ :; }}
+ssh() {{ touch "$SITE/$1/reload"; }}  # see `Site.reload`
 runuser() {{ shift 3; "$@"; }}
 install() {{ [[ $2 != -o ]] || set -- "$1" "${{@:6}}"; command install "$@"; }}  # without -o and -g
 rsync() {{ to=${{!#}}; [[ $to = /* ]] || to=$SITE/${{to/:/}}; cp -a "${{@:3:$#-3}}" "$to"; }}
@@ -48,8 +49,10 @@ PACKAGED_DIRECTORIES = ("etc/prometheus", "etc/cron.daily", "var/lib/prometheus/
 class Machine(Member):
     """A machine whose member is configured only by its settings file."""
 
-    def __init__(self, site, number, ports):
+    def __init__(self, site, number, ports, real):
         super().__init__(KVRAFT, f"infra{number - 1}", site, ports, f"127.0.10.{number}")
+        self.real = real
+        self.loaded = {}
         self.address = f"10.0.0.{number}"
         self.root = site / self.host
         self.settings = self.root / "etc/kvraft/kvraft.env"
@@ -69,11 +72,27 @@ class Machine(Member):
         elif action == "stop" and self.running:
             self.terminate()
         elif action in ("enable", "start"):
-            text = self.settings.read_text()
+            text = self.real(self.settings.read_text(), self.root)
+            self.settings.write_text(text)
             self.environment = dict(re.findall(r"^(ETCD_\w+)=(.*)", text, re.MULTILINE))
             self.environment["ETCD_DATA_DIR"] = str(self.root / "var/lib/kvraft")
             self.environment["ETCD_ELECTION_TIMEOUT"] = "3000"  # no elections on a busy machine
+            self.loaded = self.tls_files()
             self.start()
+
+    def tls_files(self):
+        paths = sorted((self.settings.parent / "tls").iterdir())
+        sides = {"peer": ("peer", "members"), "client": ("server", "clients")}
+        return {
+            side: [path.read_bytes() for path in paths if path.name.startswith(stems)]
+            for side, stems in sides.items()
+        }
+
+    def reload_and_wait(self):
+        offset, before, self.loaded = len(self.log_file.read_text()), self.loaded, self.tls_files()
+        self.systemctl("reload")
+        lines = [f"reloaded the {side} TLS" for side in before if before[side] != self.loaded[side]]
+        wait_until("a reload", lambda: all(x in self.log_file.read_text()[offset:] for x in lines))
 
     def lose(self):
         self.kill()
@@ -86,7 +105,7 @@ class Site:
     def __init__(self, root):
         self.root = root
         self.ports = tuple(free_ports(2))
-        self.machines = [Machine(root, number, self.ports) for number in (1, 2, 3)]
+        self.machines = [Machine(root, number, self.ports, self.real) for number in (1, 2, 3)]
         self.home = root / "root"
         for directory in ("root", *PACKAGED_DIRECTORIES):
             (root / directory).mkdir(parents=True)
@@ -95,6 +114,8 @@ class Site:
         self.shell = Shell(self.home, self.environment)
         self.shell.run(STAND_INS, TIMEOUT_S)
         self.commands = 0
+        self.rounds = 0  # of the load's writes through all members
+        self.application = None  # the TLS files that it has loaded; by default the current ones
 
     def real(self, text, root):
         """Map the page's addresses, and its paths to those below `root`."""
@@ -127,8 +148,6 @@ class Site:
         if program == "apt":
             machine.apt()
         elif program == "systemctl":
-            if action == "enable":
-                machine.settings.write_text(self.real(machine.settings.read_text(), machine.root))
             machine.systemctl(action)
         else:
             script = STAND_INS + self.real(line, machine.root)
@@ -155,6 +174,14 @@ class Site:
         if command.startswith("kvraft init"):
             admin_env = self.home / "cluster/admin.env"
             admin_env.write_text(self.real(admin_env.read_text(), self.root))
+        self.reload()
+
+    def reload(self):
+        """Do the reloads that `ssh` has requested."""
+        for machine in self.machines:
+            if (machine.root / "reload").exists():
+                (machine.root / "reload").unlink()
+                machine.reload_and_wait()
 
     def context(self, client, ca):
         context = ssl.create_default_context(cafile=self.home / "cluster" / ca)
@@ -177,9 +204,12 @@ class Site:
                 return False
         return True
 
-    def write_as_web(self, machine):
-        """Write with a new connection and the application's current files, without a retry."""
-        context = self.context("clients/web/client", "clients/web/ca.pem")
+    def web_context(self):
+        return self.context("clients/web/client", "clients/web/ca.pem")
+
+    def write_as_web(self, machine, context=None):
+        """Write with a new connection, without a retry."""
+        context = context or self.application or self.web_context()
         login = b64encode(f"web:{PASSWORD}".encode()).decode()
         headers = {"Authorization": f"Basic {login}", "Content-Type": FORM}
         address = machine.host, self.ports[0]
@@ -196,6 +226,7 @@ class Site:
         def write_to_all():
             for machine in self.machines:
                 self.write_as_web(machine)
+            self.rounds += 1
 
         def keep_writing():
             while not stop.is_set():
@@ -279,3 +310,64 @@ def test_a_cluster_is_set_up_backed_up_repaired_renewed_and_upgraded(site):
     site.type("unset ETCDCTL_USER ETCDCTL_PASSWORD", [])
     site.type("! kvraftctl get /app/color", ["...requires user authentication...", "..."])
     site.type("! etcdctl get /app/color", ["...", "Error: etcdserver: permission denied"])
+
+
+def read_section(page, title):
+    return (ROOT / "docs" / page).read_text().split(f"\n## {title}\n")[1].split("\n## ")[0]
+
+
+def retire_under_load(site):
+    leaked = site.application = site.web_context()
+    *steps, _ = re.split(r"(?<=\n```\n)", read_section("tls.md", "Replacing a CA or a leaked key"))
+    assert len(steps) == 3
+    with site.load():
+        for step in steps:
+            if step is steps[0]:  # a member's keys too, so that both CAs are replaced
+                site.type("kvraft init cluster --retire infra1 --retire admin", ["..."])
+            site.follow(step)
+            site.application = site.web_context()
+            # Until no write with the older files is in progress.
+            wait_until("two more rounds", lambda n=site.rounds: site.rounds >= n + 2, TIMEOUT_S)
+    leaked.load_verify_locations(site.home / "cluster/ca/clients.pem")
+    for machine in site.machines:
+        assert site.serves_current_certificates(machine)
+        with pytest.raises((ssl.SSLError, ConnectionError)):
+            site.write_as_web(machine, leaked)
+        wait_until("a rejection", lambda one=machine: "client's certificate" in one.log_tail())
+
+
+def lose_two_disks_and_regrow(site):
+    survivor, *lost = site.machines
+    for machine in site.machines:
+        machine.kill()
+    for machine in lost:
+        shutil.rmtree(machine.root / "var/lib/kvraft")
+        machine.systemctl("start")
+    for machine in lost:
+        wait_until("it waits", lambda one=machine: "force-new-cluster" in one.log_tail())
+        assert not (machine.root / "var/lib/kvraft/member").exists()
+        machine.kill()
+    survivor.settings.write_text(site.real(survivor.settings.read_text(), survivor.root))
+    site.follow(read_section("operations/backup.md", "Quorum loss"))
+    site.type("curl -s $tls https://10.0.0.1:2379/health", ['{"health":"true"...}'])
+    regrow = read_section("members.md", "Regrowing after a quorum loss")
+    for voters, machine in enumerate(lost, 2):
+        site.follow(regrow.replace("infra1", machine.name).replace("10.0.0.2", machine.address))
+        metrics = f"curl -s $tls https://{machine.address}:2379/metrics"
+        site.type(f"{metrics} | grep ^kvraft_voters", [f"kvraft_voters {voters}"])
+
+
+@pytest.mark.slow
+def test_a_cluster_gets_a_name_retires_keys_and_regrows(site):
+    site.follow(PRODUCTION.read_text())
+    site.type('tls="--cacert $ETCDCTL_CACERT --cert $ETCDCTL_CERT --key $ETCDCTL_KEY"', [])
+    site.type("etcdctl put /app/color green", ["OK"])
+    site.follow(read_section("commands/kvraft-init.md", "Later runs"))
+    site.follow(read_section("commands/kvraft-init.md", "After the first start"))
+    site.follow(read_section("tls.md", "Load balancers and NAT"))
+    balancer = "--connect-to kv.example.com:443:10.0.0.2:2379 https://kv.example.com"
+    site.type(f"curl -s --noproxy '*' $tls {balancer}/health", ['{"health":"true"...}'])
+    retire_under_load(site)
+    lose_two_disks_and_regrow(site)
+    site.write_as_web(site.machines[2])
+    site.type("etcdctl get /app/color", ["/app/color", "green"])

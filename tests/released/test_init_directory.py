@@ -6,6 +6,7 @@ and must never be made again. Its keys and its password protect nothing.
 
 from __future__ import annotations
 
+import json
 import re
 import subprocess
 import tarfile
@@ -95,6 +96,26 @@ def test_an_added_member_gets_the_stored_cluster_and_options(site: Path) -> None
         assert (found.initial_cluster_token, sorted(found.initial_cluster)) == (token, [*"abcd"])
         assert (found.enable_v3, found.quota_bytes) == (True, 123456789)
     assert [settings_of(site, name).initial_cluster_state for name in "cd"] == ["existing"] * 2
+
+
+def test_the_next_run_migrates_to_format_2_and_prevents_a_second_cluster(site: Path) -> None:
+    before = files_in(site)
+    assert init.main([str(site)]) == 0
+    after = files_in(site)
+    old, new = (json.loads(files["ca/cluster.json"]) for files in (before, after))
+    assert ("format" not in old, new["format"]) == (True, 2)
+    assert [key for key in old if old[key] != new[key]] == ["digests"]
+    assert [len(settings_of(site, name).join) for name in "abc"] == [3, 3, 0]
+    assert [path for path in before if path.endswith(".pem") and before[path] != after[path]] == []
+
+
+def test_the_stored_cas_are_replaced(site: Path) -> None:
+    before = files_in(site)
+    for step in ("--retire=a", "--use-new-ca", "--drop-old-ca"):
+        assert init.main([str(site), step]) == 0
+    after = files_in(site)
+    assert [path for path in before if path.endswith(".pem") and before[path] == after[path]] == []
+    assert after["clients/web/client.key"] == before["clients/web/client.key"]
 
 
 def make_archive() -> None:

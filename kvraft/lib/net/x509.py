@@ -10,6 +10,7 @@ Importing `cryptography` is slow, so servers and clients do not import this modu
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from datetime import datetime
 from ipaddress import ip_address
 from typing import NamedTuple
@@ -25,6 +26,15 @@ class Period(NamedTuple):
     """The validity period of a certificate."""
 
     begin: datetime
+    end: datetime
+
+
+class Summary(NamedTuple):
+    """What a certificate states."""
+
+    subject: str
+    issuer: str
+    hosts: frozenset[str]
     end: datetime
 
 
@@ -57,10 +67,10 @@ class Authority:
 
 
 def new_key() -> bytes:
-    """Return a new private key as PEM."""
+    """Return a new private key as PEM, in PKCS#8, the only format that Java reads."""
     return ec.generate_private_key(ec.SECP256R1()).private_bytes(
         serialization.Encoding.PEM,
-        serialization.PrivateFormat.TraditionalOpenSSL,
+        serialization.PrivateFormat.PKCS8,
         serialization.NoEncryption(),
     )
 
@@ -69,6 +79,19 @@ def ca_certificate(name: str, key: bytes, period: Period) -> bytes:
     """Return the self-signed certificate of a new CA as PEM."""
     loaded = _load_key(key)
     return _sign(_builder(name, loaded, period, is_ca=True), _subject(name), loaded)
+
+
+def summarize(pem: bytes) -> Summary | None:
+    """Decode the first certificate; None if there is no valid one."""
+    with suppress(ValueError):
+        found = x509.load_pem_x509_certificate(pem)
+        hosts: frozenset[str] = frozenset()
+        with suppress(x509.ExtensionNotFound):
+            names = found.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+            hosts = frozenset(str(name.value) for name in names)
+        subject, issuer = found.subject.rfc4514_string(), found.issuer.rfc4514_string()
+        return Summary(subject, issuer, hosts, found.not_valid_after_utc)
+    return None
 
 
 _Key = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey

@@ -11,6 +11,8 @@ from typing import Final
 
 from kvraft.errors import CallerError
 
+FORMAT: Final = 2
+_SINCE_FORMAT_2: Final = ("format", "bootstrapped", "sans", "new_cas", "uses_new_cas")
 # A name is a directory, which may be on a file system that ignores case, and must fit into the 64
 # characters of a certificate's organization.
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,49}")
@@ -34,14 +36,29 @@ class Cluster:
     clients: list[str] = field(default_factory=list)
     digests: dict[str, list[str]] = field(default_factory=dict)
     """The digests of what we wrote to each path. A file with other content was edited."""
+    format: int = FORMAT
+    bootstrapped: bool = False
+    """The operator has confirmed the first start, so no member may bootstrap again."""
+    sans: dict[str, list[str]] = field(default_factory=dict)
+    """Further hosts in the certificates of each member; under "", of all members."""
+    new_cas: list[str] = field(default_factory=list)
+    """The CAs that are being replaced. Their successors are trusted too."""
+    uses_new_cas: bool = False
+    """The successors sign the certificates."""
 
     def encode(self) -> bytes:
         return json.dumps(asdict(self), indent=1).encode() + b"\n"
 
     @classmethod
     def decode(cls, data: bytes) -> Cluster:
-        """Raises ValueError."""
+        """Raises ValueError, or CallerError if the data is from a later release."""
         found, empty = json.loads(data), asdict(cls(""))
+        if isinstance(found, dict) and "format" not in found:  # format 1
+            found = {key: empty[key] for key in _SINCE_FORMAT_2} | found
+        if isinstance(found, dict) and found["format"] != FORMAT:
+            raise CallerError(
+                f"cannot read a directory of format {found['format']}; upgrade kvraft"
+            )
         types = {key: type(value) for key, value in empty.items()}
         if not isinstance(found, dict) or {key: type(found[key]) for key in found} != types:
             raise ValueError("it has unexpected fields")
@@ -65,7 +82,10 @@ class Cluster:
             elif not replace:
                 if self.members[name] == host:
                     continue
-                raise CallerError(f"{name} has the address {self.members[name]}; add --replace")
+                raise CallerError(
+                    f"{name} has the address {self.members[name]}; if the cluster has never "
+                    "started, delete the directory and create it again; otherwise add --replace"
+                )
             self.members[name] = host
             added.append(name)
             if not is_new and name not in self.joining:
@@ -92,6 +112,26 @@ class Cluster:
         """Raises CallerError."""
         if self.members.pop(name, None) is None:
             raise CallerError(f"cannot remove {name}: there is no such member")
+        self.sans.pop(name, None)
+
+    def change_san(self, word: str, *, add: bool) -> list[str]:
+        """Add or drop a [MEMBER=]HOST; return the members that it concerns. Raises CallerError."""
+        name, _, address = word.rpartition("=")
+        if name and name not in self.members:
+            raise CallerError(f"cannot apply {word}: there is no member {name}")
+        host, others = _parse_host(address), self.sans.get(name, [])
+        if add == (host in others):
+            return []
+        self.sans[name] = [*others, host] if add else [one for one in others if one != host]
+        return [name] if name else list(self.members)
+
+    def hosts(self, name: str) -> tuple[str, ...]:
+        """Return the hosts in a member's certificates."""
+        hosts = (self.members[name], *self.sans.get(name, ()), *self.sans.get("", ()))
+        return tuple(dict.fromkeys(hosts))
+
+    def client_directories(self) -> list[str]:
+        return ["admin", "prometheus", *(f"clients/{name}" for name in self.clients)]
 
 
 def _validate_name(name: str, others: Sequence[str]) -> None:

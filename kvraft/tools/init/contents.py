@@ -21,6 +21,11 @@ def member_env(cluster: Cluster, name: str) -> str:
     listen = host if re.fullmatch(r"[\d.]+|.*:.*|localhost", host) else "0.0.0.0"
     peers = ",".join(f"{one}={_url(at, PEER_PORT)}" for one, at in cluster.members.items())
     v3 = "ETCD_ENABLE_V3=true\nETCD_AUTO_COMPACTION_RETENTION=1h\n" if cluster.enable_v3 else ""
+    is_joining = name in cluster.joining
+    # Without --join, a majority that has lost its data would bootstrap a second cluster. A member
+    # that was registered with `member add` omits it, because --join needs root's password.
+    is_alone = cluster.bootstrapped and len(cluster.members) == 1
+    join = "" if is_joining or is_alone else f"ETCD_JOIN={_endpoints(cluster)}\n"
     return f"""\
 # Settings of kvraft.service, from kvraft init. Each variable stands for a flag of kvraft --help.
 ETCD_NAME={name}
@@ -30,8 +35,8 @@ ETCD_LISTEN_PEER_URLS={_url(listen, PEER_PORT)}
 ETCD_INITIAL_ADVERTISE_PEER_URLS={_url(host, PEER_PORT)}
 ETCD_INITIAL_CLUSTER={peers}
 ETCD_INITIAL_CLUSTER_TOKEN={cluster.token}
-ETCD_INITIAL_CLUSTER_STATE={"existing" if name in cluster.joining else "new"}
-
+ETCD_INITIAL_CLUSTER_STATE={"existing" if is_joining or cluster.bootstrapped else "new"}
+{join}
 ETCD_CERT_FILE={_TLS}/server.pem
 ETCD_KEY_FILE={_TLS}/server.key
 ETCD_TRUSTED_CA_FILE={_TLS}/clients-ca.pem
@@ -47,10 +52,9 @@ ETCD_QUOTA_BACKEND_BYTES={cluster.quota_bytes}
 
 def admin_env(cluster: Cluster, directory: str) -> str:
     """Return the shell script that connects the command-line tools; `directory` is absolute."""
-    endpoints = ",".join(_url(host, CLIENT_PORT) for host in cluster.members.values())
     return f"""\
 # Connects kvraftctl, kvraft backup and etcdctl as root. Load it with the shell's "." command.
-export ETCDCTL_ENDPOINTS={quote(endpoints)}
+export ETCDCTL_ENDPOINTS={quote(_endpoints(cluster))}
 export ETCDCTL_CACERT={quote(f"{directory}/admin/ca.pem")}
 export ETCDCTL_CERT={quote(f"{directory}/admin/client.pem")}
 export ETCDCTL_KEY={quote(f"{directory}/admin/client.key")}
@@ -83,6 +87,10 @@ scrape_configs:
     static_configs:
       - targets: ["localhost:9100"]
 """
+
+
+def _endpoints(cluster: Cluster) -> str:
+    return ",".join(_url(host, CLIENT_PORT) for host in cluster.members.values())
 
 
 def _address(host: str, port: int) -> str:

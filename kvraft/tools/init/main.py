@@ -11,10 +11,10 @@ import os
 import secrets
 import shutil
 import signal
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, datetime, timedelta
-from functools import cache
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -23,8 +23,20 @@ from kvraft.lib import system
 from kvraft.lib.files import DIRECTORY_MODE, FILE_MODE, PosixFiles
 from kvraft.lib.net import x509
 from kvraft.tools.admin.cli import new_parser, print_error, print_line, run_reporting_errors
+from kvraft.tools.init import report
 from kvraft.tools.init.cluster import Cluster
-from kvraft.tools.init.plan import CAS, STATE, Certificate, Inputs, plan
+from kvraft.tools.init.plan import (
+    CAS,
+    STATE,
+    Certificate,
+    Inputs,
+    Plan,
+    drop_old_cas,
+    plan,
+    retire,
+    successor,
+    use_new_cas,
+)
 
 CA_DAYS: Final = 3650  # replacing a CA involves every client, so it should be rare
 _CLOCK_SKEW: Final = timedelta(hours=1)  # a machine whose clock is behind accepts new certificates
@@ -33,12 +45,14 @@ _STAGING: Final = ".kvraft-init"
 _HELP: Final = """\
 Write the CAs, certificates and settings of a cluster with mutual TLS into DIR. Copy the contents
 of DIR/NAME to /etc/kvraft on the member NAME. The command contacts no machine. A later run updates
-DIR, but never replaces a CA, a key, root's password or a file that you have edited.
+DIR, and prints what to copy. It never replaces root's password or a file that you have edited.
 
     kvraft init cluster infra0=10.0.0.1 infra1=10.0.0.2 infra2=db.example.com --enable-v3
     kvraft init cluster infra3=2001:db8::4
     kvraft init cluster --client web
     kvraft init cluster --renew
+    kvraft init cluster --san kv.example.com
+    kvraft init cluster --retire web
 """
 
 
@@ -55,6 +69,14 @@ def main(argv: list[str]) -> int:
     add("--remove", action="append", default=[], metavar="NAME", help="remove a member")
     add("--renew", action="store_true", help="renew the certificates of all members and clients")
     add("--days", type=int, default=365, metavar="N", help="certificate lifetime (default: 365)")
+    add("--bootstrapped", action="store_true", help="the cluster runs; never bootstrap it again")
+    add_list = partial(add, action="append", default=[])
+    add_list("--san", metavar="[NAME=]HOST", help="certify another host for one or all members")
+    add_list("--drop-san", metavar="[NAME=]HOST", help="undo --san")
+    add_list("--retire", metavar="NAME", help="retire a leaked key; begins to replace its CA")
+    add_list("--trust-new-ca", choices=CAS, help="replace a CA, step 1: trust its successor too")
+    add("--use-new-ca", action="store_true", help="step 2: reissue the certificates")
+    add("--drop-old-ca", action="store_true", help="step 3: stop trusting the old CA")
     flags = parser.parse_intermixed_args(argv)
     if not flags.directory or "=" in Path(flags.directory).name:
         parser.error("the first argument must be a directory, before any NAME=ADDRESS")
@@ -64,12 +86,19 @@ def main(argv: list[str]) -> int:
         parser.error("--quota-backend-bytes must be a positive 64-bit number")
     if flags.replace and not flags.members:
         parser.error("--replace requires a member as NAME=ADDRESS")
+    if bool(flags.retire or flags.trust_new_ca) + flags.use_new_ca + flags.drop_old_ca > 1:
+        parser.error("replace a CA one step at a time, and copy the files after each step")
     return run_reporting_errors(lambda: _run(Path(flags.directory), flags))
 
 
 def _run(directory: Path, flags: argparse.Namespace) -> int:
-    @cache
+    files: dict[str, bytes] = {}  # to write, in order
+    deleted: list[str] = []
+
     def read(path: str) -> bytes | None:
+        """Return a file's content as it will be after this run."""
+        if path in files or path in deleted:
+            return files.get(path)
         with suppress(FileNotFoundError):
             return (directory / path).read_bytes()
         return None
@@ -77,52 +106,82 @@ def _run(directory: Path, flags: argparse.Namespace) -> int:
     with _locked(directory):
         state, now = read(STATE), datetime.now(UTC)
         cluster = _load(directory, state)
+        inputs = _inputs(directory, cluster, read, now, flags.days)
+        retired: dict[str, str] = {}
+        for name in flags.retire:
+            retired |= retire(cluster, inputs, name)
+        deleted += retired
         for name in flags.remove:
             cluster.remove_member(name)
         added = cluster.add_members(flags.members, is_new=state is None, replace=flags.replace)
+        renamed = [one for word in flags.drop_san for one in cluster.change_san(word, add=False)]
+        renamed += [one for word in flags.san for one in cluster.change_san(word, add=True)]
         for name in flags.client:
             cluster.add_client(name)
         cluster.enable_v3 |= flags.enable_v3
+        cluster.bootstrapped |= flags.bootstrapped
         cluster.quota_bytes = flags.quota_backend_bytes or cluster.quota_bytes
-        files = _new_secrets(now, read(_PASSWORD) is None) if state is None else {}
-
-        def ca_file(name: str) -> bytes:
-            if found := files.get(f"ca/{name}") or read(f"ca/{name}"):
-                return found
-            raise CallerError(f"{directory}/ca/{name} is missing or empty; restore it")
-
-        def issue(wanted: Certificate, key: bytes) -> bytes:
-            try:
-                ca = x509.Authority(ca_file(f"{wanted.ca}.pem"), ca_file(f"{wanted.ca}.key"))
-                end = now + timedelta(days=flags.days)
-                if ca.expiry + _CLOCK_SKEW < end:
-                    raise ValueError(f"the CA expires on {ca.expiry:%F}; lower --days")
-                period = x509.Period(now - _CLOCK_SKEW, end)
-                return ca.issue(wanted.subject, key, wanted.hosts, period)
-            except ValueError as error:
-                what = f"{directory / wanted.stem}.pem with {directory}/ca/{wanted.ca}.key"
-                raise CallerError(f"cannot issue {what}: {error}") from None
-
-        cas = {name: ca_file(f"{name}.pem") for name in CAS}
-        alerts = Path(__file__).with_name("alerts.yml").read_bytes()
-        inputs = Inputs(str(directory.resolve()), read, cas, alerts, x509.new_key, issue)
-        planned = plan(cluster, inputs, renew=flags.renew, added=added)
+        if state is None:
+            if flags.bootstrapped or flags.trust_new_ca or flags.use_new_ca or flags.drop_old_ca:
+                raise CallerError(f"{directory} has no cluster yet; create and start it first")
+            if read(_PASSWORD) is None:
+                files[_PASSWORD] = f"{secrets.token_hex(16)}\n".encode()
+            for ca in CAS:
+                files |= _new_ca(ca, ca, now)
+        for ca in sorted({*flags.trust_new_ca, *retired.values()} - {*cluster.new_cas}):
+            if cluster.uses_new_cas:
+                raise CallerError("another CA is being replaced; finish with --drop-old-ca")
+            cluster.new_cas.append(ca)
+            files |= _new_ca(ca, successor(ca), now)
+        if flags.use_new_ca:
+            use_new_cas(cluster, inputs)
+        if flags.drop_old_ca:
+            files |= drop_old_cas(cluster, inputs)
+        planned = plan(cluster, inputs, renew=flags.renew, added=[*added, *renamed])
         if cluster.encode() != state:
             files[STATE] = cluster.encode()
-        _write(directory, files | planned.files)
-    _report(directory, [*files, *planned.files], is_new=state is None)
-    for name in added if state else ():
-        print_line(f"{name} will join the running cluster, which requires kvraftctl member add")
-    for name in flags.remove:
-        print_line(f"removed {name} from the settings; its files remain in {directory / name}")
-    for path, missing in planned.edited.items():
-        print_error(f"warning: kept the edited file {directory / path}; delete it to regenerate it")
-        for line in missing:
-            print_error(f"  it lacks: {line}")
+        files |= planned.files
+        _write(directory, files, deleted)
+        for ca in CAS if flags.drop_old_ca else ():
+            for end in ("key", "pem"):
+                (directory / f"ca/{successor(ca)}.{end}").unlink(missing_ok=True)
+        if state is None:
+            print_line(f"created {directory}; keep it private, and copy each member's directory")
+            print_line("start all members, and then run kvraftctl auth setup")
+        else:
+            _report_changes(directory, cluster, flags, list(files), added)
+        _report_state(directory, cluster, inputs, planned)
     if planned.not_issued:
         paths = ", ".join(str(directory / path) for path in planned.not_issued)
         raise CallerError(f"did not reissue {paths}; delete or replace each edited certificate")
     return 0
+
+
+def _inputs(
+    directory: Path, cluster: Cluster, read: Callable[[str], bytes | None], now: datetime, days: int
+) -> Inputs:
+    def ca_file(name: str) -> bytes:
+        if found := read(f"ca/{name}"):
+            return found
+        raise CallerError(f"{directory}/ca/{name} is missing or empty; restore it")
+
+    def issue(wanted: Certificate, key: bytes) -> bytes:
+        is_replaced = cluster.uses_new_cas and wanted.ca in cluster.new_cas
+        name = successor(wanted.ca) if is_replaced else wanted.ca
+        try:
+            ca = x509.Authority(ca_file(f"{name}.pem"), ca_file(f"{name}.key"))
+            end = now + timedelta(days=days)
+            if ca.expiry + _CLOCK_SKEW < end:
+                advice = f"lower --days, or replace the CA with --trust-new-ca {wanted.ca}"
+                raise ValueError(f"the CA expires on {ca.expiry:%F}; {advice}")
+            return ca.issue(wanted.subject, key, wanted.hosts, x509.Period(now - _CLOCK_SKEW, end))
+        except ValueError as error:
+            what = f"{directory / wanted.stem}.pem with {directory}/ca/{name}.key"
+            raise CallerError(f"cannot issue {what}: {error}") from None
+
+    alerts = Path(__file__).with_name("alerts.yml").read_bytes()
+    absolute = str(directory.resolve())
+    return Inputs(absolute, read, ca_file, x509.summarize, alerts, x509.new_key, issue)
 
 
 def _load(directory: Path, state: bytes | None) -> Cluster:
@@ -136,26 +195,56 @@ def _load(directory: Path, state: bytes | None) -> Cluster:
         raise CallerError(f"cannot read {directory / STATE}: {error}; restore it") from None
 
 
-def _new_secrets(now: datetime, with_password: bool) -> dict[str, bytes]:
-    files = {_PASSWORD: f"{secrets.token_hex(16)}\n".encode()} if with_password else {}
-    period = x509.Period(now - _CLOCK_SKEW, now + timedelta(days=CA_DAYS))
-    for name in CAS:
-        files[f"ca/{name}.key"] = key = x509.new_key()
-        # A unique name, for a client that trusts the CAs of several clusters.
-        subject = f"kvraft {name} CA {secrets.token_hex(4)}"
-        files[f"ca/{name}.pem"] = x509.ca_certificate(subject, key, period)
-    return files
+def _new_ca(ca: str, stem: str, now: datetime) -> dict[str, bytes]:
+    key, period = x509.new_key(), x509.Period(now - _CLOCK_SKEW, now + timedelta(days=CA_DAYS))
+    # A unique name, for a client that trusts several CAs.
+    subject = f"kvraft {ca} CA {secrets.token_hex(4)}"
+    return {f"ca/{stem}.key": key, f"ca/{stem}.pem": x509.ca_certificate(subject, key, period)}
 
 
-def _report(directory: Path, paths: list[str], *, is_new: bool) -> None:
-    if is_new:
-        print_line(f"created {directory}; keep it private, and copy each member's directory")
-        return
-    for path in paths:
-        if path != STATE:
-            print_line(f"wrote {directory / path}")
-    if not paths:
-        print_line(f"nothing to change in {directory}")
+def _report_changes(
+    directory: Path, cluster: Cluster, flags: argparse.Namespace, paths: list[str], added: list[str]
+) -> None:
+    lines = [f"wrote {directory / path}" for path in paths if path != STATE]
+    lines = lines if paths else [f"nothing to change in {directory}"]
+    # The other settings that a run changes matter only to a member without data.
+    restart = bool(flags.enable_v3 or flags.quota_backend_bytes)
+    lines += report.copy_steps(cluster, str(directory), paths, added, restart=restart)
+    for name in added:
+        lines.append(f"{name} will join the running cluster, which requires kvraftctl member add")
+    if added:
+        lines.append(f"if the cluster has never started, delete {directory} and create it again")
+    for name in flags.remove:
+        lines.append(f"removed {name} from the settings; its files remain in {directory / name}")
+    for name in flags.retire:
+        lines.append(f"the retired key of {name} is accepted until step 3")
+    if flags.enable_v3:
+        lines.append("v3 needs no password until you run kvraftctl auth setup after the restarts")
+    lines += report.ca_step(cluster, str(directory), has_dropped=flags.drop_old_ca)
+    for line in lines:
+        print_line(line)
+
+
+def _report_state(directory: Path, cluster: Cluster, inputs: Inputs, planned: Plan) -> None:
+    lines, warnings = report.expiry(cluster, inputs)
+    for line in lines:
+        print_line(line)
+    if not (cluster.bootstrapped or cluster.members.keys() & cluster.joining):
+        print_line(
+            f"once the cluster runs, run kvraft init {directory} --bootstrapped; until then, "
+            "it starts again empty if all members lose their data"
+        )
+    if not (password := directory / _PASSWORD).exists():
+        warnings.append(f"{password} is missing; admin.env needs root's password in that file")
+    secret = [path for path in (password, *directory.rglob("*.key")) if path.exists()]
+    if readable := sorted(str(path) for path in secret if path.stat().st_mode & 0o044):
+        warnings.append(f"other users may read {', '.join(readable)}; run chmod -R go= {directory}")
+    for warning in warnings:
+        print_error(f"warning: {warning}")
+    for path, missing in planned.edited.items():
+        print_error(f"warning: kept the edited file {directory / path}; delete it to regenerate it")
+        for line in missing:
+            print_error(f"  it lacks: {line}")
 
 
 @contextmanager
@@ -181,7 +270,7 @@ def _locked(directory: Path) -> Iterator[None]:
             PosixFiles().sync_dir(str(directory.parent))
 
 
-def _write(directory: Path, files: dict[str, bytes]) -> None:
+def _write(directory: Path, files: dict[str, bytes], deleted: list[str]) -> None:
     """Stage all files, then move them into place in order. Signals wait until that is done."""
     staging, sync_dir = directory / _STAGING, PosixFiles().sync_dir
     with ExitStack() as stack:
@@ -200,6 +289,10 @@ def _write(directory: Path, files: dict[str, bytes]) -> None:
                 system.sync_file(file.fileno())
         for staged, _, _ in os.walk(staging):
             sync_dir(staged)
+        for path in deleted:  # first, so that no later run can certify a retired key
+            with suppress(FileNotFoundError):
+                (directory / path).unlink()
+                sync_dir(str((directory / path).parent))
         for path in files:
             if (staging / path).exists():  # unless it has moved with its directory
                 parents = reversed(Path(path).parents)

@@ -5,9 +5,10 @@ client ports, so that a member with `--join` is accepted there while the two por
 
 Invariants:
 * A file is replaced only if its content is what an earlier run wrote.
-* A key is never replaced. So a renewal changes one file for each certificate, and a reader never
-  finds a certificate that does not match its key.
+* Only a retired key is replaced. So a renewal changes one file for each certificate, and a reader
+  never finds a certificate that does not match its key.
 * If only the first of the planned files are written, the same command writes the rest.
+* A step of replacing a CA begins only if the files show that the previous step is complete.
 """
 
 from __future__ import annotations
@@ -15,10 +16,14 @@ from __future__ import annotations
 from codecs import BOM_UTF8
 from collections.abc import Callable, Collection, Iterator
 from hashlib import sha256
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
+from kvraft.errors import CallerError
 from kvraft.tools.init import contents
 from kvraft.tools.init.cluster import Cluster
+
+if TYPE_CHECKING:
+    from kvraft.lib.net.x509 import Summary
 
 CAS: Final = ("members", "clients")
 STATE: Final = "ca/cluster.json"
@@ -39,7 +44,9 @@ class Inputs(NamedTuple):
     directory: str
     read: Callable[[str], bytes | None]
     """Returns the content of a file in the directory; None if it does not exist."""
-    ca_certificates: dict[str, bytes]
+    ca_file: Callable[[str], bytes]
+    """Returns the content of a file in `ca`. Raises CallerError if it is missing."""
+    summarize: Callable[[bytes], Summary | None]
     alerts: bytes
     new_key: Callable[[], bytes]
     issue: Callable[[Certificate, bytes], bytes]
@@ -55,14 +62,69 @@ class Plan(NamedTuple):
     """The edited certificates that were due."""
 
 
+def successor(ca: str) -> str:
+    """Return the name of the files in `ca` of the CA that replaces this one."""
+    return f"{ca}-new"
+
+
+def use_new_cas(cluster: Cluster, inputs: Inputs) -> None:
+    """Begin the second step of replacing a CA. Raises CallerError."""
+    if not cluster.new_cas:
+        raise CallerError("cannot use a new CA: there is none; run --trust-new-ca first")
+    for path, ca in _ca_files(cluster):
+        if ca in cluster.new_cas and not _trusts(inputs, path, successor(ca)):
+            raise CallerError(
+                f"cannot use the new CA: {path} lacks ca/{successor(ca)}.pem; repeat "
+                f"--trust-new-ca {ca}, or add it if you have edited the file. Then copy the file"
+            )
+    cluster.uses_new_cas = True
+
+
+def drop_old_cas(cluster: Cluster, inputs: Inputs) -> dict[str, bytes]:
+    """Begin the last step; return the files of the CAs to overwrite. Raises CallerError."""
+    is_needed = any(_has_old_issuer(cluster, inputs, one) for one in certificates(cluster))
+    if is_needed or (cluster.new_cas and not cluster.uses_new_cas):
+        raise CallerError(
+            "cannot drop the old CA: certificates still need it; run --use-new-ca, and copy them"
+        )
+    for path, ca in _ca_files(cluster):
+        is_kept = _is_old(cluster, inputs, ca) and _is_edited(cluster, inputs, path)
+        if is_kept and _trusts(inputs, path, ca):
+            raise CallerError(f"cannot drop the old CA: remove it from the edited file {path}")
+    files = {
+        f"ca/{ca}.{end}": inputs.ca_file(f"{successor(ca)}.{end}")
+        for ca in cluster.new_cas
+        for end in ("key", "pem")
+    }
+    cluster.new_cas, cluster.uses_new_cas = [], False
+    return files
+
+
+def retire(cluster: Cluster, inputs: Inputs, name: str) -> dict[str, str]:
+    """Remove the client `name`, if it is one; return the path of each key, with its CA.
+
+    `name` may also be admin, prometheus or a member. Raises CallerError.
+    """
+    if cluster.uses_new_cas:  # the successor has certified the key
+        raise CallerError(f"cannot retire {name} while a CA is replaced; finish with --drop-old-ca")
+    # By the files, so that this also finds a removed member, and can be repeated.
+    for directory in (name, f"clients/{name}"):
+        stems = [f"{directory}/{end}" for end in ("tls/peer", "tls/server", "client")]
+        stems = [stem for stem in stems if f"{stem}.pem" in cluster.digests]
+        if edited := [stem for stem in stems if _is_edited(cluster, inputs, f"{stem}.pem")]:
+            raise CallerError(f"cannot retire {name}: {edited[0]}.pem was edited; delete it first")
+        if stems:
+            cluster.clients = [one for one in cluster.clients if f"clients/{one}" != directory]
+            return {f"{one}.key": "members" if one.endswith("peer") else "clients" for one in stems}
+    raise CallerError(f"cannot retire {name}: there is no such client or member")
+
+
 def plan(cluster: Cluster, inputs: Inputs, *, renew: bool, added: Collection[str]) -> Plan:
     """Plan the files of the members and clients, and record their digests in `cluster`."""
     result = Plan({}, {}, [])
 
     def is_edited(path: str) -> bool:
-        found = inputs.read(path)
-        edited = found is not None and _digest(found) not in cluster.digests.get(path, ())
-        if edited:
+        if edited := _is_edited(cluster, inputs, path):
             result.edited[path] = []
         return edited
 
@@ -73,14 +135,16 @@ def plan(cluster: Cluster, inputs: Inputs, *, renew: bool, added: Collection[str
             # Also the old digest, in case the run is killed before it replaces the file.
             cluster.digests[path] = [_digest(each) for each in (found, data) if each is not None]
 
-    for certificate in _certificates(cluster):
+    for certificate in certificates(cluster):
         path, key_path = f"{certificate.stem}.pem", f"{certificate.stem}.key"
         key = inputs.read(key_path)
         is_due = renew or path.partition("/")[0] in added or None in (key, inputs.read(path))
+        is_due |= cluster.uses_new_cas and _has_old_issuer(cluster, inputs, certificate)
+        found = inputs.summarize(inputs.read(path) or b"")
         if is_edited(path):
             if is_due:
                 result.not_issued.append(path)
-        elif is_due:
+        elif is_due or (found and found.hosts != set(certificate.hosts)):
             new_key = inputs.new_key() if key is None else key
             write(path, inputs.issue(certificate, new_key))
             if key is None:  # second, so that an old certificate never remains with a new key
@@ -99,26 +163,49 @@ def _missing_lines(found: bytes, wanted: bytes) -> list[str]:
     return [line.decode(errors="replace") for line in lines if line not in present]
 
 
-def _client_directories(cluster: Cluster) -> list[str]:
-    return ["admin", "prometheus", *(f"clients/{name}" for name in cluster.clients)]
+def _is_edited(cluster: Cluster, inputs: Inputs, path: str) -> bool:
+    found = inputs.read(path)
+    return found is not None and _digest(found) not in cluster.digests.get(path, ())
 
 
-def _certificates(cluster: Cluster) -> Iterator[Certificate]:
-    for name, host in cluster.members.items():
-        yield Certificate(f"{name}/tls/peer", "members", f"kvraft peer {name}", (host,))
-        yield Certificate(f"{name}/tls/server", "clients", f"kvraft server {name}", (host,))
-    for directory in _client_directories(cluster):
+def _trusts(inputs: Inputs, path: str, ca: str) -> bool:
+    return _normalize(inputs.ca_file(f"{ca}.pem")).strip() in _normalize(inputs.read(path) or b"")
+
+
+def _is_old(cluster: Cluster, inputs: Inputs, ca: str) -> bool:
+    """Whether a CA is being replaced; an interrupted last step may have overwritten it already."""
+    return ca in cluster.new_cas and not _trusts(inputs, f"ca/{ca}.pem", successor(ca))
+
+
+def _has_old_issuer(cluster: Cluster, inputs: Inputs, certificate: Certificate) -> bool:
+    found = inputs.summarize(inputs.read(f"{certificate.stem}.pem") or b"")
+    ca = inputs.summarize(inputs.ca_file(f"{certificate.ca}.pem"))
+    is_issuer = found is not None and ca is not None and found.issuer == ca.subject
+    return is_issuer and _is_old(cluster, inputs, certificate.ca)
+
+
+def certificates(cluster: Cluster) -> Iterator[Certificate]:
+    for name in cluster.members:
+        hosts = cluster.hosts(name)
+        yield Certificate(f"{name}/tls/peer", "members", f"kvraft peer {name}", hosts)
+        yield Certificate(f"{name}/tls/server", "clients", f"kvraft server {name}", hosts)
+    for directory in cluster.client_directories():
         name = directory.rpartition("/")[2]
         yield Certificate(f"{directory}/client", "clients", f"kvraft client {name}")
+
+
+def _ca_files(cluster: Cluster) -> Iterator[tuple[str, str]]:
+    """Yield the path of each file of trusted CAs, with the name of its CA."""
+    yield from ((f"{name}/tls/{ca}-ca.pem", ca) for name in cluster.members for ca in CAS)
+    yield from ((f"{directory}/ca.pem", "clients") for directory in cluster.client_directories())
 
 
 def _other_files(cluster: Cluster, inputs: Inputs) -> Iterator[tuple[str, bytes]]:
     for name in cluster.members:
         yield f"{name}/kvraft.env", contents.member_env(cluster, name).encode()
-        for ca in CAS:
-            yield f"{name}/tls/{ca}-ca.pem", _normalize(inputs.ca_certificates[ca])
-    for directory in _client_directories(cluster):
-        yield f"{directory}/ca.pem", _normalize(inputs.ca_certificates["clients"])
+    for path, ca in _ca_files(cluster):
+        trusted = (ca, successor(ca)) if ca in cluster.new_cas else (ca,)
+        yield path, b"\n".join(_normalize(inputs.ca_file(f"{one}.pem")) for one in trusted)
     yield (
         "admin.env",
         contents.admin_env(cluster, inputs.directory).encode(errors="surrogateescape"),

@@ -2,6 +2,7 @@
 
 import errno
 import os
+import shutil
 import signal
 import ssl
 import stat
@@ -43,6 +44,20 @@ def init(directory, *words):
         return main([str(directory), *words])
     except SystemExit as stop:
         return stop.code
+
+
+def crash(monkeypatch, renames, directory, *words):
+    """Run the command on a disk that fails after this number of renames."""
+    allowed = iter(range(renames))
+
+    def rename(old, new):
+        if next(allowed, None) is None:
+            raise OSError(errno.EIO, "Input/output error")
+        os.rename(old, new)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "rename", rename)
+        return init(directory, *words)
 
 
 def contents(directory):
@@ -260,6 +275,7 @@ def test_secrets_that_were_moved_away_are_not_created_again(site, capsys):
     for path in ("root.password", "ca/members.key"):
         (site / path).unlink()
     assert "root.password" not in changes(site, "--client", "web")
+    assert "root.password is missing" in capsys.readouterr().err
     before = contents(site)
     assert init(site, "--renew") == 1
     assert "ca/members.key is missing" in capsys.readouterr().err
@@ -270,6 +286,7 @@ def test_secrets_that_were_moved_away_are_not_created_again(site, capsys):
     ("path", "data", "message"),
     [
         ("ca/cluster.json", b"[]", "cannot read"),
+        ("ca/cluster.json", b'{"format": 3}', "upgrade kvraft"),
         ("ca/cluster.json", b"{", "cannot read"),
         ("ca/clients.key", b"junk", "not an unencrypted"),
         ("ca/clients.key", "ca/members.key", "does not match"),
@@ -300,6 +317,11 @@ BAD_ADDRESSES += ["a b", "a,b", "a\n", "*.example.com", "a_b", "-a", "a..b", "é
         (["--client", "../x"], "invalid name"),
         (["--remove", "x"], "no such member"),
         (["--replace", "x=10.0.0.7"], "no such member"),
+        (["--san", "x=lb.example.com"], "there is no member x"),
+        (["--san", "https://lb"], "invalid address"),
+        (["--retire", "x"], "no such client or member"),
+        (["--bootstrapped"], "has no cluster yet"),
+        (["--trust-new-ca", "clients", "--use-new-ca"], "one step at a time"),
         (["--days", "0"], "--days must be"),
         (["--quota-backend-bytes", "0"], "must be a positive"),
     ],
@@ -313,7 +335,8 @@ def test_bad_input_writes_nothing(tmp_path, words, message, capsys):
 def test_mistakes_in_a_later_run_change_nothing(site, capsys):
     before = contents(site.parent)
     for directory, words, message in (
-        (site, ["a=10.0.0.9"], "add --replace"),
+        (site, ["a=10.0.0.9"], "has never started, delete the directory"),
+        (site, ["--use-new-ca"], "run --trust-new-ca first"),
         (site, ["d=10.0.0.4", "e=10.0.0.5"], "add and start d before you add e"),
         (site, ["--remove", "a", "--remove", "b", "--remove", "c"], "needs a member"),
         (site.parent, MEMBERS, "is not empty"),
@@ -357,21 +380,183 @@ def test_ctrl_c_waits_until_all_files_are_written(site, monkeypatch):
 def test_a_run_that_stops_between_renames_can_be_repeated(
     tmp_path, monkeypatch, capsys, is_new, renames
 ):
-    site, words, allowed = tmp_path / "new", ["a=10.0.0.9"], iter(range(renames))
+    site, words = tmp_path / "new", ["a=10.0.0.9"]
     if not is_new:
         assert init(site, "a=10.0.0.1") == 0
         words += ["--replace"]
-
-    def rename(old, new):
-        if next(allowed, None) is None:
-            raise OSError(errno.EIO, "Input/output error")
-        os.rename(old, new)
-
-    with monkeypatch.context() as patch:
-        patch.setattr(Path, "rename", rename)
-        assert init(site, *words) == 1
+    assert crash(monkeypatch, renames, site, *words) == 1
     assert init(site, *words) == 0
     assert "edited" not in capsys.readouterr().err
     assert changes(site) == set()
     assert (site / "root.password").exists()
     assert all(connect(site, "a", "10.0.0.9"))
+
+
+@pytest.mark.ci
+def test_members_bootstrap_only_together_and_only_until_that_is_confirmed(site, capsys):
+    def bootstrap_settings(name):
+        found = server_settings.parse([], settings(site, name))
+        return found.initial_cluster_state, len(found.join)
+
+    assert init(site, "--client", "web", "--renew") == 0  # possibly before the first start
+    assert "--bootstrapped" in capsys.readouterr().out
+    assert bootstrap_settings("a") == ("new", 3)
+    assert init(site, "--bootstrapped") == init(site, "--replace", MEMBERS[1]) == 0
+    assert "--bootstrapped" not in capsys.readouterr().out
+    assert [bootstrap_settings(name) for name in "ab"] == [("existing", 3), ("existing", 0)]
+    assert init(site, "--remove", "b", "--remove", "c") == 0
+    assert bootstrap_settings("a") == ("existing", 0)  # it could only join itself
+
+
+@pytest.mark.ci
+def test_further_names_are_certified_for_one_member_or_for_all_and_later_ones(site):
+    changed = changes(site, "--san", "a=192.0.2.1")
+    assert changed == {"a/tls/peer.pem", "a/tls/server.pem", "ca/cluster.json"}
+    assert changes(site, "--san", "a=192.0.2.1") == set()
+    assert init(site, "--san", "LB.example.com") == init(site, "d=10.0.0.4") == 0
+    for name, host in (("a", "192.0.2.1"), ("a", HOSTS["a"]), ("d", "lb.example.com")):
+        assert all(connect(site, name, host))
+    assert init(site, "--drop-san", "lb.example.com") == 0
+    for name, host in (("b", "192.0.2.1"), ("d", "lb.example.com")):
+        with pytest.raises(ssl.SSLCertVerificationError):
+            connect(site, name, host)
+
+
+@pytest.mark.ci
+def test_a_name_is_certified_after_a_crash(site, monkeypatch):
+    assert crash(monkeypatch, 1, site, "--san", "lb.example.com") == 1
+    assert init(site, "--san", "lb.example.com") == 0
+    assert all(connect(site, "c", "lb.example.com"))
+
+
+def test_keys_are_in_pkcs8(site):
+    headers = {path.read_text().splitlines()[0] for path in site.rglob("*.key")}
+    assert headers == {"-----BEGIN PRIVATE KEY-----"}
+
+
+@pytest.mark.ci
+def test_a_run_reports_dates_directories_and_risks(site, capsys):
+    assert init(site, "--renew", "--days", "1825") == 0
+    assert capsys.readouterr().err == ""
+    (site / "a/tls/peer.key").chmod(0o644)
+    assert init(site, "--client", "web") == 0
+    out, err = capsys.readouterr()
+    end = x509.load_pem_x509_certificate((site / "clients/web/client.pem").read_bytes())
+    assert f"valid until {end.not_valid_after_utc:%F}: clients/web\n" in out
+    copies = [line for line in out.splitlines() if line.startswith("copy")]
+    assert copies == [f"copy {site}/clients/web to its application"]
+    assert "clients/web expires on" in err
+    assert f"other users may read {site}/a/tls/peer.key;" in err
+    assert init(site, "--enable-v3") == 0
+    out = capsys.readouterr().out
+    assert "/etc/kvraft on 10.0.0.1, and restart" in out
+    assert "kvraftctl auth setup" in out
+
+
+# --- replacing a CA -------------------------------------------------------------------------
+
+
+def accepts(member, caller, stem):
+    """Whether the member a of one directory and the key at `stem` of another accept each other."""
+    role, ca = ("peer", "members-ca.pem") if stem.endswith("peer") else ("server", "clients-ca.pem")
+    cas = (directory / "a/tls" / ca for directory in (caller, member))
+    try:
+        return all(handshake(member / "a/tls" / role, caller / stem, *cas, HOSTS["a"]))
+    except ssl.SSLCertVerificationError:
+        return False
+
+
+def leak(site):
+    """Copy the directory; the copy trusts every server, so that only a server can reject it."""
+    leaked = shutil.copytree(site, site.with_name("leaked"))
+    for ca in ("members", "clients"):
+        (leaked / f"a/tls/{ca}-ca.pem").unlink()
+        (leaked / f"a/tls/{ca}-ca.pem").symlink_to(site / f"a/tls/{ca}-ca.pem")
+    return leaked
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(("ca", "other"), [("members", "clients"), ("clients", "members")])
+def test_each_step_works_with_the_files_of_the_previous_one(site, tmp_path, ca, other):
+    first = contents(site)
+    for step in (["--trust-new-ca", ca], ["--use-new-ca"], ["--drop-old-ca"]):
+        before = shutil.copytree(site, tmp_path / step[0])
+        assert init(site, *step) == 0
+        assert changes(site, *step) == set()
+        for stem in ("b/tls/peer", "admin/client"):
+            assert accepts(site, before, stem)
+            assert accepts(before, site, stem)
+    last = contents(site)
+    assert last.keys() == first.keys()
+    assert first[f"ca/{ca}.pem"] != last[f"ca/{ca}.pem"] == last[f"a/tls/{ca}-ca.pem"]
+    assert first[f"ca/{other}.pem"] == last[f"a/tls/{other}-ca.pem"]
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    ("words", "stems"),
+    [
+        (["root", "--client", "root"], ["clients/root/client"]),
+        (["admin"], ["admin/client"]),
+        (["b"], ["b/tls/peer", "b/tls/server"]),
+    ],
+)
+def test_a_retired_key_is_replaced_and_rejected(site, words, stems):
+    leaked = leak(site)
+    assert init(site, "--retire", *words) == init(site, "--use-new-ca") == 0
+    assert all(accepts(site, leaked, stem) for stem in stems)
+    assert init(site, "--drop-old-ca") == 0
+    for stem in stems:
+        assert (site / f"{stem}.key").read_bytes() != (leaked / f"{stem}.key").read_bytes()
+        assert (accepts(site, site, stem), accepts(site, leaked, stem)) == (True, False)
+
+
+@pytest.mark.ci
+def test_a_retired_client_is_not_certified_again(site):
+    before = (site / "clients/root/client.pem").read_bytes()
+    for step in ("--retire=root", "--retire=root", "--use-new-ca", "--drop-old-ca", "--renew"):
+        assert init(site, step) == 0
+    assert (site / "clients/root/client.pem").read_bytes() == before
+    assert not (site / "clients/root/client.key").exists()
+
+
+@pytest.mark.ci
+def test_steps_out_of_order_change_nothing(site, capsys):
+    for step, wrong, message in (
+        ("--trust-new-ca=clients", "--drop-old-ca", "run --use-new-ca"),
+        ("--use-new-ca", "--retire=admin", "finish with --drop-old-ca"),
+        ("--trust-new-ca=clients", "--trust-new-ca=members", "finish with --drop-old-ca"),
+    ):
+        assert init(site, step) == 0
+        before = contents(site)
+        assert init(site, wrong) == 1
+        assert message in capsys.readouterr().err
+        assert contents(site) == before
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("renames", range(7))
+def test_an_interrupted_step_blocks_the_next_until_it_is_repeated(site, monkeypatch, renames):
+    leaked = leak(site)
+    steps = ["--retire=admin", "--use-new-ca", "--drop-old-ca"]
+    for step, following in zip(steps, [*steps[1:], None], strict=True):
+        assert crash(monkeypatch, renames, site, step) == 1
+        assert following is None or init(site, following) == 1
+        assert init(site, step) == 0
+    assert changes(site) == set()
+    assert (site / "admin/client.key").read_bytes() != (leaked / "admin/client.key").read_bytes()
+    assert [accepts(site, one, "admin/client") for one in (site, leaked)] == [True, False]
+
+
+@pytest.mark.ci
+def test_an_edited_ca_file_blocks_each_step_until_it_is_right(site, capsys):
+    path = site / "b/tls/clients-ca.pem"
+    path.write_text(f"# mine\n{path.read_text()}")
+    assert (init(site, "--retire", "root"), init(site, "--use-new-ca")) == (0, 1)
+    assert "b/tls/clients-ca.pem lacks ca/clients-new.pem" in capsys.readouterr().err
+    new = (site / "ca/clients-new.pem").read_text()
+    path.write_text(path.read_text() + new)
+    assert (init(site, "--use-new-ca"), init(site, "--drop-old-ca")) == (0, 1)
+    assert "remove it from the edited file b/tls/clients-ca.pem" in capsys.readouterr().err
+    path.write_text(f"# mine\n{new}")
+    assert init(site, "--drop-old-ca") == 0

@@ -1,0 +1,63 @@
+"""What `kvraft init` prints: the next steps, and the expiry dates. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from datetime import date
+
+from kvraft.tools.init.cluster import Cluster
+from kvraft.tools.init.plan import CAS, Inputs, certificates, successor
+
+
+def copy_steps(
+    cluster: Cluster, root: str, paths: Collection[str], added: Collection[str], *, restart: bool
+) -> Iterator[str]:
+    """Yield what to do with each directory in which one of `paths` has changed."""
+    action = "restart kvraft, one member at a time" if restart else "reload kvraft"
+    for name, host in cluster.members.items():
+        if any(path.startswith(f"{name}/") for path in paths):
+            then = "start kvraft" if name in added else action
+            yield f"copy {root}/{name} to /etc/kvraft on {host}, and {then}"
+    for name in cluster.client_directories():
+        if name != "admin" and any(path.startswith(f"{name}/") for path in paths):
+            place = "/etc/prometheus, and reload it" if name == "prometheus" else "its application"
+            yield f"copy {root}/{name} to {place}"
+    if "admin.env" in paths:
+        yield f"load {root}/admin.env again"
+
+
+def ca_step(cluster: Cluster, root: str, *, has_dropped: bool) -> Iterator[str]:
+    """Yield the state of a CA's replacement; in full, since an earlier run may have crashed."""
+    users = "all members" if cluster.new_cas == ["members"] else "all members and clients"
+    then = f"once {users} have loaded their files, run: kvraft init {root}"
+    if cluster.uses_new_cas:
+        yield f"step 2 of 3: the certificates are from the new CA; {then} --drop-old-ca"
+    elif cluster.new_cas:
+        yield f"step 1 of 3: the old and the new CA are trusted; {then} --use-new-ca"
+    elif has_dropped:
+        yield (
+            "step 3 of 3: no old CA is trusted; after a leak, copy the files and then restart the "
+            "members one at a time, because a reload keeps the connections of a retired key open"
+        )
+
+
+def expiry(cluster: Cluster, inputs: Inputs) -> tuple[list[str], list[str]]:
+    """Return a line for each expiry date, and warnings about clients that expire first."""
+    signers = [successor(ca) if ca in cluster.new_cas else ca for ca in CAS]
+    ends: dict[str, date] = {}
+    for stem in (*(one.stem for one in certificates(cluster)), *(f"ca/{ca}" for ca in signers)):
+        if found := inputs.summarize(inputs.read(f"{stem}.pem") or b""):
+            owner = stem if stem.startswith("ca/") else stem.rpartition("/")[0].removesuffix("/tls")
+            ends[owner] = min(found.end.date(), ends.get(owner, date.max))
+    lines = [
+        f"valid until {day}: {', '.join(owner for owner in ends if ends[owner] == day)}"
+        for day in sorted(set(ends.values()))
+    ]
+    alerted = min((ends[name] for name in cluster.members if name in ends), default=date.min)
+    warnings = [
+        f"{name} expires on {ends[name]}, before the members on {alerted}, and no alert announces "
+        "that; run --renew with the members' --days"
+        for name in cluster.client_directories()
+        if ends.get(name, date.max) < alerted
+    ]
+    return lines, warnings
