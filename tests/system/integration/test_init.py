@@ -1,27 +1,19 @@
 """Other programs accept the files of `kvraft init`, for IPv4, IPv6 and host names."""
 
-import re
 import shutil
 import socket
-import ssl
 import subprocess
 
 import grpc
 import pytest
 
-from jepsen_like.cluster.members import KVRAFT, Member, free_ports, wait_until
+from jepsen_like.cluster.members import wait_until
 from kvraft.tools.init.main import main as init
+from tests.system.integration.init_site import running_site
 
 pytestmark = [pytest.mark.unix, pytest.mark.timeout(300)]
 
 HOSTS = {"a": "127.0.0.1", "b": "[::1]", "c": "localhost"}
-
-
-class Configured(Member):
-    """A member that has only the settings of its `kvraft.env`."""
-
-    def arguments(self):
-        return [*self.command, "--data-dir", str(self.data_dir), *self.extra_flags]
 
 
 @pytest.fixture
@@ -37,32 +29,8 @@ def members(site, tmp_path):
         socket.create_server(("::1", 0), family=socket.AF_INET6).close()
     except OSError:
         pytest.skip("no IPv6 here")
-    context = ssl.create_default_context(cafile=site / "admin/ca.pem")
-    context.verify_flags |= ssl.VERIFY_X509_STRICT
-    context.load_cert_chain(site / "admin/client.pem", site / "admin/client.key")
-    made = [
-        Configured(KVRAFT, name, tmp_path, tuple(free_ports(2)), host)
-        for name, host in HOSTS.items()
-    ]
-    for member in made:
-        text = (site / member.name / "kvraft.env").read_text()
-        text = text.replace("/etc/kvraft", str(site / member.name))
-        for other in made:
-            for usual, port in zip((2379, 2380), other.ports, strict=True):
-                text = text.replace(f"{other.host}:{usual}", f"{other.host}:{port}")
-        member.environment = dict(re.findall(r"^(ETCD_\w+)=(.*)", text, re.MULTILINE))
-        member.environment["ETCD_ELECTION_TIMEOUT"] = "3000"  # no elections on a busy machine
-        member.client_url = member.environment["ETCD_ADVERTISE_CLIENT_URLS"]
-        member.context = context
-        member.start()
-    try:
-        for member in made:
-            member.wait_ready()
+    with running_site(site, HOSTS, tmp_path) as made:
         yield made
-    finally:
-        for member in made:
-            if member.process is not None:
-                member.kill()
 
 
 @pytest.mark.etcdctl
