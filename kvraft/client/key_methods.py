@@ -209,7 +209,9 @@ class KeyMethods(KeyOperations):
         Loading it raises MappingTimeout after `timeout_s` (default: the client's timeout). Pass
         `math.inf` to wait for the cluster indefinitely.
         """
-        return SharedMapping(self, directory, self._timeout_s if timeout_s is None else timeout_s)
+        shared = SharedMapping(self, directory, self._timeout_s if timeout_s is None else timeout_s)
+        shared._may_queue = timeout_s is None
+        return shared
 
     async def rewrite(self, key: str, derive: Derive, *, ttl: int | None = None) -> Result | None:
         """Atomically replace a key's value with `derive(old)`; see `kvraft.client.operations`.

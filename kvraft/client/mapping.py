@@ -26,6 +26,7 @@ from kvraft.client.operations import KeyOperations, Watching
 from kvraft.client.tree import Tree
 
 WRITE_VISIBLE_TIMEOUT_S: Final = 0.5  # until the watch shows a write; normally milliseconds
+QUEUED_CHECK_S: Final = 0.25  # between checks whether a read that had to queue has failed
 
 
 class SharedMapping(Mapping[str, Any]):
@@ -43,6 +44,7 @@ class SharedMapping(Mapping[str, Any]):
         self, operations: KeyOperations, directory: str, timeout_s: float | None = None
     ) -> None:
         self._operations = operations
+        self._may_queue = False  # like the client's own timeout, ours excludes the wait for a turn
         self._timeout_s = timeout_s
         self._tree = Tree(directory)
         self._prefix = f"{self._tree.root.rstrip('/')}/"
@@ -165,8 +167,7 @@ class SharedMapping(Mapping[str, Any]):
         """Return the current state, from a linearizable read, and a watch that starts after it."""
         changes = self._operations.watch(self._tree.root, recursive=True, initial=True)
         try:
-            async with asyncio.timeout(self._timeout_s):
-                return await anext(changes), changes
+            return await self._first_change(changes), changes
         except BaseException as error:
             await changes.aclose()
             if isinstance(error, StopAsyncIteration):
@@ -177,6 +178,18 @@ class SharedMapping(Mapping[str, Any]):
         raise MappingTimeout(
             f"cannot load the mapping {self._tree.root} within {self._timeout_s} s: {cause}"
         )
+
+    async def _first_change(self, changes: Watching) -> WatchEvent | Resync:
+        """Raises TimeoutError. A late read that has not failed is queued behind other calls."""
+        limit_s = self._timeout_s
+        while True:
+            try:
+                async with asyncio.timeout(limit_s):
+                    return await anext(changes)
+            except TimeoutError:
+                if not self._may_queue or getattr(changes, "problem", None) != "":
+                    raise
+            limit_s = QUEUED_CHECK_S
 
     def _follow_from(self, state: WatchEvent | Resync, changes: Watching) -> None:
         self._apply_change(state)

@@ -211,6 +211,31 @@ async def test_refresh_shows_the_writes_of_other_clients() -> None:
         assert settings["a"] == 1
 
 
+class QueuedKeys(FakeKeys):
+    """A client whose reads wait a minute for their turn."""
+
+    _timeout_s = 5
+
+    def watch(self, key: str, **options: Any) -> FakeWatch:
+        self.down = True
+        asyncio.get_running_loop().call_later(60, setattr, self, "down", False)
+        self.last_watch = super().watch(key, **options)
+        self.last_watch.problem = ""
+        return self.last_watch
+
+
+@VIRTUAL
+async def test_default_timeout_excludes_the_wait_behind_other_calls() -> None:
+    async with QueuedKeys().mapping("/s") as settings:
+        assert dict(settings) == {}
+    with pytest.raises(MappingTimeout):
+        await QueuedKeys().mapping("/s", timeout_s=5).__aenter__()
+    keys = QueuedKeys()
+    asyncio.get_running_loop().call_later(20, lambda: setattr(keys.last_watch, "problem", "down"))
+    with pytest.raises(MappingTimeout, match="down"):
+        await keys.mapping("/s").__aenter__()
+
+
 @pytest.mark.parametrize(("of_client", "of_mapping"), [(0.05, None), (60, 0.05)])
 def test_opening_a_mapping_times_out_if_the_server_is_unreachable(
     refusing_url: str, of_client: float, of_mapping: float | None
