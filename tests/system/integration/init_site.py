@@ -29,7 +29,8 @@ def running_site(site, hosts, directory):
         text = text.replace("/etc/kvraft", str(site / member.name))
         for other in made:
             for usual, port in zip((2379, 2380), other.ports, strict=True):
-                text = text.replace(f"{other.host}:{usual}", f"{other.host}:{port}")
+                # a free port may begin with 2380
+                text = re.sub(rf"{re.escape(other.host)}:{usual}\b", f"{other.host}:{port}", text)
         member.environment = dict(re.findall(r"^(ETCD_\w+)=(.*)", text, re.MULTILINE))
         member.environment["ETCD_ELECTION_TIMEOUT"] = "3000"  # no elections on a busy machine
         member.client_url = member.environment["ETCD_ADVERTISE_CLIENT_URLS"]
