@@ -22,8 +22,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from typing import Final
+from weakref import WeakValueDictionary
 
 from kvraft.client.dispatch import hedging
 from kvraft.client.errors import (
@@ -32,6 +33,7 @@ from kvraft.client.errors import (
     EtcdError,
     KeyNotFound,
     OutcomeUnknown,
+    ReadFailed,
 )
 from kvraft.client.model import KeyNode, Result, Resync
 from kvraft.client.operations import KeyOperations
@@ -95,6 +97,49 @@ async def _delete_with_retries(delete: Callable[[str], Awaitable[Result]], key: 
             await asyncio.sleep(RETRY_PAUSE_S)
 
 
+_Listing = tuple[list[KeyNode], int]  # the keys of a queue, and the store's index
+
+
+class _LocalQueue:
+    """What the entries of one client in one queue share.
+
+    If each of 1,000 waiters listed the queue and kept a watch, they would starve their refreshes.
+    """
+
+    def __init__(self) -> None:
+        self.waiters: dict[str, asyncio.Event] = {}  # by key; set when its entry stops waiting
+        self._reading = asyncio.Lock()
+        self._reads_begun = self._last_read = 0
+        self._outcome: _Listing | str = ""  # of the last read; a failure's text
+
+    @contextlib.contextmanager
+    def waiting(self, key: str) -> Iterator[None]:
+        self.waiters[key] = asyncio.Event()
+        try:
+            yield
+        finally:
+            self.waiters.pop(key).set()
+
+    async def share(self, read: Callable[[], Awaitable[_Listing]]) -> _Listing:
+        """Return the outcome of a read that began after this call, so it is linearizable."""
+        too_early = self._reads_begun
+        async with self._reading:
+            if self._last_read <= too_early:
+                self._reads_begun += 1
+                try:
+                    self._outcome = await read()
+                except ReadFailed as error:
+                    self._outcome = str(error)
+                self._last_read = self._reads_begun
+            if isinstance(self._outcome, str):
+                raise ReadFailed(self._outcome)
+            return self._outcome
+
+
+# By client and directory. The entries keep their client alive, so its id is not reused.
+_LOCAL_QUEUES: Final[WeakValueDictionary[tuple[int, str], _LocalQueue]] = WeakValueDictionary()
+
+
 class QueueEntry:
     """One client's position in a queue, from `acquire()` to `release()`; reusable afterwards.
 
@@ -116,6 +161,7 @@ class QueueEntry:
         self.directory = queue_directory(parent, name)
         self._parent = stored_key(parent)  # the application's; it is never removed
         self._has_directory = False  # it was seen since the last release
+        self._local = _LOCAL_QUEUES.setdefault((id(operations), self.directory), _LocalQueue())
         self._new_mark = new_mark
         self._mark = ""
         self._ttl = check_ttl(ttl)
@@ -137,13 +183,15 @@ class QueueEntry:
         while True:
             if self.refresher is None or self.refresher.lost.is_set():
                 await self._enqueue()
-            ahead, index = await self._read_keys_ahead()
-            if not ahead and self._is_key_alive():
-                return True
-            if ahead and not wait:
-                return False
-            if ahead:
-                await self._wait_until_removed(ahead[-1], index)
+            assert self.refresher is not None
+            with self._local.waiting(self.refresher.key):
+                ahead, index = await self._read_keys_ahead()
+                if not ahead and self._is_key_alive():
+                    return True
+                if ahead and not wait:
+                    return False
+                if ahead:
+                    await self._wait_until_removed(ahead[-1], index)
 
     async def release(self) -> None:
         """Try for up to `RELEASE_TIMEOUT_S` to delete our keys; failing that, they expire.
@@ -236,7 +284,7 @@ class QueueEntry:
     async def _list_keys(self) -> list[KeyNode]:
         return (await self._read())[0]
 
-    async def _read(self) -> tuple[list[KeyNode], int]:
+    async def _read(self) -> _Listing:
         """Return the queue's keys and the store's index, from a linearizable read."""
         try:
             result = await self._operations.get(self.directory, quorum=True)
@@ -245,9 +293,9 @@ class QueueEntry:
         self._has_directory = result.node.dir
         return queue_nodes(result.node.nodes), result.etcd_index
 
-    async def _read_keys_ahead(self) -> tuple[list[KeyNode], int]:
+    async def _read_keys_ahead(self) -> _Listing:
         """Return the keys before ours and the store's index; report our key if it is lost."""
-        entries, index = await self._read()
+        entries, index = await self._local.share(self._read)
         refresher = self.refresher
         assert refresher is not None
         if self._may_have_duplicates:
@@ -275,10 +323,13 @@ class QueueEntry:
             await asyncio.gather(lost, gone, return_exceptions=True)
 
     async def _watch(self, key: str, index: int) -> None:
+        # While that entry waits, another key is ahead of both.
+        if (predecessor := self._local.waiters.get(key)) is not None:
+            await predecessor.wait()
         async with self._operations.watch(key, after_index=index) as changes:
             async for change in changes:
-                # Ignore writes to the key; only its removal matters, which a Resync may hide.
-                if isinstance(change, Resync) or change.value is None:
+                # Ignore writes to the key; only its removal matters.
+                if (change.node if isinstance(change, Resync) else change.value) is None:
                     return
 
     # --- leaving --------------------------------------------------------------------------------

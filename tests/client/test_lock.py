@@ -14,6 +14,7 @@ from kvraft.client.errors import (
     LockLost,
     LockTimeout,
     OutcomeUnknown,
+    ReadFailed,
     Unauthorized,
 )
 from kvraft.client.lock import Lock
@@ -117,6 +118,52 @@ async def test_removal_of_directories_is_quiet_and_retried_only_in_an_outage(
         pass
     assert tried == expected
     assert not [record for record in caplog.records if record.levelname == "WARNING"]
+
+
+@VIRTUAL
+async def test_waiters_of_one_client_share_their_reads_and_one_watch() -> None:
+    watched, fences = [], []
+
+    class Counting(FakeKeys):
+        def watch(self, key: str, **options: int) -> object:
+            watched.append(key)
+            return super().watch(key, **options)
+
+    async def work() -> None:
+        async with lock_on(keys, ttl=60) as lock:
+            fences.append(lock.fencing_index)
+
+    keys = Counting()
+    async with lock_on(keys, ttl=60) as holder:
+        tasks = [asyncio.create_task(work()) for _ in range(30)]
+        await asyncio.sleep(1)
+        assert watched == [holder.key]
+        assert keys.calls.count(f"get {QUEUE_DIR}") <= 3
+        # neither a waiter that leaves nor one that loses its key lets the next one pass or starve
+        tasks.pop(5).cancel()
+        await keys.delete(keys.keys(QUEUE_DIR)[10])
+        await asyncio.sleep(1)
+        assert not fences
+        released_s = now()
+    await asyncio.gather(*tasks)
+    assert now() - released_s < 5
+    assert len(fences) == 29
+    assert fences == sorted(fences)
+
+
+@VIRTUAL
+async def test_waiters_of_one_client_share_a_failed_read() -> None:
+    class Unreadable(FakeKeys):
+        async def get(self, key: str, **options: bool) -> object:
+            await asyncio.sleep(5)
+            raise ReadFailed("no response")
+
+    keys, began_s = Unreadable(), now()
+    tries = [lock_on(keys).try_acquire() for _ in range(10)]
+    outcomes = await asyncio.gather(*tries, return_exceptions=True)
+    assert [type(outcome) for outcome in outcomes] == [ReadFailed] * 10
+    assert now() - began_s < 11
+    assert keys.keys() == []
 
 
 # --- losing the lock ---------------------------------------------------------------------------

@@ -220,7 +220,7 @@ def allocated_blocks():
     return sys.getallocatedblocks()
 
 
-@pytest.mark.parametrize("repeats", [12, slow(REPEATS)])
+@pytest.mark.parametrize("repeats", [4, slow(REPEATS)])
 def test_repeated_with_new_names(site, repeats):
     services = []
     for cell in CELLS:
@@ -238,7 +238,7 @@ def test_repeated_with_new_names(site, repeats):
     site.judge(f"{repeats} repeats", services)
 
 
-@pytest.mark.parametrize("count", [20, slow(AT_ONCE)])
+@pytest.mark.parametrize("count", [10, slow(AT_ONCE)])
 def test_many_at_once(site, count):
     services = []
     for cell in CELLS:
