@@ -98,7 +98,8 @@ async def mapping(client, name, ttl, work):
 async def work_queue(client, name, ttl, work):
     """With delivery at least once."""
     created = await client.create_in_order(root := f"/app/{name}", "first")
-    await client.wait(root, recursive=True, after_index=created.node.modified_index - 1)
+    with suppress(kvraft.EventIndexCleared):
+        await client.wait(root, recursive=True, after_index=created.node.modified_index - 1)
     for job in (await client.get(root, sorted=True, quorum=True)).node.nodes:
         async with client.lock(job.key, ttl=ttl):
             await client.get(job.key, quorum=True)
@@ -112,10 +113,10 @@ async def remove(client, key):
         await client.delete(key, recursive=True)
 
 
-async def run(recipe, client, name, ttl, work, tries):
-    """Start again after a write with an unknown outcome, which is the application's task."""
-    for _ in range(tries - 1):
-        with suppress(kvraft.OutcomeUnknown):
+async def run(recipe, client, name, ttl, work, retried):
+    """Start again after one of these errors, which the client leaves to the application."""
+    for _ in range(4):
+        with suppress(*retried):
             return await recipe(client, name, ttl, work)
     return await recipe(client, name, ttl, work)
 

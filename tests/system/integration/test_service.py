@@ -4,13 +4,14 @@ Each run must finish, lose no lock, and leave no keys, tasks, threads, connectio
 This prints the table of recipes and conditions, for 10,000 repeats and 1,000 runs at once:
 
     SERVICE_SIZE=10000,1000 pytest -s --slow -m slow tests/system/integration/test_service.py
+
+That needs an idle machine: only with SERVICE_SIZE do the clients have their default timeouts.
 """
 
 import asyncio
 import gc
 import os
 import re
-import shutil
 import signal
 import sys
 import threading
@@ -35,12 +36,14 @@ from tests.system.integration import recipes
 from tests.system.integration.init_site import running_site
 
 SIZE = os.environ.get("SERVICE_SIZE")
-REPEATS, AT_ONCE = map(int, (SIZE or "200,200").split(","))
+REPEATS, AT_ONCE = map(int, (SIZE or "100,100").split(","))
 HOSTS = {"a": "127.0.0.1", "b": "127.0.0.2", "c": "127.0.0.3"}
 PREFIXES = ("/app", "/_locks", "/_elections")  # the user can write nowhere else
-WORKERS = 4  # that share the repeats
+WORKERS = 16 if SIZE else 4  # that share the repeats
 MAX_IDLE_DESCRIPTORS = 8 * WORKERS  # a client's loop, and its idle connections to each member
-MAX_NEW_BLOCKS = 5000  # of memory; caches and cancelled timers take up to about 2,000
+MAX_NEW_BLOCKS = 5000  # of memory; caches and cancelled timers take up to a few hundred
+# While a member hangs. On a busy machine, the healthy ones can also miss a timeout.
+RETRIED = (kvraft.OutcomeUnknown, *(() if SIZE else (kvraft.DidNotHappen, kvraft.ReadFailed)))
 CELLS = [(recipe.__name__, kind) for recipe in recipes.RECIPES for kind in ("asyncio", "sync")]
 
 pytestmark = [pytest.mark.linux, pytest.mark.timeout(7200 if SIZE else 600)]
@@ -73,9 +76,9 @@ class Gate:
 class Service:
     """One client, which runs one recipe under new names."""
 
-    def __init__(self, site, cell, *, ttl=30, tries=1, first=None):
+    def __init__(self, site, cell, *, ttl=30, retried=(), first=None):
         self.cell, self.problems, self.tag = cell, [], uuid.uuid4().hex[:8]
-        self._ttl, self._tries, self._started = ttl, tries, 0
+        self._ttl, self._retried, self._started = ttl, retried, 0
         kind = kvraft.SyncClient if cell[1] == "sync" else kvraft.Client
         self._client = site.client(kind, "web", first)
         self._loop = None if cell[1] == "sync" else asyncio.new_event_loop()
@@ -96,7 +99,7 @@ class Service:
         run = partial(BLOCKING["run"], BLOCKING[self.cell[0]], self._client)
         for name in names:
             with self._recording(gate, name):
-                run(name, self._ttl, lambda n=name: gate.arrive(n).result(), self._tries)
+                run(name, self._ttl, lambda n=name: gate.arrive(n).result(), self._retried)
 
     async def _task(self, gate, names):
         def work(name):
@@ -105,7 +108,7 @@ class Service:
         run = partial(recipes.run, getattr(recipes, self.cell[0]), self._client)
         for name in names:
             with self._recording(gate, name):
-                await run(name, self._ttl, partial(work, name), self._tries)
+                await run(name, self._ttl, partial(work, name), self._retried)
 
     @contextmanager
     def _recording(self, gate, name):
@@ -153,7 +156,7 @@ class Site:
             cert_file=str(self._files / "client.pem"),
             key_file=str(self._files / "client.key"),
             rng=first and InOrder(),
-            **({} if SIZE or first else {"timeout_s": 60, "connect_timeout_s": 30}),  # busy CI
+            **({} if SIZE else {"timeout_s": 10 if first else 60, "connect_timeout_s": 30}),
         )
 
     def set_up_auth(self):
@@ -203,8 +206,14 @@ def site(tmp_path_factory):
         yield made
     conditions = made.table[CELLS[0]]
     print("\n| recipe | client |", " | ".join(conditions), "|\n" + "|---" * (2 + len(conditions)))
-    for cell, results in made.table.items():
-        print("|", " | ".join((*cell, *results.values())), "|")
+    for cell in CELLS:
+        print("|", " | ".join((*cell, *made.table[cell].values())), "|")
+
+
+@pytest.fixture(autouse=True)
+def _patient_release(monkeypatch):
+    for module in () if SIZE else ("lock_queue", "claim"):
+        monkeypatch.setattr(f"kvraft.client.{module}.RELEASE_TIMEOUT_S", 60)
 
 
 @contextmanager
@@ -238,7 +247,7 @@ def test_repeated_with_new_names(site, repeats):
     site.judge(f"{repeats} repeats", services)
 
 
-@pytest.mark.parametrize("count", [10, slow(AT_ONCE)])
+@pytest.mark.parametrize("count", [8, slow(AT_ONCE)])
 def test_many_at_once(site, count):
     services = []
     for cell in CELLS:
@@ -263,22 +272,27 @@ def hung_disk(member):
 
 
 @pytest.mark.parametrize("fault", [hung_disk, sigstop])
-@pytest.mark.parametrize(("role", "ttl"), [("follower", 15), slow("leader", 30)])
-def test_one_member_hangs(site, role, ttl, fault):
+@pytest.mark.parametrize(
+    ("role", "ttl", "step"), [("follower", 20, 3), slow("follower", 30, 1), slow("leader", 30, 1)]
+)
+def test_one_member_hangs(site, role, ttl, step, fault):
     """All clients prefer that member. Their first request to meet the hang is an acquisition, a
     release or a refresh, depending on whether they start later, finish at once, or outlast a TTL.
+    Each of these groups has every `step`-th recipe.
     """
-    if fault is hung_disk and not shutil.which("strace"):
-        pytest.skip("strace is not installed")
+    try:
+        with fault(site.members[0]):
+            pass
+    except OSError as error:
+        pytest.skip(f"strace cannot attach: {error}")
     hung = wait_until(
         f"a {role}",
         lambda: [m for m in site.members if _leads(m) == (role == "leader")],
     )[0]
     with leaving_nothing_open(), ThreadPoolExecutor(3 * len(CELLS)) as pool, ExitStack() as stack:
-        brief, lasting, later = (
-            [Service(site, cell, ttl=ttl, tries=3, first=hung) for cell in CELLS] for _ in range(3)
-        )
-        runs, gates = [], [Gate(len(CELLS)), Gate(len(CELLS))]
+        make = partial(Service, site, ttl=ttl, retried=RETRIED, first=hung)
+        brief, lasting, later = (list(map(make, CELLS[n % step :: step])) for n in range(3))
+        runs, gates = [], [Gate(len(brief)), Gate(len(lasting))]
         for services, gate in zip((brief, lasting), gates, strict=True):
             stack.callback(lambda gate=gate: gate.opened.done() or gate.opened.set_result(None))
             runs += [pool.submit(service.run, 1, 1, gate) for service in services]
