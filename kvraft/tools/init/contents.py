@@ -60,6 +60,7 @@ export ETCDCTL_CERT={quote(f"{directory}/admin/client.pem")}
 export ETCDCTL_KEY={quote(f"{directory}/admin/client.key")}
 export ETCDCTL_USER=root
 export ETCDCTL_PASSWORD="$(tr -d '\\r' <{quote(f"{directory}/root.password")})"
+ETCDCTL_PASSWORD=${{ETCDCTL_PASSWORD#"$(printf '\\357\\273\\277')"}} # a byte order mark
 """
 
 

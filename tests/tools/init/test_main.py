@@ -19,6 +19,7 @@ from kvraft.lib import system
 from kvraft.server.bootstrap import settings as server_settings
 from kvraft.server.bootstrap.certificates import peer_port_warnings
 from kvraft.server.transport.tls import Tls
+from kvraft.tools.admin import root_password
 from kvraft.tools.init.main import main
 
 pytestmark = pytest.mark.unix
@@ -175,6 +176,15 @@ def test_admin_env_works_from_any_directory(site, monkeypatch):
     assert "=https://10.0.0.1:2379,https://[2001:db8::2]:2379,https://db.example" in printed
 
 
+@pytest.mark.ci
+@pytest.mark.parametrize("content", ["pw", "\ufeffpw\r\n", " p\ufeffw\t \n\n", "\uff21*\\$x\n"])
+def test_admin_env_and_restore_read_the_same_password(site, content):
+    (site / "root.password").write_bytes(content.encode())
+    script = '. "$0"; printenv ETCDCTL_PASSWORD'
+    printed = subprocess.check_output(["sh", "-ec", script, site / "admin.env"])
+    assert printed == root_password.read(str(site / "root.password")) + b"\n"
+
+
 def test_prometheus_scrapes_all_members_with_the_shipped_rules(site):
     job = yaml.safe_load((site / "prometheus/prometheus.yml").read_text())["scrape_configs"][0]
     targets = ["10.0.0.1:2379", "[2001:db8::2]:2379", "db.example.com:2379"]
@@ -254,8 +264,7 @@ def test_windows_line_endings_and_byte_order_marks_are_not_edits(site, capsys):
     before = contents(site)
     for path, data in before.items():
         if data:
-            mark = b"" if path == "root.password" else b"\xef\xbb\xbf"
-            (site / path).write_bytes(mark + data.replace(b"\n", b"\r\n"))
+            (site / path).write_bytes(b"\xef\xbb\xbf" + data.replace(b"\n", b"\r\n"))
     assert "a/tls/peer.pem" in changes(site, "--renew")
     assert capsys.readouterr().err == ""
     for path in ("a/kvraft.env", "a/tls/members-ca.pem", "admin/ca.pem"):
