@@ -1,266 +1,45 @@
-"""The guide's pages on setting up and operating a cluster work as written, one after the other.
-
-Each machine is a directory and a loopback address, to which the pages' paths and addresses are
-mapped. `systemctl`, `rsync` and the commands that install software or change users are stand-ins.
-"""
+"""The manual's pages on setting up and operating a cluster work as written, one after the other."""
 
 import os
 import re
 import shutil
-import signal
-import socket
 import ssl
-import subprocess
-import sys
-import threading
 import time
-from base64 import b64encode
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
-from http.client import HTTPSConnection
-from pathlib import Path
+from contextlib import closing
 
 import pytest
 
-from jepsen_like.cluster.members import FORM, KVRAFT, Member, free_ports, wait_until
-from tests.docs import markdown
+import kvraft
+from jepsen_like.cluster.members import wait_until
+from tests.docs.guide_site import SOURCE_TREE, TIMEOUT_S, Site, unpack_package, unpack_release
 from tests.docs.runner import ROOT
-from tests.docs.shell import Shell
+from tests.docs.writer import Writer
+from tests.system.packaging.debian import package
 
 pytestmark = [pytest.mark.linux, pytest.mark.etcdctl, pytest.mark.timeout(600)]
 
 PRODUCTION, OPERATING = (ROOT / "docs/guide" / name for name in ("production.md", "operating.md"))
-BIN = Path(sys.executable).parent
-TIMEOUT_S = 90
-PASSWORD = "typed-at-the-prompt"
-STAND_INS = f"""
-apt() {{ :; }}; journalctl() {{ :; }}; systemctl() {{ :; }}
-ssh() {{ touch "$SITE/$1/reload"; }}  # see `Site.reload`
-runuser() {{ shift 3; "$@"; }}
-install() {{ [[ $2 != -o ]] || set -- "$1" "${{@:6}}"; command install "$@"; }}  # without -o and -g
-rsync() {{ to=${{!#}}; [[ $to = /* ]] || to=$SITE/${{to/:/}}; cp -a "${{@:3:$#-3}}" "$to"; }}
-# Password hashing is slow on a busy machine.
-kvraftctl() {{ {BIN}/kvraftctl --timeout 30s --total-timeout 30s "$@"; }}
-etcdctl() {{ command etcdctl --dial-timeout 30s --command-timeout 30s "$@"; }}
-"""
-PACKAGED_DIRECTORIES = ("etc/prometheus", "etc/cron.daily", "var/lib/prometheus/node-exporter")
-
-
-class Machine(Member):
-    """A machine whose member is configured only by its settings file."""
-
-    def __init__(self, site, number, ports, real):
-        super().__init__(KVRAFT, f"infra{number - 1}", site, ports, f"127.0.10.{number}")
-        self.real = real
-        self.loaded = {}
-        self.address = f"10.0.0.{number}"
-        self.root = site / self.host
-        self.settings = self.root / "etc/kvraft/kvraft.env"
-
-    def arguments(self):
-        return list(self.command)
-
-    def apt(self):
-        self.settings.parent.mkdir(parents=True, exist_ok=True)
-        if self.running:  # an upgrade
-            self.terminate()
-            self.systemctl("start")
-
-    def systemctl(self, action):
-        if action == "reload":
-            self.process.send_signal(signal.SIGHUP)
-        elif action == "stop" and self.running:
-            self.terminate()
-        elif action in ("enable", "start"):
-            text = self.real(self.settings.read_text(), self.root)
-            self.settings.write_text(text)
-            self.environment = dict(re.findall(r"^(ETCD_\w+)=(.*)", text, re.MULTILINE))
-            self.environment["ETCD_DATA_DIR"] = str(self.root / "var/lib/kvraft")
-            self.environment["ETCD_ELECTION_TIMEOUT"] = "3000"  # no elections on a busy machine
-            self.loaded = self.tls_files()
-            self.start()
-
-    def tls_files(self):
-        paths = sorted((self.settings.parent / "tls").iterdir())
-        sides = {"peer": ("peer", "members"), "client": ("server", "clients")}
-        return {
-            side: [path.read_bytes() for path in paths if path.name.startswith(stems)]
-            for side, stems in sides.items()
-        }
-
-    def reload_and_wait(self):
-        offset, before, self.loaded = len(self.log_file.read_text()), self.loaded, self.tls_files()
-        self.systemctl("reload")
-        lines = [f"reloaded the {side} TLS" for side in before if before[side] != self.loaded[side]]
-        wait_until("a reload", lambda: all(x in self.log_file.read_text()[offset:] for x in lines))
-
-    def lose(self):
-        self.kill()
-        shutil.rmtree(self.root)
-
-
-class Site:
-    """Three members, and the admin machine with its shell."""
-
-    def __init__(self, root):
-        self.root = root
-        self.ports = tuple(free_ports(2))
-        self.machines = [Machine(root, number, self.ports, self.real) for number in (1, 2, 3)]
-        self.home = root / "root"
-        for directory in ("root", *PACKAGED_DIRECTORIES):
-            (root / directory).mkdir(parents=True)
-        path = os.pathsep.join([str(BIN), os.environ["PATH"]])
-        self.environment = {"PATH": path, "SITE": str(root), "PYTHONPATH": str(ROOT)}
-        self.shell = Shell(self.home, self.environment)
-        self.shell.run(STAND_INS, TIMEOUT_S)
-        self.commands = 0
-        self.rounds = 0  # of the load's writes through all members
-        self.application = None  # the TLS files that it has loaded; by default the current ones
-
-    def real(self, text, root):
-        """Map the page's addresses, and its paths to those below `root`."""
-        text = text.replace("10.0.0.", "127.0.10.")
-        text = re.sub(r":2379\b", f":{self.ports[0]}", text)
-        text = re.sub(r":2380\b", f":{self.ports[1]}", text)
-        return re.sub(r"(?<![^ =\n])/(?=etc/|var/(?:lib|backups)/|root/cluster/)", f"{root}/", text)
-
-    def documented(self, line):
-        line = line.replace(f":{self.ports[0]}", ":2379").replace(f":{self.ports[1]}", ":2380")
-        return line.replace("127.0.10.", "10.0.0.")
-
-    def follow(self, text):
-        for block in markdown.parse(text).blocks:
-            if block.mark == "file":
-                script = self.real("\n".join([*block.text, ""]), self.root)
-                (self.home / block.argument).write_text(script)
-            elif block.language == "sh":
-                for machine in self.machines:
-                    if block.text[0] in ("# on each", f"# on {machine.address}"):
-                        for line in block.text[1:]:
-                            self.run_on(machine, line)
-            else:
-                for typed in markdown.typed(block):
-                    self.type(typed.command, typed.expected)
-
-    def run_on(self, machine, line):
-        self.commands += 1
-        program, action, *_ = line.split()
-        if program == "apt":
-            machine.apt()
-        elif program == "systemctl":
-            machine.systemctl(action)
-        else:
-            script = STAND_INS + self.real(line, machine.root)
-            subprocess.run(
-                ["bash", "-ec", script], env=self.environment, timeout=TIMEOUT_S, check=True
-            )
-
-    def type(self, command, expected):
-        """Compare a command's output. A reader repeats the commands that wait for a member."""
-        self.commands += 1
-        printed = []
-        keyboard = f" <<<{PASSWORD}" if "auth grant" in command else ""
-
-        def matches():
-            status, screen = self.shell.run(self.real(command, self.root) + keyboard, TIMEOUT_S)
-            printed[:] = map(self.documented, screen.lines())
-            print(f"$ {command}", *printed, sep="\n")
-            return status == 0 and markdown.same(expected, printed)
-
-        if command.startswith(("curl", "kvraftctl cluster-health", "kvraftctl member list")):
-            wait_until(f"`{command}` prints what the page shows", matches, TIMEOUT_S)
-        else:
-            assert matches(), (command, printed)
-        if command.startswith("kvraft init"):
-            admin_env = self.home / "cluster/admin.env"
-            admin_env.write_text(self.real(admin_env.read_text(), self.root))
-        self.reload()
-
-    def reload(self):
-        """Do the reloads that `ssh` has requested."""
-        for machine in self.machines:
-            if (machine.root / "reload").exists():
-                (machine.root / "reload").unlink()
-                machine.reload_and_wait()
-
-    def context(self, client, ca):
-        context = ssl.create_default_context(cafile=self.home / "cluster" / ca)
-        context.verify_flags |= ssl.VERIFY_X509_STRICT
-        context.load_cert_chain(*(self.home / f"cluster/{client}.{end}" for end in ("pem", "key")))
-        return context
-
-    def serves_current_certificates(self, machine):
-        for port, role, ca in zip(
-            self.ports, ("server", "peer"), ("clients", "members"), strict=True
-        ):
-            stem = f"{machine.name}/tls/{role}"
-            context = self.context(stem, f"ca/{ca}.pem")
-            with (
-                socket.create_connection((machine.host, port), TIMEOUT_S) as plain,
-                context.wrap_socket(plain, server_hostname=machine.host) as connection,
-            ):
-                served = ssl.DER_cert_to_PEM_cert(connection.getpeercert(binary_form=True))
-            if served != (self.home / f"cluster/{stem}.pem").read_text():
-                return False
-        return True
-
-    def web_context(self):
-        return self.context("clients/web/client", "clients/web/ca.pem")
-
-    def write_as_web(self, machine, context=None):
-        """Write with a new connection, without a retry."""
-        context = context or self.application or self.web_context()
-        login = b64encode(f"web:{PASSWORD}".encode()).decode()
-        headers = {"Authorization": f"Basic {login}", "Content-Type": FORM}
-        address = machine.host, self.ports[0]
-        with closing(HTTPSConnection(*address, timeout=TIMEOUT_S, context=context)) as connection:
-            connection.request("PUT", "/v2/keys/app/color", "value=blue", headers)
-            with connection.getresponse() as response:
-                assert response.status in (200, 201), response.read()
-
-    @contextmanager
-    def load(self):
-        """Write through every member before, during and after the block; no write may fail."""
-        stop = threading.Event()
-
-        def write_to_all():
-            for machine in self.machines:
-                self.write_as_web(machine)
-            self.rounds += 1
-
-        def keep_writing():
-            while not stop.is_set():
-                write_to_all()
-
-        write_to_all()
-        with ThreadPoolExecutor() as pool:
-            writer = pool.submit(keep_writing)
-            try:
-                yield
-            finally:
-                stop.set()
-            writer.result()
-        write_to_all()
+OLD_VERSION = "0.6.0"
+PACKAGE = package("kvraft")
+NEW_PASSWORD = "chosen-after-the-loss"
 
 
 @pytest.fixture
 def site(tmp_path):
-    made = Site(tmp_path)
-    yield made
-    made.shell.close()
-    for machine in made.machines:
-        if machine.process is not None:
-            print(machine.log_tail())
-            machine.kill()
+    with closing(Site(tmp_path)) as made:
+        yield made
 
 
 def renew_under_load(site, section):
     paths = (path for path in site.root.rglob("*.pem") if path.stem in ("peer", "server", "client"))
     before = {path: path.read_bytes() for path in paths}
-    with site.load():
+    writer = Writer(site)
+    with writer.running():
         site.follow(section)
         for machine in site.machines:
             wait_until("a reload", lambda one=machine: site.serves_current_certificates(one))
+        writer.context = site.web_context()
+    assert writer.failures == []
     assert len(before) == 16  # in the directory, on the members and at Prometheus
     assert not [path for path, old in before.items() if path.read_bytes() == old]
 
@@ -287,10 +66,11 @@ def check_backup_job(site):
 
 def test_a_cluster_is_set_up_backed_up_repaired_renewed_and_upgraded(site):
     text = PRODUCTION.read_text()
+    site.offer(SOURCE_TREE)
     site.follow(text)
     assert site.commands <= 15
     assert "<!-- file:" not in text
-    site.write_as_web(site.machines[0])
+    Writer(site).v2(site.machines[0], "PUT", "/app/color?value=blue")
     site.type("etcdctl put /app/color green", ["OK"])
 
     for section in re.split(r"^## ", OPERATING.read_text(), flags=re.MULTILINE):
@@ -316,58 +96,211 @@ def read_section(page, title):
     return (ROOT / "docs" / page).read_text().split(f"\n## {title}\n")[1].split("\n## ")[0]
 
 
-def retire_under_load(site):
-    leaked = site.application = site.web_context()
-    *steps, _ = re.split(r"(?<=\n```\n)", read_section("tls.md", "Replacing a CA or a leaked key"))
+def read_steps(page, title):
+    """Split a section after each of its blocks."""
+    return re.split(r"(?<=\n```\n)", read_section(page, title))[:-1]
+
+
+def wait_until_healthy(site, machine):
+    site.type(f"curl -s $tls https://{machine.address}:2379/health", ['{"health":"true"...}'])
+
+
+def expect_metric(site, machine, line):
+    name = re.match(r"\w+", line)[0]
+    site.type(f"curl -s $tls https://{machine.address}:2379/metrics | grep ^{name}", [line])
+
+
+def check_leaked_key(site, writer, leaked):
+    """Each member rejects the leaked key, although it serves the application's new one."""
+    for machine in site.machines:
+        with pytest.raises((ssl.SSLError, ConnectionError)) as rejection:
+            writer.v2(machine, "PUT", "/app/leaked?value=1", leaked)
+        assert rejection.type is not ssl.SSLCertVerificationError  # the client's own rejection
+        writer.v2(machine, "PUT", "/app/current?value=1")
+
+
+def check_writes(site, writer):
+    for machine in site.machines:
+        assert writer.lost_at(machine) == []
+
+
+def set_up_old_release(site):
+    site.offer(unpack_release(site.root / "old", OLD_VERSION))
+    site.follow((site.root / "old/docs/guide/production.md").read_text())
+    site.type('tls="--cacert $ETCDCTL_CACERT --cert $ETCDCTL_CERT --key $ETCDCTL_KEY"', [])
+    site.type("kvraft --version", ["...", f"kvraft Version: {OLD_VERSION} ...", "..."])
+    for machine in site.machines:
+        expect_metric(site, machine, f'kvraft_info{{..."{OLD_VERSION}"...')
+
+
+def upgrade(site, writer, release):
+    site.offer(release)
+    site.type("kvraft backup --out old.backup", ["saved old.backup: ..."])
+    section = read_section("guide/operating.md", "Upgrading")
+    leader = writer.request(site.machines[0], "GET", "/v2/members/leader")["name"]
+    for machine in sorted(site.machines, key=lambda machine: machine.name == leader):
+        site.follow(section.replace("10.0.0.2", machine.address))
+        expect_metric(site, machine, f'kvraft_info{{..."{kvraft.__version__}"...')
+        writer.wait_for_round()
+    site.type("apt install ./kvraft_*.deb", [])
+    site.type("kvraft --version", ["...", f"kvraft Version: {kvraft.__version__} ...", "..."])
+    site.follow(read_section("commands/kvraft-init.md", "Later runs"))
+    site.follow(read_section("commands/kvraft-init.md", "After the first start"))
+    site.type(". cluster/admin.env", [])
+
+
+def check_load_balancer(site):
+    for machine in site.machines:
+        balancer = f"--connect-to kv.example.com:443:{machine.address}:2379 https://kv.example.com"
+        site.type(f"curl -s --noproxy '*' $tls {balancer}/health", ['{"health":"true"...}'])
+
+
+def retire_key(site, writer):
+    """Return a TLS context with the retired key, which trusts the members' new certificates."""
+    leaked = writer.context
+    steps = read_steps("tls.md", "Replacing a CA or a leaked key")
     assert len(steps) == 3
-    with site.load():
+    with writer.without_failures():
+        # A member's keys too, so that both CAs are replaced.
+        site.type("kvraft init cluster --retire infra1 --retire admin", ["..."])
         for step in steps:
-            if step is steps[0]:  # a member's keys too, so that both CAs are replaced
-                site.type("kvraft init cluster --retire infra1 --retire admin", ["..."])
             site.follow(step)
-            site.application = site.web_context()
-            # Until no write with the older files is in progress.
-            wait_until("two more rounds", lambda n=site.rounds: site.rounds >= n + 2, TIMEOUT_S)
-    leaked.load_verify_locations(site.home / "cluster/ca/clients.pem")
+            writer.context = site.web_context()
+            writer.wait_for_round()  # so that no write with the older files is in progress
+    leaked.load_verify_locations(site.home / "cluster/clients/web/ca.pem")
+    check_leaked_key(site, writer, leaked)
     for machine in site.machines:
         assert site.serves_current_certificates(machine)
-        with pytest.raises((ssl.SSLError, ConnectionError)):
-            site.write_as_web(machine, leaked)
-        wait_until("a rejection", lambda one=machine: "client's certificate" in one.log_tail())
+        wait_until("a rejection", lambda one=machine: "client's certificate" in one.recent_log())
+        machine.systemctl("restart")
+        wait_until_healthy(site, machine)
+        writer.wait_for_round()
+    return leaked
 
 
-def lose_two_disks_and_regrow(site):
+def lose_two_disks(site, writer):
+    """The power fails during writes, and the two members without data start first."""
     survivor, *lost = site.machines
+    # Another member could acknowledge a write that only the lost disks have.
+    writer.machines = [survivor]
+    writer.wait_for_round()
     for machine in site.machines:
         machine.kill()
     for machine in lost:
-        shutil.rmtree(machine.root / "var/lib/kvraft")
+        shutil.rmtree(machine.data_dir)
         machine.systemctl("start")
     for machine in lost:
-        wait_until("it waits", lambda one=machine: "force-new-cluster" in one.log_tail())
-        assert not (machine.root / "var/lib/kvraft/member").exists()
-        machine.kill()
-    survivor.settings.write_text(site.real(survivor.settings.read_text(), survivor.root))
+        wait_until("it waits", lambda one=machine: "force-new-cluster" in one.recent_log())
+        assert not (machine.data_dir / "member").exists()
+
+
+def recover_and_regrow(site, writer):
+    survivor, repaired, replaced = site.machines
+    repaired.systemctl("stop")
+    replaced.lose()
+    site.run_on(replaced, "apt install ./kvraft_*.deb rsync")
     site.follow(read_section("operations/backup.md", "Quorum loss"))
-    site.type("curl -s $tls https://10.0.0.1:2379/health", ['{"health":"true"...}'])
+    wait_until_healthy(site, survivor)
+    writer.wait_for_round()
     regrow = read_section("members.md", "Regrowing after a quorum loss")
-    for voters, machine in enumerate(lost, 2):
+    for voters, machine in enumerate((repaired, replaced), 2):
         site.follow(regrow.replace("infra1", machine.name).replace("10.0.0.2", machine.address))
-        metrics = f"curl -s $tls https://{machine.address}:2379/metrics"
-        site.type(f"{metrics} | grep ^kvraft_voters", [f"kvraft_voters {voters}"])
+        expect_metric(site, machine, f"kvraft_voters {voters}")
+        writer.machines = site.machines[:voters]
+        writer.wait_for_round()
+
+
+def restore_and_start(site, step, backup, more=""):
+    """Copy a backup to every machine, and follow the page's step that restores it."""
+    content = backup.read_bytes()
+    for machine in site.machines:
+        (machine.backups / backup.name).write_bytes(content)
+    site.follow(step.replace(" --replace", f" --replace --bump-revision 1000000000 {more}"))
+    assert len({re.search(r"new cluster (\w+)", one.output)[1] for one in site.machines}) == 1
+    for machine in site.machines:
+        machine.systemctl("start")
+    for machine in site.machines:
+        wait_until_healthy(site, machine)
+    site.type("kvraftctl member list", ["...name=infra..."] * 3)
+
+
+def reset_lost_password(site):
+    first, password_file = site.machines[0], site.home / "cluster/root.password"
+    lost = password_file.read_text().strip()
+    password_file.unlink()
+    site.type("unset ETCDCTL_USER ETCDCTL_PASSWORD", [])
+    save, restore = read_steps("operations/backup.md", "Lost root password")
+
+    def save_all():
+        site.follow(save)
+        return "omitted" not in first.output
+
+    wait_until("the member has synced its commit index", save_all, TIMEOUT_S)
+    restore_and_start(site, restore, first.backups / "locked.backup", f"<<<{NEW_PASSWORD}")
+    site.type(f"! kvraftctl -u root:{lost} user list", ["...Insufficient credentials...", "..."])
+    site.type(f"! etcdctl --user root:{lost} user list", ["...", "...authentication failed..."])
+    password_file.write_text(f"{NEW_PASSWORD}\n")
+    site.type(". cluster/admin.env", [])
+
+
+def restore_lost_cluster(site):
+    site.type("kvraft backup --out monday.backup", ["saved monday.backup: ..."])
+    for machine in site.machines:
+        machine.kill()
+        shutil.rmtree(machine.data_dir)
+        site.run_on(machine, "install -d -o kvraft -g kvraft /var/lib/kvraft")
+    (restore,) = read_steps("operations/backup.md", "Cluster restore")
+    restore_and_start(site, restore, site.home / "monday.backup")
+
+
+def check_auth(site):
+    """Both APIs accept the password of `admin.env`, and no anonymous request."""
+    site.type("kvraftctl user list", ["root", "web"])
+    site.type("etcdctl user list", ["root", "web"])
+    anonymously = "unset ETCDCTL_USER ETCDCTL_PASSWORD; !"
+    site.type(f"({anonymously} kvraftctl ls /app)", ["...requires user authentication...", "..."])
+    site.type(f"({anonymously} etcdctl get /app/a)", ["...", "...permission denied"])
+
+
+ON_PACKAGE = [
+    pytest.mark.release,
+    pytest.mark.skipif(PACKAGE is None, reason="there is no package: `make deb` first"),
+]
 
 
 @pytest.mark.slow
-def test_a_cluster_gets_a_name_retires_keys_and_regrows(site):
-    site.follow(PRODUCTION.read_text())
-    site.type('tls="--cacert $ETCDCTL_CACERT --cert $ETCDCTL_CERT --key $ETCDCTL_KEY"', [])
-    site.type("etcdctl put /app/color green", ["OK"])
-    site.follow(read_section("commands/kvraft-init.md", "Later runs"))
-    site.follow(read_section("commands/kvraft-init.md", "After the first start"))
-    site.follow(read_section("tls.md", "Load balancers and NAT"))
-    balancer = "--connect-to kv.example.com:443:10.0.0.2:2379 https://kv.example.com"
-    site.type(f"curl -s --noproxy '*' $tls {balancer}/health", ['{"health":"true"...}'])
-    retire_under_load(site)
-    lose_two_disks_and_regrow(site)
-    site.write_as_web(site.machines[2])
-    site.type("etcdctl get /app/color", ["/app/color", "green"])
+@pytest.mark.released
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize("build", ["source", pytest.param("package", marks=ON_PACKAGE)])
+def test_a_cluster_survives_its_second_year(site, build):
+    """No acknowledged write is lost, and a retired key stays rejected."""
+    release = SOURCE_TREE if build == "source" else unpack_package(site.root / "package", PACKAGE)
+    set_up_old_release(site)
+    writer = Writer(site)
+
+    def check():
+        check_writes(site, writer)
+        check_leaked_key(site, writer, leaked)
+        check_load_balancer(site)
+        check_auth(site)
+
+    with writer.running():
+        upgrade(site, writer, release)
+        check_writes(site, writer)
+        with writer.without_failures():
+            site.follow(read_section("tls.md", "Load balancers and NAT"))
+            check_load_balancer(site)
+        leaked = retire_key(site, writer)
+        lose_two_disks(site, writer)
+        recover_and_regrow(site, writer)
+    check()
+
+    # A restore discards the writes after its backup, so the application pauses for each.
+    reset_lost_password(site)
+    with writer.running():
+        check()
+    restore_lost_cluster(site)
+    with writer.running():
+        check()
+    check_writes(site, writer)
+    print("acknowledged writes:", {api: len(keys) for api, keys in writer.acknowledged.items()})
