@@ -119,7 +119,8 @@ class Cluster:
         name, _, address = word.rpartition("=")
         if name and name not in self.members:
             raise CallerError(f"cannot apply {word}: there is no member {name}")
-        host, others = _parse_host(address), self.sans.get(name, [])
+        wildcard = "*." if address.startswith("*.") else ""
+        host, others = wildcard + _parse_host(address.removeprefix("*.")), self.sans.get(name, [])
         if add == (host in others):
             return []
         self.sans[name] = [*others, host] if add else [one for one in others if one != host]

@@ -151,10 +151,19 @@ def _run(directory: Path, flags: argparse.Namespace) -> int:
         else:
             _report_changes(directory, cluster, flags, list(files), added)
         _report_state(directory, cluster, inputs, planned)
+    _require_complete(directory, planned, bootstrapped=flags.bootstrapped)
+    return 0
+
+
+def _require_complete(directory: Path, planned: Plan, *, bootstrapped: bool) -> None:
+    """Raise CallerError if an edited file has kept the run from doing what was requested."""
     if planned.not_issued:
         paths = ", ".join(str(directory / path) for path in planned.not_issued)
         raise CallerError(f"did not reissue {paths}; delete or replace each edited certificate")
-    return 0
+    setting = "ETCD_INITIAL_CLUSTER_STATE=existing"
+    unsafe = [str(directory / path) for path, lacks in planned.edited.items() if setting in lacks]
+    if bootstrapped and unsafe:
+        raise CallerError(f"a member can still bootstrap; set {setting} in {', '.join(unsafe)}")
 
 
 def _inputs(

@@ -108,15 +108,20 @@ def retire(cluster: Cluster, inputs: Inputs, name: str) -> dict[str, str]:
     if cluster.uses_new_cas:  # the successor has certified the key
         raise CallerError(f"cannot retire {name} while a CA is replaced; finish with --drop-old-ca")
     # By the files, so that this also finds a removed member, and can be repeated.
-    for directory in (name, f"clients/{name}"):
-        stems = [f"{directory}/{end}" for end in ("tls/peer", "tls/server", "client")]
-        stems = [stem for stem in stems if f"{stem}.pem" in cluster.digests]
-        if edited := [stem for stem in stems if _is_edited(cluster, inputs, f"{stem}.pem")]:
-            raise CallerError(f"cannot retire {name}: {edited[0]}.pem was edited; delete it first")
-        if stems:
-            cluster.clients = [one for one in cluster.clients if f"clients/{one}" != directory]
-            return {f"{one}.key": "members" if one.endswith("peer") else "clients" for one in stems}
-    raise CallerError(f"cannot retire {name}: there is no such client or member")
+    ends = ("tls/peer", "tls/server", "client")
+    paths = (f"{one}/{end}" for one in (name.rstrip("/"), f"clients/{name}") for end in ends)
+    stems = [stem for stem in paths if f"{stem}.pem" in cluster.digests]
+    if not stems:
+        raise CallerError(f"cannot retire {name}: there is no such client or member")
+    if {f"{name}/tls/peer", f"clients/{name}/client"} <= {*stems}:
+        raise CallerError(
+            f"cannot retire {name}: it is both a client and a member; write clients/{name} for "
+            f"the client, or {name}/ for the member"
+        )
+    if edited := [stem for stem in stems if _is_edited(cluster, inputs, f"{stem}.pem")]:
+        raise CallerError(f"cannot retire {name}: {edited[0]}.pem was edited; delete it first")
+    cluster.clients = [one for one in cluster.clients if f"clients/{one}/client" not in stems]
+    return {f"{one}.key": "members" if one.endswith("peer") else "clients" for one in stems}
 
 
 def plan(cluster: Cluster, inputs: Inputs, *, renew: bool, added: Collection[str]) -> Plan:

@@ -418,6 +418,23 @@ def test_members_bootstrap_only_together_and_only_until_that_is_confirmed(site, 
 
 
 @pytest.mark.ci
+def test_bootstrapped_fails_until_an_edited_file_has_its_setting(site, capsys):
+    path = site / "a/kvraft.env"
+    path.write_text(path.read_text() + "ETCD_WAL_RETENTION=24h\n")
+    assert init(site, "--bootstrapped") == 1
+    assert f"STATE=existing in {path}\n" in capsys.readouterr().err
+    path.write_text(path.read_text().replace("STATE=new", "STATE=existing"))
+    assert init(site, "--bootstrapped") == 0
+
+
+@pytest.mark.ci
+def test_a_wildcard_is_certified(site):
+    assert init(site, "--san", "*.kv.example.com") == 0
+    assert all(connect(site, "a", "east.kv.example.com"))
+    assert changes(site) == set()
+
+
+@pytest.mark.ci
 def test_further_names_are_certified_for_one_member_or_for_all_and_later_ones(site):
     changed = changes(site, "--san", "a=192.0.2.1")
     assert changed == {"a/tls/peer.pem", "a/tls/server.pem", "ca/cluster.json"}
@@ -518,6 +535,18 @@ def test_a_retired_key_is_replaced_and_rejected(site, words, stems):
     for stem in stems:
         assert (site / f"{stem}.key").read_bytes() != (leaked / f"{stem}.key").read_bytes()
         assert (accepts(site, site, stem), accepts(site, leaked, stem)) == (True, False)
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(("name", "is_client"), [("clients/b", True), ("b/", False)])
+def test_a_name_of_both_a_member_and_a_client_must_be_qualified(site, capsys, name, is_client):
+    assert init(site, "--client", "b") == 0
+    before = contents(site)
+    assert (init(site, "--retire", "b"), contents(site)) == (1, before)
+    assert name in capsys.readouterr().err
+    assert init(site, "--retire", name) == 0
+    kept = [contents(site).get(k) == before[k] for k in ("b/tls/peer.key", "clients/b/client.key")]
+    assert kept == [is_client, not is_client]
 
 
 @pytest.mark.ci
