@@ -4,6 +4,9 @@ A process uses only an id that the cluster returned for its own request. It remo
 attempt has left among the members, so a crash or a lost response costs one more round. The leader
 rejects a peer URL that is in use, so one process never has two entries.
 
+The exception is a process that may not change the members. It joins as it would without `--join`,
+under the id that `member add` has returned.
+
 The cluster learns a member's name only after the member has started. Until then a hidden key
 reserves the name, so that only one of two processes with the same name joins.
 """
@@ -90,6 +93,8 @@ async def try_admit(settings: ServerSettings, context: ContextSource) -> JoinedC
     except _TRANSIENT_ERRORS as error:
         return str(error)
     except KvraftError as error:
+        if isinstance(error, Unauthorized) and (joined := await _registered(settings, context)):
+            return joined
         raise _join_error(settings, error) from error
 
 
@@ -102,8 +107,17 @@ async def check_admission(settings: ServerSettings, context: ContextSource) -> s
     except _TRANSIENT_ERRORS as error:
         return str(error)
     except KvraftError as error:
-        raise _join_error(settings, error) from error
+        if not (isinstance(error, Unauthorized) and await _registered(settings, context)):
+            raise _join_error(settings, error) from error
     return ""
+
+
+async def _registered(settings: ServerSettings, context: ContextSource) -> JoinedCluster | None:
+    """Find the entry that `member add` has made for this member, which needs no password."""
+    if settings.initial_cluster_state == "existing" and settings.name in settings.initial_cluster:
+        with suppress(JoinError):
+            return await running_cluster.join(settings.initial_cluster, settings.name, context)
+    return None
 
 
 async def peer_urls(settings: ServerSettings, context: ContextSource) -> dict[str, tuple[str, ...]]:
@@ -157,7 +171,7 @@ def _join_error(settings: ServerSettings, cause: object) -> JoinError:
     elif isinstance(cause, Unauthorized):
         cause = (
             f"{cause}: pass the root password with --join-password-file FILE; or register this "
-            "member with kvraftctl member add, and start it without --join (kvraft init --replace)"
+            "member with kvraftctl member add, and use the settings that the command prints"
         )
     return JoinError(f"--join {','.join(settings.join)}: {cause}")
 

@@ -203,6 +203,21 @@ async def test_joining_an_etcd_cluster_fails_without_changing_it():
         assert not cluster.changes()
 
 
+@pytest.mark.parametrize("before", [ADDED_ONLY, PREVIOUS_MEMBER], ids=["registered", "lost"])
+async def test_only_a_registered_member_joins_without_the_password(before):
+    async with FakeCluster(before) as cluster:
+        cluster.intercept = lambda _: http_response(401, {"message": "Insufficient credentials"})
+        flags = [
+            f"--initial-cluster=leader={cluster.url},own={OWN_URL}",
+            "--initial-cluster-state=existing",
+        ]
+        if before is ADDED_ONLY:
+            assert (await _admit(cluster.url, flags=flags)).identity.member_id == 7
+        else:
+            with pytest.raises(JoinError, match="Insufficient credentials"):
+                await _admit(cluster.url, flags=flags)
+
+
 async def test_the_password_comes_from_a_url_or_a_file(tmp_path):
     async with FakeCluster() as cluster:
         root = basic_authorization("root", "secret")
