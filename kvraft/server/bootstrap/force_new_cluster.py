@@ -50,6 +50,7 @@ if TYPE_CHECKING:
     from kvraft.server.transport.tls import ContextSource
 
 FORCE_PROBE_TIMEOUT_MS: Final = 2000  # a slower member cannot be a leader
+STALLED_PROBE_S: Final = 0.5  # the kernel of a stalled process accepts within a round trip
 _PROBE_ERRORS: Final = (OSError, ValueError, TypeError, LookupError, OverflowError, RecursionError)
 
 _log: Final = logs.logger("etcdserver")
@@ -250,7 +251,20 @@ async def _probe(
                 f"member {format_id(member)} may still be running, but TLS with {url} has failed"
                 f" ({error.reason}); specify this member's peer certificates, or stop that member"
             ) from error
+        if isinstance(error, TimeoutError) and await _is_stalled(url):
+            _log.warning(
+                "member %s (%s) accepts connections but does not respond, so its log may be newer."
+                " Stop it, and keep its data until you have compared it with kvraft verify",
+                format_id(member),
+                url,
+            )
         return None
+
+
+async def _is_stalled(url: str) -> bool:
+    from kvraft.server.bootstrap.running_cluster import is_listening  # rarely needed
+
+    return await is_listening(url, STALLED_PROBE_S)
 
 
 async def _add_report(active: ActiveMember, context: ContextSource) -> ActiveMember:

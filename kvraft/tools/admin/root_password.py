@@ -79,6 +79,7 @@ def reset(backup: VerifiedBackup, password: bytes | None) -> tuple[VerifiedBacku
     """Return the backup with a new password wherever the user root exists, and notes to print.
 
     The digest changes too, so members that got different passwords do not form one cluster.
+    Raises InvalidPassword if there is no such user.
     """
     if password is None:
         return backup, []
@@ -97,7 +98,10 @@ def reset(backup: VerifiedBackup, password: bytes | None) -> tuple[VerifiedBacku
         backup.v3.auth.change(change)
         apis.append("v3")
     if not apis:
-        return backup, ["the source has no user root, so auth is off; run `kvraftctl auth setup`"]
+        raise InvalidPassword(
+            "the source has no user root, so auth is off; restore it without --root-password-file,"
+            " and then run `kvraftctl auth setup`"
+        )
 
     def chunks() -> Generator[bytes, None, None]:
         with closing(backup.chunks()) as source:

@@ -1,6 +1,7 @@
 """`--force-new-cluster` makes a member the only one in its cluster, and keeps its data."""
 
 import asyncio
+import socket
 
 import pytest
 
@@ -302,6 +303,16 @@ async def probe_cluster(cluster, cluster_id=None):
 
     number = own.cluster_id if cluster_id is None else cluster_id
     return await probe_members(number, others, no_context)
+
+
+@pytest.mark.asyncio
+async def test_probe_warns_about_a_stalled_member_but_not_about_a_dead_one(monkeypatch, caplog):
+    monkeypatch.setattr("kvraft.server.bootstrap.force_new_cluster.FORCE_PROBE_TIMEOUT_MS", 20)
+    with socket.create_server(("127.0.0.1", 0)) as stalled:
+        others = [MemberInfo(2, "b", (f"http://127.0.0.1:{stalled.getsockname()[1]}",), ())]
+        assert await probe_members(9, others, None) == []
+    assert await probe_members(9, others, None) == []
+    assert caplog.text.count("accepts connections but does not respond") == 1
 
 
 @pytest.mark.asyncio

@@ -101,11 +101,10 @@ def test_members_with_different_passwords_do_not_form_one_cluster(restore):
     assert cluster_id(restore("a", b"x" * 100)) != cluster_id(restore("b", b"other"))
 
 
-def test_a_source_without_root_gets_no_user(restore, tmp_path):
-    assert "the source has no user root" in restore("a", b"new", "open").err
-    store = store_of(tmp_path / "a")
-    assert user_record("root") not in store.records()
-    assert not store.v3.auth.users
+def test_a_source_without_root_is_rejected(restore, tmp_path):
+    ran = restore("a", b"new", "open")
+    assert (ran.code, "the source has no user root" in ran.err) == (1, True)
+    assert not (tmp_path / "a/member").exists()
 
 
 @pytest.mark.parametrize(
