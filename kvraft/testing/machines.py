@@ -40,7 +40,8 @@ def check_state_machine(factory: Callable[[], Machine], commands: Iterable[bytes
     exceptions of `apply`, and `digest()`. Without that method it compares snapshots, and the
     attributes if those differ; so an attribute that no snapshot or result shows counts as a cache.
     If the machine declares `kvraft_snapshot_is_copy`, the check also changes it between the parts
-    of each snapshot. Its time grows with the square of the number of commands.
+    of each snapshot, so the commands must change later parts, too. Its time grows with the square
+    of the number of commands.
 
     Raises AssertionError, which names the first command that differs, or asks for a `digest()` if
     the states cannot be compared; TypeError for a machine that a node would reject.
@@ -57,6 +58,11 @@ def check_state_machine(factory: Callable[[], Machine], commands: Iterable[bytes
         raise AssertionError(
             "cannot compare the states: no command has changed the snapshot; snapshot() must return"
             f" the whole state; if it does, pass commands that change it, or {_DIGEST_ADVICE}"
+        )
+    if run.has_untested_copy():
+        raise AssertionError(
+            "cannot test kvraft_snapshot_is_copy: no snapshot had a second part; pass commands that"
+            " change later parts, or make the parts smaller in this test"
         )
 
 
@@ -160,6 +166,12 @@ class _Run:
         if len({b"".join(state.parts) for state in self.states}) > 1:
             return False
         return self._attributes_change or all(outcome is None for outcome in self._outcomes)
+
+    def has_untested_copy(self) -> bool:
+        """True if a copy is declared for parts that only a larger state would have."""
+        if not self._declares_copy or any(len(state.parts) > 1 for state in self.states):
+            return False
+        return not isinstance(create_machine(self._factory).snapshot(), bytes | bytearray)
 
     def _restored(self, parts: list[bytes]) -> Machine:
         machine = create_machine(self._factory)

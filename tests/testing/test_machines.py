@@ -382,6 +382,14 @@ def test_false_declaration_of_a_copy_is_reported(snapshot):
         check_state_machine(changed(Lists, snapshot=snapshot), COMMANDS)
 
 
+def test_copy_of_a_single_part_is_not_approved():
+    def snapshot(self):
+        yield b"".join(shallow_copy(self))
+
+    with pytest.raises(AssertionError, match="no snapshot had a second part"):
+        check_state_machine(changed(Lists, snapshot=snapshot), COMMANDS)
+
+
 def test_copy_that_restore_changes_is_reported():
     def apply(self, command, index):
         self.added = [*self.added, index]
