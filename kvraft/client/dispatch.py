@@ -10,10 +10,10 @@ from __future__ import annotations
 import asyncio
 import math
 import random
-from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from contextvars import ContextVar
+from functools import partial
 from typing import Final, NamedTuple
 
 from kvraft.client.endpoints import Endpoints, attempt_budget_s, format_failures
@@ -105,6 +105,10 @@ class _Call:
         return DidNotHappen(text) if request.changes else ReadFailed(text)
 
 
+def _can_connect_to_first(http: Http, endpoints: Endpoints) -> bool:
+    return http.can_connect(endpoints.candidates(asyncio.get_running_loop().time())[0])
+
+
 class Dispatcher:
     """Sends a request to one endpoint after another until one responds."""
 
@@ -118,9 +122,13 @@ class Dispatcher:
         self._now_s = asyncio.get_running_loop().time
         self.poll_only_urls: set[str] = set()  # endpoints that cannot stream a watch without loss
         self.on_hang: Callable[[str], None] | None = None  # gets an endpoint that begins to hang
-        self._lanes: defaultdict[tuple[str, str], Lane] = defaultdict(Lane)  # by endpoint and name
-        self._hedged_lanes = {is_urgent: Lane() for is_urgent in (False, True)}
-        self._served_s = 0.0  # when the last response arrived
+        self._lanes: dict[tuple[str, bool, str], Lane] = {}  # by endpoint, `changes` and `lane`
+        can_connect = partial(_can_connect_to_first, http, endpoints)
+        self._hedged_lanes = {
+            False: Lane(can_connect=can_connect),
+            True: Lane(max_width=math.inf, can_connect=can_connect),  # at most one per held key
+        }
+        self._served_s = {False: 0.0, True: 0.0}  # the last response to a read, and to a change
 
     async def call(
         self,
@@ -170,7 +178,9 @@ class Dispatcher:
     async def _attempt_in_turn(self, url: str, call: _Call, untried: int) -> ApiResponse | None:
         """Wait for a slot at one endpoint, and try it; see `_attempt`."""
         request = call.request
-        lane = self._lanes[url, request.lane]
+        key = url, request.changes, request.lane  # local reads work while writes are stuck
+        if (lane := self._lanes.get(key)) is None:
+            lane = self._lanes[key] = Lane(can_connect=partial(self.http.can_connect, url))
         if not lane.try_enter():
             was_hung = self.endpoints.is_hung(url)
             # Nothing is sent yet, so even a change can leave time for the other endpoints.
@@ -181,34 +191,29 @@ class Dispatcher:
                 lane.leave(served=False)
                 call.record_failure(url, _STALLED)
                 return None
-        response, limit_s, began_s, blocked_s = None, 0.0, self._now_s(), lane.blocked_s
+        response, began_s, blocked_s = None, self._now_s(), lane.blocked_s
         try:
-            limit_s = self._budget_s(call, untried, request.changes)
-            response = await self._attempt(url, call, limit_s)
+            response = await self._attempt(
+                url, call, self._budget_s(call, untried, request.changes)
+            )
         except asyncio.CancelledError:
             if self._now_s() - began_s >= HANG_S:  # the caller's timeout may be shorter than ours
                 self._report_hang(url)
             raise
         finally:
-            self._leave(lane, response is not None, began_s, limit_s)
+            lane.leave(served=response is not None)
         call.deadline_s += lane.blocked_s - blocked_s  # the calls behind this one were starting
         return response
 
     async def _wait_for_turn(self, lane: Lane, call: _Call, stall_s: float) -> bool:
-        """As `Lane.enter`. The call's timeout restarts with each response that the client gets."""
+        """As `Lane.enter`. The call's timeout restarts with each response to one of its kind."""
         blocked_s = lane.blocked_s
         entered = await lane.enter(stall_s)
+        served_s = self._served_s[call.request.changes]
         call.deadline_s = max(
-            call.deadline_s + lane.blocked_s - blocked_s, self._served_s + self._timeouts.timeout_s
+            call.deadline_s + lane.blocked_s - blocked_s, served_s + self._timeouts.timeout_s
         )
         return entered
-
-    def _leave(self, lane: Lane, served: bool, began_s: float, limit_s: float) -> None:
-        """Give up a slot. A lane widens only while its responses are far from their timeout."""
-        now_s = self._now_s()
-        if served:
-            self._served_s = now_s
-        lane.leave(served, is_fast=served and now_s - began_s < limit_s / 4)
 
     # --- hedging ------------------------------------------------------------------------
 
@@ -219,11 +224,11 @@ class Dispatcher:
             return None
         after_s = min(hedged.limit_s / HEDGES_PER_LIMIT, MAX_HEDGE_DELAY_S)
         attempts: dict[_Attempt, str] = {}
-        response, began_s = None, self._now_s()
+        response = None
         try:
             response = await self._race(call, after_s, attempts)
         finally:
-            self._leave(lane, response is not None, began_s, after_s * HEDGES_PER_LIMIT)
+            lane.leave(served=response is not None)
             for attempt in attempts:
                 attempt.cancel()
             await asyncio.gather(*attempts, return_exceptions=True)
@@ -237,7 +242,8 @@ class Dispatcher:
         try:
             return await self._wait_for_turn(lane, call, ends_s - self._now_s())
         finally:
-            hedged.timeout.reschedule(max(ends_s, self._served_s + hedged.limit_s))
+            served_s = self._served_s[call.request.changes]
+            hedged.timeout.reschedule(max(ends_s, served_s + hedged.limit_s))
 
     async def _race(
         self, call: _Call, after_s: float, attempts: dict[_Attempt, str]
@@ -289,6 +295,7 @@ class Dispatcher:
             return None
         disposition, text = classify(response.status, response.body, request.expected)
         if disposition is Disposition.FINAL:
+            self._served_s[request.changes] = self._now_s()
             return response
         self._report_failure(url, hangs_at_s)
         if disposition is Disposition.UNKNOWN and request.changes:

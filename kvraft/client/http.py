@@ -10,13 +10,13 @@ import asyncio
 import ssl
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Final, TypeVar
 from urllib.parse import quote
 
 from kvraft.client.codec import REDIRECTS, has_password, is_downgrade
 from kvraft.client.lanes import Lane
-from kvraft.client.requests import Request
+from kvraft.client.requests import REFRESH_LANE, Request
 from kvraft.client.responses import ApiResponse
 from kvraft.lib import system
 from kvraft.lib.http.message import (
@@ -80,7 +80,7 @@ class Http:
         self._trusted = trusted
         self._resolves = dial is None
         self._resolved: set[str] = set()
-        self._stream_dials: defaultdict[str, Lane] = defaultdict(Lane)  # by origin
+        self._stream_dials: defaultdict[str, Lane] = defaultdict(partial(Lane, MAX_DIALS))
         self._closed = False
         self._now_s = asyncio.get_running_loop().time
         self._pool = Pool(
@@ -89,6 +89,10 @@ class Http:
             dial=dial,
             max_dials=MAX_DIALS,
         )
+
+    def can_connect(self, endpoint: str) -> bool:
+        """Whether no request is waiting for a connection to this endpoint."""
+        return not self._pool.has_queued(_split_url(endpoint + "/")[0])
 
     async def close(self) -> None:
         """Close all connections; requests in flight fail, and so do those that are queued."""
@@ -123,6 +127,7 @@ class Http:
                 safe=not request.changes,
                 head_only=request.method == "HEAD",
                 receive=None if request.receiver is None else request.receiver(),
+                is_urgent=request.lane == REFRESH_LANE,
             )
 
         status, headers, body = await self._send_with_redirects(endpoint, request, exchange)

@@ -5,6 +5,9 @@ before them. A request waits for as long as its lane moves: a long queue is no f
 endpoint, but a silent lane is. Starting 10,000 calls blocks the event loop, so a lane counts
 silence only while the loop runs.
 
+A fixed width would limit a client to that many requests per round trip, so that a slow disk would
+cost it its locks. So a lane widens whenever it would otherwise fall below a minimum rate.
+
 Invariant: a request is either in flight and holds one slot, or waits and has sent nothing.
 """
 
@@ -12,21 +15,32 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
+from collections.abc import Callable
 from typing import Final
 
-MIN_WIDTH: Final = 16  # etcd hashes the password of each request: these take it a second of CPU
-MAX_WIDTH: Final = 64  # saturates a client; all lanes to three members fit in 1,024 descriptors
+WIDTH: Final = 64  # saturates a client whose members respond quickly
+MAX_WIDTH: Final = 256  # the lanes to one member fit in 1,024 descriptors
 TICK_S: Final = 0.05  # between checks for silence; one timer per waiter would cost far more
+MIN_PER_TICK: Final = 32  # 640 requests a second: the refreshes of 2,000 locks with a TTL of 10 s
 
 
 class Lane:
-    """A semaphore of variable width, whose waiters give up if it stalls."""
+    """A semaphore that widens for a slow endpoint, and whose waiters give up if it stalls.
 
-    def __init__(self) -> None:
+    It widens only while `can_connect` returns True, because each further slot needs a connection.
+    """
+
+    def __init__(
+        self,
+        width: int = WIDTH,
+        max_width: float = MAX_WIDTH,
+        can_connect: Callable[[], bool] = lambda: False,
+    ) -> None:
         self.blocked_s = 0.0  # the total time for which the loop was blocked while requests waited
         self._loop = asyncio.get_running_loop()
-        self._width = MIN_WIDTH
+        self._width, self._max_width, self._can_connect = width, max_width, can_connect
         self._in_flight = 0
+        self._admitted = 0  # waiters, since the last tick
         self._has_moved = False  # since the last tick
         self._moved_s = 0.0  # like the waiters' start times, without `blocked_s`
         self._waiters: OrderedDict[asyncio.Future[bool], tuple[float, float]] = OrderedDict()
@@ -56,18 +70,18 @@ class Lane:
                 self.leave(served=False)
             raise
 
-    def leave(self, served: bool, *, is_fast: bool = False) -> None:
-        """Pass a slot on. `served`: the endpoint has responded; `is_fast`: it can take more."""
+    def leave(self, served: bool) -> None:
+        """Pass a slot on. `served`: the endpoint has responded."""
         self._in_flight -= 1
         self._has_moved |= served
-        if not is_fast:
-            self._width = max(self._width - 1, MIN_WIDTH)
-        elif self._waiters:
-            self._width = min(self._width + 1, MAX_WIDTH)
-        while self._waiters and self._in_flight < self._width:
+        self._admit(self._width)
+
+    def _admit(self, width: float) -> None:
+        while self._waiters and self._in_flight < width:
             turn, _ = self._waiters.popitem(last=False)
             if not turn.cancelled():
                 self._in_flight += 1
+                self._admitted += 1
                 turn.set_result(True)
 
     def _schedule_tick(self) -> None:
@@ -85,5 +99,8 @@ class Lane:
                 if now_s >= max(since_s, self._moved_s) + stall_s and not turn.cancelled():
                     del self._waiters[turn]
                     turn.set_result(False)
+        if self._can_connect():
+            self._admit(min(self._in_flight + MIN_PER_TICK - self._admitted, self._max_width))
+        self._admitted = 0
         if self._waiters:
             self._schedule_tick()

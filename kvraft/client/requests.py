@@ -26,6 +26,7 @@ _NO_STATUS: Final[frozenset[int]] = frozenset()
 # For each byte: the first, second and third character of its escape in a form, or NUL.
 _PADDED_ESCAPES: Final = "".join(quote_plus(bytes([byte])).ljust(3, "\0") for byte in range(256))
 _ESCAPE_COLUMNS: Final = [_PADDED_ESCAPES[column::3].encode() for column in range(3)]
+REFRESH_LANE: Final = "refresh"  # its requests get the next free connection
 
 
 class Request(NamedTuple):
@@ -35,7 +36,7 @@ class Request(NamedTuple):
     outcome is unknown. `expected` are the error statuses that are a final response on this route,
     rather than a failure of the endpoint. `receiver` is called for each attempt, and returns the
     function that takes the body of a success in pieces; the response then has no body.
-    Requests wait only behind those of the same `lane`.
+    Reads wait only behind reads, and writes behind those of the same `lane`.
     """
 
     method: str
@@ -205,7 +206,7 @@ def refresh(key: str, ttl: int, prev_index: int | None = None) -> Request:
     if prev_index is not None:
         query["prevIndex"] = _format_index("prev_index", prev_index)
     form = _encode_form(ttl=ttl)
-    return Request("PUT", key_target(key, query), form, FORM, changes=True, lane="refresh")
+    return Request("PUT", key_target(key, query), form, FORM, changes=True, lane=REFRESH_LANE)
 
 
 def post(directory: str, *, value: Value, ttl: int | None = None) -> Request:

@@ -13,7 +13,7 @@ from kvraft.client.claim import Claim
 from kvraft.client.dispatch import hedging
 from kvraft.client.errors import DidNotHappen, OutcomeUnknown, ReadFailed
 from kvraft.client.http import MAX_DIALS
-from kvraft.client.lanes import MAX_WIDTH, MIN_WIDTH, Lane
+from kvraft.client.lanes import MAX_WIDTH, WIDTH, Lane
 from kvraft.client.lease import Lease
 from kvraft.client.refresher import Refresher
 from kvraft.embedded.memory_client import connect_protocols
@@ -133,49 +133,81 @@ async def holds(client: FakeClient, ttl: int, seconds: float, fault) -> bool:
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize("latency_s", [0.2, 2.0])
-def test_queued_calls_outlast_their_timeout_on_few_connections(latency_s) -> None:
+def test_queued_calls_outlast_their_timeout_on_a_limited_number_of_connections() -> None:
     async def scenario(client) -> None:
-        client.set_latency(latency_s)
+        client.handshake_s = 0.002
+        client.set_latency(2)
         began_s = now()
-        assert not failures(await client.writes(600))
-        assert now() - began_s > 5 * min(latency_s * 2, 1)
-        assert sum(member.count("PUT") for member in client.at.values()) == 600
-        assert sum(member.dials for member in client.at.values()) <= MAX_WIDTH
-
-    run(scenario, timeout_s=5 * min(latency_s * 2, 1))
-
-
-@pytest.mark.parametrize("urls", [[A], URLS])
-def test_queued_calls_fail_in_time_and_unsent_if_nothing_responds(urls) -> None:
-    async def scenario(client) -> None:
-        for member in client.at.values():
-            member.hangs = "process"
-        began_s = now()
-        kinds = failures(await client.writes(60))
-        assert now() - began_s == pytest.approx(5, abs=0.1)
-        sent = sum(len(member.seen) for member in client.at.values())
-        assert sent == MIN_WIDTH * len(urls)
-        assert (kinds.count(OutcomeUnknown), kinds.count(DidNotHappen)) == (sent, 60 - sent)
-
-    run(scenario, urls)
-
-
-def test_queued_calls_leave_a_hung_member() -> None:
-    async def scenario(client) -> None:
-        client.at[A].hangs = "process"
-        assert failures(await client.writes(60)) == [OutcomeUnknown] * MIN_WIDTH
+        assert not failures(await client.writes(800))
+        assert now() - began_s > 5
+        assert sum(member.count("PUT") for member in client.at.values()) == 800
+        assert max(member.dials for member in client.at.values()) <= MAX_WIDTH
 
     run(scenario)
 
 
+@pytest.mark.ci
+def test_a_fast_member_gets_few_connections() -> None:
+    async def scenario(client) -> None:
+        client.handshake_s = 0
+        assert not failures(await client.writes(800))
+        assert client.at[A].dials <= WIDTH
+
+    run(scenario)
+
+
+@pytest.mark.ci
+def test_a_slow_member_does_not_limit_the_rate_of_calls() -> None:
+    async def scenario(client) -> None:
+        client.handshake_s = 0.002
+        client.set_latency(1.5)
+        writes = []
+        for _ in range(30):
+            writes.append(client.writes(10))
+            await asyncio.sleep(0.1)
+        await asyncio.sleep(1.6)
+        assert not any(failures(each.result()) for each in writes)
+
+    run(scenario)
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("urls", [[A], URLS])
+def test_stuck_writes_fail_in_time_and_do_not_hold_up_reads(urls) -> None:
+    async def scenario(client) -> None:
+        client.handshake_s = 0.001
+        for member in client.at.values():
+            member.hangs = "disk"
+        writes = client.writes(MAX_WIDTH + 20)
+        for _ in range(10):
+            await asyncio.sleep(0.5)
+            await asyncio.wait_for(client.get("/a"), 0.1)
+        kinds = failures(writes.result())
+        sent = sum(member.count("PUT") for member in client.at.values())
+        assert (sent == len(kinds)) == (urls == URLS)
+        assert kinds == [OutcomeUnknown] * sent + [DidNotHappen] * (MAX_WIDTH + 20 - sent)
+
+    run(scenario, urls)
+
+
+@pytest.mark.ci
+def test_queued_calls_leave_a_hung_member() -> None:
+    async def scenario(client) -> None:
+        client.handshake_s = 0.001
+        client.at[A].hangs = "process"
+        assert failures(await client.writes(MAX_WIDTH + 20)) == [OutcomeUnknown] * MAX_WIDTH
+
+    run(scenario)
+
+
+@pytest.mark.ci
 def test_calls_survive_the_time_that_starting_them_takes() -> None:
     async def scenario(client) -> None:
         async def slow_start(number):
-            asyncio.get_running_loop().now_s += 0.1
+            asyncio.get_running_loop().now_s += 0.02
             return await client.set(f"/{number}", "v")
 
-        assert len(await asyncio.gather(*map(slow_start, range(80)))) == 80
+        assert len(await asyncio.gather(*map(slow_start, range(400)))) == 400
 
     run(scenario)
 
@@ -193,7 +225,7 @@ def test_calls_that_wait_for_a_dial_fail_over_with_it() -> None:
     async def scenario(client) -> None:
         client.at[A].hangs = "handshake"
         began_s = now()
-        assert not failures(await client.writes(MIN_WIDTH))
+        assert not failures(await client.writes(2 * MAX_DIALS))
         assert (client.at[A].dials, now() - began_s < 1.5) == (MAX_DIALS, True)
 
     run(scenario)
@@ -215,14 +247,16 @@ def test_cancelled_waiters_leak_no_slot() -> None:
     virtual.run(main())
 
 
+@pytest.mark.ci
 def test_closing_sends_no_queued_call() -> None:
     async def scenario(client) -> None:
-        client.set_latency(1)
-        writes = client.writes(40)
-        await asyncio.sleep(0.5)
+        client.handshake_s = 0.001
+        client.set_latency(2)
+        writes = client.writes(MAX_WIDTH + 20)
+        await asyncio.sleep(1)
         await client.close()
-        assert failures(await writes).count(DidNotHappen) == 40 - MIN_WIDTH
-        assert sum(member.dials for member in client.at.values()) == MIN_WIDTH
+        assert failures(await writes).count(DidNotHappen) == 20
+        assert sum(member.dials for member in client.at.values()) == MAX_WIDTH
 
     run(scenario)
 
@@ -231,11 +265,11 @@ def test_closing_sends_no_queued_call() -> None:
 def test_refreshes_and_leased_writes_overtake_bulk_calls() -> None:
     async def scenario(client) -> None:
         client.set_latency(0.8)
-        writes = client.writes(800)
+        writes = client.writes(2000)
         await asyncio.sleep(0.5)
         await client.refresh("/other", 3)
         assert await holds(client, 3, 3.5, lambda: None)
-        assert client.at[A].count("PUT") < 800
+        assert client.at[A].count("PUT") < 2000
         await writes
 
     run(scenario)
@@ -285,6 +319,22 @@ def test_holders_stay_at_their_member_if_all_are_slow(urls) -> None:
     async def scenario(client) -> None:
         assert await holds(client, 9, 30, lambda: client.set_latency(2.8))
         assert client.endpoints == urls
+
+    run(scenario, urls)
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("urls", [[A], URLS])
+def test_many_holders_outlive_slow_disks(urls) -> None:
+    async def scenario(client) -> None:
+        client.handshake_s = 0.002
+        client.set_latency(1.6)
+        holders = [Refresher(client, f"/{number}", 10, now(), now) for number in range(200)]
+        for holder in holders:
+            holder.start()
+        await asyncio.sleep(14)
+        await asyncio.gather(*(holder.stop() for holder in holders))
+        assert not any(holder.lost.is_set() for holder in holders)
 
     run(scenario, urls)
 

@@ -90,13 +90,17 @@ class Pool:
         safe: bool = True,
         head_only: bool = False,
         receive: Receive | None = None,
+        is_urgent: bool = False,
     ) -> Response:
         """Send a request, and wait for the complete response.
 
-        See `send` and `BufferingHandler` for the arguments. Raises ConnectError or ConnectionLost.
+        See `send` and `BufferingHandler` for the arguments. An urgent request overtakes those that
+        wait for a connection. Raises ConnectError or ConnectionLost.
         """
         handler = BufferingHandler(self._loop.create_future(), max_bytes, receive)
         self.send(endpoint, handler, request, safe=safe, head_only=head_only)
+        if is_urgent and handler in (queued := self._queued.get(endpoint, {})):
+            self._queued[endpoint] = {handler: queued[handler], **queued}
         try:
             async with asyncio.timeout(timeout_s):
                 return await handler.future
@@ -177,6 +181,10 @@ class Pool:
         task.add_done_callback(
             partial(self._on_dialed, endpoint, handler, request, head_only, timeout_s)
         )
+
+    def has_queued(self, endpoint: str) -> bool:
+        """Whether requests are waiting because of `max_dials`."""
+        return bool(self._queued.get(endpoint))
 
     def cancel(self, handler: ResponseHandler) -> None:
         """Abandon the request of this handler, and close its connection."""
