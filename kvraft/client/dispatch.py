@@ -180,7 +180,8 @@ class Dispatcher:
         request = call.request
         key = url, request.changes, request.lane  # local reads work while writes are stuck
         if (lane := self._lanes.get(key)) is None:
-            lane = self._lanes[key] = Lane(can_connect=partial(self.http.can_connect, url))
+            http = self.http
+            lane = self._lanes[key] = Lane(can_connect=lambda: http.can_connect(url))
         if not lane.try_enter():
             was_hung = self.endpoints.is_hung(url)
             # Nothing is sent yet, so even a change can leave time for the other endpoints.

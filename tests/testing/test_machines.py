@@ -202,7 +202,8 @@ def in_attribute(wrap, unwrap):
 
 
 def in_database(data):
-    database = sqlite3.connect(":memory:", factory=Database)
+    # The garbage collector may close it in any thread.
+    database = sqlite3.connect(":memory:", factory=Database, check_same_thread=False)
     database.execute("CREATE TABLE kept AS SELECT ? AS data", [data])
     return database
 
