@@ -14,6 +14,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from contextvars import ContextVar
 from functools import partial
+from http import HTTPStatus
 from typing import Final, NamedTuple
 
 from kvraft.client.endpoints import Endpoints, attempt_budget_s, format_failures
@@ -103,6 +104,11 @@ class _Call:
         request = self.request
         text = f"{request.method} {_path(request)}: {format_failures(self.failures)}"
         return DidNotHappen(text) if request.changes else ReadFailed(text)
+
+
+def _has_failed_compare(attempt: _Attempt) -> bool:
+    response = attempt.result() if attempt.done() and not attempt.exception() else None
+    return response is not None and response.status == HTTPStatus.PRECONDITION_FAILED
 
 
 def _can_connect_to_first(http: Http, endpoints: Endpoints) -> bool:
@@ -262,6 +268,10 @@ class Dispatcher:
             await asyncio.wait(
                 attempts, timeout=after_s if urls else None, return_when=asyncio.FIRST_COMPLETED
             )
+            first = next(iter(attempts))
+            if not first.done() and any(map(_has_failed_compare, attempts)):
+                # That may be the effect of the first copy, whose success saves a read and a write.
+                await asyncio.wait((first,), timeout=after_s)
             overtaken = []
             for attempt, url in list(attempts.items()):
                 if not attempt.done():

@@ -323,6 +323,18 @@ def test_holders_stay_at_their_member_if_all_are_slow(urls) -> None:
     run(scenario, urls)
 
 
+@pytest.mark.parametrize(("first_s", "others_s"), [(2.6, 1.7), (3.2, 2.2), (3.2, 1), (1.5, 0.3)])
+def test_holders_outlive_the_rejection_of_a_second_refresh(first_s, others_s) -> None:
+    async def scenario(client) -> None:
+        def slow_down() -> None:
+            client.set_latency(others_s)
+            client.at[A].latency_s = first_s
+
+        assert await holds(client, 10, 30, slow_down)
+
+    run(scenario)
+
+
 @pytest.mark.ci
 @pytest.mark.parametrize("urls", [[A], URLS])
 def test_many_holders_outlive_slow_disks(urls) -> None:
