@@ -203,10 +203,11 @@ def move_aside(files: PosixFiles, paths: Paths) -> list[str]:
 
 def _has_attached_wal(files: PosixFiles, paths: Paths) -> bool:
     """True if `member/wal` is a link or a mount point, which the new log must use too."""
-    own = f"{files.real_path(paths.data)}/member/wal"
+    member = f"{files.real_path(paths.data)}/member"
+    own = f"{member}/wal"
     if files.real_path(paths.wal) != files.real_path(own) or not files.exists(own):
         return False
-    is_link = os.path.islink(own) and not os.path.islink(paths.member)
+    is_link = files.real_path(own) != own and files.real_path(paths.member) == member
     return is_link or find_mount(files, own)[0] == own
 
 
