@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import os
+import re
 import subprocess
 import sys
 import threading
@@ -131,7 +132,8 @@ def run_tour(server: Member, environment: dict[str, str]) -> str:
         check=False,
     )
     assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout
+    # Removing the directories of a lock and an election takes two writes that old clients omit.
+    return re.sub(r"(?<=\(/leased\) )\[\d+\]", "[INDEX]", done.stdout)
 
 
 def test_old_and_new_clients_work_with_old_and_new_servers(tmp_path: Path, program: Path) -> None:
