@@ -148,9 +148,12 @@ def test_old_and_new_clients_work_with_old_and_new_servers(tmp_path: Path, progr
             cluster.start()
             seen[server, client] = run_tour(cluster.members[0], old if client == "old" else today)
     expected = seen["old", "old"].partition("frobnicate\n")[0]
+    recipes = seen["old", "old"].partition("recipes\n")[2]
     assert "user list" in expected
+    assert "(/leased) [INDEX]" in recipes
     for (_, client), text in seen.items():
         same, _, unknown_command = text.partition("frobnicate\n")
         assert same == expected
+        assert text.partition("recipes\n")[2] == recipes
         # The one correction: the first release exits with 0 after an unknown command.
         assert unknown_command.split()[0] == ("0" if client == "old" else "3")

@@ -104,10 +104,11 @@ def tour(url):
     with kvraft.SyncClient(url) as client:
         print(kvraft.__file__, file=sys.stderr)
         keys(client)
-        recipes(client)
         client.auth.add_user("root", "secret")
         print([user.name for user in client.auth.users()])
-    commands(url)
+        commands(url)
+        print("recipes")  # last, because their number of writes differs between releases
+        recipes(client)
 
 
 if __name__ == "__main__":
