@@ -5,7 +5,8 @@ This prints the table of recipes and conditions, for 10,000 repeats and 1,000 ru
 
     SERVICE_SIZE=10000,1000 pytest -s --slow -m slow tests/system/integration/test_service.py
 
-That needs an idle machine: only with SERVICE_SIZE do the clients have their default timeouts.
+That takes an hour, on an idle machine: only with SERVICE_SIZE do the clients have their default
+timeouts.
 """
 
 import asyncio
@@ -229,10 +230,14 @@ def allocated_blocks():
     return sys.getallocatedblocks()
 
 
-@pytest.mark.parametrize("repeats", [4, slow(REPEATS)])
-def test_repeated_with_new_names(site, repeats):
+# One slow test per cell, because all together outlast `faulthandler_timeout`.
+@pytest.mark.parametrize(
+    ("repeats", "cells"),
+    [(4, CELLS), *(slow(REPEATS, [cell], id="-".join(cell)) for cell in CELLS)],
+)
+def test_repeated_with_new_names(site, repeats, cells):
     services = []
-    for cell in CELLS:
+    for cell in cells:
         with leaving_nothing_open():
             files = descriptors()
             services.append(service := Service(site, cell))
