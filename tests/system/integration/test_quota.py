@@ -1,6 +1,7 @@
 """Member processes with --quota-backend-bytes, and with a limit on their memory."""
 
 import json
+import re
 import shutil
 from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
@@ -133,10 +134,15 @@ def test_without_a_quota_a_member_warns_and_exits_at_its_memory_limit(one, limit
             assert connection.exchange("PUT", f"/v2/keys/{written}", form, FORM)[0] == 201
         written += 1
 
-    while b"\nkvraft_memory_limit_ratio 0.8" not in one.call("GET", "/metrics").body:
-        for _ in range(20):
-            write()
-    wait_for_log(one, f"(RLIMIT_{limit.upper()}) is used")
+    def has_warned():
+        # The usage can fall below 80% again before the member's next check.
+        metrics = one.call("GET", "/metrics").body
+        if not re.search(rb"\nkvraft_memory_limit_ratio 0\.[89]", metrics):
+            for _ in range(20):
+                write()
+        return f"(RLIMIT_{limit.upper()}) is used" in log_of(one)
+
+    wait_until("the member warns", has_warned, 300)
     with suppress(OSError):
         while True:
             write()
