@@ -11,7 +11,7 @@ may still be in flight, and another key is created. A duplicate that appears lat
 it is seen; it is not refreshed, so it expires after its TTL at the latest. A client relies only on
 a key that it has seen, so a duplicate can delay others, but never admit two holders.
 
-**Whoever leaves removes the directory, if it is empty.** Otherwise each name would use up quota
+**A leaving client removes the directory, if it is empty.** Otherwise each name would use up quota
 forever. The store checks and deletes in one step, and creating a key creates its directories, so
 this cannot race with a new candidate. A client tries even if it has seen other keys, because their
 owners may have left since then, while its own key kept the directory.

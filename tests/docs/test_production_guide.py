@@ -264,7 +264,7 @@ def check_auth(site):
 
 ON_PACKAGE = [
     pytest.mark.release,
-    pytest.mark.skipif(PACKAGE is None, reason="there is no package: `make deb` first"),
+    pytest.mark.skipif(PACKAGE is None, reason="the package is missing; run `make deb`"),
 ]
 
 

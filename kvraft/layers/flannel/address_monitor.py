@@ -34,7 +34,7 @@ class _Rank(NamedTuple):
     """Orders addresses: the lowest is preferred."""
 
     is_floating: bool  # a /32, as keepalived and load balancers add them
-    was_passed_over: bool  # at the daemon's start
+    was_skipped: bool  # at the daemon's start
     first_use: int
 
 
@@ -97,7 +97,7 @@ class AddressMonitor:
         if self._lost_s is None:
             return self._rank(best) < self._rank(address)
         rank = self._rank(best)
-        if (rank.is_floating or rank.was_passed_over) and best.network != address.network:
+        if (rank.is_floating or rank.was_skipped) and best.network != address.network:
             return self._clock() >= self._lost_s + FALLBACK_GRACE_S
         return True
 
