@@ -275,9 +275,11 @@ $(VENV)-%/.ready: $(PINNED)
 	@touch $@
 
 # Runs the version-sensitive tests with the oldest dependencies that setup.cfg allows.
+# The test tools are pinned, so that their new releases cannot fail this gate.
 lowest:
 	@$(PYTHON) -m venv --clear $(VENV)-lowest
 	@sed -nE 's/^    ([a-zA-Z0-9_-]+) >= ([0-9.]+).*/\1==\2/p' setup.cfg > $(VENV)-lowest/lowest.txt
+	@grep -E '^(hypothesis|pytest|pytest-timeout|pytest-xdist)==' constraints.txt >> $(VENV)-lowest/lowest.txt
 	@$(VENV)-lowest/bin/python -m pip install --quiet --disable-pip-version-check \
 	    -c $(VENV)-lowest/lowest.txt $(EDITABLE) '.[dev]'
 	@$(VENV)-lowest/bin/$(PYTEST) $(call not_slow,$(VENV)-lowest) $(BY_PYTHON) \

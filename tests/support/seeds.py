@@ -59,7 +59,8 @@ def load_profile(config: pytest.Config) -> None:
         max_examples=int(os.environ.get("FUZZ_EXAMPLES", "200")) if slow else 50,
     )
     settings.load_profile("kvraft")
-    core.global_force_seed = seed_of(config)  # as --hypothesis-seed does; `derandomize` wins
+    if slow:  # with `derandomize`, Hypothesis warns that the seed has no effect
+        core.global_force_seed = seed_of(config)  # as --hypothesis-seed does
 
 
 @pytest.hookimpl(trylast=True)  # after the tier has implied --slow
