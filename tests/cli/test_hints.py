@@ -160,7 +160,8 @@ def test_auth_help_lists_setup_and_grant_on_a_terminal():
 def test_auth_enable_warns_while_guests_can_write(start_member):
     member = start_member()
     member.client.auth.add_user("root", "pw")
-    access = ("--endpoints", member.url, "-u", "root:pw", "auth")
+    timeouts = ("--timeout=60s", "--total-timeout=60s")  # password hashing on a busy machine
+    access = ("--endpoints", member.url, *timeouts, "-u", "root:pw", "auth")
     setup = f"kvraftctl --endpoints={member.url} auth setup"
     warning = "any client can still write to {} without a password; to stop that:".format
     for guest, hint in (
