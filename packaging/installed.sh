@@ -6,7 +6,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 both=(tests/core/raft tests/core/replica tests/core/store)
 # These tests monkeypatch modules, which requires the plain build.
 plain=(tests/server/http tests/server/api tests/client tests/embedded tests/server/transport)
-tools=(gevent hypothesis pytest pytest-asyncio pytest-timeout pytest-xdist trustme)
+tools=(gevent hypothesis pytest pytest-asyncio pytest-timeout pytest-xdist setuptools trustme)
 place=$(mktemp -d)
 trap 'rm -rf "$place"' EXIT
 
