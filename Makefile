@@ -48,7 +48,7 @@ RUN_SEARCH = MAKE=$(MAKE) $(BIN)/python -m tests.support.search
 # The seed and the half of the fault matrix in `make nightly`.
 MATRIX_SEED ?= 1
 MATRIX_HALF ?= 1
-# With four seconds of load per fault, the whole matrix takes about half an hour.
+# With four seconds of load per fault, the whole matrix takes about 40 minutes.
 MATRIX = $(BIN)/python -m jepsen_like run --seconds-per-fault 4
 # The number of bits that the storage fuzzer flips in each byte.
 FUZZ_BITS := 8

@@ -59,7 +59,7 @@ say "building the source archive and the plain wheel"
 quietly packaging/wheel.sh python3 plain
 for python in "$@"; do
     version=$("$python" -c 'import sys; print("%d.%d" % sys.version_info[:2])')
-    say "building the compiled wheel for Python $version (about a minute)"
+    say "building the compiled wheel for Python $version (a few minutes)"
     build "$python"
     say "testing both wheels on Python $version"
     try_wheel "$python" dist/kvraft-*-py3-none-any.whl plain
