@@ -113,6 +113,9 @@ class ObserverServer(ProxyServer):
         own_id = secrets.randbits(63) + 1
         self.state = state = ObserverState(replica_settings, own_id, random.Random(), SystemClock())
         state.serves_unconfirmed = not self._settings.max_behind_s
+        if self._members is None:
+            # If the cluster starts later, this observer is healthy before its next refresh.
+            self._director.known_urls = lambda: self._members_in_log().client_urls
         search = SourceSearch(self._sources)
         if self.listen_peer_urls:
             given = "initial-advertise-peer-urls" in self._settings.given

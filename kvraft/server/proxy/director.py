@@ -48,6 +48,7 @@ class Director:
         self._endpoints: list[str] = []
         self._unavailable_until_ns: dict[str, int] = {}
         self._unresponsive: set[str] = set()
+        self.known_urls: Callable[[], Iterable[str]] = tuple  # consulted while the list is empty
 
     def refresh(self, urls: Iterable[str]) -> None:
         """Replace the list of endpoints, and clear all failure marks.
@@ -66,6 +67,8 @@ class Director:
 
     def available(self) -> list[str]:
         """Return the endpoints to try, in order of preference."""
+        if not self._endpoints:
+            self.refresh(self.known_urls())
         if not self._unavailable_until_ns:
             return list(self._endpoints)
         now_ns = self._clock.monotonic_ns()

@@ -87,6 +87,20 @@ def count_followers(observer):
     return int(float(line.split()[1]))
 
 
+def test_an_observer_that_starts_before_its_cluster_forwards_once_it_is_healthy(tmp_path):
+    def is_up_to_date():
+        return is_healthy(observer) and observer.call("GET", f"{KEYS}/first").status == 200
+
+    with Cluster(KVRAFT, 1, tmp_path) as cluster, ExitStack() as stack:
+        observer = Proxy(tmp_path, initial(cluster), "--proxy=observe")
+        observer.start()
+        stack.callback(observer.kill)
+        wait_until("it listens", lambda: "listening for client requests" in observer.log_tail())
+        put(cluster.start().members[0], "/first", "1")
+        wait_until("the observer is up to date", is_up_to_date)
+        put(observer, "/second", "2")
+
+
 def test_clients_see_their_own_writes(observer):
     for number in range(50):
         put(observer, "/own", str(number))

@@ -24,6 +24,16 @@ def test_nothing_is_available_before_the_first_refresh():
     assert Fixture().director.available() == []
 
 
+def test_known_urls_fill_only_an_empty_list():
+    director = Fixture().director
+    director.known_urls = lambda: [A]
+    assert director.available() == [A]
+    director.mark_failed(A)
+    assert director.available() == []
+    director.refresh([B])
+    assert director.available() == [B]
+
+
 def test_endpoints_are_shuffled_and_listed_once():
     director = Fixture().director
     director.refresh([A, B, A, C])
