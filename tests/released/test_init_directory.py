@@ -1,7 +1,8 @@
 """A directory that a release's `kvraft init` wrote is still renewed and extended.
 
-`1f981ce8/init.tar.xz` has format 1. It was made by `python -m tests.released.test_init_directory`,
-and must never be made again. Its keys and its password protect nothing.
+`COMMIT/init.tar.xz` has a directory that this commit wrote: format 1 for 0.6.0, then format 2.
+`python -m tests.released.test_init_directory` makes the archive of the newest release. An archive
+must never be made again. Its keys and its password protect nothing.
 """
 
 from __future__ import annotations
@@ -26,18 +27,21 @@ from tests.released.members import extract
 
 pytestmark = pytest.mark.unix
 
-COMMIT: Final = released.RELEASES["0.6.0"]
-ARCHIVE: Final = Path(__file__).with_name(COMMIT) / "init.tar.xz"
+COMMITS: Final = tuple(released.RELEASES.values())[5:]  # 0.6.0 added the command
 RUNS: Final = (
     "a=10.0.0.1 b=2001:db8::2 --enable-v3 --quota-backend-bytes 123456789 --client web",
     "c=db.example.com",
 )
 
 
-@pytest.fixture
-def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+def archive_of(commit: str) -> Path:
+    return Path(__file__).with_name(commit) / "init.tar.xz"
+
+
+@pytest.fixture(params=COMMITS)
+def site(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """The stored directory, at the time when it was written, so that its CAs never expire."""
-    site = extract(ARCHIVE, tmp_path) / "cluster"
+    site = extract(archive_of(request.param), tmp_path) / "cluster"
 
     class Then(datetime):
         @classmethod
@@ -98,6 +102,7 @@ def test_an_added_member_gets_the_stored_cluster_and_options(site: Path) -> None
     assert [settings_of(site, name).initial_cluster_state for name in "cd"] == ["existing"] * 2
 
 
+@pytest.mark.parametrize("site", COMMITS[:1], indirect=True)
 def test_the_next_run_migrates_to_format_2_and_prevents_a_second_cluster(site: Path) -> None:
     before = files_in(site)
     assert init.main([str(site)]) == 0
@@ -118,15 +123,15 @@ def test_the_stored_cas_are_replaced(site: Path) -> None:
     assert after["clients/web/client.key"] == before["clients/web/client.key"]
 
 
-def make_archive() -> None:
+def make_archive(commit: str) -> None:
     with tempfile.TemporaryDirectory() as name:
-        released.unpack((place := Path(name)) / "old", COMMIT, ("kvraft", "packaging"))
+        released.unpack((place := Path(name)) / "old", commit, ("kvraft", "packaging"))
         command = (*released.command(place / "old"), "init", place / "cluster")
         for words in RUNS:
             subprocess.run([*command, *words.split()], check=True)
-        with tarfile.open(ARCHIVE, "x:xz") as packed:
+        with tarfile.open(archive_of(commit), "x:xz") as packed:
             packed.add(place / "cluster", "cluster")
 
 
 if __name__ == "__main__":
-    make_archive()
+    make_archive(COMMITS[-1])
