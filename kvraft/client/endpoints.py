@@ -37,6 +37,8 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 from urllib.parse import urlsplit
 
+from kvraft.lib.go.url import with_scheme
+
 BACKOFF_MIN_S: Final = 0.5  # the backoff of an endpoint after its first failure
 BACKOFF_MAX_S: Final = 30  # the backoff of an endpoint that keeps failing
 MIN_ATTEMPT_BUDGET_S: Final = 0.5  # for one endpoint of many: quorum reads need this long
@@ -48,9 +50,8 @@ def normalize_url(text: str) -> str:
     Raises ValueError for anything but http and https, and for credentials in the URL, which would
     end up in logs.
     """
-    url = text if "://" in text else f"http://{text}"
     try:
-        parts = urlsplit(url)
+        parts = urlsplit(with_scheme(text))
         _ = parts.port  # raises if it is not a number
     except ValueError as error:  # its message does not name the URL
         shown = text.rpartition("@")[2]

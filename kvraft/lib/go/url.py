@@ -35,6 +35,14 @@ class UrlParts:
     opaque = ""
 
 
+def with_scheme(endpoint: str) -> str:
+    """Prefix `http://` to an endpoint without a scheme.
+
+    This has to precede parsing: `localhost:2379` is also a valid URL with the scheme `localhost`.
+    """
+    return endpoint if "://" in endpoint else f"http://{endpoint.removeprefix('//')}"
+
+
 def split_url(text: str, *, redact_port: bool = False) -> UrlParts:
     """Split a URL without its fragment. Raises UrlError with the bare reason; see `parse_error`.
 
