@@ -9,10 +9,10 @@ from __future__ import annotations
 
 import logging
 import textwrap
-from functools import partial
 from typing import Final
 
 from kvraft.core.replica.limits import DEFAULT_SNAPSHOT_COUNT
+from kvraft.lib.go.url import with_scheme
 from kvraft.lib.program import flags
 from kvraft.lib.program.flags import Flag, FlagSet, FlagValueError
 from kvraft.server.bootstrap import etcd3_flags
@@ -89,8 +89,13 @@ def _boolean(name: str, help_: str, default: bool = False, action: bool = False)
     return Flag(name, flags.read_boolean, default, boolean=True, action=action, help=help_)
 
 
-def _urls(name: str, default: tuple[str, ...], help_: str, allow_path: bool = False) -> Flag:
-    return Flag(name, partial(flags.read_urls, allow_path=allow_path), default, help=help_)
+def _urls(name: str, default: tuple[str, ...], help_: str) -> Flag:
+    return Flag(name, flags.read_urls, default, help=help_)
+
+
+def _read_endpoints(text: str) -> tuple[str, ...]:
+    urls = (with_scheme(url.strip()) for url in text.split(","))
+    return flags.read_urls(",".join(urls), allow_path=True)
 
 
 def _choice(name: str, *choices: str, help_: str) -> Flag:
@@ -212,8 +217,7 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
             ),
             _text(
                 "initial-cluster",
-                "Initial members, as name=url,name=url; if unset, only this member, with the "
-                "default peer URLs or, with --enable-v3, the advertised ones",
+                "Initial members, as name=url,name=url; if unset, only this member",
             ),
             _choice(
                 "initial-cluster-state",
@@ -232,12 +236,12 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
                 DEFAULT_CLIENT_URLS,
                 "URLs at which clients reach this member",
             ),
-            _urls(
+            Flag(
                 "join",
+                _read_endpoints,
                 (),
-                "Client URLs of a running cluster to join, or to rejoin after a disk loss; with"
-                " --initial-cluster, bootstrap if no member has data",
-                allow_path=True,
+                help="Client URLs of a running cluster to join, or to rejoin after a disk loss;"
+                " with --initial-cluster, bootstrap if no member has data",
             ),
             _text(
                 "join-password-file",

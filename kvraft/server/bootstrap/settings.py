@@ -314,7 +314,7 @@ def build_settings(flags: FlagSet, has_etcd3_flags: bool) -> ServerSettings:
     name = flags.text("name")
     cluster = _initial_cluster(flags, name, advertise_peer)
     is_default = flags.given.isdisjoint(("initial-advertise-peer-urls", "peer-addr"))
-    if is_default and _has_v3_defaults(flags) and len(cluster.get(name, ())) == 1:
+    if is_default and len(cluster.get(name, ())) == 1:
         advertise_peer = advertise_peer[:1]  # etcd 3 has no port 7001
     if flags.boolean("experimental-v3demo"):
         raise start_refused("flag -experimental-v3demo is not supported: use --enable-v3")
@@ -524,19 +524,15 @@ def _timing(flags: FlagSet) -> tuple[int, int]:
     return heartbeat_ms, election_ms
 
 
-def _has_v3_defaults(flags: FlagSet) -> bool:
-    """Whether a member derives its initial cluster and its peer URLs from each other."""
-    is_member = flags.text("proxy") == "off"
-    return (is_member and flags.boolean("enable-v3")) or bool(flags.text("config-file"))
-
-
 def _initial_cluster(
     flags: FlagSet, name: str, advertised: tuple[str, ...]
 ) -> dict[str, tuple[str, ...]]:
     if flags.text("discovery") or flags.text("discovery-srv"):
         return {}
     if "initial-cluster" not in flags.given:
-        urls = advertised if _has_v3_defaults(flags) else server_flags.DEFAULT_PEER_URLS
+        # A proxy takes these URLs for those of its members, which etcd 2.3 seeks on localhost.
+        is_v2_proxy = flags.text("proxy") != "off" and not flags.text("config-file")
+        urls = server_flags.DEFAULT_PEER_URLS if is_v2_proxy else advertised
         return {} if flags.items("join") else {name: urls}
     try:
         return parse_cluster(flags.text("initial-cluster"))
@@ -621,8 +617,6 @@ def _check_own_urls(settings: ServerSettings, resolve: Callable[[str], str]) -> 
     texts = [
         f"--initial-cluster must include {expected} given --initial-advertise-peer-urls={given}",
     ]
-    if "initial-cluster" not in settings.given:
-        texts.append("forgot to set --initial-cluster flag?")
     if set(advertised) <= set(server_flags.DEFAULT_PEER_URLS):
         texts.append("forgot to set --initial-advertise-peer-urls flag?")
     raise StartRefused(*(LogLine(logging.INFO, "etcdmain", text) for text in texts))

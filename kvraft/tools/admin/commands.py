@@ -159,9 +159,6 @@ def restore(argv: list[str]) -> int:
     settings = server_settings.parse(words, {})
     if isinstance(settings, server_settings.Exit):
         return server_settings.report(settings, sys.stdout, sys.stderr)
-    if flags.initial_cluster is None:
-        alone = {settings.name: settings.initial_advertise_peer_urls}
-        settings = settings._replace(initial_cluster=alone)
     try:
         server_settings.check_new_cluster(settings)
     except StartRefused as error:

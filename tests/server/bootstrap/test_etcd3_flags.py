@@ -20,7 +20,7 @@ from kvraft.lib.versions import V3_SERVER_VERSION
 from kvraft.server.api.password import BCRYPT_COST
 from kvraft.server.bootstrap import etcd3_flags, server_flags, settings
 from kvraft.server.transport.tls import Tls
-from tests.server.bootstrap.helpers import parsed, refusal, shown
+from tests.server.bootstrap.helpers import parsed, shown
 from tests.server.transport.authority import Authority
 
 SUITE = "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256"
@@ -332,19 +332,6 @@ def test_the_file_never_silently_selects_another_data_directory(
         found = parsed(*words, environ=environ)
         assert found.data_dir == expected
         assert ("ignoring ETCD_CONFIG_FILE" in shown(found)[0]) == expected.startswith("d")
-
-
-@pytest.mark.parametrize(
-    ("words", "url"),
-    [
-        ("--initial-advertise-peer-urls=http://10.0.0.1:2380", "http://10.0.0.1:2380"),
-        ("--initial-cluster=s1=http://localhost:2380", "http://localhost:2380"),
-    ],
-)
-def test_with_v3_the_initial_cluster_and_the_peer_url_imply_each_other(words, url):
-    found = parsed("--name=s1", words, environ={"ETCD_ENABLE_V3": "true"})
-    assert found.initial_cluster == {"s1": found.initial_advertise_peer_urls} == {"s1": (url,)}
-    assert refusal(settings.check_new_cluster, parsed("--name=s1", words), str)
 
 
 def test_enable_v3_keeps_the_defaults_of_a_valid_v2_configuration():

@@ -439,21 +439,38 @@ def test_initial_cluster_needs_the_local_name_and_unique_urls(check, cluster, te
     assert (refused.code, shown(refused)) == (1, [f"C | etcdmain: {text}"])
 
 
+@pytest.mark.parametrize(
+    ("word", "url"),
+    [
+        ("--initial-advertise-peer-urls=http://10.0.0.1:2380", "http://10.0.0.1:2380"),
+        ("--peer-addr=10.0.0.1:7001", "http://10.0.0.1:7001"),
+        ("--initial-cluster=s1=http://localhost:2380", "http://localhost:2380"),
+    ],
+)
+def test_the_initial_cluster_and_the_peer_url_imply_each_other(word, url):
+    found = parsed("--name=s1", word)
+    assert found.initial_cluster == {"s1": found.initial_advertise_peer_urls} == {"s1": (url,)}
+    settings.check_new_cluster(found, str)
+
+
+def test_advertised_peer_url_is_not_the_cluster_of_a_proxy_or_of_a_joining_member():
+    own = "--initial-advertise-peer-urls=http://a:1"
+    assert parsed(own, "--proxy=on").initial_cluster == parsed().initial_cluster
+    for word in ("--join=http://b:1", "--discovery=http://b/t", "--discovery-srv=b"):
+        assert parsed(own, word).initial_cluster == {}
+
+
+def test_join_without_a_scheme_uses_http():
+    found = parsed("--initial-advertise-peer-urls=http://a:1", "--join=b:1, [::1]:2,https://c:3")
+    assert found.join == ("http://[::1]:2", "http://b:1", "https://c:3")
+
+
 def test_initial_cluster_must_include_the_advertised_peer_urls():
-    found = _good(["--initial-advertise-peer-urls", "http://127.0.0.1:32003"])
-    assert shown(refusal(settings.check_new_cluster, found, str)) == [
-        (
-            "I | etcdmain: --initial-cluster must include default=http://127.0.0.1:32003 "
-            "given --initial-advertise-peer-urls=http://127.0.0.1:32003"
-        ),
-        "I | etcdmain: forgot to set --initial-cluster flag?",
-    ]
     found = _good(["--initial-cluster", "default=http://127.0.0.1:1"])
     assert shown(refusal(settings.check_new_cluster, found, str)) == [
         (
-            "I | etcdmain: --initial-cluster must include "
-            "default=http://localhost:2380,default=http://localhost:7001 "
-            "given --initial-advertise-peer-urls=http://localhost:2380,http://localhost:7001"
+            "I | etcdmain: --initial-cluster must include default=http://localhost:2380 "
+            "given --initial-advertise-peer-urls=http://localhost:2380"
         ),
         "I | etcdmain: forgot to set --initial-advertise-peer-urls flag?",
     ]
