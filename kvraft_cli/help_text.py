@@ -95,4 +95,7 @@ def _command_block(commands: Sequence[Command | Group]) -> str:
 
 
 def _flag_block(flags: Sequence[Flag]) -> str:
-    return align_columns((flag_label(flag), flag.summary) for flag in flags) + INDENT
+    return (
+        align_columns((flag_label(flag), flag.summary) for flag in flags if not flag.hidden)
+        + INDENT
+    )

@@ -92,11 +92,6 @@ _TLS_HINTS: Final = (
         "the server requires a client certificate from its CA: --cert-file FILE --key-file FILE",
     ),
 )
-# The errors for an endpoint that is a host and a port only.
-_NO_SCHEME_ERRORS: Final = (
-    "unsupported protocol scheme",
-    "first path segment in URL cannot contain colon",
-)
 
 
 def usage_hint(usage: Usage, words: Sequence[str]) -> str:
@@ -231,8 +226,6 @@ def stdin_value_hint(command: str, key: str) -> str:
 def failure_hint(failure: Failure, words: Sequence[str], environ: Mapping[str, str]) -> str:
     """Return the hint for a failure; empty if there is none."""
     reason = failure.reason
-    if any(text in failure.text for text in _NO_SCHEME_ERRORS):
-        return _suggest_schemes(words, environ)
     if "unrecognized arguments" in failure.text:  # of our own commands
         return _suggest_flag_order(words)
     if failure.text.startswith("Found a member named"):
@@ -288,27 +281,6 @@ def guest_write_hint(write: Sequence[str], flags: Flags) -> str:
         f"hint: any client can still write to {write[0]} without a password; "
         f"to stop that: `{line}`\n"
     )
-
-
-def _suggest_schemes(words: Sequence[str], environ: Mapping[str, str]) -> str:
-    """Suggest the command line, or the variable, with `http://` added where it is missing."""
-    flags = parse(GLOBAL_FLAGS, words).flags
-    for name, variable in PRECEDENCE:
-        given = flags.text(name) or environ.get(variable, "")
-        if not given:
-            continue
-        urls = ",".join(
-            url if "://" in url else f"http://{url.strip()}" for url in given.split(",")
-        )
-        if urls == given:
-            break
-        command = f"export {variable}={shlex.quote(urls)}"
-        if flags.text(name):
-            place = next(at for at, word in enumerate(words) if word.endswith(given))
-            changed = words[place].removesuffix(given) + urls
-            command = _command_line([*words[:place], changed, *words[place + 1 :]])
-        return f"hint: an endpoint must begin with http:// or https://: `{command}`\n"
-    return ""
 
 
 def _find_command(name: str) -> Command | Group | None:

@@ -29,6 +29,7 @@ GLOBAL_FLAGS: Final = (
     Flag(("no-sync",), BOOL, "use the given endpoints instead of the advertised client URLs"),
     Flag(("output", "o"), STRING, "output format: `simple`, `extended` or `json`", "simple"),
     Flag(("discovery-srv", "D"), STRING, "domain whose SRV records list the endpoints"),
+    Flag(("insecure-discovery",), BOOL, "no effect: http records are always used", hidden=True),
     Flag(("peers", "C"), STRING, "older alias of --endpoints"),
     Flag(("endpoint",), STRING, "older alias of --endpoints"),
     Flag(
@@ -176,6 +177,7 @@ COMMANDS: Final[tuple[Command | Group, ...]] = (
             Flag(("wal-dir",), STRING, "WAL directory, if it is separate"),
             Flag(("backup-dir",), STRING, "destination directory"),
             Flag(("backup-wal-dir",), STRING, "separate destination directory for the WAL"),
+            Flag(("with-v3",), BOOL, "no effect: v3 keys are always copied", hidden=True),
         ),
     ),
     Command(

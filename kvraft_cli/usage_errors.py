@@ -39,7 +39,7 @@ _V3_FLAG_ADVICE: Final = {
     **dict.fromkeys(
         (
             "--cluster --detail --discovery-srv-name --from-key --hex --ignore-lease "
-            "--ignore-value --insecure-discovery --insecure-transport --keepalive-time "
+            "--ignore-value --insecure-transport --keepalive-time "
             "--keepalive-timeout --learner --limit --no-password --prev-kv --progress-notify --rev"
         ).split(),
         "",

@@ -8,6 +8,7 @@ from kvraft.core.storage import PosixFiles
 from kvraft.server.runtime.backup import open_directory
 from kvraft_cli.commands.backup import BackupFailed, BackupPaths, back_up
 from kvraft_cli.output import format_log_line
+from tests.cli.conftest import kvraftctl
 from tests.server import directories
 
 
@@ -28,6 +29,12 @@ def test_backup_has_the_same_data_with_new_ids(tmp_path):
     right = open_directory(PosixFiles(), str(tmp_path / "b"), None)
     assert right.replica.store.digest() == left.replica.store.digest()
     assert set(right.recovered.identity).isdisjoint(left.recovered.identity)
+
+
+def test_with_v3_of_etcdctl_3_is_accepted(tmp_path):
+    directories.make(tmp_path / "d", keys=1)
+    words = (f"--data-dir={tmp_path}/d", f"--backup-dir={tmp_path}/b", "--with-v3")
+    assert kvraftctl("backup", *words).code == 0
 
 
 def test_backup_supports_separate_wal_directories(tmp_path):

@@ -96,17 +96,6 @@ def test_long_hint_is_truncated():
     assert len(hint_for("put", "/k", "v" * 10_000)) < 500
 
 
-def test_hint_adds_the_missing_scheme_to_endpoints(monkeypatch):
-    hint = "hint: an endpoint must begin with http:// or https://: "
-    typed = ("--endpoints", "127.0.0.1:9,http://h:1", "ls")
-    meant = "kvraftctl --endpoints http://127.0.0.1:9,http://h:1 ls"
-    assert hint_for(*typed) == f"{hint}`{meant}`\n"
-    assert hint_for("-C=localhost:9", "ls") == f"{hint}`kvraftctl -C=http://localhost:9 ls`\n"
-    assert hint_for("-C=ftp://h", "ls") == ""
-    monkeypatch.setenv("ETCDCTL_ENDPOINT", "localhost:9")
-    assert hint_for("ls") == f"{hint}`export ETCDCTL_ENDPOINT=http://localhost:9`\n"
-
-
 def test_hints_for_help_and_version_show_extra_commands_and_kvraft_version():
     for words in ((), ("--help",), ("help",)):
         text = hint_for(*words)

@@ -179,7 +179,7 @@ def test_error_responses_are_printed_to_stderr():
         (["--cert-file", "c"], "KeyFile and CertFile must both be present[key: , cert: c]"),
         (["--ca-file", "/no/ne"], "open /no/ne: no such file or directory"),
         (["--ca-file", "/"], "read /: is a directory"),
-        (["--endpoints", "127.0.0.1:x"], 'parse "127.0.0.1:x": first path segment in URL'),
+        (["--endpoints", "127.0.0.1:x"], 'parse "http://127.0.0.1:x": invalid port ":x"'),
     ],
 )
 def test_invalid_options_are_reported_before_missing_arguments(words, reason):
@@ -203,3 +203,24 @@ def test_short_options_of_later_etcdctl_releases(command, short, long):
     assert (
         ran(command, short, "/k").sent == ran(command, long, "/k").sent != ran(command, "/k").sent
     )
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
+@pytest.mark.parametrize("name", ["-C", "--endpoints", "ETCDCTL_PEERS", "ETCDCTL_ENDPOINT"])
+def test_endpoints_without_a_scheme_use_http(name, host, monkeypatch):
+    with Stub(lambda _: http_response(200, {"action": "get", "node": FILE})) as stub:
+        given = ",".join([stub.url.replace("http://127.0.0.1", host)] * 2)
+        options = (name, given) if name.startswith("-") else ()
+        if not options:
+            monkeypatch.setenv(name, given)
+        assert kvraftctl(*options, "--no-sync", "get", "/k") == (0, "v\n", "")
+
+
+@pytest.mark.parametrize("value", ["-5", "-.5", "- item", "-----BEGIN CERTIFICATE-----"])
+def test_value_that_cannot_name_a_flag_may_begin_with_a_dash(value):
+    assert ran("set", "/k", value).sent == ran("set", "--", "/k", value).sent != []
+    assert ran("set", "/k", value, "--ttl", "9").sent == ran("set", "--ttl=9", "/k", value).sent
+
+
+def test_insecure_discovery_of_etcdctl_3_is_accepted():
+    assert ran("--insecure-discovery", "get", "/k").out == "v\n"

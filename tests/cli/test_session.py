@@ -304,10 +304,7 @@ def test_request_fails_after_sync_with_a_server_that_is_not_etcd():
 
 
 def test_sync_rejects_an_unknown_scheme():
-    assert synchronised("localhost:2379") == (
-        'Error:  unsupported protocol scheme "localhost"\n',
-        4,
-    )
+    assert synchronised("ftp://h") == ('Error:  unsupported protocol scheme "ftp"\n', 4)
 
 
 def test_sync_obeys_the_total_timeout():

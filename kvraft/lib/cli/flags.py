@@ -10,12 +10,13 @@ from typing import Any, Final, NamedTuple
 
 from kvraft.lib.go.durations import MAX_DURATION_S, parse_seconds, parse_whole, read_duration
 from kvraft.lib.go.flag import Flags as Flags
-from kvraft.lib.go.flag import FlagScanner, FlagSyntaxError, is_flag, read_boolean
+from kvraft.lib.go.flag import FlagScanner, FlagSyntaxError, read_boolean
 
 Kind = Callable[[str], object]
 """Parses the text of a flag's value. Raises ValueError."""
 
 _INT: Final = r"[+-]?(?:0[xX][0-9a-fA-F]+|0[0-7]*|[1-9][0-9]*)"
+_NAMED_FLAG: Final = r"--?[A-Za-z]"
 _INT64: Final = 1 << 63
 
 
@@ -27,6 +28,7 @@ class Flag(NamedTuple):
     summary: str
     default: str = ""
     unlisted: tuple[str, ...] = ()  # further names, which the original program's help lacks
+    hidden: bool = False  # the help omits it
 
 
 class Command(NamedTuple):
@@ -146,11 +148,12 @@ def rearrange(words: Sequence[str]) -> list[str]:
     """Reorder the words after a command, as etcdctl does before it parses them.
 
     First the words from the first flag up to a `--` (or the end), then those before that flag, then
-    the `--` and the rest. Without a flag before the `--`, nothing moves.
+    the `--` and the rest. Without a flag before the `--`, nothing moves. As in etcdctl 3, a word
+    that cannot name a flag, such as `-5` or `-----BEGIN`, is an argument.
     """
     words = list(words)
     end = words.index("--") if "--" in words else len(words)
-    first = next((place for place in range(end) if is_flag(words[place])), None)
+    first = next((place for place in range(end) if re.match(_NAMED_FLAG, words[place])), None)
     if first is None:
         return words
     return words[first:end] + words[:first] + words[end:]

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from kvraft.lib.cli.errors import ConfigError
-from kvraft.lib.go.url import LETTERS, parse_error, split_url, unescape
+from kvraft.lib.go.url import LETTERS, parse_error, split_url, unescape, with_scheme
 from kvraft.lib.go.url import UrlError as UrlError
 
 PORTS: Final = {"http": 80, "https": 443}
@@ -120,10 +120,6 @@ def clean_path(path: str) -> str:
 def parse_endpoint(text: str) -> Url:
     """Parse an endpoint URL, whose scheme defaults to `http`. Raises ConfigError."""
     try:
-        url = parse_url(text)
-        if url.scheme:
-            return url
-        # parse again: with a scheme, what looked like a path may be a host
-        return parse_url(str(url._replace(scheme="http")))
+        return parse_url(with_scheme(text))
     except UrlError as error:
         raise ConfigError(str(error)) from None

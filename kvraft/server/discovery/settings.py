@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 
 from kvraft import __version__
 from kvraft.lib.go.durations import parse_whole
+from kvraft.lib.go.url import with_scheme
 from kvraft.lib.net.urls import MAX_PORT, UrlError, check_url_syntax, normalize_url, split_host_port
 from kvraft.lib.program.flags import Exit
 from kvraft.server.discovery import limits
@@ -123,7 +124,7 @@ def _build_settings(texts: Mapping[str, str | None]) -> DiscoverySettings:
     return DiscoverySettings(
         listen_host=host,
         listen_port=port,
-        etcd="" if embedded_dir else _parse_base_url(texts["etcd"] or DEFAULT_ETCD),
+        etcd="" if embedded_dir else _parse_base_url(with_scheme(texts["etcd"] or DEFAULT_ETCD)),
         host=_parse_base_url(prefix) if prefix else "",
         embedded_dir=embedded_dir,
         client_url=_parse_client_url(texts["client_url"] or ""),

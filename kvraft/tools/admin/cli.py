@@ -17,6 +17,7 @@ from kvraft.core.storage import PosixFiles
 from kvraft.core.storage.backups import open_state
 from kvraft.core.store.errors import CorruptSnapshot
 from kvraft.errors import ForeignData, KvraftError
+from kvraft.lib.go.url import with_scheme
 from kvraft.lib.net.tls import command_context
 from kvraft.lib.quoting import without_credentials
 from kvraft.server.runtime.backup import DataDirState
@@ -50,7 +51,7 @@ def _resolve_endpoints(parser: argparse.ArgumentParser, flag: options.FlagValue)
         origin, given = options.endpoints(flag, {} if flag("endpoints") else os.environ)
     except LookupError as error:
         raise DownloadFailed(error.args[0]) from None
-    urls = url_list(given)
+    urls = [with_scheme(url) for url in url_list(given)]
     for url in urls or [""]:
         try:
             parts = urlsplit(url)

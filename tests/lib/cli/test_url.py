@@ -32,7 +32,9 @@ from kvraft.lib.cli.url import (
         ("http://%c3%a9:1", "http://é:1", ("é", 1)),
         ("http://:1", "http://:1", ("localhost", 1)),
         ("http://u:p@h:1/a%20b", "http://u:p@h:1/a%20b", ("h", 1)),
-        ("localhost:2379", "localhost:2379", ("", 0)),
+        ("localhost:2379", "http://localhost:2379", ("localhost", 2379)),
+        ("10.0.0.1:2379/p", "http://10.0.0.1:2379/p", ("10.0.0.1", 2379)),
+        ("[::1]:2379", "http://[::1]:2379", ("::1", 2379)),
         ("", "http:", ("", 80)),
     ],
 )
@@ -46,12 +48,11 @@ def test_endpoint_is_parsed_into_url_and_address(text, url, address):
     ("text", "error"),
     [
         (" http://x", 'parse " http://x": first path segment in URL cannot contain colon'),
-        ("127.0.0.1:1", 'parse "127.0.0.1:1": first path segment in URL cannot contain colon'),
         ("http://a b", 'parse "http://a b": invalid character " " in host name'),
         ("http://h:x", 'parse "http://h:x": invalid port ":x" after host'),
         ("http://[::1", "parse \"http://[::1\": missing ']' in host"),
         ("http://[::1]x", 'parse "http://[::1]x": invalid port "x" after host'),
-        (":x", 'parse ":x": missing protocol scheme'),
+        ("://x", 'parse "://x": missing protocol scheme'),
         ("http://h/%zz", 'parse "http://h/%zz": invalid URL escape "%zz"'),
         ("http://h/%2", 'parse "http://h/%2": invalid URL escape "%2"'),
         ("http://h\n", 'parse "http://h\\n": net/url: invalid control character in URL'),
@@ -69,7 +70,6 @@ def test_endpoint_is_parsed_into_url_and_address(text, url, address):
         ("http://u%zz@h", 'parse "http://u%zz@h": invalid URL escape "%zz"'),
         ("http://u p@h", 'parse "http://u p@h": net/url: invalid userinfo'),
         ("http://é@h", 'parse "http://é@h": net/url: invalid userinfo'),
-        ("%zz", 'parse "%zz": invalid URL escape "%zz"'),
     ],
 )
 def test_invalid_url_is_rejected_with_its_cause(text, error):
@@ -82,10 +82,9 @@ def test_invalid_url_is_rejected_with_its_cause(text, error):
 
 
 def test_endpoint_is_validated_after_the_default_scheme_is_added():
-    for text, shown in (("%41", "%41"), (" ", "%20")):
-        with pytest.raises(ConfigError) as rejected:
-            parse_endpoint(text)
-        assert rejected.value.message == f'parse "http://{shown}": invalid URL escape "{shown}"'
+    with pytest.raises(ConfigError) as rejected:
+        parse_endpoint("%41")
+    assert rejected.value.message == 'parse "http://%41": invalid URL escape "%41"'
 
 
 def test_nonstandard_path_escaping_is_preserved():

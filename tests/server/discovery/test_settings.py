@@ -29,7 +29,7 @@ def test_short_flags_long_flags_and_variables_are_equivalent():
     assert settings("-a", ":1", "-e", "http://a:2", "-h", "http://b") == settings(
         "--addr=:1", "--etcd=http://a:2/", "--host", "http://b/"
     )
-    assert settings(DISC_ADDR=":1", DISC_ETCD="http://a:2", DISC_HOST="http://b") == settings(
+    assert settings(DISC_ADDR=":1", DISC_ETCD="a:2", DISC_HOST="http://b") == settings(
         "-a:1", "-ehttp://a:2", "-hhttp://b"
     )
     assert settings("-a", ":1", DISC_ADDR=":2", DISC_TOKEN_TTL="5") == settings(
@@ -47,7 +47,7 @@ def test_embedded_flag_clears_the_etcd_and_host_defaults():
 @pytest.mark.parametrize(
     ("words", "problem"),
     [
-        ("--etcd %zz", 'Invalid url given: parse "%zz": invalid URL escape "%zz"'),
+        ("--host %zz", 'Invalid url given: parse "%zz": invalid URL escape "%zz"'),
         ("--etcd http://a/x", "Expected url without path (/x)"),
         ("--etcd http://a?b=c", "Expected url without query (?b=c)"),
         ("--etcd http://a#f", "Expected url without fragment (f)"),
@@ -85,7 +85,7 @@ def test_bad_flags_are_rejected_with_the_help(words, problem):
 
 
 def test_invalid_environment_variable_is_rejected():
-    outcome = parse([], {"DISC_ETCD": "foo"})
+    outcome = parse([], {"DISC_HOST": "foo"})
     assert outcome.text.startswith("Expected hostname (none given)\n")
 
 

@@ -56,7 +56,7 @@ def test_help_has_examples(run, name):
         ("backup", "--endpoint", "http://a:1", "--data-dir", "d", "--out", "x"),
         ("backup", "--backup-dir", "x"),
         ("backup", "--outt", "x"),
-        ("backup", "--endpoint", "127.0.0.1:2379", "--out", "x"),
+        ("backup", "--endpoint", "ftp://a:1", "--out", "x"),
         ("backup", "--endpoint", "http://", "--out", "x"),
         ("backup", "--endpoint", "http://127.0.0.1:2379x", "--out", "x"),
         ("backup", "--endpoint", "http://127.0.0.1:99999", "--out", "x"),
@@ -508,8 +508,9 @@ def test_error_responses_of_members_are_explained(run, tmp_path, server):
     assert server.seen[0].headers["authorization"] == "Basic cm9vdDpzZWNyZXQ="
     server.act = responds(401, b'{"message":"Insufficient credentials"}')
     assert "auth is enabled: use --user root" in run(*words).err
-    assert "not a URL" in run("backup", "--endpoint", "10.0.0.1:2379", "--out", "x").err
-    assert "refused" in run("backup", "--endpoint", closed_url(), "--out", "x").err
+    assert "not a URL" in run("backup", "--endpoint", "ftp://h", "--out", "x").err
+    for endpoint in (url := closed_url(), url.removeprefix("http://")):
+        assert "refused" in run("backup", "--endpoint", endpoint, "--out", "x").err
 
 
 @pytest.mark.ci

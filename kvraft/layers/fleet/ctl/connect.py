@@ -9,6 +9,7 @@ from kvraft.layers.fleet.ctl.driver import Driver
 from kvraft.layers.fleet.ctl.table import DEFAULT_ENDPOINT
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, ConfigError, Failure
 from kvraft.lib.cli.url import Url, UrlError, parse_url
+from kvraft.lib.go.url import with_scheme
 from kvraft.lib.quoting import quote
 
 if TYPE_CHECKING:
@@ -29,6 +30,9 @@ def connect(options: Flags, warn: Callable[[str], None]) -> Driver:
     `warn` prints warnings about the fleet.
     """
     endpoint = options.text("endpoint")
+    first, comma, others = endpoint.partition(",")
+    if ":" in first and ":/" not in first:  # neither a path nor `unix:/PATH`
+        endpoint = with_scheme(first) + comma + others
     try:
         kind = options.text("driver") or _driver_kind(endpoint)
         if kind.lower() == "api":

@@ -188,6 +188,15 @@ def test_etcd_driver_manages_units_directly_in_registry(kvraft_server, tmp_path)
     assert on_store(url, "destroy", "web", "web@").out.count("Destroyed") == 2
 
 
+@pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
+def test_endpoint_without_a_scheme_uses_http(kvraft_server, host):
+    endpoint = kvraft_server.url.replace("http://127.0.0.1", host)
+    assert on_store(f"{endpoint},{endpoint}", "list-units").code == 0
+    assert run(f"--endpoint={endpoint}", "list-units").err == (
+        run(f"--endpoint=http://{endpoint}", "list-units").err
+    )
+
+
 def test_etcd_driver_reports_unreachable_store():
     (port,) = free_ports(1)
     try:
