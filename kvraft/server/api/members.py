@@ -151,7 +151,7 @@ class MembersRoute:
             self._submit(exchange, MemberChange(ChangeKind.REMOVE, member_id))
             return
         given = (exchange.content_type or b"").rstrip(b" \t")  # the parser leaves blanks at the end
-        if given != _JSON_CONTENT_TYPE:
+        if given.partition(b";")[0].rstrip(b" \t").lower() != _JSON_CONTENT_TYPE:
             reason = (
                 f"Bad Content-Type {given.decode('latin-1')}, accept {_JSON_CONTENT_TYPE.decode()}"
             )
