@@ -122,7 +122,7 @@ def end_on_interrupt(code: int = SUCCESS) -> None:
 
 def _start_command(command: list[str], variables: dict[str, str]) -> None:
     """Start a command without waiting for it. Raises Failure if that is impossible."""
-    environment = {os.fsencode(name): os.fsencode(value) for name, value in os.environ.items()}
+    environment = system.child_environ()
     for name, value in variables.items():
         # a variable cannot hold a zero byte; what follows it would be lost in any case
         text = value.partition("\0")[0]

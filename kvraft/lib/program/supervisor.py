@@ -31,6 +31,7 @@ import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final, NoReturn
 
+from kvraft.lib import system
 from kvraft.lib.limits import GRACE_S
 from kvraft.lib.program import process_tree
 
@@ -199,12 +200,7 @@ class _Command:
             os._exit(code)
 
     def _environ(self) -> dict[bytes, bytes]:
-        try:  # `os.environ` has the LC_CTYPE that Python adds in the C locale
-            with open("/proc/self/environ", "rb") as file:
-                entries = (entry.partition(b"=") for entry in file.read().split(b"\0"))
-                environ = {name: value for name, equals, value in entries if name and equals}
-        except OSError:
-            environ = dict(os.environb)
+        environ = system.child_environ()
         if environ.get(b"LISTEN_PID") == self._owner:  # systemd's sockets are for the command
             environ[b"LISTEN_PID"] = b"%d" % os.getpid()
         return environ

@@ -78,6 +78,16 @@ def at_fork(*, after_in_child: Callable[[], object]) -> None:
         os.register_at_fork(after_in_child=after_in_child)
 
 
+def child_environ() -> dict[bytes, bytes]:
+    """Return the variables for a child, without the LC_CTYPE that Python sets in the C locale."""
+    environ = {os.fsencode(name): os.fsencode(value) for name, value in os.environ.items()}
+    with contextlib.suppress(OSError), open("/proc/self/environ", "rb") as file:
+        entries = (entry.partition(b"=") for entry in file.read().split(b"\0"))
+        environ.pop(b"LC_CTYPE", None)
+        environ |= {name: value for name, _, value in entries if name == b"LC_CTYPE"}
+    return environ
+
+
 def command_line(
     words: list[bytes], environment: dict[bytes, bytes]
 ) -> tuple[list[bytes], dict[bytes, bytes]] | tuple[list[str], dict[str, str]]:

@@ -74,3 +74,12 @@ def test_macos_flushes_the_drive_cache_where_the_file_system_can(monkeypatch, nu
     else:
         sync_data(3)
     assert calls == (["full", "plain"] if number == errno.ENOTSUP else ["full"])
+
+
+@pytest.mark.ci
+@pytest.mark.linux
+@pytest.mark.parametrize("given", [{}, {b"LC_CTYPE": b"C"}, {b"LC_CTYPE": b"C.UTF-8"}])
+def test_children_get_the_locale_that_the_process_was_started_with(given):
+    program = "from kvraft.lib import system; print(system.child_environ().get(b'LC_CTYPE'))"
+    shown = subprocess.check_output([sys.executable, "-c", program], env=given, text=True)
+    assert shown == f"{given.get(b'LC_CTYPE')}\n"

@@ -50,7 +50,7 @@ def test_launcher_passes_name_arguments_environment_and_status_through_a_link(tm
     for directory in ("bin", "python/bin"):
         (tree / directory).mkdir(parents=True)
     (tree / "python/bin/python3").symlink_to(os.path.realpath(sys.executable))
-    shown = "sys.argv, os.environ['a.b'], open('/proc/self/comm').read()"
+    shown = "sys.argv, os.environ['a.b'], os.getenv('SHELLOPTS'), open('/proc/self/comm').read()"
     main = f"import os\ndef main(): print({shown}); return 7"
     launcher = (ARCHIVE / "launcher").read_text().replace("from @MODULE@ import main", main)
     (tree / "bin/kvraft").write_text(launcher)
@@ -58,8 +58,11 @@ def test_launcher_passes_name_arguments_environment_and_status_through_a_link(tm
     (tmp_path / "etcd").symlink_to("a b/bin/kvraft")
     command = [str(tmp_path / "etcd"), "-c", "", "$x y"]
     environ = {"PATH": "", "PYTHONHOME": "/nonexistent", "a.b": "kept"}
-    done = subprocess.run(command, env=environ, capture_output=True, text=True, check=False)
-    assert (done.returncode, done.stdout) == (7, f"{command} kept etcd\n\n")
+    for options in ({}, {"SHELLOPTS": "errexit:pipefail"}):
+        variables = environ | options
+        done = subprocess.run(command, env=variables, capture_output=True, text=True, check=False)
+        shown = f"{command} kept {options.get('SHELLOPTS')} etcd\n\n"
+        assert (done.returncode, done.stdout, done.stderr) == (7, shown, "")
 
     copy = shutil.copy(tree / "bin/kvraft", tree)
     done = subprocess.run([copy], capture_output=True, text=True, check=False)
