@@ -126,8 +126,15 @@ def default_context() -> ssl.SSLContext:
 
 
 def bare_client_context() -> ssl.SSLContext:
-    """A context without CAs."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    """A context without CAs. Raises TlsError."""
+    try:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    except ssl.SSLError as error:  # its errno is a code of OpenSSL, not of the system
+        path = os.environ.get("OPENSSL_CONF")
+        file = f"OPENSSL_CONF={path}" if path else "openssl.cnf"
+        raise TlsError(
+            f"cannot initialize OpenSSL: {openssl_error_text(error)}; check {file}"
+        ) from error
     # Early releases of Python 3.11 set this option, which hides a truncated response.
     context.options &= ~getattr(ssl, "OP_IGNORE_UNEXPECTED_EOF", ssl.Options(0))
     harden(context)

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import datetime
+import os
 import ssl
+import subprocess
+import sys
 from collections.abc import Callable
 from pathlib import Path
 
@@ -237,3 +240,16 @@ def test_host_cas_are_trusted_if_openssl_was_built_elsewhere(
     monkeypatch.setenv("SSL_CERT_FILE", variable and str(tmp_path / variable))
     certificate = ssl.PEM_cert_to_DER_cert(Path(host.file).read_text())
     assert (certificate in client_context().get_ca_certs(binary_form=True)) == trusted
+
+
+@pytest.mark.ci
+@pytest.mark.linux
+def test_unusable_openssl_configuration_is_named(tmp_path: Path) -> None:
+    (path := tmp_path / "openssl.cnf").write_text(
+        "openssl_conf=a\nconfig_diagnostics=1\n[a]\nproviders=b\n[b]\nmissing=c\n[c]\nactivate=1"
+    )
+    words = [sys.executable, "-m", "kvraft_cli.main", "--ca-file", str(path), "ls"]
+    environ = {**os.environ, "OPENSSL_CONF": str(path)}
+    done = subprocess.run(words, env=environ, capture_output=True, text=True, check=False)
+    assert done.stderr.startswith("cannot initialize OpenSSL: ")
+    assert done.stderr.endswith(f"; check OPENSSL_CONF={path}\n")
