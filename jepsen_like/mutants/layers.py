@@ -12,6 +12,8 @@ from kvraft.layers.confd import watcher
 from kvraft.layers.confd.watcher import after_run
 from kvraft.layers.flannel.leases import LostLeases
 from kvraft.layers.fleet import agent
+from kvraft.layers.fleet.handover import Handover
+from kvraft.layers.fleet.reconciler import previously_started
 from kvraft.layers.fleet.registry import Registry
 from kvraft.layers.fleet.scheduler import LostMachines
 
@@ -31,6 +33,15 @@ def _outage_counts_as_silence(
     original: Function, lost: LostMachines, fleet: Any, departed: Any, now_s: float, _: float
 ) -> Any:
     return original(lost, fleet, departed, now_s)
+
+
+@wraps(agent.Agent, "_adopt_units")
+async def _every_active_unit_is_launched(
+    original: Function, adopter: agent.Agent, fleet: Any, found: Any
+) -> Any:
+    states = await adopter._backend.states(found)
+    adopter._handover.save(Handover(previously_started(adopter._machine, fleet.units, states)))
+    return await original(adopter, fleet, found)
 
 
 @replaces(Registry, "_write")
@@ -79,6 +90,12 @@ MUTANTS: Final = (
         _outage_counts_as_silence,
         LayerRuns("fleet", "only the store was unavailable, yet .*unload", seeds=80),
         origin="a slow store moves healthy units",
+    ),
+    define(
+        "every active unit counts as launched",
+        "A restarted fleetd stops the loaded units that run because others need them.",
+        _every_active_unit_is_launched,
+        LayerRuns("fleet", "the restart left .*(db|data|backup)-\\S+ inactive"),
     ),
     define(
         "a late order wins", "A delayed request overwrites a later command.",

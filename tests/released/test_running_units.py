@@ -6,6 +6,7 @@ modules, and import some modules only when a unit first needs them.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shutil
 import subprocess
@@ -16,7 +17,11 @@ from typing import Final
 import pytest
 
 from jepsen_like.cluster import released
+from kvraft.layers.fleet.model import DesiredState
+from kvraft.layers.fleet.process.unit_directory import Status, UnitDirectory
+from kvraft.layers.fleet.records import KeyLayout
 from kvraft.layers.fleet.unit_file import UnitFile
+from tests.layers.fleet.hosts import Machines
 from tests.layers.fleet.process.units import (
     FILES,
     MACHINE,
@@ -151,3 +156,56 @@ async def test_units_survive_an_upgrade(tmp_path: Path) -> None:
 
         for name in units:
             assert not unit_in(tmp_path, f"{name}.service").read("errors"), name
+
+
+@pytest.mark.timeout(240)
+def test_upgrade_of_fleetd_from_0_7_changes_nothing_that_runs(tmp_path: Path) -> None:
+    """That release saves no handover. A stop during the daemon's absence must still be applied."""
+    site = tmp_path / "site"
+    released.unpack(site, released.RELEASES["0.7.0"])
+    job = ("Type=oneshot", "ExecStart=/bin/true")
+    units = {
+        "db.service": service(SLEEP),
+        "web.service": service(SLEEP, unit="Requires=db.service"),
+        "migrate.service": service(*job, unit="Requires=db.service\nAfter=db.service"),
+        "setup.service": service(*job, "[X-Fleet]", "Global=true"),
+        "other.service": service(SLEEP),
+    }
+    machines = Machines(tmp_path, {"m1": "127.0.0.1"})
+    [machine] = machines.all
+    current = machine.command
+    machine.command = (*released.command(site)[:-1], "kvraft.layers.fleet")
+
+    def statuses() -> dict[str, Status]:
+        return {name: UnitDirectory(str(machine.units), name).status() for name in units}
+
+    def are_active(fleet, *names: str) -> bool:
+        reported = {state["name"]: state["systemdActiveState"] for state in fleet["states"]}
+        return reported == {name: "active" if name in names else "inactive" for name in units}
+
+    with machines:
+        with contextlib.closing(machines.driver()) as driver:
+            for name, file in units.items():
+                is_launched = name != "db.service"
+                driver.create(name, file, DesiredState("launched" if is_launched else "loaded"))
+        machines.until(
+            "the services run, and the jobs have finished",
+            lambda fleet: (
+                all(
+                    status.main and status.state in ("running", "dead")
+                    for status in statuses().values()
+                )
+                and are_active(fleet, "db.service", "web.service", "other.service")
+            ),
+        )
+        before = statuses()
+        machine.kill()
+        key = KeyLayout().job("other.service", "target-state")
+        assert machines.store.call("PUT", f"/v2/keys{key}", {"value": "loaded"}).status == 200
+        machine.command = current
+        machine.start()
+        machines.until(
+            "one has stopped", lambda fleet: are_active(fleet, "db.service", "web.service")
+        )
+        after = statuses()
+    assert [name for name in units if after[name] != before[name]] == ["other.service"]

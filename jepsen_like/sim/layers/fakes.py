@@ -18,6 +18,7 @@ from kvraft.layers.flannel.routes import Attachment, Entry, Tunnel
 from kvraft.layers.fleet.agent import TrustedRegistry
 from kvraft.layers.fleet.backend import NOT_FOUND, BackendError, RunState
 from kvraft.layers.fleet.daemon import Daemon
+from kvraft.layers.fleet.handover import HandoverFile
 from kvraft.layers.fleet.records import KeyLayout
 from kvraft.layers.fleet.requirements import expand
 from kvraft.layers.fleet.settings import FleetSettings
@@ -42,6 +43,9 @@ class FakeBackend:
 
     `refused` maps names, or actions on names (`start web.service`), to the reason why they fail.
     `slow_s` has the time that units take to stop. `on_begin` is called for each unit that starts.
+
+    As in systemd, a unit starts the units that it `Requires`, and stopping those stops it. A unit
+    with `RuntimeMaxSec` exits after that time, and `fire` triggers the running timers.
     """
 
     def __init__(self) -> None:
@@ -103,6 +107,21 @@ class FakeBackend:
             self.run_states[name] = RUNNING
             self.changed_s[name] = now()
             self.on_begin(name)
+            for seconds in self._option(name, "Service", "RuntimeMaxSec"):
+                loop = asyncio.get_running_loop()
+                self._ends.append(loop.call_later(float(seconds), self._ended, name))
+        for other in self._option(name, "Unit", "Requires"):
+            if other in self.files:
+                self._begin(other)
+
+    def _option(self, name: str, section: str, option: str) -> list[str]:
+        file = self.files.get(name)
+        return expand(" ".join(file.values(section, option)), name).split() if file else []
+
+    def fire(self) -> None:
+        for name in self.running:
+            if name.endswith(".timer"):
+                self._begin(f"{name.removesuffix('.timer')}.service")
 
     def crash(self, name: str) -> None:
         """A unit exits by itself, and its supervisor restarts it at once."""
@@ -126,6 +145,9 @@ class FakeBackend:
 
     def _end(self, name: str) -> None:
         """Stop a unit, at once or after its `slow_s`."""
+        for other in self.running:
+            if name in self._option(other, "Unit", "Requires"):
+                self._end(other)
         if self.run_states.get(name) == RUNNING and name in self.slow_s:
             self.run_states[name] = STOPPING
             loop = asyncio.get_running_loop()
@@ -142,9 +164,7 @@ class FakeBackend:
         else:
             self.run_states.pop(name, None)
         for other in self.alive:
-            file = self.files.get(other)
-            bound = " ".join(file.values("Unit", "BindsTo")) if file else ""
-            if name in expand(bound, other).split():
+            if name in self._option(other, "Unit", "BindsTo"):
                 self._end(other)
 
     async def states(self, names: Iterable[str]) -> Mapping[str, RunState]:
@@ -254,6 +274,7 @@ class Host:
         assert isinstance(options, FleetSettings)
         self._options = options
         self._trusted_registry = TrustedRegistry("", KeyLayout().replaces)
+        self.handover = HandoverFile()
         self._work: asyncio.Task[None] | None = None
         self.is_lost = False  # its fleetd was killed, and no other was started
 
@@ -265,6 +286,7 @@ class Host:
                 self.name,
                 self.link,
                 self.backend,
+                handover=self.handover,
                 trusted_registry=self._trusted_registry,
                 clock=now,
             )

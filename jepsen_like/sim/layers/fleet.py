@@ -1,10 +1,11 @@
 """fleet under faults: whole daemons with engine and agent, and all kinds of units.
 
-The seed picks one of three scenarios. `anything`: an operator sends commands while machines crash,
+The seed picks one of four scenarios. `anything`: an operator sends commands while machines crash,
 are cut off or leave, and the store loses requests or is unreachable. `the_store_alone`: only the
-store fails, in varying rhythms. `one_fault_at_a_time`: each fault hits an idle fleet. In all three,
-a unit never starts on one machine before it has stopped on another, unless one of them was
-unreachable.
+store fails, in varying rhythms. `one_fault_at_a_time`: each fault hits an idle fleet.
+`restarts`: one daemon restarts, and its machine must run the same as one whose daemon does not. In
+all four, a unit never starts on one machine before it has stopped on another, unless one of them
+was unreachable.
 
 The names of the scenario and fault functions are part of a run's log and fingerprint.
 """
@@ -12,6 +13,7 @@ The names of the scenario and fault functions are part of a run's log and finger
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Awaitable, Coroutine, Iterable, Mapping, Set
 from contextlib import suppress
 from functools import partial
@@ -24,6 +26,7 @@ from jepsen_like.sim.layers.unit_commands import DONE, UnitCommands
 from kvraft.client.errors import ClientError
 from kvraft.client.model import Resync
 from kvraft.layers.fleet.constraints import DRAIN, Placement, rejection_reasons
+from kvraft.layers.fleet.daemon import HEARTBEAT_TTLS
 from kvraft.layers.fleet.model import DesiredState, Fleet, Unit
 from kvraft.layers.fleet.records import KeyLayout, decode_job_hash
 from kvraft.layers.fleet.registry import Registry
@@ -157,7 +160,7 @@ async def execute(run: LayerRun) -> list[str]:
     sim = FleetSim(run)
     for host in sim.hosts:
         host.start()
-    scene = run.rng.choice((anything, anything, the_store_alone, one_fault_at_a_time))
+    scene = run.rng.choice((anything, anything, the_store_alone, one_fault_at_a_time, restarts))
     run.log(f"{scene.__name__}: {len(sim.hosts)} machines, agent_ttl {sim.ttl_s} s")
     try:
         await scene(sim)
@@ -398,6 +401,94 @@ async def _settled(sim: FleetSim) -> None:
         await sim.commands.submit(name, file, DesiredState.LAUNCHED)
     await sim.converge()
     sim.run.is_empty = not sim.has_started_unit
+
+
+# --- restarts -------------------------------------------------------------------------------------
+
+RESTARTS: Final = 4
+SETTLE_S: Final = 8.0  # for a command to take effect, also on bound units
+ABSENT_TTLS: Final = (0.1, 0.5, 1.5, HEARTBEAT_TTLS + 1)  # the last outlasts every key
+# Each unit's options and first desired state. `{}` stands for the machine, or "all" if global.
+SERVICES: Final = {
+    "web-{}.service": ("[Unit]\nRequires=db-{}.service data-{}.mount", DesiredState.LAUNCHED),
+    "db-{}.service": ("", DesiredState.LOADED),
+    "data-{}.mount": ("", DesiredState.LOADED),
+    "backup-{}.timer": ("", DesiredState.LAUNCHED),
+    "backup-{}.service": ("", DesiredState.LOADED),
+    "cache-{}.service": ("", DesiredState.LAUNCHED),
+    "announce-{}.service": ("[Unit]\nBindsTo=cache-{}.service", DesiredState.LAUNCHED),
+    "migrate-{}.service": (
+        "[Unit]\nRequires=db-{}.service\n[Service]\nType=oneshot\nRuntimeMaxSec=0.3",
+        DesiredState.LAUNCHED,
+    ),
+}
+
+
+async def restarts(sim: FleetSim) -> None:
+    """Two machines get the same units and commands. Restarts of one daemon make no difference."""
+    rng, (host, control, *others) = sim.rng, sim.hosts
+    for other in others:
+        await other.kill()
+    places = rng.choice((["all"], [host.name, control.name]))
+    starts = [_count_starts(each) for each in (host, control)]
+    for place in places:
+        needs = "Global=true" if place == "all" else f"MachineID={place}"
+        for name, (options, _) in SERVICES.items():
+            file = unit(f"{needs}\n{options}".replace("{}", place))
+            await sim.commands.submit(name.format(place), file, DesiredState.LOADED)
+    desired = {name: state for name, (_, state) in SERVICES.items()}
+
+    async def command(*names: str) -> None:
+        await asyncio.sleep(SETTLE_S)
+        for name in names:
+            sim.run.log(f"{name.format('*')}: {desired[name]}")
+            for place in places:
+                await sim.commands.set_desired_state(name.format(place), desired[name])
+
+    async def toggle_one() -> None:
+        name = rng.choice(list(SERVICES))
+        is_launched = desired[name] is DesiredState.LAUNCHED
+        desired[name] = DesiredState.LOADED if is_launched else DesiredState.LAUNCHED
+        await command(name)
+
+    await command(*SERVICES)
+    for _ in range(RESTARTS):
+        if rng.random() < 0.5:
+            await toggle_one()
+        await asyncio.sleep(SETTLE_S)
+        for each in (host, control):
+            each.backend.fire()
+        await host.kill()
+        # An earlier release saves nothing, so the result is exact only while its keys exist.
+        is_upgrade = rng.random() < 0.3
+        if is_upgrade:
+            host.handover.remove()
+        absent_s = sim.ttl_s * rng.choice(ABSENT_TTLS[:-1] if is_upgrade else ABSENT_TTLS)
+        sim.run.log(f"{'upgrade' if is_upgrade else 'restart'} {host.name} in {absent_s:.0f} s")
+        absence = asyncio.create_task(asyncio.sleep(absent_s))
+        if rng.random() < 0.5:
+            await toggle_one()
+        await absence
+        host.start()
+        await asyncio.sleep(SETTLE_S)
+        found, expected = map(_outcome, (host, control), starts)
+        if found != expected:
+            raise Violation(f"the restart left {found - expected} instead of {expected - found}")
+    sim.run.is_empty = not any(starts)
+
+
+def _count_starts(host: Host) -> Counter[str]:
+    starts: Counter[str] = Counter()
+    host.backend.on_begin = lambda name: starts.update((name,))
+    return starts
+
+
+def _outcome(host: Host, starts: Counter[str]) -> set[str]:
+    """The state and the number of starts of each unit, without the machine in its name."""
+    return {
+        f"{name.replace(host.name, '*')} {state.active} after {starts[name]} starts"
+        for name, state in host.backend.run_states.items()
+    }
 
 
 def misplaced(fleet: Fleet, hosts: Iterable[Host]) -> list[str]:

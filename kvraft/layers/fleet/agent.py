@@ -25,6 +25,7 @@ from kvraft.layers.fleet import reconciler
 from kvraft.layers.fleet.backend import BackendError, RunState, UnitBackend
 from kvraft.layers.fleet.bound_units import BoundUnits
 from kvraft.layers.fleet.constraints import local_units, reachable
+from kvraft.layers.fleet.handover import Handover, HandoverFile, infer
 from kvraft.layers.fleet.model import DesiredState, Fleet, Unit
 from kvraft.layers.fleet.reconciler import NOT_YET_REPORTED, Action, Task, start_blocker
 from kvraft.layers.fleet.registry_cache import DEBOUNCE_S, RegistryCache
@@ -140,14 +141,16 @@ class Agent:
         self,
         machine: str,
         backend: UnitBackend,
-        launched: Iterable[str] = (),
         *,
+        handover: HandoverFile | None = None,
+        is_acknowledged: Callable[[str], bool] = lambda name: False,
         trusted_registry: TrustedRegistry | None = None,
         clock: Clock = boot_time,
     ) -> None:
+        self._handover = handover or HandoverFile()
         self.loaded: dict[str, str] = {}
         """The content hash of each unit that is loaded on this machine."""
-        self.launched = set(launched)
+        self.launched = set((self._handover.saved or Handover()).launched)
         """The loaded units that were started, whatever their state is now."""
         self.assigned: dict[str, Unit] = {}
         """The units that the registry last assigned to this machine."""
@@ -160,6 +163,8 @@ class Agent:
         self.step_done = asyncio.Event()
         """Set after each step; the reporter clears it."""
         self._machine = machine
+        self._is_acknowledged = is_acknowledged  # see `handover.infer`
+        self._starting: set[str] = set()
         self._trusted_registry = trusted_registry or TrustedRegistry()
         self._orphans: Set[str] = frozenset()  # kept although the registry has lost them
         self._earlier_jobs: Set[tuple[str, int]] = frozenset()  # name and `Unit.once`
@@ -212,6 +217,7 @@ class Agent:
         started = self.launched - self._running_tasks.keys()
         units = [self.assigned[name] for name in sorted(started & self.assigned.keys())]
         await self._bound_units.observe(states, units, queried_s, self.assigned)
+        self._save_handover()
 
     async def leave(self) -> bool:
         """Stop and unload all units; return whether all have stopped within the timeout."""
@@ -234,6 +240,8 @@ class Agent:
         if self.loaded:
             _log.error("exiting while units are still stopping: %s", ", ".join(sorted(self.loaded)))
         await self.close()
+        if not self.loaded:
+            self._handover.remove()
         return not self.loaded
 
     async def close(self) -> None:
@@ -259,6 +267,7 @@ class Agent:
         self.loaded = {name: found[name] for name in found.keys() - busy} | known
         self.launched &= self.loaded.keys()
         self.has_scanned = True
+        self._save_handover()
         self._scan_due_s = now_s + RECONCILE_INTERVAL_S
 
     async def _adopt_units(self, fleet: Fleet, found: Mapping[str, str]) -> dict[str, str]:
@@ -267,22 +276,35 @@ class Agent:
         here = local_units(fleet, self._machine)
         self._earlier_jobs = {(unit.name, unit.once) for unit in here if unit.is_spent}
         reported = {unit for unit, machine in fleet.states if machine == self._machine}
-        states = await self._backend.states(found.keys() | reported)
+        needed = (fleet.units[name].bound_to() for name in found if name in fleet.units)
+        states = await self._backend.states(reported.union(found, *needed))
+        handover = self._handover.saved or infer(
+            fleet, self._machine, found, states, self._is_acknowledged
+        )
+        self.launched = {
+            name
+            for name in sorted(found.keys() & (handover.launched | handover.starting))
+            if not states[name].at_rest or (name in handover.launched and await self._has_run(name))
+        }
+        self._bound_units.stopped_by = dict(handover.stopped_by)
         if found:
-            local_states = {name: states[name] for name in found}
-            units = {
-                name: unit
-                for name, unit in fleet.units.items()
-                if unit.started_by == self._machine
-                if name in local_states and local_states[name].at_rest and await self._has_run(name)
-            }
-            self.launched |= reconciler.previously_started(self._machine, units, local_states)
             _log.info("found units from a previous run: %s", ", ".join(sorted(found)))
         return {name: "" for name in reported - found.keys() if not states[name].at_rest}
 
     async def _has_run(self, name: str) -> bool:
-        """True if the unit has run since boot; otherwise the registry's record of it is stale."""
+        """True if the unit has run since boot; otherwise the record of its start is stale."""
         return await self._backend.unchanged_for_s(name) < self._clock()
+
+    def _save_handover(self) -> None:
+        stopped_by = self._bound_units.stopped_by
+        launched = frozenset(self.launched)
+        self._handover.save(
+            Handover(
+                launched,
+                frozenset(self._starting),
+                {name: stopped_by[name] for name in launched & stopped_by.keys()},
+            )
+        )
 
     # --- tasks ----------------------------------------------------------------------------------
 
@@ -379,6 +401,8 @@ class Agent:
         else:
             self.step_done.set()
             return True
+        finally:
+            self._save_handover()
         return False
 
     async def _perform_action(self, task: Task) -> None:
@@ -389,13 +413,12 @@ class Agent:
             return
         if task.action in _STOPPING_ACTIONS:
             await self._bound_units.before_stop(name, self.assigned, self.launched)
+            self._save_handover()
         elif name in self.launched:  # it has stopped with another unit, or is about to
             await self._wait_for_exit(task)
         async with self._semaphore:
             if task.action is Action.START:
-                await self._backend.start(name)
-                self.launched.add(name)
-                self._bound_units.forget(name)
+                await self._start(name)
             elif task.action is Action.STOP:
                 await self._backend.stop(name)
                 self.launched.discard(name)
@@ -405,7 +428,20 @@ class Agent:
                 self._last_load_s = asyncio.get_running_loop().time()
             else:
                 await self._backend.unload(name)
+                self.launched.discard(name)
         _log.info("%s %s: %s", _LOG_VERBS[task.action], name, task.reason)
+
+    async def _start(self, name: str) -> None:
+        self._starting.add(name)
+        self._save_handover()
+        try:
+            await self._backend.start(name)
+        except Exception:  # not after a cancellation, when the unit may still start
+            self._starting.discard(name)
+            raise
+        self._starting.discard(name)
+        self.launched.add(name)
+        self._bound_units.forget(name)
 
     async def _wait_for_exit(self, task: Task) -> None:
         """Wait until a stopped unit has exited. Until then it counts as loaded here."""
@@ -422,7 +458,6 @@ class Agent:
         if task.action is Action.UNLOAD:
             self.removed_units.add(name)
             self.loaded.pop(name, None)
-            self.launched.discard(name)
 
     def _record_failure(self, task: Task, text: str, error: Exception | None = None) -> None:
         """Record a failure; a repeated failure is logged once."""

@@ -27,23 +27,24 @@ class BoundUnits:
     """Tracks which units stopped with which, from each stop and from periodic state samples."""
 
     def __init__(self, backend: UnitBackend) -> None:
+        self.stopped_by: dict[str, Set[str]] = {}
+        """For each stopped unit, the units whose stop stopped it; none if it exited by itself."""
         self._backend = backend
-        self._stopped_by: dict[str, set[str]] = {}  # unit -> the units whose stop stopped it
         self._last_active_s: dict[str, float] = {}  # when a bound unit was last seen to be active
         self._states: Mapping[str, RunState] = {}
-        self._initially_stopped: set[str] | None = None  # already stopped at the first sample
+        self._initially_stopped: set[str] | None = None  # stopped while no daemon ran
 
-    def restartable(self) -> dict[str, set[str]]:
+    def restartable(self) -> dict[str, Set[str]]:
         """Return the units that can restart, each with the units that it stopped with."""
         return {
             name: others
-            for name, others in self._stopped_by.items()
-            if all(self._is_active(other) for other in others)
+            for name, others in self.stopped_by.items()
+            if others and all(self._is_active(other) for other in others)
         }
 
     def forget(self, name: str) -> None:
         """Stop tracking a unit that was started again, or is to be stopped itself."""
-        self._stopped_by.pop(name, None)
+        self.stopped_by.pop(name, None)
         self._last_active_s.pop(name, None)
 
     async def before_stop(
@@ -70,7 +71,7 @@ class BoundUnits:
         for unit in bound:
             is_oneshot = "oneshot" in unit.file.values("Service", "Type")
             if not states[unit.name].at_rest or (states[name].at_rest and not is_oneshot):
-                self._stopped_by.setdefault(unit.name, set()).add(name)
+                self._add_causes(unit.name, {name})
 
     async def observe(
         self,
@@ -82,8 +83,8 @@ class BoundUnits:
         """Find the units that stopped with another unit that the agent did not stop.
 
         `expected` are the units assigned to this machine. `queried_s` is the time just before the
-        states were queried; they do not show later exits. If a unit had stopped before the first
-        sample, the other unit must have restarted soon after that.
+        states were queried; they do not show later exits. If a unit stopped while no daemon
+        ran, the other unit must have restarted soon after that.
         """
         bound = [
             (unit, others) for unit in units if unit.name in states and (others := unit.bound_to())
@@ -93,26 +94,33 @@ class BoundUnits:
             states = {**states, **await self._backend.states(host_units)}
         self._states = states
         if self._initially_stopped is None:
-            self._initially_stopped = {unit.name for unit, _ in bound if states[unit.name].at_rest}
+            stopped = {unit.name for unit, _ in bound if states[unit.name].at_rest}
+            self._initially_stopped = stopped - self.stopped_by.keys()
         found = self._initially_stopped
         for unit, others in bound:
             # Ignore unknown units as part of the machine, unless the fleet assigns them here.
             others = frozenset(
                 name for name in others if states[name] != NOT_FOUND or name in expected
             )
-            causes: set[str] = set()
             if states[unit.name].active == _ACTIVE:
                 self._last_active_s[unit.name] = queried_s
                 found.discard(unit.name)
+                if not self.stopped_by.get(unit.name):
+                    self.stopped_by.pop(unit.name, None)
             elif states[unit.name].at_rest and unit.name in self._last_active_s:
                 causes = await self._started_since(self._last_active_s.pop(unit.name), others)
+                self._add_causes(unit.name, causes)
             elif unit.name in found and all(map(self._is_active, others)):
                 found.remove(unit.name)
                 ended_s = await self._last_change_s(unit.name)
                 late = await self._started_since(ended_s + MAX_RESTART_DELAY_S, others)
                 causes = await self._started_since(ended_s - SAMPLE_INTERVAL_S, others) - late
-            if causes:
-                self._stopped_by.setdefault(unit.name, set()).update(causes)
+                self._add_causes(unit.name, causes)
+            elif states[unit.name].at_rest and unit.name not in found:
+                self._add_causes(unit.name, set())  # it was never seen active
+
+    def _add_causes(self, name: str, causes: Set[str]) -> None:
+        self.stopped_by[name] = causes | self.stopped_by.get(name, set())
 
     async def _started_since(self, moment_s: float, names: Set[str]) -> set[str]:
         """Return the named units that are not active, or were started after `moment_s`."""

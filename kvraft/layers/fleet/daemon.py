@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
+from functools import partial
 from typing import Final
 
 from aiohttp import web
@@ -21,6 +22,7 @@ from kvraft.layers.fleet.api.application import application
 from kvraft.layers.fleet.api.sockets import advertised_url
 from kvraft.layers.fleet.backend import UnitBackend
 from kvraft.layers.fleet.engine import Engine
+from kvraft.layers.fleet.handover import HandoverFile
 from kvraft.layers.fleet.heartbeats import Heartbeats
 from kvraft.layers.fleet.machine import Registration, local_address
 from kvraft.layers.fleet.model import LEAVING, WEIGHTED, Machine
@@ -47,8 +49,8 @@ class Daemon:
         machine: str,
         store: KeyOperations,
         backend: UnitBackend,
-        launched: Iterable[str] = (),
         *,
+        handover: HandoverFile | None = None,
         trusted_registry: TrustedRegistry | None = None,
         clock: Clock = boot_time,
     ) -> None:
@@ -64,7 +66,12 @@ class Daemon:
         )
         self._trusted_registry = trusted_registry or TrustedRegistry()
         self._agent = Agent(
-            machine, backend, launched, trusted_registry=self._trusted_registry, clock=clock
+            machine,
+            backend,
+            handover=handover,
+            is_acknowledged=partial(self._cache.view.is_acknowledged, machine),
+            trusted_registry=self._trusted_registry,
+            clock=clock,
         )
         heartbeats = Heartbeats(store, settings.ttl * HEARTBEAT_TTLS, clock=clock)
         self._reporter = StateReporter(
@@ -90,7 +97,7 @@ class Daemon:
 
     @property
     def launched(self) -> Collection[str]:
-        """The units that were started, for the next `Daemon`."""
+        """The units that were started."""
         return self._agent.launched
 
     def application(self) -> web.Application:

@@ -1,8 +1,8 @@
 """`kvraft-fleetd`: reads the settings, chooses the backend, and runs the daemon.
 
-SIGTERM and SIGINT remove the machine from the fleet. If the process crashes, its units keep running
-and the next process adopts them. SIGHUP rereads the settings and creates a new `Daemon`, without
-affecting units. SIGUSR1 prints the internal state.
+SIGTERM and SIGINT remove the machine from the fleet. With `keep_units`, or if the process crashes,
+its units keep running and the next process adopts them. SIGHUP rereads the settings and creates a
+new `Daemon`, without affecting units. SIGUSR1 prints the internal state.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from kvraft.layers.fleet.agent import REGISTRY_ID_FILE, TrustedRegistry
 from kvraft.layers.fleet.api.sockets import CannotListen, serve
 from kvraft.layers.fleet.backend import UnitBackend
 from kvraft.layers.fleet.daemon import Daemon
+from kvraft.layers.fleet.handover import HANDOVER_FILE, HandoverFile
 from kvraft.layers.fleet.machine import local_machine_id
 from kvraft.layers.fleet.records import KeyLayout
 from kvraft.layers.fleet.settings import BackendKind, FleetSettings
@@ -121,9 +122,9 @@ class FleetServer(Server):
     def __init__(self, args: Sequence[str], components: Components, shutdown: Shutdown) -> None:
         self._args = args
         self._components = components
-        self._daemon = Daemon(*components, trusted_registry=_trusted_registry(components.config))
+        self._daemon = _new_daemon(components)
         self._stop_daemon = asyncio.Event()
-        self._leaving = False
+        self._exiting = False
         self._daemon_task = asyncio.create_task(self._run_daemons(shutdown))
         asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, self._dump_state)
 
@@ -142,10 +143,7 @@ class FleetServer(Server):
                     _log.error("cannot use the new api_listen, keeping the previous one: %s", error)
                     config = self._components.config._replace(api_listen=working_listen)
                     self._components = self._components._replace(config=config)
-                trusted_registry = _trusted_registry(self._components.config)
-                self._daemon = Daemon(
-                    *self._components, self._daemon.launched, trusted_registry=trusted_registry
-                )
+                self._daemon = _new_daemon(self._components)
         except KvraftError as error:
             _log.critical("%s", error)
             shutdown.begin(1)
@@ -159,7 +157,8 @@ class FleetServer(Server):
         stopped = asyncio.create_task(self._stop_daemon.wait())
         await asyncio.wait((work, stopped), return_when=asyncio.FIRST_COMPLETED)
         failure = work.exception() if work.done() else None
-        leaving = self._leaving
+        exiting = self._exiting
+        leaving = exiting and not self._components.config.keep_units
         self._stop_daemon.clear()
         work.cancel()
         stopped.cancel()
@@ -170,7 +169,7 @@ class FleetServer(Server):
         await components.store.close()
         if failure is not None:
             raise failure
-        return not leaving
+        return not exiting
 
     def ready(self) -> bool:
         return self._daemon.ready
@@ -197,8 +196,8 @@ class FleetServer(Server):
         self._stop_daemon.set()
 
     async def stop(self) -> None:
-        """Take the machine out of the fleet."""
-        self._leaving = True
+        """Stop the last daemon."""
+        self._exiting = True
         self._stop_daemon.set()
         await self._daemon_task
 
@@ -230,9 +229,13 @@ def _require_same_backend(old: FleetSettings, new: FleetSettings) -> None:
             raise KvraftError(f"{name} cannot change while units run; restart kvraft-fleetd")
 
 
-def _trusted_registry(config: FleetSettings) -> TrustedRegistry:
-    return TrustedRegistry(
-        f"{config.units_directory}/{REGISTRY_ID_FILE}", KeyLayout(config.etcd_key_prefix).replaces
+def _new_daemon(components: Components) -> Daemon:
+    directory = components.config.units_directory
+    replaces = KeyLayout(components.config.etcd_key_prefix).replaces
+    return Daemon(
+        *components,
+        handover=HandoverFile(f"{directory}/{HANDOVER_FILE}"),
+        trusted_registry=TrustedRegistry(f"{directory}/{REGISTRY_ID_FILE}", replaces),
     )
 
 

@@ -85,12 +85,31 @@ class Unit:
     @property
     def is_spent(self) -> bool:
         """True for a job of `run`, unless it remains active, and so is needed after a reboot."""
+        return bool(self.once) and not self._remains_active()
+
+    @property
+    def is_job(self) -> bool:
+        """True for a unit that is expected to become inactive by itself."""
+        return "oneshot" in self.file.values("Service", "Type") and not self._remains_active()
+
+    def _remains_active(self) -> bool:
         remains = self.file.values("Service", "RemainAfterExit")[-1:]
-        return bool(self.once) and "".join(remains).strip().lower() not in TRUE_VALUES
+        return "".join(remains).strip().lower() in TRUE_VALUES
 
     def started_units(self) -> frozenset[str]:
         """Return the units that systemd starts with this one."""
         return self._units_named_by("Requires", "BindsTo", "Wants")
+
+    def activated_units(self) -> frozenset[str]:
+        """Return the units that this one can start, and itself if units can need it implicitly."""
+        stem, _, kind = self.name.rpartition(".")
+        found = self.started_units() | self._units_named_by("OnFailure", "OnSuccess", "Upholds")
+        if kind in ("timer", "socket", "path"):
+            named = self._units_named_by("Unit", "Service", section=kind.title())
+            found |= named or {f"{stem}.service"}
+        if kind == "mount" or self._units_named_by("WantedBy", "RequiredBy", section="Install"):
+            found |= {self.name}
+        return found
 
     def bound_to(self) -> frozenset[str]:
         """Return the units whose stop also stops this one."""
@@ -100,8 +119,8 @@ class Unit:
         """Return the units whose start delays this one's."""
         return self._units_named_by("After")
 
-    def _units_named_by(self, *options: str) -> frozenset[str]:
-        values = (value for name in options for value in self.file.values("Unit", name))
+    def _units_named_by(self, *options: str, section: str = "Unit") -> frozenset[str]:
+        values = (value for name in options for value in self.file.values(section, name))
         return frozenset(word for value in values for word in expand(value, self.name).split())
 
 

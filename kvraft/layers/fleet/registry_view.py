@@ -73,6 +73,12 @@ class RegistryView:
             frozenset(self._unreadable_units),
         )
 
+    def is_acknowledged(self, machine: str, unit: str) -> bool:
+        """True if a machine has reported a unit since the unit's desired state last changed."""
+        report = self._tree.files.get(self._keys.state(unit, machine))
+        desired = self._tree.files.get(self._keys.job(unit, "target-state"))
+        return bool(report and desired and report.modified_index > desired.modified_index)
+
     def unused_contents(self) -> frozenset[tuple[str, int]]:
         """Return the contents that no unit uses, each with its version."""
         keys = {file_hash: self._keys.content(file_hash) for file_hash in self._files}

@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 from kvraft import __version__
 from kvraft.client.store_access import StoreAccess
 from kvraft.lib.go.durations import parse_seconds, read_duration
+from kvraft.lib.go.url import with_scheme
 from kvraft.lib.program.flags import (
     Exit,
     Flag,
@@ -68,6 +69,7 @@ Not in fleet:
                                  such as postgresql.service,*.timer
   -machine-id ID                 machine ID to use instead of /etc/machine-id
   -api-listen ADDRESS            serve the API on unix:///PATH or http://HOST:PORT
+  -keep-units                    leave units running on SIGTERM, for the next daemon to adopt
   -move-after TIME               reschedule the units of a machine that is unreachable this long
   -max-lost PERCENT              reschedule nothing if a larger share of machines is lost at once
   -weighted                      schedule twice as many units to a machine with metadata weight=2
@@ -121,6 +123,7 @@ class FleetSettings(NamedTuple):
     present_units: tuple[str, ...] = ()
     machine_id: str = ""
     api_listen: str = ""
+    keep_units: bool = False
     move_after: float = 0.0
     max_lost: int = _ALL_PERCENT
     weighted: bool = False
@@ -319,7 +322,7 @@ def _validate(given: FleetSettings) -> FleetSettings:
     if given.max_lost > _ALL_PERCENT:
         raise FlagValueError(f"max_lost must be a percentage up to 100, not {given.max_lost}")
     for server in given.etcd_servers:
-        if not server.startswith(("http://", "https://")):
+        if not with_scheme(server).startswith(("http://", "https://")):
             reason = f"{quote(server)} does not begin with http:// or https://"
             raise FlagValueError(f"Failed creating Server: etcd_servers: {reason}")
     if not given.etcd_servers:

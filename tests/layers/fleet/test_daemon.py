@@ -187,6 +187,97 @@ async def test_restarted_daemon_adopts_its_units(cluster, m1):
     assert cluster.started_by("a.service") == "m1"
 
 
+def service(options):
+    return parse(f"[Service]\nExecStart=/bin/true\n{options}\n")
+
+
+async def restart(host, absent_s, is_upgrade, meanwhile=None):
+    """Restart a daemon; return what the new one does. An earlier release leaves no handover."""
+    await asyncio.sleep(3)
+    await host.kill()
+    if is_upgrade:
+        host.handover.remove()
+    if meanwhile is not None:
+        await meanwhile
+    await asyncio.sleep(absent_s)
+    host.backend.calls.clear()
+    host.start()
+    await asyncio.sleep(10)
+    return host.backend.calls
+
+
+LONG_S = TTL * HEARTBEAT_TTLS + 1  # all keys of the machine expire
+EACH_SCOPE = pytest.mark.parametrize("scope", ["", "[X-Fleet]\nGlobal=true"], ids=["one", "global"])
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("is_upgrade", [False, True])
+@pytest.mark.parametrize("absent_s", [1, LONG_S])
+@EACH_SCOPE
+async def test_restart_keeps_loaded_units_running_and_applies_a_stop(
+    cluster, m1, scope, absent_s, is_upgrade
+):
+    target = None if scope else m1
+    for name in ("db.service", "data.mount", "backup.service"):
+        await cluster.assign(target, name, service(scope), DesiredState.LOADED)
+    web = service(f"[Unit]\nRequires=db.service data.mount\n{scope}")
+    await cluster.assign(target, "web.service", web)
+    for name in ("backup.timer", "other.service"):
+        await cluster.assign(target, name, service(scope))
+    await until(lambda: len(m1.backend.running) == 5)
+    m1.backend.fire()
+    stop = cluster.registry.set_desired_state("other.service", DesiredState.LOADED)
+    assert await restart(m1, absent_s, is_upgrade, stop) == ["stop other.service"]
+    assert len(m1.backend.running) == 5
+    assert await restart(m1, 1, is_upgrade=False) == []
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(("absent_s", "is_upgrade"), [(1, False), (1, True), (LONG_S, False)])
+@EACH_SCOPE
+async def test_restart_repeats_no_job_and_applies_a_start(cluster, m1, scope, absent_s, is_upgrade):
+    target = None if scope else m1
+    job = f"Type=oneshot\nRuntimeMaxSec=0.1\n[Unit]\nRequires=db.service\n{scope}"
+    for name in ("db.service", "other.service"):
+        await cluster.assign(target, name, service(scope))
+    await cluster.assign(target, "job.service", service(job))
+    await until(lambda: "start job.service" in m1.backend.calls)
+    await cluster.registry.set_desired_state("other.service", DesiredState.LOADED)
+    start = cluster.registry.set_desired_state("other.service", DesiredState.LAUNCHED)
+    assert await restart(m1, absent_s, is_upgrade, start) == ["start other.service"]
+
+
+@pytest.mark.parametrize("is_upgrade", [False, True])
+async def test_bound_unit_returns_with_its_dependency_after_a_restart(cluster, m1, is_upgrade):
+    await cluster.assign(m1, "web.service")
+    await cluster.assign(m1, "side.service", BOUND)
+    await until(lambda: len(m1.backend.running) == 2)
+    await cluster.registry.set_desired_state("web.service", DesiredState.LOADED)
+    assert await restart(m1, 2 * TTL, is_upgrade) == []
+    await cluster.registry.set_desired_state("web.service", DesiredState.LAUNCHED)
+    await until(lambda: len(m1.backend.running) == 2)
+
+
+@pytest.mark.parametrize("has_started", [False, True])
+async def test_daemon_killed_during_a_start_loses_no_command(cluster, m1, has_started):
+    """The unit must start if it has not, and stop if it has and a stop was ordered."""
+    start, called = m1.backend.start, asyncio.Event()
+
+    async def hang(name):
+        if has_started:
+            await start(name)
+        called.set()
+        await asyncio.Event().wait()
+
+    m1.backend.start = hang
+    await cluster.assign(m1, "a.service")
+    await called.wait()
+    m1.backend.start = start
+    desired = DesiredState.LOADED if has_started else DesiredState.LAUNCHED
+    calls = await restart(m1, 1, False, cluster.registry.set_desired_state("a.service", desired))
+    assert calls == ["stop a.service" if has_started else "start a.service"]
+
+
 async def test_changes_made_while_daemon_was_down_are_applied(cluster, m1, m2):
     for name in ("destroyed.service", "moved.service", "stopped.service", "kept.service"):
         await cluster.assign(m1, name)

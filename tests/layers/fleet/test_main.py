@@ -96,6 +96,25 @@ async def test_reload_applies_settings_without_affecting_units(fleetd):
     assert not fleetd.shutdown.future.done()
 
 
+async def test_keep_units_leaves_units_and_keys_for_the_next_daemon(fleetd):
+    fleetd.configure("a=1", "keep_units=true")
+    await fleetd.start()
+    registry = Registry(fleetd.keys, KEYS)
+    await registry.submit("db.service", unit("Global=true"), DesiredState.LOADED)
+    web = unit("Global=true\n[Unit]\nRequires=db.service")
+    await registry.submit("web.service", web, DesiredState.LAUNCHED)
+    await until(lambda: len(fleetd.backend.running) == 2)
+    fleetd.backend.calls.clear()
+    await fleetd.host.stop()
+    assert fleetd.metadata == {"a": "1"}
+    fleetd.configure("a=2")
+    await fleetd.start()
+    await asyncio.sleep(10)
+    assert fleetd.backend.calls == ["close"]
+    await fleetd.host.stop()
+    assert (fleetd.backend.files, list(fleetd.units.iterdir())) == ({}, [])
+
+
 async def test_failed_reload_keeps_previous_settings(fleetd, caplog):
     await fleetd.start()
     await until(fleetd.host.ready)

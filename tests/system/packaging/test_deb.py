@@ -18,6 +18,7 @@ import pytest
 
 from jepsen_like.cluster.members import wait_until
 from tests.docs.shell import Terminal
+from tests.system.packaging import fleet_units
 from tests.system.packaging.debian import ROOT, Debian, apt, missing, package, unpacked
 
 RESOURCE: Final = """\
@@ -153,9 +154,7 @@ def test_all_services_work_and_survive_an_upgrade(debian: Debian) -> None:
     wait_until("confd writes", lambda: debian.run("cat /root/a.conf")[1] == "port=80\n")
     assert debian.do("curl -sf 127.0.0.1:8087/new?size=3").startswith("http://")
     assert "FLANNEL_SUBNET=10.5." in debian.do("cat /run/flannel/subnet.env")
-    (debian.root / "root/sleeper.service").write_text("[Service]\nExecStart=/bin/sleep inf\n")
-    debian.do("cd /root && kvraft-fleetctl start sleeper.service && kvraft-fleetctl wait sleeper")
-    sleeper = debian.systemctl("show", "--property=MainPID", "sleeper")
+    units = fleet_units.start(debian)
 
     debian.do("systemctl stop kvraft-discovery")
     (debian.root / "etc/systemd/system/docker.service").write_text(DOCKER)
@@ -165,10 +164,25 @@ def test_all_services_work_and_survive_an_upgrade(debian: Debian) -> None:
     assert state(debian, "docker") == "active"
     states = {unit: state(debian, unit) for unit in SERVICES}
     assert states == dict.fromkeys(SERVICES, "active") | {"kvraft-discovery": "inactive"}
-    assert debian.systemctl("show", "--property=MainPID", "sleeper") == sleeper
+    assert fleet_units.after_restart(debian) == units
 
     debian.do(apt("remove kvraft"))
-    assert {state(debian, unit) for unit in (*SERVICES, "sleeper")} == {"inactive"}
+    assert {state(debian, unit) for unit in (*SERVICES, *fleet_units.RUNNING)} == {"inactive"}
+
+
+def test_units_of_the_process_backend_survive_an_upgrade(debian: Debian) -> None:
+    """They run in the control group of fleetd's service."""
+    debian.do(apt("install ./kvraft.deb"))
+    debian.do("echo FLEET_UNIT_BACKEND=process >>/etc/kvraft/fleetd.env")
+    started(debian, "kvraft", "kvraft-fleetd")
+    (debian.root / "root/sleeper.service").write_text("[Service]\nExecStart=/bin/sleep inf\n")
+    debian.do("cd /root && kvraft-fleetctl start sleeper && kvraft-fleetctl wait sleeper")
+    find = "grep -lx sleep /proc/[0-9]*/comm"
+    sleeper = debian.do(find)
+    debian.do(newer(debian))
+    assert debian.do(find) == sleeper
+    debian.do("systemctl stop kvraft-fleetd")
+    assert debian.run(find)[0] != 0
 
 
 def test_stopped_leader_transfers_leadership(debian: Debian) -> None:

@@ -24,6 +24,7 @@ import pytest
 import kvraft
 from jepsen_like.cluster import released
 from jepsen_like.cluster.members import wait_until
+from tests.system.packaging import fleet_units
 from tests.system.packaging.debian import ROOT, SUITES, Debian, apt, missing, package, unpacked
 
 NAME: Final = f"kvraft-{kvraft.__version__}-linux-{os.uname().machine}"
@@ -250,7 +251,9 @@ def test_package_survives_the_upgrades_from_0_6_and_to_debian_13(tmp_path: Path)
         check(kvraft.__version__)
         debian.do(apt("install --allow-downgrades ./old.deb"))
         check("0.6.0")
+        units = fleet_units.start(debian)
         debian.do(apt("install ./kvraft.deb"))
+        assert fleet_units.after_restart(debian) == units
         debian.do(apt("purge python3-minimal python3.11-minimal"))
         assert debian.run("command -v python3")[0] != 0
         check(kvraft.__version__)
