@@ -103,7 +103,7 @@ def test_flag_overrides_environment_and_environment_overrides_file():
         ("agent_ttl=30", '/etc/fleet/fleet.conf:1: agent_ttl: invalid value "30": time: missing '),
         ("agent_ttl=1s", "agent_ttl is 1s; the allowed range is 2s to 86400s"),
         ("\nmetadata", "iniparser: syntax error at ':2'"),
-        ('etcd_servers=["127.0.0.1:2379"]', 'Failed creating Server: etcd_servers: "127.0.0.1:2'),
+        ('etcd_servers=["ftp://a:1"]', 'Failed creating Server: etcd_servers: "ftp://a:1" does'),
         ("etcd_servers=[]", "Failed creating Server: etcd_servers is empty"),
         ("unit_backend=docker", 'unit_backend: invalid value "docker"'),
         ("max_lost=101", "max_lost must be a percentage up to 100, not 101"),
@@ -112,6 +112,11 @@ def test_flag_overrides_environment_and_environment_overrides_file():
 )
 def test_invalid_config_is_rejected_with_reason(text, reason):
     assert reason in rejection(text)
+
+
+def test_server_without_a_scheme_uses_http():
+    client = options('etcd_servers=["127.0.0.1:2379"]').access.client()
+    assert list(client.endpoints) == ["http://127.0.0.1:2379"]
 
 
 def test_missing_explicit_or_unreadable_config_file_is_an_error():
