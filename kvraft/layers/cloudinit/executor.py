@@ -27,6 +27,7 @@ _DIRECTORY_MODE: Final = 0o755
 _DEV_NULL: Final = "/dev/null"
 _ID: Final = re.compile("[0-9]{1,10}")
 _MAX_ID: Final = (1 << 32) - 2  # the next one means no user
+_USERS: Final = "/etc/passwd"
 
 
 class ApplyError(CallerError):
@@ -186,6 +187,7 @@ def _stage(
         content = base.content + content
         with suppress(OSError):  # there may be no file yet
             shutil.copystat(source, staged.path)  # for its ACL and other extended attributes
+            os.utime(staged.path)  # an old temporary file without a lock counts as abandoned
     uid, gid = _resolve_owner(step, tree)
     file = _File(
         content,
@@ -194,6 +196,7 @@ def _stage(
         base.gid if gid is None else gid,
     )
     staged.fill(*file)
+    staged.close()  # a document may have more files than this process has descriptors
     planned[path] = file, staged.path
     return staged
 
@@ -257,7 +260,7 @@ def _resolve_owner(step: Write, tree: RootDirectory) -> tuple[int | None, int | 
     """Return the uid and gid for `user`, `user:group` or `:group` in the target system."""
     user, _, group = step.owner.partition(":")
     return (
-        _look_up_id(user, "/etc/passwd", step, tree) if user else None,
+        _look_up_id(user, _USERS, step, tree) if user else None,
         _look_up_id(group, "/etc/group", step, tree) if group else None,
     )
 
@@ -273,6 +276,12 @@ def _look_up_id(name: str, table: str, step: Write, tree: RootDirectory) -> int:
                 number = fields[2]
                 break
         else:
+            if tree.is_this_host:  # which may have more accounts, as in LDAP
+                import grp  # imported late: Windows has neither module
+                import pwd
+
+                with suppress(KeyError, ValueError):
+                    return (pwd.getpwnam(name) if table == _USERS else grp.getgrnam(name))[2]
             raise UnknownOwner(step, name, table)
     if not _ID.fullmatch(number) or int(number) > _MAX_ID:
         raise ApplyError(f"write {step.path}: {name} does not have a valid numeric ID")

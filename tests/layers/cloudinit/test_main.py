@@ -18,6 +18,7 @@ import pytest
 
 from kvraft.layers.cloudinit.cloud_config import address_variables, substitute, update_assignments
 from kvraft.layers.cloudinit.main import main
+from tests.support import restrictions
 
 GUIDE = Path(__file__).with_name("guide.yml")
 ETCD2 = """\
@@ -664,3 +665,29 @@ def test_append_does_not_replace_a_special_file_behind_a_link(tmp_path, capsys, 
 def test_ignored_flag_is_named(tmp_path, capsys, flag):
     assert apply_files(tmp_path, {"path": "/a"}, args=["--validate", flag, "x"]) == 0
     assert capsys.readouterr().err == f"warning: {flag} is not supported, and is ignored\n"
+
+
+@pytest.mark.ci
+@pytest.mark.skipif(bool(restrictions.missing()), reason=restrictions.missing())
+def test_more_files_than_descriptors_on_a_locked_down_host(tmp_path):
+    count, document, out = restrictions.OPEN_FILES + 50, tmp_path / "document", tmp_path / "out"
+    out.mkdir()
+    entries = [{"path": f"{out}/{number}/file", "content": "x"} for number in range(count)]
+    document.write_text(f"#cloud-config\nwrite_files: {json.dumps(entries)}")
+    command = (sys.executable, "-m", "kvraft.layers.cloudinit.main", "--from-file", document)
+    wrapped = restrictions.restricted(*command, writable=[out], unknown_user=True)
+    environ = {name: value for name, value in os.environ.items() if "COREOS" not in name}
+    subprocess.run(wrapped, env=environ, stdout=subprocess.DEVNULL, check=True)
+    assert len(files(out)) == count
+
+
+@pytest.mark.unix
+def test_owner_may_come_from_the_name_service_of_this_host(tmp_path, monkeypatch):
+    for name in ("COREOS_PRIVATE_IPV4", "COREOS_PUBLIC_IPV4"):
+        monkeypatch.delenv(name)  # or this host's /etc/environment would be written
+    monkeypatch.setattr("pwd.getpwnam", {"in-ldap": ("in-ldap", "x", os.getuid())}.__getitem__)
+    monkeypatch.setattr("grp.getgrnam", {"in-ldap": ("in-ldap", "x", os.getgid())}.__getitem__)
+    text = f"#cloud-config\nwrite_files: [{{path: {tmp_path}/a, owner: 'in-ldap:in-ldap'}}]"
+    render(tmp_path, text, status=1)  # another system has other accounts
+    assert run("--from-file", tmp_path / "document") == 0
+    assert (tmp_path / "a").exists()
