@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kvraft.client.client import Client
 from kvraft.client.errors import ClientError, KeyNotFound
+from kvraft.lib import limits, system
 from kvraft.lib.http.message import ConnectError, ConnectionLost
 from kvraft_cli.extra_command import (
     EXIT_DIFFERENT,
@@ -112,6 +113,7 @@ def _parse_kinds(text: str) -> list[str]:
 
 async def run(context: Context, settings: Settings) -> int:
     prefix = settings.prefix or f"/kvraftctl-bench-{secrets.token_hex(4)}"
+    system.raise_descriptor_limit(settings.connections + limits.RESERVED_DESCRIPTORS)
     value = b"v" * settings.value_bytes
     workload = Workload(prefix, settings.keys, value, settings.connections, settings.seconds)
     # A password is for the endpoints that the user named, not for all that members advertise.
