@@ -159,9 +159,13 @@ class PlainListener:
 
     async def open(self, sockets: Sequence[socket.socket]) -> None:
         """Accept connections on the sockets. Raises OSError."""
+        # asyncio accepts its whole backlog in each loop iteration, and needs several iterations to
+        # count and reject a connection. Together, these must fit into half of the slack.
+        per_turn = max(1, accept_slack() // 2 // (_TURNS_TO_ACCEPT + 1))
         for sock in sockets:
-            server = await loops.create_server(self._loop, self._factory, sock, self._backlog)
+            server = await loops.create_server(self._loop, self._factory, sock, per_turn)
             self._servers.append(server)
+            sock.listen(self._backlog)
 
     @property
     def sockets(self) -> tuple[Any, ...]:
