@@ -27,7 +27,9 @@ Resync.
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
+import os
 import random
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
@@ -89,10 +91,20 @@ class OutageLogger:
         self._began_s = 0.0
         self._timer: asyncio.TimerHandle | None = None  # set for the duration of an outage
         self._logged = False
+        self._logged_limit = False
 
     @property
     def is_logged(self) -> bool:
         return self._logged
+
+    def report_open_file_limit(self, error_text: str) -> None:
+        """Log once that watches lack descriptors. This is not an outage: the others are served."""
+        if not self._logged_limit and os.strerror(errno.EMFILE).lower() in error_text:
+            self._logged_limit = True
+            _log.warning(
+                "cannot open a watch: too many open files; it will retry. Raise the limit "
+                "(ulimit -n), or watch a directory instead of its keys"
+            )
 
     def failed(self, url: str, error_text: str) -> None:
         """Record that an endpoint could not serve a watch; the outage begins once all have."""
@@ -521,6 +533,7 @@ class Watch:
 
     async def _report_failure(self, error: Exception) -> None:
         """Report a failure of one endpoint, or of all."""
+        self._outage.report_open_file_limit(str(error))
         if isinstance(error, _EndpointFailed):
             self._outage.failed(error.url, str(error))
         else:
