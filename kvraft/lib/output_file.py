@@ -25,7 +25,7 @@ from typing import BinaryIO, TextIO
 from kvraft.errors import CallerError
 from kvraft.lib import system
 from kvraft.lib.atomic_file import AtomicFile, FileError
-from kvraft.lib.files import FILE_MODE, TEMPORARY_SUFFIX, PosixFiles
+from kvraft.lib.files import FILE_MODE, TEMPORARY_SUFFIX, PosixFiles, with_read_only_advice
 
 Write = Callable[[bytes], None]
 
@@ -144,4 +144,4 @@ def _as_output_error(name: str) -> Iterator[None]:
 def _output_error(name: str, error: Exception) -> OutputError:
     # The text of a FileError begins with the temporary path, which means nothing to the user.
     reason = getattr(error, "strerror", None) or str(error).rpartition(": ")[2]
-    return OutputError(f"cannot write {name}: {reason.lower()}")
+    return OutputError(f"cannot write {name}: {with_read_only_advice(reason.lower())}")

@@ -24,6 +24,7 @@ from kvraft.embedded.settings import ANY_PORT
 from kvraft.errors import KvraftError
 from kvraft.lib import system
 from kvraft.lib.clock import ShiftedClock
+from kvraft.lib.files import temporary_root
 from kvraft.testing import access
 from kvraft.testing.access import Credentials, TlsMode
 from kvraft.testing.hints import explain_missing_v3, explain_v3_keys
@@ -537,7 +538,9 @@ class AsyncCluster:
     def _create_certificates(self) -> None:
         from kvraft.testing.certificates import create_certificates  # few clusters need it
 
-        directory = tempfile.TemporaryDirectory(prefix="kvraft-tls-", ignore_cleanup_errors=True)
+        directory = tempfile.TemporaryDirectory(
+            prefix="kvraft-tls-", dir=temporary_root(), ignore_cleanup_errors=True
+        )
         files = create_certificates(Path(self._temporary_files.enter_context(directory)))
         self._flags.update({"cert_file": files.server_cert, "key_file": files.server_key})
         self.credentials = self.credentials._replace(ca_file=files.ca)

@@ -14,6 +14,7 @@ import os
 import signal
 import sys
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -209,10 +210,22 @@ class FleetServer(Server):
 
 async def start(args: Sequence[str], config: FleetSettings, shutdown: Shutdown) -> FleetServer:
     """Join the fleet. Raises an error that `daemon.run` reports if that is impossible."""
+    _report_unwritable(config.units_directory)
     try:
         return FleetServer(args, prepare(config), shutdown)
     except KvraftError as error:
         raise start_refused(str(error), "fleet") from error
+
+
+def _report_unwritable(directory: str) -> None:
+    """Only log the error: a daemon that runs no units can still schedule, and serve the API."""
+    with suppress(OSError):
+        os.makedirs(directory, exist_ok=True)
+    if not os.access(directory, os.W_OK):
+        _log.error(
+            "cannot run units: %s is not writable; make it writable, or set -units-directory",
+            directory,
+        )
 
 
 def _require_same_backend(old: FleetSettings, new: FleetSettings) -> None:

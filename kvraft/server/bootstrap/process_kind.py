@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvraft.core.storage.datadir import INCOMPLETE, Paths
 from kvraft.errors import DiskFull
-from kvraft.lib.files import disk_error, make_dirs
+from kvraft.lib.files import disk_error, make_dirs, with_read_only_advice
 from kvraft.lib.program.logs import NOTICE, LogLine
 from kvraft.lib.program.process import StartRefused, start_refused
 
@@ -148,4 +148,4 @@ def _probe_writable(files: Files, directory: str, prefix: str) -> None:
 
 
 def _go_error_text(error: OSError) -> str:
-    return (error.strerror or str(error)).lower()
+    return with_read_only_advice((error.strerror or str(error)).lower())

@@ -17,6 +17,7 @@ from kvraft.core.storage import PosixFiles
 from kvraft.core.storage.backups import open_state
 from kvraft.core.store.errors import CorruptSnapshot
 from kvraft.errors import ForeignData, KvraftError
+from kvraft.lib.files import with_read_only_advice
 from kvraft.lib.go.url import with_scheme
 from kvraft.lib.net.tls import command_context
 from kvraft.lib.quoting import without_credentials
@@ -172,7 +173,8 @@ def run_reporting_errors(run: Callable[[], int]) -> int:
     except (KvraftError, CorruptSnapshot) as error:
         return fail(str(error))
     except OSError as error:
-        return fail(f"{error.filename or ''}: {error.strerror or error}".lstrip(": "))
+        reason = with_read_only_advice(error.strerror or str(error))
+        return fail(f"{error.filename or ''}: {reason}".lstrip(": "))
     except MemoryError:
         return fail("out of memory: raise the memory limit of this command")
     except KeyboardInterrupt:

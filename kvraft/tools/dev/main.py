@@ -19,6 +19,7 @@ from functools import partial
 from typing import Final, TextIO
 
 from kvraft.errors import KvraftError
+from kvraft.lib.files import with_read_only_advice
 from kvraft.lib.program import daemon, logs, process
 from kvraft.lib.program.daemon import SHUTDOWN_SIGNALS, Server, Shutdown
 from kvraft.lib.program.process import StartRefused
@@ -68,7 +69,7 @@ async def _start(
     except (KvraftError, OSError) as error:
         why = error.strerror if isinstance(error, OSError) else None
         file = f"{error.filename}: " if isinstance(error, OSError) and error.filename else ""
-        print(f"kvraft dev: {file}{why or error}", file=sys.stderr)
+        print(f"kvraft dev: {file}{with_read_only_advice(why or str(error))}", file=sys.stderr)
         raise StartRefused(code=1) from error
     finally:
         slow.cancel()

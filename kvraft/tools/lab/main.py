@@ -9,7 +9,6 @@ import signal
 import socket
 import subprocess
 import sys
-import tempfile
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final, NoReturn
@@ -17,6 +16,7 @@ from typing import Any, Final, NoReturn
 from kvraft.errors import CallerError
 from kvraft.layers.cloudinit.main import validate
 from kvraft.layers.cloudinit.validator import ERROR
+from kvraft.lib.files import temporary_root
 from kvraft.lib.http import user_gate
 from kvraft.lib.program.optional_deps import import_optional
 from kvraft.tools.lab import control, isolation, plan, programs
@@ -187,7 +187,10 @@ def _print_warnings(lines: Iterable[str]) -> None:
 
 def _new_directory(name: str) -> str:
     """Create an empty directory, removing the remains of a killed lab. Raises CallerError."""
-    directory = f"{tempfile.gettempdir()}/kvraft-lab-{os.getuid()}-{name}"
+    try:
+        directory = f"{temporary_root()}/kvraft-lab-{os.getuid()}-{name}"
+    except FileNotFoundError as error:
+        raise CallerError(str(error)) from None
     if os.path.isdir(directory) and os.lstat(directory).st_uid == os.getuid():
         isolation.remove_lab(directory)
     try:

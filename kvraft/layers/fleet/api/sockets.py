@@ -12,6 +12,7 @@ from typing import Any, Final
 from aiohttp import web
 
 from kvraft.errors import CallerError
+from kvraft.lib.files import with_read_only_advice
 from kvraft.lib.http.aiohttp_guard import GuardedApplication
 from kvraft.lib.http.guards import Guards, RejectionTexts
 from kvraft.lib.http.slots import connection_cap
@@ -54,7 +55,8 @@ async def serve(
             await front.open(**where)
     except OSError as error:
         await front.cleanup()
-        raise CannotListen(f"{listen}: {error.strerror or error}") from None
+        reason = with_read_only_advice(error.strerror or str(error))
+        raise CannotListen(f"{listen}: {reason}") from None
     except CannotListen:
         await front.cleanup()
         raise

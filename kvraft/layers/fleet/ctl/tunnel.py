@@ -16,6 +16,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from kvraft.layers.fleet.ctl import ssh
+from kvraft.lib.files import temporary_root
 
 if TYPE_CHECKING:
     from kvraft.lib.cli.flags import Flags
@@ -30,7 +31,7 @@ def read_ssh_options(options: Flags) -> ssh.SshOptions:
     """Read the global ssh options; create the known-hosts directory, which ssh does not."""
     strict = options.boolean("strict-host-key-checking")
     known_hosts = os.path.expanduser(options.text("known-hosts-file"))
-    if strict and known_hosts:
+    if strict and known_hosts and not known_hosts.startswith("~"):  # which stays without a home
         try:
             os.makedirs(os.path.dirname(known_hosts) or ".", mode=0o700, exist_ok=True)
         except OSError:
@@ -48,19 +49,19 @@ class Tunnel:
     """A local address that is forwarded to an endpoint, as seen from the tunnel's host.
 
     It is the path of a socket that only this user can reach, or with `tcp` a `HOST:PORT`. The
-    constructor returns once ssh is connected, however long its prompts take. Raises SshError. The
-    tunnel closes with this process at the latest.
+    constructor returns once ssh is connected, however long its prompts take. Raises SshError, or
+    OSError without a directory for the socket. The tunnel closes with this process at the latest.
     """
 
     def __init__(self, settings: ssh.SshOptions, endpoint: str, *, tcp: bool = False) -> None:
-        self._directory = tempfile.mkdtemp(prefix="fleetctl-")
+        self._directory = "" if tcp else tempfile.mkdtemp(prefix="fleetctl-", dir=temporary_root())
         self.address = _free_port() if tcp else f"{self._directory}/fleet.sock"
         pipe = subprocess.PIPE
         try:
             command = ssh.forward(settings, self.address, endpoint)
             self._ssh = subprocess.Popen(command, stdin=pipe, stdout=pipe)
         except (OSError, ssh.SshError) as error:
-            shutil.rmtree(self._directory, ignore_errors=True)
+            self._remove_directory()
             raise ssh.SshError(str(error)) from None
         assert self._ssh.stdout is not None
         connected = b""
@@ -75,7 +76,11 @@ class Tunnel:
     def close(self) -> None:
         self._ssh.terminate()  # the network may be gone, and no request is in flight
         self._ssh.communicate()
-        shutil.rmtree(self._directory, ignore_errors=True)
+        self._remove_directory()
+
+    def _remove_directory(self) -> None:
+        if self._directory:
+            shutil.rmtree(self._directory, ignore_errors=True)
 
 
 def _free_port() -> str:
