@@ -1,7 +1,9 @@
 """confd under faults: keys change, the store fails, commands fail, and confd is killed.
 
 Readers must always find a complete file, never an older one than before. Soon after the last fault
-the file must match the keys, and its service must have been reloaded.
+the file must match the keys, and its service must have been reloaded. A restart changes nothing: a
+file is never replaced with the same content, and each replacement causes at most one reload that
+succeeds. Only `reload_retry` repeats a reload that has started.
 
 The updater is blocking code, so virtual time advances whenever it calls into the simulation.
 """
@@ -22,7 +24,7 @@ from jepsen_like.base import Violation
 from jepsen_like.sim.layers.run import LayerRun
 from kvraft.client.errors import ReadFailed
 from kvraft.layers.confd.backends.listing import Change, Closed, Listing, NextChange, Read
-from kvraft.layers.confd.commands import CommandError, Commands
+from kvraft.layers.confd.commands import CommandError, CommandNotStarted, Commands
 from kvraft.layers.confd.resource import Resource
 from kvraft.layers.confd.update import RunSettings, Updater
 from kvraft.layers.confd.watcher import GroupWatcher
@@ -55,11 +57,14 @@ class ConfdSim:
         self.values = {"/app/k0": "first"}
         self.index = 1
         self.faulty = True
+        self.retries = run.rng.random() < 0.5  # whether the resource has `reload_retry`
         self._run = run
         self._dest = dest
         self._outage_until_s = 0.0
         self._shown = 0  # the index of the file's content at the last check
         self._reloaded_with = ""  # what the service has been reloaded with
+        self._file = 0, ""  # inode and content at the last check
+        self._needs_reload = False
         self._indexes = defaultdict(list, {text_of(self.values): [1]})
         self._events = self._plan()
         self._end_s = self._events[-1][0] + CURRENT_S
@@ -100,6 +105,11 @@ class ConfdSim:
         self._outage_until_s = 0.0
         self._run.log("all is well")
 
+    def change_during_absence(self) -> None:
+        """Perhaps change keys while confd does not run."""
+        for _ in range(self._run.rng.randrange(3)):
+            self._change()
+
     def pass_time(self, seconds: float) -> None:
         """Advance time and run due events. Raises Killed, or Closed at the end of the run."""
         end_s = now() + seconds
@@ -121,7 +131,11 @@ class ConfdSim:
         """Read the file, as an application may at any time."""
         if not self._dest.exists():
             return
-        text = self._dest.read_text()
+        inode, text = self._dest.stat().st_ino, self._dest.read_text()
+        if (inode, text) != self._file:
+            if text == self._file[1]:
+                self.problems.append(f"the file was replaced with the same content: {text!r}")
+            self._file, self._needs_reload = (inode, text), True
         if text not in self._indexes:
             self.problems.append(f"the file is incomplete: {text!r}")
         elif newer := [index for index in self._indexes[text] if index >= self._shown]:
@@ -183,9 +197,24 @@ class ConfdSim:
         if Path(src).read_text() not in self._indexes:
             self.problems.append("an incomplete file was passed to the check command")
 
-    def reload(self, text: str, dest: str, timeout_s: float | None) -> None:
+    def reload(
+        self, text: str, dest: str, timeout_s: float | None, on_start: Callable[[], object] | None
+    ) -> None:
+        self.pass_time(self._run.rng.uniform(0, COMMAND_S))  # other commands are starting
+        if not self._needs_reload:
+            self.problems.append(f"a needless reload at {now():.1f}")
+        if on_start:
+            on_start()
+        if self.faulty and self._run.rng.random() < 0.1:
+            self._run.log("the reload cannot be started")
+            raise CommandNotStarted("out of processes")
+        if not self.retries:
+            self._record_reload()  # this attempt is the only one, whatever becomes of it
         self._command("reload")
-        self._reloaded_with = self._dest.read_text()
+        self._record_reload()
+
+    def _record_reload(self) -> None:
+        self._reloaded_with, self._needs_reload = self._dest.read_text(), False
         if self.faulty:
             self._run.is_empty = False
 
@@ -222,9 +251,11 @@ async def execute(run: LayerRun) -> list[str]:
         sim = ConfdSim(run, directory / "out")
         resource = Resource(
             "a.toml", str(template), str(directory / "out"), "/", ("/app",),
-            check_cmd="check", reload_cmd="reload", reload_retry_s=RETRY_S,
+            check_cmd="check", reload_cmd="reload",
+            reload_retry_s=RETRY_S if sim.retries else None,
         )  # fmt: skip
         while not _run_program(sim, resource):
+            sim.change_during_absence()
             run.log("the program begins anew")
         sim.check_final_state()
     return sim.calls

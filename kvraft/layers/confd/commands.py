@@ -19,10 +19,12 @@ import os
 import re
 import signal
 import threading
+from collections.abc import Callable
 from typing import IO, TYPE_CHECKING, Final
 
 from kvraft.errors import CallerError
 from kvraft.layers.confd.logger import log
+from kvraft.lib import system
 from kvraft.lib.go.template import Template
 from kvraft.lib.quoting import quote
 
@@ -34,15 +36,23 @@ MAX_OUTPUT_BYTES: Final = 16 << 10  # of a command, in one log line: its last li
 SHELL: Final = "/bin/sh"
 FILE_FIELD: Final = re.compile(r"\{\{\s*\.(?:src|dest)\s*\}\}")
 
+_Hook = Callable[[], object]
+
 
 class CommandError(CallerError):
     """A command has failed; the message has its exit status or signal."""
+
+
+class CommandNotStarted(CommandError):
+    """A command has not run, for example because the system is out of processes."""
 
 
 class Commands:
     """Runs check and reload commands; thread-safe."""
 
     def __init__(self) -> None:
+        """Commands keep the present limit of open files: a higher one breaks users of `select`."""
+        self._descriptor_limit = system.descriptor_limit()
         self._lock = threading.Lock()
         self._running: dict[subprocess.Popen[bytes], bool] = {}  # and whether it is a check
         self._is_init = False
@@ -57,16 +67,23 @@ class Commands:
         shell-safe.
         """
         fields = {"src": src, "dest": dest} | ({"name": name} if name else {})
-        self._run(Template.parse("checkcmd", text, {}).render(fields), timeout_s, is_check=True)
+        command = Template.parse("checkcmd", text, {}).render(fields)
+        self._run(command, dest, timeout_s, is_check=True)
 
-    def reload(self, text: str, dest: str, timeout_s: float | None) -> None:
-        """Run a reload command. It has side effects, so it is not killed when the program exits."""
-        self._run(FILE_FIELD.sub(lambda _: dest, text), timeout_s, is_check=False)
+    def reload(
+        self, text: str, dest: str, timeout_s: float | None, on_start: _Hook | None = None
+    ) -> None:
+        """Run a reload command. It has side effects, so it is not killed when the program exits.
+
+        `on_start` is called right before the command starts, after any wait for other commands.
+        """
+        command = FILE_FIELD.sub(lambda _: dest, text)
+        self._run(command, dest, timeout_s, is_check=False, on_start=on_start)
 
     def end(self) -> None:
         """Kill running checks, and start no more.
 
-        Reloads still start: the file is in place, so the next run of kvraft-confd would not reload.
+        Reloads still start, since their files are in place.
         """
         with self._lock:
             self._ended = True
@@ -83,12 +100,21 @@ class Commands:
             while (ended := os.waitid(os.P_ALL, 0, how)) and ended.si_pid not in own:
                 os.waitpid(ended.si_pid, 0)
 
-    def _run(self, command: str, timeout_s: float | None, is_check: bool) -> None:
-        import tempfile  # imported late: most runs change nothing and run no command
-
+    def _run(
+        self,
+        command: str,
+        dest: str,
+        timeout_s: float | None,
+        is_check: bool,
+        on_start: _Hook | None = None,
+    ) -> None:
         log.debug("Running %s", command)
-        with tempfile.TemporaryFile() as output:
-            process = self._start(command, output, is_check)
+        with contextlib.ExitStack() as stack:
+            try:
+                output = stack.enter_context(_output_file(dest))
+                process = self._start(command, output, is_check, on_start)
+            except OSError as error:
+                raise CommandNotStarted(f"cannot start {quote(command)}: {error}") from None
             status = self._wait(process, timeout_s, is_check)
             text = _tail(output)
         if text:
@@ -98,17 +124,26 @@ class Commands:
         if status:
             raise CommandError(_describe(status))
 
-    def _start(self, command: str, output: IO[bytes], is_check: bool) -> subprocess.Popen[bytes]:
+    def _start(
+        self, command: str, output: IO[bytes], is_check: bool, on_start: _Hook | None
+    ) -> subprocess.Popen[bytes]:
         import subprocess
 
+        words = [SHELL, "-c", command]
+        if system.descriptor_limit() != self._descriptor_limit:
+            # A shell restores the limit, because `preexec_fn` can deadlock in a threaded process.
+            words = [SHELL, "-c", f'ulimit -S -n {self._descriptor_limit}; exec "$0" "$@"', *words]
         with self._lock:
             if self._ended and is_check:
                 raise CommandError("kvraft-confd is shutting down")
+            if on_start:
+                on_start()
             process = subprocess.Popen(
-                [SHELL, "-c", command],
+                words,
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,
+                env=system.child_environ(),
                 start_new_session=True,
             )
             self._running[process] = is_check
@@ -135,6 +170,16 @@ class Commands:
                 del self._running[process]
             if self._is_init:
                 self.collect_orphans()  # until now `waitid` may have shown this process only
+
+
+def _output_file(dest: str) -> IO[bytes]:
+    """Create a file without a name; on a read-only root, only the directory of `dest` takes it."""
+    import tempfile  # imported late: most runs change nothing and run no command
+
+    try:
+        return tempfile.TemporaryFile()
+    except OSError:
+        return tempfile.TemporaryFile(dir=os.path.dirname(dest) or os.curdir)
 
 
 def _kill(process: subprocess.Popen[bytes]) -> None:

@@ -10,10 +10,11 @@ import os
 import select
 import signal
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, Final, NoReturn
 
+from kvraft.client.errors import ClientError
 from kvraft.errors import CallerError, KvraftError
 from kvraft.layers.confd import logger, settings, toml
 from kvraft.layers.confd.backends.listing import Backend
@@ -31,6 +32,10 @@ if TYPE_CHECKING:
     from types import FrameType
 
     from kvraft.client.client import Client
+
+MAX_DESCRIPTORS: Final = (
+    1 << 16
+)  # each watch and each staged file takes one; more than members serve
 
 _EXIT_WOULD_CHANGE: Final = 2
 _SIGNAL_NAMES: Final = {signal.SIGINT: "interrupt", signal.SIGTERM: "terminated"}
@@ -116,6 +121,7 @@ def _run(options: ConfdSettings, pause: _Pause, child: Child | None) -> int:
     log.info("Starting confd")
     backend, lock = open_backend(options, os.environ)
     commands = Commands()
+    system.raise_descriptor_limit(MAX_DESCRIPTORS)  # after `child` and `commands`, which keep it
     try:
         if options.explain:
             return _explain(options, backend)
@@ -129,11 +135,8 @@ def _run(options: ConfdSettings, pause: _Pause, child: Child | None) -> int:
         if child:
             while _run_each(options, backend, updater):
                 pause(RETRY_S)
-            return _watch(
-                options, backend, updater, commands, lambda: child.run(pause.next_signal, commands)
-            )
-        if options.watch:
-            return _watch(options, backend, updater, commands, pause)
+        if child or options.watch:
+            return _watch(options, backend, updater, commands, pause, child)
         while True:
             _run_each(options, backend, updater)
             pause(options.interval)
@@ -168,17 +171,29 @@ def _watch(
     backend: Backend,
     updater: Updater,
     commands: Commands,
-    wait_for_end: Callable[[], int | None],
+    pause: _Pause,
+    child: Child | None,
 ) -> int:
-    from kvraft.layers.confd.watcher import Watcher
+    from kvraft.layers.confd.backends.store import Store
+    from kvraft.layers.confd.watcher import Watcher, keys_of
 
     groups, error = _load_groups(options)
     if not groups:
         return 1 if error or options.exec else 0
+    while isinstance(backend, Store):
+        try:
+            backend.plan_watches([keys_of(group) for group in groups])
+            break
+        except ClientError as failure:
+            log.error("%s", failure)
+            pause(RETRY_S)
     watching = Watcher(backend, updater, groups)
     watching.start()
     try:
-        return wait_for_end() or 0
+        if child:
+            return child.run(pause.next_signal, commands)
+        pause()
+        return 0
     finally:
         commands.end()
         watching.end()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import hashlib
 import os
 import stat
@@ -37,29 +36,34 @@ class StagedFile(AtomicFile):
 
 
 class ReloadMarker:
-    """A hidden file next to the destination, which means that its service still needs a reload.
+    """Hidden files next to the destinations, which mean that their service still needs a reload.
 
-    It outlives this process, which may exit between the change and the reload. Only a file of this
+    They outlive this process, which may exit between the change and the reload. Only a file of this
     user counts, as other users may write to the directory.
     """
 
-    def __init__(self, dest: str) -> None:
-        directory, name = os.path.split(dest)
-        self._path = os.path.join(directory, f".{name}.reload")
+    def __init__(self, *dests: str, required: bool = True) -> None:
+        """Unless the files are `required`, one that cannot be created is no error."""
+        parts = map(os.path.split, dests)
+        self._paths = [os.path.join(directory, f".{name}.reload") for directory, name in parts]
+        self._required = required
 
     def is_set(self) -> bool:
-        try:
-            return _is_own_file(os.lstat(self._path))
-        except OSError:
-            return False
+        return any(map(_is_own_path, self._paths))
 
     def set(self) -> None:
-        """Create the marker file. Raises FileError."""
-        os.close(_open_own(self._path, os.O_WRONLY | os.O_CREAT))
+        """Create the marker files. Raises FileError."""
+        for path in self._paths:
+            try:
+                os.close(_open_own(path, os.O_WRONLY | os.O_CREAT))
+            except FileError:
+                if self._required:
+                    raise
 
     def clear(self) -> None:
-        with contextlib.suppress(FileNotFoundError):
-            os.unlink(self._path)
+        """Remove the marker files. Raises FileError."""
+        for path in filter(_is_own_path, self._paths):
+            _remove(path)
 
 
 class Manifest:
@@ -83,18 +87,23 @@ class Manifest:
     def update(self, changing: set[str]) -> None:
         """Remove the files in `gone`, and list the new ones in `changing`. Raises FileError."""
         for path in self.gone:
-            try:
-                os.unlink(path)
-            except FileNotFoundError:
-                pass
-            except OSError as error:
-                raise file_error("remove", path, error) from None
+            _remove(path)
         listed = (self.old | self.new & changing) - self.gone
         if listed != self.old:
             with AtomicFile(self._path) as staged:
                 text = "".join(f"{os.path.basename(path)}\n" for path in sorted(listed))
                 staged.fill(text.encode(), 0o600, None, None)
                 staged.replace()
+
+
+def _remove(path: str) -> None:
+    """Remove a file, if it exists. Raises FileError."""
+    try:
+        os.unlink(path)
+    except FileNotFoundError:
+        pass
+    except OSError as error:
+        raise file_error("remove", path, error) from None
 
 
 def _open_own(path: str, flags: int) -> int:
@@ -114,6 +123,13 @@ def _open_own(path: str, flags: int) -> int:
 def _open_nonblocking(path: str, flags: int) -> int:
     """Open a file without waiting: others may have put a pipe there."""
     return os.open(path, flags | os.O_NONBLOCK)
+
+
+def _is_own_path(path: str) -> bool:
+    try:
+        return _is_own_file(os.lstat(path))
+    except OSError:
+        return False
 
 
 def _is_own_file(status: os.stat_result) -> bool:

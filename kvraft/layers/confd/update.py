@@ -2,6 +2,10 @@
 
 Used by `main.py`, and by `watcher.py` for `-watch`. A destination always has its old or its new
 content. Staged files remain only with `-keep-stage-file`.
+
+A `ReloadMarker` is set before files are replaced, so that a later run starts a reload that this one
+could not. It is cleared when the command starts, since the command may restart kvraft-confd and
+must not run again then; with `reload_retry`, only when the command has succeeded.
 """
 
 from __future__ import annotations
@@ -16,8 +20,8 @@ from kvraft.errors import CallerError
 from kvraft.layers.confd.backends.listing import Backend, Listing, Read
 from kvraft.layers.confd.batch import Batch, Change
 from kvraft.layers.confd.child import Child
-from kvraft.layers.confd.commands import CommandError, Commands
-from kvraft.layers.confd.errors import ReloadFailed
+from kvraft.layers.confd.commands import CommandError, CommandNotStarted, Commands
+from kvraft.layers.confd.errors import RETRY_S, ReloadFailed
 from kvraft.layers.confd.logger import log
 from kvraft.layers.confd.resource import Group, Resource, check_group
 from kvraft.layers.confd.staged_file import ReloadMarker
@@ -123,9 +127,12 @@ class Updater:
         `check_lock` is None if the lock is not held. Otherwise it is called right before the
         changes, and raises if the lock was lost.
         """
-        noop = self._settings.noop
-        reloads = not self._settings.sync_only  # otherwise a pending reload stays pending
-        markers = [ReloadMarker(each.dest) for each in group if each.reload_retry_s and reloads]
+        noop, first = self._settings.noop, group[0]
+        # With -sync-only, a pending reload stays pending.
+        reloads = (first.reload_cmd or first.reload_retry_s) and not self._settings.sync_only
+        dests = [each.dest for each in group if reloads]
+        marker = ReloadMarker(*dests, required=bool(first.reload_retry_s))
+        pending = marker.is_set()
         # Without the lock there will be another batch, with the same stage files.
         keep = self._settings.keep_stage_file and (noop or check_lock is not None)
         with Batch(group, keep) as batch:
@@ -136,21 +143,21 @@ class Updater:
                 if batch.changes and check_lock is None and self._lock is None:
                     return False  # as in a real run, which cannot get the lock
             elif check_lock is None:
-                if batch.changes or any(each.is_set() for each in markers):
+                if batch.changes or pending:
                     return False
             else:
                 batch.try_each(self._check)
                 if batch.changes:
                     check_lock()
-                    for marker in markers:
-                        marker.set()
+                    marker.set()
                     batch.apply()
                     self.changes += len(batch.changes)
-        if not noop and (batch.changes or any(each.is_set() for each in markers)):
+                    if not (batch.changes or pending):  # no file could be replaced
+                        marker.clear()
+        if not noop and (batch.changes or pending):
             try:
-                self._reload(group[0])
-                for marker in markers:
-                    marker.clear()
+                self._reload(first, marker)
+                marker.clear()
                 for made in batch.changes or group:
                     log.info("Target config %s has been updated", made.dest)
             except ReloadFailed as error:
@@ -183,12 +190,18 @@ class Updater:
                 which = f"{change.dest}: " if resource.each or resource.reload_group else ""
                 raise CallerError(f"{which}Config check failed: {error}") from None
 
-    def _reload(self, resource: Resource) -> None:
+    def _reload(self, resource: Resource, marker: ReloadMarker) -> None:
         child = self._settings.child
         if child and not child.notify():
             return  # the program will start with the new files
         if resource.reload_cmd and not self._settings.sync_only:
+            on_start = None if resource.reload_retry_s else marker.clear
             try:
-                self._commands.reload(resource.reload_cmd, resource.dest, resource.reload_timeout_s)
+                self._commands.reload(
+                    resource.reload_cmd, resource.dest, resource.reload_timeout_s, on_start
+                )
+            except CommandNotStarted as error:
+                marker.set()
+                raise ReloadFailed(str(error), resource.reload_retry_s or RETRY_S) from None
             except CommandError as error:
                 raise ReloadFailed(str(error), resource.reload_retry_s) from None

@@ -68,6 +68,10 @@ def after_run(
     return Progress(progress.store_index if index is None else index, due_s)
 
 
+def keys_of(group: Group) -> list[str]:
+    return [key for each in group for key in each.store_keys]
+
+
 class Watcher:
     """Runs a `GroupWatcher` thread for each group."""
 
@@ -121,7 +125,7 @@ class GroupWatcher:
 
     def run(self) -> None:
         """Keep the files up to date until the program ends."""
-        wanted = [key for each in self._group for key in each.store_keys]
+        wanted = keys_of(self._group)
         while not self._ended.is_set():
             try:
                 listings, index = self._initial_read()

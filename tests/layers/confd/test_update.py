@@ -10,8 +10,9 @@ import pytest
 from kvraft.client.errors import LockLost
 from kvraft.errors import KvraftError
 from kvraft.layers.confd.commands import Commands
-from kvraft.layers.confd.errors import ReloadFailed
+from kvraft.layers.confd.errors import RETRY_S, ReloadFailed
 from kvraft.layers.confd.update import RunSettings, Updater
+from kvraft.lib.atomic_file import AtomicFile, FileError
 from tests.layers.confd.fakes import DEFAULT_SETTINGS, FakeStore, resource, updater_for
 
 
@@ -101,6 +102,37 @@ def test_failed_reload_is_retried_only_with_reload_retry(tmp_path):
     make(config)
     assert log.read_text() == "\n" * 4
     assert names(tmp_path) == ["a.tmpl", "good", "log", "out"]
+
+
+@pytest.mark.ci
+def test_reload_that_could_not_start_stays_pending(tmp_path, monkeypatch):
+    config = resource(tmp_path, reload_cmd=f"ls -A {tmp_path} >> {tmp_path}/log")
+    with monkeypatch.context() as patch:
+        patch.setattr("kvraft.layers.confd.commands.SHELL", "/none")
+        for _ in range(2):
+            with pytest.raises(ReloadFailed, match="^cannot start .*'/none'$") as caught:
+                make(config)
+            assert caught.value.retry_s == RETRY_S
+    make(config)
+    make(config)
+    assert (tmp_path / "log").read_text().split() == ["a.tmpl", "log", "out"]
+
+
+@pytest.mark.ci
+def test_reload_works_if_the_name_is_too_long_for_a_marker(tmp_path):
+    config = resource(tmp_path, dest=str(tmp_path / ("x" * 255)), reload_cmd="exit 3")
+    with pytest.raises(ReloadFailed, match="exit status 3"):
+        make(config)
+
+
+def test_file_that_cannot_be_replaced_causes_no_reload(tmp_path, monkeypatch):
+    def fail(_):
+        raise FileError("rename: operation not permitted")
+
+    monkeypatch.setattr(AtomicFile, "replace", fail)
+    with pytest.raises(FileError):
+        make(resource(tmp_path, reload_cmd=f"touch {tmp_path}/reloaded", reload_retry_s=5))
+    assert names(tmp_path) == ["a.tmpl"]
 
 
 def test_reload_lock_guards_update_and_keys_are_reread_under_it(tmp_path):

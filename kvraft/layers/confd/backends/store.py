@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import posixpath
 import threading
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
@@ -17,9 +18,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.client import requests, responses
 from kvraft.client.errors import ClientError, KeyNotFound, NotADirectory, Unauthorized
-from kvraft.client.model import Result, Resync
+from kvraft.client.model import Result, Resync, WatchEvent
 from kvraft.client.responses import ApiResponse, Disposition
-from kvraft.client.tree import is_within
+from kvraft.client.tree import is_within, parent_of
 from kvraft.layers.confd.backends.listing import (
     BackendError,
     Change,
@@ -30,6 +31,7 @@ from kvraft.layers.confd.backends.listing import (
     Read,
 )
 from kvraft.layers.confd.logger import log
+from kvraft.lib import system
 from kvraft.lib.http import blocking
 from kvraft.lib.http.message import (
     MAX_RESPONSE_BYTES,
@@ -50,6 +52,8 @@ PLAIN_READ_TIMEOUT_S: Final = (
     3.0  # for the first attempt; then the client tries all members, for longer
 )
 SNAPSHOT_PASSES: Final = 5  # over the keys of a group; if these fail, the keys change constantly
+MAX_KEY_WATCHES: Final = 500  # each takes a connection, of which a member may have under 1,000
+SPARE_DESCRIPTORS: Final = 100  # beside the watches: for reads, staged files and commands
 
 
 class _ClientThread:
@@ -63,6 +67,69 @@ class _ClientThread:
         self.portal = Portal("confd-client")
         self.portal.submit(watchdog.watch_loop)
         self.blocking = SyncClient.within(self.portal, client)
+
+
+class _Follower(MergedChanges):
+    """The changes of some keys."""
+
+    def __init__(self, wanted: Sequence[str]) -> None:
+        super().__init__()
+        self._wanted = set(wanted)
+        self._parents = {parent for key in wanted for parent in _parents(key)}
+
+    def is_affected(self, key: str, parents: Sequence[str]) -> bool:
+        """Whether a changed key is a wanted one, or is above or below one."""
+        return key in self._wanted or key in self._parents or not self._wanted.isdisjoint(parents)
+
+
+class _Feed:
+    """One recursive watch, for any number of followers."""
+
+    def __init__(self, connected: _ClientThread, key: str, index: int) -> None:
+        self.error: Exception | None = None
+        """Why the watch has ended."""
+        self._lock = threading.Lock()
+        self._followers: set[_Follower] = set()
+        self._index = index
+        self.cancel = connected.portal.submit(self._listen, connected.client, key).cancel
+
+    @contextmanager
+    def following(self, follower: _Follower, index: int) -> Iterator[None]:
+        """Report the changes after this index to a follower."""
+        with self._lock:
+            self._followers.add(follower)
+            if index != self._index:  # it may have missed some, or a restart of the indices
+                follower.put(Change(self._index, is_resync=True))
+            if self.error:
+                follower.fail(self.error)
+        try:
+            yield
+        finally:
+            with self._lock:
+                self._followers.remove(follower)
+
+    async def _listen(self, client: Client, key: str) -> None:
+        end: Exception = Closed()
+        try:
+            async with client.watch(key, recursive=True, after_index=self._index) as watch:
+                async for event in watch:
+                    self._report(event)
+        except Exception as error:  # any, since `Closed` would end the updates silently
+            end = error
+        finally:
+            with self._lock:
+                self.error = end
+                for follower in self._followers:
+                    follower.fail(end)
+
+    def _report(self, event: WatchEvent | Resync) -> None:
+        with self._lock:
+            self._index, followers = event.index, list(self._followers)
+        if not isinstance(event, Resync):
+            parents = list(_parents(event.key))
+            followers = [each for each in followers if each.is_affected(event.key, parents)]
+        for follower in followers:
+            follower.put(Change(event.index, is_resync=isinstance(event, Resync)))
 
 
 class _Tree(NamedTuple):
@@ -84,6 +151,7 @@ class Store:
         self._client_thread: _ClientThread | None = None
         self._closed = False
         self._has_checked_version = False
+        self._shared_feeds: dict[str, _Feed | None] = {}  # by key; None until the first use
 
     def read(self, wanted: Sequence[str]) -> Listing:
         """Read the keys. The index is that of the oldest read, since later ones may have more."""
@@ -139,26 +207,54 @@ class Store:
         }
         return _Tree(nodes, result.etcd_index)
 
+    def plan_watches(self, groups: Sequence[Sequence[str]]) -> None:
+        """Prepare to `follow` each of these lists of keys. Raises ClientError, BackendError.
+
+        If there are too many keys for a connection each, they share watches of their parents. The
+        deepest parents come first, as a higher one may be much busier, or forbidden.
+        """
+        limit = system.descriptor_limit()
+        most = min(MAX_KEY_WATCHES, limit // 2)
+        if sum(len(outermost_keys(wanted)) for wanted in groups) <= most:
+            return
+        self._ensure_client()  # which limits its connections, unlike plain reads of many threads
+        keys = outermost_keys([key for wanted in groups for key in wanted])
+        for depth in range(max(key.count("/") for key in keys), 0, -1):
+            if len(keys) > most:
+                below = Counter("/".join(key.split("/")[:depth]) or "/" for key in keys)
+                parents = [key for key, count in below.items() if count > 1 and self._may_read(key)]
+                keys = outermost_keys([*parents, *keys])
+        if len(keys) > max(most, limit - SPARE_DESCRIPTORS):
+            raise BackendError(
+                f"cannot open {len(keys)} watches: the limit of open files is {limit}; raise it to "
+                f"{len(keys) + SPARE_DESCRIPTORS} (ulimit -n, LimitNOFILE=), or let this user read "
+                "the directories of the keys"
+            )
+        self._shared_feeds = dict.fromkeys(keys)
+
+    def _may_read(self, directory: str) -> bool:
+        try:
+            self._read_tree(directory)
+        except Unauthorized:
+            return False
+        return True
+
     @contextmanager
     def follow(self, wanted: Sequence[str], index: int) -> Iterator[NextChange]:
-        connected, changes = self._ensure_client(), MergedChanges()
-
-        async def listen(key: str) -> None:
-            watch = connected.client.watch(key, recursive=True, after_index=index)
-            end: Exception = Closed()
-            try:
-                async with watch:
-                    async for event in watch:
-                        changes.put(Change(event.index, is_resync=isinstance(event, Resync)))
-            except ClientError as error:
-                end = error
-            finally:
-                changes.fail(end)
-
+        connected, follower = self._ensure_client(), _Follower(wanted)
+        shared = [each for key in wanted for each in _parents(key) if each in self._shared_feeds]
         with ExitStack() as stack:
-            for key in outermost_keys(wanted):
-                stack.callback(connected.portal.submit(listen, key).cancel)
-            yield changes.wait
+            for key in outermost_keys([*shared, *wanted]):
+                with self._lock:
+                    feed = self._shared_feeds.get(key)
+                    if feed is None or feed.error:
+                        feed = _Feed(connected, key, index)
+                        if key in self._shared_feeds:
+                            self._shared_feeds[key] = feed
+                        else:
+                            stack.callback(feed.cancel)
+                stack.enter_context(feed.following(follower, index))
+            yield follower.wait
 
     def lock(self, key: str, ttl: int) -> AbstractContextManager[SyncLock]:
         """Hold this key while the block runs; waits until it is free."""
@@ -222,11 +318,13 @@ def _read_from_snapshot(trees: dict[str, _Tree], wanted: Sequence[str]) -> Listi
     index = min((tree.store_index for tree in trees.values()), default=0)
     values = {}
     for key in wanted:
-        nodes = next((tree.nodes for tree in trees.values() if key in tree.nodes), None)
+        around = (trees[root].nodes for root in (key, *_parents(key)) if root in trees)
+        nodes = next((each for each in around if key in each), None)
         if nodes is None:
             raise KeyNotFound(100, "Key not found", key, index)
-        for name, (value, _) in nodes.items():
-            if value is not None and is_within(name, key):
+        is_directory = nodes[key][0] is None
+        for name in nodes if is_directory else [key]:
+            if (value := nodes[name][0]) is not None and is_within(name, key):
                 values[name] = value
     return Listing(values, index)
 
@@ -248,14 +346,20 @@ def get_once(url: str, target: str) -> ApiResponse | None:
 
 def outermost_keys(keys: Sequence[str]) -> list[str]:
     """Drop the keys that a recursive watch of another key already covers."""
+    listed = dict.fromkeys(keys)
     return [
         key
-        for key in dict.fromkeys(keys)
-        if not any(_covers(other, key) for other in keys if other != key)
+        for key in listed
+        if not any(above in listed and _covers(above, key) for above in _parents(key))
     ]
 
 
-def _covers(above: str, key: str) -> bool:
-    """Whether a recursive watch of `above` shows this key; it does not show hidden ones."""
-    start = above.rstrip("/") + "/"
-    return key.startswith(start) and "/_" not in f"/{key[len(start) :]}"
+def _covers(parent: str, key: str) -> bool:
+    """Whether a recursive watch of a key's parent shows the key; it does not show hidden ones."""
+    return "/_" not in key.removeprefix(parent.rstrip("/"))
+
+
+def _parents(key: str) -> Iterator[str]:
+    """Yield all directories above a key."""
+    while key != "/":
+        yield (key := parent_of(key))

@@ -70,6 +70,34 @@ def test_changes_after_the_index_are_reported(store, kvraft_server):
         store.lock("/locks/a", 30)
 
 
+def test_watch_of_the_common_parent_reports_only_listed_keys(store, kvraft_server, monkeypatch):
+    monkeypatch.setattr("kvraft.layers.confd.backends.store.MAX_KEY_WATCHES", 1)
+    wanted = ["/a/b", "/a/c", "/x/y", "/_hidden/x"]
+    store.plan_watches([wanted, []])
+    assert list(store._shared_feeds) == ["/", "/_hidden/x"]
+    with kvraft_server.client() as client:
+        client.set("/x/y", "")
+        with store.follow(wanted, store.read(wanted).store_index) as next_change:
+            for key in ("/a/b", "/a/c/d", "/_hidden/x", "/x"):
+                client.set("/ab", "of no concern")
+                assert next_change(0) is None
+                deleted = client.delete(key, recursive=True)
+                assert next_change(None).store_index == deleted.node.modified_index
+
+
+def test_late_follower_of_a_shared_watch_misses_no_change(store, kvraft_server, monkeypatch):
+    monkeypatch.setattr("kvraft.layers.confd.backends.store.MAX_KEY_WATCHES", 1)
+    store.plan_watches([["/a/b"], ["/a/c"]])
+    assert list(store._shared_feeds) == ["/a"]
+    index = store.read(["/a"]).store_index
+    with kvraft_server.client() as client, store.follow(["/a/b"], index) as early:
+        client.set("/a/c/d", "changed")
+        client.set("/a/b", "changed")
+        early(None)
+        with store.follow(["/a/c"], index) as late:
+            assert late(0).store_index > index
+
+
 def test_snapshot_returns_the_same_keys_as_the_store(store, kvraft_server):
     with kvraft_server.client() as client:
         client.make_dir("/a/empty")
