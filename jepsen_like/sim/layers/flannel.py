@@ -3,14 +3,19 @@
 Daemons are killed, hosts are cut off, routes are removed, and the store is unreachable or loses
 requests and all leases. No daemon may ever remove the route to an existing host. Routes that others
 have removed must be restored soon, whether or not the store is reachable.
+
+A restart changes nothing, even if the lease has expired meanwhile: the host keeps its subnet file,
+device, MAC, address, entries and rules. A daemon does the same on SIGTERM as on SIGKILL: nothing.
 """
 
 from __future__ import annotations
 
 import asyncio
 import tempfile
+from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
+from ipaddress import IPv4Network
 from pathlib import Path
 from typing import Final, cast
 
@@ -20,8 +25,9 @@ from jepsen_like.sim.layers.run import LayerRun, wait_until_valid
 from kvraft.client.errors import ClientError
 from kvraft.layers.flannel import settings
 from kvraft.layers.flannel.daemon import LOST_LEASE_HOLD_S, Daemon
+from kvraft.layers.flannel.iptables import RuleSet
 from kvraft.layers.flannel.kernel import Kernel
-from kvraft.layers.flannel.leases import read_listing
+from kvraft.layers.flannel.leases import key_name, read_listing
 from kvraft.layers.flannel.routes import Entry, FdbEntry, Neighbour, Route
 from kvraft.layers.flannel.settings import FlannelSettings
 from kvraft.layers.flannel.subnet_file import read_subnet_file
@@ -46,18 +52,34 @@ class Host:
         self.kernel = FakeKernel(number)
         self.kernel.on_remove = partial(sim.removed, self)
         self._file = sim.directory / f"{number}.env"
-        parsed = settings.parse(["-subnet-file", str(self._file), "-keep-subnet"], {})
+        parsed = settings.parse(["-subnet-file", str(self._file), "-keep-subnet", "-ip-masq"], {})
         assert isinstance(parsed, FlannelSettings)
         self._options = parsed
         self._rng = sim.run.rng
+        self._rules: set[RuleSet] = set()
+        self._removed_rules: list[RuleSet] = []
         self.start()
 
     def start(self) -> None:
         kernel = cast(Kernel, self.kernel)
         daemon = Daemon(
-            self._options, self.link, kernel, self._rng, keep_rules=_no_rules, clock=now
+            self._options, self.link, kernel, self._rng, keep_rules=self._keep_rules, clock=now
         )
         self.work = asyncio.create_task(daemon.run())
+
+    async def _keep_rules(self, wanted: Iterable[RuleSet], instead_of: Iterable[RuleSet]) -> None:
+        self._rules.update(wanted)
+        self._removed_rules += instead_of
+        await asyncio.Event().wait()
+
+    def setup(self) -> dict[str, object]:
+        """What the host's containers depend on, apart from the entries for other hosts."""
+        return {
+            "subnet file": (self._file.stat().st_ino, self._file.read_text()),
+            "device": dict(self.kernel.tunnels),
+            "address": dict(self.kernel.addresses),
+            "rules": (set(self._rules), list(self._removed_rules)),
+        }
 
     async def kill(self) -> None:
         """End the daemon; the network stays as it is."""
@@ -84,11 +106,6 @@ class Host:
         return found
 
 
-async def _no_rules(*_: object) -> None:
-    """iptables is not simulated."""
-    await asyncio.Event().wait()
-
-
 class FlannelSim:
     def __init__(self, run: LayerRun, directory: Path) -> None:
         self.run = run
@@ -97,6 +114,7 @@ class FlannelSim:
         self.problems: list[str] = []
         self.hosts: list[Host] = []
         self._known: dict[str, str] = {}  # subnets with their hosts, since all were complete
+        self._setups: dict[Host, dict[str, object]] = {}  # from that time, too
 
     def removed(self, host: Host, entry: Entry) -> None:
         """A daemon has removed something from its kernel."""
@@ -127,6 +145,30 @@ class FlannelSim:
         """Wait for a complete network; from then on no route may be removed. Raises Violation."""
         await wait_until_valid(limit_s, self.incomplete)
         self._known = {host.subnet: host.address for host in self.hosts}
+        self._setups = {host: host.setup() for host in self.hosts}
+
+    def changed_setups(self) -> list[str]:
+        """What has changed on the hosts since the network was complete."""
+        return [
+            f"{host.address} changed its {part} from {before[part]} to {present}"
+            for host, before in self._setups.items()
+            for part, present in host.setup().items()
+            if present != before[part]
+        ]
+
+    async def outlast_lease(self, host: Host) -> None:
+        """Keep a daemon stopped until its lease has expired; other hosts then drop its subnet."""
+        self.run.log(f"{host.address}: the daemon is stopped for longer than its lease lasts")
+        await host.kill()
+        subnet = host.subnet
+        del self._known[subnet]
+        with suppress(ClientError):  # the lease survives
+            await self.store.refresh(f"{PREFIX}/subnets/{key_name(IPv4Network(subnet))}", SHORT_S)
+        await asyncio.sleep(SHORT_S + 2 * LOST_LEASE_HOLD_S)
+        host.start()
+        await wait_until_valid(COMPLETE_S, self.unleased)
+        await wait_until_valid(REPAIRED_S, self.incomplete)
+        self._known[subnet] = host.address
 
     async def outage(self, seconds: float, hosts: list[Host]) -> None:
         """Cut some hosts off from the store for a while."""
@@ -170,18 +212,20 @@ async def _execute(sim: FlannelSim) -> None:
     sim.run.log("all are well")
     await wait_until_valid(COMPLETE_S, sim.unleased)
     await wait_until_valid(REPAIRED_S, sim.incomplete)
-    if sim.problems:
-        raise Violation("; ".join(sim.problems))
+    if problems := sim.problems + sim.changed_setups():
+        raise Violation("; ".join(problems))
 
 
 async def _inject(sim: FlannelSim, host: Host) -> None:
     rng = sim.run.rng
-    fault = rng.choice(("kill", "kill", "cut", "away", "routes", "leases"))
+    fault = rng.choice(("kill", "kill", "absent", "cut", "away", "routes", "leases"))
     if fault == "kill":
         sim.run.log(f"{host.address}: the daemon dies")
         await host.kill()
         await sim.run.pause(BETWEEN_S / 2)
         host.start()
+    elif fault == "absent":
+        await sim.outlast_lease(host)
     elif fault == "cut":
         await sim.outage(rng.uniform(1, 60), [host])
     elif fault == "away":

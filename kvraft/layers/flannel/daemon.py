@@ -99,6 +99,8 @@ class Daemon:
         self._hold_s = LOST_LEASE_HOLD_S if settings.keep_subnet else 0.0
         self._lost_leases = LostLeases(self._hold_s)
         self._invalid_keys = DedupLogger(_log)
+        self._unwritten: SubnetFile | None = None  # to write again at each repair
+        self._write_errors = DedupLogger(_log)
 
     async def run(self) -> None:
         """Run until the lease is permanently lost. Raises KvraftError."""
@@ -177,8 +179,10 @@ class Daemon:
     def _write_subnet_file(self, subnet_file: SubnetFile) -> None:
         try:
             write_subnet_file(self._settings.subnet_file, subnet_file)
+            self._unwritten = None
         except (OSError, StorageError) as error:
-            _log.warning("Failed to write subnet file: %s", error)
+            self._unwritten = subnet_file
+            self._write_errors.update(f"Failed to write subnet file: {error}")
 
     async def _wait_for_config(self) -> NetworkConfig:
         """Wait for a valid configuration of the network. Raises BackendError."""
@@ -288,6 +292,8 @@ class Daemon:
             self._leases_changed.clear()
             if moved := await monitor.replacement(address):
                 return moved
+            if self._unwritten:
+                self._write_subnet_file(self._unwritten)
             now_s = self._clock()
             files = self._tree.files.items()
             listing = read_listing(node for key, node in files if parent_of(key) == self._tree.root)

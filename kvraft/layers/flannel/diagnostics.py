@@ -23,7 +23,14 @@ from kvraft.layers.flannel.interface import Interface, NoInterface, choose_inter
 from kvraft.layers.flannel.iptables import RuleError, rule_sets
 from kvraft.layers.flannel.kernel import Kernel
 from kvraft.layers.flannel.leases import Lease, Leases, Listing
-from kvraft.layers.flannel.network_config import ALLOC, HOST_GW, Backend, ConfigError, NetworkConfig
+from kvraft.layers.flannel.network_config import (
+    ALLOC,
+    HOST_GW,
+    OVERHEAD_BYTES,
+    Backend,
+    ConfigError,
+    NetworkConfig,
+)
 from kvraft.layers.flannel.routes import (
     Attachment,
     DesiredState,
@@ -40,6 +47,10 @@ from kvraft.layers.flannel.subnet_file import SubnetFile, read_subnet_file, remo
 _DOCKER_BRIDGE: Final = "docker0"
 _DEVICE_PREFIX: Final = "flannel"
 _LOOPBACK: Final = "lo"
+
+
+class _NotASubnetFile(CallerError):
+    """The subnet file has other content."""
 
 
 class NetworkState(NamedTuple):
@@ -318,13 +329,21 @@ async def _chosen_interface(
 async def _read_state(
     settings: FlannelSettings, store: KeyOperations, kernel: Kernel
 ) -> NetworkState:
-    file = _require_subnet_file(settings)
+    file = None
+    with suppress(_NotASubnetFile):  # units overwrite it with Docker's options
+        file = _require_subnet_file(settings)
     network = await _read_config(settings, store)
     interfaces = await kernel.interfaces()
     interface, address = await _chosen_interface(settings, kernel, interfaces)
+    listing = await Leases(store, settings.etcd_prefix).listing()
+    if file is None:
+        own = {public_address(settings.public_ip, each) for each in interface.addresses}
+        mtu = interface.mtu - OVERHEAD_BYTES[network.backend.kind]
+        subnets = (each.subnet for each in listing.leases if each.attributes.public_ip in own)
+        found = (SubnetFile(network.network, each, mtu, settings.ip_masq) for each in subnets)
+        file = next(found, None) or _require_subnet_file(settings)
     name = _find_tunnel(file, interfaces) or f"flannel.{network.backend.vni}"
     tunnel = await kernel.tunnel(name)
-    listing = await Leases(store, settings.etcd_prefix).listing()
     # An address that has lapsed and returned is no longer the interface's first.
     leased = [each.attributes.public_ip for each in listing.leases if each.subnet == file.subnet]
     address = next((each for each in interface.addresses if each.ip in leased), address)
@@ -364,8 +383,13 @@ def _require_subnet_file(settings: FlannelSettings) -> SubnetFile:
     """Read the daemon's subnet file. Raises CallerError."""
     try:
         file = read_subnet_file(settings.subnet_file)
-    except (OSError, ValueError) as error:
+    except OSError as error:
         raise CallerError(f"cannot read {settings.subnet_file}: {error}") from None
+    except ValueError as error:
+        raise _NotASubnetFile(
+            f"cannot read {settings.subnet_file}: no valid FLANNEL_SUBNET or FLANNEL_NETWORK "
+            f"({error}); start kvraft-flanneld again to rewrite the file"
+        ) from None
     if file is None:
         raise CallerError(
             f"{settings.subnet_file} does not exist: kvraft-flanneld has not joined a network on "

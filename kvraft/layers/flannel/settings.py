@@ -144,7 +144,7 @@ def _read_endpoints(text: str) -> tuple[str, ...]:
 
 
 def _validate(settings: FlannelSettings) -> FlannelSettings:
-    """Validate the settings, and return them with `etcd_prefix` normalized.
+    """Validate the settings, and return them with `etcd_prefix` and `iface` normalized.
 
     Raises FlagValueError, FlagSyntaxError or ConfigError.
     """
@@ -155,13 +155,10 @@ def _validate(settings: FlannelSettings) -> FlannelSettings:
         )
     if settings.healthz_port > _MAX_PORT:
         raise FlagValueError(f"-healthz-port: {settings.healthz_port} is not a valid port")
-    for endpoint in settings.etcd_endpoints:
-        if not endpoint.startswith(("http://", "https://")):
-            text = f"{endpoint!r} does not begin with http:// or https://"
-            raise FlagValueError(f"Failed to create SubnetManager: -etcd-endpoints: {text}")
     actions = [name for name in ("status", "check", "cleanup") if getattr(settings, name)]
     if len(actions) > 1:
         raise FlagSyntaxError(f"use only one of -{' and -'.join(actions)}")
     if settings.net_config:
         network_config.parse(settings.net_config)
-    return settings._replace(etcd_prefix="/" + settings.etcd_prefix.strip("/"))
+    names = tuple(filter(None, settings.iface))  # a unit passes an unset variable as `-iface=`
+    return settings._replace(etcd_prefix="/" + settings.etcd_prefix.strip("/"), iface=names)

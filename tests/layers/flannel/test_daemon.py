@@ -144,6 +144,16 @@ async def test_lost_lease_stops_daemon_and_restart_reuses_subnet(store, kernel, 
         assert await own_key(store) == key
 
 
+async def test_subnet_file_is_written_once_that_is_possible(store, kernel, tmp_path, caplog):
+    directory = tmp_path / "flannel"
+    directory.touch()
+    async with running(store, kernel, make_settings(directory)):
+        await wait_for_syncs(kernel)
+        directory.unlink()
+        await until((directory / "1.env").exists)
+    assert caplog.text.count("Failed to write subnet file") == 1
+
+
 async def test_keep_subnet_reacquires_lost_lease(store, kernel, tmp_path):
     async with running(store, kernel, make_settings(tmp_path, "-keep-subnet")) as daemon:
         key = await own_key(store)

@@ -198,3 +198,17 @@ async def test_cleanup_without_iface_finds_the_interface_or_asks(store, tmp_path
     assert len(kernel.installed) == 3
     assert await diagnostics.clean_up(options, kernel, print, store) == 0
     assert kernel.installed == {foreign}
+
+
+@pytest.mark.ci
+@pytest.mark.asyncio
+async def test_check_uses_the_lease_if_the_file_was_overwritten(store, tmp_path, monkeypatch):
+    monkeypatch.setenv("PATH", "")  # no iptables
+    options, kernel = make_settings(tmp_path), FakeKernel()
+    (tmp_path / "1.env").write_text('DOCKER_OPT_BIP="--bip=10.5.1.1/24"\n')
+    await store.set("/coreos.com/network/config", CONFIG)
+    with pytest.raises(CallerError, match="no valid FLANNEL_SUBNET"):
+        await diagnostics.check(options, store, kernel, print)
+    await store.set(f"{SUBNETS}/10.5.1.0-24", lease(1, 1).attributes.to_json())
+    kernel.set_interfaces(*HEALTHY.interfaces)
+    assert await diagnostics.check(options, store, kernel, print) == 0

@@ -30,6 +30,11 @@ def test_flags_are_repeatable_and_override_environment():
     assert (parsed.ip_masq, parsed.etcd_prefix) == (False, "/blue")
 
 
+def test_empty_iface_means_the_default_interface():
+    assert parse(["-iface="], {}).iface == ()
+    assert parse(["-iface=", "-iface=eth1"], {}).iface == ("eth1",)
+
+
 def test_the_log_contains_no_password():
     parsed = parse([], {"FLANNELD_ETCD_PASSWORD": "secret", "FLANNELD_IFACE": "eth1"})
     assert parsed.store_access.password == "secret"
@@ -49,7 +54,6 @@ def test_the_log_contains_no_password():
         (["-subnet-lease-renew-margin", "1440"], {}, 1, "out of acceptable range"),
         ([], {"FLANNELD_SUBNET_LEASE_RENEW_MARGIN": "x"}, 1, "FLANNELD_SUBNET_LEASE_RENEW_MARGIN"),
         (["-healthz-port", "65536"], {}, 1, "-healthz-port: 65536 is not a valid port"),
-        (["-etcd-endpoints", "http://a:1,b:2"], {}, 1, "'b:2' does not begin with http://"),
         (["-net-config", "{}"], {}, 1, "Network is missing"),
     ],
 )
@@ -63,6 +67,7 @@ def test_help_version_and_invalid_flags_exit_with_message(args, variables, code,
 @pytest.mark.parametrize(
     ("args", "text"),
     [
+        (["-etcd-endpoints", "ftp://a:1"], "must use http or https"),
         (["-etcd-certfile", "/x"], r"must both be present\[key: , cert: /x\]"),
         (["-etcd-cafile", "/nowhere/x"], "'/nowhere/x'"),
     ],
@@ -77,3 +82,8 @@ def test_the_help_names_every_flag():
     hidden = {"vmodule", "log_backtrace_at", "kube-subnet-mgr", "kube-api-url", "kubeconfig-file"}
     named = set(re.findall(r"(?<![\w-])-([a-z][a-z-]*)", USAGE)) - {"flanneld"}
     assert named == {flag.name for flag in settings.known_flags()} - hidden | {"help"}
+
+
+def test_endpoint_without_a_scheme_uses_http():
+    client = make_client(parse(["-etcd-endpoints", "http://a:1,b:2"], {}))
+    assert sorted(client.endpoints) == ["http://a:1", "http://b:2"]
