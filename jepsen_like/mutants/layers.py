@@ -9,6 +9,7 @@ from jepsen_like.mutants.mutant import Function, LayerRuns, Patch, define, repla
 from kvraft.client.lock_queue import QueueEntry
 from kvraft.client.refresher import Refresher
 from kvraft.layers.confd import watcher
+from kvraft.layers.confd.staged_file import ReloadMarker
 from kvraft.layers.confd.watcher import after_run
 from kvraft.layers.flannel.leases import LostLeases
 from kvraft.layers.fleet import agent
@@ -65,6 +66,11 @@ async def _second_in_line_counts(original: Function, place: QueueEntry) -> Any:
 @replaces(Refresher, "_run")
 async def _lock_never_expires(refresher: Refresher) -> None:
     refresher.deadline_s = math.inf
+
+
+@replaces(ReloadMarker, "is_set")
+def _pending_reload_forgotten(marker: ReloadMarker) -> bool:
+    return False
 
 
 def _failed_run_forgotten() -> list[Patch]:
@@ -125,6 +131,12 @@ MUTANTS: Final = (
         "a failed run is forgotten",
         "A file that failed to render is retried only when a key changes.",
         _failed_run_forgotten,
-        LayerRuns("confd", "the file contains|last reloaded with"),
+        LayerRuns("confd", "the file contains|last reloaded with", seeds=80),
+    ),
+    define(
+        "a pending reload is forgotten",
+        "A reload that could not start after its file was replaced never runs.",
+        _pending_reload_forgotten,
+        LayerRuns("confd", "last reloaded with", seeds=80),
     ),
 )  # fmt: skip
