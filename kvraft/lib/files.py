@@ -358,7 +358,7 @@ def make_dirs(files: Files, path: str) -> None:
 
 def with_read_only_advice(reason: str) -> str:
     """Return the text of a system error, with the fix if it is a read-only file system."""
-    is_read_only = reason.lower() == os.strerror(errno.EROFS).lower()
+    is_read_only = reason.lower().endswith(os.strerror(errno.EROFS).lower())
     return f"{reason}; make this path writable, or choose another" if is_read_only else reason
 
 

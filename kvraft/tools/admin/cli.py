@@ -171,7 +171,7 @@ def run_reporting_errors(run: Callable[[], int]) -> int:
         sys.stdout.flush()
         return code
     except (KvraftError, CorruptSnapshot) as error:
-        return fail(str(error))
+        return fail(with_read_only_advice(str(error)))
     except OSError as error:
         reason = with_read_only_advice(error.strerror or str(error))
         return fail(f"{error.filename or ''}: {reason}".lstrip(": "))

@@ -84,6 +84,7 @@ def test_read_only_path_is_reported_with_the_fix(store, new_cluster, tmp_path):
     path = tmp_path / "new"
     for command in (
         new_cluster(1).members[0].arguments(),
+        (*KVRAFT, "force-new-cluster", "--data-dir", store.data_dir),
         (*KVRAFT, "init", path, "a=127.0.0.1"),
         (*KVRAFT, "backup", "--endpoint", store.client_url, "--out", path),
         (*KVRAFT, "dev", "--json", "--client-port=0", "--data-dir", path),
@@ -156,9 +157,9 @@ def test_flood_of_clients_leaves_descriptors_to_the_application_of_a_node(many_f
     pipe = subprocess.PIPE
     with ExitStack() as stack:
         node = stack.enter_context(subprocess.Popen(command, stdin=pipe, stdout=pipe, bufsize=0))
-        for _ in range(30):
+        for _ in range(20):
             assert node.stdout.readline()
-            for _ in range(100):
+            for _ in range(120):
                 client = stack.enter_context(socket.socket())
                 client.setblocking(False)
                 client.connect_ex(address)
