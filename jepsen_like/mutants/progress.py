@@ -35,18 +35,18 @@ def _during(fault: str, expects: str, *, at_leader: bool = True) -> SimRuns:
 
 
 @replaces(DiskLag, "tick")
-def _never_transfers(lag: DiskLag, log: RaftLog, quorum_index: int) -> bool:
+def _never_transfers(lag: DiskLag, log: RaftLog, *indexes: int) -> bool:
     return False
 
 
 @replaces(DiskLag, "tick")
-def _transfers_when_behind(lag: DiskLag, log: RaftLog, quorum_index: int) -> bool:
+def _transfers_when_behind(lag: DiskLag, log: RaftLog, quorum_index: int, _: int) -> bool:
     return quorum_index > log.durable + 1
 
 
 @wraps(DiskLag, "tick")
-def _ignores_followers(original: Function, lag: DiskLag, log: RaftLog, quorum_index: int) -> bool:
-    return bool(original(lag, log, log.last))
+def _ignores_followers(original: Function, lag: DiskLag, log: RaftLog, *indexes: int) -> bool:
+    return bool(original(lag, log, log.last, log.last))
 
 
 @replaces(Progress, "is_saturated")

@@ -7,6 +7,10 @@ The disk is judged only against the *quorum index*: the last entry that a majori
 without the leader. If all disks are slow, or the others are no majority, a transfer would not help.
 It also stops all writes for several of the followers' syncs, so the slower those are, the longer
 the leader waits for its own disk.
+
+A follower that waits for a snapshot or for evicted entries cannot overtake a hung disk, but could
+get them from a successor. So a hang is judged against the *presumed index*, which counts such a
+follower as level with the best one. Slowness is not: serving that follower may be its cause.
 """
 
 from __future__ import annotations
@@ -61,13 +65,13 @@ class DiskLag:
         self._period_ticks = 0
         self._own_wait = self._quorum_wait = 0  # ticks, summed over the entries
 
-    def tick(self, log: RaftLog, quorum_index: int) -> bool:
+    def tick(self, log: RaftLog, quorum_index: int, presumed_index: int) -> bool:
         """Return True if another member should lead."""
         self._now_tick += 1
         if self._now_tick - self._transfer_tick > BACKOFF_RESET_AFTER * self._election_ticks:
             self._backoff = 1
-        self._estimate_cost(log, quorum_index)
-        if not self._is_hung(log, quorum_index) and not self._is_slow(log, quorum_index):
+        self._estimate_cost(log, presumed_index)
+        if not self._is_hung(log, presumed_index) and not self._is_slow(log, quorum_index):
             return False
         self._backoff *= 2
         self._transfer_tick = self._now_tick

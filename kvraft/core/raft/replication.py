@@ -152,7 +152,7 @@ def tick_leader(core: RaftCore) -> None:
         core.transfer_elapsed += 1
         if core.transfer_elapsed >= core.settings.election_ticks:
             core.transferee = 0
-    elif peers and core.disk_lag.tick(core.log, _quorum_index(core)):
+    elif peers and _is_disk_sick(core):
         core.transfer_leadership()
         # Entries that are appended before the election would cost the successor its votes.
         core.transfer_elapsed = -core.disk_lag.transfer_cost_ticks
@@ -303,14 +303,19 @@ def best_successor(core: RaftCore) -> Progress | None:
     return max(_active_voters(core), key=lambda progress: progress.match, default=None)
 
 
-def _quorum_index(core: RaftCore) -> int:
-    """The last entry that a majority of active voters has stored, not counting the leader.
-
-    NO_QUORUM if they are no majority without it.
-    """
-    matches = [progress.match for progress in _active_voters(core)]
-    absent = len(core.voter_peers) + 1 - len(matches)
-    return reached_by_majority(matches + [NO_QUORUM] * absent)
+def _is_disk_sick(core: RaftCore) -> bool:
+    """Compare this leader's disk with those of the active voters; called once per tick."""
+    log, voters = core.log, _active_voters(core)
+    absent = [NO_QUORUM] * (len(core.voter_peers) + 1 - len(voters))  # including the leader
+    matches = [progress.match for progress in voters]
+    # A voter with appends in flight waits for its own disk, not for this one.
+    presumed = [
+        max(matches) if progress.next < log.first and not progress.inflight else progress.match
+        for progress in voters
+    ]
+    return core.disk_lag.tick(
+        log, reached_by_majority(matches + absent), reached_by_majority(presumed + absent)
+    )
 
 
 def _active_voters(core: RaftCore) -> list[Progress]:

@@ -218,6 +218,59 @@ def test_hung_follower_gets_a_snapshot_only_once_it_has_recovered():
     assert cluster[2].core.snapshot == job.meta
 
 
+def cluster_whose_follower_lacks(what):
+    """Member 2 waits for a snapshot or for evicted entries, which the leader never reads."""
+    cluster = led_by_one()
+    cluster.isolate(2)
+    run(cluster, 2 * ELECTION_TICKS, {})
+    leader = cluster[1]
+    if what == "snapshot":
+        leader.snapshots.done(leader.snapshots.begin().meta)
+    else:
+        leader.core.evict(leader.core.applied)
+    cluster.drop = lambda frame: type(frame) is InstallSnapshot
+    cluster.tick(3)
+    assert cluster[2].core.log.last < leader.core.log.first - 1
+    return cluster
+
+
+@pytest.mark.parametrize("what", ["snapshot", "evicted entries"])
+def test_hung_leader_resigns_while_a_follower_waits_for_its_disk(what):
+    cluster = cluster_whose_follower_lacks(what)
+    run(cluster, 5 * ELECTION_TICKS, {})
+    run(cluster, 3 * ELECTION_TICKS, {1: 1000})
+    assert leader_of(cluster) == 3
+    write = cluster.put(3, b"/key")
+    cluster.tick()
+    assert not isinstance(write.outcome, Unavailable)
+
+
+@pytest.mark.parametrize("what", ["snapshot", "evicted entries"])
+@pytest.mark.parametrize("disks", [{}, {1: 5}, {1: 18}, {1: 50, 3: 25}])
+def test_working_leader_stays_while_a_follower_waits_for_its_disk(what, disks):
+    cluster = cluster_whose_follower_lacks(what)
+    run(cluster, 15 * ELECTION_TICKS, disks, write_every=3)
+    assert cluster[1].core.disk_transfers == 0
+
+
+def test_hung_leader_stays_if_only_a_follower_that_waits_for_it_is_left():
+    cluster = cluster_whose_follower_lacks("snapshot")
+    cluster.isolate(3)
+    cluster.slow = {1}
+    cluster.put(1, b"/key")
+    cluster.tick(10 * ELECTION_TICKS)
+    assert cluster[1].core.disk_transfers == 0
+
+
+@pytest.mark.ci
+def test_hung_leader_stays_if_a_follower_lags_because_its_own_disk_hangs():
+    cluster = led_by_one()
+    fill_window(cluster, 2)
+    cluster[1].core.evict(cluster[1].core.applied)
+    run(cluster, 10 * ELECTION_TICKS, {1: 1000, 2: 1000})
+    assert cluster[1].core.disk_transfers == 0
+
+
 def test_hung_follower_ignores_a_leader_that_exceeds_the_window():
     cluster = led_by_one()
     cluster.slow = {2}
