@@ -106,6 +106,25 @@ async def test_follower_behind_the_compacted_log_gets_a_snapshot() -> None:
         assert (await follower.get("/a")).value == "59"
 
 
+@pytest.mark.ci
+@pytest.mark.asyncio
+async def test_leaders_corrupt_snapshot_does_not_stop_its_receiver(tmp_path: Path) -> None:
+    async with Cluster(3, tmp_path) as cluster:
+        leader = cluster.leader()
+        follower = next(node for node in cluster.nodes if node is not leader)
+        replica = leader.running_member.replica
+        replica.snapshots._keep_entries = 0
+        await follower.kill()
+        await leader.set("/a", "1")
+        replica.core.snapshot_requested = True
+        await until(lambda: replica.core.log.compacted == replica.core.log.last)
+        (path,) = await asyncio.to_thread(lambda: list(tmp_path.rglob("*.snap")))
+        path.write_bytes(path.read_bytes()[:-1])
+        await cluster.restart(follower)
+        await until(lambda: follower.raft_index == leader.raft_index)
+        assert (await follower.get("/a")).value == "1"
+
+
 @pytest.mark.asyncio
 async def test_starting_a_running_cluster_or_node_raises() -> None:
     async with Cluster(1) as cluster:

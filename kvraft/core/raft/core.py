@@ -494,6 +494,11 @@ class RaftCore:
         """
         self.snapshot_unfinished = meta
 
+    def report_snapshot_unreadable(self, meta: SnapshotMeta) -> None:
+        """Request a snapshot in place of this one, unless a newer one exists already."""
+        if meta == self.snapshot:
+            self.snapshot_requested = True
+
     def snapshot_attempt_ended(self) -> None:
         """Let waiting members have the newest snapshot, whether or not the attempt succeeded."""
         self.snapshot_is_stale = self.snapshot_requested = False

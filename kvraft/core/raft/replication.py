@@ -113,7 +113,7 @@ def _send_snapshot(core: RaftCore, progress: Progress) -> None:
     if core.ticks - progress.active_tick >= core.settings.election_ticks:
         return
     meta = core.snapshot
-    if core.snapshot_is_stale:
+    if core.snapshot_is_stale or core.snapshot_requested:
         meta = core.snapshot_unfinished
         if meta is None or meta.index < core.log.compacted:  # a received one has overtaken it
             core.snapshot_requested = True

@@ -115,6 +115,7 @@ class Driver:
             self._loader,
             make_queue=make_queue,
             on_received=self.receive_snapshot,
+            on_unreadable=replica.core.report_snapshot_unreadable,
             on_fatal=self.fail,
         )
         self.space = SpaceReclaimer(storage, self._snapshot_queue)

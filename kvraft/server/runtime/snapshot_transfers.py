@@ -17,7 +17,7 @@ from kvraft.core.replica import limits as replica_limits
 from kvraft.core.store.errors import CorruptSnapshot
 from kvraft.core.store.snapshot import Restorer
 from kvraft.core.store.store import Store
-from kvraft.errors import DiskFull, StorageError, drop_tracebacks
+from kvraft.errors import Corrupt, DiskFull, StorageError, drop_tracebacks
 from kvraft.lib.program.logs import logger
 from kvraft.lib.program.memory import report_exhaustion
 from kvraft.server.runtime.frames import frame_from_wire
@@ -47,6 +47,7 @@ class SnapshotTransfers:
         *,
         make_queue: MakeQueue,
         on_received: Callable[[InstallSnapshot, Store | None], None],
+        on_unreadable: Callable[[SnapshotMeta], None],
         on_fatal: Callable[[BaseException], None],
     ) -> None:
         """`on_received` gets each snapshot that is complete and durable; None is for `loader`."""
@@ -58,6 +59,7 @@ class SnapshotTransfers:
         self._read_queue: DiskQueue | None = None  # most members never send a snapshot
         self._loader = loader
         self._on_received = on_received
+        self._on_unreadable = on_unreadable
         self._on_fatal = on_fatal
         self._send_errors: dict[int, str] = {}  # why the last transfer failed, by member
         self._receiver: asyncio.Task[object] | None = None
@@ -68,7 +70,7 @@ class SnapshotTransfers:
         try:
             if not await links.send_snapshot(message, self._chunks(message.meta)):
                 return False
-        except (OSError, TimeoutError, HandshakeError, StorageError) as error:
+        except (OSError, TimeoutError, HandshakeError) as error:
             drop_tracebacks(error)
             if self._send_errors.get(message.to) != str(error):
                 self._send_errors[message.to] = str(error)
@@ -84,11 +86,19 @@ class SnapshotTransfers:
     async def _chunks(self, meta: SnapshotMeta) -> AsyncIterator[bytes]:
         """Read a snapshot in a queue of its own: syncing a large one blocks the other for long."""
         stored = self._storage.follow_snapshot(meta)
-        first = await self._disk.run(lambda: list(islice(stored, 1)))  # see `SnapshotFile.follow`
-        if self._read_queue is None:
-            self._read_queue = self._make_queue(asyncio.get_running_loop(), "kvraft-send")
-        async for chunk in read_chunks(self._read_queue.run, chain(first, stored)):
-            yield chunk
+        try:
+            first = await self._disk.run(lambda: list(islice(stored, 1)))  # `SnapshotFile.follow`
+            if self._read_queue is None:
+                self._read_queue = self._make_queue(asyncio.get_running_loop(), "kvraft-send")
+            async for chunk in read_chunks(self._read_queue.run, chain(first, stored)):
+                yield chunk
+        except StorageError as error:
+            drop_tracebacks(error)
+            self._on_unreadable(meta)
+            # The advice of Corrupt is to replace this member, whose state in memory is intact. And
+            # a receiver in this process would take a StorageError for one of its own disk.
+            reason = f"{error.path}: {error.reason}" if isinstance(error, Corrupt) else error
+            raise OSError(f"{reason}; a new snapshot will replace it. Check this disk") from None
 
     async def close(self) -> None:
         """Wait for the last read; call it once nothing is being sent."""

@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -11,6 +12,7 @@ from kvraft.core.raft.entry import SnapshotMeta
 from kvraft.core.raft.message import InstallSnapshot
 from kvraft.core.storage import Storage
 from kvraft.core.storage.datadir import SnapshotWriter
+from kvraft.core.storage.snapshots import snapshot_name
 from kvraft.errors import DiskFailed
 from kvraft.server.runtime.disk_queue import ThreadQueue
 from kvraft.server.runtime.snapshot_transfers import SnapshotTransfers
@@ -108,7 +110,13 @@ async def test_a_snapshot_is_sent_while_its_writer_is_blocked(is_saved):
     storage, meta = history.create(FakeDisk()), SnapshotMeta(42, 3, history.MEMBERS)
     disk = ThreadQueue(asyncio.get_running_loop(), "writer")
     transfers = SnapshotTransfers(
-        storage, disk, None, make_queue=ThreadQueue, on_received=None, on_fatal=fatal.append
+        storage,
+        disk,
+        None,
+        make_queue=ThreadQueue,
+        on_received=None,
+        on_unreadable=lambda _: None,
+        on_fatal=fatal.append,
     )
     writer, links = storage.snapshot_writer(meta), SimpleNamespace(send_snapshot=send_snapshot)
     writer.write(b"one")
@@ -122,3 +130,35 @@ async def test_a_snapshot_is_sent_while_its_writer_is_blocked(is_saved):
     assert (await transfer, fatal) == (is_saved, [])
     await transfers.close()
     await disk.close()
+
+
+def damage(path, fault):
+    if fault == "missing":
+        path.unlink()
+    else:
+        data = bytearray(path.read_bytes())
+        data[0 if fault == "header" else -100] ^= 1
+        path.write_bytes(data)
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("has_later_entries", [False, True])
+@pytest.mark.parametrize("fault", ["header", "last chunk", "missing"])
+async def test_unreadable_snapshot_is_replaced(tmp_path, caplog, fault, has_later_entries):
+    async with running(3, tmp_path, snapshot_keep_entries=0) as cluster:
+        leader, lagging = await cluster.leave_behind()
+        core = leader.replica.core
+        core.snapshot_requested = True
+        await until(lambda: core.log.compacted == core.log.last)
+        if has_later_entries:
+            await leader.put("later")
+        path = Path(leader.data_dir, "member", "snap", snapshot_name(core.snapshot))
+        damage(path, fault)
+        await lagging.start()
+        await cluster.settled()
+        assert f"{path}: " in caplog.text
+        assert "member remove" not in caplog.text
+        assert not leader.fatal + lagging.fatal
+        await leader.stop()
+        await leader.start()
+        await until(lambda: leader.replica.applied_index >= core.applied)
