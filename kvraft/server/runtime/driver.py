@@ -303,7 +303,7 @@ class Driver:
     def _warn_of_skipped_command(self) -> None:
         """Warn of a command that is skipped; members of earlier releases stopped at it."""
         skipped_command = self._replica.skipped_command
-        if skipped_command is not self._skipped_command and skipped_command is not None:
+        if skipped_command != self._skipped_command and skipped_command is not None:
             self._skipped_command = skipped_command
             _log.warning(
                 "skipping log entry %d, which is %s: no member has applied it; if it is still "
