@@ -146,8 +146,11 @@ class ObserverServer(ProxyServer):
         if settings.enable_v3:
             from kvraft.server.observer import v3
 
+            timeout_s = replica_settings.request_timeout_ms / 1000
+            renewal_pool = self._create_pool(v3.MAX_RENEWAL_DIALS)
+            forwarder = v3.CallForwarder(proxy_context, renewal_pool, timeout_s, self._on_fatal)
             self._v3 = v3.ObserverV3Api(
-                state, follower, upstream, proxy_context, port, settings.v3, self._on_fatal
+                state, follower, upstream, forwarder, port, settings.v3, self._on_fatal
             )
             self._v3.start()
         return port

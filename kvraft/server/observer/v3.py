@@ -2,6 +2,8 @@
 
 A forwarded call goes to a member's gateway with a protobuf body, and with the client's token as its
 only credential. The member responds in the client's encoding, so the response is never decoded.
+The waiting lease renewals of one user share one request. Its body is JSON, the only encoding in
+which members of all releases accept several messages.
 
 Invariants: a call goes to another member only if it has not been executed, or is safe to repeat. A
 write succeeds only after a read barrier that began after the member's response, so its client reads
@@ -13,24 +15,28 @@ from __future__ import annotations
 import asyncio
 import json
 import math
-from collections.abc import Awaitable, Callable
+from asyncio import FIRST_COMPLETED
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import count
 from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import quote
 
-from kvraft.core.mvcc.errors import NOT_FOR_LEARNER, TOO_MANY_REQUESTS, Code, RpcError
-from kvraft.core.mvcc.messages import EmptyRequest
+from kvraft.core.mvcc.errors import NOT_FOR_LEARNER, TOO_MANY_REQUESTS, Code, RpcError, Status
+from kvraft.core.mvcc.messages import ANONYMOUS, Caller, EmptyRequest
 from kvraft.core.replica import replica as causes
 from kvraft.lib import protobuf
 from kvraft.lib.http.message import ConnectError, ConnectionLost, Response
 from kvraft.lib.net.addresses import host_header
+from kvraft.lib.program.process import report_failure
 from kvraft.server.http.response import NO_GRPC
 from kvraft.server.observer.v3_backend import ObserverBackend
 from kvraft.server.proxy.forwarder import record_failure
 from kvraft.server.proxy.main import RESPONSE_SLACK_MS
 from kvraft.server.proxy.metrics import FAILED_GETTING
 from kvraft.server.v3.api import V3Api
+from kvraft.server.v3.backend import complete
 from kvraft.server.v3.call import Handler, Plan, RequestStream, untyped
 from kvraft.server.v3.gateway import BINARY_REQUEST, BINARY_RESPONSE
 from kvraft.server.v3.kv import MAX_PIPELINED_RENEWALS
@@ -39,6 +45,7 @@ from kvraft.server.v3.read_only import is_read
 from kvraft.server.v3.routes import ReadServices, Route
 
 if TYPE_CHECKING:
+    from kvraft.lib.http.pool import Pool
     from kvraft.server.api.client_port import ClientPort
     from kvraft.server.bootstrap.settings import V3Config
     from kvraft.server.observer.follower import SourceFollower
@@ -49,10 +56,11 @@ if TYPE_CHECKING:
 
 MAX_FORWARDED_CALLS: Final = 128  # each has a connection; more wait, and fill no larger batches
 MAX_BLOCKED_CALLS: Final = 1024  # of Lock and Campaign, which hold their connections indefinitely
-MIN_RENEWAL_WINDOW: Final = 8  # each may need a new connection: a few ms of TLS
-RENEWAL_FAILOVER_S: Final = 0.5  # at the first member: a quarter of the default minimum TTL
+MAX_RENEWAL_DIALS: Final = 8  # per member; a burst of TLS handshakes would exceed the dial timeout
+RENEWAL_FAILOVER_S: Final = 0.5  # at each member: a quarter of the default minimum TTL
 
 _RENEWAL_PATH: Final = "lease/keepalive"
+_NO_RESPONSE: Final = Status(Code.UNAVAILABLE, causes.CONNECTION_LOST)
 _KEYLESS_WRITES: Final = ("/LeaseGrant", "/LeaseKeepAlive")  # only linearizable reads show them
 _REPEATABLE_PATHS: Final = (
     _RENEWAL_PATH,
@@ -63,6 +71,10 @@ _REPEATABLE_PATHS: Final = (
 
 Request = tuple[object, ...]
 """A decoded request of any method."""
+Batch = dict[asyncio.Future[bytes | Status], "ForwardedCall"]
+"""Renewals, each with the future for its encoded response or its error."""
+BatchKey = tuple[Caller | bytes, bool]
+"""What the renewals of a batch share: their caller or else their token, and their encoding."""
 
 
 class ObserverV3Api(V3Api):
@@ -73,15 +85,19 @@ class ObserverV3Api(V3Api):
         state: ObserverState,
         follower: SourceFollower,
         upstream: ObserverUpstream,
-        context: ProxyContext,
+        forwarder: CallForwarder,
         port: ClientPort,
         config: V3Config,
         on_fatal: Callable[[BaseException], None],
     ) -> None:
-        self._forwarder = CallForwarder(context, state.replica.settings.request_timeout_ms / 1000)
+        self._forwarder = forwarder
         self._copy = ObserverBackend(state, follower, upstream, port, config, self._renew_token)
         self._reads = ReadServices(self._copy)
         super().__init__(self._copy, port, self._reads, self._handler_of, on_fatal)
+
+    async def stop(self) -> None:
+        """See `V3Api.stop`."""
+        await asyncio.gather(super().stop(), self._forwarder.stop())
 
     def mark_replaced(self) -> None:
         """End all calls from now on, because the cluster no longer has the history of this copy."""
@@ -103,7 +119,9 @@ class ObserverV3Api(V3Api):
         return untyped(read_or_forward)
 
     async def _forward(self, route: Route, request: Request, call: Call) -> list[bytes]:
-        forwarded = ForwardedCall(route.paths.split()[0], request, call.token, call.is_binary)
+        forwarded = ForwardedCall(
+            route.paths.split()[0], request, call.token, call.is_binary, call.caller
+        )
         send = self._forwarder.send_blocking if route.may_block else self._forwarder.send
         pieces = await send(forwarded)
         if not (is_read(route.name, request) or route.name.endswith(_KEYLESS_WRITES)):
@@ -122,75 +140,106 @@ class ForwardedCall(NamedTuple):
     """A client's unary call, on its way to a member."""
 
     path: str  # in the JSON gateway
-    request: Request
+    request: Request  # or the IDs of the leases, in a batch of renewals
     token: bytes
     is_binary: bool  # the response is a gRPC message, not JSON
-
-
-class RenewalWindow:
-    """Limits the renewals in flight: one more after each full window, one fewer per timeout.
-
-    Otherwise a pause of the leader would make each waiting renewal open a connection. Those TLS
-    handshakes would exceed RENEWAL_FAILOVER_S, and so cause further ones.
-    """
-
-    def __init__(self) -> None:
-        self._size = MIN_RENEWAL_WINDOW
-        self._responses = 0  # while it was full, since it last grew
-        self._slots = asyncio.Semaphore(MIN_RENEWAL_WINDOW)
-
-    async def run(self, attempt: Callable[[], Awaitable[list[bytes]]]) -> list[bytes]:
-        """Wait for room, and return the result of the attempt."""
-        await self._slots.acquire()
-        change = 0
-        try:
-            response = await attempt()
-            self._responses += self._slots.locked()
-            if self._responses >= self._size:
-                self._responses, change = 0, 1
-        except TimeoutError:
-            change = -1
-            raise
-        finally:
-            size = min(max(self._size + change, MIN_RENEWAL_WINDOW), MAX_FORWARDED_CALLS)
-            for _ in range(1 + size - self._size):
-                self._slots.release()
-            self._size = size
-        return response
+    caller: Caller = ANONYMOUS
 
 
 class CallForwarder:
     """Sends calls to members. Its methods return the encoded response, or raise RpcError."""
 
-    def __init__(self, context: ProxyContext, timeout_s: float) -> None:
+    def __init__(
+        self,
+        context: ProxyContext,
+        renewal_pool: Pool,
+        timeout_s: float,
+        on_fatal: Callable[[BaseException], None],
+    ) -> None:
         """`timeout_s`: the members' request timeout."""
         self._context = context
+        self._renewal_pool = renewal_pool
         self._timeout_s = timeout_s + RESPONSE_SLACK_MS / 1000
+        self._on_fatal = on_fatal
         self._slots = asyncio.Semaphore(MAX_FORWARDED_CALLS)
-        self._renewals = RenewalWindow()
+        self._renewal_slots = asyncio.Semaphore(MAX_FORWARDED_CALLS)  # no write delays a renewal
+        self._renewals: dict[BatchKey, Batch] = {}  # each has a task that sends them
+        self._tasks: set[asyncio.Task[None]] = set()
         self._blocked_calls = 0
 
     async def send(self, call: ForwardedCall) -> list[bytes]:
         """Send a call that a member completes within its request timeout."""
         if call.path == _RENEWAL_PATH:
-            return await self._send_renewal(call)
+            return await self._renew(call)
         async with self._slots:
             return await self._try_members(call, self._timeout_s)
 
-    async def _send_renewal(self, call: ForwardedCall) -> list[bytes]:
-        with suppress(TimeoutError):
-            return await self._renewals.run(partial(self._try_briefly, call))
-        return await self._renewals.run(partial(self._try_members, call, self._timeout_s))
+    async def stop(self) -> None:
+        """Cancel the renewals in flight."""
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    async def _try_briefly(self, call: ForwardedCall) -> list[bytes]:
-        """Health probes would find a hanging member only after a short lease has expired."""
-        endpoints = self._context.director.available()
-        failover_s = RENEWAL_FAILOVER_S if len(endpoints) > 1 else None
+    def _spawn(self, job: Coroutine[object, None, None]) -> asyncio.Task[None]:
+        task = asyncio.create_task(job)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        report_failure(task, self._on_fatal)
+        return task
+
+    async def _renew(self, call: ForwardedCall) -> list[bytes]:
+        # All tokens that this observer has found to name one caller have the same permissions.
+        key = call.caller if call.token and call.caller.name else call.token, call.is_binary
+        if key not in self._renewals:
+            self._renewals[key] = {}
+            _ = self._spawn(self._send_renewals(key))
+        renewal: asyncio.Future[bytes | Status] = asyncio.Future()
+        self._renewals[key][renewal] = call
+        outcome = await renewal
+        if isinstance(outcome, Status):
+            raise RpcError(*outcome)
+        return [outcome]
+
+    async def _send_renewals(self, key: BatchKey) -> None:
+        """Send all waiting renewals, and then those that have arrived meanwhile."""
+        size = MAX_PIPELINED_RENEWALS  # a member would serve a longer request in several rounds
+        while items := [item for item in self._renewals.pop(key).items() if not item[0].done()]:
+            self._renewals[key] = dict(items)
+            batches = [dict(items[at : at + size]) for at in range(0, len(items), size)]
+            await asyncio.gather(*map(self._race_members, batches))
+
+    async def _race_members(self, batch: Batch) -> None:
+        """Add an attempt at the next member after each RENEWAL_FAILOVER_S, until one has ended.
+
+        Health probes would find a hanging member only after a short lease has expired. No attempt
+        is canceled: slow disks delay the next one as well, and its connection would be lost.
+        """
+        async with self._renewal_slots:
+            endpoints, attempts = self._context.director.available(), []
+            for at in count():
+                order = endpoints[at:] + endpoints[:at]
+                attempts.append(self._spawn(self._try_batch(batch, order)))
+                timeout_s = RENEWAL_FAILOVER_S if len(attempts) < len(endpoints) else None
+                done, _ = await asyncio.wait(
+                    attempts, timeout=timeout_s, return_when=FIRST_COMPLETED
+                )
+                if done:
+                    return
+                self._context.health.mark_unresponsive(endpoints[at])
+
+    async def _try_batch(self, batch: Batch, endpoints: list[str]) -> None:
+        """Complete at least the first renewal; a member stops at the first one that fails."""
+        calls = list(batch.values())
+        call = calls[0]._replace(request=tuple(each.request[0] for each in calls))
+        outcomes: Sequence[bytes | Status]
         try:
-            return await asyncio.wait_for(self._try_members(call, self._timeout_s), failover_s)
-        except TimeoutError:
-            self._context.health.mark_unresponsive(endpoints[0])
-            raise
+            body = b"".join(await self._try_members(call, self._timeout_s, endpoints))
+            outcomes = _split(body, call.is_binary) or [_NO_RESPONSE]
+        except RpcError as error:
+            is_own = error.code in (Code.PERMISSION_DENIED, Code.UNAUTHENTICATED)  # lease or token
+            outcomes = [Status(error.code, error.message)] * (1 if is_own else len(batch))
+        for renewal, outcome in zip(batch, outcomes, strict=False):
+            complete(renewal, outcome)
 
     async def send_blocking(self, call: ForwardedCall) -> list[bytes]:
         """Send Lock or Campaign, which may wait indefinitely."""
@@ -202,9 +251,11 @@ class CallForwarder:
         finally:
             self._blocked_calls -= 1
 
-    async def _try_members(self, call: ForwardedCall, timeout_s: float) -> list[bytes]:
+    async def _try_members(
+        self, call: ForwardedCall, timeout_s: float, endpoints: Sequence[str] = ()
+    ) -> list[bytes]:
         """Return the encoded response of the first member that executes the call."""
-        path, request, token, is_binary = call
+        path, request, token, is_binary, _ = call
         is_blocking = timeout_s == math.inf
         # Without a lease, a repeated Lock would wait behind the key of the first one.
         is_repeatable = (
@@ -213,19 +264,26 @@ class CallForwarder:
             else path in _REPEATABLE_PATHS
         )
         failure = RpcError(Code.UNAVAILABLE, "kvraft: no member is reachable; nothing was executed")
-        context, body = self._context, protobuf.encode(request)
-        headers = b"Content-Type: %b\r\nContent-Length: %d\r\n" % (BINARY_REQUEST, len(body))
+        context, pool = self._context, self._context.upstream
+        if path == _RENEWAL_PATH:
+            pool = self._renewal_pool
+            kind, body = b"application/json", b'{"ID":"%d"}' * len(request) % request
+        else:
+            kind, body = BINARY_REQUEST, protobuf.encode(request)
+        headers = b"Content-Type: %b\r\nContent-Length: %d\r\n" % (kind, len(body))
         if is_binary:
             headers += b"Accept: %b\r\n" % BINARY_RESPONSE
         if token:  # HTTP/2 can carry line breaks; quoting changes no valid token
             headers += b"Authorization: %b\r\n" % quote(token).encode()
-        for endpoint in context.director.available():
+        for endpoint in endpoints or context.director.available():
             start = f"POST /v3/{path} HTTP/1.1\r\nHost: {host_header(endpoint)}\r\n".encode()
             pieces: list[bytes] = []
             try:
                 message = b"%b%b\r\n%b" % (start, headers, body)
                 fails_over = is_repeatable and not is_blocking
-                response = await self._exchange(endpoint, message, timeout_s, pieces, fails_over)
+                response = await self._exchange(
+                    pool, endpoint, message, timeout_s, pieces, fails_over
+                )
             except (ConnectError, ConnectionLost) as error:
                 record_failure(context, b"POST", endpoint, error)
                 if isinstance(error, ConnectError):
@@ -247,7 +305,13 @@ class CallForwarder:
         raise RpcError(failure.code, failure.message)  # a new one, so that this frame is no cycle
 
     async def _exchange(
-        self, endpoint: str, message: bytes, timeout_s: float, pieces: list[bytes], retryable: bool
+        self,
+        pool: Pool,
+        endpoint: str,
+        message: bytes,
+        timeout_s: float,
+        pieces: list[bytes],
+        retryable: bool,
     ) -> Response:
         """Raises ConnectError or ConnectionLost, also once the member fails its health probes."""
         context, loop = self._context, asyncio.get_running_loop()
@@ -261,7 +325,7 @@ class CallForwarder:
                     has_headers=timeout_s == math.inf,  # so that it is probed as rarely as a watch
                 )
                 try:
-                    response = await context.upstream.exchange(
+                    response = await pool.exchange(
                         endpoint,
                         message,
                         timeout_s=timeout_s,
@@ -296,6 +360,18 @@ async def _serve_each(
             return
         else:
             await call.wait()
+
+
+def _split(body: bytes, is_binary: bool) -> list[bytes]:
+    """Return the responses in a stream of the gateway, without the error that may end it."""
+    if not is_binary:
+        return [line for line in body.splitlines(keepends=True) if line.startswith(b'{"result"')]
+    responses: list[bytes] = []
+    while body.startswith(b"\0"):  # a gRPC message: this flag, four bytes of length, and the data
+        end = 5 + int.from_bytes(body[1:5], "big")
+        responses.append(body[:end])
+        body = body[end:]
+    return responses
 
 
 def _error_of(response: Response) -> RpcError:

@@ -110,6 +110,7 @@ class ProxyServer(Server):
         self._endpoints_logged = False
         self._last_warning = ""
         self._upstream: Pool | None = None
+        self._pools: list[Pool] = []
         self._health: HealthChecker | None = None
         self._port: Port | None = None
         self._monitoring: MonitoringPort | None = None
@@ -132,13 +133,7 @@ class ProxyServer(Server):
     async def _start(self) -> None:
         settings = self._settings
         await self._open_directory()
-        self._upstream = Pool(
-            self.certificates.peer.client_context,
-            dial_timeout_ms=settings.proxy_dial_timeout_ms,
-            write_timeout_ms=settings.proxy_write_timeout_ms,
-            read_timeout_ms=settings.proxy_read_timeout_ms,
-            response_timeout_ms=settings.request_timeout_ms + RESPONSE_SLACK_MS,
-        )
+        self._upstream = self._create_pool()
         is_alive = partial(_is_alive, self._upstream)
         if settings.enable_v3:
             is_alive = partial(_is_usable_for_v3, self._upstream, self._director)
@@ -155,6 +150,20 @@ class ProxyServer(Server):
             pass  # members may appear later; meanwhile clients get a 503
         await self._serve(self._upstream, self._health)
         self.certificates.start()
+
+    def _create_pool(self, max_dials: int = 0) -> Pool:
+        """Return a new pool of connections to the members, which `stop` closes."""
+        settings = self._settings
+        pool = Pool(
+            self.certificates.peer.client_context,
+            dial_timeout_ms=settings.proxy_dial_timeout_ms,
+            write_timeout_ms=settings.proxy_write_timeout_ms,
+            read_timeout_ms=settings.proxy_read_timeout_ms,
+            response_timeout_ms=settings.request_timeout_ms + RESPONSE_SLACK_MS,
+            max_dials=max_dials,
+        )
+        self._pools.append(pool)
+        return pool
 
     async def _open_directory(self) -> None:
         """Prepare the data directory for a proxy, and load the saved peer URLs."""
@@ -175,8 +184,8 @@ class ProxyServer(Server):
             await self._health.stop()
         if self._port is not None:
             await self._port.drain(DRAIN_SECONDS)
-        if self._upstream is not None:
-            await self._upstream.close()
+        for pool in self._pools:
+            await pool.close()
         await self.certificates.stop()
 
     def ready(self) -> bool:

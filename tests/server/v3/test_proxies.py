@@ -9,7 +9,9 @@ import pytest
 from kvraft.core.mvcc import errors
 from kvraft.core.mvcc import messages as mvcc
 from kvraft.core.mvcc.errors import Code
+from kvraft.lib import protobuf
 from kvraft.server.observer.replica import ClusterReplaced, SourceFrames
+from kvraft.server.observer.v3 import ForwardedCall
 from kvraft.server.v3 import messages as m
 from tests.server.v3.services import READ, failure, http, protect, through
 from tests.support.loops import TIMEOUT_S, until
@@ -111,6 +113,27 @@ async def test_observer_repeats_a_renewal_that_a_hanging_member_holds(tmp_path, 
             client.member.server._director.mark_unresponsive = first.remove
             assert (await client.call("Lease/LeaseKeepAlive", mvcc.LeaseRef(1))).ttl == 60
             assert not first
+
+
+@pytest.mark.parametrize("is_binary", [False, True])
+async def test_denied_renewal_fails_no_other_in_its_batch(is_binary, tmp_path):
+    async with through("observe", tmp_path) as (client, direct):
+        for lease, key in ((1, b"app/k"), (2, b"other")):
+            await direct.grant(60, lease)
+            await direct.put(key, b"v", lease)
+        _, token = await protect(client)
+        forwarder = client.member.server._v3._forwarder
+        calls = [
+            ForwardedCall("lease/keepalive", mvcc.LeaseRef(lease), token.encode(), is_binary)
+            for lease in (2, 1, 2, 1)
+        ]
+        outcomes = await asyncio.gather(*map(forwarder.send, calls), return_exceptions=True)
+        assert [each.code for each in outcomes[::2]] == [Code.PERMISSION_DENIED] * 2
+        for (response,) in outcomes[1::2]:
+            if is_binary:
+                assert protobuf.decode(mvcc.LeaseResponse, response[5:], 100)[1:] == (1, 60)
+            else:
+                assert json.loads(response)["result"]["TTL"] == "60"
 
 
 @pytest.mark.parametrize("is_sent", [False, True])
