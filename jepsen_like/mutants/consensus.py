@@ -23,8 +23,8 @@ from kvraft.core.raft import core, election, replication
 from kvraft.core.raft.core import RaftCore
 from kvraft.core.raft.log import RaftLog
 from kvraft.core.raft.message import Append, Heartbeat, InstallSnapshot, PreVote, PreVoteReply, Vote
-from kvraft.core.raft.quorum import reached_by_majority
-from kvraft.core.raft.ready import ReadState
+from kvraft.core.raft.quorum import VoteResult, reached_by_majority, vote_result
+from kvraft.core.raft.ready import ReadState, Role
 from kvraft.core.storage.datadir import Storage
 
 
@@ -182,6 +182,20 @@ def _rejection_shows_no_term(original: Function, core: RaftCore, message: Any) -
 
 def _rejection_carries_no_commit() -> list[Patch]:
     return [(election, "_learn_commit", lambda core, message: None)]
+
+
+@replaces(election, "_learn_commit")
+def _commit_of_any_term(core: RaftCore, message: Any) -> None:
+    if core.commit < message.commit <= core.log.last and core.role is not Role.LEADER:
+        core.commit = message.commit
+
+
+@replaces(election, "_count_late_vote")
+def _late_vote_among_pre_votes(core: RaftCore, voter: int) -> None:
+    votes = core.votes | core.granted_votes | {voter: True}
+    core.granted_votes[voter] = True
+    if vote_result(core.membership.voters, votes) is VoteResult.WON:
+        election._become_leader(core)
 
 
 @replaces(election, "suspect_leader")
@@ -407,5 +421,16 @@ MUTANTS: Final = (
             "role is Role.LEADER",
         ),
         origin="long-log/low-term against short-log/high-term deadlock",
+    ),
+    define(
+        "commit index of another entry",
+        "A member adopts the commit index of an election message without comparing terms.",
+        _commit_of_any_term,
+        scenario("vote_commit_index_needs_the_same_term", "entries up to 3 differ"),
+    ),
+    define(
+        "late vote among pre-votes", "A late vote is counted together with pre-votes.",
+        _late_vote_among_pre_votes,
+        scenario("slow_election_late_vote_is_not_added_to_pre_votes", "leads the same term"),
     ),
 )  # fmt: skip
