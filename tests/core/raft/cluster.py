@@ -231,8 +231,11 @@ class Cluster:
 
     # --- the driver ----------------------------------------------------------------------
 
-    def work(self, host: Host) -> bool:
-        """One iteration of the Ready loop; False if there was nothing to do."""
+    def work(self, host: Host, max_applied: int | None = None) -> bool:
+        """One iteration of the Ready loop; False if there was nothing to do.
+
+        Committed entries beyond `max_applied` are left for a later iteration.
+        """
         core = host.core
         if not core.has_ready():
             return False
@@ -246,7 +249,10 @@ class Cluster:
             host.writing = ready.persist
             if not host.slow:
                 self.sync(host)
-        self.apply(host, ready.committed)
+        committed = ready.committed[:max_applied]
+        self.apply(host, committed)
+        if len(committed) < len(ready.committed):
+            core.redeliver()
         host.check()
         return True
 

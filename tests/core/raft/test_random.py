@@ -3,11 +3,16 @@
 Messages are reordered, repeated and lost, links cut, disks slow, members crash (with or without
 completing a pending write), membership changes, logs are compacted, leadership moves.
 Safety is checked at every step. At the end, all faults are healed and the cluster must work again.
+
+`Chaos` makes long runs from a new cluster, which is healthy for most of the time. `Explorer` makes
+short runs from states in which Raft is easy to get wrong, and orders single events.
 """
 
 from __future__ import annotations
 
+import os
 import random
+from collections import defaultdict
 from typing import TYPE_CHECKING, Final
 
 import msgpack
@@ -26,6 +31,8 @@ if TYPE_CHECKING:
 
 STEPS: Final = 1500
 MAX_MEMBERS: Final = 6
+QUICK_RUNS: Final = 8  # per start state; within the 0.2 s of a quick test
+EXPLORED_EVENTS: Final = 150  # enough for a few elections; later, the start state matters little
 
 
 class Chaos:
@@ -48,12 +55,7 @@ class Chaos:
                 host.settings = host.settings._replace(pre_vote=rng.random() < 0.5)
                 host.start()
         self.changes = rng.random() < 0.6
-        self.chosen: dict[int, Entry] = {}
-        self.leaders: dict[int, int] = {}
-        self.max_commit = 1
-        self.commit_at_request: dict[int, int] = {}
-        self.next_ctx = 0
-        self.removed: set[int] = set()
+        self.begin_history()
         faults = rng.choice((0, 1, 1, 4))
         self.actions: list[tuple[int, Callable[[], None]]] = [
             (120, self.work),
@@ -74,6 +76,14 @@ class Chaos:
             (1 * faults, self.partition),
             (1 * faults, self.unreachable),
         ]
+
+    def begin_history(self) -> None:
+        """Initialize the records with which `check` compares each later state."""
+        self.chosen: dict[int, Entry] = {}
+        self.leaders: dict[int, int] = {}
+        self.max_commit = 1
+        self.commit_at_request: dict[int, int] = {}
+        self.next_ctx = 0
 
     def run(self) -> None:
         weights = [weight for weight, _ in self.actions]
@@ -163,7 +173,10 @@ class Chaos:
         queue = self.cluster.queue
         if not queue:
             return
-        position = self.rng.randrange(len(queue)) if self.rng.random() < 0.3 else 0
+        self.deliver_at(self.rng.randrange(len(queue)) if self.rng.random() < 0.3 else 0)
+
+    def deliver_at(self, position: int) -> None:
+        queue = self.cluster.queue
         message = queue[position]
         del queue[position]
         if (message.sender, message.to) in self.cluster.cut:
@@ -276,6 +289,236 @@ class Chaos:
         host.check()
         if member not in self.cluster.hosts:
             self.cluster.add_host(member)
+
+
+# --- start states --------------------------------------------------------------------------
+#
+# Each is reached by running the cores, so a violation cannot come from an impossible state.
+
+
+def restart_and_elect(cluster: Cluster, member: int) -> None:
+    """Elect a member, which can replicate nothing. The restarts end leader stickiness."""
+    for host in cluster.up():
+        host.start()
+    cluster.dropped_kinds.add("Append")
+    for _ in range(2):  # the first attempt may only reveal the current term
+        cluster.core(member).campaign()
+        cluster.settle()
+    assert cluster.core(member).role is Role.LEADER
+    cluster.heal()
+
+
+def entries_in_flight(cluster: Cluster) -> None:
+    cluster.elect(1).propose([b"a", b"b"])
+
+
+def one_candidate(cluster: Cluster, member: int = 1) -> None:
+    """It is writing its own vote."""
+    cluster.hosts[member].slow = True
+    cluster.core(member).campaign()
+    cluster.settle()
+
+
+def two_candidates(cluster: Cluster) -> None:
+    """Both are writing their votes for the same term."""
+    one_candidate(cluster, 1)
+    one_candidate(cluster, 2)
+
+
+def dead_leader(cluster: Cluster) -> None:
+    """Its last entry has reached one follower, and all followers have evidence of its exit."""
+    cluster.elect(1)
+    cluster.isolate(1, 2)
+    cluster.propose(1, b"a")
+    cluster.crash(1)
+    for host in cluster.up():
+        host.core.report_down(1)
+
+
+def deposed_leader(cluster: Cluster) -> None:
+    """It still accepts writes, and its successor has committed others."""
+    cluster.elect(1)
+    cluster.isolate(1)
+    cluster.propose(1, b"a", b"b")
+    for host in cluster.up()[1:]:
+        host.start()
+    cluster.elect(2)
+    cluster.propose(2, b"c")
+
+
+def figure_3_7(cluster: Cluster) -> None:
+    """The leader has an entry of an old term, which the last member can replace (Thesis 3.6.2)."""
+    *_, last = members = list(cluster.hosts)
+    minority = members[: (len(members) - 1) // 2]
+    cluster.elect(1)
+    cluster.isolate(*minority)
+    cluster.propose(1, b"a")
+    restart_and_elect(cluster, last)
+    cluster.isolate(last)
+    restart_and_elect(cluster, 1)
+
+
+def uncommitted_change(cluster: Cluster) -> None:
+    """Only the deposed leader has it, and the next has committed nothing yet (Thesis 4.1)."""
+    cluster.elect(1)
+    cluster.isolate(1)
+    cluster.core(1).propose_conf_change(ConfChange(ConfChangeKind.REMOVE, 2, b""))
+    cluster.settle()
+    restart_and_elect(cluster, 2)
+
+
+def leader_removes_itself(cluster: Cluster) -> None:
+    leader = cluster.elect(1)
+    leader.propose_conf_change(ConfChange(ConfChangeKind.REMOVE, 1, b""))
+    leader.propose([b"a"])
+
+
+def follower_needs_a_snapshot(cluster: Cluster) -> None:
+    cluster.elect(1)
+    cluster.isolate(2)
+    cluster.propose(1, b"a", b"b")
+    cluster.snapshot(1)
+
+
+START_STATES: Final = (
+    entries_in_flight,
+    one_candidate,
+    two_candidates,
+    dead_leader,
+    deposed_leader,
+    figure_3_7,
+    uncommitted_change,
+    leader_removes_itself,
+    follower_needs_a_snapshot,
+)
+
+
+class Explorer(Chaos):
+    """One short run, in which every delivery, timeout, sync and apply is an event of its own.
+
+    Each run draws its own weights, and omits some kinds of events altogether. A rare order then
+    becomes likely in some runs (A. Groce et al., Swarm Testing).
+    """
+
+    def __init__(self, start: Callable[[Cluster], None], seed: str) -> None:
+        self.rng = rng = random.Random(seed)
+        settings = RaftSettings(
+            1,
+            election_ticks=3,
+            max_append_bytes=rng.choice((1, 1 << 20)),
+            pre_vote=rng.random() < 0.8,
+            check_quorum=rng.random() < 0.5,
+        )
+        voters = range(1, rng.choice((3, 4, 5, 5)) + 1)
+        self.cluster = Cluster(voters, settings=settings, seed=rng.getrandbits(32))
+        start(self.cluster)
+        self.cluster.heal()
+        for host in self.cluster.hosts.values():
+            host.slow = True
+        self.changes = True
+        self.begin_history()
+        self.votes: dict[tuple[int, int], set[int]] = defaultdict(set)  # by term and candidate
+        # Of each disk and link: the probability that it proceeds when it is chosen.
+        self.speeds: dict[int | tuple[int, int], float] = defaultdict(
+            lambda: rng.choice((1, 1, 0.2))
+        )
+        rare = (self.drop, self.repeat, self.crash, self.suspect, self.propose, self.read)
+        rare += (self.change, self.snapshot, self.transfer, self.partition, self.unreachable)
+        self.actions = [
+            (100, self.deliver),
+            (rng.choice((15, 40)), self.sync),
+            (rng.choice((3, 20)), self.apply),
+            (rng.choice((2, 5, 10)), self.time_out),
+            (rng.choice((2, 10)), self.tick),
+            (3, self.restart),
+            *[(rng.choice((0, 0, 1, 4)), action) for action in rare],
+        ]
+
+    def run(self) -> None:
+        self.check()
+        self.check_elections()
+        weights = [weight for weight, _ in self.actions]
+        for _, action in self.rng.choices(self.actions, weights, k=EXPLORED_EVENTS):
+            action()
+            self.check_elections()
+            for host in self.cluster.up():
+                if self.rng.random() < 0.9:  # otherwise the next event shares this Ready
+                    self.cluster.work(host, max_applied=0)
+            self.check()
+        self.converge()
+
+    def check_elections(self) -> None:
+        """A new leader has the durable votes of a majority, whether or not it has a rival."""
+        for member, host in self.cluster.hosts.items():
+            term, vote, _ = host.disk.hard_state
+            self.votes[term, vote].add(member)
+        for host in self.cluster.up():
+            core = host.core
+            if core.role is Role.LEADER and core.term not in self.leaders:
+                voters = core.membership.voters
+                votes = self.votes[core.term, core.member_id].intersection(voters)
+                assert 2 * len(votes) > len(voters), "a leader without a majority of votes"
+
+    def deliver(self) -> None:
+        """Deliver any message, whatever its age."""
+        if queue := self.cluster.queue:
+            queue.rotate(self.rng.randrange(len(queue)))
+            if self.rng.random() < self.speeds[queue[0].sender, queue[0].to]:
+                self.deliver_at(0)
+
+    def sync(self) -> None:
+        if writing := [host for host in self.cluster.up() if host.writing is not None]:
+            host = self.rng.choice(writing)
+            if self.rng.random() < self.speeds[host.core.member_id]:
+                self.cluster.sync(host)
+
+    def apply(self) -> None:
+        if behind := [host for host in self.cluster.up() if host.core.applied < host.core.commit]:
+            self.cluster.work(self.rng.choice(behind), max_applied=self.rng.choice((1, None)))
+
+    def time_out(self) -> None:
+        """Advance one member's clock until it has a message to send or changes its role."""
+        up = self.cluster.up()
+        # Followers are the most numerous, so the other roles get more weight.
+        weights = [1 if host.core.role is Role.FOLLOWER else 4 for host in up]
+        if up:
+            [host] = self.rng.choices(up, weights)
+            core, role = host.core, host.core.role
+            for _ in range(2 * host.settings.election_ticks):
+                core.tick()
+                self.cluster.work(host, max_applied=0)
+                host.check()
+                if core.role is not role or role is Role.LEADER:
+                    return
+
+    def suspect(self) -> None:
+        """Report the leader as down to some members, rightly or not."""
+        for host in self.cluster.up():
+            if self.rng.random() < 0.7:
+                host.core.report_down(host.core.leader)
+
+
+def explore(start: Callable[[Cluster], None], seed: int, runs: range) -> None:
+    for run in runs:
+        name = f"{start.__name__} {seed} {run}"
+        try:
+            Explorer(start, name).run()
+        except Exception as error:
+            error.add_note(f"Explorer({start.__name__}, {name!r}).run()")
+            raise
+
+
+@pytest.mark.parametrize("start", START_STATES)
+def test_any_order_of_events_is_safe(start: Callable[[Cluster], None], seed: int) -> None:
+    explore(start, seed, range(QUICK_RUNS))
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)  # 10 s of CPU by default, but FUZZ_EXAMPLES may be far larger
+@pytest.mark.parametrize("start", START_STATES)
+def test_many_more_orders_of_events_are_safe(start: Callable[[Cluster], None], seed: int) -> None:
+    runs = int(os.environ.get("FUZZ_EXAMPLES", "500"))
+    explore(start, seed, range(QUICK_RUNS, QUICK_RUNS + runs))
 
 
 def run_seeds(seeds: range) -> None:
