@@ -417,6 +417,8 @@ class Explorer(Chaos):
             host.slow = True
         self.changes = True
         self.begin_history()
+        self.has_changed_members = False
+        self.checked_commit = 1
         self.votes: dict[tuple[int, int], set[int]] = defaultdict(set)  # by term and candidate
         # Of each disk and link: the probability that it proceeds when it is chosen.
         self.speeds: dict[int | tuple[int, int], float] = defaultdict(
@@ -437,10 +439,12 @@ class Explorer(Chaos):
     def run(self) -> None:
         self.check()
         self.check_elections()
+        self.check_commits()
         weights = [weight for weight, _ in self.actions]
         for _, action in self.rng.choices(self.actions, weights, k=EXPLORED_EVENTS):
             action()
             self.check_elections()
+            self.check_commits()
             for host in self.cluster.up():
                 if self.rng.random() < 0.9:  # otherwise the next event shares this Ready
                     self.cluster.work(host, max_applied=0)
@@ -458,6 +462,27 @@ class Explorer(Chaos):
                 voters = core.membership.voters
                 votes = self.votes[core.term, core.member_id].intersection(voters)
                 assert 2 * len(votes) > len(voters), "a leader without a majority of votes"
+
+    def check_commits(self) -> None:
+        """If all members crashed now, none that lacks a newly committed entry could be elected.
+
+        Only until the first membership change, after which the members' majorities differ.
+        """
+        hosts = self.cluster.hosts.values()
+        self.has_changed_members |= any(host.core.log.configs for host in hosts)
+        core = max((host.core for host in hosts), key=lambda core: core.commit)
+        if self.has_changed_members or core.commit <= self.checked_commit:
+            return
+        index = self.checked_commit = core.commit
+        committed = (core.log.term_at(index), index)
+        logs = [
+            [(item.term, item.index) for item in (host.disk.snapshot, *host.disk.entries)]
+            for host in hosts
+        ]
+        for log in logs:
+            if committed not in log and log[0][1] < index:
+                votes = sum(log[-1] >= other[-1] for other in logs)
+                assert 2 * votes <= len(logs), "a committed entry can still be lost"
 
     def deliver(self) -> None:
         """Deliver any message, whatever its age."""
