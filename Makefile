@@ -35,6 +35,9 @@ ON_COMPILED := PYTHONSAFEPATH=1 PYTHONPATH=$(CURDIR)/$(COMPILED) $(BIN)/python
 # The formatter and linter of the web UI; biome.json configures it.
 BIOME_VERSION := 2.6.11
 BIOME := build/biome-$(BIOME_VERSION)/node_modules/.bin/biome
+# The generator of `make mutation`. Only its operators are used, and they need only parso and attrs.
+MUTATOR_PINS := cosmic-ray==8.9.0 parso==0.8.8
+MUTATOR      := build/mutator
 # The parts of the slower tiers, in order. Each part does a fixed amount of work with fixed seeds,
 # and repeats no other part. ALLOW names the parts that may skip tests.
 CI_PARTS      := test lint-js test-ci compiled soak mutants sim-fixed cover-core
@@ -103,7 +106,8 @@ ALIASES := $(patsubst ALIAS.%,%,$(filter ALIAS.%,$(.VARIABLES)))
 .PHONY: help venv run test docs fmt check touched lint types layering unit test-quick test-slow \
         examples story pythons library cover ci nightly search sim sim-v3 sim-layers jepsen etcd-3.5 \
         fuzz-storage fuzz-parsers fuzz-import bench archive dist wheel deb release upgrade clean \
-        archive-harness $(CI_PARTS) $(NIGHTLY_PARTS) $(RELEASE_PARTS) $(SEARCH_PARTS) $(ALIASES)
+        mutation archive-harness \
+        $(CI_PARTS) $(NIGHTLY_PARTS) $(RELEASE_PARTS) $(SEARCH_PARTS) $(ALIASES)
 
 help:
 	@echo "Every target installs what it needs into $(VENV). ARGS are passed on:"
@@ -431,6 +435,16 @@ fuzz-import: $(READY)
 # Injects known bugs, and checks that each is caught; 2 minutes.
 mutants: $(READY)
 	$(BIN)/python -m jepsen_like mutants $(ARGS)
+
+# Generates the mutants of MODULE, one or more source files; ARGS=--survivors tries only those again.
+mutation: $(READY) $(MUTATOR)/.ready
+	PYTHONPATH=$(MUTATOR) $(BIN)/python -m tests.support.mutation $(ARGS) --modules $(MODULE)
+
+$(MUTATOR)/.ready: Makefile | $(READY)
+	@rm -rf $(@D)
+	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps --target $(@D) \
+	    $(MUTATOR_PINS)
+	@touch $@
 
 # The members run the compiled build, unless ARGS has `--build plain` or names another command.
 IS_MATRIX = $(if $(filter-out -%,$(firstword $(ARGS))),,yes)
