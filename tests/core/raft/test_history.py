@@ -6,7 +6,7 @@ from kvraft.core.raft.entry import Entry, HardState, Membership, SnapshotMeta
 from kvraft.core.raft.message import Append, AppendReply, InstallSnapshot, PreVote
 from kvraft.errors import HistoryDiverged
 from tests.core.raft.cluster import Cluster
-from tests.core.raft.drive import THREE, flush, member, sent
+from tests.core.raft.drive import THREE, compact, flush, member, sent
 
 
 def rolled_back(*, compacted=False):
@@ -56,6 +56,7 @@ def append(term, previous, previous_term, commit, *terms, to=1):
     [
         append(4, 3, 2, 4, 4),
         append(4, 3, 2, 4, 4, 4, 4),
+        append(4, 3, 2, 9, 4),
         append(4, 4, 4, 4),
         append(4, 5, 4, 6, 4),
         InstallSnapshot(1, 2, 4, SnapshotMeta(4, 4, THREE)),
@@ -66,12 +67,21 @@ def test_other_committed_entry_is_proof(message):
         committed().step(message)
 
 
+def test_learner_compares_the_last_entry_of_its_snapshot():
+    core = member(terms=(3,), state=HardState(3, 0, 2), membership=Membership((2,), (1,)))
+    flush(core)
+    compact(core)
+    with pytest.raises(HistoryDiverged):
+        core.step(append(4, 2, 2, 2))
+
+
 @pytest.mark.parametrize("compacted", [False, True])
 @pytest.mark.parametrize(
     "message",
     [
         append(3, 1, 1, 1, 2, 2),  # delayed or repeated
         append(3, 2, 2, 5, 2, 3, 3),
+        append(3, 4, 3, 5),
         append(3, 0, 0, 5),  # only solicits a reply
         append(4, 3, 2, 0),  # a probe
         InstallSnapshot(1, 2, 3, SnapshotMeta(3, 2, THREE)),
