@@ -121,6 +121,8 @@ def generate(source: str) -> Iterator[Mutant]:
                 continue
             header = f"class {outer.name}:\n" if is_class else ""
             function = f"{outer.name}.{node.name}" if is_class else node.name
+            # New code must keep the closure that `super()` needs, even if it drops that call.
+            footer = "        __class__\n" if "super()" in ast.unparse(node) else ""
             for (first, left), (last, right), new, description in edits:
                 if node.body[0].lineno <= first <= node.end_lineno:
                     name = " ".join(f"{node.name}: {description}".split())
@@ -128,7 +130,7 @@ def generate(source: str) -> Iterator[Mutant]:
                     name += f" ({seen[name]})" if seen[name] > 1 else ""
                     before = "".join(lines[node.lineno - 1 : first - 1]) + lines[first - 1][:left]
                     after = lines[last - 1][right:] + "".join(lines[last : node.end_lineno])
-                    text = header + before + new + after
+                    text = header + before + new + after + footer
                     yield Mutant(name, range(first, last + 1), function, text)
 
 

@@ -104,6 +104,53 @@ def test_backlog_rejects_a_gap():
     assert not backlog.fill([entries[0], entries[2]], commit=3)
 
 
+def test_position_follows_acknowledgements_and_goes_back_for_lost_entries():
+    backlog = Backlog(RaftLog(0, 0, entries_of(1, 1, 1, 1)), 0)
+    backlog.advance(2)
+    backlog.advance(1)
+    backlog.source(4)
+    assert (backlog.position, backlog.snapshot_bytes) == (2, 0)
+    backlog.source(2)
+    assert backlog.position == 1
+
+
+def test_growing_lag_is_reported_once_and_only_after_the_receiver_has_advanced():
+    backlog = Backlog(RaftLog(0, 0, []), 5)
+    backlog.advance(5)
+    assert not any(backlog.note_lag(lag, 10) for lag in (0, 99))
+    backlog.advance(6)
+    reports = [backlog.note_lag(lag, 10) for lag in (50, 40, 50, 51, 99)]
+    assert reports == [False, False, False, True, False]
+
+
+def test_backlog_continues_one_read_at_a_time_and_holds_only_what_is_needed():
+    entries, opened = entries_of(1, 1, 1), []
+    backlog = Backlog(evicted_log(entries, 2), 0)
+
+    def log_reader(first):
+        opened.append(first)
+        return iter([entry] for entry in entries).__next__
+
+    for index in (1, 2):
+        assert (backlog.source(index), backlog.last_loaded()) == (None, 0)
+        read = backlog.start_read(log_reader)
+        assert (backlog.source(index), backlog.needs_read()) == (None, False)
+        assert backlog.fill(read(), commit=3)
+        assert backlog.last_loaded() == index
+    backlog.source(3)
+    assert (backlog.last_loaded(), opened) == (0, [1])
+
+
+def test_read_of_entries_that_were_compacted_meanwhile_is_dropped():
+    entries = entries_of(1, 1, 1)
+    log = evicted_log(entries, 3)
+    backlog = Backlog(log, 0)
+    backlog.source(1)
+    log.compact(1)
+    assert backlog.fill(entries, commit=3)
+    assert (backlog.is_waiting(), backlog.last_loaded()) == (False, 0)
+
+
 @pytest.mark.parametrize("fault", ["flipped bit", "missing file"])
 def test_reader_reports_a_corrupt_last_segment(fault):
     disk = FakeDisk()

@@ -40,6 +40,7 @@ def test_changes_keep_the_membership_valid(changes: list[ConfChange]) -> None:
         (ConfChangeKind.REMOVE, 1, (2,), (3,)),
         (ConfChangeKind.REMOVE, 3, (1, 2), ()),
         (ConfChangeKind.UPDATE, 1, (1, 2), (3,)),
+        (ConfChangeKind.UPDATE, 3, (1, 2), (3,)),
     ],
 )
 def test_each_kind_of_change_gives_the_expected_membership(
@@ -64,5 +65,14 @@ def test_each_kind_of_change_gives_the_expected_membership(
     ],
 )
 def test_impossible_changes_are_rejected(kind: ConfChangeKind, member: int) -> None:
+    before, change = Membership((1,), (3,)), ConfChange(kind, member, b"")
     with pytest.raises(Refused):
-        confchange.check(Membership((1,), (3,)), ConfChange(kind, member, b""))
+        confchange.check(before, change)
+    assert confchange.apply(before, change) == before
+
+
+def test_learners_need_a_voter_whose_address_may_change() -> None:
+    confchange.check(Membership((1,), (3,)), ConfChange(ConfChangeKind.UPDATE, 1, b""))
+    confchange.check(Membership((), ()), ConfChange(ConfChangeKind.ADD_VOTER, 1, b""))
+    with pytest.raises(Refused, match="no voter"):
+        confchange.check(Membership((), ()), ConfChange(ConfChangeKind.ADD_LEARNER, 1, b""))

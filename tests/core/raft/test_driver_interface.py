@@ -16,7 +16,7 @@ from kvraft.core.raft.entry import (
     Membership,
     SnapshotMeta,
 )
-from kvraft.core.raft.errors import NotCaughtUp, Refused, UncommittedFull
+from kvraft.core.raft.errors import NotCaughtUp, NotLeader, Refused, UncommittedFull
 from kvraft.core.raft.message import (
     Append,
     AppendReply,
@@ -361,6 +361,16 @@ def test_removed_follower_keeps_its_leader():
     core.step(append(1))
     core.apply_conf_change(remove(1))
     assert core.leader == 2
+
+
+def test_follower_names_its_leader_when_it_rejects_a_proposal():
+    core = member()
+    with pytest.raises(NotLeader, match="no leader"):
+        core.propose([b"a"])
+    core.step(append(1))
+    with pytest.raises(NotLeader, match="the leader is 2") as rejection:
+        core.propose([b"a"])
+    assert rejection.value.leader == 2
 
 
 def test_transfer_outlasts_a_membership_change():

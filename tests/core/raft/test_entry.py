@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgpack
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from kvraft.core.raft.entry import (
@@ -17,6 +17,7 @@ from kvraft.core.raft.entry import (
 
 
 @given(st.sampled_from(list(ConfChangeKind)), st.integers(1, 2**64 - 1), st.binary(max_size=50))
+@example(ConfChangeKind.REMOVE, 2**64 - 1, b"")
 def test_conf_change_round_trips(kind: ConfChangeKind, member: int, context: bytes) -> None:
     change = ConfChange(kind, member, context)
     assert decode_conf_change(encode_conf_change(change)) == change
@@ -30,6 +31,11 @@ def test_conf_change_round_trips(kind: ConfChangeKind, member: int, context: byt
 def test_invalid_fields_raise_corrupt_entry(fields: object) -> None:
     with pytest.raises(CorruptEntry):
         decode_conf_change(msgpack.packb(fields))
+
+
+def test_member_id_must_be_an_integer() -> None:
+    with pytest.raises(CorruptEntry):
+        decode_conf_change(msgpack.packb((0, 1.0, b"")))
 
 
 @given(st.binary(max_size=40))

@@ -116,17 +116,21 @@ def test_compaction_keeps_later_entries(terms: list[int], index: int) -> None:
     assert log.entries == rest
     assert log.term_at(index) == term
     log.compact(index)
-    assert log.entries == rest
+    log.compact(0)
+    assert (log.entries, log.compacted, log.offset(0)) == (rest, index, log.offset(index))
 
 
 def test_conf_changes_are_tracked_until_applied_or_truncated() -> None:
     log = RaftLog(0, 0, [Entry(1, i, int(i in (2, 4)), b"") for i in range(1, 6)])
     assert list(log.configs) == [2, 4]
+    log.truncate(4)
     log.applied(2)
     assert list(log.configs) == [4]
     log.truncate(3)
     assert list(log.configs) == []
+    log.append([Entry(1, 4, EntryKind.CONFIG, b"")])
     log.reset(9, 3)
+    assert is_consistent(log)
     assert (log.first, log.last, log.durable, log.last_term()) == (10, 9, 9, 3)
 
 
@@ -137,3 +141,28 @@ def test_offsets_of_evicted_entries_stay_accurate() -> None:
     log.evict(100)
     for index, offset in enumerate(exact):
         assert 0 <= log.offset(index) - offset <= limits.EVICTED_RUN_BYTES
+
+
+def test_byte_limits_are_inclusive() -> None:
+    log, size = log_of([1, 2, 3, 4], base=10, base_term=1), 2 + 3 + 2 * ENTRY_OVERHEAD_BYTES
+    assert (log.fit(12, 13, size), log.fit(12, 13, size - 1)) == (13, 12)
+    assert (log.index_before_tail(13, size), log.index_before_tail(13, size - 1)) == (11, 12)
+
+
+def test_merge_does_not_change_which_of_the_kept_entries_are_durable() -> None:
+    log = log_of([1, 2, 3])
+    log.append_payloads(3, [b"a", b"b"])
+    log.merge(1, [*log.slice(2, 4), Entry(4, 5, 0, b"")], 0)
+    assert (log.durable, log.persisting_index, log.last_term()) == (3, 3, 4)
+
+
+def test_eviction_starts_anew_after_a_compaction_or_reset() -> None:
+    log = log_of([1, 2, 3, 4])
+    log.evict(1)
+    log.compact(2)
+    log.evict(3)
+    assert log.term_at(2) == 2
+    log.reset(9, 5)
+    log.append_durable([Entry(6, 10, 0, b"")])
+    log.evict(10)
+    assert log.term_at(9) == 5

@@ -37,11 +37,11 @@ EXAMPLES: list[Message] = [
     Vote(1, 2, 3, BIG, BIG, False, 4, 5),
     VoteReply(1, BIG, 3, False, 0, 0),
     Append(1, 2, 3, 4, 2, 9, [Entry(2, 5, 0, b"a"), Entry(3, 6, 1, b"")], 7),
-    Append(1, 2, 3, 4, 2, 9, [], 0),
+    Append(1, 2, 3, 4, 3, 9, [], 0),
     AppendReply(1, 2, 3, 4, True, 5, 6),
     Heartbeat(1, 2, 3, 4, 5, 9),
     HeartbeatReply(1, 2, 3, 4),
-    InstallSnapshot(1, 2, 3, SnapshotMeta(9, 3, Membership((1, 2), (7,)))),
+    InstallSnapshot(1, 2, 3, SnapshotMeta(BIG, 3, Membership((1, 2), (BIG,)))),
     SnapshotReport(1, 2, 3, False),
     ReadRequest(1, 2, 3, BIG),
     ReadReply(1, 2, 3, 4, 5),
@@ -64,6 +64,8 @@ def test_message_round_trips(message: Message) -> None:
     got = from_wire(*wire(message))
     assert got == message
     assert type(got) is type(message)
+    tuples = msgpack.unpackb(msgpack.packb(message), use_list=False)
+    assert from_wire(wire(message)[0], tuples) == message
 
 
 @pytest.mark.parametrize("message", EXAMPLES, ids=lambda message: type(message).__name__)
@@ -77,6 +79,20 @@ def test_invalid_missing_or_extra_field_raises_malformed_message(message: Messag
     for count in (fields[:-1], [*fields, 0]):
         with pytest.raises(MalformedMessage):
             from_wire(number, count)
+
+
+@pytest.mark.parametrize(
+    ("kind", "fields"),
+    [
+        (TimeoutNow, b"abc"),
+        (TimeoutNow, [0, 2, 3]),
+        (TimeoutNow, [1, 0, 3]),
+        (Append, [1, 2, 3, 4, 4, 9, [], 0]),  # after an entry of a later term
+    ],
+)
+def test_impossible_message_is_rejected(kind: type, fields: Any) -> None:
+    with pytest.raises(MalformedMessage):
+        from_wire(MESSAGE_KINDS.index(kind), fields)
 
 
 @pytest.mark.parametrize("number", [-1, len(MESSAGE_KINDS), "0", None, True])
@@ -96,7 +112,8 @@ def test_unknown_kind_is_rejected(number: Any) -> None:
         [[2, 5, 2, b""]],
         [[2, 5, 0, "a"]],
         [[2, 5, 0]],
-        [[True, 5, 0, b""]],
+        [[2.0, 5, 0, b""]],
+        [[2, 5, 0.0, b""]],
         [5],
     ],
     ids=repr,
@@ -120,6 +137,10 @@ def test_append_with_invalid_entries_is_rejected(entries: list[Any]) -> None:
         [1, 1, [[1]]],
         [1, 1, [1, 2]],
         [1, 1],
+        [1, 1, 1],
+        [1.0, 1, [[1], []]],
+        [1, 1.0, [[1], []]],
+        [1, 1, [[1.0], []]],
     ],
     ids=repr,
 )

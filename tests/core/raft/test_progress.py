@@ -43,9 +43,9 @@ def test_the_window_is_full_by_count_and_by_bytes() -> None:
     assert not one.may_send()
     one.acknowledged(5)
     assert one.may_send()
-    one.sent(7, 500)
+    one.sent(7, 100)
     one.acknowledged(6)
-    assert not one.may_send()  # one, but too large
+    assert not one.may_send()  # one, but as large as the window
     one.acknowledged(7)
     assert (one.inflight_bytes, one.next, one.match) == (0, 8, 7)
 
@@ -83,3 +83,17 @@ def test_a_probe_gets_a_reply_even_if_the_commit_update_was_lost(leader: RaftCor
     follower = member(2, terms=(leader.term,))
     follower.step(probe)
     assert [type(each) for each in sent(follower)] == [AppendReply]
+
+
+def test_acknowledgements_only_advance_the_indexes() -> None:
+    one = progress()
+    one.acknowledged(5)
+    one.acknowledged(3)
+    assert (one.match, one.next) == (5, 6)
+
+
+def test_pipelining_starts_after_the_acknowledged_index_and_not_after_the_probe() -> None:
+    one = progress()
+    one.probe(9)
+    one.replicate()
+    assert one.next == 5

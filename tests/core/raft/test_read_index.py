@@ -49,6 +49,8 @@ def test_forwarded_requests_are_limited() -> None:
     for ctx in range(MAX_WAITING_READS + 5):
         reads.add(2, ctx)
     assert len(reads.waiting) == MAX_WAITING_READS
+    reads.add(0, 7)
+    assert reads.local_requests() == [7]
 
 
 def test_forwarded_reads_share_a_request() -> None:
@@ -62,4 +64,4 @@ def test_forwarded_reads_share_a_request() -> None:
     assert reads.take_reads(first) == [1, 2]
     assert reads.take_reads(first) == []
     assert reads.take_all() == [3, 4]
-    assert reads.take_reads(second) == []
+    assert reads.take_reads(second) == reads.take_all() == []

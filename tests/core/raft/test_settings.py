@@ -7,8 +7,9 @@ import pytest
 from kvraft.core.raft.settings import RaftSettings
 
 
-def test_default_settings_are_valid() -> None:
+def test_default_and_extreme_settings_are_valid() -> None:
     RaftSettings(1).validate()
+    RaftSettings(2**64 - 1, max_append_bytes=1).validate()
 
 
 @pytest.mark.parametrize(
