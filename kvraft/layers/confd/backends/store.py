@@ -228,7 +228,7 @@ class Store:
             raise BackendError(
                 f"cannot open {len(keys)} watches: the limit of open files is {limit}; raise it to "
                 f"{len(keys) + SPARE_DESCRIPTORS} (ulimit -n, LimitNOFILE=), or let this user read "
-                "the directories of the keys"
+                "the directories of the keys (/app*, not /app/*)"
             )
         self._shared_feeds = dict.fromkeys(keys)
 
