@@ -32,8 +32,6 @@ from kvraft.layers.fleet.registry_cache import DEBOUNCE_S, RegistryCache
 from kvraft.lib.atomic_file import AtomicFile, FileError
 from kvraft.lib.program.logs import logger
 
-REGISTRY_ID_FILE = ".registry"
-
 RECONCILE_INTERVAL_S: Final = 5.0  # before a failed task is retried, as in fleet
 LOAD_BATCH_S: Final = 1.0  # for all loaded units to appear in the registry before one starts
 TASK_WAIT_S: Final = 2.0  # how long one slow unit may delay the others of a pass
@@ -164,7 +162,7 @@ class Agent:
         """Set after each step; the reporter clears it."""
         self._machine = machine
         self._is_acknowledged = is_acknowledged  # see `handover.infer`
-        self._starting: set[str] = set()
+        self._starting: dict[str, float] = {}  # see `Handover.starting`
         self._trusted_registry = trusted_registry or TrustedRegistry()
         self._orphans: Set[str] = frozenset()  # kept although the registry has lost them
         self._earlier_jobs: Set[tuple[str, int]] = frozenset()  # name and `Unit.once`
@@ -281,19 +279,20 @@ class Agent:
         handover = self._handover.saved or infer(
             fleet, self._machine, found, states, self._is_acknowledged
         )
+        # A launched unit that has not run since boot must start again.
+        started_s = {**handover.starting, **dict.fromkeys(handover.launched, 0.0)}
         self.launched = {
             name
-            for name in sorted(found.keys() & (handover.launched | handover.starting))
-            if not states[name].at_rest or (name in handover.launched and await self._has_run(name))
+            for name in sorted(found.keys() & started_s.keys())
+            if not states[name].at_rest or await self._has_run_since(name, started_s[name])
         }
         self._bound_units.stopped_by = dict(handover.stopped_by)
         if found:
             _log.info("found units from a previous run: %s", ", ".join(sorted(found)))
         return {name: "" for name in reported - found.keys() if not states[name].at_rest}
 
-    async def _has_run(self, name: str) -> bool:
-        """True if the unit has run since boot; otherwise the record of its start is stale."""
-        return await self._backend.unchanged_for_s(name) < self._clock()
+    async def _has_run_since(self, name: str, moment_s: float) -> bool:
+        return await self._backend.unchanged_for_s(name) < self._clock() - moment_s
 
     def _save_handover(self) -> None:
         stopped_by = self._bound_units.stopped_by
@@ -301,7 +300,7 @@ class Agent:
         self._handover.save(
             Handover(
                 launched,
-                frozenset(self._starting),
+                dict(self._starting),
                 {name: stopped_by[name] for name in launched & stopped_by.keys()},
             )
         )
@@ -432,14 +431,14 @@ class Agent:
         _log.info("%s %s: %s", _LOG_VERBS[task.action], name, task.reason)
 
     async def _start(self, name: str) -> None:
-        self._starting.add(name)
+        self._starting[name] = self._clock()
         self._save_handover()
         try:
             await self._backend.start(name)
         except Exception:  # not after a cancellation, when the unit may still start
-            self._starting.discard(name)
+            del self._starting[name]
             raise
-        self._starting.discard(name)
+        del self._starting[name]
         self.launched.add(name)
         self._bound_units.forget(name)
 

@@ -23,6 +23,8 @@ from kvraft.layers.fleet.reconciler import previously_started
 from kvraft.lib.program.logs import DedupLogger, logger
 
 HANDOVER_FILE: Final = ".handover"
+REGISTRY_ID_FILE: Final = ".registry-id"
+_OLD_REGISTRY_ID_FILE: Final = ".registry"  # before 0.8.0
 
 _log = logger("fleet")
 
@@ -31,8 +33,8 @@ class Handover(NamedTuple):
     """An agent's decisions about the units of its machine."""
 
     launched: Set[str] = frozenset()
-    starting: Set[str] = frozenset()
-    """Units whose start may or may not have reached the backend."""
+    starting: Mapping[str, float] = {}
+    """Units whose start may not have reached the backend, with its time since boot."""
     stopped_by: Mapping[str, Set[str]] = {}
     """See `BoundUnits.stopped_by`."""
 
@@ -70,12 +72,25 @@ class HandoverFile:
             os.unlink(self._path)
 
 
+def migrate(directory: str) -> None:
+    """Take over a units directory if an earlier release has used it last.
+
+    Such a release recreates its own file after a rollback, and leaves the handover outdated.
+    """
+    old = f"{directory}/{_OLD_REGISTRY_ID_FILE}"
+    if os.path.exists(old):
+        with suppress(OSError):
+            os.unlink(f"{directory}/{HANDOVER_FILE}")
+        with suppress(OSError):
+            os.rename(old, f"{directory}/{REGISTRY_ID_FILE}")
+
+
 def _read(path: str) -> Handover | None:
     try:
         with open(path, encoding="utf-8") as file:
             fields = json.load(file)
         stopped_by = {name: set(others) for name, others in fields["stopped_by"].items()}
-        return Handover(set(fields["launched"]), set(fields["starting"]), stopped_by)
+        return Handover(set(fields["launched"]), dict(fields["starting"]), stopped_by)
     except (OSError, ValueError, LookupError, TypeError, AttributeError):
         return None  # missing, or incomplete after a power failure
 
@@ -115,4 +130,4 @@ def infer(
             others = (name for name in unit.bound_to() if states[name] != NOT_FOUND)
             stopped = {name for name in others if last_known(name).active != "active"}
             stopped_by[unit.name] = set() if unit.is_job else stopped
-    return Handover(launched, frozenset(), stopped_by)
+    return Handover(launched, {}, stopped_by)

@@ -21,11 +21,11 @@ from typing import Final, NamedTuple
 from kvraft.client.client import Client
 from kvraft.errors import CallerError, KvraftError
 from kvraft.layers.fleet import settings
-from kvraft.layers.fleet.agent import REGISTRY_ID_FILE, TrustedRegistry
+from kvraft.layers.fleet.agent import TrustedRegistry
 from kvraft.layers.fleet.api.sockets import CannotListen, serve
 from kvraft.layers.fleet.backend import UnitBackend
 from kvraft.layers.fleet.daemon import Daemon
-from kvraft.layers.fleet.handover import HANDOVER_FILE, HandoverFile
+from kvraft.layers.fleet.handover import HANDOVER_FILE, REGISTRY_ID_FILE, HandoverFile, migrate
 from kvraft.layers.fleet.machine import local_machine_id
 from kvraft.layers.fleet.records import KeyLayout
 from kvraft.layers.fleet.settings import BackendKind, FleetSettings
@@ -244,6 +244,7 @@ def _require_same_backend(old: FleetSettings, new: FleetSettings) -> None:
 
 def _new_daemon(components: Components) -> Daemon:
     directory = components.config.units_directory
+    migrate(directory)
     replaces = KeyLayout(components.config.etcd_key_prefix).replaces
     return Daemon(
         *components,

@@ -278,6 +278,20 @@ async def test_daemon_killed_during_a_start_loses_no_command(cluster, m1, has_st
     assert calls == ["stop a.service" if has_started else "start a.service"]
 
 
+async def test_daemon_killed_during_a_start_repeats_no_finished_job(cluster, m1):
+    start = m1.backend.start
+
+    async def hang(name):
+        await start(name)
+        await asyncio.Event().wait()
+
+    m1.backend.start = hang
+    await cluster.assign(m1, "job.service", service("RuntimeMaxSec=1"))
+    await until(lambda: m1.backend.running)
+    m1.backend.start = start
+    assert await restart(m1, 1, is_upgrade=False) == []
+
+
 async def test_changes_made_while_daemon_was_down_are_applied(cluster, m1, m2):
     for name in ("destroyed.service", "moved.service", "stopped.service", "kept.service"):
         await cluster.assign(m1, name)

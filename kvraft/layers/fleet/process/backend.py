@@ -182,7 +182,7 @@ class ProcessBackend:
         return UnitDirectory(self._directory, name)
 
     def _unit_names(self) -> list[str]:
-        """List the unit directories; `.registry` and other dot files belong to the daemon."""
+        """List the unit directories; dot files belong to the daemon."""
         try:
             return sorted(name for name in os.listdir(self._directory) if name[0] != ".")
         except FileNotFoundError:
