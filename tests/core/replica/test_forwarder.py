@@ -75,7 +75,7 @@ def test_out_of_order_batch_closes_the_session_and_returns_all_proposals() -> No
     again = outbox.send(proposals, False)
     assert again.session > first.session
     assert take(inbox, again).verdict == ForwardVerdict.ACCEPTED
-    assert not inbox.expects(first)
+    assert not inbox.expects(second), "its number is the next one, but its session is over"
     assert inbox.reject(first).verdict == ForwardVerdict.UNKNOWN_SESSION
 
 
@@ -86,6 +86,8 @@ def test_rejection_returns_only_proposals_after_the_accepted_batch() -> None:
     take(inbox, frames[0])
     assert inbox.expects(frames[1])
     assert outbox.handle_reply(inbox.reject(frames[1])) == proposals[1:]
+    reply = take(inbox, frames[0])
+    assert (reply.verdict, reply.number) == (ForwardVerdict.REJECTED, 1), "it stays closed"
 
 
 def test_unknown_session_reply_does_not_return_proposals() -> None:
@@ -129,6 +131,16 @@ def test_unacknowledged_batches_are_repeated_after_a_few_ticks() -> None:
         assert outbox.tick() == []
     assert outbox.tick() == [frame]
     assert outbox.tick() == []
+
+
+def test_resend_delay_counts_from_the_first_batch_or_the_last_reply() -> None:
+    outbox, almost = new_outbox(), range(ForwardOutbox.RESEND_TICKS - 1)
+    assert not any(outbox.tick() for _ in almost)
+    first, second = (outbox.send([pending(b"a")], False) for _ in range(2))
+    assert not any(outbox.tick() for _ in almost)
+    outbox.handle_reply(take(ForwardInbox(LEADER), first))
+    assert not any(outbox.tick() for _ in almost)
+    assert outbox.tick() == [second]
 
 
 def test_another_leader_or_term_opens_a_new_session() -> None:
