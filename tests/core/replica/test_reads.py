@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import cast
 
 import pytest
 
 from kvraft.core.raft.core import RaftCore
-from kvraft.core.raft.entry import HardState
+from kvraft.core.raft.entry import HardState, Membership
 from kvraft.core.replica import limits
 from kvraft.core.replica.outcomes import Unavailable
-from kvraft.core.replica.reads import ReadQueue
+from kvraft.core.replica.reads import Readiness, ReadQueue
 from kvraft.core.storage import Identity, Recovered
 from kvraft.core.store.store import Store
+from kvraft.lib.clock import ManualClock
+from tests.core.raft.drive import append, member, tick
 from tests.core.replica.replicas import ELECTION_TICKS, Cluster, led_by_one
 
 LATE = Unavailable("late", definite=True)
@@ -82,6 +85,7 @@ def test_reads_that_arrive_during_a_round_share_the_next_round(readers: Readers)
 
 
 def test_replies_to_other_rounds_are_ignored(readers: Readers) -> None:
+    readers.queue.failed(1)
     readers.add("a")
     round_ = readers.start()
     readers.queue.confirmed(round_ + 1, 1)
@@ -92,6 +96,11 @@ def test_replies_to_other_rounds_are_ignored(readers: Readers) -> None:
     readers.queue.confirmed(round_, 1)
     readers.queue.release(1)
     assert readers.outcomes["a"] == [], "the first reply wins"
+    readers.queue.failed(round_)
+    readers.queue.release(5)
+    assert readers.outcomes["a"] == [None]
+    readers.add("b")
+    assert readers.queue.wants_round()
 
 
 def test_a_failed_round_is_repeated_after_the_next_tick(readers: Readers) -> None:
@@ -105,6 +114,25 @@ def test_a_failed_round_is_repeated_after_the_next_tick(readers: Readers) -> Non
     assert readers.outcomes == {"a": [None], "b": [None]}
 
 
+def test_only_a_change_of_leader_repeats_a_failed_round_at_once(readers: Readers) -> None:
+    readers.add("a")
+    readers.queue.failed(readers.start())
+    for is_change in (False, True):
+        readers.queue.leader_elected()
+        assert readers.queue.wants_round() is is_change
+
+
+def test_next_round_waits_for_the_readers_that_were_just_released(readers: Readers) -> None:
+    readers.add("a")
+    readers.queue.confirmed(readers.start(), 1)
+    readers.add("b")
+    readers.queue.release(1)
+    readers.queue.batching.begin_iteration()
+    assert not readers.queue.wants_round()
+    readers.add("a")
+    assert readers.queue.wants_round()
+
+
 def test_waiting_in_flight_and_confirmed_reads_all_time_out(readers: Readers) -> None:
     readers.add("confirmed", 10)
     readers.queue.confirmed(readers.start(), 1000)
@@ -114,6 +142,7 @@ def test_waiting_in_flight_and_confirmed_reads_all_time_out(readers: Readers) ->
     readers.queue.tick(9, LATE)
     assert all(not outcomes for outcomes in readers.outcomes.values())
     readers.queue.tick(10, LATE)
+    assert readers.outcomes["confirmed"] == [LATE]
     readers.queue.tick(20, LATE)
     assert readers.outcomes == {"confirmed": [LATE], "in round": [LATE], "waiting": []}
     readers.queue.confirmed(late_round, 1)
@@ -134,8 +163,9 @@ def test_only_overdue_readers_of_a_round_time_out(readers: Readers) -> None:
 
 def test_new_round_starts_after_all_readers_of_a_round_time_out(readers: Readers) -> None:
     readers.add("old", 10)
-    readers.start()
+    late_round = readers.start()
     readers.queue.tick(10, LATE)
+    readers.queue.confirmed(late_round, 9)
     readers.add("new", 20)
     readers.queue.confirmed(readers.start(), 1)
     readers.queue.release(1)
@@ -148,6 +178,8 @@ def test_pending_reads_are_limited(readers: Readers, monkeypatch: pytest.MonkeyP
     readers.add("b")
     assert readers.outcomes["a"] == []
     [rejection] = readers.outcomes["b"]
+    readers.queue.fail_all(LATE)
+    assert readers.outcomes == {"a": [LATE], "b": [rejection]}
     assert rejection is not None
     assert rejection.definite
 
@@ -162,6 +194,65 @@ def test_a_stop_fails_all_readers_once(readers: Readers) -> None:
     readers.queue.fail_all(LATE)
     readers.queue.release(1000)
     assert all(outcomes == [LATE] for outcomes in readers.outcomes.values())
+
+
+def starting(applied=3, members=(1,), **options):
+    """A replica that has recovered entries up to 3, of which 2 is committed, and its readiness."""
+    core, clock = member(terms=(1, 1), state=HardState(1, 0, 2), **options), ManualClock()
+    replica = SimpleNamespace(core=core, clock=clock, applied_index=applied, barriers=[])
+    replica.members, replica.read_barrier = dict.fromkeys(members), replica.barriers.append
+    return replica, Readiness(replica, core, clock.monotonic_ns() + 10)
+
+
+@pytest.mark.parametrize(
+    ("applied", "members", "waited_ns", "is_ready"),
+    [(3, [1], 0, True), (2, [1], 10, True)]
+    + [(3, [2], 10, False), (2, [1], 9, False), (1, [1], 10, False)],
+)
+def test_member_applies_its_log_before_it_serves(applied, members, waited_ns, is_ready) -> None:
+    replica, readiness = starting(applied, members)
+    replica.clock.advance(waited_ns)
+    readiness.catch_up()
+    replica.barriers.pop()(None)
+    assert readiness.auth_is_current() is is_ready
+    replica.members.clear()
+    assert readiness.accepting() is is_ready
+
+
+def test_member_repeats_one_quorum_read_until_it_has_caught_up() -> None:
+    replica, readiness = starting()
+    for outcome in (LATE, None):
+        assert not readiness.auth_is_current()
+        readiness.catch_up()
+        readiness.catch_up()
+        replica.barriers.pop()(outcome)
+    readiness.catch_up()
+    assert (readiness.auth_is_current(), replica.barriers) == (True, [])
+    readiness.is_loading = True
+    assert not readiness.auth_is_current()
+
+
+@pytest.mark.parametrize(("applied", "voters"), [(2, (1, 2, 3)), (3, (1,))])
+def test_member_serves_after_two_election_timeouts_without_a_leader(applied, voters) -> None:
+    replica, readiness = starting(applied, membership=Membership(voters, ()))
+    replica.clock.advance(10)
+    tick(replica.core, 2 * ELECTION_TICKS - 1)
+    assert not readiness.auth_is_current()
+    tick(replica.core)
+    assert readiness.auth_is_current()
+    replica.core.step(append(3, term=9))
+    assert readiness.auth_is_current(), "once ready, it stays so"
+    assert not Readiness(replica, replica.core, 0).auth_is_current(), "it has a leader now"
+
+
+def test_member_is_cut_off_if_its_disk_stalls_the_commit_index_for_an_election_timeout() -> None:
+    replica, readiness = starting()
+    assert not readiness.is_cut_off()
+    for last, commit, is_behind in ((3, 9, True), (4, 9, True), (5, 6, False)):
+        replica.core.step(append(last, b"a", commit=commit))
+        replica.core.ready()
+        states = [readiness.tick() or readiness.is_cut_off() for _ in range(ELECTION_TICKS + 1)]
+        assert states == [False] * ELECTION_TICKS + [is_behind]
 
 
 def restarted_after_a_write(size: int) -> Cluster:
