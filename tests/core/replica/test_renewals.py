@@ -339,6 +339,13 @@ def test_renewal_without_permission_is_denied(change, slow):
     assert ticks_until_expiry(cluster) == TTL_TICKS - 4
 
 
+def test_query_needs_no_user():
+    cluster = cluster_with_auth()
+    cluster[FOLLOWER].renewals.query([LEASE], done := Completion())
+    cluster.settle()
+    assert done.outcome.ttls_s == [TTL_S - 1]
+
+
 def test_own_unapplied_keys_do_not_delay_a_renewal():
     cluster = cluster_with_auth()
     cluster.slow = {LEADER}
