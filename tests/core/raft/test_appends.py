@@ -290,6 +290,22 @@ def test_hung_leader_stays_unless_a_majority_is_ahead_of_it():
     assert hung_leader(4).disk_transfers == 0
 
 
+@pytest.mark.parametrize(
+    ("has_full_window", "evicted", "transfers"), [(False, 3, 1), (False, 1, 0), (True, 3, 0)]
+)
+def test_member_that_waits_for_the_hung_disk_counts_as_ahead(has_full_window, evicted, transfers):
+    core = leading(settings=RaftSettings(1, max_inflight_bytes=1))
+    if has_full_window:
+        acknowledge(core, 3, 1)
+    for _ in range(2):
+        flush(core)
+        core.propose([b"a"])
+        acknowledge(core, 2)
+    core.evict(evicted)
+    tick(core, 30, 2, 3)
+    assert core.disk_transfers == transfers
+
+
 def test_resigning_leader_accepts_no_writes_while_its_successor_syncs():
     core = hung_leader()
     tick(core, core.settings.election_ticks, 2, 3)

@@ -432,6 +432,16 @@ def test_stale_snapshot_is_not_sent_until_the_attempt_to_replace_it_ends(unfinis
     assert (message.meta, core.snapshot_requested) == (unfinished if is_usable else meta, False)
 
 
+@pytest.mark.parametrize("is_newest", [False, True])
+def test_unreadable_snapshot_is_not_sent_again(is_newest):
+    core = leading()
+    meta = compact(core)
+    core.report_snapshot_unreadable(meta if is_newest else SnapshotMeta(1, 1, THREE))
+    heartbeat_reply(core, 3)
+    assert core.snapshot_requested is is_newest
+    assert len(sent_to(core, 3, InstallSnapshot)) == (0 if is_newest else 1)
+
+
 def waiting_for_an_evicted_entry():
     """A leader, and the backlog of member 3, which needs entry 2."""
     core = leading()
