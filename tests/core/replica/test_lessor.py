@@ -65,6 +65,7 @@ def test_request_is_served_once_by_a_round_that_began_after_it():
     assert leader.served() == [1, 2, 1]
 
 
+@pytest.mark.ci
 def test_requests_in_progress_are_limited():
     leader = Leader()
     leader.take(*range(MAX_PENDING_LEASES - 1))
