@@ -362,18 +362,6 @@ def with_read_only_advice(reason: str) -> str:
     return f"{reason}; make this path writable, or choose another" if is_read_only else reason
 
 
-def temporary_root() -> str:
-    """Return the directory for temporary files. Raises FileNotFoundError, with the fix."""
-    import tempfile  # imported late: few commands need it
-
-    try:
-        return tempfile.gettempdir()
-    except FileNotFoundError:
-        raise FileNotFoundError(
-            "cannot create a temporary directory; set TMPDIR to a writable directory"
-        ) from None
-
-
 def disk_error(path: str, error: OSError) -> StorageError:
     """Convert an OSError to DiskFull, which a member survives, or DiskFailed, which is fatal."""
     if error.errno in _NO_SPACE:

@@ -23,8 +23,8 @@ from kvraft.embedded.errors import StartFailed
 from kvraft.embedded.settings import ANY_PORT
 from kvraft.errors import KvraftError
 from kvraft.lib import system
+from kvraft.lib.atomic_file import temporary_root
 from kvraft.lib.clock import ShiftedClock
-from kvraft.lib.files import temporary_root
 from kvraft.testing import access
 from kvraft.testing.access import Credentials, TlsMode
 from kvraft.testing.hints import explain_missing_v3, explain_v3_keys

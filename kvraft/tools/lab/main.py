@@ -16,7 +16,7 @@ from typing import Any, Final, NoReturn
 from kvraft.errors import CallerError
 from kvraft.layers.cloudinit.main import validate
 from kvraft.layers.cloudinit.validator import ERROR
-from kvraft.lib.files import temporary_root
+from kvraft.lib.atomic_file import temporary_root
 from kvraft.lib.http import user_gate
 from kvraft.lib.program.optional_deps import import_optional
 from kvraft.tools.lab import control, isolation, plan, programs

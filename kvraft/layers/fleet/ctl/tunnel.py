@@ -16,7 +16,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from kvraft.layers.fleet.ctl import ssh
-from kvraft.lib.files import temporary_root
+from kvraft.lib.atomic_file import temporary_root
 
 if TYPE_CHECKING:
     from kvraft.lib.cli.flags import Flags
