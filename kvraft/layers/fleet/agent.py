@@ -238,8 +238,6 @@ class Agent:
         if self.loaded:
             _log.error("exiting while units are still stopping: %s", ", ".join(sorted(self.loaded)))
         await self.close()
-        if not self.loaded:
-            self._handover.remove()
         return not self.loaded
 
     async def close(self) -> None:

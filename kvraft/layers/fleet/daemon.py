@@ -65,10 +65,11 @@ class Daemon:
             store, keys.machine(machine), settings.ttl, self._describe_machine, clock=clock
         )
         self._trusted_registry = trusted_registry or TrustedRegistry()
+        self._handover = handover or HandoverFile()
         self._agent = Agent(
             machine,
             backend,
-            handover=handover,
+            handover=self._handover,
             is_acknowledged=partial(self._cache.view.is_acknowledged, machine),
             trusted_registry=self._trusted_registry,
             clock=clock,
@@ -136,6 +137,7 @@ class Daemon:
         await asyncio.wait((reporting,))
         if all_ended:
             self._trusted_registry.forget()
+            self._handover.remove()
             await asyncio.gather(self._reporter.leave(), self._registration.leave())
         else:
             self._registration.close()
