@@ -274,7 +274,6 @@ class RaftCore:
             election.extend_timer(self)
         elif self.elapsed >= self.timeout:
             election.timed_out(self)
-            return
         if self.failover and self.role is FOLLOWER:
             election.poll(self)
         if self.forwarded.sent and self.ticks % self.settings.heartbeat_ticks == 0:
@@ -304,7 +303,7 @@ class RaftCore:
         """Stop pipelining to a member until it replies, because messages to it were lost."""
         progress = self.progress.get(member)
         if progress is not None and progress.state is REPLICATE:
-            progress.probe(progress.match + 1 if progress.has_replied else self.term_start_index)
+            progress.probe(progress.match + 1)
 
     def report_down(self, member: int) -> None:
         """Record evidence that a member's process has ended. The evidence may be wrong."""
@@ -462,7 +461,7 @@ class RaftCore:
         """Step down after removal: send the commit index, and have the best voter campaign."""
         replication.send_to_all(self)
         successor = max(self.voter_peers, key=lambda peer: peer.match, default=None)
-        if successor is not None and successor.match >= self.commit:
+        if successor is not None:
             self.messages.append(TimeoutNow(successor.member, self.member_id, self.term))
         election.become_follower(self, self.term, 0)
 
@@ -526,9 +525,7 @@ class RaftCore:
         self.snapshot = meta
         if self.installing == meta:
             self.installing = None
-        if self.membership != meta.membership:
-            self.membership = meta.membership
-            self._adopt_membership()
+        self.membership = meta.membership  # only a follower restores, so its role stays
 
     def applied_to(self, index: int) -> None:
         """Record that the driver has applied all entries up to `index`."""
@@ -555,7 +552,7 @@ class RaftCore:
 
         The leader may then send nothing more until the outstanding write is complete.
         """
-        if self._outstanding_persist is None or self.role is not FOLLOWER or not self.leader:
+        if self._outstanding_persist is None or not self.leader:
             return False
         return self._durable_term != self.term or self.leader_commit > self.log.last
 
@@ -635,12 +632,10 @@ class RaftCore:
             return True
         if self._outstanding_persist is None and (
             log.last > log.persisting_index
-            or self.messages_after_persist
+            or self.messages_after_persist  # a granted vote or a snapshot has its reply here
             or self._flush_commit
             or self._sync_commit
             or self.term != self._persisting_term
-            or self.vote != self._persisting_vote
-            or self.install_pending
         ):
             return True
         if (

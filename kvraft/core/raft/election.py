@@ -119,7 +119,7 @@ def become_follower(core: RaftCore, term: int, leader: int) -> None:
 
 def note_leader_contact(core: RaftCore, leader: int) -> None:
     """Restart the election timer on a message from this term's leader, and follow it."""
-    if core.leader == leader and core.role is FOLLOWER:
+    if core.leader == leader:
         core.elapsed = 0
         if core.failover:
             _end_failover(core)
@@ -307,7 +307,7 @@ def _is_sticky(core: RaftCore) -> bool:
     """
     if not core.settings.check_quorum or not core.leader:
         return False
-    return core.role is LEADER or core.elapsed < core.settings.election_ticks
+    return core.elapsed < core.settings.election_ticks  # a leader's timer stays at 0
 
 
 def accept_newer_term(core: RaftCore, message: Any) -> bool:
@@ -432,5 +432,5 @@ def handle_vote_reply(core: RaftCore, message: VoteReply) -> None:
 
 def handle_timeout_now(core: RaftCore, message: TimeoutNow) -> None:
     """Leadership transfer: skip the pre-vote, and override leader stickiness."""
-    if core.role is FOLLOWER and core.leader == message.sender and may_campaign(core):
+    if core.leader == message.sender and may_campaign(core):
         _start_election(core, forced=True)

@@ -8,7 +8,8 @@ heartbeat), REPLICATE (appends are pipelined within a window), SNAPSHOT (nothing
 snapshot has arrived).
 
 Invariants: `match < next`; `match` never decreases under one leader; the window holds the last
-indexes of in-flight appends, ascending, and `inflight_bytes` is the sum of their sizes.
+indexes of in-flight appends, ascending, and `inflight_bytes` is the sum of their sizes. It is empty
+unless the state is REPLICATE.
 
 Thesis: 10.2.1 (pipelining).
 """
@@ -126,9 +127,7 @@ class Progress:
 
     def replicate(self) -> None:
         """Start pipelining, now that the match index is known."""
-        self._forget_window()
         self.state = REPLICATE
-        self.paused = False
         self.next = self.match + 1
 
     def wait_for_snapshot(self, index: int) -> None:

@@ -36,8 +36,6 @@ def reached_by_majority(values: list[int]) -> int:
 
 def vote_result(voters: Sequence[int], votes: Mapping[int, bool]) -> VoteResult:
     """Count the votes of these voters; votes of others do not matter."""
-    if not voters:
-        return VoteResult.LOST
     needed = majority(len(voters))
     granted = missing = 0
     for voter in voters:

@@ -164,10 +164,8 @@ def tick_leader(core: RaftCore) -> None:
         transfer_if_caught_up(core)
     if core.reads_may_start():
         start_read_round(core)
-    elif core.progress:
-        send_heartbeats(core)
     else:
-        core.heartbeat_elapsed = 0
+        send_heartbeats(core)
 
 
 # --- the leader receives ---------------------------------------------------------------
@@ -230,7 +228,7 @@ def _handle_rejection(core: RaftCore, progress: Progress, message: AppendReply) 
         return  # a reply to an earlier probe
     hint = core.log.last_not_after_term(message.hint_index, message.hint_term)
     progress.probe(min(rejected, hint + 1))
-    send_append(core, progress, even_empty=True)
+    send_append(core, progress)
 
 
 def handle_heartbeat_reply(core: RaftCore, message: HeartbeatReply) -> None:

@@ -129,9 +129,8 @@ class ForwardOutbox:
         if reply.session != self._session or reply.sender != self._leader:
             return []
         self._ticks_without_reply = 0
-        if reply.verdict != ForwardVerdict.UNKNOWN_SESSION:
-            while self._in_flight and self._in_flight[0].number <= reply.number:
-                self._in_flight.popleft()
+        while self._in_flight and self._in_flight[0].number <= reply.number:
+            self._in_flight.popleft()
         if reply.verdict == ForwardVerdict.ACCEPTED:
             return []
         # A member that has forgotten the session may have appended its batches before a restart:

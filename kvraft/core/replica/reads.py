@@ -97,7 +97,7 @@ class ReadQueue:
         self._round = _drop_overdue(self._round, created_before_ns, outcome)
         while self._confirmed:
             group = self._confirmed[0][1]
-            if group and group[-1][0] > created_before_ns:
+            if group[-1][0] > created_before_ns:
                 break
             self._confirmed.popleft()
             for _, done in group:
