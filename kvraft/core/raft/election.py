@@ -273,7 +273,8 @@ def _handle_poll(core: RaftCore, message: PreVote) -> None:
 
 def _end_failover(core: RaftCore) -> None:
     core.failover = False
-    core.votes = {}
+    if core.role is FOLLOWER:
+        core.votes = {}
 
 
 def _outranks(core: RaftCore, rival: PreVote | Vote) -> bool:
