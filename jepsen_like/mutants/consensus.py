@@ -34,14 +34,14 @@ def _commit_before_sync(core: RaftCore) -> None:
     index = reached_by_majority(matches)
     if index > core.commit and index >= core.term_start_index:
         core.commit = index
-        core.send_pending = bool(core.progress)
+        core.leadership.send_pending = bool(core.progress)
 
 
 def _respond_before_sync() -> list[Patch]:
     original = RaftCore.ready
 
     def ready(core: RaftCore) -> Any:
-        if core.leader_reads is not None:
+        if core.role is Role.LEADER:
             _commit_before_sync(core)
         durable, core.log.durable = core.log.durable, core.log.last
         try:
@@ -70,7 +70,7 @@ def _skip_own_term_rule(core: RaftCore) -> None:
     index = reached_by_majority(matches)
     if index > core.commit:
         core.commit = index
-        core.send_pending = bool(core.progress)
+        core.leadership.send_pending = bool(core.progress)
 
 
 def _vote_twice() -> list[Patch]:
@@ -120,9 +120,8 @@ def _vote_not_persisted(
 
 @replaces(replication, "send_heartbeats")
 def _heartbeat_beyond_match(core: RaftCore) -> None:
-    reads = core.leader_reads
-    assert reads is not None
-    core.heartbeat_elapsed = 0
+    reads = core.leadership.reads
+    core.leadership.heartbeat_elapsed = 0
     context = core.context
     for member in core.progress:
         core.messages.append(
@@ -146,7 +145,7 @@ def _handling(kind: type, handler: Callable[..., None]) -> list[Patch]:
 
 @replaces(RaftCore, "read_index")
 def _read_without_round(core: RaftCore, ctx: int) -> None:
-    if core.leader_reads is not None:
+    if core.role is Role.LEADER:
         core.reads.append(ReadState(ctx, core.commit))
     elif core.leader:
         core.forwarded.waiting.append(ctx)
@@ -192,8 +191,9 @@ def _commit_of_any_term(core: RaftCore, message: Any) -> None:
 
 @replaces(election, "_count_late_vote")
 def _late_vote_among_pre_votes(core: RaftCore, voter: int) -> None:
-    votes = core.votes | core.granted_votes | {voter: True}
-    core.granted_votes[voter] = True
+    core.election.votes[voter] = True
+    granted = {member: True for member, vote in core.election.votes.items() if vote}
+    votes = core.election.pre_votes | granted
     if vote_result(core.membership.voters, votes) is VoteResult.WON:
         election._become_leader(core)
 
@@ -206,7 +206,9 @@ def _one_refusal_suffices(core: RaftCore) -> None:
 
 @wraps(RaftCore, "step")
 def _refusal_overrides_log_check(original: Function, core: RaftCore, message: Any) -> None:
-    if core.failover and isinstance(message, PreVote | Vote):
+    state = core.election
+    in_failover = state.suspects_leader or state.retries_split_vote
+    if in_failover and isinstance(message, PreVote | Vote):
         message = message._replace(last_index=core.log.last, last_term=core.log.last_term())
     original(core, message)
 

@@ -36,12 +36,14 @@ async def _majority_bootstraps(poll: Function, settings: Any, own: Any, context:
 
 
 def _learner_counts() -> list[Patch]:
+    original = RaftCore.track_members
 
-    def collect_voter_peers(core: RaftCore) -> None:
-        core.voter_peers = list(core.progress.values())
+    def track_members(core: RaftCore) -> None:
+        original(core)
+        core.leadership.voter_peers = list(core.progress.values())
 
     return [
-        (RaftCore, "collect_voter_peers", collect_voter_peers),
+        (RaftCore, "track_members", track_members),
         (replication, "advance_commit", _count_all_voter_peers),
     ]
 
@@ -54,7 +56,7 @@ def _change_before_own_commit() -> list[Patch]:
             bool(waiting)
             and core.role is Role.LEADER
             and core.term == queue._term
-            and not core.transferee
+            and not core.leadership.transferee
             and not waiting[0].confirming
             and not waiting[0].held
         )
@@ -65,7 +67,7 @@ def _change_before_own_commit() -> list[Patch]:
         index = core.log.last + 1
         data = encode_conf_change(change)
         core.log.append([Entry(core.term, index, int(EntryKind.CONFIG), data)])
-        core.send_pending = bool(core.progress)
+        core.leadership.send_pending = bool(core.progress)
         return index
 
     return [
@@ -106,16 +108,14 @@ def _removed_member_counts() -> list[Patch]:
         before = dict(core.progress)
         original(core)
         if core.role is Role.LEADER:
-            core.progress = before | core.progress
-            core.collect_voter_peers()
-
-    def collect_voter_peers(core: RaftCore) -> None:
-        learners = core.membership.learners
-        core.voter_peers = [peer for peer in core.progress.values() if peer.member not in learners]
+            state, learners = core.leadership, core.membership.learners
+            state.progress = before | state.progress
+            state.voter_peers = [
+                one for one in core.progress.values() if one.member not in learners
+            ]
 
     return [
         (RaftCore, "_adopt_membership", adopt_membership),
-        (RaftCore, "collect_voter_peers", collect_voter_peers),
         (replication, "advance_commit", _count_all_voter_peers),
         (Replica, "may_report_removal", lambda replica, member: False),
     ]
@@ -128,7 +128,7 @@ def _count_all_voter_peers(core: RaftCore) -> None:
     index = matches[-needed]
     if index > core.commit and index >= core.term_start_index:
         core.commit = index
-        core.send_pending = bool(core.progress)
+        core.leadership.send_pending = bool(core.progress)
 
 
 FORKED: Final = "applies Entry|data was lost|differs from what is committed"

@@ -65,7 +65,7 @@ def _no_hung_backoff() -> list[Patch]:
 
 @wraps(replication, "tick_leader")
 def _transfer_ends_early(original: Function, core: RaftCore) -> None:
-    core.transfer_elapsed = max(core.transfer_elapsed, 0)
+    core.leadership.transfer_elapsed = max(core.leadership.transfer_elapsed, 0)
     original(core)
 
 
@@ -98,7 +98,7 @@ def _pre_vote_during_sync(original: Function, core: RaftCore, message: Any) -> N
 
 @replaces(election, "extend_timer")
 def _timer_only_paused(core: RaftCore) -> None:
-    core.timeout += 1
+    core.election.timeout += 1
 
 
 @replaces(election, "_yield_to_rival")

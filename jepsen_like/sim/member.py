@@ -325,9 +325,9 @@ class Member(Process):
 
     def refused_by(self, number: int) -> None:
         core = self.replica.core
-        suspected = core.failover
+        suspected = core.election.suspects_leader
         core.report_down(number)
-        if core.failover and not suspected:
+        if core.election.suspects_leader and not suspected:
             what = "running" if self.cluster.members[number].up else "dead"
             self.world.fault(f"{what} leader suspected", self.number)
 

@@ -4,7 +4,7 @@ A driver feeds it ticks, messages, proposals, and reports of what is durable or 
 returns the messages to send and the entries to write and to apply. The core knows no payloads,
 addresses or files, starts no threads, and gets its randomness from the driver: the same inputs give
 the same outputs. `election` and `replication` hold the message handlers; this module owns the state
-and the interface to the driver.
+(with `state`) and the interface to the driver.
 
 Rules of the machine
 --------------------
@@ -89,8 +89,9 @@ from kvraft.core.raft.message import (
     VoteReply,
 )
 from kvraft.core.raft.progress import REPLICATE, SNAPSHOT, Progress
-from kvraft.core.raft.read_index import ForwardedReads, LeaderReads
+from kvraft.core.raft.read_index import ForwardedReads
 from kvraft.core.raft.ready import Persist, ReadState, Ready, Role
+from kvraft.core.raft.state import ElectionState, LeaderState
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -117,9 +118,9 @@ class RaftCore:
     """The consensus state of one member.
 
     The driver may read `member_id`, `settings`, `ticks`, `term`, `role`, `leader`, `vote`,
-    `commit`, `applied`, `term_start_index`, `log`, `membership`, `progress`, `voter_peers`,
-    `installing`, `replay`, `snapshot_requested` and `disk_transfers`. It changes the state only
-    through the methods.
+    `commit`, `applied`, `log`, `membership`, `election`, `leadership`, `installing`, `replay`,
+    `snapshot_requested`, `disk_transfers` and the properties. It changes the state only through the
+    methods.
     """
 
     __slots__ = (
@@ -127,9 +128,7 @@ class RaftCore:
         "_durable_vote",
         "_flush_commit",
         "_outstanding_persist",
-        "_persisting_commit",
-        "_persisting_term",
-        "_persisting_vote",
+        "_persisting",
         "_last_soft_state",
         "_sync_commit",
         "acknowledged_round",
@@ -139,28 +138,23 @@ class RaftCore:
         "delivered",
         "disk_lag",
         "disk_transfers",
-        "elapsed",
-        "failover",
+        "election",
         "forwarded",
-        "granted_votes",
-        "heartbeat_elapsed",
         "install_pending",
         "installing",
         "leader",
         "leader_commit",
-        "leader_reads",
+        "leadership",
         "log",
         "member_id",
         "membership",
         "messages",
         "messages_after_persist",
-        "progress",
         "reads",
         "reads_failed",
         "replay",
         "rng",
         "role",
-        "send_pending",
         "settings",
         "snapshot",
         "snapshot_is_stale",
@@ -168,15 +162,8 @@ class RaftCore:
         "snapshot_unfinished",
         "state_changed",
         "term",
-        "term_start_index",
-        "term_sync_ticks",
         "ticks",
-        "timeout",
-        "transfer_elapsed",
-        "transferee",
         "vote",
-        "voter_peers",
-        "votes",
         "withheld_reply",
     )
 
@@ -198,48 +185,44 @@ class RaftCore:
         """
         settings.validate()
         base_index, base_term, membership = snapshot or (0, 0, EMPTY_MEMBERSHIP)
-        self.settings, self.member_id = settings, settings.member_id  # fixed for the core's life
+        self.settings = settings  # fixed for the core's life
+        self.member_id = settings.member_id
         self.rng = rng  # draws election timeouts and the first id of forwarded reads
+        self.ticks = 0  # since the start; the core's only clock
+        self.context = 0  # the driver's value for heartbeats and for replies
+
+        self.term = hard_state.term  # never decreases; no entry has a later one
+        self.vote = hard_state.vote  # in `term`, or 0; set at most once per term
+        self.role: Role = FOLLOWER  # in `term`
+        self.leader = 0  # of `term`; 0 if unknown, and on every candidate
+        self.election = ElectionState()
+        self.leadership = LeaderState()
+        self.disk_lag = DiskLag(settings.election_ticks)  # its backoff outlasts a leadership
+        self.disk_transfers = 0  # leadership transfers that were begun because of the disk
+
         self.log = evicted or RaftLog(base_index, base_term, [])  # after the last compaction
         self.log.append_durable(entries)
+        self.log.applied(applied)
         self.replay = Backlog(self.log, applied)  # reads back the evicted entries for applying
-        self.term, self.vote = hard_state.term, hard_state.vote  # the latest term; its vote, or 0
-        self.commit = max(hard_state.commit, base_index)  # the highest index known to be committed
+        self.commit = max(hard_state.commit, base_index)  # never decreases; at most `log.last`
+        self.delivered = applied  # given to the driver for applying; at most `commit`
+        self.applied = applied  # confirmed by the driver; at most `delivered`
+        self.membership: Membership = membership  # voters and learners as of `applied`
         assert self.commit <= self.log.last, "the commit index is beyond the end of the log"
         assert base_index <= applied <= self.commit, "the applied index is out of range"
         assert self.log.last_term() <= self.term, "the log has a later term than the hard state"
-        self.delivered = self.applied = applied  # given to the driver for applying; and confirmed
-        self.log.applied(applied)
-        self.membership: Membership = membership  # voters and learners as of `applied`
-        self.snapshot: SnapshotMeta | None = snapshot  # the newest durable one, for slow followers
-        self.installing: SnapshotMeta | None = None  # received, but not yet restored by the driver
-        self.snapshot_is_stale = self.snapshot_requested = False  # see `set_snapshot_stale`
+
+        self.snapshot: SnapshotMeta | None = snapshot  # the newest durable; covers `log.compacted`
+        self.snapshot_is_stale = False  # the driver would rather write a new one than send it
+        self.snapshot_requested = False  # a member waits for a new one
         self.snapshot_unfinished: SnapshotMeta | None = None  # sent in place of a stale one
+        self.installing: SnapshotMeta | None = None  # received, not restored; only on a follower
         self.install_pending = False  # `installing` is not part of a Persist yet
 
-        self.role: Role = FOLLOWER  # in `term`
-        self.leader = 0  # the leader of `term`; 0: unknown
-        self.votes: dict[int, bool] = {}  # the replies of this election or poll, by voter
-        self.granted_votes: dict[int, bool] = {}  # of its election; kept during the next pre-vote
-        self.term_sync_ticks = 0  # spent on writing terms and votes since it had a leader
-        self.failover = False  # follower: suspects its leader; candidate: retries a split vote
-        self.ticks = 0  # since the start; the core's only clock
-        self.elapsed = self.timeout = 0  # the election timer's ticks; and its randomized limit
-        self.context = 0  # the driver's value for heartbeats and for replies
-
-        self.progress: dict[int, Progress] = {}  # leader: replication state of each other member
-        self.voter_peers: list[Progress] = []  # leader: the part of `progress` that votes
-        self.term_start_index = 0  # leader: its first entry; all later ones are of its term
-        self.heartbeat_elapsed = 0  # leader: ticks since the last heartbeat
-        self.transferee = self.transfer_elapsed = 0  # leader: its successor or 0; the ticks since
-        self.disk_lag = DiskLag(settings.election_ticks)  # leader: its disk against the others
-        self.disk_transfers = 0  # leadership transfers that were begun because of the disk
-        self.send_pending = False  # leader: followers lack entries or the commit index
-        self.leader_reads: LeaderReads | None = None  # leader: reads that await a heartbeat round
-        self.forwarded = ForwardedReads(rng.randrange(0, 1 << 48))  # follower: reads for the leader
-        self.leader_commit = 0  # follower: the commit index in the last append
-        self.acknowledged_round = 0  # follower: the last read round it has confirmed
-        self.withheld_reply: AppendReply | None = None  # follower: until it has applied more
+        self.forwarded = ForwardedReads(rng.randrange(0, 1 << 48))  # empty without another leader
+        self.leader_commit = 0  # the commit index in the last append that it received
+        self.acknowledged_round = 0  # the last read round of `leader` that it has confirmed
+        self.withheld_reply: AppendReply | None = None  # until it has applied more
 
         self.messages: list[Message] = []  # to be sent with the next Ready
         self.messages_after_persist: list[Message] = []  # held until the next Persist is durable
@@ -247,21 +230,37 @@ class RaftCore:
         self.reads_failed: list[int] = []  # contexts of reads that lost their leader
         self.state_changed = True  # role, term or leader may differ from `_last_soft_state`
         self._last_soft_state = (FOLLOWER, -1, 0)  # role, term and leader as of the last Ready
+
         self._outstanding_persist: Persist | None = None  # the one write that is being executed
-        self._durable_term, self._durable_vote = self.term, self.vote  # on the disk
-        self._persisting_term, self._persisting_vote = self.term, self.vote  # in the last Persist
-        self._persisting_commit = hard_state.commit  # the commit index in the last Persist
+        self._persisting = hard_state  # in the last Persist that had one
+        self._durable_term = self.term  # on the disk; at most `term`
+        self._durable_vote = self.vote  # on the disk, for `_durable_term`
         self._flush_commit = False  # write the commit index even without entries; no sync needed
         self._sync_commit = False  # write and sync the commit index: a removal was applied
         election.restart_timer(self)
         self.commit_previous_change()
+
+    @property
+    def term_start_index(self) -> int:
+        """The index of a leader's first entry; 0 on other members."""
+        return self.leadership.term_start_index
+
+    @property
+    def progress(self) -> dict[int, Progress]:
+        """A leader's replication state of each other member; empty on other members."""
+        return self.leadership.progress
+
+    @property
+    def voter_peers(self) -> list[Progress]:
+        """The part of `progress` that votes."""
+        return self.leadership.voter_peers
 
     # --- input: time and peers -----------------------------------------------------------
 
     def tick(self) -> None:
         """Advance the timers by one heartbeat interval."""
         self.ticks += 1
-        self._flush_commit = self.commit != self._persisting_commit
+        self._flush_commit = self.commit != self._persisting.commit
         if self.role is LEADER:
             replication.tick_leader(self)
             return
@@ -269,12 +268,13 @@ class RaftCore:
             # The disk hangs. Any message may be lost, and the newest of a kind says the most.
             newest = {(type(held), held.to): held for held in self.messages_after_persist}
             self.messages_after_persist = list(newest.values())
-        self.elapsed += 1
+        state = self.election
+        state.elapsed += 1
         if not self.leader and not self.is_term_durable():
             election.extend_timer(self)
-        elif self.elapsed >= self.timeout:
+        elif state.elapsed >= state.timeout:
             election.timed_out(self)
-        if self.failover and self.role is FOLLOWER:
+        if state.suspects_leader:
             election.poll(self)
         if self.forwarded.sent and self.ticks % self.settings.heartbeat_ticks == 0:
             for number in self.forwarded.sent:
@@ -301,7 +301,7 @@ class RaftCore:
 
     def report_unreachable(self, member: int) -> None:
         """Stop pipelining to a member until it replies, because messages to it were lost."""
-        progress = self.progress.get(member)
+        progress = self.leadership.progress.get(member)
         if progress is not None and progress.state is REPLICATE:
             progress.probe(progress.match + 1)
 
@@ -319,7 +319,7 @@ class RaftCore:
     def _require_open_leader(self) -> None:
         if self.role is not LEADER:
             raise NotLeader(self.leader)
-        if self.transferee:
+        if self.leadership.transferee:
             raise TransferInProgress("a leadership transfer is in progress")
 
     def propose(self, payloads: Sequence[bytes]) -> int:
@@ -327,7 +327,7 @@ class RaftCore:
 
         Raises NotLeader, TransferInProgress or UncommittedFull, and then appends nothing.
         """
-        if self.role is not LEADER or self.transferee:
+        if self.role is not LEADER or self.leadership.transferee:
             self._require_open_leader()
         log = self.log
         last, done = log.last, min(self.commit, log.durable)
@@ -336,8 +336,8 @@ class RaftCore:
             if waiting > self.settings.max_uncommitted_bytes:
                 raise UncommittedFull("too many uncommitted or unwritten bytes")
         log.append_payloads(self.term, payloads)
-        if self.progress:
-            self.send_pending = True
+        if self.leadership.progress:
+            self.leadership.send_pending = True
         return last + 1
 
     def propose_conf_change(self, change: ConfChange) -> int:
@@ -348,7 +348,7 @@ class RaftCore:
         self._require_open_leader()
         if self.log.configs:
             raise ConfChangePending("an earlier membership change is not applied yet")
-        if self.commit < self.term_start_index:
+        if self.commit < self.leadership.term_start_index:
             raise NoOwnTermCommit("the leader has not committed in its term yet")
         confchange.check(self.membership, change)
         if change.kind == ConfChangeKind.PROMOTE:
@@ -356,7 +356,7 @@ class RaftCore:
         index = self.log.last + 1
         data = encode_conf_change(change)
         self.log.append([Entry(self.term, index, int(EntryKind.CONFIG), data)])
-        self.send_pending = bool(self.progress)
+        self.leadership.send_pending = bool(self.leadership.progress)
         return index
 
     def _require_caught_up(self, learner: int) -> None:
@@ -364,7 +364,7 @@ class RaftCore:
 
         A learner that has acknowledged nothing has never been connected, however short the log.
         """
-        log, match = self.log, self.progress[learner].match
+        log, match = self.log, self.leadership.progress[learner].match
         if match < log.first - 1 or match == 0 or not self.is_active(learner):
             raise NotCaughtUp(f"{learner:x} is unreachable or needs a snapshot")
         entries, size = log.last - match, log.size_between(match, log.last)
@@ -375,7 +375,7 @@ class RaftCore:
         """On a leader: True if this member has replied within an election timeout."""
         if member == self.member_id:
             return True
-        progress = self.progress.get(member)
+        progress = self.leadership.progress.get(member)
         return (
             progress is not None
             and progress.has_replied
@@ -392,25 +392,24 @@ class RaftCore:
         if to == self.member_id:
             raise Refused("the leader cannot transfer leadership to itself")
         if to:
-            progress = self.progress.get(to)
+            progress = self.leadership.progress.get(to)
             if progress is None or to not in self.membership.voters:
                 raise Refused(f"{to:x} is not a voter")
         else:
             progress = replication.best_successor(self)
             if progress is None:
                 raise Refused("no other voter can lead")
-        self.transferee = progress.member
-        self.transfer_elapsed = 0
+        self.leadership.transferee = progress.member
+        self.leadership.transfer_elapsed = 0
         replication.transfer_if_caught_up(self)
 
     def read_index(self, ctx: int) -> None:
         """Request an index for a linearizable read; the outcome comes with a Ready."""
-        reads = self.leader_reads
-        if reads is not None:
-            if not self.voter_peers and self.commit >= self.term_start_index:
+        if self.role is LEADER:
+            if not self.leadership.voter_peers and self.commit >= self.leadership.term_start_index:
                 self.reads.append(ReadState(ctx, self.commit))
             else:
-                reads.add(0, ctx)
+                self.leadership.reads.add(0, ctx)
         elif self.leader:
             self.forwarded.waiting.append(ctx)
         else:
@@ -430,7 +429,7 @@ class RaftCore:
         return membership
 
     def _adopt_membership(self) -> None:
-        voters, learners = self.membership
+        voters = self.membership.voters
         if self.role is not LEADER:
             if self.role is not FOLLOWER and self.member_id not in voters:
                 election.become_follower(self, self.term, 0)
@@ -438,37 +437,38 @@ class RaftCore:
         if self.member_id not in voters:
             self._leave_leadership()
             return
-        members = set(voters + learners)
-        for member in [known for known in self.progress if known not in members]:
-            del self.progress[member]
-        for member in voters + learners:
-            if member != self.member_id and member not in self.progress:
-                self.progress[member] = Progress(
-                    member,
-                    self.log.last + 1,
-                    self.ticks,
-                    self.settings.max_inflight_appends,
-                    self.settings.max_inflight_bytes,
-                )
-        if self.transferee not in voters:
-            self.transferee = 0
-        self.collect_voter_peers()
+        self.track_members()
+        if self.leadership.transferee not in voters:
+            self.leadership.transferee = 0
         replication.advance_commit(self)
         replication.confirm_reads(self)
-        self.send_pending = bool(self.progress)
+        self.leadership.send_pending = bool(self.leadership.progress)
 
     def _leave_leadership(self) -> None:
         """Step down after removal: send the commit index, and have the best voter campaign."""
         replication.send_to_all(self)
-        successor = max(self.voter_peers, key=lambda peer: peer.match, default=None)
+        successor = max(self.leadership.voter_peers, key=lambda peer: peer.match, default=None)
         if successor is not None:
             self.messages.append(TimeoutNow(successor.member, self.member_id, self.term))
         election.become_follower(self, self.term, 0)
 
-    def collect_voter_peers(self) -> None:
-        """Rebuild `voter_peers`, the progress records from which commits are counted."""
-        me = self.member_id
-        self.voter_peers = [self.progress[voter] for voter in self.membership.voters if voter != me]
+    def track_members(self) -> None:
+        """On a leader: make its progress records match the membership."""
+        me, settings, records = self.member_id, self.settings, self.leadership.progress
+        voters, learners = self.membership
+        members = voters + learners
+        for member in [known for known in records if known not in members]:
+            del records[member]
+        for member in members:
+            if member != me and member not in records:
+                records[member] = Progress(
+                    member,
+                    self.log.last + 1,
+                    self.ticks,
+                    settings.max_inflight_appends,
+                    settings.max_inflight_bytes,
+                )
+        self.leadership.voter_peers = [records[voter] for voter in voters if voter != me]
 
     def commit_previous_change(self) -> None:
         """Commit up to the second newest membership change, which the newest proves committed."""
@@ -571,23 +571,23 @@ class RaftCore:
         """The backlogs of the members that this leader is catching up, by member."""
         return {
             member: progress.backlog
-            for member, progress in self.progress.items()
+            for member, progress in self.leadership.progress.items()
             if progress.backlog is not None
         }
 
     def silent_ticks(self, member: int) -> int:
         """On a leader: the ticks since this member's last reply; 0 while it receives a snapshot."""
-        progress = self.progress[member]
+        progress = self.leadership.progress[member]
         return 0 if progress.state is SNAPSHOT else self.ticks - progress.active_tick
 
     def drop_backlog(self, member: int) -> None:
         """Stop retaining entries for this member; it may need a snapshot instead."""
-        self.progress[member].backlog = None
+        self.leadership.progress[member].backlog = None
 
     def fill_backlog(self, backlog: Backlog, entries: list[Entry] | None) -> bool:
         """Take the entries read back (None: the read failed); False if any is missing."""
-        if self.progress:
-            self.send_pending = True
+        if self.leadership.progress:
+            self.leadership.send_pending = True
         if entries is None and backlog.next_read > self.log.compacted:
             return False
         return backlog.fill(entries or [], self.commit)
@@ -622,20 +622,20 @@ class RaftCore:
 
     def reads_may_start(self) -> bool:
         """On a leader: True if reads wait and it has committed an entry of its own term."""
-        reads = self.leader_reads
-        return reads is not None and bool(reads.waiting) and self.commit >= self.term_start_index
+        state = self.leadership
+        return bool(state.reads.waiting) and self.commit >= state.term_start_index
 
     def has_ready(self) -> bool:
         """True if `ready()` would return any work."""
-        log = self.log
-        if self.messages or self.send_pending or self.state_changed or self.reads:
+        log, leadership = self.log, self.leadership
+        if self.messages or leadership.send_pending or self.state_changed or self.reads:
             return True
         if self._outstanding_persist is None and (
             log.last > log.persisting_index
             or self.messages_after_persist  # a granted vote or a snapshot has its reply here
             or self._flush_commit
             or self._sync_commit
-            or self.term != self._persisting_term
+            or self.term != self._persisting.term
         ):
             return True
         if (
@@ -647,23 +647,17 @@ class RaftCore:
             return True
         if self.reads_failed or self.forwarded.waiting:
             return True
-        reads = self.leader_reads
-        return (
-            reads is not None
-            and bool(reads.waiting)
-            and not reads.rounds
-            and self.reads_may_start()
-        )
+        reads = leadership.reads
+        return bool(reads.waiting) and not reads.rounds and self.reads_may_start()
 
     def ready(self) -> Ready:
         """Take the pending work. Each item is returned once."""
-        reads = self.leader_reads
-        if self.send_pending:
+        if self.leadership.send_pending:
             replication.send_to_all(self)
-        if reads is not None:
-            if reads.waiting and not reads.rounds and self.reads_may_start():
-                replication.start_read_round(self)
-        elif self.forwarded.waiting:
+        reads = self.leadership.reads
+        if reads.waiting and not reads.rounds and self.reads_may_start():
+            replication.start_read_round(self)
+        if self.forwarded.waiting:
             self._send_read_request(self.forwarded.batch())
         messages, self.messages = self.messages, []
         persist = self._next_persist() if self._outstanding_persist is None else None
@@ -688,15 +682,15 @@ class RaftCore:
         entries = (
             log.slice(log.persisting_index + 1, log.last) if log.last > log.persisting_index else []
         )
-        state_changed = term != self._persisting_term or vote != self._persisting_vote
+        last_term, last_vote, last_commit = self._persisting
+        state_changed = term != last_term or vote != last_vote
         snapshot = self.installing if self.install_pending else None
         sync = state_changed or bool(entries) or snapshot is not None or self._sync_commit
         if not sync and not self.messages_after_persist and not self._flush_commit:
             return None
         hard_state = None
-        if state_changed or commit != self._persisting_commit or self._sync_commit:
-            hard_state = HardState(term, vote, commit)
-            self._persisting_term, self._persisting_vote, self._persisting_commit = hard_state
+        if state_changed or commit != last_commit or self._sync_commit:
+            self._persisting = hard_state = HardState(term, vote, commit)
         self._flush_commit = self._sync_commit = False
         self.install_pending = False
         log.persisting_index = log.last
@@ -732,7 +726,7 @@ class RaftCore:
         elif (
             self.role is CANDIDATE
             and self._durable_term == self.term
-            and self.member_id not in self.votes
+            and self.member_id not in self.election.votes
         ):
             election.own_vote_durable(self)
 

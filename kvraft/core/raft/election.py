@@ -36,10 +36,9 @@ from kvraft.core.raft.message import (
     Vote,
     VoteReply,
 )
-from kvraft.core.raft.progress import Progress
 from kvraft.core.raft.quorum import VoteResult, vote_result
-from kvraft.core.raft.read_index import LeaderReads
 from kvraft.core.raft.ready import Role
+from kvraft.core.raft.state import LeaderState
 
 if TYPE_CHECKING:
     from kvraft.core.raft.core import RaftCore
@@ -56,39 +55,38 @@ LEADER: Final = Role.LEADER
 
 def restart_timer(core: RaftCore) -> None:
     """Begin a new election timeout, drawn once from [base, 2 * base) (Paper 5.2)."""
-    base = core.settings.election_ticks
+    state, base = core.election, core.settings.election_ticks
     if core.leader:
-        core.term_sync_ticks = 0
-    core.elapsed = 0
-    core.timeout = core.rng.randrange(base, 2 * base) + core.term_sync_ticks
+        state.term_sync_ticks = 0
+    state.elapsed = 0
+    state.timeout = core.rng.randrange(base, 2 * base) + state.term_sync_ticks
 
 
 def extend_timer(core: RaftCore) -> None:
     """Spend a tick on writing term or vote: it does not count, and the voters may need as long."""
-    core.timeout += 1
-    if core.term_sync_ticks < limits.MAX_VOTE_WAIT_TIMEOUTS * core.settings.election_ticks:
-        core.term_sync_ticks += 1
-        core.timeout += 1
+    state = core.election
+    state.timeout += 1
+    if state.term_sync_ticks < limits.MAX_VOTE_WAIT_TIMEOUTS * core.settings.election_ticks:
+        state.term_sync_ticks += 1
+        state.timeout += 1
 
 
 def _yield_to_rival(core: RaftCore) -> None:
     """After a slow election has failed, give the next candidate time for its sync."""
-    if core.term_sync_ticks > 1:  # the fastest sync can span one tick
-        wait = core.settings.election_ticks + core.term_sync_ticks
+    state = core.election
+    if state.term_sync_ticks > 1:  # the fastest sync can span one tick
+        wait = core.settings.election_ticks + state.term_sync_ticks
         limit = 3 * wait  # own sync, votes, and one rival; it may be unable to win
-        core.timeout = max(core.timeout, min(core.elapsed + wait, limit))
+        state.timeout = max(state.timeout, min(state.elapsed + wait, limit))
 
 
 def set_leader(core: RaftCore, leader: int) -> None:
-    """Set the leader, and fail the reads that waited for another one."""
+    """Set the leader, and fail the reads that were forwarded to another one."""
     if core.leader == leader:
         return
     core.leader = leader
     core.state_changed = True
     core.reads_failed += core.forwarded.take_all()
-    if core.leader_reads is not None:
-        core.reads_failed += core.leader_reads.local_requests()
-        core.leader_reads = None
 
 
 def _enter_role(core: RaftCore, term: int, role: Role, leader: int) -> None:
@@ -98,16 +96,13 @@ def _enter_role(core: RaftCore, term: int, role: Role, leader: int) -> None:
         core.vote = 0
     core.role = role
     core.state_changed = True
-    core.votes = {}
-    if role is not PRE_CANDIDATE:
-        core.granted_votes = {}
-    core.failover = False
-    core.transferee = 0
-    core.send_pending = False
     core.acknowledged_round = 0
-    if core.progress:
-        core.progress = {}
-        core.voter_peers = []
+    core.election.pre_votes = {}
+    if role is not PRE_CANDIDATE:
+        core.election.votes = {}
+    _end_failover(core)
+    core.reads_failed += core.leadership.reads.local_requests()
+    core.leadership = LeaderState()
     set_leader(core, leader)
     restart_timer(core)
 
@@ -120,8 +115,8 @@ def become_follower(core: RaftCore, term: int, leader: int) -> None:
 def note_leader_contact(core: RaftCore, leader: int) -> None:
     """Restart the election timer on a message from this term's leader, and follow it."""
     if core.leader == leader:
-        core.elapsed = 0
-        if core.failover:
+        core.election.elapsed = 0
+        if core.election.suspects_leader:
             _end_failover(core)
         return
     assert core.role is not LEADER, "two leaders in one term"
@@ -132,24 +127,12 @@ def note_leader_contact(core: RaftCore, leader: int) -> None:
 def _become_leader(core: RaftCore) -> None:
     _enter_role(core, core.term, LEADER, core.member_id)
     log = core.log
-    core.term_start_index = log.last + 1
-    core.leader_reads = LeaderReads()
-    core.heartbeat_elapsed = 0
+    core.leadership.term_start_index = log.last + 1
     core.disk_lag.restart(log.durable, core.ticks)
-    settings = core.settings
-    for member in core.membership.voters + core.membership.learners:
-        if member != core.member_id:
-            core.progress[member] = Progress(
-                member,
-                core.term_start_index,
-                core.ticks,
-                settings.max_inflight_appends,
-                settings.max_inflight_bytes,
-            )
-    core.collect_voter_peers()
+    core.track_members()
     # Only an entry of its own term lets this leader commit the inherited ones (Paper 5.4.2).
     log.append_payloads(core.term, (b"",))
-    core.send_pending = True
+    core.leadership.send_pending = True
 
 
 # --- campaigning -----------------------------------------------------------------------
@@ -184,9 +167,9 @@ def campaign(core: RaftCore) -> None:
         _start_election(core, forced=False)
         return
     _enter_role(core, core.term, PRE_CANDIDATE, 0)
-    core.votes[core.member_id] = True
+    core.election.pre_votes[core.member_id] = True
     _send_pre_votes(core, core.membership.voters, core.term + 1)
-    _count_votes(core)
+    _count_pre_votes(core)
 
 
 def _send_pre_votes(core: RaftCore, voters: tuple[int, ...], term: int) -> None:
@@ -213,27 +196,32 @@ def _start_election(core: RaftCore, *, forced: bool) -> None:
 
 def own_vote_durable(core: RaftCore) -> None:
     """Count the candidate's vote for itself, now that it is durable."""
-    core.votes[core.member_id] = core.granted_votes[core.member_id] = True
+    core.election.votes[core.member_id] = True
     _count_votes(core)
 
 
 def _count_late_vote(core: RaftCore, voter: int) -> None:
     """Count a vote that arrives after the election's timeout; term and log are unchanged."""
-    core.granted_votes[voter] = True
-    if vote_result(core.membership.voters, core.granted_votes) is VoteResult.WON:
+    core.election.votes[voter] = True
+    if vote_result(core.membership.voters, core.election.votes) is VoteResult.WON:
         _become_leader(core)
 
 
-def _count_votes(core: RaftCore) -> None:
-    result = vote_result(core.membership.voters, core.votes)
+def _count_pre_votes(core: RaftCore) -> None:
+    result = vote_result(core.membership.voters, core.election.pre_votes)
     if result is VoteResult.WON:
-        if core.role is PRE_CANDIDATE:
-            _start_election(core, forced=False)
-        else:
-            _become_leader(core)
+        _start_election(core, forced=False)
     elif result is VoteResult.LOST:
         become_follower(core, core.term, 0)
-    elif core.failover and _is_split(core):
+
+
+def _count_votes(core: RaftCore) -> None:
+    result = vote_result(core.membership.voters, core.election.votes)
+    if result is VoteResult.WON:
+        _become_leader(core)
+    elif result is VoteResult.LOST:
+        become_follower(core, core.term, 0)
+    elif core.election.retries_split_vote and _is_split(core):
         campaign(core)
 
 
@@ -250,31 +238,33 @@ def _count_votes(core: RaftCore) -> None:
 
 def suspect_leader(core: RaftCore) -> None:
     """Begin a failover; any contact with the leader ends it."""
-    if not core.failover:
-        core.failover = True
+    if not core.election.suspects_leader:
+        core.election.suspects_leader = True
         poll(core)
 
 
 def poll(core: RaftCore) -> None:
     """Request support as a suspecting follower; repeated on each tick."""
     if may_campaign(core):
-        core.votes = {core.member_id: True}
+        core.election.poll = {core.member_id: True}
         _send_pre_votes(core, core.membership.voters, core.term)
 
 
 def _handle_poll(core: RaftCore, message: PreVote) -> None:
     if _outranks(core, message) and may_campaign(core):
-        if core.votes:  # the sender may have denied the first poll before its own suspicion
+        if core.election.poll is not None:
+            # The sender may have denied the first poll before its own suspicion.
             _send_pre_votes(core, (message.sender,), core.term)
     elif core.log.is_up_to_date(message.last_index, message.last_term):
-        core.votes = {}  # yield until the next tick
+        core.election.poll = None  # yield until the next tick
         core.reply(_pre_vote_reply(core, message.sender, core.term + 1, granted=True))
 
 
 def _end_failover(core: RaftCore) -> None:
-    core.failover = False
-    if core.role is FOLLOWER:
-        core.votes = {}
+    state = core.election
+    state.suspects_leader = False
+    state.poll = None
+    state.retries_split_vote = False
 
 
 def _outranks(core: RaftCore, rival: PreVote | Vote) -> bool:
@@ -283,16 +273,15 @@ def _outranks(core: RaftCore, rival: PreVote | Vote) -> bool:
     return own > (rival.last_term, rival.last_index, core.member_id)
 
 
-def _count_poll(core: RaftCore, supporter: int) -> None:
-    core.votes[supporter] = True
-    if vote_result(core.membership.voters, core.votes) is VoteResult.WON and may_campaign(core):
+def _count_poll(core: RaftCore, supporters: dict[int, bool]) -> None:
+    if vote_result(core.membership.voters, supporters) is VoteResult.WON and may_campaign(core):
         _start_election(core, forced=True)
-        core.failover = True
+        core.election.retries_split_vote = True
 
 
 def _is_split(core: RaftCore) -> bool:
     """True if an undecided election lacks only one vote, presumably that of the dead leader."""
-    votes = core.votes
+    votes = core.election.votes
     missing = [voter for voter in core.membership.voters if voter not in votes]
     return len(missing) == 1 and not all(votes.values())
 
@@ -308,7 +297,7 @@ def _is_sticky(core: RaftCore) -> bool:
     """
     if not core.settings.check_quorum or not core.leader:
         return False
-    return core.elapsed < core.settings.election_ticks  # a leader's timer stays at 0
+    return core.election.elapsed < core.settings.election_ticks  # a leader's timer stays at 0
 
 
 def accept_newer_term(core: RaftCore, message: Any) -> bool:
@@ -321,12 +310,13 @@ def accept_newer_term(core: RaftCore, message: Any) -> bool:
     if kind is PreVoteReply and message.granted:
         return True
     from_leader = kind in (Append, Heartbeat, InstallSnapshot)
-    elapsed, timeout = core.elapsed, core.timeout
+    state = core.election
+    elapsed, timeout = state.elapsed, state.timeout
     become_follower(core, message.term, message.sender if from_leader else 0)
     if kind is Vote and not core.settings.pre_vote:
         # Only a granted vote restarts the timer (Paper, figure 2). Otherwise a candidate that
         # cannot win, but has the faster disk, would keep this member from ever campaigning.
-        core.elapsed, core.timeout = elapsed, timeout
+        state.elapsed, state.timeout = elapsed, timeout
     return True
 
 
@@ -382,7 +372,7 @@ def handle_pre_vote(core: RaftCore, message: PreVote) -> None:
     _learn_commit(core, message)
     if not core.is_term_durable():
         return  # the reply would be sent along with a vote, and depose the winner of that vote
-    if core.failover and core.role is FOLLOWER and message.term == core.term:
+    if core.election.suspects_leader and message.term == core.term:
         _handle_poll(core, message)
         return
     granted = (
@@ -399,11 +389,13 @@ def handle_pre_vote_reply(core: RaftCore, message: PreVoteReply) -> None:
     _learn_commit(core, message)
     if message.granted and message.term != core.term + 1:
         return
+    state = core.election
     if core.role is PRE_CANDIDATE:
-        core.votes.setdefault(message.sender, message.granted)
-        _count_votes(core)
-    elif core.role is FOLLOWER and core.votes and message.granted:
-        _count_poll(core, message.sender)
+        state.pre_votes.setdefault(message.sender, message.granted)
+        _count_pre_votes(core)
+    elif state.poll is not None and message.granted:
+        state.poll[message.sender] = True
+        _count_poll(core, state.poll)
 
 
 def handle_vote(core: RaftCore, message: Vote) -> None:
@@ -412,11 +404,11 @@ def handle_vote(core: RaftCore, message: Vote) -> None:
     _learn_commit(core, message)
     if _may_vote_for(core, to) and core.log.is_up_to_date(message.last_index, message.last_term):
         core.vote = to
-        core.elapsed = 0
+        core.election.elapsed = 0
         core.send_after_persist(_vote_reply(core, to, granted=True))
     else:
-        if core.role is CANDIDATE and not _outranks(core, message):
-            core.failover = False  # after a split vote, the rival retries
+        if not _outranks(core, message):
+            core.election.retries_split_vote = False  # the rival does
         core.reply(_vote_reply(core, to, granted=False))
 
 
@@ -424,10 +416,9 @@ def handle_vote_reply(core: RaftCore, message: VoteReply) -> None:
     """Learn the sender's commit index; a candidate also counts its first reply as a vote."""
     _learn_commit(core, message)
     if core.role is CANDIDATE:
-        if core.votes.setdefault(message.sender, message.granted):
-            core.granted_votes[message.sender] = True
+        core.election.votes.setdefault(message.sender, message.granted)
         _count_votes(core)
-    elif message.granted and core.member_id in core.granted_votes:
+    elif message.granted and core.member_id in core.election.votes:
         _count_late_vote(core, message.sender)
 
 

@@ -88,10 +88,25 @@ def check(core: RaftCore, entries: bool = True) -> None:
     if log.configs:
         _check_changes(core)
     _check_backlog(core, core.replay)
+    _check_election(core)
     if core.role is Role.LEADER:
         _check_leader(core)
     else:
         _check_non_leader(core)
+
+
+def _check_election(core: RaftCore) -> None:
+    me, role, state = core.member_id, core.role, core.election
+    if state.votes and role in (Role.FOLLOWER, Role.LEADER):
+        raise _violation(me, "votes without a candidacy")
+    if state.pre_votes and role is not Role.PRE_CANDIDATE:
+        raise _violation(me, "pre-votes without a pre-vote")
+    if state.retries_split_vote and role is not Role.CANDIDATE:
+        raise _violation(me, "a retry without a candidacy")
+    if state.suspects_leader and core.leader in (0, me):
+        raise _violation(me, "a suspicion without another leader")
+    if state.poll is not None and not state.suspects_leader:
+        raise _violation(me, "a poll without a suspicion")
 
 
 def _check_non_leader(core: RaftCore) -> None:
@@ -101,10 +116,6 @@ def _check_non_leader(core: RaftCore) -> None:
     if core.leader == me:
         raise _violation(me, "follows itself")
     if core.role is Role.FOLLOWER:
-        if core.failover and not core.leader:
-            raise _violation(me, "a failover without a suspected leader")
-        if core.votes and not core.failover:
-            raise _violation(me, "a follower polls without a suspicion")
         return
     if core.role is Role.CANDIDATE and core.vote != me:
         raise _violation(me, "a candidate that votes for another")
@@ -147,7 +158,7 @@ def _check_backlog(core: RaftCore, backlog: Backlog) -> None:
 
 
 def _check_leader(core: RaftCore) -> None:
-    me, log, reads = core.member_id, core.log, core.leader_reads
+    me, log, reads = core.member_id, core.log, core.leadership.reads
     if core.leader != me:
         raise _violation(me, "a leader that follows another")
     if core.vote != me:
@@ -159,8 +170,6 @@ def _check_leader(core: RaftCore) -> None:
         raise _violation(me, "progress of the wrong members")
     if log.term_at(core.term_start_index) not in (core.term, -1):
         raise _violation(me, "the leader's first entry has another term")
-    if reads is None:
-        raise _violation(me, "a leader without a read queue")
     if core.commit < core.term_start_index and (
         reads.rounds or any(index >= core.term_start_index for index in log.configs)
     ):

@@ -46,8 +46,8 @@ LEADER: Final = Role.LEADER
 
 def send_to_all(core: RaftCore) -> None:
     """Send each member the entries it lacks, or at least the commit index."""
-    core.send_pending = False
-    for progress in core.progress.values():
+    core.leadership.send_pending = False
+    for progress in core.leadership.progress.values():
         send_append(core, progress)
 
 
@@ -57,7 +57,7 @@ def send_append(core: RaftCore, progress: Progress, *, even_empty: bool = False)
     `even_empty`: solicit a reply even if there is nothing new.
     """
     commit = core.commit
-    round_ = core.leader_reads.number if core.leader_reads is not None else 0
+    round_ = core.leadership.reads.number
     while progress.may_send():
         first = progress.next
         if first <= core.log.compacted:
@@ -127,12 +127,11 @@ def _send_snapshot(core: RaftCore, progress: Progress) -> None:
 
 def send_heartbeats(core: RaftCore) -> None:
     """Send every member a heartbeat with the current read round and context."""
-    reads = core.leader_reads
-    assert reads is not None
-    core.heartbeat_elapsed = 0
-    commit, term, me, number = core.commit, core.term, core.member_id, reads.number
+    state = core.leadership
+    state.heartbeat_elapsed = 0
+    commit, term, me, number = core.commit, core.term, core.member_id, state.reads.number
     context = core.context
-    for member, progress in core.progress.items():
+    for member, progress in state.progress.items():
         known = progress.match
         core.messages.append(
             Heartbeat(member, me, term, known if known < commit else commit, number, context)
@@ -141,26 +140,27 @@ def send_heartbeats(core: RaftCore) -> None:
 
 def tick_leader(core: RaftCore) -> None:
     """Advance a leader's timers: check-quorum, leadership transfers, and heartbeats."""
-    peers = core.voter_peers
+    state = core.leadership
+    peers = state.voter_peers
     if peers and core.settings.check_quorum:
         active_ticks = [progress.active_tick for progress in peers]
         active_ticks.append(core.ticks)
         if core.ticks - reached_by_majority(active_ticks) >= core.settings.election_ticks:
             election.become_follower(core, core.term, 0)
             return
-    if core.transferee:
-        core.transfer_elapsed += 1
-        if core.transfer_elapsed >= core.settings.election_ticks:
-            core.transferee = 0
+    if state.transferee:
+        state.transfer_elapsed += 1
+        if state.transfer_elapsed >= core.settings.election_ticks:
+            state.transferee = 0
     elif peers and _is_disk_sick(core):
         core.transfer_leadership()
         # Entries that are appended before the election would cost the successor its votes.
-        core.transfer_elapsed = -core.disk_lag.transfer_cost_ticks
+        state.transfer_elapsed = -core.disk_lag.transfer_cost_ticks
         core.disk_transfers += 1
-    core.heartbeat_elapsed += 1
-    if core.heartbeat_elapsed < core.settings.heartbeat_ticks:
+    state.heartbeat_elapsed += 1
+    if state.heartbeat_elapsed < core.settings.heartbeat_ticks:
         return
-    if core.transferee:
+    if state.transferee:
         transfer_if_caught_up(core)
     if core.reads_may_start():
         start_read_round(core)
@@ -173,21 +173,22 @@ def tick_leader(core: RaftCore) -> None:
 
 def advance_commit(core: RaftCore) -> None:
     """Commit the entries of a majority, if they reach one of this term (Paper 5.4.2)."""
-    peers = core.voter_peers
+    state = core.leadership
+    peers = state.voter_peers
     index = core.log.durable
     if peers:
         matches = [progress.match for progress in peers]
         matches.append(index)
         index = reached_by_majority(matches)
-    if index > core.commit and index >= core.term_start_index:
+    if index > core.commit and index >= state.term_start_index:
         core.commit = index
-        if core.progress:
-            core.send_pending = True
+        if state.progress:
+            state.send_pending = True
 
 
 def handle_append_reply(core: RaftCore, message: AppendReply) -> None:
     """Handle a member's acceptance or rejection of an append (or a snapshot)."""
-    progress = core.progress.get(message.sender)
+    progress = core.leadership.progress.get(message.sender)
     if progress is None:
         return
     progress.active_tick = core.ticks
@@ -208,14 +209,14 @@ def handle_append_reply(core: RaftCore, message: AppendReply) -> None:
         and (index >= progress.snapshot_index or index >= core.log.compacted)
     ):
         progress.replicate()
-        core.send_pending = True
+        core.leadership.send_pending = True
     elif progress.state is REPLICATE and progress.next <= core.log.compacted:
         progress.probe(progress.next)  # its disk works, so a snapshot need not wait for the window
     if index > core.commit:
         advance_commit(core)
     if progress.next <= core.log.last:
         send_append(core, progress)
-    if core.transferee == progress.member:
+    if core.leadership.transferee == progress.member:
         transfer_if_caught_up(core)
 
 
@@ -233,7 +234,7 @@ def _handle_rejection(core: RaftCore, progress: Progress, message: AppendReply) 
 
 def handle_heartbeat_reply(core: RaftCore, message: HeartbeatReply) -> None:
     """Note that the member is alive, and resume appends that waited for a lost reply."""
-    progress = core.progress.get(message.sender)
+    progress = core.leadership.progress.get(message.sender)
     if progress is None:
         return
     progress.active_tick = core.ticks
@@ -273,7 +274,7 @@ def _solicit_reply(core: RaftCore, progress: Progress) -> None:
 
 def end_snapshot_transfer(core: RaftCore, member: int, ok: bool) -> None:
     """End the SNAPSHOT state after a transfer; appends resume at the next heartbeat reply."""
-    progress = core.progress.get(member)
+    progress = core.leadership.progress.get(member)
     if progress is None or progress.state is not SNAPSHOT:
         return
     progress.probe(progress.snapshot_index + 1 if ok else progress.match + 1, paused=True)
@@ -291,7 +292,7 @@ def handle_snapshot_report(core: RaftCore, message: SnapshotReport) -> None:
 
 def transfer_if_caught_up(core: RaftCore) -> None:
     """Send TimeoutNow to the chosen successor once it has the whole log."""
-    progress = core.progress[core.transferee]
+    progress = core.leadership.progress[core.leadership.transferee]
     if progress.match == core.log.last:
         core.messages.append(TimeoutNow(progress.member, core.member_id, core.term))
 
@@ -304,7 +305,9 @@ def best_successor(core: RaftCore) -> Progress | None:
 def _is_disk_sick(core: RaftCore) -> bool:
     """Compare this leader's disk with those of the active voters; called once per tick."""
     log, voters = core.log, _active_voters(core)
-    absent = [NO_QUORUM] * (len(core.voter_peers) + 1 - len(voters))  # including the leader
+    absent = [NO_QUORUM] * (
+        len(core.leadership.voter_peers) + 1 - len(voters)
+    )  # including the leader
     matches = [progress.match for progress in voters]
     # A voter with appends in flight waits for its own disk, not for this one.
     presumed = [
@@ -318,7 +321,7 @@ def _is_disk_sick(core: RaftCore) -> bool:
 
 def _active_voters(core: RaftCore) -> list[Progress]:
     oldest = core.ticks - core.settings.election_ticks
-    return [progress for progress in core.voter_peers if progress.active_tick > oldest]
+    return [progress for progress in core.leadership.voter_peers if progress.active_tick > oldest]
 
 
 # --- reads on the leader ---------------------------------------------------------------
@@ -326,11 +329,10 @@ def _active_voters(core: RaftCore) -> list[Progress]:
 
 def start_read_round(core: RaftCore) -> None:
     """Start a heartbeat round that confirms the leadership for all waiting reads."""
-    reads = core.leader_reads
-    assert reads is not None
-    assert core.commit >= core.term_start_index, "a read before the first commit of the term"
-    reads.start_round(core.commit)
-    if core.voter_peers:
+    state = core.leadership
+    assert core.commit >= state.term_start_index, "a read before the first commit of the term"
+    state.reads.start_round(core.commit)
+    if state.voter_peers:
         send_heartbeats(core)
     else:
         confirm_reads(core)
@@ -338,10 +340,10 @@ def start_read_round(core: RaftCore) -> None:
 
 def confirm_reads(core: RaftCore) -> None:
     """Complete the reads of every round that a majority has confirmed."""
-    reads = core.leader_reads
-    if reads is None or not reads.rounds:
+    reads = core.leadership.reads
+    if not reads.rounds:
         return
-    numbers = [progress.read_round for progress in core.voter_peers]
+    numbers = [progress.read_round for progress in core.leadership.voter_peers]
     numbers.append(reads.number)
     for done in reads.confirmed(reached_by_majority(numbers)):
         for member, ctx in done.requests:
@@ -353,8 +355,8 @@ def confirm_reads(core: RaftCore) -> None:
 
 def handle_read_request(core: RaftCore, message: ReadRequest) -> None:
     """Queue a follower's read for the next round."""
-    if core.leader_reads is not None:
-        core.leader_reads.add(message.sender, message.ctx)
+    if core.role is LEADER:
+        core.leadership.reads.add(message.sender, message.ctx)
 
 
 # --- the follower's side ---------------------------------------------------------------

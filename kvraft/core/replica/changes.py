@@ -417,7 +417,7 @@ class LeaderChanges:
             and core.term == self._term
             and not core.log.configs
             and core.commit >= core.term_start_index
-            and not core.transferee
+            and not core.leadership.transferee
             and not self._view.disk_full
             and not self.queue[0].confirming
             and not self.queue[0].held

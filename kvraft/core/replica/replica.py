@@ -305,7 +305,7 @@ class Replica:
         log: writes acknowledged since then had their TTLs counted in a later leader's time.
         """
         core, log_time = self.core, self.log_time
-        may_win = core.role is Role.CANDIDATE or len(core.granted_votes) > 0
+        may_win = core.role is Role.CANDIDATE or any(core.election.votes.values())
         if may_win and not log_time.leader_time_ns(core.log.last_term()):
             stamp = last_stamp(core.log.entries[-limits.STAMP_SEARCH_ENTRIES :])
             if stamp is not None:

@@ -42,12 +42,12 @@ def test_the_election_timeout_is_drawn_between_base_and_twice_base() -> None:
             entries=[],
             applied=0,
         )
-        drawn.add(core.timeout)
+        drawn.add(core.election.timeout)
     assert drawn == set(range(10, 20))
 
 
 def test_a_follower_campaigns_after_the_timeout_and_not_before(core: RaftCore) -> None:
-    for _ in range(core.timeout - 1):
+    for _ in range(core.election.timeout - 1):
         core.tick()
     assert core.role is Role.FOLLOWER
     core.tick()
