@@ -242,12 +242,10 @@ def _check_pair(one: RaftCore, other: RaftCore) -> None:
     me, a, b = one.member_id, one.log, other.log
     if one.applied == other.applied and one.membership != other.membership:
         raise _violation(me, f"{other.member_id:x} has a different membership")
-    first = max(a.first, b.first)
     agreed = min(a.last, b.last)
     committed = min(one.commit, other.commit)
-    while agreed >= first and agreed > committed and a.term_at(agreed) != b.term_at(agreed):
+    while agreed > committed and a.term_at(agreed) != b.term_at(agreed):
         agreed -= 1
-    agreed = max(agreed, committed)
-    first = max(first, agreed - WINDOW + 1)
+    first = max(a.first, b.first, agreed - WINDOW + 1)
     if first <= agreed and a.slice(first, agreed) != b.slice(first, agreed):
         raise _violation(me, f"entries up to {agreed} differ from those of {other.member_id:x}")
