@@ -76,6 +76,15 @@ def test_probing_never_goes_below_the_acknowledged_index() -> None:
     assert (one.state, one.next) == (REPLICATE, 21)
 
 
+def test_appends_before_a_snapshot_no_longer_count_as_in_flight() -> None:
+    one = progress()
+    one.replicate()
+    one.sent(9, 100)
+    assert one.is_saturated()
+    one.wait_for_snapshot(20)
+    assert not one.is_saturated()
+
+
 def test_a_probe_gets_a_reply_even_if_the_commit_update_was_lost(leader: RaftCore) -> None:
     leader.report_unreachable(2)
     leader.step(HeartbeatReply(1, 2, leader.term, 0, 0))
