@@ -69,6 +69,10 @@ PLAIN: Final = {
 BUNDLES: Final = 8
 # Packages that are missing at build time are typed as Any; the tests run the full type check.
 FLAGS: Final = ("--config-file=", "--ignore-missing-imports", "--follow-untyped-imports")
+# mypyc passes an exception on to what a coroutine awaits with `throw(type, value, traceback)`.
+# Python 3.12 deprecates that form, so where warnings are errors, one would replace the exception.
+DEPRECATED_THROW: Final = "PyObject_CallFunctionObjArgs(_m, type, value, traceback, NULL)"
+THROW: Final = "PyObject_CallOneArg(_m, value)"
 
 
 def description(readme: str) -> str:
@@ -98,6 +102,8 @@ def extensions(place: str) -> list[Extension]:
         target_dir=place,
         multi_file=True,
     )
+    runtime = Path(place, "misc_ops.c")  # this build's copy
+    runtime.write_text(runtime.read_text("utf-8").replace(DEPRECATED_THROW, THROW), "utf-8")
     made[0].sources = bundles(made[0].sources, place)
     for extension in made:
         # Python's default flags enable all warnings, which triples the compile time. Functions

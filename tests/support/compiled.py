@@ -8,6 +8,7 @@ from functools import cache
 from pathlib import Path
 from pkgutil import resolve_name
 from types import ModuleType
+from typing import Any
 from unittest.mock import patch
 
 import pytest
@@ -32,9 +33,15 @@ WHOLE_BUILD = (
 
 
 @cache
-def compiled_paths() -> list[str]:
+def setup_script() -> dict[str, Any]:
+    """The names that setup.py defines."""
     with patch("setuptools.setup"), patch.dict(os.environ, KVRAFT_COMPILED=""):
-        return runpy.run_path(str(ROOT / "setup.py"))["compiled_paths"]()
+        return runpy.run_path(str(ROOT / "setup.py"))
+
+
+@cache
+def compiled_paths() -> list[str]:
+    return setup_script()["compiled_paths"]()
 
 
 def tests_of_compiled_modules() -> list[str]:

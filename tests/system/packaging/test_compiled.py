@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import ast
 import importlib
+import re
 import runpy
 from collections.abc import Iterator
+from importlib.resources import files
 from pathlib import Path
 from typing import Any
 
 import pytest
 import setuptools
 
-from tests.support.compiled import COMPILED, compiled_paths
+from kvraft import Cluster
+from tests.support.compiled import COMPILED, compiled_paths, setup_script
 from tests.support.compiled import tests_of_compiled_modules as suite
 from tests.support.syntaxtree import parse
 
@@ -68,14 +71,14 @@ def test_nothing_is_compiled_by_default(monkeypatch: pytest.MonkeyPatch) -> None
 
 
 def test_compiled_suite_includes_the_tests_of_compiled_modules() -> None:
-    files = suite()
-    assert [name for name in files if not (ROOT / name).is_file()] == []
+    names = suite()
+    assert [name for name in names if not (ROOT / name).is_file()] == []
     assert {
         "tests/core/storage/test_wal.py",
         "tests/lib/test_protobuf.py",
         "tests/server/runtime/test_driver.py",
         "tests/server/transport/test_hub.py",
-    } <= set(files)
+    } <= set(names)
 
 
 def test_every_listed_module_loads_with_all_its_constants(trees) -> None:
@@ -87,6 +90,26 @@ def test_every_listed_module_loads_with_all_its_constants(trees) -> None:
         assert module.__file__.endswith(".so") is COMPILED, path
         constants = [node.target.id for node in tree.body if isinstance(node, ast.AnnAssign)]
         assert [name for name in constants if not hasattr(module, name)] == [], path
+
+
+def test_the_only_throw_of_the_mypyc_runtime_is_the_one_that_setup_replaces() -> None:
+    """If a new mypyc fails this, adapt the replacement, or delete it if mypyc is fixed."""
+    sources = {path.name: path.read_text("utf-8") for path in files("mypyc").glob("lib-rt/*.c")}
+    throws = [name for name, text in sources.items() for _ in re.findall(r"\.throw_\b", text)]
+    assert throws == ["misc_ops.c"]
+    assert sources["misc_ops.c"].count(setup_script()["DEPRECATED_THROW"]) == 1
+
+
+@pytest.mark.ci
+@pytest.mark.asyncio
+@pytest.mark.filterwarnings("error")
+async def test_a_node_stops_cleanly_when_warnings_are_errors() -> None:
+    """Stopping cancels compiled coroutines. `make archive-compiled` has a Python that can warn."""
+    async with Cluster(1) as cluster:
+        await cluster.wait_ready()
+        [node] = cluster.nodes
+        await node.stop()
+        assert node.failed is None
 
 
 def contains(nodes: list, kind) -> bool:
