@@ -41,7 +41,8 @@ MUTATOR      := build/mutator
 # The parts of the slower tiers, in order. Each part does a fixed amount of work with fixed seeds,
 # and repeats no other part. ALLOW names the parts that may skip tests.
 CI_PARTS      := test lint-js test-ci compiled soak mutants sim-fixed cover-core
-NIGHTLY_PARTS := fuzz test-nightly v3-clients newest-python wine jepsen-half soak-kill sim-nightly
+NIGHTLY_PARTS := fuzz test-nightly v3-clients newest-python archive-compiled wine jepsen-half \
+                 soak-kill sim-nightly
 RELEASE_PARTS := packages installed lowest archive-python image test-release distributions \
                  jepsen-release soak-release
 RUN_PARTS = MAKE=$(MAKE) $(BIN)/python -m tests.support.runner $@
@@ -267,9 +268,19 @@ on-python%: $(VENV)-%/.ready
 
 # The commands and the layers on the archive's CPython, which lacks some of the host's features.
 ARCHIVE_SERIES = $(shell sed -nE 's/^linux-64 python ([0-9]+\.[0-9]+).*/\1/p' packaging/archive/conda.lock)
+ARCHIVE_PATH   = PATH="$(CURDIR)/build/archive/cpython/bin:$$PATH"
 archive-python: archive
-	@PATH="$(CURDIR)/build/archive/cpython/bin:$$PATH" $(MAKE) --no-print-directory on-python$(ARCHIVE_SERIES) \
+	@$(ARCHIVE_PATH) $(MAKE) --no-print-directory on-python$(ARCHIVE_SERIES) \
 	    VENV=$(VENV)-archive BY_PYTHON='tests/layers tests/cli tests/tools tests/lib'
+
+# `make compiled` on the archive's CPython. The archive's library replaces the one that it builds.
+ARCHIVE_VENV    = $(VENV)-archive-$(ARCHIVE_SERIES)
+ARCHIVE_LIBRARY = build/archive/library
+archive-compiled:
+	@$(PYTHON) packaging/archive/build.py --library
+	@$(ARCHIVE_PATH) $(MAKE) --no-print-directory --silent $(ARCHIVE_VENV)/.ready VENV=$(VENV)-archive
+	@$(MAKE) --no-print-directory compiled VENV=$(ARCHIVE_VENV) COMPILED=$(ARCHIVE_LIBRARY) \
+	    --assume-old=$(ARCHIVE_LIBRARY)/.ready
 
 # Otherwise make removes it as an intermediate file, and installs everything again next time.
 .PRECIOUS: $(VENV)-%/.ready

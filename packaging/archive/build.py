@@ -28,6 +28,7 @@ WORK: Final = ROOT / "build" / "archive"
 TOOLS: Final = WORK / "tools"  # a virtual environment with py-rattler
 CPYTHON: Final = WORK / "cpython"  # the complete CPython, which also compiles kvraft
 WHEEL: Final = WORK / "wheel"
+LIBRARY: Final = WORK / "library"  # the installed wheel, for `make archive-compiled`
 TREE: Final = WORK / "kvraft"
 CONSTRAINTS: Final = ROOT / "constraints.txt"
 ARCHITECTURES: Final = ("x86_64", "aarch64")
@@ -128,6 +129,10 @@ def compile_wheel() -> None:
     # conda-forge's own commands would add its installation prefix to the library search path.
     tools = {"CC": compiler, "LDSHARED": f"{compiler} -shared"}
     pip("wheel", "--no-deps", "--wheel-dir", WHEEL, source, KVRAFT_COMPILED="1", **tools)
+
+
+def install_library() -> None:
+    pip("install", "--no-deps", "--target", LIBRARY, *WHEEL.glob("*.whl"))
 
 
 def assemble() -> None:
@@ -233,6 +238,7 @@ def source_date() -> str:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--upgrade", action="store_true", help="only pin the newest CPython")
+    parser.add_argument("--library", action="store_true", help="only build the compiled library")
     options = parser.parse_args()
     if not options.upgrade:
         if sys.platform != "linux" or platform.machine() not in ARCHITECTURES:
@@ -249,6 +255,9 @@ def main() -> None:
             return
         cpython = update(CPYTHON, [HERE / "conda.lock", HERE / "conda.py"], unpack_cpython)
         wheel = update(WHEEL, [cpython, *(ROOT / name for name in SOURCES)], compile_wheel)
+        if options.library:
+            update(LIBRARY, [wheel], install_library)
+            return
         tree = update(TREE, [wheel, HERE, ROOT / "packaging/systemd"], assemble)
         archive = ROOT / "dist" / f"kvraft-{version()}-linux-{platform.machine()}.tar.gz"
         update(archive, [tree], lambda: pack(archive))

@@ -102,6 +102,14 @@ def test_ci_script_overrides_the_local_default(
     assert parts_and_allowed(*arguments)[1] == allowed
 
 
+def test_nightly_runs_the_compiled_selection_on_the_library_and_python_of_the_archive() -> None:
+    assert "archive-compiled" in parts_and_allowed("nightly")[0]
+    commands = make("-n", "archive-compiled").stdout
+    on_archive = r"PYTHONPATH=\S+/build/archive/library \S+-archive-3\.\d+/bin/python -m (\w+)"
+    assert set(re.findall(on_archive, commands)) == {"kvraft", "jepsen_like", "pytest"}
+    assert "setup.py" not in commands  # which would compile a second library
+
+
 def test_tiers_repeat_no_part_and_give_the_harness_fixed_work() -> None:
     parts = [part for tier in ("ci", "nightly", "release") for part in parts_and_allowed(tier)[0]]
     assert len(set(parts)) == len(parts)
