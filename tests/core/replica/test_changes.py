@@ -75,6 +75,19 @@ def test_new_member_is_added_as_a_learner(cluster: Cluster, via: int) -> None:
     assert cluster[1].core.membership.learners == (info.id,)
 
 
+def test_a_learner_is_not_promoted_during_a_leadership_transfer(cluster: Cluster) -> None:
+    done = cluster.add(1, NEW)
+    cluster.tick()
+    member = added(done).id
+    cluster.isolate(2)
+    cluster[1].transfer_leadership(2)
+    cluster.join(member, "new")
+    cluster.tick(3)
+    assert (cluster[1].core.transferee, cluster[1].core.membership.learners) == (2, (member,))
+    cluster.tick(ELECTION_TICKS)
+    assert member in cluster[1].core.membership.voters
+
+
 def test_a_new_member_votes_once_it_has_caught_up() -> None:
     cluster = led_by_one(1)
     done = cluster.add(1, NEW)

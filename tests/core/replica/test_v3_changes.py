@@ -5,7 +5,13 @@ import pytest
 from kvraft.core.raft.entry import ConfChangeKind
 from kvraft.core.replica import membership
 from kvraft.core.replica.changes import SAFETY_WAIT_TICKS, ChangeRequest
-from kvraft.core.replica.outcomes import ChangeKind, ChangeRejection, MemberChange, MemberInfo
+from kvraft.core.replica.outcomes import (
+    ChangeKind,
+    ChangeRejection,
+    MemberChange,
+    MemberInfo,
+    Unavailable,
+)
 from tests.core.replica.replicas import ELECTION_TICKS, led_by_one
 
 NEW, OTHER = "http://127.0.0.1:7777", "http://127.0.0.1:7778"
@@ -134,3 +140,22 @@ def test_safety_checks_match_etcd_3(names, down, operation, expected):
         requested = MemberChange(ChangeKind.REMOVE, ord(operation[1]))
     risk = membership.v3_quorum_risk(status, requested)
     assert (risk and risk.reason) is expected
+
+
+def test_the_last_voter_cannot_leave_a_learner_behind_even_without_strict_reconfig():
+    cluster = led_by_one(1, strict_reconfig=False)
+    learner = change(cluster, ChangeKind.ADD, url=NEW, via=1, as_learner=True).id
+    assert change(cluster, ChangeKind.REMOVE, 1, via=1) is ChangeRejection.NOT_SAFE
+    assert cluster[1].core.membership == ((1,), (learner,))
+
+
+def test_an_addition_is_rejected_while_the_uncommitted_entries_are_at_their_limit():
+    cluster = led_by_one(strict_reconfig=False)
+    core = cluster[1].core
+    core.settings = core.settings._replace(max_uncommitted_bytes=1000)
+    cluster.slow = {2, 3}
+    cluster.put(1, b"/large", bytes(1000))
+    cluster.settle()
+    outcome = change(cluster, ChangeKind.ADD, url=NEW, via=1)
+    assert outcome == Unavailable("etcdserver: too many requests", definite=True)
+    assert not core.log.configs

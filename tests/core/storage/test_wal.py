@@ -212,6 +212,29 @@ def test_close_truncates_the_preallocated_space(disk: FakeDisk) -> None:
     assert len(disk.contents(path)) < len(running)
 
 
+def test_close_on_a_full_disk_drops_only_the_state_that_was_not_durable(disk: FakeDisk) -> None:
+    storage = Storage.create(disk, DATA, IDENTITY, FIRST, STATE)
+    storage.save(None, entry(2), True)
+    storage.save(STATE._replace(commit=2), [], False)
+    disk.capacity = 0
+    storage.close()
+    found = reopened(disk.copy())
+    assert (found.hard_state, found.entries) == (STATE, [*FIRST, *entry(2)])
+
+
+@pytest.mark.parametrize("call", ["truncate", "close"])
+def test_failure_to_tidy_a_finished_segment_loses_no_data(monkeypatch, disk, call: str) -> None:
+    def fail(*_: int) -> None:
+        raise OSError(errno.EIO, "Input/output error")
+
+    storage = Storage.create(disk, DATA, IDENTITY, FIRST, STATE, segment_bytes=1 << 20)
+    monkeypatch.setattr(disk, call, fail)
+    for index in range(2, 7):
+        storage.save(None, entry(index, 300_000), True)
+    assert len(disk.paths(WAL, ".wal")) == 2
+    assert len(reopened(disk.copy()).entries) == 6
+
+
 def test_a_closed_segment_has_no_zeros_at_its_end(disk: FakeDisk) -> None:
     storage = Storage.create(disk, DATA, IDENTITY, FIRST, STATE, segment_bytes=1 << 20)
     for index in range(2, 12):

@@ -75,6 +75,11 @@ def test_write_over_the_entry_size_limit_is_rejected() -> None:
         encode_request(1, Request(Op.SET, b"/a", bytes(MAX_ENTRY_BYTES)))
 
 
+def test_lack_of_memory_is_not_taken_for_a_malformed_request(unaffordable: bytes) -> None:
+    with pytest.raises(MemoryError):
+        decode_request(unaffordable)
+
+
 def test_non_bytes_command_in_an_old_log_raises_malformed_command() -> None:
     for value in ("8", 8, None):
         with pytest.raises(MalformedCommand, match=f"a command that is {type(value).__name__}"):

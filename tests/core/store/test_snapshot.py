@@ -259,3 +259,10 @@ def test_with_records_changes_only_the_records(seed: int) -> None:
 def test_with_records_rejects_invalid_chunks(chunk: bytes) -> None:
     with pytest.raises(CorruptSnapshot):
         list(with_records([chunk], lambda records: records))
+
+
+def test_lack_of_memory_is_not_taken_for_corruption(unaffordable: bytes) -> None:
+    with pytest.raises(MemoryError):
+        list(with_records([unaffordable], lambda records: records))
+    with pytest.raises(MemoryError):
+        Restorer().feed(unaffordable)

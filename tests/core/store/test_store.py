@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from kvraft.core.store.errors import ErrorKind, StoreError
 from kvraft.core.store.limits import EXPIRE_BATCH, MAX_PATH_DEPTH
 from kvraft.core.store.request import Op
 from kvraft.core.store.store import _HANDLERS, Store
@@ -41,6 +42,13 @@ def nonzero_counters(store: Store) -> dict[str, int]:
 
 
 # --- get --------------------------------------------------------------------------------
+
+
+def test_a_frozen_tree_of_a_missing_key_counts_as_a_failed_read(store: Store) -> None:
+    with pytest.raises(StoreError) as raised:
+        store.frozen_tree(b"/missing")
+    assert raised.value.kind == ErrorKind.KEY_NOT_FOUND
+    assert nonzero_counters(store) == {"getsFail": 1}
 
 
 def test_a_directory_lists_its_children(store: Store) -> None:

@@ -22,6 +22,18 @@ def test_too_deep_a_key_is_rejected(client):
     assert (rejected.document["index"], rejected.header("X-Etcd-Index")) == (3, "3")
 
 
+def test_a_missing_key_is_reported_while_other_work_waits(wire, client):
+    wire.port.budget.later(lambda: None)
+    assert client.request(get(KEY)).document["errorCode"] == 100
+
+
+def test_a_watch_from_before_the_history_is_rejected(wire, client):
+    for _ in range(limits.HISTORY_EVENTS + 1):
+        wire.service.commit(Request(Op.SET, b"/a", b"1"), lambda _: None)
+    rejected = client.request(get(KEY + b"?wait=true&waitIndex=1"))
+    assert (rejected.status, rejected.document["errorCode"]) == (400, 401)
+
+
 def test_unavailable_cluster_fails_writes_and_quorum_reads(wire, client):
     wire.service.unavailable = Unavailable("etcdserver: request timed out")
     for data in (put(KEY, b"value=1"), get(KEY + b"?quorum=true")):

@@ -181,6 +181,13 @@ def test_connection_errors_send_goaway_and_reset_all_streams(client, code, sent)
     assert client.aborted
 
 
+def test_an_error_in_a_handler_is_logged_and_ends_the_connection(client, caplog):
+    client.calls[1].data_received = lambda *_: 1 / 0
+    assert error_of(client, client.send(*data(1, b"x"))) == h2.INTERNAL_ERROR
+    assert client.calls[1].events == ["reset"]
+    assert caplog.messages == ["cannot serve an HTTP/2 connection"]
+
+
 @pytest.mark.parametrize(
     ("code", "sent"),
     [

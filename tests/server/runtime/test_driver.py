@@ -17,18 +17,22 @@ import pytest
 from kvraft.core.raft.entry import Entry, HardState, SnapshotMeta
 from kvraft.core.raft.message import InstallSnapshot
 from kvraft.core.replica import limits as replica_limits
+from kvraft.core.replica.membership import version_record
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.storage import Storage
 from kvraft.core.store.event import Event
 from kvraft.errors import DiskFailed, DiskFull
 from kvraft.lib.clock import SystemClock
+from kvraft.lib.versions import Downgrade
 from kvraft.server import running_member
+from kvraft.server.runtime.driver import reclaim_regularly
 from kvraft.server.runtime.frames import FRAME_NUMBERS
 from kvraft.server.transport import hub
 from kvraft.server.transport import limits as transport_limits
 from kvraft.server.transport.codec import FrameEncoder
 from kvraft.server.transport.handshake import HandshakeError, Hello
 from kvraft.server.transport.snapshot import send_snapshot
+from tests.core.replica.replicas import led_by_one
 from tests.server.inprocess import SHORT_TICK_MS, Cluster, Running, running, snapshot_files
 from tests.support.compiled import shorten
 from tests.support.loops import until
@@ -56,6 +60,24 @@ async def test_writes_through_every_member_are_seen_through_every_member(cluster
     assert [len(member.member.members()) for member in cluster.members] == [3, 3, 3]
     assert all(member.member.cluster_version == "2.3.0" for member in cluster.members)
     assert not any(member.fatal for member in cluster.members)
+
+
+async def test_a_failure_to_reclaim_memory_is_fatal(monkeypatch: pytest.MonkeyPatch) -> None:
+    fatal: list[BaseException] = []
+    with monkeypatch.context() as patch:
+        patch.setattr(asyncio, "sleep", lambda _: bytes(1 << 60))
+        await reclaim_regularly(led_by_one(1)[1], fatal.append)
+    assert [type(error) for error in fatal] == [MemoryError]
+
+
+@pytest.mark.ci
+async def test_a_member_stops_if_the_cluster_version_is_newer(tmp_path: Path) -> None:
+    async with running(1, tmp_path) as cluster:
+        member = await cluster.leader()
+        await until(lambda: member.member.cluster_version == "2.3.0")
+        member.replica.propose(version_record("9.0.0"), lambda _: None)
+        await until(lambda: bool(member.fatal))
+        assert isinstance(member.fatal[0], Downgrade)
 
 
 async def test_single_member_confirms_reads_immediately_unless_paused(tmp_path: Path) -> None:

@@ -171,6 +171,20 @@ async def test_a_token_expires_unless_a_call_or_an_open_stream_uses_it(tmp_path)
 
 
 @pytest.mark.ci
+async def test_a_token_is_not_renewed_after_its_user_was_deleted(tmp_path):
+    async with serving(tmp_path, token_ttl_s=3000) as [client]:
+        root, app = await protect(client)
+        await client.call("Auth/UserDelete", m.UserRequest("app"), token=root)
+        await client.advance(2900)
+        tokens = client.member.running.replica.store.v3.auth.tokens
+        before = dict(tokens)
+        assert len(before) == 2
+        assert await failure(client.call("KV/Range", READ, token=app)) == errors.INVALID_TOKEN
+        await client.member.put("after any renewal")
+        assert tokens == before
+
+
+@pytest.mark.ci
 async def test_a_stream_ends_when_a_watcher_loses_its_permission(tmp_path):
     create = mvcc.WatchRequest(mvcc.WatchCreateRequest(b"app/k"))
     denied = "rpc error: code = PermissionDenied desc = etcdserver: permission denied"
