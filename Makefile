@@ -107,7 +107,7 @@ ALIASES := $(patsubst ALIAS.%,%,$(filter ALIAS.%,$(.VARIABLES)))
 .PHONY: help venv run test docs fmt check touched lint types layering unit test-quick test-slow \
         examples story pythons library cover ci nightly search sim sim-v3 sim-layers jepsen etcd-3.5 \
         fuzz-storage fuzz-parsers fuzz-import bench archive dist wheel deb release upgrade clean \
-        mutation archive-harness \
+        mutation handlers archive-harness \
         $(CI_PARTS) $(NIGHTLY_PARTS) $(RELEASE_PARTS) $(SEARCH_PARTS) $(ALIASES)
 
 help:
@@ -321,6 +321,12 @@ compiled: library
 	@echo "--- pytest on the compiled build"
 	@tests=$$($(BIN)/python -m tests.support.compiled) \
 	    && $(ON_COMPILED) -m $(PYTEST) -rfE $(call not_slow,$(VENV)) $$tests $(ARGS)
+
+# Lists the exception handlers in compiled modules that the tests of `make compiled` never execute.
+# Line coverage is nearly free from Python 3.12 on.
+handlers: $(VENV)-3.13/.ready
+	@$(VENV)-3.13/bin/python -m tests.support.handlers $(filter-out pytest,$(PYTEST)) \
+	    $(call not_slow,$(VENV)-3.13) $(ARGS)
 
 # The tests with branch coverage.
 cover: $(READY)

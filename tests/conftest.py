@@ -23,7 +23,7 @@ from jepsen_like.cluster.members import Member
 from kvraft.lib import system
 from kvraft.testing.virtual import VirtualLoop
 from tests.support import forkserver, kvraftctl, tiers
-from tests.support.compiled import COMPILED, REPLACES_COMPILED, GuardedMonkeyPatch
+from tests.support.compiled import GUARDED, REPLACES_COMPILED, GuardedMonkeyPatch
 from tests.support.leftovers import end_with_this_process
 from tests.support.loops import LOOPS, forget_where_things_were_made
 
@@ -61,7 +61,7 @@ def _restore_log_level(caplog: pytest.LogCaptureFixture) -> Iterator[None]:
     logger.setLevel(level)
 
 
-if COMPILED:
+if GUARDED:
 
     @pytest.fixture
     def monkeypatch() -> Iterator[pytest.MonkeyPatch]:

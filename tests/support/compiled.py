@@ -17,6 +17,8 @@ from kvraft.lib.versions import BUILD
 from tests.support.touched import ROOT, mirror_of
 
 COMPILED = BUILD == "compiled"
+# `make handlers` measures on the plain build, and must skip the same tests.
+GUARDED = COMPILED or "AS_IF_COMPILED" in os.environ
 REPLACES_COMPILED = "it replaces a part of a compiled module"
 
 # These use many compiled modules together, or check the build itself.
@@ -57,7 +59,7 @@ def is_compiled(target: object) -> bool:
         name = target.__name__
     else:
         name = (target if isinstance(target, type) else type(target)).__module__
-    return COMPILED and f"{name.replace('.', '/')}.py" in compiled_paths()
+    return GUARDED and f"{name.replace('.', '/')}.py" in compiled_paths()
 
 
 class GuardedMonkeyPatch(pytest.MonkeyPatch):
