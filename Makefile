@@ -47,7 +47,8 @@ RELEASE_PARTS := packages installed lowest archive-python image test-release dis
                  jepsen-release soak-release
 RUN_PARTS = MAKE=$(MAKE) $(BIN)/python -m tests.support.runner $@
 # The parts of `make search`, which passes SEED and MINUTES to each.
-SEARCH_PARTS  := test-timed fuzz-timed soak-timed jepsen-timed sim-layers-timed sim-v3-timed sim-timed
+SEARCH_PARTS  := test-timed fuzz-timed soak-timed jepsen-timed sim-layers-timed sim-v3-timed sim-timed \
+                 test-compiled-timed sim-v3-compiled-timed sim-compiled-timed
 RUN_SEARCH = MAKE=$(MAKE) $(BIN)/python -m tests.support.search
 # The seed and the half of the fault matrix in `make nightly`.
 MATRIX_SEED ?= 1
@@ -226,6 +227,10 @@ test-nightly: $(PLOTS) $(CLIENTS)/python/.ready
 
 test-timed: $(READY)
 	SEED=$(SEED) $(BIN)/$(PYTEST) --search $(MINUTES) -m 'not v3clients and not release' $(ARGS)
+
+test-compiled-timed: library
+	tests=$$($(BIN)/python -m tests.support.compiled) \
+	    && SEED=$(SEED) $(ON_COMPILED) -m $(PYTEST) --search $(MINUTES) $$tests $(ARGS)
 
 # The tests of `make test` and `make ci` together, on the plain build.
 unit: $(READY)
@@ -416,12 +421,18 @@ sim-nightly: $(READY)
 	$(BIN)/python -m jepsen_like sim --v3 --seed 1001 --runs 100
 	$(BIN)/python -m jepsen_like sim-layers --seed 1001 --runs 600
 
-sim-timed sim-v3-timed: MINUTES = 3
+sim-timed sim-v3-timed sim-compiled-timed sim-v3-compiled-timed: MINUTES = 3
 sim-timed: $(READY)
 	$(BIN)/python -m jepsen_like sim --seed $(SEED) --minutes $(MINUTES)
 
 sim-v3-timed: $(READY)
 	$(BIN)/python -m jepsen_like sim --v3 --seed $(SEED) --minutes $(MINUTES)
+
+sim-compiled-timed: library
+	$(ON_COMPILED) -m jepsen_like sim --seed $(SEED) --minutes $(MINUTES)
+
+sim-v3-compiled-timed: library
+	$(ON_COMPILED) -m jepsen_like sim --v3 --seed $(SEED) --minutes $(MINUTES)
 
 sim-layers-timed: MINUTES = 2
 sim-layers-timed: $(READY)

@@ -12,6 +12,7 @@ import multiprocessing
 import os
 import queue
 import random
+import shlex
 import signal
 import subprocess
 import sys
@@ -21,6 +22,9 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator
 from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
+
+import kvraft
+from kvraft.lib.versions import BUILD
 
 PROGRAM: Final = "python -m jepsen_like"
 EXAMPLE_CHARS: Final = 32  # longer examples are not aligned with their explanations
@@ -294,6 +298,14 @@ def show_progress(done: int, runs: int, began_s: float, more: str) -> None:
     bar = "#" * (BAR * done // runs)
     text = f"[{bar:<{BAR}}] {done}/{runs}, {more}, {left_s:.0f} s left"
     print(f"\r{text} ", end="\n" if done == runs else "", file=sys.stderr, flush=True)
+
+
+def on_this_build(command: str) -> str:
+    """Prefix a shell command with the variables that make it import the build that runs now."""
+    if BUILD == "plain":
+        return command
+    tree = Path(kvraft.__file__).parents[1]
+    return f"PYTHONSAFEPATH=1 PYTHONPATH={shlex.quote(str(tree))} {command}"
 
 
 def commit() -> str:

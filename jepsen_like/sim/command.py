@@ -13,9 +13,11 @@ from typing import Final
 
 from jepsen_like.base import SECOND_NS
 from jepsen_like.options import (
+    PROGRAM,
     add_seeds,
     commit,
     natural,
+    on_this_build,
     run_seeds,
     seeds_of,
     set_help,
@@ -25,7 +27,6 @@ from jepsen_like.sim.faults import ACTIONS
 from jepsen_like.sim.operator import NAMES
 from jepsen_like.sim.run import RunResult, prepared_run
 
-COMMAND: Final = "python -m jepsen_like sim"
 HOUR_NS: Final = 3600 * SECOND_NS
 
 
@@ -143,6 +144,7 @@ def report_failure(result: RunResult, flags: str) -> None:
         print("   ", line)
     print("shape:", result.config)
     print(f"seed {result.seed} at commit {commit()} FAILED: {result.failure}")
-    print(f"again: {COMMAND} {flags}")
-    print(f"see: python -m jepsen_like replay {flags} --html seed-{result.seed}.html")
-    print(f"shrink: python -m jepsen_like shrink {flags} -o seed-{result.seed}.json", flush=True)
+    program = on_this_build(PROGRAM)
+    print(f"again: {program} sim {flags}")
+    print(f"see: {program} replay {flags} --html seed-{result.seed}.html")
+    print(f"shrink: {program} shrink {flags} -o seed-{result.seed}.json", flush=True)

@@ -3,6 +3,9 @@
 Each part is a target of the Makefile that takes SEED and MINUTES. The remaining time is divided
 again before each part. Unlike a tier, a search is not a gate: it never resumes, and only a finding
 fails it.
+
+The random tests and the simulators of clusters spend half of their time on the compiled build. The
+soak and the fault matrix always run compiled members.
 """
 
 from __future__ import annotations
@@ -34,12 +37,15 @@ class Part(NamedTuple):
 # The simulators come last because they stop within seconds, and so absorb the others' overruns.
 PARTS = (
     Part("test-timed", 5, 90),
-    Part("fuzz-timed", 3, 120),
-    Part("soak-timed", 5, 180),
-    Part("jepsen-timed", 9, 30),
-    Part("sim-layers-timed", 2),
+    Part("test-compiled-timed", 5, 60),
+    Part("fuzz-timed", 6, 120),
+    Part("soak-timed", 10, 180),
+    Part("jepsen-timed", 18, 30),
+    Part("sim-layers-timed", 4),
     Part("sim-v3-timed", 3),
+    Part("sim-v3-compiled-timed", 3),
     Part("sim-timed", 3),
+    Part("sim-compiled-timed", 3),
 )
 
 

@@ -18,7 +18,7 @@ import pytest
 from hypothesis import HealthCheck, core, settings
 from hypothesis.internal.conjecture import providers
 
-from jepsen_like.options import positive
+from jepsen_like.options import on_this_build, positive
 from tests.support.tiers import is_random, uses_hypothesis
 
 DEFAULT_SEED: Final = 1
@@ -117,7 +117,8 @@ def pytest_runtest_makereport(
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     report = yield
     if report.failed and is_random(item):
-        report.again = command_of(item)  # with xdist, only the workers have the items
+        # With xdist, only the workers have the items.
+        report.again = on_this_build(command_of(item))
     return report
 
 

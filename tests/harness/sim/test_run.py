@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 import sys
 
@@ -97,19 +98,25 @@ def test_skipping_frame_encoding_does_not_change_the_run() -> None:
     assert as_bytes == as_objects._replace(config=as_bytes.config)
 
 
+@pytest.mark.parametrize(
+    ("build", "variables"), [("plain", ""), ("compiled", "PYTHONSAFEPATH=1 PYTHONPATH=/.+ ")]
+)
 def test_a_failure_prints_seed_reason_events_and_the_command(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], build: str, variables: str
 ) -> None:
     def wrong_index(agreed: CommittedLog, member: int, applied: int, index: int) -> None:
         if applied > 20:
             raise Violation("injected")
 
     monkeypatch.setattr(CommittedLog, "store_index", wrong_index)
+    monkeypatch.setattr("jepsen_like.options.BUILD", build)
     status = main(["sim", "--seed", "3", "--safety-ms", "3000"])
     output = capsys.readouterr().out
     assert status == 1
     assert "FAILED: Violation: injected" in output
-    assert "again: python -m jepsen_like sim --seed 3 --safety-ms 3000" in output
+    assert re.search(
+        f"again: {variables}python -m jepsen_like sim --seed 3 --safety-ms 3000", output
+    )
     events = output.partition("last events:")[2].partition("shape:")[0].strip().splitlines()
     assert len(events) == 100
     assert output.endswith("1 run, 1 failed [3]\n")

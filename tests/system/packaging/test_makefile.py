@@ -127,3 +127,4 @@ def test_tiers_repeat_no_part_and_give_the_harness_fixed_work() -> None:
 def test_each_part_of_a_search_takes_a_seed_and_a_time(target: str) -> None:
     commands = make("-n", target, "SEED=4711", "MINUTES=1.25").stdout
     assert re.search(r"(--seed |SEED=)4711 .*--(minutes|time-limit|search) 1.25", commands, re.S)
+    assert ("PYTHONSAFEPATH=1 PYTHONPATH=" in commands) == ("-compiled-" in target)
