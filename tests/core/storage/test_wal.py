@@ -159,6 +159,29 @@ def test_a_record_whose_sync_was_rejected_goes_into_a_new_file() -> None:
     storage.close()
 
 
+def test_the_new_file_after_a_rejected_sync_waits_until_there_is_space() -> None:
+    class FullAtSync(FakeDisk):
+        fills = False
+
+        def sync(self, handle: int) -> None:
+            if self.fills:
+                self.fills, self.capacity = False, 0
+                raise OSError(errno.ENOSPC, "No space left on device")
+            super().sync(handle)
+
+    disk = FullAtSync()
+    storage = Storage.create(disk, DATA, IDENTITY, FIRST, STATE)
+    (path,) = disk.paths(WAL, ".wal")
+    before, disk.fills = disk.device.names[path], True
+    for _ in range(2):
+        with pytest.raises(DiskFull):
+            storage.save(None, entry(2), True)
+    disk.capacity = None
+    storage.save(None, entry(2, 7), True)
+    assert disk.device.names[path] is not before
+    assert reopened(disk.copy()).entries == [*FIRST, *entry(2, 7)]
+
+
 def test_retries_on_a_full_disk_create_no_extra_segments() -> None:
     disk = Disk(random.Random(0))
     files, storage = begin(disk)
