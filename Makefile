@@ -421,6 +421,10 @@ sim-nightly: $(READY)
 	$(BIN)/python -m jepsen_like sim --v3 --seed 1001 --runs 100
 	$(BIN)/python -m jepsen_like sim-layers --seed 1001 --runs 600
 
+# Each seed must have the same trace on both builds.
+same-traces: library
+	$(ON_COMPILED) -m tests.support.traces print | $(BIN)/python -m tests.support.traces compare
+
 sim-timed sim-v3-timed sim-compiled-timed sim-v3-compiled-timed: MINUTES = 3
 sim-timed: $(READY)
 	$(BIN)/python -m jepsen_like sim --seed $(SEED) --minutes $(MINUTES)

@@ -174,7 +174,7 @@ def test_every_limit_is_used() -> None:
     unused = [
         f"{path}: {name}"
         for path in LIMITS
-        for name in re.findall(r"^([A-Z][A-Z0-9_]+): Final", text_of(path), re.MULTILINE)
+        for name in re.findall(r"^([A-Z][A-Z0-9_]+): ", text_of(path), re.MULTILINE)
         if name not in used
     ]
     assert not unused

@@ -10,7 +10,6 @@ from unittest.mock import patch
 from kvraft.core.raft import limits as raft_limits
 from kvraft.core.replica import limits as replica_limits
 from kvraft.core.storage import wal_reader
-from kvraft.lib.versions import BUILD
 from kvraft.server.observer import replica as observer_replica
 
 SMALL_LOG_LIMITS: Final = (
@@ -25,9 +24,9 @@ SMALL_LOG_LIMITS: Final = (
 
 @contextmanager
 def small_log_limits(enabled: bool) -> Iterator[None]:
-    """Apply `SMALL_LOG_LIMITS`, except in the compiled build, whose limits cannot change."""
+    """Apply `SMALL_LOG_LIMITS`."""
     with ExitStack() as stack:
-        if enabled and BUILD == "plain":
+        if enabled:
             for module, name, value in SMALL_LOG_LIMITS:
                 stack.enter_context(patch.object(module, name, value))
         yield

@@ -11,7 +11,6 @@ and with byte limits so small that the writes during the fault exceed them sever
 
 from __future__ import annotations
 
-from contextlib import nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 from unittest.mock import patch
@@ -32,7 +31,6 @@ from kvraft.core.raft.quorum import majority
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.store.request import Op, Request
 from kvraft.lib import protobuf
-from kvraft.lib.versions import BUILD
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -102,8 +100,7 @@ class ProgressCheck:
         self._write_steadily()
         self._disarm_alarms()
         self._start_ttls(SETTLE_NS)
-        small_limit = patch.object(limits, "MAX_HELD_MESSAGES", HELD_MESSAGES)
-        with small_limit if BUILD == "plain" else nullcontext():  # compiled limits cannot change
+        with patch.object(limits, "MAX_HELD_MESSAGES", HELD_MESSAGES):
             if fault in SUCCESSOR_TIMEOUTS:
                 self._check_minority(fault, self._rng.randint(1, spare))
             else:

@@ -20,7 +20,6 @@ from kvraft.core.mvcc.errors import RpcError
 from kvraft.core.mvcc.messages import WatchRequest, WatchResponse
 from kvraft.core.mvcc.slices import Steps
 from kvraft.core.mvcc.watch import WatchHub, WatchSession
-from kvraft.lib.versions import BUILD
 
 if TYPE_CHECKING:
     from jepsen_like.sim.cluster import Source
@@ -36,9 +35,8 @@ PAUSES_MS: Final = (0,) * 20 + (1,) * 10 + (10, 10, 300)  # between two slices o
 
 @contextmanager
 def small_limits(slice_units: int) -> Iterator[None]:
-    """Make a few keys take many slices, pages and responses. Compiled limits cannot change."""
-    applies = slice_units and BUILD == "plain"
-    limits = {**SMALL_LIMITS, "SLICE_US": slice_units} if applies else {}
+    """Make a few keys take many slices, pages and responses."""
+    limits = {**SMALL_LIMITS, "SLICE_US": slice_units} if slice_units else {}
     with ExitStack() as stack:
         for module in (events, index, keyspace, slices, snapshot, store, transaction, watch):
             for name in limits.keys() & vars(module).keys():

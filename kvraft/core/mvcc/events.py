@@ -17,9 +17,9 @@ from kvraft.core.mvcc.messages import DELETE, PUT, Event, KeyValue, WatchRespons
 from kvraft.core.mvcc.slices import BATCH, Meter, Steps
 from kvraft.lib.protobuf import new_message
 
-RESPONSE_REVISIONS: Final = 1000  # of one response, as in etcd
-RESPONSE_BYTES: Final = 512 << 10  # no further revision is added; clients accept 4 MiB by default
-READ_REVISIONS: Final = 1 << 16  # searched for one response, while the stream's other watchers wait
+RESPONSE_REVISIONS: int = 1000  # of one response, as in etcd
+RESPONSE_BYTES: int = 512 << 10  # no further revision is added; clients accept 4 MiB by default
+READ_REVISIONS: int = 1 << 16  # searched for one response, while the stream's other watchers wait
 EVENT_OVERHEAD_BYTES: Final = 64  # an upper limit for the encoding beside keys and values
 SHARED_EVENTS: Final = 128  # kept for the next watcher: those of a full Txn
 SHARED_BYTES: Final = 2 * RESPONSE_BYTES  # of those; a full response exceeds its limit a little

@@ -39,7 +39,7 @@ from typing import Final
 
 from kvraft.core.mvcc.messages import KeyValue
 
-PAGE_KEYS: Final = 1024  # a fuller page is split; inserting into one moves 8 KB at most
+PAGE_KEYS: int = 1024  # a fuller page is split; inserting into one moves 8 KB at most
 
 MOD_REVISION: Final = itemgetter(KeyValue._fields.index("mod_revision"))
 _FIRST: Final = itemgetter(0)

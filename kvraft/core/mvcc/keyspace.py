@@ -33,8 +33,8 @@ from kvraft.core.mvcc.messages import KeyValue
 from kvraft.core.mvcc.slices import BATCH, SLICE_US
 
 RECORD_OVERHEAD_BYTES: Final = 256  # memory of a record beside its key and value; part of format 2
-RECLAIM_RECORDS: Final = 500  # trimmed per call of `reclaim`: about 1.5 ms
-BLOCK_RECORDS: Final = 2048  # of the history, which are sorted together: about 1 ms
+RECLAIM_RECORDS: int = 500  # trimmed per call of `reclaim`: about 1.5 ms
+BLOCK_RECORDS: int = 2048  # of the history, which are sorted together: about 1 ms
 SORTED_SHARE: Final = 0.75  # of new keys, above which a sort pays: it slows other records down
 
 _TRIMMED: Final = KeyValue()

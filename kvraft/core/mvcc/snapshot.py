@@ -41,7 +41,7 @@ from kvraft.core.mvcc.slices import BATCH, Meter, Steps
 from kvraft.core.mvcc.store import MvccStore
 from kvraft.lib.protobuf import new_message
 
-SECTION_ROWS: Final = 500  # restoring one takes about 2 ms
+SECTION_ROWS: int = 500  # restoring one takes about 2 ms
 SECTION_ROLES: Final = 4  # each may have thousands of permissions
 SECTION_BYTES: Final = 1 << 20  # a section ends early at large values: 1 ms of copying
 
