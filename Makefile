@@ -108,7 +108,7 @@ ALIASES := $(patsubst ALIAS.%,%,$(filter ALIAS.%,$(.VARIABLES)))
 .PHONY: help venv run test docs fmt check touched lint types layering unit test-quick test-slow \
         examples story pythons library cover ci nightly search sim sim-v3 sim-layers jepsen etcd-3.5 \
         fuzz-storage fuzz-parsers fuzz-import bench archive dist wheel deb release upgrade clean \
-        mutation handlers archive-harness \
+        mutation handlers same-traces archive-harness \
         $(CI_PARTS) $(NIGHTLY_PARTS) $(RELEASE_PARTS) $(SEARCH_PARTS) $(ALIASES)
 
 help:
@@ -278,14 +278,14 @@ archive-python: archive
 	@$(ARCHIVE_PATH) $(MAKE) --no-print-directory on-python$(ARCHIVE_SERIES) \
 	    VENV=$(VENV)-archive BY_PYTHON='tests/layers tests/cli tests/tools tests/lib'
 
-# `make compiled` on the archive's CPython. The archive's library replaces the one that it builds.
+# Tests of the compiled build, on the archive's CPython and with the archive's library.
 ARCHIVE_VENV    = $(VENV)-archive-$(ARCHIVE_SERIES)
 ARCHIVE_LIBRARY = build/archive/library
 archive-compiled:
 	@$(PYTHON) packaging/archive/build.py --library
 	@$(ARCHIVE_PATH) $(MAKE) --no-print-directory --silent $(ARCHIVE_VENV)/.ready VENV=$(VENV)-archive
-	@$(MAKE) --no-print-directory compiled VENV=$(ARCHIVE_VENV) COMPILED=$(ARCHIVE_LIBRARY) \
-	    --assume-old=$(ARCHIVE_LIBRARY)/.ready
+	@$(MAKE) --no-print-directory --keep-going compiled same-traces VENV=$(ARCHIVE_VENV) \
+	    COMPILED=$(ARCHIVE_LIBRARY) --assume-old=$(ARCHIVE_LIBRARY)/.ready
 
 # Otherwise make removes it as an intermediate file, and installs everything again next time.
 .PRECIOUS: $(VENV)-%/.ready

@@ -105,8 +105,9 @@ def test_ci_script_overrides_the_local_default(
 def test_nightly_runs_the_compiled_selection_on_the_library_and_python_of_the_archive() -> None:
     assert "archive-compiled" in parts_and_allowed("nightly")[0]
     commands = make("-n", "archive-compiled").stdout
-    on_archive = r"PYTHONPATH=\S+/build/archive/library \S+-archive-3\.\d+/bin/python -m (\w+)"
-    assert set(re.findall(on_archive, commands)) == {"kvraft", "jepsen_like", "pytest"}
+    on_archive = r"PYTHONPATH=\S+/build/archive/library \S+-archive-3\.\d+/bin/python -m (\S+)"
+    programs = {"kvraft", "jepsen_like", "pytest", "tests.support.traces"}
+    assert set(re.findall(on_archive, commands)) == programs
     assert "setup.py" not in commands  # which would compile a second library
 
 
