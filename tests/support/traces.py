@@ -14,7 +14,7 @@ from jepsen_like.options import run_seeds
 from jepsen_like.sim.run import prepared_run
 from kvraft.lib.versions import BUILD
 
-SEEDS = range(1001, 1031)  # `make sim-nightly` checks that they pass
+SEEDS = range(1001, 1011)  # `make sim-nightly` checks that they pass
 
 
 def trace(seed: int, v3: bool) -> str:

@@ -11,9 +11,9 @@ MAX_INFLIGHT_BYTES: Final = 16 << 20  # in-flight bytes per follower: 512 full a
 MAX_UNCOMMITTED_BYTES: Final = 64 << 20  # a leader without quorum rejects writes, to limit memory
 MAX_APPLY_ENTRIES: Final = 512  # committed entries per Ready: a few ms of the loop's time
 MAX_APPLY_BYTES: Final = 16 << 20  # committed bytes per Ready, for the same reason
-MAX_UNAPPLIED_BYTES: Final = 32 << 20  # a follower that catches up then pauses its leader
+MAX_UNAPPLIED_BYTES: int = 32 << 20  # a follower that catches up then pauses its leader
 MAX_UNWRITTEN_WINDOWS: Final = 2  # on a follower; leaders up to 0.5.0 send to a hung disk forever
-MAX_HELD_MESSAGES: Final = 1024  # that wait for a sync: twice the replies to a full window
+MAX_HELD_MESSAGES: int = 1024  # that wait for a sync: twice the replies to a full window
 MAX_VOTE_WAIT_TIMEOUTS: Final = 5  # added after a slow sync; more would delay recovery from a hang
 
 # --- consensus, bookkeeping --------------------------------------------------------------

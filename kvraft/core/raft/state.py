@@ -44,7 +44,7 @@ class ElectionState:
 
 
 class LeaderState:
-    """The state of one term's leader. Each change of role replaces it, so others' is empty."""
+    """The state of one term's leader. It is empty on other members: a change of role resets it."""
 
     __slots__ = (
         "heartbeat_elapsed",

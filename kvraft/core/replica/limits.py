@@ -37,10 +37,10 @@ SNAPSHOT_MAX_RETRY_S: Final = 60  # longest delay: each attempt reads a store of
 BACKLOG_SNAPSHOTS: Final = 3
 BACKLOG_SILENCE_ELECTIONS: Final = 60  # without a reply; one append may take long on a slow link
 STALE_SNAPSHOT_DIVISOR: Final = 4  # applying a quarter of its size takes as long as saving another
-LAG_GROWTH_BYTES: Final = 16_000_000  # more than a burst of writes: the receiver is too slow
+LAG_GROWTH_BYTES: int = 16_000_000  # more than a burst of writes: the receiver is too slow
 
 # --- backups -----------------------------------------------------------------------------
-PURGE_INTERVAL_S: Final = 30  # how often old files are purged; as etcd 2.3
+PURGE_INTERVAL_S: float = 30  # how often old files are purged; as etcd 2.3
 
 # --- observability -----------------------------------------------------------------------
 CLOCK_DIFFERENCE_S: Final = 1.0  # a larger one between members logs a warning, as etcd 2.3
