@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import math
 import random
+from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from contextvars import ContextVar
@@ -21,7 +22,7 @@ from kvraft.client.endpoints import Endpoints, attempt_budget_s, format_failures
 from kvraft.client.errors import ClientError, DidNotHappen, OutcomeUnknown, ReadFailed
 from kvraft.client.http import AttemptFailed, Http
 from kvraft.client.lanes import Lane
-from kvraft.client.requests import Request
+from kvraft.client.requests import QUORUM_LANE, Request
 from kvraft.client.responses import ApiResponse, Disposition, classify
 
 ROUNDS: Final = 3  # over all endpoints; a cluster that fails this often is reported as down
@@ -33,6 +34,7 @@ MAX_HEDGE_DELAY_S: Final = 1.0  # a longer wait would only hold up the requests 
 _STALLED: Final = "no response to earlier requests"
 
 _Attempt = asyncio.Task[ApiResponse | None]
+_Kind = tuple[bool, bool]  # is a change, is a quorum read; one kind may hang while others succeed
 
 
 class _Hedging(NamedTuple):
@@ -86,6 +88,7 @@ class _Call:
 
     def __init__(self, request: Request, deadline_s: float) -> None:
         self.request = request
+        self.kind: _Kind = request.changes, request.lane == QUORUM_LANE
         self.deadline_s = deadline_s
         self.failures: list[tuple[str, str]] = []
 
@@ -134,7 +137,7 @@ class Dispatcher:
             False: Lane(can_connect=can_connect),
             True: Lane(max_width=math.inf, can_connect=can_connect),  # at most one per held key
         }
-        self._served_s = {False: 0.0, True: 0.0}  # the last response to a read, and to a change
+        self._served_s: defaultdict[_Kind, float] = defaultdict(float)  # the last response
 
     async def call(
         self,
@@ -216,7 +219,7 @@ class Dispatcher:
         """As `Lane.enter`. The call's timeout restarts with each response to one of its kind."""
         blocked_s = lane.blocked_s
         entered = await lane.enter(stall_s)
-        served_s = self._served_s[call.request.changes]
+        served_s = self._served_s[call.kind]
         call.deadline_s = max(
             call.deadline_s + lane.blocked_s - blocked_s, served_s + self._timeouts.timeout_s
         )
@@ -249,7 +252,7 @@ class Dispatcher:
         try:
             return await self._wait_for_turn(lane, call, ends_s - self._now_s())
         finally:
-            served_s = self._served_s[call.request.changes]
+            served_s = self._served_s[call.kind]
             hedged.timeout.reschedule(max(ends_s, served_s + hedged.limit_s))
 
     async def _race(
@@ -306,7 +309,7 @@ class Dispatcher:
             return None
         disposition, text = classify(response.status, response.body, request.expected)
         if disposition is Disposition.FINAL:
-            self._served_s[request.changes] = self._now_s()
+            self._served_s[call.kind] = self._now_s()
             return response
         self._report_failure(url, hangs_at_s)
         if disposition is Disposition.UNKNOWN and request.changes:

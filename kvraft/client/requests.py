@@ -26,6 +26,7 @@ _NO_STATUS: Final[frozenset[int]] = frozenset()
 # For each byte: the first, second and third character of its escape in a form, or NUL.
 _PADDED_ESCAPES: Final = "".join(quote_plus(bytes([byte])).ljust(3, "\0") for byte in range(256))
 _ESCAPE_COLUMNS: Final = [_PADDED_ESCAPES[column::3].encode() for column in range(3)]
+QUORUM_LANE: Final = "quorum"  # its reads hang without a quorum, while local reads succeed
 REFRESH_LANE: Final = "refresh"  # its requests get the next free connection
 
 
@@ -36,7 +37,7 @@ class Request(NamedTuple):
     outcome is unknown. `expected` are the error statuses that are a final response on this route,
     rather than a failure of the endpoint. `receiver` is called for each attempt, and returns the
     function that takes the body of a success in pieces; the response then has no body.
-    Reads wait only behind reads, and writes behind those of the same `lane`.
+    Reads wait only behind reads of the same `lane`, and writes only behind such writes.
     """
 
     method: str
@@ -133,7 +134,7 @@ def get(
         query["sorted"] = "true"
     if quorum:
         query["quorum"] = "true"
-    return Request("GET", key_target(key, query))
+    return Request("GET", key_target(key, query), lane=QUORUM_LANE if quorum else "")
 
 
 def head(key: str) -> Request:

@@ -191,6 +191,22 @@ def test_stuck_writes_fail_in_time_and_do_not_hold_up_reads(urls) -> None:
 
 
 @pytest.mark.ci
+def test_local_reads_neither_wait_for_hanging_quorum_reads_nor_prolong_them() -> None:
+    async def scenario(client) -> None:
+        client.handshake_s = 0.001
+        client.at[A].hangs = "disk"
+        calls = [client.get("/a", quorum=True) for _ in range(MAX_WIDTH + 20)]
+        hanging = asyncio.gather(*calls, return_exceptions=True)
+        for _ in range(6):
+            await asyncio.sleep(1)
+            async with asyncio.timeout(0.1):
+                await client.get("/a")
+        assert failures(hanging.result()) == [ReadFailed] * len(calls)
+
+    run(scenario, [A])
+
+
+@pytest.mark.ci
 def test_queued_calls_leave_a_hung_member() -> None:
     async def scenario(client) -> None:
         client.handshake_s = 0.001
