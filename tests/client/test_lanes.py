@@ -247,6 +247,21 @@ def test_calls_that_wait_for_a_dial_fail_over_with_it() -> None:
     run(scenario)
 
 
+def test_a_refused_dial_fails_no_call_that_waits_beside_it() -> None:
+    async def scenario(client) -> None:
+        dial, refusals = client._dial, iter([True, False, False] * MAX_DIALS)
+
+        async def through_balancer(url, factory):
+            if next(refusals, False):
+                raise ConnectionResetError
+            return await dial(url, factory)
+
+        client._dial = through_balancer
+        assert not failures(await client.writes(40))
+
+    run(scenario, [A])
+
+
 def test_cancelled_waiters_leak_no_slot() -> None:
     async def main() -> None:
         lane = Lane()

@@ -292,9 +292,12 @@ class Pool:
             handler.on_error(ConnectError(task.result().loss_reason))
 
     def _dial_next(self, endpoint: str, error: BaseException | None) -> None:
-        """A dial has ended. If it failed, so do the queued requests: they can go elsewhere."""
+        """A dial has ended, so the next queued request gets its own.
+
+        After a timeout they all fail instead: each would wait as long, and they can go elsewhere.
+        """
         self._dial_counts[endpoint] -= 1
-        if error is not None:
+        if isinstance(error, TimeoutError):
             for handler in self._queued.pop(endpoint, {}):
                 handler.on_error(_dial_error(error, endpoint))
         elif queued := self._queued.get(endpoint):
