@@ -31,6 +31,7 @@ from kvraft.client.errors import ClientError, KeyNotFound, ReadFailed, fork_erro
 from kvraft.client.http import Http, basic_authorization
 from kvraft.client.key_methods import KeyMethods
 from kvraft.client.model import MemberRecord, Result
+from kvraft.client.refresher import finish
 from kvraft.client.requests import Receiver, Request
 from kvraft.client.responses import ApiResponse, parsing
 from kvraft.client.watcher import OutageLogger, Watch, parse_result
@@ -126,11 +127,14 @@ class Client(KeyMethods):
             await self._key_owners.close()
         finally:
             self._closed = True
-            for watch in list(self._watches):
-                await watch.aclose()
-            self._outage.close()
-            if self._http is not None:
-                await self._http.close()
+            await finish(self._disconnect())
+
+    async def _disconnect(self) -> None:
+        for watch in list(self._watches):
+            await watch.aclose()
+        self._outage.close()
+        if self._http is not None:
+            await self._http.close()
 
     @property
     def endpoints(self) -> list[str]:

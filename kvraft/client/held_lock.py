@@ -25,7 +25,7 @@ from kvraft.client.errors import (
 from kvraft.client.grant_hint import naming_grant
 from kvraft.client.lock_queue import index_of
 from kvraft.client.operations import KeyOperations
-from kvraft.client.refresher import RETRY_PAUSE_S, KeyOwners
+from kvraft.client.refresher import RETRY_PAUSE_S, KeyOwners, finish
 
 WARN_INTERVAL_S: Final = 60  # between warnings while a lock cannot reach the cluster
 
@@ -214,7 +214,7 @@ class LockBase:
 
     async def _release_contender(self) -> None:
         try:
-            await self._contender.release()
+            await finish(self._contender.release())
         finally:
             self._local_lock.release()
             self._unregister_if_idle()

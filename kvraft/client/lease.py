@@ -35,6 +35,7 @@ from kvraft.client.refresher import (
     KeyOwners,
     boot_time,
     check_ttl,
+    finish,
 )
 from kvraft.client.requests import Value, stored_key, value_bytes
 
@@ -161,6 +162,9 @@ class Lease:
         return self
 
     async def __aexit__(self, *exception: object) -> None:
+        await finish(self._revoke_or_warn(), grace_period_s=RELEASE_TIMEOUT_S)
+
+    async def _revoke_or_warn(self) -> None:
         try:
             await self.revoke()
         except ClientError as error:
@@ -178,7 +182,7 @@ class Lease:
 
     async def _revoke_with_timeout(self) -> None:
         with contextlib.suppress(TimeoutError):  # the remaining keys expire
-            await asyncio.wait_for(self.__aexit__(), RELEASE_TIMEOUT_S)
+            await asyncio.wait_for(self._revoke_or_warn(), RELEASE_TIMEOUT_S)
 
     # --- one key --------------------------------------------------------------------------------
 

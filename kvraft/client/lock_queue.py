@@ -194,18 +194,7 @@ class QueueEntry:
                     await self._wait_until_removed(ahead[-1], index)
 
     async def release(self) -> None:
-        """Try for up to `RELEASE_TIMEOUT_S` to delete our keys; failing that, they expire.
-
-        Finishes even if the caller is cancelled, or other clients would have to wait for the TTL.
-        """
-        leaving = asyncio.create_task(self._delete_own_keys(), name=f"leave {self.directory}")
-        try:
-            await asyncio.shield(leaving)
-        except asyncio.CancelledError:
-            await leaving
-            raise
-
-    async def _delete_own_keys(self) -> None:
+        """Try for up to `RELEASE_TIMEOUT_S` to delete our keys; failing that, they expire."""
         refresher, self.refresher = self.refresher, None
         if refresher is not None:
             await refresher.stop()

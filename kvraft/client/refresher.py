@@ -119,6 +119,26 @@ class Refresher:
             raise
 
 
+async def finish(cleanup: Awaitable[object], grace_period_s: float | None = None) -> None:
+    """Complete a cleanup although the caller is cancelled, and then raise that cancellation.
+
+    Otherwise other clients would wait for a TTL. anyio cancels again at each `await`, so one shield
+    is not enough. A cleanup without a timeout of its own needs `grace_period_s`.
+    """
+    task = asyncio.ensure_future(cleanup)
+    cancellation: asyncio.CancelledError | None = None
+    while not task.done():
+        try:
+            await asyncio.wait((task,))
+        except asyncio.CancelledError as error:
+            if cancellation is None and grace_period_s is not None:
+                asyncio.get_running_loop().call_later(grace_period_s, task.cancel)
+            cancellation = cancellation or error
+    if cancellation is not None:
+        raise cancellation
+    task.result()
+
+
 class KeyOwner(Protocol):
     """A lock, claim, election or lease: keeps keys alive until its client closes it."""
 
@@ -155,4 +175,4 @@ class KeyOwners:
         """Close the owners in parallel, which deletes their keys."""
         self.closed = True
         owners = [owner for owner in self._active if not (self._abandoned and owner._owns_keys)]
-        await asyncio.gather(*(owner._close() for owner in owners))
+        await finish(asyncio.gather(*(owner._close() for owner in owners)), RELEASE_TIMEOUT_S)
