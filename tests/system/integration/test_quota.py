@@ -95,6 +95,7 @@ def fill_v3(connection, size):
 
 
 @needs_prlimit
+@pytest.mark.timeout(600)  # filling the quota with small values takes minutes on a busy machine
 @pytest.mark.parametrize(
     ("limit", "size", "v3_size"),
     [
