@@ -69,6 +69,8 @@ def test_leases_survive_a_downgrade_and_an_upgrade(cluster, old):
             member.command = command
             member.start()
             cluster.wait_ready()
+            if command is old and member is members[0]:  # it serves before it publishes its release
+                wait_until("renewals enter the log", lambda: not is_in_memory(cluster))
             assert_all_see_a_renewal(members[1], members)
             if member is members[1]:
                 for leaders in (members[:2], members[2:]):
