@@ -151,7 +151,10 @@ class MembersRoute:
             self._submit(exchange, MemberChange(ChangeKind.REMOVE, member_id))
             return
         given = (exchange.content_type or b"").rstrip(b" \t")  # the parser leaves blanks at the end
-        if given.partition(b";")[0].rstrip(b" \t").lower() != _JSON_CONTENT_TYPE:
+        media_type, has_parameters, _ = given.partition(b";")
+        if has_parameters:  # only then does etcd 3 ignore the case
+            media_type = media_type.rstrip(b" \t").lower()
+        if media_type != _JSON_CONTENT_TYPE:
             reason = (
                 f"Bad Content-Type {given.decode('latin-1')}, accept {_JSON_CONTENT_TYPE.decode()}"
             )
