@@ -83,7 +83,8 @@ def test_a_learner_is_not_promoted_during_a_leadership_transfer(cluster: Cluster
     cluster[1].transfer_leadership(2)
     cluster.join(member, "new")
     cluster.tick(3)
-    assert (cluster[1].core.transferee, cluster[1].core.membership.learners) == (2, (member,))
+    core = cluster[1].core
+    assert (core.leadership.transferee, core.membership.learners) == (2, (member,))
     cluster.tick(ELECTION_TICKS)
     assert member in cluster[1].core.membership.voters
 

@@ -636,7 +636,7 @@ def test_applied_index_and_term_match_the_last_entry() -> None:
 def test_a_leader_without_a_successor_ignores_a_request_to_transfer() -> None:
     cluster = led_by_one(1)
     cluster[1].transfer_leadership()
-    assert not cluster[1].core.transferee
+    assert not cluster[1].core.leadership.transferee
     cluster.put(1, b"/a")
     cluster.settle()
     assert cluster.value(1, b"/a") == b"v"
