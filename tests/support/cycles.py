@@ -86,6 +86,7 @@ def _serve():
     for module in pkgutil.walk_packages(kvraft.server.__path__, "kvraft.server."):
         if not module.name.startswith("kvraft.server.discovery."):
             importlib.import_module(module.name)
+    importlib.import_module("ctypes")  # for returning free memory
     process.SWITCH_INTERVAL_SECONDS = SWITCH_INTERVAL_S
     threading.Thread(target=_answer, daemon=True).start()
     main()

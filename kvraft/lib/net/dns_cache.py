@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from kvraft.lib import system
 from kvraft.lib.net.blocking import DNS_FRESH_S
 from kvraft.lib.net.lookup import is_no_such_host
+from kvraft.lib.system import loops
 
 if TYPE_CHECKING:
     from aiohappyeyeballs import AddrInfoType
@@ -114,7 +115,7 @@ class DnsCache:
             cached = None
         future = asyncio.wrap_future(self._start_lookup(host))
         try:
-            await asyncio.wait([future], timeout=None if cached is None else DNS_REFRESH_WAIT_S)
+            await loops.wait_until_done(future, None if cached is None else DNS_REFRESH_WAIT_S)
             found = future.result() if future.done() else None
         finally:
             future.cancel()  # this loop may end before the thread does

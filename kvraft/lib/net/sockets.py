@@ -70,14 +70,14 @@ async def _cancel_late(
     Before that, uvloop would close the transport under the handshake, which logs a fatal error.
     """
     try:
-        await asyncio.wait((task,))
+        await loops.wait_until_done(task)
         return task.result()
     except asyncio.CancelledError:
         task.add_done_callback(_discard_connection)
         for _ in range(_SETUP_ITERATIONS):
             await asyncio.sleep(0)
         task.cancel()
-        await asyncio.wait((task,))
+        await loops.wait_until_done(task)
         raise
     finally:
         task.cancel()  # in case of a second cancellation

@@ -15,8 +15,9 @@ import threading
 import time
 from asyncio.proactor_events import BaseProactorEventLoop
 from collections.abc import Callable, Iterable, Iterator
-from typing import Final, Protocol, TextIO
+from typing import Any, Final, Protocol, TextIO
 
+from kvraft.errors import drop_tracebacks
 from kvraft.lib.system import READABLE, WINDOWS, new_poller, select_sockets
 
 _INTERRUPT_DELAY_S: Final = 0.5  # Ctrl-C ends a read from a console before its signal arrives
@@ -186,3 +187,15 @@ def read_console(stdin: TextIO, on_line: Callable[[str], None], on_eof: Callable
             loop.call_soon_threadsafe(on_eof)
 
     threading.Thread(target=read, name="console", daemon=True).start()
+
+
+async def wait_until_done(future: asyncio.Future[Any], timeout_s: float | None = None) -> None:
+    """As `asyncio.wait`, for a task of a server that may be cancelled meanwhile.
+
+    Since Python 3.14, a frame of that function refers to the task, which keeps its cancellation.
+    """
+    try:
+        await asyncio.wait((future,), timeout=timeout_s)
+    except asyncio.CancelledError as error:
+        drop_tracebacks(error)
+        raise

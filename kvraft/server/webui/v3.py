@@ -6,7 +6,6 @@ They are methods of the JSON gateway, so they have its tokens, limits and errors
 
 from __future__ import annotations
 
-import asyncio
 import json
 import re
 from collections.abc import Callable, Sequence
@@ -19,6 +18,7 @@ from kvraft.core.mvcc.messages import READ, EmptyRequest, KeyValue
 from kvraft.core.mvcc.slices import Meter, Steps
 from kvraft.core.replica.renewals import MAX_REQUEST_LEASES, LeaseReply
 from kvraft.core.store.view import PREVIEW_BYTES
+from kvraft.lib.system import loops
 from kvraft.server.v3.call import Call, Method, untyped
 from kvraft.server.v3.member_backend import MemberBackend
 from kvraft.server.webui.routes import MAX_NAMES, MAX_TEXT_BYTES
@@ -226,7 +226,7 @@ async def _leases(request: LeasesRequest, call: Call) -> list[bytes]:
     rows = await backend.run(_lease_rows(call, request.ids))
     if rows and backend.has_leader():
         query = backend.query_leases([int(row[0]) for row in rows[:MAX_LEASES]])
-        await asyncio.wait([query], timeout=backend.election_s)
+        await loops.wait_until_done(query, backend.election_s)
         if query.done() and isinstance(reply := query.result(), LeaseReply):
             for row, ttl_s in zip(rows, reply.ttls_s, strict=False):
                 row[1] = max(row[1], ttl_s)
