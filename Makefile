@@ -173,7 +173,7 @@ ci: ALLOW ?= $(CI_PARTS)
 ci: $(READY) ## `make test`, then all other required checks, also on the compiled build; 22 minutes
 	@$(RUN_PARTS) $(CI_PARTS) --allow $(ALLOW) $(ARGS)
 
-nightly: $(READY) ## run the slow checks that `make ci` omits, with fixed seeds; 70 minutes, resumable
+nightly: $(READY) ## run the slow checks that `make ci` omits, with fixed seeds; two hours, resumable
 	@.ci/install nightly
 	@$(RUN_PARTS) $(NIGHTLY_PARTS) --allow $(ALLOW) $(ARGS)
 
