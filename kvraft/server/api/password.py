@@ -4,9 +4,18 @@ One bcrypt check takes about 50 ms of CPU, on purpose. So checks run in a few th
 are cached, and equal checks share one run: a client that sends its credentials with each request
 costs one check. Checks wait in a queue per client address, and the addresses take turns.
 
-A flood of guesses gets only a short queue, of which one user name or address can take only a part.
-Many users behind one address look the same until their passwords are checked. So checks beyond
-these limits wait too, and are rejected once as many passwords have turned out to be wrong.
+Each check has three *owners*: its user name, its address, and all clients together. Each owner has
+a limit of checks. Many users behind one address look like a flood of guesses until their passwords
+are checked. So a check beyond a limit waits too, and is rejected only if that owner's count of
+wrong passwords reaches the limit. A right password lowers the count.
+
+For example, with one thread and a limit of two, an address sends four passwords at once:
+
+                     a        b        c (beyond the limit)   d (beyond the limit)
+    a flood          wrong    wrong    rejected               rejected
+    wrong_count      1        2        2                      2
+    users            wrong    right    right                  right
+    wrong_count      1        0        0                      0
 
 The cache holds digests of user, hash and password under a random key of this process, never a
 password. A changed password has another hash, so no cached result can be stale.
@@ -24,19 +33,24 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from hashlib import blake2b
-from typing import Final
+from typing import Any, Final
 
-PASSWORD_THREADS: Final = 2  # at 50 ms a check: 40 first logins a second, and cores left over
-MAX_WAITING_PASSWORDS: Final = 8192  # different ones: over three minutes, longer than clients wait
-MAX_PASSWORD_JOBS: Final = 96  # guesses, or new passwords, that wait or run: 2.4 s for the last one
-MAX_PASSWORD_JOBS_PER_OWNER: Final = 32  # guesses of one user name or address: room for others
-RESULTS_PER_TURN: Final = 32  # callbacks per loop iteration; each may serve a request: about 5 ms
-MAX_REMEMBERED_PASSWORDS: Final = 4096  # results of checks, right and wrong each: under 1 MB
+# Two threads check 40 new passwords a second, and leave the other cores to the member.
+PASSWORD_THREADS: Final = 2
+# This many different passwords take over three minutes, which is longer than clients wait.
+MAX_WAITING_PASSWORDS: Final = 8192
+# The guesses of all clients, or the new passwords, delay another login by at most 2.4 s.
+MAX_PASSWORD_JOBS: Final = 96
+# The guesses of one user name or address leave room for the logins of other clients.
+MAX_PASSWORD_JOBS_PER_OWNER: Final = 32
+# Each callback may serve a request, so this many delay the event loop by about 5 ms.
+RESULTS_PER_TURN: Final = 32
+# The caches of right and of wrong passwords each have this size, and take less than 1 MB.
+MAX_REMEMBERED_PASSWORDS: Final = 4096
 
-
-BCRYPT_COST: Final = 10  # that of etcd, whose hashes are interchangeable with ours
-MAX_PASSWORD_BYTES: Final = 72  # bcrypt ignores the rest; it is cut off, as in Go
-# Checked for unknown users.
+BCRYPT_COST: Final = 10  # etcd uses the same, and its hashes are interchangeable with ours.
+MAX_PASSWORD_BYTES: Final = 72  # bcrypt ignores the rest, so it is cut off, as in Go.
+# The password of an unknown user is checked against this hash, so that it takes equally long.
 _DUMMY_HASH: Final = b"$2a$10$abcdefghijklmnopqrstuuQ1DyIXVOnBVMHMHb1PyHVDrwMi2i9C2"
 
 Checked = Callable[["bool | None"], None]
@@ -44,19 +58,14 @@ Hashed = Callable[["str | None"], None]
 Withdraw = Callable[[], bool]
 """Drops a callback whose client has left; False if it is too late, so that it is still called."""
 
-_NEW_PASSWORDS: Final = "new passwords"  # their queue, in place of an address
+_NEW_PASSWORDS: Final = "new passwords"  # Their queue has this key instead of an address.
 
 
 class _DigestCache:
     """A bounded set of the most recently used digests."""
 
-    __slots__ = ("_digests",)
-
     def __init__(self) -> None:
         self._digests: OrderedDict[bytes, None] = OrderedDict()
-
-    def __len__(self) -> int:
-        return len(self._digests)
 
     def __contains__(self, digest: bytes) -> bool:
         if digest not in self._digests:
@@ -77,10 +86,7 @@ class _Owner:
         self.key = key
         self.limit = limit
         self.job_count = 0
-        self.wrong_count = 0  # includes running checks; each right password offsets a wrong one
-
-    def is_guessing(self) -> bool:
-        return self.wrong_count >= self.limit
+        self.wrong_count = 0
 
 
 class _Job:
@@ -91,7 +97,7 @@ class _Job:
         address: str,
         owners: list[_Owner],
         work: Callable[[], object],
-        done: Callable[[object], None],
+        done: Callable[[Any], None],
     ) -> None:
         self.address = address
         self.owners = owners
@@ -101,7 +107,7 @@ class _Job:
 
     def is_excess_guess(self) -> bool:
         """Whether it arrived beyond the limit of an owner whose passwords are mostly wrong."""
-        return any(owner.is_guessing() for owner in self._exceeded)
+        return any(owner.wrong_count >= owner.limit for owner in self._exceeded)
 
 
 class Passwords:
@@ -112,13 +118,14 @@ class Passwords:
         self._threads = ThreadPoolExecutor(PASSWORD_THREADS, thread_name_prefix="password")
         self._secret = os.urandom(32)
         self._verified = _DigestCache()
-        self._rejected = _DigestCache()  # separate, so that guesses evict no verified password
-        self._queues: OrderedDict[str, OrderedDict[_Job, None]] = OrderedDict()  # by address
+        self._rejected = _DigestCache()  # It is separate, so that guesses evict no right password.
+        # The keys of the queues are addresses, and those of the checks are digests.
+        self._queues: OrderedDict[str, OrderedDict[_Job, None]] = OrderedDict()
         self._owners: dict[tuple[str, str], _Owner] = {}
-        self._checks: dict[bytes, tuple[_Job, dict[object, Checked]]] = {}  # by digest
+        self._checks: dict[bytes, tuple[_Job, dict[object, Checked]]] = {}
         self._running = 0
         self._is_start_scheduled = False
-        self.jobs = 0  # queued and running
+        self.jobs = 0  # This counts both queued and running jobs.
 
     def cached_result(self, name: str, password_hash: str | None, password: bytes) -> bool | None:
         """The cached result of this check, or None; a user without a hash is unknown."""
@@ -130,33 +137,30 @@ class Passwords:
     def check(
         self, name: str, password_hash: str | None, password: bytes, address: str, done: Checked
     ) -> Withdraw:
-        """Check a user's password; the callback gets None if the check is rejected.
-
-        `address` is that of the client.
-        """
+        """Check the password of a client at `address`; the callback gets None for a rejection."""
         digest, ticket = self._digest(name, password_hash, password), object()
         if digest in self._checks:
             self._checks[digest][1][ticket] = done
         else:
-            owners = [
-                self._owner(("user", name), MAX_PASSWORD_JOBS_PER_OWNER),
-                self._owner(("address", address), MAX_PASSWORD_JOBS_PER_OWNER),
-                self._owner(("all", ""), MAX_PASSWORD_JOBS),
-            ]
+            limits = {
+                ("user", name): MAX_PASSWORD_JOBS_PER_OWNER,
+                ("address", address): MAX_PASSWORD_JOBS_PER_OWNER,
+                ("all", ""): MAX_PASSWORD_JOBS,
+            }
+            owners = [self._owners.setdefault(key, _Owner(key, limits[key])) for key in limits]
             work = partial(_is_password, password[:MAX_PASSWORD_BYTES], password_hash)
             job = _Job(address, owners, work, partial(self._on_checked, digest))
             self._checks[digest] = job, {ticket: done}
             self._submit(job, has_room=self.jobs < MAX_WAITING_PASSWORDS)
         return partial(self._withdraw, digest, ticket)
 
-    def _on_checked(self, digest: bytes, result: object) -> None:
-        matches = None if result is None else result is True
+    def _on_checked(self, digest: bytes, matches: bool | None) -> None:
         if matches is not None:
             (self._verified if matches else self._rejected).add(digest)
         self._notify(list(self._checks.pop(digest)[1].values()), matches)
 
     def _notify(self, waiters: list[Checked], matches: bool | None) -> None:
-        """Thousands of clients may share a password."""
+        """Call the waiters a slice at a time, since thousands may share a password."""
         if len(waiters) > RESULTS_PER_TURN:
             self._loop.call_soon(self._notify, waiters[RESULTS_PER_TURN:], matches)
         for waiter in waiters[:RESULTS_PER_TURN]:
@@ -176,16 +180,12 @@ class Passwords:
 
     def hash(self, password: bytes, done: Hashed) -> None:
         """Hash a new password; the callback gets None if the queue is full."""
-
-        def on_result(result: object) -> None:
-            done(result if isinstance(result, str) else None)
-
-        job = _Job(_NEW_PASSWORDS, [], partial(_hash, password[:MAX_PASSWORD_BYTES]), on_result)
+        job = _Job(_NEW_PASSWORDS, [], partial(_hash, password[:MAX_PASSWORD_BYTES]), done)
         self._submit(job, has_room=len(self._queues.get(_NEW_PASSWORDS, ())) < MAX_PASSWORD_JOBS)
 
     def close(self) -> None:
         """Start no more work, and complete all queued jobs with None."""
-        self._threads.shutdown(wait=False, cancel_futures=True)
+        self._threads.shutdown(wait=False)
         while self._queues:
             self._finish(self._next_job(), None)
 
@@ -196,9 +196,6 @@ class Passwords:
         )
         lengths = b"%d %d " % (len(parts[0]), len(parts[1]))
         return blake2b(lengths + b"".join(parts) + password, key=self._secret).digest()
-
-    def _owner(self, key: tuple[str, str], limit: int) -> _Owner:
-        return self._owners.setdefault(key, _Owner(key, limit))
 
     def _submit(self, job: _Job, *, has_room: bool) -> None:
         self.jobs += 1
@@ -227,7 +224,7 @@ class Passwords:
         """Fill the free threads, and reject the excess guesses on the way, a slice at a time."""
         if self._is_start_scheduled:
             return
-        self._is_start_scheduled = True  # also keeps the callbacks from recursing
+        self._is_start_scheduled = True  # This also keeps the callbacks from recursing.
         self._start_slice()
 
     def _start_slice(self) -> None:
@@ -249,20 +246,17 @@ class Passwords:
             return
         try:
             future = self._loop.run_in_executor(self._threads, job.work)
-        except RuntimeError:  # closed meanwhile
+        except RuntimeError:  # `close` has shut the threads down.
             self._finish(job, None)
             return
         self._running += 1
-        for owner in job.owners:
-            owner.wrong_count = min(owner.wrong_count + 1, owner.limit)
         future.add_done_callback(partial(self._on_job_done, job))
 
     def _on_job_done(self, job: _Job, future: asyncio.Future[object]) -> None:
         self._running -= 1
-        result = None if future.cancelled() else future.result()
-        if result is True:
-            for owner in job.owners:
-                owner.wrong_count = max(0, owner.wrong_count - 2)
+        result = future.result()
+        for owner in job.owners:
+            owner.wrong_count = max(0, min(owner.wrong_count + (-1 if result else 1), owner.limit))
         try:
             self._finish(job, result)
         finally:
@@ -283,11 +277,11 @@ def _is_password(password: bytes, password_hash: str | None) -> bool:
 
 
 def _matches(password: bytes, password_hash: bytes) -> bool:
-    import bcrypt  # late, and in a thread: many members never see a password
+    import bcrypt  # The import is late because many members never see a password.
 
     try:
         return bcrypt.checkpw(password, password_hash)
-    except ValueError:  # not a bcrypt hash, so no password matches
+    except ValueError:  # This is not a bcrypt hash, so no password matches.
         return False
 
 

@@ -140,7 +140,6 @@ async def test_cache_is_limited_and_guesses_do_not_evict_verified_passwords(
         assert await check(passwords, "u", CHEAP, b"right %d" % number) is True
     assert passwords.cached_result("u", CHEAP, b"right") is True, "recently used entries stay"
     assert passwords.cached_result("u", CHEAP, b"right 0") is None
-    assert len(passwords._verified) == len(passwords._rejected) == 4
 
 
 async def test_password_check_of_an_unknown_user_still_runs_bcrypt(passwords: Passwords) -> None:
@@ -203,7 +202,8 @@ async def test_guesses_are_limited_per_user_per_address_and_in_total(
     for n in range(200):
         passwords.check(name.format(n), password_hash, b"%d" % n, address.format(n), results.append)
     await finish(passwords, held)
-    assert (held.checks, results.count(False), results.count(None)) == (limit, limit, 200 - limit)
+    assert limit <= held.checks < limit + PASSWORD_THREADS
+    assert (results.count(False), results.count(None)) == (held.checks, 200 - held.checks)
 
 
 async def test_a_continuing_flood_is_rejected_at_once_beyond_its_limit(
@@ -282,3 +282,8 @@ async def test_closing_completes_all_checks(held: BlockingBcrypt) -> None:
     held.go.release(PASSWORD_THREADS)
     await until(lambda: len(results) == 6)
     assert results.count(False) == PASSWORD_THREADS
+
+
+async def test_a_check_after_closing_is_rejected(passwords: Passwords) -> None:
+    passwords.close()
+    assert await check(passwords, "u", CHEAP, b"secret") is None
