@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import reprlib
+import sys
+import warnings
 from collections.abc import Callable, Iterable, Iterator
 from functools import cached_property
 from itertools import cycle
@@ -40,8 +42,9 @@ def check_state_machine(factory: Callable[[], Machine], commands: Iterable[bytes
     exceptions of `apply`, and `digest()`. Without that method it compares snapshots, and the
     attributes if those differ; so an attribute that no snapshot or result shows counts as a cache.
     If the machine declares `kvraft_snapshot_is_copy`, the check also changes it between the parts
-    of each snapshot, so the commands must change later parts, too. Its time grows with the square
-    of the number of commands.
+    of each snapshot, and warns if the commands change the state but never produce a second part.
+    Commands that change nothing pass, but prove nothing. Its time grows with the square of the
+    number of commands.
 
     Raises AssertionError, which names the first command that differs, or asks for a `digest()` if
     the states cannot be compared; TypeError for a machine that a node would reject.
@@ -59,11 +62,18 @@ def check_state_machine(factory: Callable[[], Machine], commands: Iterable[bytes
             "cannot compare the states: no command has changed the snapshot; snapshot() must return"
             f" the whole state; if it does, pass commands that change it, or {_DIGEST_ADVICE}"
         )
-    if run.has_untested_copy():
-        raise AssertionError(
+    if run.has_untested_copy() and not _is_generated_example():
+        warnings.warn(
             "cannot test kvraft_snapshot_is_copy: no snapshot had a second part; pass commands that"
-            " change later parts, or make the parts smaller in this test"
+            " change later parts, or make the parts smaller in this test",
+            stacklevel=2,
         )
+
+
+def _is_generated_example() -> bool:
+    """True under Hypothesis, whose small examples say nothing about its larger ones."""
+    in_test = getattr(sys.modules.get("hypothesis"), "currently_in_test_context", None)
+    return in_test is not None and in_test()
 
 
 class _Run:
@@ -160,16 +170,20 @@ class _Run:
         return parts
 
     def has_seen_no_state(self) -> bool:
-        """True if the commands must have had an effect that no digest or snapshot shows."""
-        if self.states[0].attributes is None or not self._commands:
+        """True if the commands had an effect that no digest or snapshot shows, or may have had."""
+        attributes = self.states[-1].attributes
+        if attributes is None or not self._commands or self._snapshot_changes:
             return False
-        if len({b"".join(state.parts) for state in self.states}) > 1:
-            return False
-        return self._attributes_change or all(outcome is None for outcome in self._outcomes)
+        # Only attributes that the check can read show that the commands have changed nothing.
+        has_no_data = attributes.value is None and all(each == [] for each in attributes.of_class)
+        is_hidden = has_no_data or bool(attributes.unreadable)
+        return self._attributes_change or (is_hidden and all(o is None for o in self._outcomes))
 
     def has_untested_copy(self) -> bool:
         """True if a copy is declared for parts that only a larger state would have."""
-        if not self._declares_copy or any(len(state.parts) > 1 for state in self.states):
+        if not self._declares_copy or not self._snapshot_changes:
+            return False
+        if any(len(state.parts) > 1 for state in self.states):
             return False
         return not isinstance(create_machine(self._factory).snapshot(), bytes | bytearray)
 
@@ -206,6 +220,10 @@ class _Run:
         )
 
     @cached_property
+    def _snapshot_changes(self) -> bool:
+        return len({b"".join(state.parts) for state in self.states}) > 1
+
+    @cached_property
     def _attributes_change(self) -> bool:
         copies = [(each.value, each.of_class) for *_, each in self.states if each is not None]
         return any(each != copies[0] for each in copies)
@@ -214,7 +232,7 @@ class _Run:
     def _has_outside_state(self) -> bool:
         """True if the snapshot reads state that is no attribute, such as a global or a file."""
         if not self._attributes_change:
-            return len({b"".join(state.parts) for state in self.states}) > 1
+            return self._snapshot_changes
         # Twice, because a timestamp in the snapshot, as in gzip's, may have advanced.
         return self._is_state_shared() and self._is_state_shared()
 
@@ -247,7 +265,7 @@ def _state(machine: Machine) -> _State:
 
 
 def _restore(machine: Machine, parts: list[bytes]) -> None:
-    """Pass the parts as a member does, which stores no empty ones."""
+    """Pass the parts as a member does, which drops the empty ones."""
     restore_state(machine, [part for part in parts if part] or [b""])
 
 

@@ -19,6 +19,7 @@ from decimal import Decimal
 from pathlib import Path
 
 import pytest
+from hypothesis import given, settings, strategies
 
 from kvraft.testing import check_state_machine
 from tests.core.replica.machines import Adder
@@ -387,8 +388,71 @@ def test_copy_of_a_single_part_is_not_approved():
     def snapshot(self):
         yield b"".join(shallow_copy(self))
 
-    with pytest.raises(AssertionError, match="no snapshot had a second part"):
+    with pytest.warns(UserWarning, match="no snapshot had a second part") as caught:
         check_state_machine(changed(Lists, snapshot=snapshot), COMMANDS)
+    assert [warning.filename for warning in caught] == [__file__]
+
+
+class Register:
+    """Its commands are `get KEY` and `set KEY`, and its snapshot has one part for each key."""
+
+    def __init__(self):
+        self.values = {"a": True}
+
+    def apply(self, command, index):
+        operation, key = command.decode().split()
+        if operation == "get":
+            return self.values.get(key)
+        self.values[key] = True
+        return None
+
+    def snapshot(self):
+        return lines(self.values.copy().items())
+
+    def restore(self, parts):
+        self.values = dict(map(json.loads, b"".join(parts).splitlines()))
+
+
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize("is_copy", [False, True])
+@pytest.mark.parametrize("commands", [[], [b"get a"], [b"get b"], [b"set a"] * 2, [b"invalid"]])
+def test_commands_that_change_nothing_pass_without_a_warning(commands, is_copy):
+    check_state_machine(changed(Register, kvraft_snapshot_is_copy=is_copy), commands)
+
+
+@pytest.mark.filterwarnings("error")
+@settings(max_examples=10)
+@given(strategies.lists(strategies.sampled_from([b"get b", b"set a", b"set b"]), max_size=3))
+def test_small_examples_of_hypothesis_pass_without_a_warning(commands):
+    methods = {"snapshot": lambda self: [b"".join(Register.snapshot(self))]}
+    check_state_machine(changed(Register, kvraft_snapshot_is_copy=True, **methods), commands)
+
+
+class Invisible:
+    """Its snapshot loses the state, and no attribute that the check can read changes."""
+
+    def apply(self, command, index):
+        Entry.kept = command
+
+    def snapshot(self):
+        return b""
+
+    def restore(self, parts):
+        pass
+
+
+class Unreadable(Invisible):
+    def __init__(self):
+        self.hash = hashlib.sha256()
+
+    def apply(self, command, index):
+        self.hash.update(command)
+
+
+@pytest.mark.parametrize("factory", [Invisible, Unreadable])
+def test_constant_snapshot_of_a_hidden_state_is_rejected(factory):
+    with pytest.raises(AssertionError, match=r"cannot compare the states: .* digest\(\)"):
+        check_state_machine(factory, COMMANDS)
 
 
 def test_copy_that_restore_changes_is_reported():
