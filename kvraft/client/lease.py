@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import os
 from collections.abc import Awaitable, Callable
 from typing import Final, Self
 
@@ -23,6 +24,8 @@ from kvraft.client.errors import (
     LeaseLost,
     OutcomeUnknown,
     ReadFailed,
+    fork_error_text,
+    reject_fork,
 )
 from kvraft.client.grant_hint import naming_grant
 from kvraft.client.model import KeyNode, Result
@@ -81,6 +84,7 @@ class Lease:
         self._keys: dict[str, _LeasedKey] = {}
         self._request_slots = asyncio.Semaphore(MAX_CONCURRENT_REQUESTS)
         self._key_owners = KeyOwners()  # the creating client replaces it with its own
+        self._pid = 0  # of the process that refreshes the keys
 
     def __repr__(self) -> str:
         return f"<Lease ttl={self.ttl} keys={list(self._keys)} lost={list(self.lost_keys)}>"
@@ -97,6 +101,7 @@ class Lease:
 
     def check(self) -> None:
         """Raise LeaseLost if any key was lost and has not been written again since."""
+        reject_fork(self._pid)
         if self.lost_keys:
             raise LeaseLost(dict(self.lost_keys))
 
@@ -150,6 +155,7 @@ class Lease:
 
         A key that cannot be deleted expires; the first error is raised after all were tried.
         """
+        reject_fork(self._pid)
         leased = [self._stop_refreshing(key) for key in self.keys]
         results = await asyncio.gather(
             *(self._remove(one) for one in leased if one is not None), return_exceptions=True
@@ -162,7 +168,8 @@ class Lease:
         return self
 
     async def __aexit__(self, *exception: object) -> None:
-        await finish(self._revoke_or_warn(), grace_period_s=RELEASE_TIMEOUT_S)
+        if not fork_error_text(self._pid):  # a fork may exit through the block of its parent
+            await finish(self._revoke_or_warn(), grace_period_s=RELEASE_TIMEOUT_S)
 
     async def _revoke_or_warn(self) -> None:
         try:
@@ -189,6 +196,7 @@ class Lease:
     def _start_refreshing(self, result: Result, sent_s: float) -> Result:
         self._stop_refreshing(result.key)
         self._key_owners.add(self)
+        self._pid = os.getpid()
         leased = self._keys[result.key] = _LeasedKey(result.node, sent_s + self.ttl)
         leased.refresh_task = asyncio.create_task(
             self._keep_alive(leased), name=f"lease {result.key}"

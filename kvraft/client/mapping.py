@@ -62,7 +62,7 @@ class SharedMapping(Mapping[str, Any]):
         return self
 
     async def __aexit__(self, *error: object) -> None:
-        if self._watch_task is not None:
+        if self._watch_task is not None and not fork_error_text(self._pid):
             self._watch_task.cancel()
             await asyncio.wait({self._watch_task})
 

@@ -46,6 +46,8 @@ from kvraft.client.errors import (
     NotADirectory,
     ReadFailed,
     WatcherCleared,
+    fork_error_text,
+    reject_fork,
 )
 from kvraft.client.http import AttemptFailed, error_text
 from kvraft.client.model import KeyNode, Result, Resync, WatchEvent
@@ -246,6 +248,7 @@ class Watch:
         self._task: asyncio.Task[None] | None = None  # the fetch in progress
         self._has_waiter = False
         self._closed = False
+        self._pid = 0  # of the process that fetches the events
 
     def __repr__(self) -> str:
         return f"<Watch {self._key}{', closed' if self._closed else ''}>"
@@ -264,6 +267,7 @@ class Watch:
         return self
 
     async def __anext__(self) -> WatchEvent | Resync:
+        reject_fork(self._pid)
         while self._next_item is None:
             if self._closed:
                 raise StopAsyncIteration
@@ -292,6 +296,8 @@ class Watch:
 
     async def aclose(self) -> None:
         """End the watch; a pending `__anext__` raises StopAsyncIteration."""
+        if fork_error_text(self._pid):
+            return  # the task and the connection belong to the parent process
         if not self._closed:
             self._closed = True
             self._on_close(self)
@@ -311,6 +317,7 @@ class Watch:
         if self._has_waiter:
             raise RuntimeError("another task is already waiting on this watch")
         if self._task is None:
+            self._pid = self._pid or os.getpid()
             self._task = asyncio.get_running_loop().create_task(work())
         task = self._task
         self._has_waiter = True

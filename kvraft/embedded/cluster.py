@@ -12,6 +12,7 @@ from collections.abc import Callable, Coroutine, Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeAlias, Unpack, cast
 
+from kvraft.client.errors import reject_fork
 from kvraft.core.replica.outcomes import ChangeKind, MemberChange
 from kvraft.core.storage import Identity
 from kvraft.core.store.machine import MachineFailed
@@ -231,7 +232,13 @@ class Cluster(Generic[M]):
 
     async def stop(self) -> None:
         """Stop all members at once. Idempotent."""
-        await _await_all(node.stop_without_transfer() for node in self.nodes)
+        if not self._parent_pid:
+            await _await_all(node.stop_without_transfer() for node in self.nodes)
+
+    @property
+    def _parent_pid(self) -> int:
+        """The process that runs the members, if this one is its fork; otherwise 0."""
+        return max((node._parent_pid for node in self.nodes), default=0)
 
     async def wait_ready(self, timeout_s: float | None = None) -> None:
         """Wait until all running members serve, and know each other's client URLs.
@@ -243,6 +250,7 @@ class Cluster(Generic[M]):
                 await asyncio.sleep(_POLL_S)
 
     def _is_ready(self) -> bool:
+        reject_fork(self._parent_pid)
         members = [node for node in self.nodes if not self.is_removed(node)]
         running = [node for node in members if node.running or node.failed is not None]
         urls = {node.client_url for node in running if node.client_url is not None}
@@ -276,6 +284,7 @@ class Cluster(Generic[M]):
 
         Raises LookupError if there is none at the moment: see `wait_leader`.
         """
+        reject_fork(self._parent_pid)
         leading = [node for node in self.nodes if node.is_leader]
         if not leading:
             raise LookupError("the cluster has no leader; call wait_leader() to wait for one")
@@ -297,6 +306,7 @@ class Cluster(Generic[M]):
 
     def followed_leader(self) -> Node[M] | None:
         """Return the leader that a connected majority currently follows, or None."""
+        reject_fork(self._parent_pid)
         active = {
             node: node.running_member.status()
             for node in self.nodes

@@ -21,6 +21,7 @@ from kvraft.client.errors import (
     EtcdError,
     ReadFailed,
     etcd_error,
+    reject_fork,
 )
 from kvraft.client.key_methods import KeyMethods
 from kvraft.client.model import Result
@@ -47,6 +48,10 @@ class DirectKeys(KeyMethods):
 
     def __init__(self) -> None:
         self.watches: set[NodeWatch] = set()  # notified when the node stops
+        self._parent_pid = 0  # set in a fork of the process in which the node was active
+
+    def _reject_fork(self) -> None:
+        reject_fork(self._parent_pid)
 
     @property
     @abstractmethod

@@ -1,6 +1,7 @@
 """A member of a cluster inside an application, on the application's own event loop.
 
-It sets no signal handlers, configures no logging and changes nothing else in the process.
+It sets no signal handlers, configures no logging and changes nothing else in the process. After a
+fork, an active node belongs to the parent: the child cannot use, stop or start it.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ import logging
 import os
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, Unpack, cast
+from weakref import WeakSet
 
 from kvraft.client.errors import DidNotHappen, MembershipError, OutcomeUnknown, ReadFailed
 from kvraft.client.model import MemberRecord
@@ -50,6 +52,7 @@ from kvraft.embedded.settings import (
     validate,
 )
 from kvraft.embedded.startup import NodeStarter, Sockets, join_data
+from kvraft.lib import system
 from kvraft.lib.versions import SERVER_VERSION
 
 if TYPE_CHECKING:
@@ -170,6 +173,8 @@ class Node(DirectKeys, Generic[M]):
         self._failed: BaseException | None = None
         self._sockets: Sockets | None = None
         self._member_id = 0
+        self._pid = 0  # of the process that last bound its addresses
+        self._inherited_member: RunningMember | None = None
 
     # --- start and stop -----------------------------------------------------------------
 
@@ -223,7 +228,8 @@ class Node(DirectKeys, Generic[M]):
         if self._running_member is not None or self._stopping is not None:  # release its resources
             await self.kill()
         if self._sockets is None:
-            self._starting = True
+            self._starting, self._pid = True, os.getpid()
+            _STARTED_NODES.add(self)
             try:
                 self._sockets = await self._starter.take_addresses()
             finally:
@@ -254,6 +260,7 @@ class Node(DirectKeys, Generic[M]):
             self._fail(self.failed)
 
     def _require_stopped(self) -> None:
+        self._reject_fork()
         if self.running or self._starting:
             raise RuntimeError(f"node {self.name!r} is already running")
 
@@ -279,7 +286,7 @@ class Node(DirectKeys, Generic[M]):
         `keep_addresses`: reserve its ports until it is started again, or stopped.
         """
         await self._stop(transfer=False, abort=True)
-        if keep_addresses and self._sockets is None:
+        if keep_addresses and self._sockets is None and not self._parent_pid:
             # If another process has bound them, the next start reports that.
             with contextlib.suppress(StartFailed):
                 self._sockets = await self._starter.take_addresses(accept_early=False)
@@ -359,6 +366,12 @@ class Node(DirectKeys, Generic[M]):
             self._running_member = None
             _ = self._stop_soon(self._starter.withdraw(running))
 
+    def _disown(self) -> None:
+        """In a fork: leave an active member to the parent, so that stopping it does nothing."""
+        if self._starting or self._sockets is not None:
+            self._parent_pid, self._inherited_member = self._pid, self._running_member
+            self._running_member = self._stopping = self._sockets = None
+
     def _notify_watches(self) -> None:
         for watch in list(self.watches):
             watch.on_node_stopped()
@@ -369,8 +382,14 @@ class Node(DirectKeys, Generic[M]):
         if self._failed is not None:
             raise NodeFailed(f"node {self.name!r} has failed: {self._failed}") from self._failed
         if self._running_member is None:
+            self._reject_fork()
             raise NodeStopped(f"node {self.name!r} is not running")
         return self._running_member
+
+    @property
+    def _readable_member(self) -> RunningMember:
+        """Like `running_member`; but a fork may read its copy of the state, which never changes."""
+        return self._inherited_member or self.running_member
 
     def _make_machine(self) -> Machine | None:
         machine = self._machine
@@ -431,23 +450,23 @@ class Node(DirectKeys, Generic[M]):
     @property
     def leader_id(self) -> str | None:
         """The id of the leader that this node knows of, or None."""
-        leader = self.running_member.status().leader
+        leader = self._readable_member.status().leader
         return format_id(leader) if leader else None
 
     @property
     def etcd_index(self) -> int:
         """The store's current index; a watch with this `after_index` misses no later change."""
-        return self.running_member.member.store.index
+        return self._readable_member.member.store.index
 
     @property
     def raft_index(self) -> int:
         """The index of the last log entry that this node has applied."""
-        return self.running_member.member.applied_index
+        return self._readable_member.member.applied_index
 
     @property
     def raft_term(self) -> int:
         """The term of the last log entry that this node has applied."""
-        return self.running_member.member.applied_term
+        return self._readable_member.member.applied_term
 
     @property
     def state_machine(self) -> M:
@@ -455,7 +474,7 @@ class Node(DirectKeys, Generic[M]):
 
         It may be stale, even on the leader: call `read_barrier` first.
         """
-        return cast("M", self.running_member.config.machine)
+        return cast("M", self._readable_member.config.machine)
 
     # --- the cluster ----------------------------------------------------------------------
 
@@ -641,6 +660,15 @@ class Node(DirectKeys, Generic[M]):
         error = kind(outcome.cause)
         error.__cause__ = self._failed
         return error
+
+
+def _disown_nodes() -> None:
+    for node in _STARTED_NODES:
+        node._disown()
+
+
+_STARTED_NODES: WeakSet[Node] = WeakSet()
+system.at_fork(after_in_child=_disown_nodes)
 
 
 def _member_record(info: MemberInfo) -> MemberRecord:

@@ -50,7 +50,7 @@ class NodeWatch:
         self._node = node
         self._key = requests.clean_key(key)
         self._path = clean(self._key.encode("utf-8", "surrogateescape"))
-        self._recursive = recursive
+        self._recursive = bool(recursive)  # the compiled store accepts no other type
         self._filter = EventFilter(self._key, recursive)
         self._seen_index = after_index or 0
         self._has_start_index = after_index is not None
@@ -88,6 +88,7 @@ class NodeWatch:
 
     @yields_before_retry
     async def __anext__(self) -> WatchEvent | Resync:
+        self._node._reject_fork()  # no event would ever arrive
         while not self._closed:
             if self._resync_reason:
                 return await self._read_state()

@@ -144,7 +144,7 @@ def _remove_abandoned(directory: str, name: str, suffix: str) -> None:
         path, guard = (os.path.join(directory, each) for each in match.group(0, 1))
         with contextlib.suppress(OSError):
             if not os.path.islink(guard) and time.time() - files.modified_s(path) > STALE_S:
-                os.close(files.lock(guard))  # raises while the file's owner is running
+                files.close(files.lock(guard))  # raises while the file's owner is running
                 for each in {path, guard}:
                     os.unlink(each)
 

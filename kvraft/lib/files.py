@@ -26,6 +26,7 @@ from typing import Final, Protocol, TextIO
 
 from kvraft.errors import Corrupt, DiskFailed, DiskFull, StorageError
 from kvraft.lib import system
+from kvraft.lib.system import forks
 
 TEMPORARY_SUFFIX: Final = ".tmp"  # suffix of unfinished files, which startup removes
 BROKEN_SUFFIX: Final = ".broken"  # a corrupt file, kept for inspection and never read again
@@ -162,6 +163,7 @@ class PosixFiles:
             return file.read()
 
     def close(self, handle: int) -> None:
+        forks.release_lock(handle)
         os.close(handle)
 
     def lock(self, path: str) -> int:
@@ -171,6 +173,7 @@ class PosixFiles:
         except OSError:
             os.close(handle)
             raise
+        forks.exclude_lock(handle)
         return handle
 
     def rename(self, old: str, new: str) -> None:

@@ -21,6 +21,7 @@ from kvraft.lib.http.guards import Guards
 from kvraft.lib.net.urls import format_url, parse_address
 from kvraft.lib.program.background import log_errors, logged_task
 from kvraft.lib.program.logs import DedupLogger, logger
+from kvraft.lib.system import forks
 from kvraft.server.api.client_port import ClientPort
 from kvraft.server.bootstrap import addresses, replica_builder
 from kvraft.server.bootstrap.addresses import ListenGroup, SocketsByUrl
@@ -231,6 +232,8 @@ class RunningMember:
         self.paused = True
         for listener in self._listeners:
             listener.pause()
+            for sock in listener.sockets:  # a pause may replace them with duplicates
+                forks.exclude_port(sock)
         self.client_port.pause()
         self.member.pause()
 

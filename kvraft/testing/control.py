@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shutil
 import socket
 import tempfile
+import weakref
 from collections.abc import Iterable, Sequence
 from contextlib import ExitStack
 from functools import partial
@@ -25,6 +27,7 @@ from kvraft.errors import KvraftError
 from kvraft.lib import system
 from kvraft.lib.atomic_file import temporary_root
 from kvraft.lib.clock import ShiftedClock
+from kvraft.lib.system import forks
 from kvraft.testing import access
 from kvraft.testing.access import Credentials, TlsMode
 from kvraft.testing.hints import explain_missing_v3, explain_v3_keys
@@ -104,6 +107,7 @@ class ReservedPorts:
             except OSError as error:
                 why = f"cannot listen on {_HOST}:{port}: {system.strerror(error.errno or 0)}"
                 raise OSError(error.errno, why) from error
+            forks.exclude_port(sock)
             urls.append(f"http://{_HOST}:{sock.getsockname()[1]}")
         if not system.CAN_RESERVE_PORTS:
             self.close()
@@ -215,6 +219,8 @@ class AsyncCluster:
 
     async def close(self) -> None:
         """Kill all members and release everything; a second call does nothing."""
+        if self._cluster is not None and self._cluster._parent_pid:
+            return  # everything belongs to the parent of this process
         await self._kill_all()
         self._reserved_ports.close()
         self._temporary_files.close()
@@ -538,10 +544,14 @@ class AsyncCluster:
     def _create_certificates(self) -> None:
         from kvraft.testing.certificates import create_certificates  # few clusters need it
 
-        directory = tempfile.TemporaryDirectory(
-            prefix="kvraft-tls-", dir=temporary_root(), ignore_cleanup_errors=True
-        )
-        files = create_certificates(Path(self._temporary_files.enter_context(directory)))
+        directory, pid = tempfile.mkdtemp(prefix="kvraft-tls-", dir=temporary_root()), os.getpid()
+
+        def delete() -> None:
+            if os.getpid() == pid:  # a TemporaryDirectory would also be deleted when a fork exits
+                shutil.rmtree(directory, ignore_errors=True)
+
+        self._temporary_files.callback(weakref.finalize(self, delete))
+        files = create_certificates(Path(directory))
         self._flags.update({"cert_file": files.server_cert, "key_file": files.server_key})
         self.credentials = self.credentials._replace(ca_file=files.ca)
         if self._tls == "mutual":

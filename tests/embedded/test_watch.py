@@ -35,6 +35,13 @@ async def test_repr_shows_the_watched_key() -> None:
         assert repr(events) == "<NodeWatch /a, closed>"
 
 
+async def test_recursive_may_be_any_true_value() -> None:
+    async with Node() as node, node.watch("/a", recursive=1) as events:  # type: ignore[arg-type]
+        await node.set("/a/b", "1")
+        assert (await take(events, 1))[0].node.key == "/a/b"
+        assert events._recursive is True  # only the compiled build would raise
+
+
 async def test_each_change_is_yielded_once_and_in_order() -> None:
     async with Node() as node, node.watch("/a", recursive=True) as events:
         indices = await write(node, "/a/b", 3)

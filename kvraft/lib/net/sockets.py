@@ -15,7 +15,7 @@ from kvraft.errors import drop_tracebacks
 from kvraft.lib import system
 from kvraft.lib.net.blocking import DIAL_STAGGER_S
 from kvraft.lib.net.dns_cache import DNS_CACHE
-from kvraft.lib.system import loops
+from kvraft.lib.system import forks, loops
 
 if TYPE_CHECKING:
     import socket
@@ -48,6 +48,7 @@ async def connect(
     try:
         async with asyncio.timeout(timeout_s + DIAL_STAGGER_S * (len(addresses) - 1)):
             sock = await _connect_first(addresses)
+        forks.exclude_connection(sock)
         if set_options is not None:
             set_options(sock)
         async with asyncio.timeout(timeout_s):

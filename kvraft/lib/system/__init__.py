@@ -5,8 +5,9 @@ get from here whatever one of the systems lacks. Other features start by calling
 `linux_only`, and may then use that system's calls directly.
 
 `loops`, `signals`, `cpu_timer` and `heap` have what needs asyncio, `signal` or ctypes, which would
-slow down the start of every `kvraftctl` command. The package is never compiled, since mypyc would
-keep only the branches of the system that it runs on.
+slow down the start of every `kvraftctl` command. `forks` keeps descriptors out of forked children.
+The package is never compiled, since mypyc would keep only the branches of the system that it runs
+on.
 """
 
 from __future__ import annotations
@@ -182,6 +183,10 @@ if sys.platform == "win32":
                 raise
             raise BlockingIOError(errno.EAGAIN, os.strerror(errno.EAGAIN)) from None
 
+    def unlock(handle: int) -> None:
+        """Release the lock of an open file."""
+        msvcrt.locking(handle, msvcrt.LK_UNLCK, 1)
+
     @contextlib.contextmanager
     def locked(handle: int) -> Iterator[None]:
         """Wait for the exclusive lock of an open file, and hold it until the block ends."""
@@ -193,7 +198,7 @@ if sys.platform == "win32":
         try:
             yield
         finally:
-            msvcrt.locking(handle, msvcrt.LK_UNLCK, 1)
+            unlock(handle)
 
     def is_terminal(stream: TextIO) -> bool:
         """Whether the stream is a console; `isatty` is also true of NUL."""
@@ -223,6 +228,10 @@ else:
         """Lock an open file exclusively. Raises BlockingIOError if it is locked."""
         fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
+    def unlock(handle: int) -> None:
+        """Release the lock of an open file, which closing it would leave to a forked child."""
+        fcntl.flock(handle, fcntl.LOCK_UN)
+
     @contextlib.contextmanager
     def locked(handle: int) -> Iterator[None]:
         """Wait for the exclusive lock of an open file, and hold it until the block ends."""
@@ -230,7 +239,7 @@ else:
         try:
             yield
         finally:
-            fcntl.flock(handle, fcntl.LOCK_UN)  # a child that the block forked shares the lock
+            unlock(handle)
 
     def is_terminal(stream: TextIO) -> bool:
         """Whether the stream is a terminal."""

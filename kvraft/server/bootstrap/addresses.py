@@ -21,6 +21,7 @@ from typing import Any, Final, NamedTuple
 
 from kvraft.lib import system
 from kvraft.lib.net.urls import MAX_PORT, Address, parse_address
+from kvraft.lib.system import forks
 from kvraft.server.http.listener import bind_error
 
 FREE_PORT_ATTEMPTS: Final = 20  # per host name; a port is rarely free on only some addresses
@@ -220,6 +221,7 @@ def _bind(target: _BindAddress, backlog: int) -> socket.socket:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
             where = (*where, 0, target.zone)
         sock.bind(where)
+        forks.exclude_port(sock)
         if backlog:
             sock.listen(backlog)
         system.enable_keepalive(sock, _KEEP_ALIVE_S, probes=0)  # accepted connections inherit it

@@ -1,0 +1,129 @@
+"""Keeps our directory locks and sockets out of forked children, such as a process pool's workers.
+
+A child's copy of a descriptor would keep a directory locked, a port bound and a connection open
+after the parent has closed it. Close-on-exec does not help a child that runs no other program.
+
+The child replaces each copy with an unconnected socket. It cannot just close the copy: inherited
+objects still have the number, and would later close whichever file has reused it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import socket
+import stat
+from _thread import get_ident
+from collections.abc import Iterator
+from typing import Final
+from weakref import ref
+
+from kvraft.lib import system
+
+_WILDCARDS: Final[dict[int, str]] = {socket.AF_INET: "0.0.0.0", socket.AF_INET6: "::"}
+
+_locks: Final[dict[int, os.stat_result]] = {}  # by descriptor
+# Unlike a WeakSet, a plain set can be copied while another thread changes it.
+_bound: Final[set[ref[socket.socket]]] = set()
+_connected: Final[set[ref[socket.socket]]] = set()
+_pipes: Final[dict[int, tuple[int, int]]] = {}  # by forking thread; see `_wait_for_child`
+
+
+def exclude_lock(handle: int) -> None:
+    """Keep a locked file out of children. Call `release_lock` before closing it."""
+    _locks[handle] = os.fstat(handle)
+
+
+def release_lock(handle: int) -> None:
+    """Unlock a file of `exclude_lock`; does nothing for any other file."""
+    if _locks.pop(handle, None):
+        # Another thread may have forked just before `exclude_lock`, or may do so now.
+        with contextlib.suppress(OSError):
+            system.unlock(handle)
+
+
+def exclude_port(sock: socket.socket) -> None:
+    """Keep a bound socket, its duplicates and its accepted connections out of children."""
+    _bound.add(ref(sock, _bound.discard))
+
+
+def exclude_connection(sock: socket.socket) -> None:
+    """Keep an outgoing connection out of children."""
+    _connected.add(ref(sock, _connected.discard))
+
+
+def _open_sockets(references: set[ref[socket.socket]]) -> list[socket.socket]:
+    sockets = (reference() for reference in references.copy())
+    return [sock for sock in sockets if sock is not None and sock.fileno() >= 0]
+
+
+def _before_fork() -> None:
+    if _locks or _open_sockets(_bound):
+        with contextlib.suppress(OSError):  # without free descriptors, the parent does not wait
+            _pipes[get_ident()] = os.pipe()
+
+
+def _wait_for_child() -> None:
+    """Wait until the child has dropped its copies, or a restart right after the fork could fail."""
+    if pipe := _pipes.pop(get_ident(), None):
+        os.close(pipe[1])
+        try:
+            os.read(pipe[0], 1)  # it also returns if the fork has failed, or the child has died
+        finally:
+            os.close(pipe[0])
+
+
+def _drop_in_child() -> None:
+    try:
+        bound = _open_sockets(_bound)
+        handles = {sock.fileno() for sock in (*bound, *_open_sockets(_connected))}
+        for handle, status in _locks.items():
+            with contextlib.suppress(OSError):
+                if os.path.samestat(os.fstat(handle), status):  # or its number has been reused
+                    handles.add(handle)
+        if bound:
+            with contextlib.suppress(OSError):  # the system may not list a process's descriptors
+                handles.update(_handles_at(bound))
+        if handles:
+            with contextlib.closing(socket.SocketType(socket.AF_UNIX)) as unconnected:
+                for handle in handles:
+                    os.dup2(unconnected.fileno(), handle, inheritable=False)
+    finally:
+        for registry in (_locks, _bound, _connected):
+            registry.clear()
+        if pipe := _pipes.get(get_ident()):
+            os.write(pipe[1], b".")  # another thread's child may also have the pipe open
+        while _pipes:
+            for handle in _pipes.popitem()[1]:
+                os.close(handle)
+
+
+def _handles_at(bound: list[socket.socket]) -> Iterator[int]:
+    """Find the TCP sockets at these addresses; tracking each accept would slow a server down."""
+    addresses = {sock.getsockname()[:2] for sock in bound}
+    timeout_s = socket.getdefaulttimeout()
+    socket.setdefaulttimeout(None)  # with a timeout, a wrapper would make a socket non-blocking
+    try:
+        for handle in map(int, os.listdir("/dev/fd")):
+            with contextlib.suppress(OSError):  # the descriptor of the listing is closed by now
+                if stat.S_ISSOCK(os.fstat(handle).st_mode) and _is_at(handle, addresses):
+                    yield handle
+    finally:
+        socket.setdefaulttimeout(timeout_s)
+
+
+def _is_at(handle: int, addresses: set[tuple[str, int]]) -> bool:
+    sock = socket.SocketType(fileno=handle)  # gevent's `socket.socket` would make it non-blocking
+    try:
+        if sock.family not in _WILDCARDS or sock.type != socket.SOCK_STREAM:
+            return False
+        host, port = sock.getsockname()[:2]
+        return (host, port) in addresses or (_WILDCARDS[sock.family], port) in addresses
+    finally:
+        sock.detach()
+
+
+if not system.WINDOWS:
+    os.register_at_fork(
+        before=_before_fork, after_in_parent=_wait_for_child, after_in_child=_drop_in_child
+    )
