@@ -9,9 +9,19 @@ protocol sees it, so that neither idle nor aggressive clients affect the others:
    heartbeats and other clients are served in between.
 3. Its handshake runs, and likewise waits for a turn whenever the client has replied.
 
-At the limit of these connections, further ones wait in the kernel's backlog. A client whose machine
-is busy looks like a stalled one, so a full stage is no reason to evict. Only a flood is: many
-clients of that stage have been slow and then failed. It lasts until the stage has ample room.
+When the listener is full, further connections wait in the kernel's backlog. A busy client looks
+like a stalled one, so a full stage is no reason to evict. Stages 1 and 3 evict their oldest client
+only during a *flood*: after many of their clients have been slow and have then failed.
+
+For example, with room for two handshakes and one that overtakes, and if two failures are many:
+
+                                                    queue      handshakes   failures
+     0 s  a to e stall after their hello; x works   c d e x    a b             0
+          x is the newest, overtakes and is served  c d e      a b             0
+          e overtakes                               c d        a b e           0
+    10 s  a and b time out, which begins a flood    d          e c             2
+          d evicts e, the oldest slow handshake                c d             2
+    20 s  c and d time out, and the flood ends                                 0
 
 The caller binds the sockets. Invariants: a socket is waiting, queued, in a handshake or owned by
 the loop, and `close` closes it in the first three states; each connection gets the TLS context that
@@ -43,26 +53,29 @@ from kvraft.server.http.limits import LINGER_TIMEOUT_S, PARSE_SLICE_BYTES
 from kvraft.server.http.tls_transport import TlsTransport
 from kvraft.server.transport.tls import ContextSource
 
-TLS_BACKLOG: Final = 8192  # in the kernel, which has its own limit: about ten seconds of work
-TLS_PENDING: Final = 1536  # connections in all three stages: half of `ACCEPT_SLACK`
-TLS_BORROWED_SLOTS: Final = 6656  # further ones, in unused slots: they cost only descriptors
-TLS_HANDSHAKES: Final = 256  # in progress; a process with all these clients has 40 ms for each
-TLS_OVERTAKE_S: Final = 0.01  # beyond it, the newest connection starts this often,
-TLS_OVERTAKE_FACTOR: Final = 6  # up to this multiple of it, until the first time out: 75 MB
-TLS_STARTS_PER_TURN: Final = 4  # handshakes started per loop iteration: 1 ms each (RSA 2048)
-TLS_REPLIES_PER_TURN: Final = 8  # handshakes continued per loop iteration: 0.5 ms each (mutual TLS)
-TLS_ACCEPTS_PER_TURN: Final = 64  # connections accepted per loop iteration: about 1 ms
-TLS_TIMEOUTS_PER_SWEEP: Final = 256  # connections without a hello closed at once: about 10 ms
-TLS_HELLO_TIMEOUT_S: Final = 10  # from the connection to a complete first message
-TLS_HANDSHAKE_TIMEOUT_S: Final = 10  # and from there to the end of the handshake
-TLS_STALLED_HELLO_S: Final = 5  # after it, a new connection may take its place in a full listener
-TLS_SLOW_HANDSHAKE_S: Final = 1  # during a flood, an older handshake is evicted if others wait
-MAX_HELLO_BYTES: Final = 16384 + 5  # the first message: one record of TLS, with its header
-ACCEPT_RETRY_S: Final = 1  # pause after an accept for which there was no descriptor or memory
-HANDSHAKE_LOG_S: Final = 1  # failed handshakes within it share one line
+# The kernel's backlog holds about ten seconds of work. The kernel also has its own limit.
+TLS_BACKLOG: Final = 8192
+# A process that runs the clients of all these handshakes has 40 ms for each before they time out.
+TLS_HANDSHAKES: Final = 256
+# While those stall, the newest connection starts its handshake this often. All handshakes together
+# are limited to this multiple of `TLS_HANDSHAKES`, which takes 75 MB.
+TLS_OVERTAKE_S: Final = 0.01
+TLS_OVERTAKE_FACTOR: Final = 6
+# These limit the work of one loop iteration, so that heartbeats and requests are not delayed.
+TLS_STARTS_PER_TURN: Final = 4  # A signature takes 1 ms with RSA 2048.
+TLS_REPLIES_PER_TURN: Final = 8  # A client's certificate takes 0.5 ms.
+TLS_ACCEPTS_PER_TURN: Final = 64  # Together they take about 1 ms.
+TLS_TIMEOUTS_PER_SWEEP: Final = 256  # Together they take about 10 ms.
+# A client has this long for its ClientHello, and again for its handshake. Queueing does not count.
+TLS_TIMEOUT_S: Final = 10
+# A client counts as slow after this long in one stage. A round trip takes far less.
+TLS_SLOW_S: Final = 1
+MAX_HELLO_BYTES: Final = 16384 + 5  # This is the largest TLS record, with its header.
+ACCEPT_RETRY_S: Final = 1  # Accepting pauses this long if descriptors or memory have run out.
+HANDSHAKE_LOG_S: Final = 1  # Handshakes that fail within this interval share one line of the log.
 
 _log = logging.getLogger("kvraft.tls")
-_TLS_HANDSHAKE_RECORD: Final = 22  # content type of a TLS record
+_TLS_HANDSHAKE_RECORD: Final = 22  # This content type is the first byte of a ClientHello.
 _TLS_RECORD_HEADER_BYTES: Final = 5
 _PLAINTEXT_REJECTION: Final = (
     b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n"
@@ -74,8 +87,10 @@ _HANDSHAKE_ABANDONED_TEXT: Final = (
     "the client closed the connection during a slow TLS handshake; it has probably timed out"
 )
 _RESOURCE_ERRNOS: Final = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM))
-_TURNS_TO_ACCEPT: Final = 3  # of the loop: a task, the transport, the protocol
+# asyncio needs one loop iteration each to create the task, the transport and the protocol.
+_TURNS_TO_ACCEPT: Final = 3
 _SWEEP_INTERVAL_S: Final = 0.25
+# The rest of a ClientHello usually follows at once. The delay doubles, so that a flood is cheap.
 _FIRST_PEEK_DELAY_S: Final = 0.02
 _MAX_PEEK_DELAY_S: Final = 0.5
 
@@ -106,14 +121,14 @@ async def listen(
 ) -> Listener:
     """Listen on bound sockets; `context`, or a function returning the current one, enables TLS.
 
-    `slots`: those of the port, whose unused ones may hold connections before their handshake.
+    Connections that wait for their handshake may borrow the unused `slots` of the port.
 
     Raises OSError if another process already listens there. A peer that vanishes is detected after
     some minutes, even on a connection that only waits for events.
     """
     backlog = listen_backlog() if context is None else TLS_BACKLOG
     factory = with_gate_if_configured(factory)
-    for sock in sockets:  # done here, since uvloop's own error gives no cause
+    for sock in sockets:  # uvloop would also listen, but its error gives no cause.
         try:
             sock.listen(backlog)
         except OSError as error:
@@ -155,7 +170,7 @@ class PlainListener:
         self._factory = factory
         self._backlog = backlog
         self._servers: list[loops.Server] = []
-        self._waiting: tuple[socket.socket, ...] = ()  # while paused
+        self._waiting: tuple[socket.socket, ...] = ()  # These hold the backlog during a pause.
 
     async def open(self, sockets: Sequence[socket.socket]) -> None:
         """Accept connections on the sockets. Raises OSError."""
@@ -190,27 +205,16 @@ class PlainListener:
 
 
 class _PendingConnection:
-    """A connection whose handshake has not begun."""
+    """A connection in one of the three stages."""
 
-    __slots__ = (
-        "address",
-        "handshake_started",
-        "accepted_s",
-        "is_rejected",
-        "peek_delay_s",
-        "sock",
-        "timer",
-        "has_reader",
-    )
+    __slots__ = ("address", "handshake_started", "peek_delay_s", "since_s", "sock", "timer")
 
-    def __init__(self, sock: socket.socket, address: Any, accepted_s: float) -> None:
+    def __init__(self, sock: socket.socket, address: Any, since_s: float) -> None:
         self.sock = sock
         self.address = address
-        self.accepted_s = accepted_s
-        self.is_rejected = False  # it only waits for the client to read that
+        self.since_s = since_s  # This is the time of the accept, and later that of the handshake.
         self.peek_delay_s = _FIRST_PEEK_DELAY_S
-        self.has_reader = False  # registered with `add_reader`
-        self.handshake_started = False  # the loop owns the socket from here on
+        self.handshake_started = False  # From then on, the loop owns the socket.
         self.timer: asyncio.TimerHandle | None = None
 
 
@@ -235,20 +239,21 @@ class TlsListener:
             "rejected %d more connections, the last from %s: %s",
             HANDSHAKE_LOG_S,
         )
-        self._max_pending = max(2, min(TLS_PENDING, accept_slack() // 2))
+        self._max_pending = max(2, accept_slack() // 2)
         self._max_handshakes = min(TLS_HANDSHAKES, self._max_pending // 2)
-        self._flood_failures = self._max_handshakes // 4  # more than the usual few
+        self._flood_failures = self._max_handshakes // 4  # A few failures are normal.
         self._slots = slots
         self._borrowed_slots = 0
-        self._waiting: dict[_PendingConnection, None] = {}  # in order of arrival
+        # These are the three stages, each with its oldest connection first.
+        self._waiting: dict[_PendingConnection, None] = {}
         self._ready: deque[_PendingConnection] = deque()
-        self._handshakes: dict[asyncio.Task[None], float] = {}  # since when, oldest first
-        self._replies: deque[Callable[[], None]] = deque()  # each continues a handshake
+        self._handshakes: dict[asyncio.Task[None], _PendingConnection] = {}
+        self._replies: deque[Callable[[], None]] = deque()  # Each call continues a handshake.
         self._handshakes_scheduled = False
         self._overtake_timer: asyncio.TimerHandle | None = None
         self._sweeper: asyncio.TimerHandle | None = None
-        # Slow clients that have failed since their stage had ample room. Those that left count too,
-        # or a flood could hide by replacing its connections in time.
+        # These count the slow clients that have failed since their stage had ample room. A client
+        # that disconnects counts too, or a flood could hide by replacing its connections in time.
         self._failed_hellos = 0
         self._failed_handshakes = 0
         self._slow_success_s = -math.inf
@@ -261,16 +266,14 @@ class TlsListener:
 
     def close(self) -> None:
         """Stop accepting, and drop connections that have not completed their handshake."""
-        if self._closed:
-            return
         self._closed = True
         self._update_accepting()
         for sock in self.sockets:
             sock.close()
-        for pending in [*self._waiting, *self._ready]:
+        while self._ready:
+            self._drop(self._ready.pop())
+        for pending in list(self._waiting):
             self._drop(pending)
-        self._ready.clear()
-        self._update_accepting()  # returns the borrowed slots
         self._replies.clear()
         for task in self._handshakes:
             task.cancel()
@@ -281,8 +284,7 @@ class TlsListener:
 
     def pause(self) -> None:
         """Stop accepting; handshakes in progress continue."""
-        self._is_paused = True
-        self._update_accepting()
+        self._is_paused = True  # `_accept` checks this before each connection.
 
     async def resume(self) -> None:
         self._is_paused = False
@@ -298,18 +300,16 @@ class TlsListener:
 
     def _has_room(self) -> bool:
         """Borrow at most half of the port's slots, and none once half of the rest is in use."""
-        slots, borrowed = self._slots, self._borrowed_slots
+        slots = self._slots
         return self._pending_count() < self._max_pending or (
             slots is not None
-            and borrowed < TLS_BORROWED_SLOTS
-            and max(borrowed, 2 * len(slots.connections)) < slots.max_connections
+            and max(self._borrowed_slots, 2 * len(slots.connections)) < slots.max_connections
         )
 
     def _can_evict_waiting(self) -> bool:
-        if len(self._waiting) <= self._max_pending // 4:
-            return False  # the other stages are the cause, and even the oldest may be new
-        silent_s = self._loop.time() - next(iter(self._waiting)).accepted_s
-        return silent_s >= TLS_STALLED_HELLO_S or self._failed_hellos > self._flood_failures
+        # If few connections wait, the other stages fill the listener, and the oldest may be new.
+        is_crowded = len(self._waiting) > self._max_pending // 4
+        return is_crowded and self._failed_hellos > self._flood_failures
 
     def _update_accepting(self) -> None:
         """Count the borrowed slots, and accept only while a new connection would have a place."""
@@ -328,22 +328,21 @@ class TlsListener:
                     loops.remove_reader(self._loop, sock)
 
     def _is_slow(self, since_s: float) -> bool:
-        return self._loop.time() - since_s >= TLS_SLOW_HANDSHAKE_S
+        return self._loop.time() - since_s >= TLS_SLOW_S
 
     def _sweep_later(self) -> None:
-        if self._sweeper is None and self._pending_count() and not self._closed:
+        if self._sweeper is None and self._pending_count():
             self._sweeper = self._loop.call_later(_SWEEP_INTERVAL_S, self._sweep)
 
     def _sweep(self) -> None:
         """Notice the end of a flood, and drop connections that have not sent a hello in time."""
         self._sweeper = None
-        now_s = self._loop.time()
         if len(self._waiting) <= self._max_pending // 8:
             self._failed_hellos = 0
         if len(self._ready) + len(self._handshakes) <= self._max_handshakes // 2:
             self._failed_handshakes = 0
         for pending in list(islice(self._waiting, TLS_TIMEOUTS_PER_SWEEP)):
-            if now_s - pending.accepted_s >= TLS_HELLO_TIMEOUT_S and not pending.is_rejected:
+            if self._loop.time() - pending.since_s >= TLS_TIMEOUT_S:
                 self._drop(pending)
                 self._log_failure(pending, "timed out waiting for the TLS ClientHello")
         self._update_accepting()
@@ -358,16 +357,13 @@ class TlsListener:
                 return
             try:
                 accepted, address = sock.accept()
-            except BlockingIOError:
-                return
             except OSError as error:
-                # Any other error is of that one connection: the next may succeed.
+                # After any other error, the loop calls again if another connection is waiting.
                 if error.errno in _RESOURCE_ERRNOS:
-                    reason = error.strerror or error
-                    _log.error("temporarily unable to accept connections: %s", reason)
-                    self._lacks_resources = True  # an immediate retry would keep the loop busy
+                    _log.error("temporarily unable to accept connections: %s", error.strerror)
+                    self._lacks_resources = True  # An immediate retry would keep the loop busy.
                     self._loop.call_later(ACCEPT_RETRY_S, self._accept_again)
-                continue
+                return
             if not self._has_room():
                 oldest = next(iter(self._waiting))
                 self._log_failure(oldest, "dropped to make room for newer connections")
@@ -377,7 +373,6 @@ class TlsListener:
             self._waiting[pending] = None
             self._sweep_later()
             self._peek(pending)
-        self._update_accepting()
 
     def _accept_again(self) -> None:
         self._lacks_resources = False
@@ -385,18 +380,14 @@ class TlsListener:
 
     def _peek(self, pending: _PendingConnection) -> None:
         """Check whether the ClientHello is complete, without consuming it."""
-        pending.timer = None
+        self._unwatch(pending)
         try:
             data = pending.sock.recv(MAX_HELLO_BYTES, socket.MSG_PEEK)
-        except (BlockingIOError, InterruptedError):
-            if not pending.has_reader:
-                pending.has_reader = True
-                loops.add_reader(self._loop, pending.sock, self._peek, pending)
+        except BlockingIOError:
+            loops.add_reader(self._loop, pending.sock, self._peek, pending)
             return
         except OSError:
-            self._drop(pending)
-            return
-        self._unwatch(pending)
+            data = b""
         if not data:
             self._drop(pending)
         elif data[:1].isalpha():
@@ -419,15 +410,13 @@ class TlsListener:
             self._drop(pending)
             return
         # Closing with the request unread would make the kernel discard the response.
-        pending.is_rejected = True
         pending.timer = self._loop.call_later(LINGER_TIMEOUT_S, self._drop, pending)
-        pending.has_reader = True
         loops.add_reader(self._loop, pending.sock, self._discard_input, pending)
 
     def _discard_input(self, pending: _PendingConnection) -> None:
         try:
             data = pending.sock.recv(PARSE_SLICE_BYTES)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError:
             return
         except OSError:
             data = b""
@@ -435,24 +424,21 @@ class TlsListener:
             self._drop(pending)
 
     def _unwatch(self, pending: _PendingConnection) -> None:
-        if pending.has_reader:
-            pending.has_reader = False
-            loops.remove_reader(self._loop, pending.sock)
+        loops.remove_reader(self._loop, pending.sock)
         if pending.timer is not None:
             pending.timer.cancel()
-            pending.timer = None
 
     def _drop(self, pending: _PendingConnection) -> None:
         self._unwatch(pending)
         self._waiting.pop(pending, None)
         pending.sock.close()
-        self._failed_hellos += self._is_slow(pending.accepted_s)
+        self._failed_hellos += self._is_slow(pending.since_s)
         self._update_accepting()
 
     # --- 2: the queue ----------------------------------------------------------------------
 
     def _schedule_handshakes(self) -> None:
-        if not self._handshakes_scheduled and (self._ready or self._replies) and not self._closed:
+        if not self._handshakes_scheduled:
             self._handshakes_scheduled = True
             self._loop.call_soon(self._run_handshakes)
 
@@ -470,9 +456,9 @@ class TlsListener:
                 self._schedule_handshakes()
 
     def _start_handshakes(self) -> bool:
-        """Start those of one iteration; return whether more may follow in the next."""
+        """Start the handshakes of one iteration; return whether more may follow in the next."""
         for _ in range(TLS_STARTS_PER_TURN):
-            if not self._ready or self._closed:
+            if not self._ready:
                 return False
             if len(self._handshakes) >= self._max_handshakes and not self._evict_slow_handshake():
                 if self._overtake_timer is None:
@@ -484,7 +470,7 @@ class TlsListener:
     def _overtake(self) -> None:
         """Start the newest connection without a slot: the others may all belong to a flood.
 
-        Not while slow clients succeed: they are busy, and more work would make them time out.
+        While slow clients succeed, they are only busy, and more work would make them time out.
         """
         self._overtake_timer = None
         has_room = len(self._handshakes) < TLS_OVERTAKE_FACTOR * self._max_handshakes
@@ -494,16 +480,18 @@ class TlsListener:
 
     def _evict_slow_handshake(self) -> bool:
         """During a flood, free a slot by canceling the oldest handshake, if it is slow."""
-        oldest, since_s = next(iter(self._handshakes.items()))
-        if self._failed_handshakes <= self._flood_failures or not self._is_slow(since_s):
+        task, oldest = next(iter(self._handshakes.items()))
+        if self._failed_handshakes <= self._flood_failures or not self._is_slow(oldest.since_s):
             return False
-        del self._handshakes[oldest]
-        oldest.cancel()
+        del self._handshakes[task]
+        task.cancel()
+        self._log_failure(oldest, "slow TLS handshake dropped to make room for others")
         return True
 
     def _start_handshake(self, pending: _PendingConnection) -> None:
+        pending.since_s = self._loop.time()
         task = self._loop.create_task(self._handshake(pending))
-        self._handshakes[task] = self._loop.time()
+        self._handshakes[task] = pending
         task.add_done_callback(partial(self._handshake_done, pending))
 
     def _handshake_done(self, pending: _PendingConnection, task: asyncio.Task[None]) -> None:
@@ -516,21 +504,15 @@ class TlsListener:
     # --- 3: the handshake ------------------------------------------------------------------
 
     async def _handshake(self, pending: _PendingConnection) -> None:
-        if system.peer_has_closed(pending.sock):  # a signature would only delay the others
+        if system.peer_has_closed(pending.sock):  # A signature would only delay other clients.
             self._log_failure(pending, _HANDSHAKE_ABANDONED_TEXT)
             return
         pending.handshake_started = True
-        began_s = self._loop.time()
-        try:
-            error = await self._start_tls(pending.sock)
-        except asyncio.CancelledError:
-            if self._closed:
-                raise
-            self._log_failure(pending, "slow TLS handshake dropped to make room for others")
-            return
-        was_slow = self._is_slow(began_s)
+        error = await self._start_tls(pending.sock)
+        was_slow = self._is_slow(pending.since_s)
         if was_slow:
-            # Slow clients that succeed show a false alarm, which the cap lets them end soon.
+            # Slow clients that succeed show that there is no flood. The count is capped a little
+            # above the threshold, so that a few of them end the evictions.
             count = self._failed_handshakes + (-1 if error is None else 1)
             self._failed_handshakes = max(0, min(count, self._flood_failures * 5 // 4 + 1))
             if error is None:
@@ -544,16 +526,14 @@ class TlsListener:
         tls = TlsTransport(self._loop, self._context(), self._factory, self._queue_reply)
         try:
             await self._loop.connect_accepted_socket(lambda: tls, sock)
-        except OSError as error:  # the client has already gone
+        except OSError as error:  # The client has already disconnected.
             sock.close()
             return error.with_traceback(None)
         try:
-            async with asyncio.timeout(TLS_HANDSHAKE_TIMEOUT_S):
+            async with asyncio.timeout(TLS_TIMEOUT_S):
                 return await tls.handshake
         except TimeoutError:
-            return TimeoutError(
-                f"SSL handshake is taking longer than {TLS_HANDSHAKE_TIMEOUT_S} seconds"
-            )
+            return TimeoutError(f"SSL handshake is taking longer than {TLS_TIMEOUT_S} seconds")
         finally:
             if tls.handshake.cancelled():
                 tls.abort()
@@ -561,11 +541,8 @@ class TlsListener:
 
 def _is_hello_complete(data: bytes) -> bool:
     """Whether these bytes are a complete hello, or something that will never become one."""
-    if data[0] != _TLS_HANDSHAKE_RECORD:
-        return True
-    return len(data) >= _TLS_RECORD_HEADER_BYTES + int.from_bytes(
-        data[3:_TLS_RECORD_HEADER_BYTES], "big"
-    ) or (len(data) >= MAX_HELLO_BYTES)
+    size = _TLS_RECORD_HEADER_BYTES + int.from_bytes(data[3:_TLS_RECORD_HEADER_BYTES], "big")
+    return data[0] != _TLS_HANDSHAKE_RECORD or len(data) >= min(size, MAX_HELLO_BYTES)
 
 
 def _handshake_error_text(error: OSError, *, was_slow: bool) -> str:

@@ -1,9 +1,11 @@
-"""Listeners with and without TLS, on both event loops: accepting, rejecting and limits."""
+"""Listeners with and without TLS, on both event loops: accepting, rejecting and limits.
+
+`test_listener_floods.py` tests crowds and floods, in virtual time.
+"""
 
 import asyncio
 import contextlib
 import errno
-import logging
 import os
 import select
 import socket
@@ -11,7 +13,6 @@ import ssl
 
 import pytest
 
-from kvraft.lib.http.slots import ConnectionSlots
 from kvraft.server.http import listener as listener_module
 from kvraft.server.http.listener import TlsListener, close_after_pending_accepts, listen
 from kvraft.server.transport.tls import Tls
@@ -89,11 +90,11 @@ class Connection:
 
 
 @contextlib.asynccontextmanager
-async def port(context, slots=None):
+async def port(context):
     made = []
     loop = asyncio.get_running_loop()
     bound = await sockets_at("http://127.0.0.1:0")
-    opened = Port(await listen(loop, lambda: Echo(made), bound, context, slots), made)
+    opened = Port(await listen(loop, lambda: Echo(made), bound, context), made)
     try:
         yield opened
     finally:
@@ -161,14 +162,11 @@ async def slow_clients(open_port, context, count):
 def small(monkeypatch):
     """A listener for 8 connections and 2 handshakes, without timeouts; every client is slow."""
     for name, value in (
-        ("TLS_PENDING", 8),
+        ("accept_slack", lambda: 16),
         ("TLS_HANDSHAKES", 2),
         ("TLS_OVERTAKE_FACTOR", 1),
-        ("TLS_SLOW_HANDSHAKE_S", 0),
-        ("TLS_STALLED_HELLO_S", 3600),
-        ("TLS_HELLO_TIMEOUT_S", 3600),
-        ("TLS_HANDSHAKE_TIMEOUT_S", 3600),
-        ("_SWEEP_INTERVAL_S", 0.005),
+        ("TLS_SLOW_S", 0),
+        ("TLS_TIMEOUT_S", 3600),
     ):
         monkeypatch.setattr(listener_module, name, value)
 
@@ -221,6 +219,57 @@ async def test_a_resumed_port_takes_the_waiting_connections(authority):
             await open_port.listener.resume()
             late = await waiting
             assert await late.echoed() == b"hello"
+
+
+async def test_a_paused_plain_port_keeps_its_backlog_until_it_closes():
+    async with port(None) as open_port:
+        open_port.listener.pause()
+        open_port.listener.pause()
+        waiting = await open_port.connect_raw()
+        for _ in range(10):
+            await asyncio.sleep(0)
+        assert open_port.made == []
+        await open_port.listener.resume()
+        assert await waiting.echoed() == b"hello"
+        open_port.listener.pause()
+        held = open_port.listener.sockets
+        open_port.listener.close()
+        assert [sock.fileno() for sock in held] == [-1]
+        assert open_port.listener.sockets == ()
+
+
+@pytest.mark.parametrize(("slack", "per_turn"), [(0, 1), (80, 10)])
+async def test_the_backlog_is_long_but_plain_accepts_fit_the_descriptors(
+    monkeypatch, slack, per_turn
+):
+    backlogs = []
+
+    class Recorded(socket.socket):
+        def listen(self, backlog):
+            backlogs.append(backlog)
+            super().listen(backlog)
+
+    async def create_server(_loop, _factory, sock, backlog):
+        sock.listen(backlog)  # asyncio also accepts this many connections per iteration.
+        return sock
+
+    monkeypatch.setattr(listener_module, "accept_slack", lambda: slack)
+    monkeypatch.setattr(listener_module, "listen_backlog", lambda: 100)
+    monkeypatch.setattr(listener_module.loops, "create_server", create_server)
+    for context in (None, lambda: None):
+        sock = Recorded()
+        sock.bind(("127.0.0.1", 0))
+        (await listen(asyncio.get_running_loop(), asyncio.Protocol, [sock], context)).close()
+    assert backlogs == [100, per_turn, 100, listener_module.TLS_BACKLOG]
+
+
+async def test_connections_pass_through_the_user_gate(monkeypatch):
+    gated = []
+    monkeypatch.setattr(listener_module, "with_gate_if_configured", lambda _: lambda: Echo(gated))
+    async with port(None) as open_port:
+        await (await open_port.connect_raw()).echoed()
+        assert (len(gated), open_port.made) == (1, [])
+        gated[0].abort()
 
 
 async def test_no_connection_leaks_while_the_listener_closes():
@@ -281,7 +330,7 @@ async def test_fragmented_client_hello_is_accepted_without_spinning(authority, m
 
 @pytest.mark.ci
 async def test_missing_client_hello_times_out(authority, monkeypatch, caplog):
-    monkeypatch.setattr(listener_module, "TLS_HELLO_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(listener_module, "TLS_TIMEOUT_S", 0.05)
     async with port(tls(authority)) as open_port:
         idle = await open_port.connect_raw()
         begun = await open_port.connect_raw(b"\x16\x03\x01\x02\x00\x01")
@@ -318,52 +367,10 @@ async def test_slow_clients_beyond_all_limits_wait_and_are_served(authority, aut
     assert "rejected" not in caplog.text
 
 
-@pytest.mark.usefixtures("small")
-async def test_pending_connections_borrow_half_of_the_unused_slots(authority, monkeypatch):
-    monkeypatch.setattr(listener_module, "TLS_SLOW_HANDSHAKE_S", 3600)
-    slots = ConnectionSlots(asyncio.get_running_loop(), 10, logging.getLogger())
-    async with port(tls(authority), slots) as open_port:
-        idle = [await open_port.connect_raw() for _ in range(15)]
-        await until(lambda: not open_port.listener._is_accepting)
-        assert (len(open_port.listener._waiting), slots.max_connections) == (8 + 5, 5)
-        for connection in idle:
-            await connection.close()
-        await until(lambda: not open_port.listener._waiting)
-        assert slots.max_connections == 10
-        slots.connections.update(range(5))
-        for _ in range(10):
-            await open_port.connect_raw()
-        await until(lambda: not open_port.listener._is_accepting)
-        assert slots.max_connections == 10, "a busy port lends none"
-
-
-@pytest.mark.usefixtures("small")
-@pytest.mark.parametrize("data", [b"", b"\x16\x03\x01\x02\x00\x01"])
-async def test_a_stalled_hello_is_evicted_from_a_full_listener(authority, monkeypatch, data):
-    async with port(tls(authority)) as open_port:
-        idle = [await open_port.connect_raw(data) for _ in range(8)]
-        await until(lambda: len(open_port.listener._waiting) == 8)
-        monkeypatch.setattr(listener_module, "TLS_STALLED_HELLO_S", 0)
-        connection = await open_port.connect(authority.context())
-        assert await connection.echoed() == b"hello"
-        assert await idle[0].rest() == b""
-        assert len(open_port.listener._waiting) == 7
-
-
-@pytest.mark.usefixtures("small")
-async def test_idle_clients_that_replace_their_connections_are_a_flood(authority):
-    async with port(tls(authority)) as open_port:
-        idle = [await open_port.connect_raw() for _ in range(20)]
-        await until(lambda: len(open_port.listener._waiting) == 8)
-        await idle[0].close()
-        connection = await open_port.connect(authority.context())
-        assert await connection.echoed() == b"hello"
-
-
 async def test_rejected_client_receives_a_tls_alert_and_is_logged(
     authority, tmp_path, caplog, monkeypatch
 ):
-    monkeypatch.setattr(listener_module, "TLS_SLOW_HANDSHAKE_S", 3600)
+    monkeypatch.setattr(listener_module, "TLS_SLOW_S", 3600)
     monkeypatch.setattr(
         listener_module, "HANDSHAKE_LOG_S", 3600
     )  # one line for the others, at the end
@@ -396,7 +403,7 @@ async def test_rejected_client_receives_a_tls_alert_and_is_logged(
 
 @pytest.mark.ci
 @pytest.mark.usefixtures("small")
-async def test_slow_handshakes_are_evicted_only_during_a_flood(authority):
+async def test_slow_handshakes_are_evicted_during_a_flood(authority):
     async with port(tls(authority)) as open_port:
         listener, data = open_port.listener, hello(authority)
         stuck = [await open_port.connect_raw(data) for _ in range(6)]
@@ -405,63 +412,6 @@ async def test_slow_handshakes_are_evicted_only_during_a_flood(authority):
         connection = await open_port.connect(authority.context())
         assert await connection.echoed() == b"hello"
         await stuck[1].rest()
-        for other in stuck:
-            await other.close()
-        await until(lambda: not (listener._pending_count() or listener._failed_handshakes))
-        clients = await slow_clients(open_port, authority.context(), 4)
-        for client in clients:
-            client.send_hello()
-        await until(lambda: len(listener._ready) == 2)
-        assert await asyncio.gather(*(client.echoed() for client in clients)) == [b"hello"] * 4
-
-
-@pytest.mark.usefixtures("small")
-async def test_slow_clients_that_succeed_end_a_false_alarm(authority):
-    async with port(tls(authority)) as open_port:
-        listener = open_port.listener
-        clients = await slow_clients(open_port, authority.context(), 7)
-        for client in clients[:2]:
-            client.send_hello()
-            await client.prepare_reply()
-        listener._sweeper.cancel()  # so that only the clients can end it
-        await clients[0].connection.close()
-        await until(lambda: listener._failed_handshakes)
-        assert await clients[1].echoed() == b"hello"
-        await until(lambda: not listener._handshakes)
-        for client in clients[2:]:
-            client.send_hello()
-        await until(lambda: len(listener._ready) == 3)
-        assert await asyncio.gather(*(each.echoed() for each in clients[2:])) == [b"hello"] * 5
-
-
-@pytest.mark.usefixtures("small")
-async def test_the_newest_client_overtakes_stalled_handshakes(authority, monkeypatch):
-    async with port(tls(authority)) as open_port:
-        listener, data = open_port.listener, hello(authority)
-        for _ in range(6):
-            await open_port.connect_raw(data)
-        await until(lambda: len(listener._ready) == 4)
-        (client,) = await slow_clients(open_port, authority.context(), 1)
-        client.send_hello()
-        await until(lambda: len(listener._ready) == 5)
-        monkeypatch.setattr(listener_module, "TLS_OVERTAKE_FACTOR", 1.5)
-        assert await client.echoed() == b"hello"
-        await until(lambda: (len(listener._handshakes), len(listener._ready)) == (3, 3))
-
-
-@pytest.mark.usefixtures("small")
-async def test_no_client_overtakes_while_slow_ones_succeed(authority, monkeypatch):
-    async with port(tls(authority)) as open_port:
-        listener, data = open_port.listener, hello(authority)
-        await (await open_port.connect(authority.context())).echoed()
-        await until(lambda: not listener._handshakes)
-        monkeypatch.setattr(listener_module, "TLS_SLOW_HANDSHAKE_S", 3600)
-        monkeypatch.setattr(listener_module, "TLS_OVERTAKE_FACTOR", 2)
-        for _ in range(3):
-            await open_port.connect_raw(data)
-        await until(lambda: (len(listener._handshakes), len(listener._ready)) == (2, 1))
-        listener._overtake()
-        assert len(listener._ready) == 1
 
 
 @pytest.mark.ci
@@ -480,7 +430,7 @@ async def test_simultaneous_replies_are_spread_over_iterations(authority, monkey
 
 
 async def test_a_handshake_has_a_deadline(authority, monkeypatch):
-    monkeypatch.setattr(listener_module, "TLS_HANDSHAKE_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(listener_module, "TLS_TIMEOUT_S", 0.05)
     async with port(tls(authority)) as open_port:
         stuck = await open_port.connect_raw(hello(authority))
         await stuck.rest()
@@ -492,7 +442,7 @@ async def test_a_handshake_has_a_deadline(authority, monkeypatch):
 async def test_client_handshake_timeout_is_not_logged_as_a_certificate_problem(
     has_begun, authority, caplog, monkeypatch
 ):
-    monkeypatch.setattr(listener_module, "TLS_SLOW_HANDSHAKE_S", 0 if has_begun else 60)
+    monkeypatch.setattr(listener_module, "TLS_SLOW_S", 0 if has_begun else 60)
     async with port(tls(authority)) as open_port:
         with socket.create_connection(("127.0.0.1", open_port.number)) as client:
             client.sendall(hello(authority))
