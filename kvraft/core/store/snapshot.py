@@ -257,8 +257,7 @@ def _app_state_parts(parts: Iterable[bytes] | None) -> Iterator[bytes]:
         return
     empty = True
     for part in parts:
-        # An empty part also gets a chunk, because the event loop runs only between chunks.
-        for start in range(0, len(part) or 1, SNAPSHOT_CHUNK_BYTES):
+        for start in range(0, len(part), SNAPSHOT_CHUNK_BYTES):
             empty = False
             yield part[start : start + SNAPSHOT_CHUNK_BYTES]
     if empty:
@@ -453,11 +452,7 @@ class Restorer:
         if parts is None:
             parts = self._state.app_state_parts = []
         # Earlier releases also accepted str from a machine, and could not read it back.
-        data = part.encode() if type(part) is str else _require_bytes(part)
-        if parts and not parts[-1]:  # a machine gets an empty part only for an empty state
-            parts[-1] = data
-        elif data or not parts:
-            parts.append(data)
+        parts.append(part.encode() if type(part) is str else _require_bytes(part))
 
     def _read_v3(self, section: Any) -> None:
         _require_consistent(self._format == _FORMAT_WITH_V3)

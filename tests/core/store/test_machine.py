@@ -177,22 +177,3 @@ def test_machine_that_has_every_attribute_declares_no_copy():
             return True
 
     assert not declares_copy(Proxy())
-
-
-@pytest.mark.parametrize(
-    ("parts", "restored"), [([b"", b"a", b"", b"", b"b", b""], [b"a", b"b"]), ([b"", b""], [b""])]
-)
-def test_each_empty_part_ends_a_chunk_but_is_not_restored(parts, restored):
-    read = []
-
-    class Pausing:
-        def snapshot(self):
-            for part in parts:
-                read.append(part)
-                yield part
-
-    store = Store()
-    store.machine = Pausing()
-    chunks, counts = zip(*((each, len(read)) for each in store.snapshot().chunks(10)), strict=True)
-    assert set(counts) == set(range(len(parts) + 1))
-    assert Store.restore(chunks).app_state_parts == restored
