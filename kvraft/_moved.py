@@ -30,6 +30,7 @@ MOVED = {
     "kvraft.client.heldlock": "kvraft.client.held_lock",
     "kvraft.client.holdings": "kvraft.client.refresher",
     "kvraft.client.keymethods": "kvraft.client.key_methods",
+    "kvraft.client.lanes": "kvraft.lib.http.lanes",
     "kvraft.client.limits": "kvraft.client.watcher",
     "kvraft.client.lockqueue": "kvraft.client.lock_queue",
     "kvraft.client.outage": "kvraft.client.watcher",

@@ -1,7 +1,7 @@
 """The client library for the v2 API, for asyncio (`client`) and blocking (`sync`).
 
 Start at `client.py`. A call goes from `key_methods` through `requests`, `dispatch` (failover, by
-the rules of `endpoints`; queues in `lanes`) and `http`; `responses` reads the result. `codec` is
+the rules of `endpoints`) and `http`; `responses` reads the result. `codec` is
 the wire format, shared with kvraftctl and discovery. `watcher` never loses an event silently.
 
 The recipes `lock`, `claim`, `election`, `lease` and `mapping` need only `operations`, so they also

@@ -1,8 +1,17 @@
 """Failover: sends one request to as many endpoints as the retry rules allow.
 
 The rules are in `endpoints` (what may be retried) and `responses` (what a response means); this
-module adds connections, their `lanes`, and the clock. Invariant: once a change may have reached a
-server, nothing more is sent for that call, unless its caller has allowed that with `hedging`.
+module adds the clock. Each attempt first waits for its turn in its endpoint's `lanes`.
+
+For example, 1,000 writes start at once with a timeout of 5 s, and the first of 3 endpoints hangs:
+
+    0.0 s   256 are sent to the first endpoint; 744 wait in its lane
+    1.7 s   after a third of their time without a response, the 744 move to the second endpoint
+    1.8 s   it responds; each response restarts the timeout of the writes that still wait
+    5.0 s   the 256 raise OutcomeUnknown, and later calls try the first endpoint last
+
+Invariant: once a change may have reached a server, nothing more is sent for that call, unless its
+caller has allowed that with `hedging`.
 """
 
 from __future__ import annotations
@@ -10,31 +19,32 @@ from __future__ import annotations
 import asyncio
 import math
 import random
-from collections import defaultdict
+from asyncio import FIRST_COMPLETED
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from contextvars import ContextVar
-from functools import partial
 from http import HTTPStatus
 from typing import Final, NamedTuple
 
 from kvraft.client.endpoints import Endpoints, attempt_budget_s, format_failures
 from kvraft.client.errors import ClientError, DidNotHappen, OutcomeUnknown, ReadFailed
 from kvraft.client.http import AttemptFailed, Http
-from kvraft.client.lanes import Lane
-from kvraft.client.requests import QUORUM_LANE, Request
+from kvraft.client.requests import Request
 from kvraft.client.responses import ApiResponse, Disposition, classify
+from kvraft.lib import system
+from kvraft.lib.http.lanes import Lanes
 
 ROUNDS: Final = 3  # over all endpoints; a cluster that fails this often is reported as down
 ROUND_PAUSE_S: Final = 0.1  # before the second round; doubles for each further one
-HANG_S: Final = 0.75  # of waiting in vain; a member with a sound disk and a leader needs far less
+# Requests of one kind in flight at an endpoint. Each has a connection, and four kinds must fit in
+# the usual limit of 1,024 open files. With a lower limit, the lanes are narrower.
+MAX_WIDTH: Final = 256
+# An endpoint counts as hung after this long without a response. A healthy member needs far less.
+HANG_S: Final = 0.75
 HEDGES_PER_LIMIT: Final = 4  # so the third endpoint still has half of the time
 MAX_HEDGE_DELAY_S: Final = 1.0  # a longer wait would only hold up the requests behind
 
-_STALLED: Final = "no response to earlier requests"
-
 _Attempt = asyncio.Task[ApiResponse | None]
-_Kind = tuple[bool, bool]  # is a change, is a quorum read; one kind may hang while others succeed
 
 
 class _Hedging(NamedTuple):
@@ -55,8 +65,8 @@ async def hedging(limit_s: float | None, *, is_urgent: bool) -> AsyncIterator[No
     and the first response counts. So each request must be harmless if it is applied twice, or late,
     and its caller must expect the rejection of the second copy.
 
-    Urgent calls, the refreshes, have their own lane. For the others, the limit does not count the
-    wait behind calls that are being served.
+    Urgent calls, the refreshes, have a lane of unlimited width and a fixed limit. For the others,
+    the limit is extended while they are queued, as a call's timeout is.
     """
     async with asyncio.timeout(limit_s) as timeout:
         task = asyncio.current_task()
@@ -88,12 +98,12 @@ class _Call:
 
     def __init__(self, request: Request, deadline_s: float) -> None:
         self.request = request
-        self.kind: _Kind = request.changes, request.lane == QUORUM_LANE
         self.deadline_s = deadline_s
         self.failures: list[tuple[str, str]] = []
-
-    def record_failure(self, url: str, text: str) -> None:
-        self.failures.append((url, text))
+        hedged = _HEDGING.get()
+        # A task that a callback starts inherits the variable, but has promised nothing.
+        self.hedged = hedged if hedged and hedged.task is asyncio.current_task() else None
+        self.kind = request.changes, self.hedged.is_urgent if self.hedged else request.lane
 
     def outcome_unknown_error(self, url: str, text: str) -> OutcomeUnknown:
         request = self.request
@@ -114,10 +124,6 @@ def _has_failed_compare(attempt: _Attempt) -> bool:
     return response is not None and response.status == HTTPStatus.PRECONDITION_FAILED
 
 
-def _can_connect_to_first(http: Http, endpoints: Endpoints) -> bool:
-    return http.can_connect(endpoints.candidates(asyncio.get_running_loop().time())[0])
-
-
 class Dispatcher:
     """Sends a request to one endpoint after another until one responds."""
 
@@ -131,13 +137,8 @@ class Dispatcher:
         self._now_s = asyncio.get_running_loop().time
         self.poll_only_urls: set[str] = set()  # endpoints that cannot stream a watch without loss
         self.on_hang: Callable[[str], None] | None = None  # gets an endpoint that begins to hang
-        self._lanes: dict[tuple[str, bool, str], Lane] = {}  # by endpoint, `changes` and `lane`
-        can_connect = partial(_can_connect_to_first, http, endpoints)
-        self._hedged_lanes = {
-            False: Lane(can_connect=can_connect),
-            True: Lane(max_width=math.inf, can_connect=can_connect),  # at most one per held key
-        }
-        self._served_s: defaultdict[_Kind, float] = defaultdict(float)  # the last response
+        self._served_s: dict[object, float] = {}  # the time of the last response to each kind
+        self._width: float = min(MAX_WIDTH, system.descriptor_limit() // 4)
 
     async def call(
         self,
@@ -155,157 +156,142 @@ class Dispatcher:
         """
         await self.http.resolve(only or self.endpoints.urls)
         call = _Call(request, self._now_s() + self._timeouts.timeout_s)
-        hedged = _HEDGING.get()
         for number in range(rounds):
             if number and not await self._pause(number, call.deadline_s):
                 break
-            # A task that a callback starts inherits the variable, but has promised nothing.
-            if hedged is not None and hedged.task is asyncio.current_task():
-                if (response := await self._hedge(call, hedged)) is not None:
+            urls = list(only or self.endpoints.candidates(self._now_s()))
+            if call.hedged is not None:
+                if (response := await self._race(call, urls, call.hedged.limit_s)) is not None:
                     return response
                 continue
-            urls = only or self.endpoints.candidates(self._now_s())
             for tried, url in enumerate(urls):
-                response = await self._attempt_in_turn(url, call, len(urls) - tried)
+                response = await self._attempt(url, call, len(urls) - tried)
                 if response is None:
                     continue
                 if is_acceptable is None or is_acceptable(response):
                     self.endpoints.succeeded(url)
                     return response
-                call.record_failure(url, f"status {response.status}")
+                call.failures.append((url, f"status {response.status}"))
         raise call.all_failed_error()
 
-    def _budget_s(self, call: _Call, untried: int, changes: bool) -> float:
-        """Return the time for one attempt. Raises the call's error if none is left."""
-        remaining_s = call.deadline_s - self._now_s()
-        if remaining_s <= 0:
-            raise call.all_failed_error()
-        return attempt_budget_s(remaining_s, untried, changes, self._timeouts.attempt_timeout_s)
-
-    # --- taking turns -------------------------------------------------------------------
-
-    async def _attempt_in_turn(self, url: str, call: _Call, untried: int) -> ApiResponse | None:
-        """Wait for a slot at one endpoint, and try it; see `_attempt`."""
-        request = call.request
-        key = url, request.changes, request.lane  # local reads work while writes are stuck
-        if (lane := self._lanes.get(key)) is None:
-            http = self.http
-            lane = self._lanes[key] = Lane(can_connect=lambda: http.can_connect(url))
-        if not lane.try_enter():
-            was_hung = self.endpoints.is_hung(url)
-            # Nothing is sent yet, so even a change can leave time for the other endpoints.
-            if not await self._wait_for_turn(lane, call, self._budget_s(call, untried, False)):
-                call.record_failure(url, _STALLED)
-                return None
-            if untried > 1 and not was_hung and self.endpoints.is_hung(url):
-                lane.leave(served=False)
-                call.record_failure(url, _STALLED)
-                return None
-        response, began_s, blocked_s = None, self._now_s(), lane.blocked_s
-        try:
-            response = await self._attempt(
-                url, call, self._budget_s(call, untried, request.changes)
-            )
-        except asyncio.CancelledError:
-            if self._now_s() - began_s >= HANG_S:  # the caller's timeout may be shorter than ours
-                self._report_hang(url)
-            raise
-        finally:
-            lane.leave(served=response is not None)
-        call.deadline_s += lane.blocked_s - blocked_s  # the calls behind this one were starting
-        return response
-
-    async def _wait_for_turn(self, lane: Lane, call: _Call, stall_s: float) -> bool:
-        """As `Lane.enter`. The call's timeout restarts with each response to one of its kind."""
-        blocked_s = lane.blocked_s
-        entered = await lane.enter(stall_s)
-        served_s = self._served_s[call.kind]
-        call.deadline_s = max(
-            call.deadline_s + lane.blocked_s - blocked_s, served_s + self._timeouts.timeout_s
-        )
-        return entered
-
-    # --- hedging ------------------------------------------------------------------------
-
-    async def _hedge(self, call: _Call, hedged: _Hedging) -> ApiResponse | None:
-        """Try all endpoints in one slot; None if none accepted. Raises OutcomeUnknown."""
-        lane = self._hedged_lanes[hedged.is_urgent]
-        if not lane.try_enter() and not await self._wait_for_hedged_turn(lane, call, hedged):
-            return None
-        after_s = min(hedged.limit_s / HEDGES_PER_LIMIT, MAX_HEDGE_DELAY_S)
+    async def _race(self, call: _Call, urls: list[str], limit_s: float) -> ApiResponse | None:
+        """Add an attempt whenever the last one is late, until one is served; None if none is."""
+        after_s = min(limit_s / HEDGES_PER_LIMIT, MAX_HEDGE_DELAY_S)
         attempts: dict[_Attempt, str] = {}
-        response = None
-        try:
-            response = await self._race(call, after_s, attempts)
-        finally:
-            lane.leave(served=response is not None)
-            for attempt in attempts:
-                attempt.cancel()
-            await asyncio.gather(*attempts, return_exceptions=True)
-        return response
-
-    async def _wait_for_hedged_turn(self, lane: Lane, call: _Call, hedged: _Hedging) -> bool:
-        ends_s = hedged.timeout.when()
-        if hedged.is_urgent or ends_s is None or hedged.timeout.expired():
-            return await self._wait_for_turn(lane, call, self._budget_s(call, 1, False))
-        hedged.timeout.reschedule(None)
-        try:
-            return await self._wait_for_turn(lane, call, ends_s - self._now_s())
-        finally:
-            served_s = self._served_s[call.kind]
-            hedged.timeout.reschedule(max(ends_s, served_s + hedged.limit_s))
-
-    async def _race(
-        self, call: _Call, after_s: float, attempts: dict[_Attempt, str]
-    ) -> ApiResponse | None:
-        """Add an attempt every `after_s` until one is served. Those that it overtakes hang."""
-        urls = self.endpoints.candidates(self._now_s())
         unknown = None
-        while urls or attempts:
-            if urls and (remaining_s := call.deadline_s - self._now_s()) > 0:
-                limit_s = attempt_budget_s(remaining_s, 1, True, self._timeouts.attempt_timeout_s)
-                url = urls.pop(0)
-                attempts[asyncio.create_task(self._attempt(url, call, limit_s))] = url
-            elif not attempts:
-                break
-            await asyncio.wait(
-                attempts, timeout=after_s if urls else None, return_when=asyncio.FIRST_COMPLETED
-            )
-            first = next(iter(attempts))
-            if not first.done() and any(map(_has_failed_compare, attempts)):
-                # That may be the effect of the first copy, whose success saves a read and a write.
-                await asyncio.wait((first,), timeout=after_s)
-            overtaken = []
-            for attempt, url in list(attempts.items()):
-                if not attempt.done():
-                    overtaken.append(url)
-                    continue
-                del attempts[attempt]
-                if isinstance(error := attempt.exception(), OutcomeUnknown):
-                    unknown = error
-                elif (response := attempt.result()) is not None:
-                    for slow_url in overtaken:
-                        self._report_hang(slow_url)
-                    self.endpoints.succeeded(url)
-                    return response
+        try:
+            while urls or attempts:
+                if urls:
+                    url, sending = urls.pop(0), asyncio.get_running_loop().create_future()
+                    stall_s = after_s if urls else math.inf
+                    attempt = self._attempt(url, call, len(urls) + 1, stall_s, sending)
+                    attempts[asyncio.create_task(attempt)] = url
+                    await asyncio.wait((sending, *attempts), return_when=FIRST_COMPLETED)
+                timeout_s = after_s if urls else None
+                await asyncio.wait(attempts, timeout=timeout_s, return_when=FIRST_COMPLETED)
+                first = next(iter(attempts))
+                if not first.done() and any(map(_has_failed_compare, attempts)):
+                    # The first copy may be the cause, and its success saves a read and a write.
+                    await asyncio.wait((first,), timeout=after_s)
+                overtaken = []
+                for task, url in list(attempts.items()):
+                    if not task.done():
+                        overtaken.append(url)
+                        continue
+                    del attempts[task]
+                    if isinstance(error := task.exception(), OutcomeUnknown):
+                        unknown = error
+                    elif (response := task.result()) is not None:
+                        for slow_url in overtaken:
+                            self._report_hang(slow_url)
+                        self.endpoints.succeeded(url)
+                        return response
+        finally:
+            for task in attempts:
+                task.cancel()
+            await asyncio.gather(*attempts, return_exceptions=True)
         if unknown is not None:
             raise unknown
         return None
 
     # --- one attempt --------------------------------------------------------------------
 
-    async def _attempt(self, url: str, call: _Call, limit_s: float) -> ApiResponse | None:
-        """Try one endpoint; None if the next one may be tried. Raises OutcomeUnknown."""
-        request = call.request
-        # A timer may fire slightly early.
-        hangs_at_s = self._now_s() + min(HANG_S, 0.9 * limit_s)
+    async def _attempt(
+        self,
+        url: str,
+        call: _Call,
+        untried: int,
+        stall_s: float = math.inf,
+        sending: asyncio.Future[None] | None = None,
+    ) -> ApiResponse | None:
+        """Try one endpoint; None if the next one may be tried. Raises OutcomeUnknown.
+
+        `stall_s` further limits the wait in a stalled lane. `sending` is completed after the wait.
+        """
+        lanes, was_hung, response = self.http.lanes(url), self.endpoints.is_hung(url), None
+        # Nothing is sent yet, so even a change can leave time for the other endpoints.
+        if (stall_s := min(stall_s, self._budget_s(call, untried, is_final=False))) <= 0:
+            return None
+        has_turn = await self._wait_for_turn(lanes, call, stall_s)
+        limit_s = self._budget_s(call, untried, call.request.changes or call.hedged is not None)
+        hangs = untried > 1 and not was_hung and self.endpoints.is_hung(url)
+        try:
+            if has_turn and limit_s > 0 and not hangs:
+                if sending is not None:
+                    sending.set_result(None)
+                response = await self._send(url, call, limit_s)
+            else:
+                call.failures.append((url, "no response to earlier requests"))
+        finally:
+            if has_turn:
+                lanes.leave(call.kind, served=response is not None)
+        return response
+
+    def _budget_s(self, call: _Call, untried: int, is_final: bool) -> float:
+        """Return the time for one step. Unless it is final, it leaves some for other endpoints."""
+        remaining_s = call.deadline_s - self._now_s()
+        return attempt_budget_s(remaining_s, untried, is_final, self._timeouts.attempt_timeout_s)
+
+    async def _wait_for_turn(self, lanes: Lanes, call: _Call, stall_s: float) -> bool:
+        """As `Lanes.enter`. This is the only place that moves a deadline.
+
+        A queued call's timeout restarts with each response to its kind, and pauses while the event
+        loop is blocked.
+        """
+        hedged, width, began_s, ends_s = call.hedged, self._width, self._now_s(), None
+        if hedged and hedged.is_urgent:
+            width = math.inf
+        elif hedged and not hedged.timeout.expired() and (ends_s := hedged.timeout.when()):
+            hedged.timeout.reschedule(None)
+            stall_s = min(stall_s, ends_s - began_s)
+        waited_s = 0.0
+        try:
+            has_turn, waited_s = await lanes.enter(call.kind, width, stall_s)
+        finally:
+            extra_s = self._now_s() - began_s - waited_s
+            if waited_s and (served_s := self._served_s.get(call.kind)):
+                extra_s = max(extra_s, served_s + self._timeouts.timeout_s - call.deadline_s)
+            call.deadline_s += extra_s
+            if hedged and ends_s:
+                hedged.timeout.reschedule(ends_s + extra_s)
+        return has_turn
+
+    async def _send(self, url: str, call: _Call, limit_s: float) -> ApiResponse | None:
+        """Send the request, and record what the outcome shows about the endpoint."""
+        request, began_s = call.request, self._now_s()
+        hangs_at_s = began_s + min(HANG_S, 0.9 * limit_s)  # a timer may fire slightly early
         try:
             response = await self.http.send(url, request, limit_s)
+        except asyncio.CancelledError:
+            # The caller's timeout may be shorter than ours. `_race` judges its own attempts.
+            if call.hedged is None and self._now_s() - began_s >= HANG_S:
+                self._report_hang(url)
+            raise
         except AttemptFailed as failed:
             self._report_failure(url, hangs_at_s)
             if failed.sent and request.changes:
                 raise call.outcome_unknown_error(url, failed.text) from failed
-            call.record_failure(url, failed.text)
+            call.failures.append((url, failed.text))
             return None
         disposition, text = classify(response.status, response.body, request.expected)
         if disposition is Disposition.FINAL:
@@ -314,7 +300,7 @@ class Dispatcher:
         self._report_failure(url, hangs_at_s)
         if disposition is Disposition.UNKNOWN and request.changes:
             raise call.outcome_unknown_error(url, text)
-        call.record_failure(url, text)
+        call.failures.append((url, text))
         return None
 
     def _report_failure(self, url: str, hangs_at_s: float) -> None:

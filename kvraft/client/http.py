@@ -8,17 +8,17 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
-from functools import lru_cache, partial
+from contextlib import nullcontext
+from functools import lru_cache
 from typing import Final, TypeVar
 from urllib.parse import quote
 
 from kvraft.client.codec import REDIRECTS, has_password, is_downgrade
-from kvraft.client.lanes import Lane
-from kvraft.client.requests import REFRESH_LANE, Request
+from kvraft.client.requests import Request
 from kvraft.client.responses import ApiResponse
 from kvraft.lib import system
+from kvraft.lib.http.lanes import Lanes
 from kvraft.lib.http.message import (
     MAX_RESPONSE_BYTES,
     ConnectError,
@@ -80,7 +80,6 @@ class Http:
         self._trusted = trusted
         self._resolves = dial is None
         self._resolved: set[str] = set()
-        self._stream_dials: defaultdict[str, Lane] = defaultdict(partial(Lane, MAX_DIALS))
         self._closed = False
         self._now_s = asyncio.get_running_loop().time
         self._pool = Pool(
@@ -90,9 +89,9 @@ class Http:
             max_dials=MAX_DIALS,
         )
 
-    def can_connect(self, endpoint: str) -> bool:
-        """Whether no request is waiting for a connection to this endpoint."""
-        return not self._pool.has_queued(_split_url(endpoint + "/")[0])
+    def lanes(self, endpoint: str) -> Lanes:
+        """Return the queue in which a request waits for its turn before `send`."""
+        return self._pool.lanes(_split_url(endpoint + "/")[0])
 
     async def close(self) -> None:
         """Close all connections; requests in flight fail, and so do those that are queued."""
@@ -116,59 +115,57 @@ class Http:
 
     async def send(self, endpoint: str, request: Request, timeout_s: float) -> ApiResponse:
         """Send a request, return its complete response. Raises AttemptFailed."""
-        deadline_s = self._now_s() + timeout_s
 
-        async def exchange(origin: str, message: bytes) -> Response:
-            return await self._pool.exchange(
+        def exchange(origin: str, message: bytes, left_s: float) -> Awaitable[Response]:
+            return self._pool.exchange(
                 origin,
                 message,
-                timeout_s=deadline_s - self._now_s(),
+                timeout_s=left_s,
                 max_bytes=MAX_RESPONSE_BYTES,
                 safe=not request.changes,
                 head_only=request.method == "HEAD",
                 receive=None if request.receiver is None else request.receiver(),
-                is_urgent=request.lane == REFRESH_LANE,
             )
 
-        status, headers, body = await self._send_with_redirects(endpoint, request, exchange)
-        return ApiResponse(status, headers, body, endpoint)
+        response = await self._send(endpoint, request, timeout_s, exchange, has_turn=True)
+        return ApiResponse(*response, endpoint)
 
     async def open(self, endpoint: str, request: Request, timeout_s: float) -> Stream:
         """Send a request, and return as soon as the headers arrive. Raises AttemptFailed.
 
         The caller reads the stream and closes it. Any number of streams may be open, but they take
-        turns to connect; that wait does not count against the timeout.
+        turns to connect.
         """
-        deadline_s = self._now_s() + timeout_s
+        return await self._send(endpoint, request, timeout_s, self._pool.open, has_turn=False)
 
-        async def begin(origin: str, message: bytes) -> Stream:
-            nonlocal deadline_s
-            lane, left_s = self._stream_dials[origin], deadline_s - self._now_s()
-            if not await lane.enter(left_s):
-                raise ConnectError("no connection in time")
-            deadline_s = self._now_s() + left_s
-            return await self._pool.open(origin, message, left_s, on_sent=lane.leave)
-
-        return await self._send_with_redirects(endpoint, request, begin)
-
-    async def _send_with_redirects(
-        self, endpoint: str, request: Request, send: Callable[[str, bytes], Awaitable[_ResponseT]]
+    async def _send(
+        self,
+        endpoint: str,
+        request: Request,
+        timeout_s: float,
+        send: Callable[[str, bytes, float], Awaitable[_ResponseT]],
+        has_turn: bool,
     ) -> _ResponseT:
         """Send, and follow redirects with the same method and body. Raises AttemptFailed.
 
         A redirecting server has not executed the request, so following is safe even for a change.
+        Only the exchanges count against the timeout, not the waits for a turn.
         """
         url, with_credentials = endpoint + request.target, True
         for _ in range(MAX_REDIRECTS + 1):
-            if self._closed:
-                raise AttemptFailed("the client is closed", sent=False)
             origin, target = _split_url(url)
+            message = self._encode(origin, target, request, with_credentials)
             try:
-                head = await send(origin, self._encode(origin, target, request, with_credentials))
+                async with nullcontext() if has_turn else self._pool.turn(origin, timeout_s):
+                    if self._closed:
+                        raise AttemptFailed("the client is closed", sent=False)
+                    began_s = self._now_s()
+                    head = await send(origin, message, timeout_s)
             except (ConnectError, ConnectionLost) as error:
                 raise _attempt_error(error) from error
             if head.status not in REDIRECTS or not (location := head.headers.get("Location")):
                 return head
+            timeout_s, has_turn = timeout_s - (self._now_s() - began_s), False
             if isinstance(head, Stream):
                 head.close()
             if head.status == _SEE_OTHER and request.changes:

@@ -26,8 +26,6 @@ _NO_STATUS: Final[frozenset[int]] = frozenset()
 # For each byte: the first, second and third character of its escape in a form, or NUL.
 _PADDED_ESCAPES: Final = "".join(quote_plus(bytes([byte])).ljust(3, "\0") for byte in range(256))
 _ESCAPE_COLUMNS: Final = [_PADDED_ESCAPES[column::3].encode() for column in range(3)]
-QUORUM_LANE: Final = "quorum"  # its reads hang without a quorum, while local reads succeed
-REFRESH_LANE: Final = "refresh"  # its requests get the next free connection
 
 
 class Request(NamedTuple):
@@ -37,7 +35,8 @@ class Request(NamedTuple):
     outcome is unknown. `expected` are the error statuses that are a final response on this route,
     rather than a failure of the endpoint. `receiver` is called for each attempt, and returns the
     function that takes the body of a success in pieces; the response then has no body.
-    Reads wait only behind reads of the same `lane`, and writes only behind such writes.
+    Reads wait only behind reads of the same `lane`, and writes only behind such writes. So local
+    reads succeed while quorum reads hang, and a burst of writes delays no lock.
     """
 
     method: str
@@ -134,7 +133,7 @@ def get(
         query["sorted"] = "true"
     if quorum:
         query["quorum"] = "true"
-    return Request("GET", key_target(key, query), lane=QUORUM_LANE if quorum else "")
+    return Request("GET", key_target(key, query), lane="quorum" if quorum else "")
 
 
 def head(key: str) -> Request:
@@ -207,7 +206,7 @@ def refresh(key: str, ttl: int, prev_index: int | None = None) -> Request:
     if prev_index is not None:
         query["prevIndex"] = _format_index("prev_index", prev_index)
     form = _encode_form(ttl=ttl)
-    return Request("PUT", key_target(key, query), form, FORM, changes=True, lane=REFRESH_LANE)
+    return Request("PUT", key_target(key, query), form, FORM, changes=True, lane="refresh")
 
 
 def post(directory: str, *, value: Value, ttl: int | None = None) -> Request:

@@ -265,7 +265,7 @@ def _state(machine: Machine) -> _State:
 
 
 def _restore(machine: Machine, parts: list[bytes]) -> None:
-    """Pass the parts as a member does, which drops the empty ones."""
+    """Pass the parts as a member does, which stores no empty ones."""
     restore_state(machine, [part for part in parts if part] or [b""])
 
 

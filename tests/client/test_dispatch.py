@@ -23,6 +23,7 @@ from kvraft.client.errors import (
 )
 from kvraft.client.requests import Request, read
 from kvraft.client.responses import ApiResponse
+from kvraft.lib.http.lanes import Lanes
 from kvraft.lib.net.dns_cache import DNS_CACHE
 from tests.client.conftest import InOrder
 from tests.conftest import Run
@@ -341,6 +342,9 @@ def test_first_dns_lookup_does_not_count_against_the_timeout() -> None:
         async def resolve(self, urls: Sequence[str]) -> None:
             assert urls == ["http://m0:1"]
             self.now_s += 5
+
+        def lanes(self, url: str) -> Lanes:
+            return Lanes(lambda: 1)
 
         async def send(self, url: str, _: Request, limit_s: float) -> ApiResponse:
             granted.append(limit_s)

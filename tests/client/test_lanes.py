@@ -10,10 +10,9 @@ import pytest
 
 from kvraft import Client
 from kvraft.client.claim import Claim
-from kvraft.client.dispatch import hedging
+from kvraft.client.dispatch import MAX_WIDTH, hedging
 from kvraft.client.errors import DidNotHappen, OutcomeUnknown, ReadFailed
 from kvraft.client.http import MAX_DIALS
-from kvraft.client.lanes import MAX_WIDTH, WIDTH, Lane
 from kvraft.client.lease import Lease
 from kvraft.client.refresher import Refresher
 from kvraft.embedded.memory_client import connect_protocols
@@ -33,6 +32,7 @@ class Member:
         self.latency_s = 0.01
         self.seen: list[str] = []
         self.dials = 0
+        self.redirects_to = ""
 
     def count(self, word: str) -> int:
         return sum(word in line for line in self.seen)
@@ -54,7 +54,10 @@ class MemberConnection(asyncio.Protocol):
         if "wait=true" in target:
             self.transport.write(head(200, X_Etcd_Index=1, X_Kvraft_Stream="complete"))
             return
-        response = self.client.apply(method, target)
+        if member.redirects_to:
+            response = http_response(307, b"", Location=member.redirects_to + target)
+        else:
+            response = self.client.apply(method, target)
         if not member.hangs or (method == "GET" and "quorum" not in target):
             asyncio.get_running_loop().call_later(member.latency_s, self.transport.write, response)
 
@@ -146,12 +149,13 @@ def test_queued_calls_outlast_their_timeout_on_a_limited_number_of_connections()
     run(scenario)
 
 
-@pytest.mark.ci
-def test_a_fast_member_gets_few_connections() -> None:
+def test_a_low_limit_of_open_files_narrows_the_lanes(monkeypatch) -> None:
+    monkeypatch.setattr("kvraft.lib.system.descriptor_limit", lambda: 64)
+
     async def scenario(client) -> None:
         client.handshake_s = 0
-        assert not failures(await client.writes(800))
-        assert client.at[A].dials <= WIDTH
+        assert not failures(await client.writes(40))
+        assert client.at[A].dials == 16
 
     run(scenario)
 
@@ -262,20 +266,35 @@ def test_a_refused_dial_fails_no_call_that_waits_beside_it() -> None:
     run(scenario, [A])
 
 
-def test_cancelled_waiters_leak_no_slot() -> None:
-    async def main() -> None:
-        lane = Lane()
-        while lane.try_enter():
-            pass
-        admitted, waiting = (asyncio.create_task(lane.enter(5)) for _ in range(2))
-        await asyncio.sleep(1)
-        lane.leave(served=True)
-        admitted.cancel()
-        waiting.cancel()
-        await asyncio.wait((admitted, waiting))
-        assert [lane.try_enter(), lane.try_enter()] == [True, False]
+def test_a_dial_that_times_out_fails_no_call_that_waits_beside_it() -> None:
+    async def scenario(client) -> None:
+        dial, hangs = client._dial, itertools.cycle([True, False, False])
 
-    virtual.run(main())
+        async def through_balancer(url, factory):
+            if next(hangs):
+                await asyncio.wait_for(asyncio.Event().wait(), 1)
+            return await dial(url, factory)
+
+        client._dial = through_balancer
+        client.set_latency(0.6)
+        assert not failures(await client.writes(60))
+
+    run(scenario, [A])
+
+
+def test_redirected_calls_connect_in_turn() -> None:
+    async def scenario(client) -> None:
+        client.at[B] = Member()
+        client.at[A].redirects_to, client.handshake_s = B, 0
+        await client.writes(20)  # opens the connections to the endpoint that redirects
+        for connection in list(client._http._pool.connections):
+            if connection.endpoint == B:
+                connection.abort()
+        client.handshake_s = 0.12  # nine at once would time out
+        assert not failures(await client.writes(20))
+        assert client.at[A].count("PUT") == 40
+
+    run(scenario, [A])
 
 
 @pytest.mark.ci

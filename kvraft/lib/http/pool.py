@@ -7,14 +7,17 @@ connection just as the server closes it is repeated here, once (RFC 9112, sectio
 from __future__ import annotations
 
 import asyncio
+import math
 import ssl
 from collections import Counter
-from collections.abc import Callable, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import asynccontextmanager
 from functools import partial
 from typing import Any, Final, TypeVar
 
 from kvraft.errors import drop_tracebacks
 from kvraft.lib.http.client_connection import Connection, ResponseHandler
+from kvraft.lib.http.lanes import Lanes
 from kvraft.lib.http.message import (
     MAX_ERROR_BODY_BYTES,
     ConnectError,
@@ -60,7 +63,8 @@ class Pool:
 
         `response_timeout_ms` applies to all requests except watches. It counts from the end of the
         request, or from the last piece of the response. `dial` replaces connecting over TCP.
-        Beyond `max_dials` to one server, if given, requests wait for a dial or a free connection.
+        Requests that first wait in `lanes` or for a `turn` start at most `max_dials` dials to one
+        server at a time, if it is given.
         """
         self._loop = asyncio.get_running_loop()
         self._context = context
@@ -75,10 +79,30 @@ class Pool:
         self.connections: set[Connection] = set()
         self._idle: dict[str, dict[Connection, None]] = {}  # last in, first out
         self._dials: dict[ResponseHandler, asyncio.Task[Connection]] = {}
-        self._max_dials = max_dials
-        self._dial_counts: Counter[str] = Counter()  # by endpoint; only with `max_dials`
-        self._queued: dict[str, dict[ResponseHandler, tuple[bytes, bool, float | None]]] = {}
+        self._max_dials = max_dials or math.inf
+        self._dial_counts: Counter[str] = Counter()  # by endpoint
+        self._lanes: dict[str, Lanes] = {}
         self._timer: asyncio.TimerHandle | None = None  # while there are connections
+
+    def lanes(self, endpoint: str) -> Lanes:
+        """Return the queue for the connections to a server."""
+        if endpoint not in self._lanes:
+            self._lanes[endpoint] = Lanes(partial(self._capacity, endpoint))
+        return self._lanes[endpoint]
+
+    @asynccontextmanager
+    async def turn(self, endpoint: str, timeout_s: float) -> AsyncIterator[None]:
+        """Wait until a request can be sent, in a lane of unlimited width. Raises ConnectError."""
+        lanes = self.lanes(endpoint)
+        has_turn, _ = await lanes.enter(None, math.inf, min(timeout_s, self._dial_timeout_s))
+        if not has_turn:
+            raise ConnectError("timeout")
+        served = False
+        try:
+            yield
+            served = True
+        finally:
+            lanes.leave(None, served)
 
     async def exchange(
         self,
@@ -90,17 +114,13 @@ class Pool:
         safe: bool = True,
         head_only: bool = False,
         receive: Receive | None = None,
-        is_urgent: bool = False,
     ) -> Response:
         """Send a request, and wait for the complete response.
 
-        See `send` and `BufferingHandler` for the arguments. An urgent request overtakes those that
-        wait for a connection. Raises ConnectError or ConnectionLost.
+        See `send` and `BufferingHandler` for the arguments. Raises ConnectError or ConnectionLost.
         """
         handler = BufferingHandler(self._loop.create_future(), max_bytes, receive)
         self.send(endpoint, handler, request, safe=safe, head_only=head_only)
-        if is_urgent and handler in (queued := self._queued.get(endpoint, {})):
-            self._queued[endpoint] = {handler: queued[handler], **queued}
         try:
             async with asyncio.timeout(timeout_s):
                 return await handler.future
@@ -112,20 +132,13 @@ class Pool:
             del handler  # its future keeps the error, whose traceback has this frame
 
     async def open(
-        self,
-        endpoint: str,
-        request: bytes,
-        timeout_s: float,
-        *,
-        safe: bool = True,
-        on_sent: Callable[[bool], None] | None = None,
+        self, endpoint: str, request: bytes, timeout_s: float, *, safe: bool = True
     ) -> Stream:
         """Send a request, and wait for the headers. Raises ConnectError or ConnectionLost.
 
-        The caller reads the stream and closes it. See `send` for `safe`. `on_sent` is called
-        once: with True when the request is sent, or with False if it never is.
+        The caller reads the stream and closes it. See `send` for `safe`.
         """
-        stream = Stream(self, on_sent)
+        stream = Stream(self)
         try:
             self.send(endpoint, stream, request, safe=safe)
             async with asyncio.timeout(timeout_s):
@@ -171,20 +184,12 @@ class Pool:
         timeout_s: float | None,
     ) -> None:
         """Send a request on a new connection; see `Connection.send`."""
-        if self._max_dials:
-            if self._dial_counts[endpoint] >= self._max_dials:
-                self._queued.setdefault(endpoint, {})[handler] = request, head_only, timeout_s
-                return
-            self._dial_counts[endpoint] += 1
+        self._dial_counts[endpoint] += 1
         dial = self._connect(endpoint, partial(Connection, self, endpoint, self._loop))
         self._dials[handler] = task = self._loop.create_task(dial)
         task.add_done_callback(
             partial(self._on_dialed, endpoint, handler, request, head_only, timeout_s)
         )
-
-    def has_queued(self, endpoint: str) -> bool:
-        """Whether requests are waiting because of `max_dials`."""
-        return bool(self._queued.get(endpoint))
 
     def cancel(self, handler: ResponseHandler) -> None:
         """Abandon the request of this handler, and close its connection."""
@@ -192,9 +197,6 @@ class Pool:
             handler.connection.abort()
         elif (task := self._dials.pop(handler, None)) is not None:
             task.cancel()
-        else:
-            for queued in self._queued.values():
-                queued.pop(handler, None)
 
     async def close(self) -> None:
         """Close all connections."""
@@ -202,7 +204,6 @@ class Pool:
             self._timer.cancel()
         dials = list(self._dials.values())
         self._dials.clear()
-        self._queued.clear()
         for task in dials:
             task.cancel()
         if dials:
@@ -215,11 +216,6 @@ class Pool:
 
     def keep_idle(self, connection: Connection) -> None:
         """Keep a connection for the next request."""
-        queued = self._queued.get(connection.endpoint)
-        if queued and not connection.has_input():
-            handler = next(iter(queued))
-            connection.send(handler, *queued.pop(handler))
-            return
         idle = self._idle.get(connection.endpoint)
         if idle is None:
             idle = self._idle[connection.endpoint] = {}
@@ -235,6 +231,10 @@ class Pool:
                 del self._idle[connection.endpoint]
 
     # --- internals ---------------------------------------------------------------------
+
+    def _capacity(self, endpoint: str) -> float:
+        dials = max(0, self._max_dials - self._dial_counts[endpoint])
+        return len(self._idle.get(endpoint, ())) + dials
 
     async def _connect_by_tcp(self, endpoint: str, factory: Callable[[], Connection]) -> Connection:
         connection = factory()
@@ -274,13 +274,11 @@ class Pool:
         still_wanted = self._dials.get(handler) is task
         if still_wanted:
             del self._dials[handler]
-        if self._max_dials:
-            self._dial_next(endpoint, None if task.cancelled() else task.exception())
-        if task.cancelled():
-            return
-        error = task.exception()
-        if not still_wanted:
-            if error is None:
+        self._dial_counts[endpoint] -= 1
+        error = None if task.cancelled() else task.exception()
+        connected = error is None and not task.cancelled()
+        if not still_wanted or task.cancelled():
+            if connected:
                 task.result().abort()
         elif error is not None:
             handler.on_error(_dial_error(error, endpoint))
@@ -290,19 +288,9 @@ class Pool:
             task.result().send(handler, request, head_only, timeout_s)
         else:  # the server closed it at once, perhaps because it rejects our certificate
             handler.on_error(ConnectError(task.result().loss_reason))
-
-    def _dial_next(self, endpoint: str, error: BaseException | None) -> None:
-        """A dial has ended, so the next queued request gets its own.
-
-        After a timeout they all fail instead: each would wait as long, and they can go elsewhere.
-        """
-        self._dial_counts[endpoint] -= 1
-        if isinstance(error, TimeoutError):
-            for handler in self._queued.pop(endpoint, {}):
-                handler.on_error(_dial_error(error, endpoint))
-        elif queued := self._queued.get(endpoint):
-            handler = next(iter(queued))
-            self.dial(endpoint, handler, *queued.pop(handler))
+        # Last, so that the failed request can report the failure before others take their turns.
+        if (lanes := self._lanes.get(endpoint)) is not None:
+            lanes.on_dialed(connected)
 
     def _sweep(self) -> None:
         self._timer = None
@@ -387,9 +375,8 @@ class Stream:
     A slow reader makes the server wait. The reader must call `close`.
     """
 
-    def __init__(self, pool: Pool, on_sent: Callable[[bool], None] | None = None) -> None:
-        self._connection: Connection | None = None
-        self._on_sent = on_sent
+    def __init__(self, pool: Pool) -> None:
+        self.connection: Connection | None = None
         self.status = 0
         self.headers = Headers(b"")
         self.headers_received: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -398,20 +385,6 @@ class Stream:
         self._ended = False
         self._error: ConnectError | ConnectionLost | None = None
         self._readable = asyncio.Event()
-
-    @property
-    def connection(self) -> Connection | None:
-        return self._connection
-
-    @connection.setter
-    def connection(self, connection: Connection | None) -> None:
-        self._connection = connection
-        self._report_sent(True)
-
-    def _report_sent(self, sent: bool) -> None:
-        on_sent, self._on_sent = self._on_sent, None
-        if on_sent is not None:
-            on_sent(sent)
 
     @property
     def is_idle(self) -> bool:
@@ -435,7 +408,6 @@ class Stream:
         return data
 
     def close(self) -> None:
-        self._report_sent(False)
         if not self._ended:
             self._ended = True
             self._pool.cancel(self)
