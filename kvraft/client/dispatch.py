@@ -283,8 +283,7 @@ class Dispatcher:
         try:
             response = await self.http.send(url, request, limit_s)
         except asyncio.CancelledError:
-            # The caller's timeout may be shorter than ours. `_race` judges its own attempts.
-            if call.hedged is None and self._now_s() - began_s >= HANG_S:
+            if self._now_s() - began_s >= HANG_S:  # the caller's timeout may be shorter than ours
                 self._report_hang(url)
             raise
         except AttemptFailed as failed:

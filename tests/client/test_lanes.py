@@ -10,11 +10,12 @@ import pytest
 
 from kvraft import Client
 from kvraft.client.claim import Claim
-from kvraft.client.dispatch import MAX_WIDTH, hedging
+from kvraft.client.dispatch import MAX_WIDTH, Timeouts, hedging
 from kvraft.client.errors import DidNotHappen, OutcomeUnknown, ReadFailed
 from kvraft.client.http import MAX_DIALS
 from kvraft.client.lease import Lease
 from kvraft.client.refresher import Refresher
+from kvraft.client.requests import read
 from kvraft.embedded.memory_client import connect_protocols
 from kvraft.testing import virtual
 from kvraft.testing.virtual import now
@@ -25,7 +26,7 @@ A, B, C = URLS = ["http://a:1", "http://b:1", "http://c:1"]
 
 
 class Member:
-    """`hangs` is "process", "handshake" or "disk"; the last forwards writes, and serves reads."""
+    """`hangs`: "refused", "handshake", "process", or "disk", which forwards writes, and reads."""
 
     def __init__(self) -> None:
         self.hangs = ""
@@ -33,6 +34,7 @@ class Member:
         self.seen: list[str] = []
         self.dials = 0
         self.redirects_to = ""
+        self.response: bytes | None = None  # replaces the usual one
 
     def count(self, word: str) -> int:
         return sum(word in line for line in self.seen)
@@ -57,7 +59,7 @@ class MemberConnection(asyncio.Protocol):
         if member.redirects_to:
             response = http_response(307, b"", Location=member.redirects_to + target)
         else:
-            response = self.client.apply(method, target)
+            response = member.response or self.client.apply(method, target)
         if not member.hangs or (method == "GET" and "quorum" not in target):
             asyncio.get_running_loop().call_later(member.latency_s, self.transport.write, response)
 
@@ -78,6 +80,8 @@ class FakeClient(Client):
 
     async def _dial(self, url, factory):
         self.at[url].dials += 1
+        if self.at[url].hangs == "refused":
+            raise ConnectionRefusedError
         async with asyncio.timeout(1):
             if self.at[url].hangs == "handshake":
                 await asyncio.Event().wait()
@@ -349,6 +353,220 @@ def test_watches_connect_in_turn_and_are_not_limited() -> None:
         await asyncio.wait(waits)
 
     run(scenario)
+
+
+# --- what the timeout covers ---------------------------------------------------------------
+
+
+def narrow(scenario):
+    """Make a test of a scenario, in which each lane has a width of 1, and dials take no time."""
+
+    async def prepared(client) -> None:
+        client.handshake_s = 0
+        await scenario(client)
+
+    def test(monkeypatch) -> None:
+        monkeypatch.setattr("kvraft.client.dispatch.MAX_WIDTH", 1)
+        run(prepared)
+
+    return test
+
+
+async def outcome(call) -> tuple[str, float]:
+    """Return the name of a call's result or error, and its duration in tenths of a second."""
+    began_s = now()
+    (result,) = await asyncio.gather(call, return_exceptions=True)
+    return type(result).__name__, round(now() - began_s, 1)
+
+
+async def release(client: FakeClient, limit_s: float = 3, is_urgent: bool = False):
+    async with hedging(limit_s, is_urgent=is_urgent):
+        return await client.delete("/a")
+
+
+def only_a(client: FakeClient) -> Member:
+    client._endpoints.replace([A])
+    return client.at[A]
+
+
+def set_all(client: FakeClient, **attributes) -> None:
+    for member in client.at.values():
+        vars(member).update(attributes)
+
+
+@narrow
+async def test_each_response_restarts_the_timeout_of_queued_calls(client) -> None:
+    member = only_a(client)
+    member.latency_s = 4
+    asyncio.get_running_loop().call_later(9, setattr, member, "hangs", "process")
+    results = await asyncio.gather(*(outcome(client.set("/a", "v")) for _ in range(5)))
+    assert results[:3] == [("Result", 4), ("Result", 8), ("Result", 12)]
+    assert results[3:] == [("OutcomeUnknown", 17), ("DidNotHappen", 17)]
+
+
+@narrow
+async def test_responses_to_other_calls_do_not_prolong_a_call_that_is_not_queued(client) -> None:
+    set_all(client, latency_s=60)
+    client.at[C].latency_s = 0.01
+    call = asyncio.create_task(outcome(client._call(read("/v2/keys/a"), only=[A, B])))
+    while not call.done():
+        await client.self_stats(C)
+        await asyncio.sleep(0.4)
+    assert call.result() == ("ReadFailed", 5)
+
+
+@narrow
+async def test_a_blocked_event_loop_does_not_count_for_a_queued_call(client) -> None:
+    async def block() -> None:
+        asyncio.get_running_loop().now_s += 60
+
+    only_a(client).hangs = "process"
+    results = await asyncio.gather(outcome(client.set("/a", "v")), block())
+    assert results[0] == ("OutcomeUnknown", 65)
+
+
+@narrow
+async def test_a_queued_write_leaves_time_for_each_endpoint(client) -> None:
+    set_all(client, hangs="process")
+    client.at[C].hangs = ""
+    results = await asyncio.gather(*(outcome(client.set("/a", "v")) for _ in range(3)))
+    assert results == [("OutcomeUnknown", 5), ("OutcomeUnknown", 5), ("Result", 3.4)]
+
+
+@narrow
+async def test_errors_name_each_endpoint_that_was_tried(client) -> None:
+    set_all(client, hangs="refused")
+    client.at[A].hangs = "process"
+    stuck = asyncio.create_task(outcome(client.set("/a", "v")))
+    await asyncio.sleep(0.1)
+    client._endpoints.replace([A, B])
+    with pytest.raises(DidNotHappen, match=f"{A}: no response to earlier requests; {B}: Conn"):
+        await client.set("/a", "v")
+    await stuck
+
+
+@narrow
+async def test_nothing_is_sent_after_the_deadline(client) -> None:
+    only_a(client).hangs = "process"
+    first = asyncio.create_task(outcome(client.get("/a")))
+    await asyncio.sleep(0.1)
+    client._dispatcher._timeouts = Timeouts(3, 1, 10)
+    client.at[A].hangs, client.at[A].latency_s = "", 0
+    assert await outcome(client.get("/a")) == ("ReadFailed", 3)
+    await first
+    assert client.at[A].count("GET") == 1
+    assert await outcome(client.get("/a")) == ("Result", 0)
+
+
+@narrow
+async def test_queued_calls_skip_a_member_that_is_found_to_hang(client) -> None:
+    client.at[A].hangs = "handshake"
+    results = await asyncio.gather(*(outcome(client.set("/a", "v")) for _ in range(3)))
+    assert (results, client.at[A].dials) == ([("Result", 1)] * 3, 1)
+
+
+@narrow
+async def test_a_hung_member_is_not_skipped_if_the_call_needs_it(client) -> None:
+    client.at[A].hangs = "handshake"
+    asyncio.get_running_loop().call_later(0.5, setattr, client.at[A], "hangs", "")
+    probe = read("/v2/keys/a")
+    _, last = await asyncio.gather(client.get("/a"), client._call(probe, only=[A], rounds=1))
+    assert client.endpoints[-1] == last.endpoint == A
+    assert (await client._call(probe, only=[A, B])).endpoint == A
+
+
+@narrow
+async def test_rounds_are_separated_by_growing_pauses_within_the_timeout(client) -> None:
+    set_all(client, hangs="refused")
+    client._rng.random = lambda: 1.0
+    began_s = now()
+    assert (await outcome(client.get("/a")))[0] == "ReadFailed"
+    assert (now() - began_s, client.at[A].dials) == (pytest.approx(0.15 + 0.3), 3)
+    client._dispatcher._timeouts = Timeouts(0.4, 1, None)
+    began_s = now()
+    await outcome(client.get("/a"))
+    assert (now() - began_s, client.at[A].dials) == (pytest.approx(0.15), 5)
+
+
+@narrow
+async def test_queued_releases_outlast_their_limit_while_others_are_served(client) -> None:
+    member = only_a(client)
+    member.latency_s = 2
+    asyncio.get_running_loop().call_later(5, setattr, member, "hangs", "process")
+    results = await asyncio.gather(*(outcome(release(client)) for _ in range(5)))
+    assert results[:3] == [("Result", 2), ("Result", 4), ("Result", 6)]
+    assert results[3:] == [("TimeoutError", 9)] * 2
+
+
+@narrow
+async def test_a_queued_release_fails_in_time(client) -> None:
+    only_a(client).hangs = "process"
+    results = await asyncio.gather(outcome(release(client, 60)), outcome(release(client)))
+    assert results == [("OutcomeUnknown", 5), ("TimeoutError", 3)]
+
+
+@narrow
+async def test_a_queued_release_is_not_hedged_but_leaves_a_stalled_member(client) -> None:
+    set_all(client, latency_s=0.5)
+    assert not failures(await asyncio.gather(*(release(client) for _ in range(8))))
+    assert [member.count("DELETE") for member in client.at.values()] == [8, 0, 0]
+    client.at[A].hangs = "process"
+    results = await asyncio.gather(outcome(release(client, 4)), outcome(release(client, 1.6)))
+    assert results == [("Result", 1.5), ("Result", 0.9)]
+
+
+@narrow
+async def test_hedged_calls_wait_for_no_others_and_refreshes_not_even_for_each_other(client):
+    only_a(client).latency_s = 1
+    calls = [client.delete("/a"), release(client), *(release(client, 3, True) for _ in range(2))]
+    assert await asyncio.gather(*map(outcome, calls)) == [("Result", 1)] * 4
+
+
+@narrow
+async def test_hedging_ends_with_its_block(client) -> None:
+    await release(client)
+    client.at[A].hangs = "process"
+    with pytest.raises(OutcomeUnknown):
+        await client.set("/a", "v")
+
+
+@narrow
+async def test_a_hedged_call_has_three_rounds(client) -> None:
+    set_all(client, hangs="refused")
+    assert (await outcome(release(client)))[0] == "DidNotHappen"
+    assert [member.dials for member in client.at.values()] == [3, 3, 3]
+
+
+@narrow
+async def test_a_hedged_call_waits_for_its_first_attempt_after_the_others_have_failed(client):
+    set_all(client, response=http_response(500, {"errorCode": 300, "message": "timed out"}))
+    client.at[A].response, client.at[A].latency_s = None, 2.5
+    assert await outcome(release(client)) == ("Result", 2.5)
+
+
+@narrow
+async def test_a_member_that_a_hedge_overtakes_is_tried_last_from_then_on(client) -> None:
+    client.at[A].hangs = "process"
+    assert await outcome(release(client, 1.2)) == ("Result", 0.3)
+    assert (client.endpoints, len(asyncio.all_tasks())) == ([B, C, A], 1)
+    client.at[B].hangs = "process"
+    client.at[C].hangs, client.at[A].hangs = "refused", ""
+    await release(client)
+    assert client.endpoints[0] == A
+
+
+@pytest.mark.parametrize(("timeout_s", "latency_s"), [(5, 0.8), (5, 0.1), (0.5, 60)])
+def test_only_a_late_failure_counts_as_a_hang(timeout_s, latency_s) -> None:
+    async def scenario(client) -> None:
+        client.at[A].response = http_response(500, {"errorCode": 300, "message": "timed out"})
+        client.at[A].latency_s, hung = latency_s, []
+        client._open().on_hang = hung.append
+        await outcome(client.set("/a", "v"))
+        assert client._endpoints.candidates(now())[-1] == A
+        await outcome(client._call(read("/v2/keys/a"), only=[A], rounds=1))
+        assert hung == [A] * (latency_s > 0.1)
+
+    run(scenario, timeout_s=timeout_s)
 
 
 # --- a member hangs -----------------------------------------------------------------------

@@ -201,7 +201,8 @@ class Session:
 
         start = time.process_time()
         sys.settrace(lambda frame, *_: on_line if frame.f_code.co_filename in files else None)
-        is_plain = not item.get_closest_marker("asyncio") and call_directly(item)
+        has_fixture = "run" in getattr(item, "fixturenames", ())  # its parameter is only a name
+        is_plain = not (has_fixture or item.get_closest_marker("asyncio")) and call_directly(item)
         passed = is_plain or call_with_fixtures(item)
         sys.settrace(None)
         self.cpu_s[item] = time.process_time() - start

@@ -115,7 +115,7 @@ class Lanes:
         before_s = self._clock_s
         self._clock_s += min(self._loop.time() - last_s, 2 * TICK_S)
         for lane in self._lanes.values():
-            if lane.progress_s < before_s:
+            if lane.progress_s < before_s:  # otherwise, scanning a long queue would waste time
                 for turn, (since_s, stall_s) in list(lane.waiters.items()):
                     if self._clock_s >= max(since_s, lane.progress_s) + stall_s and not turn.done():
                         del lane.waiters[turn]

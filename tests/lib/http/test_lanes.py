@@ -51,6 +51,7 @@ async def test_example_of_the_module():
     await asyncio.sleep(0.01)
     await server.dialed()
     await server.dialed()
+    assert server.sent == ["write 0", "write 1", "read", "write 2"]
     await server.responded("read")
     assert server.sent == ["write 0", "write 1", "read", "write 2"]
     await server.responded("write")
@@ -137,3 +138,57 @@ async def test_cancelled_requests_leak_no_turn():
     await server.responded("write")
     await server.request("write", "e")
     assert server.sent == ["c", "e"]
+    assert [task.cancelled() for task in (dropped, admitted, cancelled)] == [True] * 3
+
+
+@in_virtual_time
+async def test_a_request_that_is_cancelled_as_it_gives_up_frees_no_turn():
+    for is_cancelled_first in (True, False):
+        server = Server(capacity=1, width=1)
+        server.request("write", "a")
+        waiting, last = server.request("write", stall_s=2 * TICK_S), server.request("write", "b", 5)
+        await asyncio.sleep(1.5 * TICK_S)
+        server.capacity = 2
+        if is_cancelled_first:
+            waiting.cancel()
+        server.lanes._tick(now() - 2 * TICK_S)
+        waiting.cancel()
+        await last
+        assert (waiting.cancelled(), server.sent) == (True, ["a"])
+
+
+@in_virtual_time
+async def test_a_cancelled_turn_is_no_progress():
+    server = Server(capacity=0)
+    admitted, waiting = server.request("write"), server.request("write")
+    began_s = now()
+    await asyncio.sleep(0.6)
+    server.capacity = 1
+    server.lanes.on_dialed(False)
+    server.capacity = 0
+    admitted.cancel()
+    assert await waiting == pytest.approx((began_s + 1, 1), abs=1.5 * TICK_S)
+
+
+@in_virtual_time
+async def test_a_turn_begins_after_the_tasks_that_start_beside_it():
+    server, began_s = Server(capacity=1), now()
+    first = server.request("write")
+
+    async def slow_start():
+        asyncio.get_running_loop().now_s += 60
+
+    await asyncio.create_task(slow_start())
+    assert await first == (began_s + 60, 0)
+
+
+@in_virtual_time
+async def test_nothing_runs_once_the_last_request_has_left():
+    server, checks = Server(capacity=0), []
+    waiting = server.request("write", stall_s=100)
+    await asyncio.sleep(1)
+    waiting.cancel()
+    await asyncio.sleep(1)
+    server.lanes._admit = lambda: checks.append(now())
+    await asyncio.sleep(1)
+    assert not checks
