@@ -250,13 +250,16 @@ class Passwords:
             self._finish(job, None)
             return
         self._running += 1
+        for owner in job.owners:  # It counts as wrong for now, so no guess exceeds the limit.
+            owner.wrong_count = min(owner.wrong_count + 1, owner.limit)
         future.add_done_callback(partial(self._on_job_done, job))
 
     def _on_job_done(self, job: _Job, future: asyncio.Future[object]) -> None:
         self._running -= 1
         result = future.result()
-        for owner in job.owners:
-            owner.wrong_count = max(0, min(owner.wrong_count + (-1 if result else 1), owner.limit))
+        if result:
+            for owner in job.owners:
+                owner.wrong_count = max(0, owner.wrong_count - 2)
         try:
             self._finish(job, result)
         finally:

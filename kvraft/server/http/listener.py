@@ -11,7 +11,8 @@ protocol sees it, so that neither idle nor aggressive clients affect the others:
 
 When the listener is full, further connections wait in the kernel's backlog. A busy client looks
 like a stalled one, so a full stage is no reason to evict. Stages 1 and 3 evict their oldest client
-only during a *flood*: after many of their clients have been slow and have then failed.
+only during a *flood*: after many of their clients have been slow and have then failed. Stage 1 also
+evicts a client that has used up half of its timeout.
 
 For example, with room for two handshakes and one that overtakes, and if two failures are many:
 
@@ -308,8 +309,11 @@ class TlsListener:
 
     def _can_evict_waiting(self) -> bool:
         # If few connections wait, the other stages fill the listener, and the oldest may be new.
-        is_crowded = len(self._waiting) > self._max_pending // 4
-        return is_crowded and self._failed_hellos > self._flood_failures
+        if len(self._waiting) <= self._max_pending // 4:
+            return False
+        # Silence shows a flood before its first timeouts, and failures one that reconnects in time.
+        silent_s = self._loop.time() - next(iter(self._waiting)).since_s
+        return silent_s >= TLS_TIMEOUT_S / 2 or self._failed_hellos > self._flood_failures
 
     def _update_accepting(self) -> None:
         """Count the borrowed slots, and accept only while a new connection would have a place."""

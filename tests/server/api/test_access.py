@@ -737,6 +737,5 @@ def test_a_flood_of_guesses_delays_no_other_client(wire, client):
     assert client.request(get(b"/v2/keys/open")).status == 404
     wire.loop.run()
     checked = [each.response().status for each in guessing]
-    wrong = checked.count(401)
-    assert 0 <= wrong - MAX_PASSWORD_JOBS_PER_OWNER < passwords_module.PASSWORD_THREADS
-    assert sorted(checked) == [401] * wrong + [503] * (len(guessing) - wrong)
+    rejected = len(guessing) - MAX_PASSWORD_JOBS_PER_OWNER
+    assert checked == [401] * MAX_PASSWORD_JOBS_PER_OWNER + [503] * rejected

@@ -72,6 +72,13 @@ def test_one_right_password_ends_the_rejections_however_long_the_flood_was(login
     assert logins.counts()[2] == 0
 
 
+def test_a_few_right_passwords_do_not_hide_a_flood(logins):
+    for _ in range(LIMIT):
+        logins.send(7, b"guess")
+        logins.send(1, b"right")
+    assert logins.counts()[2] > 4 * LIMIT
+
+
 def test_a_flood_is_forgotten_once_its_checks_are_complete(logins):
     logins.send(2 * LIMIT, b"guess")
     rejected = logins.counts()[2]

@@ -128,7 +128,7 @@ class Client(Socket):
         self.response += data
 
     def shutdown(self, _how):
-        pass
+        self.has_seen_eof = True
 
 
 class Tls:

@@ -157,15 +157,15 @@ def test_each_reply_gets_its_turn_even_if_none_completes_a_handshake(network):
 
 
 @pytest.mark.parametrize("data", [b"", HELLO[:-1]])
-def test_an_idle_flood_delays_clients_only_until_its_first_timeouts(network, caplog, data):
+def test_an_idle_flood_delays_clients_for_half_of_the_timeout(network, caplog, data):
     network.listen()
+    network.run(60)  # Silence counts from the connection, not from the start.
     flood = network.connect(3 * PENDING, data)
     (first,) = network.connect(1)
-    network.run(9.9)
+    network.run(4.9)
     assert (accepted(flood), closed(flood)) == (PENDING, 0)
     network.run(0.6)
     assert served([first]) == 1
-    assert "timed out waiting for the TLS ClientHello" in caplog.text
     flood += network.connect(PENDING, data)
     (later,) = network.connect(1)
     network.run(0.01)
@@ -174,6 +174,8 @@ def test_an_idle_flood_delays_clients_only_until_its_first_timeouts(network, cap
     assert closed(flood[-PENDING + 1 :]) == 0, "the oldest connections are evicted"
     network.run(1)
     assert "dropped to make room for newer connections" in caplog.text
+    network.run(11)
+    assert "timed out waiting for the TLS ClientHello" in caplog.text
 
 
 @pytest.mark.parametrize(
@@ -347,6 +349,7 @@ def test_a_plain_http_client_has_time_to_read_its_rejection(network, caplog):
     client.reader()  # A loop may report a socket as readable although it has no data.
     network.run(2)
     assert client.response.startswith(b"HTTP/1.0 400")
+    assert client.has_seen_eof
     assert (client.data, client.closed_s) == (b"", module.LINGER_TIMEOUT_S)
     assert "client sent an HTTP request to an HTTPS server" in caplog.text
 
