@@ -43,6 +43,8 @@ STATEMENTS: Final = (
 )
 # A test counts as hung after ten times its usual CPU time, plus this. Load does not affect either.
 SPARE_CPU_S: Final = 1.0
+DEADLOCK_S: Final = 10  # far longer than any quick test takes
+KILLED: Final = (1, -signal.SIGPROF, -signal.SIGALRM)  # exit codes of a mutant's process
 
 Position = tuple[int, int]  # line and column
 Edit = tuple[Position, Position, str, str]  # start, end, the new text, and a description
@@ -253,7 +255,7 @@ class Session:
         for mutant in [*mutants, None]:
             while len(running) >= (self.jobs if mutant else 1):
                 pid, status = os.wait()
-                yield running.pop(pid), os.waitstatus_to_exitcode(status) in (1, -signal.SIGPROF)
+                yield running.pop(pid), os.waitstatus_to_exitcode(status) in KILLED
             if mutant is not None:
                 source = f"from __future__ import annotations\n{mutant.source}"
                 code = code_named(compile(source, file, "exec"), mutant.function)
@@ -262,15 +264,18 @@ class Session:
                 running[os.fork() or self.run_in_fork(targets, code, tests)] = mutant
 
     def run_in_fork(self, targets: list[Any], code: CodeType, tests: set[pytest.Item]) -> int:
-        """Exit with 1 at the first failure. SIGPROF ends a mutant that hangs."""
+        """Exit with 1 at the first failure. A signal ends a mutant that spins or deadlocks."""
         self.in_fork = True
         try:
             for function in targets:
                 function.__code__ = code
             for item in sorted(tests, key=self.cpu_s.__getitem__):
                 signal.setitimer(signal.ITIMER_PROF, SPARE_CPU_S + 10 * self.cpu_s[item])
+                signal.alarm(DEADLOCK_S)
                 if not self.call[item](item):
                     os._exit(1)
+        except BaseException:  # for example, a cancellation
+            os._exit(1)
         finally:
             os._exit(0)
 
