@@ -32,7 +32,7 @@ from kvraft.client.http import AttemptFailed, Http
 from kvraft.client.requests import Request
 from kvraft.client.responses import ApiResponse, Disposition, classify
 from kvraft.lib import system
-from kvraft.lib.http.lanes import Lanes
+from kvraft.lib.http.lanes import TICK_S, Lanes
 
 ROUNDS: Final = 3  # over all endpoints; a cluster that fails this often is reported as down
 ROUND_PAUSE_S: Final = 0.1  # before the second round; doubles for each further one
@@ -184,15 +184,13 @@ class Dispatcher:
                 if urls:
                     url, sending = urls.pop(0), asyncio.get_running_loop().create_future()
                     stall_s = after_s if urls else math.inf
-                    attempt = self._attempt(url, call, len(urls) + 1, stall_s, sending)
+                    attempt = self._attempt(url, call, 1, stall_s, sending)
                     attempts[asyncio.create_task(attempt)] = url
                     await asyncio.wait((sending, *attempts), return_when=FIRST_COMPLETED)
-                timeout_s = after_s if urls else None
-                await asyncio.wait(attempts, timeout=timeout_s, return_when=FIRST_COMPLETED)
-                first = next(iter(attempts))
-                if not first.done() and any(map(_has_failed_compare, attempts)):
+                await asyncio.wait(attempts, timeout=after_s, return_when=FIRST_COMPLETED)
+                if any(map(_has_failed_compare, attempts)):
                     # The first copy may be the cause, and its success saves a read and a write.
-                    await asyncio.wait((first,), timeout=after_s)
+                    await asyncio.wait(list(attempts)[:1], timeout=after_s)
                 overtaken = []
                 for task, url in list(attempts.items()):
                     if not task.done():
@@ -233,7 +231,7 @@ class Dispatcher:
         if (stall_s := min(stall_s, self._budget_s(call, untried, is_final=False))) <= 0:
             return None
         has_turn = await self._wait_for_turn(lanes, call, stall_s)
-        limit_s = self._budget_s(call, untried, call.request.changes or call.hedged is not None)
+        limit_s = self._budget_s(call, untried, is_final=call.request.changes)
         hangs = untried > 1 and not was_hung and self.endpoints.is_hung(url)
         try:
             if has_turn and limit_s > 0 and not hangs:
@@ -268,7 +266,7 @@ class Dispatcher:
         try:
             has_turn, waited_s = await lanes.enter(call.kind, width, stall_s)
         finally:
-            extra_s = self._now_s() - began_s - waited_s
+            extra_s = max(0.0, self._now_s() - began_s - waited_s - TICK_S)
             if waited_s and (served_s := self._served_s.get(call.kind)):
                 extra_s = max(extra_s, served_s + self._timeouts.timeout_s - call.deadline_s)
             call.deadline_s += extra_s

@@ -356,6 +356,7 @@ def test_first_dns_lookup_does_not_count_against_the_timeout() -> None:
         dispatcher = Dispatcher(http, endpoints, Timeouts(5, 1, None), InOrder())
         dispatcher._now_s = lambda: http.now_s
         assert (await dispatcher.call(read("/v2/keys/a"))).status == 200
+        assert http.now_s == 105
 
     asyncio.run(main())
     assert granted == [5]

@@ -17,6 +17,7 @@ from kvraft.client.lease import Lease
 from kvraft.client.refresher import Refresher
 from kvraft.client.requests import read
 from kvraft.embedded.memory_client import connect_protocols
+from kvraft.lib.http.lanes import TICK_S
 from kvraft.testing import virtual
 from kvraft.testing.virtual import now
 from tests.client.conftest import InOrder
@@ -421,8 +422,10 @@ async def test_a_blocked_event_loop_does_not_count_for_a_queued_call(client) -> 
         asyncio.get_running_loop().now_s += 60
 
     only_a(client).hangs = "process"
-    results = await asyncio.gather(outcome(client.set("/a", "v")), block())
-    assert results[0] == ("OutcomeUnknown", 65)
+    began_s = now()
+    results = await asyncio.gather(client.set("/a", "v"), block(), return_exceptions=True)
+    assert failures(results) == [OutcomeUnknown]
+    assert now() - began_s == pytest.approx(65 - TICK_S)
 
 
 @narrow
@@ -456,6 +459,46 @@ async def test_nothing_is_sent_after_the_deadline(client) -> None:
     await first
     assert client.at[A].count("GET") == 1
     assert await outcome(client.get("/a")) == ("Result", 0)
+
+
+@narrow
+async def test_a_refresh_that_gets_its_connection_after_the_deadline_is_not_sent(client) -> None:
+    only_a(client).hangs, client.handshake_s = "process", 0.12
+    others = asyncio.gather(*(outcome(release(client, 60, True)) for _ in range(20)))
+    await asyncio.sleep(0.01)
+    client._dispatcher._timeouts = Timeouts(1, 1, None)
+    assert (await outcome(release(client, 60, True)))[0] == "DidNotHappen"
+    await others
+    assert client.at[A].dials == 20
+
+
+@narrow
+async def test_an_old_response_does_not_shorten_the_timeout_of_a_queued_call(client) -> None:
+    only_a(client).latency_s = 1
+    await client.set("/a", "v")
+    await asyncio.sleep(20)
+    first, cancelled, last = (asyncio.create_task(client.set("/a", "v")) for _ in range(3))
+    await asyncio.sleep(0.5)
+    for task in (cancelled, first):
+        task.cancel()
+    assert await outcome(last) == ("Result", 1)
+    assert (first.cancelled(), cancelled.cancelled()) == (True, True)
+
+
+@narrow
+async def test_the_only_endpoint_is_not_reported_as_hung(client) -> None:
+    only_a(client).hangs, hung = "process", []
+    client._open().on_hang = hung.append
+    assert (await outcome(client.set("/a", "v")), hung) == (("OutcomeUnknown", 5), [])
+
+
+@narrow
+async def test_an_unacceptable_response_is_passed_over(client) -> None:
+    probe = read("/v2/keys/a")
+    response = await client._call(probe, is_acceptable=lambda each: each.endpoint == C)
+    assert response.endpoint == C
+    with pytest.raises(ReadFailed, match=f"{A}: status 200"):
+        await client._call(probe, is_acceptable=lambda _: False)
 
 
 @narrow
@@ -547,8 +590,10 @@ async def test_a_hedged_call_waits_for_its_first_attempt_after_the_others_have_f
 @narrow
 async def test_a_member_that_a_hedge_overtakes_is_tried_last_from_then_on(client) -> None:
     client.at[A].hangs = "process"
-    assert await outcome(release(client, 1.2)) == ("Result", 0.3)
+    began_s = now()
+    await release(client, 1.2)
     assert (client.endpoints, len(asyncio.all_tasks())) == ([B, C, A], 1)
+    assert now() - began_s == pytest.approx(0.31)
     client.at[B].hangs = "process"
     client.at[C].hangs, client.at[A].hangs = "refused", ""
     await release(client)

@@ -206,10 +206,12 @@ def test_a_client_cannot_be_pickled(refusing_url: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["timeout_s", "connect_timeout_s"])
-@pytest.mark.parametrize("value", [None, "5", float("nan")])
+@pytest.mark.parametrize("value", [None, "5", 0, float("nan")])
 def test_invalid_timeouts_are_rejected_at_once(name: str, value: Any) -> None:
     with pytest.raises(ValueError, match=f"^{name} must be positive"):
         SyncClient(**{name: value})
+    with pytest.raises(ValueError, match=r"^attempt_timeout_s must be positive"):
+        SyncClient(attempt_timeout_s=value or -1)
 
 
 @pytest.mark.ci

@@ -55,8 +55,8 @@ class Lanes:
     async def enter(self, kind: Hashable, width: float, stall_s: float) -> tuple[bool, float]:
         """Wait for a turn, unless the lane stalls for `stall_s`.
 
-        Returns whether the turn came, and for how long the event loop ran meanwhile. With a turn,
-        the caller sends without yielding, and then calls `leave`.
+        Returns whether the turn came, and for how long the event loop ran meanwhile, in whole
+        ticks. With a turn, the caller sends without yielding, and then calls `leave`.
         """
         lane = self._lanes.get(kind) or self._lanes.setdefault(kind, _Lane(width))
         turn, since_s = self._loop.create_future(), self._clock_s
