@@ -9,8 +9,7 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import nullcontext
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Final, TypeVar
 from urllib.parse import quote
 
@@ -115,57 +114,50 @@ class Http:
 
     async def send(self, endpoint: str, request: Request, timeout_s: float) -> ApiResponse:
         """Send a request, return its complete response. Raises AttemptFailed."""
+        deadline_s = self._now_s() + timeout_s
 
-        def exchange(origin: str, message: bytes, left_s: float) -> Awaitable[Response]:
+        def exchange(origin: str, message: bytes) -> Awaitable[Response]:
             return self._pool.exchange(
                 origin,
                 message,
-                timeout_s=left_s,
+                timeout_s=deadline_s - self._now_s(),
                 max_bytes=MAX_RESPONSE_BYTES,
                 safe=not request.changes,
                 head_only=request.method == "HEAD",
                 receive=None if request.receiver is None else request.receiver(),
+                has_turn=f"{endpoint}/".startswith(f"{origin}/"),  # or it was redirected
             )
 
-        response = await self._send(endpoint, request, timeout_s, exchange, has_turn=True)
-        return ApiResponse(*response, endpoint)
+        status, headers, body = await self._send_with_redirects(endpoint, request, exchange)
+        return ApiResponse(status, headers, body, endpoint)
 
     async def open(self, endpoint: str, request: Request, timeout_s: float) -> Stream:
         """Send a request, and return as soon as the headers arrive. Raises AttemptFailed.
 
         The caller reads the stream and closes it. Any number of streams may be open, but they take
-        turns to connect.
+        turns to connect; that wait does not count against the timeout.
         """
-        return await self._send(endpoint, request, timeout_s, self._pool.open, has_turn=False)
+        begin = partial(self._pool.open, timeout_s=timeout_s)
+        return await self._send_with_redirects(endpoint, request, begin)
 
-    async def _send(
-        self,
-        endpoint: str,
-        request: Request,
-        timeout_s: float,
-        send: Callable[[str, bytes, float], Awaitable[_ResponseT]],
-        has_turn: bool,
+    async def _send_with_redirects(
+        self, endpoint: str, request: Request, send: Callable[[str, bytes], Awaitable[_ResponseT]]
     ) -> _ResponseT:
         """Send, and follow redirects with the same method and body. Raises AttemptFailed.
 
         A redirecting server has not executed the request, so following is safe even for a change.
-        Only the exchanges count against the timeout, not the waits for a turn.
         """
         url, with_credentials = endpoint + request.target, True
         for _ in range(MAX_REDIRECTS + 1):
+            if self._closed:
+                raise AttemptFailed("the client is closed", sent=False)
             origin, target = _split_url(url)
-            message = self._encode(origin, target, request, with_credentials)
             try:
-                async with nullcontext() if has_turn else self._pool.turn(origin, timeout_s):
-                    if self._closed:
-                        raise AttemptFailed("the client is closed", sent=False)
-                    began_s = self._now_s()
-                    head = await send(origin, message, timeout_s)
+                head = await send(origin, self._encode(origin, target, request, with_credentials))
             except (ConnectError, ConnectionLost) as error:
                 raise _attempt_error(error) from error
             if head.status not in REDIRECTS or not (location := head.headers.get("Location")):
                 return head
-            timeout_s, has_turn = timeout_s - (self._now_s() - began_s), False
             if isinstance(head, Stream):
                 head.close()
             if head.status == _SEE_OTHER and request.changes:

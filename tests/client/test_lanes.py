@@ -316,6 +316,18 @@ def test_closing_sends_no_queued_call() -> None:
     run(scenario)
 
 
+def test_closing_opens_no_queued_watch() -> None:
+    async def scenario(client) -> None:
+        http = client._open().http
+        opening = [http.open(A, read("/v2/keys/a?wait=true"), 2) for _ in range(3 * MAX_DIALS)]
+        results = asyncio.gather(*opening, return_exceptions=True)
+        await asyncio.sleep(0.01)
+        await client.close()
+        assert (len(failures(await results)), client.at[A].dials) == (len(opening), MAX_DIALS)
+
+    run(scenario)
+
+
 @pytest.mark.ci
 def test_refreshes_and_leased_writes_overtake_bulk_calls() -> None:
     async def scenario(client) -> None:

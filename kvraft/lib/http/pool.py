@@ -11,7 +11,7 @@ import math
 import ssl
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Coroutine
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -63,8 +63,7 @@ class Pool:
 
         `response_timeout_ms` applies to all requests except watches. It counts from the end of the
         request, or from the last piece of the response. `dial` replaces connecting over TCP.
-        Requests that first wait in `lanes` or for a `turn` start at most `max_dials` dials to one
-        server at a time, if it is given.
+        Beyond `max_dials` to one server, if given, `exchange` and `open` wait in its `lanes`.
         """
         self._loop = asyncio.get_running_loop()
         self._context = context
@@ -79,9 +78,10 @@ class Pool:
         self.connections: set[Connection] = set()
         self._idle: dict[str, dict[Connection, None]] = {}  # last in, first out
         self._dials: dict[ResponseHandler, asyncio.Task[Connection]] = {}
-        self._max_dials = max_dials or math.inf
+        self._max_dials = max_dials
         self._dial_counts: Counter[str] = Counter()  # by endpoint
         self._lanes: dict[str, Lanes] = {}
+        self._closed = False
         self._timer: asyncio.TimerHandle | None = None  # while there are connections
 
     def lanes(self, endpoint: str) -> Lanes:
@@ -89,20 +89,6 @@ class Pool:
         if endpoint not in self._lanes:
             self._lanes[endpoint] = Lanes(partial(self._capacity, endpoint))
         return self._lanes[endpoint]
-
-    @asynccontextmanager
-    async def turn(self, endpoint: str, timeout_s: float) -> AsyncIterator[None]:
-        """Wait until a request can be sent, in a lane of unlimited width. Raises ConnectError."""
-        lanes = self.lanes(endpoint)
-        has_turn, _ = await lanes.enter(None, math.inf, min(timeout_s, self._dial_timeout_s))
-        if not has_turn:
-            raise ConnectError("timeout")
-        served = False
-        try:
-            yield
-            served = True
-        finally:
-            lanes.leave(None, served)
 
     async def exchange(
         self,
@@ -114,16 +100,20 @@ class Pool:
         safe: bool = True,
         head_only: bool = False,
         receive: Receive | None = None,
+        has_turn: bool = False,
     ) -> Response:
         """Send a request, and wait for the complete response.
 
-        See `send` and `BufferingHandler` for the arguments. Raises ConnectError or ConnectionLost.
+        See `send` and `BufferingHandler` for the arguments. `has_turn`: the caller has already
+        waited in `lanes`. Raises ConnectError or ConnectionLost.
         """
         handler = BufferingHandler(self._loop.create_future(), max_bytes, receive)
-        self.send(endpoint, handler, request, safe=safe, head_only=head_only)
+        is_limited = self._max_dials and not has_turn
         try:
-            async with asyncio.timeout(timeout_s):
-                return await handler.future
+            async with self._turn(endpoint, timeout_s) if is_limited else nullcontext():
+                self.send(endpoint, handler, request, safe=safe, head_only=head_only)
+                async with asyncio.timeout(timeout_s):
+                    return await handler.future
         except TimeoutError as error:
             raise _timeout_error(handler) from error
         finally:
@@ -140,9 +130,10 @@ class Pool:
         """
         stream = Stream(self)
         try:
-            self.send(endpoint, stream, request, safe=safe)
-            async with asyncio.timeout(timeout_s):
-                await stream.headers_received
+            async with self._turn(endpoint, timeout_s) if self._max_dials else nullcontext():
+                self.send(endpoint, stream, request, safe=safe)
+                async with asyncio.timeout(timeout_s):
+                    await stream.headers_received
         except BaseException as error:
             failure = _timeout_error(stream)
             stream.close()
@@ -200,6 +191,7 @@ class Pool:
 
     async def close(self) -> None:
         """Close all connections."""
+        self._closed = True
         if self._timer is not None:
             self._timer.cancel()
         dials = list(self._dials.values())
@@ -231,6 +223,21 @@ class Pool:
                 del self._idle[connection.endpoint]
 
     # --- internals ---------------------------------------------------------------------
+
+    @asynccontextmanager
+    async def _turn(self, endpoint: str, timeout_s: float) -> AsyncIterator[None]:
+        """Wait until a request can be sent, in a lane of unlimited width. Raises ConnectError."""
+        lanes, served = self.lanes(endpoint), False
+        has_turn, _ = await lanes.enter(None, math.inf, min(timeout_s, self._dial_timeout_s))
+        if not has_turn:
+            raise ConnectError("timeout")
+        try:
+            if self._closed:
+                raise ConnectError("the client is closed")
+            yield
+            served = True
+        finally:
+            lanes.leave(None, served)
 
     def _capacity(self, endpoint: str) -> float:
         dials = max(0, self._max_dials - self._dial_counts[endpoint])

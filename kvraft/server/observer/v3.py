@@ -281,10 +281,9 @@ class CallForwarder:
             try:
                 message = b"%b%b\r\n%b" % (start, headers, body)
                 fails_over = is_repeatable and not is_blocking
-                async with pool.turn(endpoint, timeout_s):
-                    response = await self._exchange(
-                        pool, endpoint, message, timeout_s, pieces, fails_over
-                    )
+                response = await self._exchange(
+                    pool, endpoint, message, timeout_s, pieces, fails_over
+                )
             except (ConnectError, ConnectionLost) as error:
                 record_failure(context, b"POST", endpoint, error)
                 if isinstance(error, ConnectError):
