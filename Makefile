@@ -78,6 +78,7 @@ export PYTHONDONTWRITEBYTECODE :=
 # Extra prerequisites of individual benchmarks and fault tests.
 NEEDS.plots        := $(PLOTS)
 NEEDS.workloads    := etcd-3.5
+NEEDS.everyday     := etcd-3.5
 NEEDS.v3           := etcd-3.5
 NEEDS.v3_watch     := etcd-3.5
 NEEDS.crowd        := etcd-3.5

@@ -23,6 +23,7 @@ USAGE_ERROR: Final = 2
 # Modules of this package. Only the chosen one is imported: `plots` needs matplotlib.
 BENCHMARKS: Final = {
     "workloads": "real clients' requests, with TLS, auth and leases (the default)",
+    "everyday": "latency, CPU time and disk writes at everyday request rates",
     "compare": "throughput and latency of small v2 requests, and memory",
     "writer": "latency of a single writer, and its floor",
     "v3": "throughput of the v3 API, and pauses with a million keys",
@@ -87,11 +88,14 @@ def main(arguments: Sequence[str]) -> int:
         add_option(parser, flag, option)
     options = parser.parse_args(words)
     commands = {server: tuple(shlex.split(vars(options)[server])) for server in ("kvraft", "etcd")}
-    if options.build:
-        build = Path(options.build).resolve()
+    kvraft = commands["kvraft"]
+    for server, flag in (("kvraft", "build"), ("baseline", "baseline")):
+        if not vars(options).get(flag):
+            continue
+        build = Path(vars(options)[flag]).resolve()
         if not (build / "kvraft").is_dir():
             parser.error(f"{build} has no kvraft package; `make library` writes build/compiled")
-        commands["kvraft"] = ("env", "PYTHONSAFEPATH=1", f"PYTHONPATH={build}", *commands["kvraft"])
+        commands[server] = ("env", "PYTHONSAFEPATH=1", f"PYTHONPATH={build}", *kvraft)
     try:
         report: Report = benchmark.run(options, Servers(commands, options.dir))
     except (MissingProgram, argparse.ArgumentTypeError) as error:

@@ -230,6 +230,7 @@ class Row(NamedTuple):
     has_watchers: bool = False  # a request ends when all of them have its event
     reconnects: bool = False  # for each request
     deletes: bool = False  # so each run creates the keys, and sends one request per directory
+    per_s: int = 0  # The benchmark `everyday` sends at this rate, without waiting for responses.
 
     def requests(self) -> Sequence[Request]:
         """The requests that the callers cycle through; each key gets two values in turn."""

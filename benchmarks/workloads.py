@@ -263,19 +263,19 @@ def as_text(results: Mapping[str, Figures], names: Sequence[str]) -> str:
     return "\n".join((shown, "", *notes))
 
 
-def select_rows(pattern: str) -> list[Row]:
+def select_rows(pattern: str, choices: Sequence[Row]) -> list[Row]:
     try:
-        selected = [row for row in ROWS if re.search(pattern, row.name)]
+        selected = [row for row in choices if re.search(pattern, row.name)]
     except re.error as error:
         raise argparse.ArgumentTypeError(f"--rows is not a regular expression: {error}") from error
     if not selected:
-        names = "".join(f"\n  {row.name}" for row in ROWS)
+        names = "".join(f"\n  {row.name}" for row in choices)
         raise argparse.ArgumentTypeError(f"no row matches {pattern!r}; the rows are:{names}")
     return selected
 
 
 def run(options: argparse.Namespace, servers: Servers) -> Report:
-    selected = select_rows(options.rows)
+    selected = select_rows(options.rows, ROWS)
     if options.rounds < 1:
         raise argparse.ArgumentTypeError("--rounds must be at least 1")
     if options.plain and not options.build:

@@ -1,0 +1,31 @@
+"""The bookkeeping of the benchmark `everyday`; `test_main` runs it."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+
+import pytest
+
+from benchmarks import everyday
+
+
+def send(response: bytes, late_s: float) -> float:
+    callers = asyncio.LifoQueue()
+    callers.put_nowait(lambda _: asyncio.sleep(0, response))
+    request = everyday.refresh(everyday.V2, 0)
+    return asyncio.run(everyday.send(callers, request, time.monotonic() - late_s))
+
+
+def test_a_delay_in_sending_counts_as_latency():
+    assert send(b'"expiration"', late_s=60) > 59_000
+
+
+def test_a_refresh_without_a_ttl_ends_the_run():
+    with pytest.raises(RuntimeError, match="unexpected response"):
+        send(b"{}", late_s=0)
+
+
+def test_a_ratio_divides_by_the_figure_of_etcd_unless_that_is_zero():
+    own, etcd = {"cpu_percent": 3, "disk_gb_per_day": 1}, {"cpu_percent": 6, "disk_gb_per_day": 0}
+    assert list(everyday.cells(own, etcd)) == ["", "", "", "", "3.00", "0.50", "1.00", ""]
