@@ -13,7 +13,7 @@ FORWARD_WINDOW_BATCHES: Final = 64  # forwarded batches without a reply, per lea
 FORWARD_BATCH_BYTES: Final = 1 << 20  # one forwarded batch: the size of one append
 BATCH_WAIT_ITERATIONS: Final = 8  # a small batch's delay: less than a sync on a good disk
 STAMP_INTERVAL_MS: Final = 20  # how stale log time may be for a write while keys with a TTL exist
-SYNC_INTERVAL_MS: Final = 500  # how often the leader expires keys; as etcd 2.3
+SYNC_INTERVAL_MS: Final = 500  # the leader expires keys at most this often; as etcd 2.3
 WALL_STAMP_INTERVAL_MS: Final = 500  # how much older than an entry its time in `kvraft log` may be
 
 # --- peers -------------------------------------------------------------------------------

@@ -88,6 +88,7 @@ class ReadySource(Protocol):
     def retention(self) -> RetainedLog: ...
     def begin_iteration(self) -> None: ...
     def is_waiting_for_machine(self) -> bool: ...
+    def is_unchanged_since(self, index: int) -> bool: ...
     def take_work(self) -> Work | None: ...
     def apply(self, committed: list[Entry]) -> None: ...
     def persisted(self, persist: Persist) -> Sequence[Frame]: ...
@@ -165,6 +166,7 @@ class ReadyLoop:
         self._purge_deferred = False
         self._pending_purges = 0
         self._unsaved_hard_state: HardState | None = None
+        self._saved_state: HardState | None = None  # the last one that was passed to the log
         self._commit_save_due_s = 0.0  # see `save_commit_index`
         self._snapshot_backoff_s = 0.0  # before the next attempt; 0 if the last one had space
 
@@ -201,18 +203,20 @@ class ReadyLoop:
             self._unsaved_hard_state = persist.hard_state or self._unsaved_hard_state
             self._persisted(persist)
             return
+        self._saved_state = persist.hard_state or self._unsaved_hard_state or self._saved_state
         self._unsaved_hard_state = None
         self._listener.saving(persist)
         self._save(persist)
 
     def _save(self, persist: Persist) -> None:
         storage, now_s = self._storage, self._runtime.now_s
+        state = self._saved_state
 
         def job() -> float:
             began_s = now_s()
             if persist.snapshot is not None:
                 storage.adopt_received(persist.snapshot)
-            storage.save(persist.hard_state, persist.entries, True)
+            storage.save(state, persist.entries, True)
             return now_s() - began_s
 
         self._runtime.write_log(job, partial(self._on_saved, persist))
@@ -249,13 +253,15 @@ class ReadyLoop:
         """Write the commit index if no batch was written since the last tick; called on each tick.
 
         That is one sync when the writes pause. Without it, the tools that read the directory would
-        not see the last write until there is another. On a slow disk the pause must last for
-        two syncs: the next write would have to wait for this one, and might time out.
+        not see the last write until there is another. Stamps that expired nothing need none. On a
+        slow disk the pause must last for two syncs: the next write would have to wait for this one,
+        and might time out.
         """
-        if self._runtime.now_s() < self._commit_save_due_s:
+        state, saved = self._unsaved_hard_state, self._saved_state
+        if state is None or self._runtime.now_s() < self._commit_save_due_s:
             return
-        state, self._unsaved_hard_state = self._unsaved_hard_state, None
-        if state is not None:
+        if saved is None or not self._replica.is_unchanged_since(saved.commit):
+            self._unsaved_hard_state, self._saved_state = None, state
             self._runtime.write_log(
                 partial(self._storage.save, state, [], True), _raise_unless_disk_full
             )

@@ -185,6 +185,7 @@ class Replica:
         # The members by id. Replaced on each change, so that drivers can compare by identity.
         self.members = membership.members_from_records(store.records(), core.membership.learners)
         self.skipped_command: tuple[int, str] | None = None  # last MalformedCommand: index, cause
+        self._empty_stamps = 0, 0  # the last run of applied stamps that expired nothing
         # The clock by which keys expire.
         self.log_time = LogTime(time, store.now_ns, lag_at_last_stamp(core, store, time.wall_ns()))
 
@@ -508,6 +509,11 @@ class Replica:
         """True while the log waits for the parts of a state machine's snapshot."""
         return self.machine_wait.is_waiting
 
+    def is_unchanged_since(self, index: int) -> bool:
+        """True if all entries that were committed after `index` are stamps that expired nothing."""
+        first, last = self._empty_stamps
+        return first <= index + 1 and last == self.core.commit
+
     def take_work(self) -> Work | None:
         """Return the pending work; None if there is none."""
         if self.snapshots.held is not None and (loaded := self.snapshots.take_loaded()) is not None:
@@ -784,7 +790,12 @@ class Replica:
     def _apply_internal(self, request_id: int, request: Request, entry: bytes) -> bool:
         """Apply an entry that is not a write to a key; False if it will be delivered again."""
         if request.op == Op.SYNC:
+            index = self.store.index
             self.store.apply(request)
+            if self.store.index == index:
+                first, last = self._empty_stamps
+                is_next = last + 1 == self.applied_index
+                self._empty_stamps = first if is_next else self.applied_index, self.applied_index
             self.log_time.observe(request.time_ns)
             if self.store.v3 is not None:
                 self.store.v3.leases.advance(self.store.now_ns)

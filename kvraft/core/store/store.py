@@ -169,10 +169,10 @@ class Store:
         """True if any key can expire."""
         return bool(self._expirations)
 
-    def expiry_due(self) -> bool:
-        """True if the last SYNC reached its limit and left due keys behind."""
+    def expiry_due(self, time_ns: int = 0) -> bool:
+        """True if a SYNC with this time may expire a key; by default, if the last one left some."""
         earliest_ns = self._expirations.earliest_ns()
-        return earliest_ns is not None and earliest_ns <= self.now_ns
+        return earliest_ns is not None and earliest_ns <= max(self.now_ns, time_ns)
 
     # --- reads of clients ---------------------------------------------------------------
 

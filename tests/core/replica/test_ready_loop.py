@@ -146,6 +146,17 @@ def test_commit_index_is_saved_once_unless_a_batch_follows(driver, error):
     assert not driver.jobs
 
 
+def test_commit_index_of_mere_stamps_waits_for_the_next_batch(driver):
+    driver.work(BATCH)
+    driver.finish(None)
+    driver.replica.is_unchanged_since = lambda index: index == STATE.commit
+    driver.work(COMMIT)
+    driver.loop.save_commit_index()
+    assert not driver.jobs
+    driver.work(BATCH._replace(hard_state=None))
+    assert driver.finish(None)[0] == ("save", COMMIT.hard_state, ENTRIES, True)
+
+
 @pytest.mark.parametrize(("sync_s", "pause_s"), [(3, 6), (60, 10)])
 def test_commit_index_waits_for_a_longer_pause_on_a_slow_disk(driver, sync_s, pause_s):
     driver.storage.save = lambda *_: driver.wait(sync_s)

@@ -330,6 +330,51 @@ def test_keys_expire_within_a_sync_interval_and_not_early(cluster: Cluster) -> N
     assert cluster[1].store.digest() == cluster[2].store.digest() == cluster[3].store.digest()
 
 
+def test_an_idle_cluster_appends_nothing_until_a_key_is_about_to_expire(cluster: Cluster) -> None:
+    cluster.put(2, b"/a", ttl=10)
+    cluster.tick()
+    last = cluster[1].core.log.last
+    cluster.tick(9000 // TICK_MS)
+    assert cluster[1].core.log.last == last
+    cluster.tick(1000 // TICK_MS)
+    assert [cluster.value(number, b"/a") for number in (1, 2, 3)] == [None] * 3
+
+
+@pytest.mark.parametrize("seconds", [-1, 1])
+def test_log_time_is_stamped_while_it_differs_from_the_wall_clock(seconds: int) -> None:
+    cluster = led_by_one()
+    log = cluster[1].core.log
+    cluster.put(1, b"/a", ttl=100)
+    cluster.tick()
+    for jump_ns, stamps in ((seconds * SECOND, 4), (-seconds * SECOND, 1)):
+        last = log.last
+        cluster.clock.jump(jump_ns)
+        cluster.tick(2000 // TICK_MS)
+        assert log.last - last == stamps
+
+
+def test_a_new_leader_stamps_log_time_once(cluster: Cluster) -> None:
+    cluster.put(1, b"/a", ttl=100)
+    cluster.tick()
+    stamps = ops_of(cluster).count(Op.SYNC)
+    cluster[1].core.transfer_leadership(2)
+    cluster.tick(3000 // TICK_MS)
+    assert ops_of(cluster).count(Op.SYNC) == stamps + 1
+
+
+def test_only_stamps_that_expire_nothing_leave_a_member_unchanged(cluster: Cluster) -> None:
+    leader = cluster[1]
+    cluster.put(1, b"/a", ttl=1)
+    cluster.settle()
+    written = leader.applied_index
+    for _ in range(2):
+        leader.expire_now()
+        cluster.settle()
+    assert [leader.is_unchanged_since(written + n) for n in (-1, 0, 1)] == [False, True, True]
+    cluster.tick(2000 // TICK_MS)
+    assert not leader.is_unchanged_since(leader.applied_index - 1)
+
+
 @pytest.mark.parametrize("hours", [-2, 2])
 def test_wall_clock_jumps_expire_nothing_early_or_late(hours: int) -> None:
     cluster = led_by_one(1)
