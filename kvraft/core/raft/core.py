@@ -104,6 +104,7 @@ __all__ = ["RaftCore", "Randomness", "Role"]
 FOLLOWER: Final = Role.FOLLOWER
 CANDIDATE: Final = Role.CANDIDATE
 LEADER: Final = Role.LEADER
+_new_tuple: Final = tuple.__new__  # twice as fast as the constructor of a NamedTuple
 
 
 class Randomness(Protocol):
@@ -670,7 +671,7 @@ class RaftCore:
         done, self.reads = self.reads, []
         failed, self.reads_failed = self.reads_failed, []
         committed = self.take_committed() if self.delivered < self.commit else []
-        return Ready(messages, persist, committed, done, failed, leader_changed)
+        return _new_tuple(Ready, (messages, persist, committed, done, failed, leader_changed))
 
     def _send_read_request(self, number: int) -> None:
         self.reply(ReadRequest(self.leader, self.member_id, self.term, number))
@@ -690,12 +691,13 @@ class RaftCore:
             return None
         hard_state = None
         if state_changed or commit != last_commit or self._sync_commit:
-            self._persisting = hard_state = HardState(term, vote, commit)
+            self._persisting = hard_state = _new_tuple(HardState, (term, vote, commit))
         self._flush_commit = self._sync_commit = False
         self.install_pending = False
         log.persisting_index = log.last
         after, self.messages_after_persist = self.messages_after_persist, []
-        self._outstanding_persist = persist = Persist(hard_state, entries, snapshot, after, sync)
+        persist = _new_tuple(Persist, (hard_state, entries, snapshot, after, sync))
+        self._outstanding_persist = persist
         return persist
 
     def take_committed(self) -> list[Entry]:

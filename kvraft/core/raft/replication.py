@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from kvraft.core.raft.message import SnapshotReport
 
 LEADER: Final = Role.LEADER
+_new_tuple: Final = tuple.__new__  # twice as fast as the constructor of a NamedTuple
 
 
 # --- the leader sends ------------------------------------------------------------------
@@ -77,18 +78,17 @@ def send_append(core: RaftCore, progress: Progress, *, even_empty: bool = False)
         previous = first - 1
         if entries or progress.state is REPLICATE:
             progress.commit_sent = commit
-        core.messages.append(
-            Append(
-                progress.member,
-                core.member_id,
-                core.term,
-                previous,
-                log.term_at(previous),
-                progress.commit_sent,  # an empty probe carries nothing new, so it gets a reply
-                entries,
-                round_ if round_ > progress.read_round else 0,
-            )
+        fields = (
+            progress.member,
+            core.member_id,
+            core.term,
+            previous,
+            log.term_at(previous),
+            progress.commit_sent,  # an empty probe carries nothing new, so it gets a reply
+            entries,
+            round_ if round_ > progress.read_round else 0,
         )
+        core.messages.append(_new_tuple(Append, fields))
         if progress.state is PROBE:
             progress.paused = True
             return
@@ -400,7 +400,7 @@ def handle_append(core: RaftCore, message: Append) -> None:
         core.commit = min(message.commit, last)
         if not message.entries:
             return  # the leader expects no reply to a bare commit index
-    reply = AppendReply(leader, core.member_id, core.term, last, True, 0, 0)
+    reply = _new_tuple(AppendReply, (leader, core.member_id, core.term, last, True, 0, 0))
     if message.commit >= last and core.is_behind_in_applying():
         core.withheld_reply = reply  # no commit waits for it, and the leader's window fills up
     else:
