@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from kvraft.server.bootstrap.settings import ServerSettings
 
 GC_THRESHOLD_OBJECTS = 20_000  # young objects that trigger a collection: about 2 ms
-GC_CHECK_INTERVAL_S = 0.05
+GC_CHECK_INTERVAL_S = 0.1  # a sudden burst of this length leaves about 10 ms of collection
 GC_BUSY_INTERVAL_S = 0.01  # while objects are created quickly: the threshold can take only 20 ms
 GC_COUNT_INTERVAL_S = 0.25  # how long garbage accumulates; each count may cost a collection
 GC_IDLE_OBJECTS = 200  # fewer young objects are left alone, so that an idle server does not collect

@@ -9,10 +9,10 @@ the Ready loop or in a task of the driver stops the member through `on_fatal`.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Mapping, Sequence
-from functools import partial, wraps
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from functools import partial
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec
+from typing import TYPE_CHECKING, Any, Final
 
 from kvraft.core.raft.core import Role
 from kvraft.core.raft.message import InstallSnapshot
@@ -45,27 +45,7 @@ if TYPE_CHECKING:
 PATHS_CHECK_S: Final = 0.5  # between checks for moved files, which lose the writes until then
 MAX_PAUSED_BATCHES: Final = 4096  # of frames kept for a paused member: minutes of heartbeats
 
-P = ParamSpec("P")
-
 _log = logger("etcdserver")
-
-
-def _fatal_on_error(
-    step: Callable[Concatenate[Driver, P], None],
-) -> Callable[Concatenate[Driver, P], None]:
-    """Decorate a step of the driver so that an exception stops the member.
-
-    A replica raises only for a broken invariant or a lost disk: no further step may follow.
-    """
-
-    @wraps(step)
-    def guarded(driver: Driver, /, *args: P.args, **kwargs: P.kwargs) -> None:
-        try:
-            step(driver, *args, **kwargs)
-        except Exception as error:
-            driver.fail(error)
-
-    return guarded
 
 
 class Driver:
@@ -129,6 +109,7 @@ class Driver:
         self._clock_differs = False
         self._skipped_command: tuple[int, str] | None = None
         self._tick_handle: asyncio.TimerHandle | None = None
+        self._ticked = asyncio.Event()
         self._tick_s = replica.settings.tick_ms / 1000
         self.feeds: Feeds | None = None  # of observers, if there are any
 
@@ -145,7 +126,7 @@ class Driver:
         self._ready_loop.purge_regularly()
         self._spawn(self._check_paths_regularly())
         self._spawn(self._free_space_regularly())
-        self._spawn(reclaim_regularly(self._replica, self.fail))
+        self._spawn(reclaim_regularly(self._replica, self.fail, self._wait_for_tick))
         self.wake()
 
     async def transfer_leadership(self, to: int = 0) -> None:
@@ -216,19 +197,19 @@ class Driver:
             self._scheduled = True
             self._loop.call_soon(self._run)
 
-    @_fatal_on_error
     def receive_frames(self, frames: list[Frame]) -> None:
         if self._halted:
             if not self._stopped and len(self._deferred) < MAX_PAUSED_BATCHES:
                 self._deferred.append(partial(self.receive_frames, frames))
             return
-        self._stats.record_received(frames)
-        receive = self._replica.receive
-        for frame in frames:
-            receive(frame)
+        try:
+            self._stats.record_received(frames)
+            for frame in frames:
+                self._replica.receive(frame)
+        except Exception as error:
+            self.fail(error)
         self.wake()
 
-    @_fatal_on_error
     def receive_snapshot(self, message: InstallSnapshot, store: Store | None) -> None:
         """Pass the leader's snapshot, which is complete and on disk, to the replica.
 
@@ -239,14 +220,20 @@ class Driver:
                 self._deferred.append(partial(self.receive_snapshot, message, store))
             return
         self._metrics.snapshots_received += 1
-        if store is not None:
-            self._replica.receive_snapshot(message, store)
-        elif self._replica.snapshots.receive_stored(message):
-            self._spawn(self._loader.load(message.meta))
+        try:
+            if store is not None:
+                self._replica.receive_snapshot(message, store)
+            elif self._replica.snapshots.receive_stored(message):
+                self._spawn(self._loader.load(message.meta))
+        except Exception as error:
+            self.fail(error)
         self.wake()
 
     def fail(self, error: BaseException) -> None:
-        """Stop the member because its data directory or its replica cannot be trusted any more."""
+        """Stop the member because its data directory or its replica cannot be trusted any more.
+
+        A replica raises only for a broken invariant or a lost disk: no further step may follow.
+        """
         if isinstance(error, DataLost):
             error = self._storage.with_advice(error)
         self._on_fatal(error)
@@ -254,16 +241,18 @@ class Driver:
 
     def _start_ticking(self) -> None:
         self._next_tick = self._loop.time() + self._tick_s
-        self._tick_handle = self._loop.call_at(self._next_tick, self._tick)
+        self._tick_handle = self._loop.call_at(self._next_tick, self._on_tick_timer)
 
-    @_fatal_on_error
+    def _on_tick_timer(self) -> None:
+        self._step(self._tick)
+
     def _tick(self) -> None:
         now = self._loop.time()
         lag_s = max(0.0, now - self._next_tick)
         # Do not make up for a late tick: after a pause, messages that wait in the sockets must be
         # read before this member concludes that the leader is gone.
         self._next_tick = now + self._tick_s
-        self._tick_handle = self._loop.call_at(self._next_tick, self._tick)
+        self._tick_handle = self._loop.call_at(self._next_tick, self._on_tick_timer)
         core = self._replica.core
         self._metrics.record_tick(
             lag_s, core.role is Role.LEADER and len(core.membership.voters) > 1
@@ -282,7 +271,12 @@ class Driver:
             self._metrics.observers = len(self.feeds)
         if self._replica.may_leave():
             self._on_removed()
-        self.wake()
+        self._ticked.set()
+
+    async def _wait_for_tick(self) -> None:
+        """Wait without a timer, which would wake an idle member once more."""
+        self._ticked.clear()
+        await self._ticked.wait()
 
     def _compare_clocks(self) -> None:
         """Warn once if log time, by which keys expire, differs from this machine's clock."""
@@ -323,9 +317,11 @@ class Driver:
 
     # --- work ---------------------------------------------------------------------------
 
-    @_fatal_on_error
     def _run(self) -> None:
-        self._work()
+        try:
+            self._work()
+        except Exception as error:
+            self.fail(error)
 
     def _work(self) -> None:
         if self._halted:
@@ -392,16 +388,18 @@ class Driver:
         await asyncio.sleep(seconds)
         self._step(call)
 
-    @_fatal_on_error
     def _step(self, call: Callable[..., None], *outcome: Any) -> None:
-        """Run a callback of the Ready loop and the work that follows; deferred while paused."""
+        """Run a callback and the work that follows; both are deferred during a pause."""
         if self._halted:
             if not self._stopped:
                 self._deferred.append(partial(self._step, call, *outcome))
             return
-        call(*outcome)
-        if not self._has_apply_backlog:  # else a run is scheduled, and two would block the loop
-            self._work()
+        try:
+            call(*outcome)
+            if not self._has_apply_backlog:  # else a run is scheduled, and two would block the loop
+                self._work()
+        except Exception as error:
+            self.fail(error)
 
     def follow_membership(self) -> None:
         """Connect to the current members at their current addresses."""
@@ -454,7 +452,11 @@ class Driver:
         self.wake()
 
 
-async def reclaim_regularly(replica: Replica, on_fatal: Callable[[BaseException], None]) -> None:
+async def reclaim_regularly(
+    replica: Replica,
+    on_fatal: Callable[[BaseException], None],
+    wait_for_tick: Callable[[], Awaitable[None]] | None = None,
+) -> None:
     """Free removed directories and replaced stores, one slice per event loop iteration."""
     settings = replica.settings
     readers = SlowReaders(
@@ -467,6 +469,9 @@ async def reclaim_regularly(replica: Replica, on_fatal: Callable[[BaseException]
         while True:
             readers.enforce_limit(replica.store)
             more = replica.store.reclaim(RECLAIM_SLICE_NODES)
-            await asyncio.sleep(0 if more else settings.tick_ms / 1000)
+            if more or wait_for_tick is None:
+                await asyncio.sleep(0 if more else settings.tick_ms / 1000)
+            else:
+                await wait_for_tick()
     except Exception as error:
         on_fatal(error)

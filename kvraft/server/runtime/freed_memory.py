@@ -22,7 +22,7 @@ MIN_FREED_BYTES: Final = 8_000_000  # less is not worth a pass over the heap
 # A pass takes longer in a larger store, so it waits until this share of the size has been freed.
 RELEASE_RATIO: Final = 1 / 16
 REPACK_RATIO: Final = 1 / 4  # so at most four bytes are copied for each that was deleted
-CHECK_TICKS: Final = 2  # the store begins to free what was removed within one tick
+CHECK_TICKS: Final = 5  # more than the one tick after which the store frees what was removed
 SLICE_S: Final = 0.002  # of each event loop iteration
 
 
