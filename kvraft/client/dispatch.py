@@ -226,13 +226,14 @@ class Dispatcher:
 
         `stall_s` further limits the wait in a stalled lane. `sending` is completed after the wait.
         """
-        lanes, was_hung, response = self.http.lanes(url), self.endpoints.is_hung(url), None
+        lanes, response = self.http.lanes(url), None
         # Nothing is sent yet, so even a change can leave time for the other endpoints.
         if (stall_s := min(stall_s, self._budget_s(call, untried, is_final=False))) <= 0:
             return None
         has_turn = await self._wait_for_turn(lanes, call, stall_s)
         limit_s = self._budget_s(call, untried, is_final=call.request.changes)
-        hangs = untried > 1 and not was_hung and self.endpoints.is_hung(url)
+        # Once it is sent, a change cannot fail over, so it avoids an endpoint that hangs.
+        hangs = call.request.changes and untried > 1 and self.endpoints.is_hung(url)
         try:
             if has_turn and limit_s > 0 and not hangs:
                 if sending is not None:

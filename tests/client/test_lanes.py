@@ -15,7 +15,7 @@ from kvraft.client.errors import DidNotHappen, OutcomeUnknown, ReadFailed
 from kvraft.client.http import MAX_DIALS
 from kvraft.client.lease import Lease
 from kvraft.client.refresher import Refresher
-from kvraft.client.requests import read
+from kvraft.client.requests import change, read
 from kvraft.embedded.memory_client import connect_protocols
 from kvraft.lib.http.lanes import TICK_S
 from kvraft.testing import virtual
@@ -521,13 +521,10 @@ async def test_queued_calls_skip_a_member_that_is_found_to_hang(client) -> None:
 
 
 @narrow
-async def test_a_hung_member_is_not_skipped_if_the_call_needs_it(client) -> None:
-    client.at[A].hangs = "handshake"
-    asyncio.get_running_loop().call_later(0.5, setattr, client.at[A], "hangs", "")
-    probe = read("/v2/keys/a")
-    _, last = await asyncio.gather(client.get("/a"), client._call(probe, only=[A], rounds=1))
-    assert client.endpoints[-1] == last.endpoint == A
-    assert (await client._call(probe, only=[A, B])).endpoint == A
+async def test_a_hung_member_still_gets_reads_and_the_writes_that_have_no_other(client) -> None:
+    client._endpoints.hung(A, now())
+    assert (await client._call(read("/v2/keys/a"), only=[A, B])).endpoint == A
+    assert (await client._call(change("DELETE", "/v2/keys/a"), only=[A])).endpoint == A
 
 
 @narrow
