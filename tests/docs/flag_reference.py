@@ -22,6 +22,10 @@ Subcommands have their own flags:
 [`log`, `restore-keys`](operations/undo.md), [`init`](commands/kvraft-init.md),
 [`dev`](commands/kvraft-dev.md) and [`lab`](lab.md).
 """
+_OBSOLETE_NOTE: Final = """
+One value is not ignored: with `--enable-v3`, `--enable-grpc-gateway=false`
+[fails the start](server.md#settings-of-etcd-3).
+"""
 _CODE: Final = re.compile(r"--[\w-]+|\*|/debug/\w+|\w+=[\w=,]+")
 
 
@@ -40,7 +44,7 @@ def page_text() -> str:
     for title, names in server_flags._OBSOLETE_HELP:
         item = f"* {title[0].upper()}{title[1:]}: " + ", ".join(f"`--{name}`" for name in names)
         lines += textwrap.wrap(item, 120, subsequent_indent="  ", break_on_hyphens=False)
-    return "\n".join(lines) + "\n"
+    return "\n".join(lines) + "\n" + _OBSOLETE_NOTE
 
 
 def _with_code(text: str) -> str:
