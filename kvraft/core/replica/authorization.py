@@ -66,9 +66,7 @@ class AuthChanges:
         self._core = core
         self._term = 0
         self._newest_change_index = 0
-        self._change_index_by_bit = [
-            0
-        ] * RECORD_BITS  # the index of the last change, by the bit of the record
+        self._change_index_by_bit = [0] * RECORD_BITS  # the last change of each record bit
 
     def outdated_by(self, authorization: Authorization) -> int:
         """Return the index of a change that outdates the authorization, or 0 if it still holds.
@@ -115,7 +113,7 @@ def may_change_auth(payload: bytes) -> bool:
 
 
 def _changes_v3_auth(payload: bytes) -> bool:
-    if not may_be_v3_auth(payload):  # so the leader decodes no command on keys
+    if not may_be_v3_auth(payload):  # avoids decoding commands that only touch keys
         return False
     from kvraft.core.mvcc.messages import Command  # only clusters with v3 load these
     from kvraft.lib import protobuf

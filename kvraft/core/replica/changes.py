@@ -130,7 +130,7 @@ class WaitingChange(AuthorizedChange):
         self.done = done
         self.created_ns = created_ns
         self.term = NOT_SENT
-        self.held = False  # until it can be reauthorized
+        self.held = False  # True while the change waits to be reauthorized
         self.authorizer = None
         self.auth_index, self.auth_records = NO_AUTHORIZATION
 
@@ -250,9 +250,7 @@ class PendingChanges:
                     self._sent = None
 
     def after_snapshot(self, term: int, view: ChangeView, unknown: Unavailable) -> None:
-        """Complete the changes that a snapshot may cover; their outcome is `unknown` unless the
-        members show it.
-        """
+        """Complete the changes that a snapshot may cover; as `unknown` unless it shows them."""
         for waiting in list(self.waiting.values()):
             if not NOT_SENT < waiting.term <= term:
                 continue
@@ -338,7 +336,7 @@ class _QueuedChange:
         self.queued_ns = queued_ns
         self.confirming = False  # a heartbeat round is in progress
         self.confirmed = False  # that round has ended
-        self.held = False  # until the next tick
+        self.held = False  # True while an unsafe change waits for the next tick
         self.wait_ticks = SAFETY_WAIT_TICKS
         self.transferred = False  # this leader, which the change removes, has tried a transfer
 
@@ -519,7 +517,7 @@ class LeaderChanges:
             info = self._view.members.get(learner)
             if info is not None and info.awaits_promotion:
                 continue
-            if core.is_active(learner):  # an absent one must not make an idle cluster write
+            if core.is_active(learner):  # an unreachable learner must not cause log writes
                 self._view.stamp_if_due()
             try:
                 core.propose_conf_change(ConfChange(int(ConfChangeKind.PROMOTE), learner, b""))

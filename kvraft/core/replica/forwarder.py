@@ -137,7 +137,7 @@ class ForwardOutbox:
         # only the log can decide.
         lost: list[PendingWrite] = []
         if reply.verdict in (ForwardVerdict.REJECTED, ForwardVerdict.OUTDATED):
-            # Those with another tag were already requeued when the log reached a later term.
+            # Proposals tagged with another term were requeued when the log reached a later term.
             proposals = [p for batch in self._in_flight for p in batch.proposals]
             lost = [proposal for proposal in proposals if proposal.term == self._term]
         self._open_session()

@@ -37,8 +37,8 @@ from kvraft.lib import protobuf
 if TYPE_CHECKING:
     from kvraft.core.raft.core import RaftCore
 
-SLICE_US: Final = 1000  # of work on requests at once; the Ready loop runs up to eight slices
-REQUEST_COST_US: Final = 3  # and one for each lease
+SLICE_US: Final = 1000  # the work per slice; the Ready loop runs up to eight slices
+REQUEST_COST_US: Final = 3  # per request; each of its leases adds 1 µs
 LOGGED_COST_US: Final = 15  # of proposing one renewal
 
 Respond = Callable[[LeaseRequest, LeaseOutcome], None]
@@ -51,15 +51,16 @@ class Lessor:
         self._replica = replica
         self._core = core
         self._respond = respond
-        self._ctx = -core.term  # of its rounds; those of quorum reads are positive
-        self._numbers: set[tuple[int, int]] = set()  # of the requests in progress, with the sender
+        # The context of its ReadIndex rounds is negative; quorum reads use positive ones.
+        self._ctx = -core.term
+        self._numbers: set[tuple[int, int]] = set()  # (sender, number) of each request in progress
         self._arrived: list[LeaseRequest] = []
         self._round: list[LeaseRequest] = []
-        self._confirmed: deque[tuple[int, LeaseRequest]] = deque()  # with the commit index
-        self._late = 0  # how many of them have waited until a tick
+        self._confirmed: deque[tuple[int, LeaseRequest]] = deque()  # (commit index, request)
+        self._late = 0  # how many confirmed requests were still waiting at the last tick
 
     def take(self, request: LeaseRequest) -> None:
-        """Accept a request, unless it is in progress. An excessive one is sent again later."""
+        """Accept a request, unless it is in progress or over the limit; the sender will retry."""
         key = request.sender, request.number
         if key not in self._numbers and len(self._numbers) < MAX_PENDING_LEASES:
             self._numbers.add(key)
@@ -88,7 +89,8 @@ class Lessor:
                 break
             self._confirmed.popleft()
             self._late = max(0, self._late - 1)
-            if is_applied or request.is_query:  # the sender's store has the unapplied entries
+            # A query need not wait: the sender's own store covers the entries not applied here.
+            if is_applied or request.is_query:
                 spent_us += self._serve(request, in_memory=not needs_log)
             else:
                 LoggedRenewal(request, self._finish).propose_all(self._replica)
@@ -101,7 +103,7 @@ class Lessor:
         assert store is not None, "a leader keeps its store"
         leases, log_ns = store.leases, replica.log_time.now_ns()
         ttls_s: list[int] = []
-        logged: list[int] = []  # positions
+        logged: list[int] = []  # positions of the leases whose renewal must be proposed
         code, message = 0, b""
         try:
             is_checked = store.auth.is_enabled and not request.is_query
@@ -138,7 +140,7 @@ class LoggedRenewal:
     def __init__(self, request: LeaseRequest, respond: Respond) -> None:
         self._request = request
         self._respond = respond
-        self._ttls_s: list[int] = []  # up to the first error
+        self._ttls_s: list[int] = []  # the TTLs of the leases before the first error
         self._error_code, self._error_message = 0, b""
         self._failure: Unavailable | None = None
         self._missing = 0

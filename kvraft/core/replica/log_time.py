@@ -51,7 +51,8 @@ class LogTime:
         self._log_ns = max(last_stamp_ns, clock.wall_ns() - known_lag_ns)
         self._term = 0  # the term whose leader supplied this time; 0: derived from the wall clock
         self._slow = False
-        self.gained_ns = 0  # on the monotonic clock, as leader of this term; at most the usual skew
+        # What log time has gained on the monotonic clock under this leader; at most _SKEW_NS.
+        self.gained_ns = 0
         self._behind_ns = 0  # by how much a follower was ahead of this leader since the last tick
         self._last_tick_ns = self._monotonic_ns
         self._wall_offset_ns = clock.wall_ns() - self._monotonic_ns
@@ -148,8 +149,9 @@ class LogTime:
 def lag_at_last_stamp(core: RaftCore, store: Store, wall_ns: int) -> int:
     """Return how far log time was behind the wall clock.
 
-    That is unknown once compaction has dropped the last stamp. If keys could expire early, log time
-    then continues from that stamp, unless more time has passed than can be lag.
+    The lag is unknown once compaction has dropped the last stamp. If any key has a TTL, all the
+    time since that stamp counts as lag, so that no key expires early. `LogTime` ignores a lag that
+    is implausibly long.
     """
     stamp = last_stamp(core.log.entries)
     if stamp is not None:

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from kvraft.core.store.store import Store
     from kvraft.lib.clock import Clock
 
-SLICE_BYTES: Final = 8 << 10  # of entries that are read at once: at most 100, in about 1 ms
+SLICE_BYTES: Final = 8 << 10  # the entries read per slice: at most 100, in about 1 ms
 
 
 class RenewalLookahead:
@@ -35,8 +35,8 @@ class RenewalLookahead:
         self._proposals = proposals
         self._forecast: LeaseForecast | None = None  # None while applying keeps up
         self._last_commit = 0  # at the previous tick
-        self._first_commit = 0  # when the forecast started
-        self._index = 0  # the last entry that it has read
+        self._first_commit = 0  # the commit index when the forecast started
+        self._index = 0  # the last entry that the forecast has read
         self._term = 0  # of that entry
         self._log_ns = 0  # the log time at that entry
 
@@ -49,7 +49,7 @@ class RenewalLookahead:
         lags = core.applied < self._last_commit or core.applied == core.log.durable < core.commit
         self._last_commit = core.commit
         if core.applied >= self._first_commit:
-            self._forecast = None  # what it does not know only grows, so it starts again
+            self._forecast = None  # restart it: a forecast can predict less the longer it runs
         if self._forecast is not None or store.v3 is None or not lags:
             return
         if self._proposals.has_timed():
@@ -64,7 +64,8 @@ class RenewalLookahead:
         forecast, core = self._forecast, self._core
         if forecast is None:
             return False
-        is_in_memory = core.log.first <= self._index + 1  # not after a restart or a snapshot
+        # After a restart or a snapshot, the next entry may not be in memory.
+        is_in_memory = core.log.first <= self._index + 1
         if core.applied > self._index or core.applied == core.commit or not is_in_memory:
             self._forecast = None
             return False

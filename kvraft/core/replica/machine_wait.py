@@ -23,12 +23,13 @@ class MachineWait:
 
     def __init__(self, core: RaftCore, clock: Clock) -> None:
         self.is_waiting = False  # the last slice has left parts unread
-        self.excluded_ns = 0  # in total
+        self.excluded_ns = 0  # the total time excluded from timeouts
         self.on_long_wait: Callable[[], None] | None = None  # called once per wait
         self._core = core
         self._clock = clock
         self._began_ns = self._last_ns = 0  # the start of this wait, and the end of its last slice
-        self._periods: list[tuple[int, int]] = []  # excluded ones that may concern a request
+        # The excluded periods (start, end) that may still extend the timeout of a request.
+        self._periods: list[tuple[int, int]] = []
 
     def step(self, snapshots: MachineSnapshots) -> bool:
         """Read a slice of the parts, if any are left. True if the machine may change now."""
@@ -54,7 +55,7 @@ class MachineWait:
             pass
 
     def timeout_limit_ns(self, limit_ns: int) -> int:
-        """Move the creation time up to which requests are overdue back by the waits since then."""
+        """Move `limit_ns`, the creation time of overdue requests, back by the waits since then."""
         kept = len(self._periods)
         while kept and self._periods[kept - 1][1] > limit_ns:
             kept -= 1

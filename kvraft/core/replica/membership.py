@@ -45,7 +45,8 @@ _LEARNER_ROLE: Final = b"learner"
 _VOTER_ROLE: Final = b"voter"
 _PRESUMED_V3: Final = b'{"v3": true}'
 
-MAX_LEARNERS: Final = 1  # that await promotion; as in etcd, since each one loads the leader
+# As in etcd, only one learner may await promotion, because each learner loads the leader.
+MAX_LEARNERS: Final = 1
 
 ADD_KINDS: Final = (ConfChangeKind.ADD_VOTER, ConfChangeKind.ADD_LEARNER)
 
@@ -425,7 +426,7 @@ def _quorum_error_text(what: str, which: str, number: int, needed: int) -> str:
 
 
 ELECTIONS_BEFORE_LEAVING = 3
-"""Election timeouts: within two, all members that need a leader have requested votes."""
+"""Election timeouts to wait. Within two, every member without a leader has requested votes."""
 TICKS_BEFORE_LEAVING = 2
 """Time to send the remaining responses and frames."""
 

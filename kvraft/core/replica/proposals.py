@@ -52,7 +52,7 @@ class BatchDelay:
         """True if this many queued requests should wait for more."""
         self.holding = queued < self._expected and self._iterations < BATCH_WAIT_ITERATIONS
         if not self.holding:
-            self._expected = 0  # wait for each client once
+            self._expected = 0  # do not wait for the same clients again
         return self.holding
 
 
@@ -94,7 +94,7 @@ class PendingWrite(AuthorizedChange):
         self.term = NOT_SENT
         self.completed = False
         self.growth_bytes = 0  # what it adds to the v2 keys, if they have a quota
-        self.writes_record = writes_record  # and so may outdate other authorizations
+        self.writes_record = writes_record  # such a write may outdate other authorizations
         self.authorizer = None
         self.auth_index, self.auth_records = NO_AUTHORIZATION
 
@@ -124,7 +124,7 @@ class ProposalTable:
         self.batching = BatchDelay()
         self.durations = Histogram(DURATION_BOUNDS_S)  # latencies of applied writes
         self.failed = 0  # writes completed without having been seen in the log
-        self._now_ns = 0  # when the current batch was applied: precise enough, and read once
+        self._now_ns = 0  # the time of the current batch, so that the clock is read once
 
     def __len__(self) -> int:
         return len(self._pending)
@@ -222,7 +222,7 @@ class ProposalTable:
     def overdue(self, created_before_ns: int) -> Iterator[tuple[int, PendingWrite]]:
         """Yield the writes created at or before `created_before_ns`, with their request ids."""
         for request_id, pending in list(self._pending.items()):
-            if pending.created_ns <= created_before_ns:  # unordered: some were reauthorized
+            if pending.created_ns <= created_before_ns:  # no early exit: reauthorization reorders
                 yield request_id, pending
 
     def abort_all(self, cause: str) -> None:

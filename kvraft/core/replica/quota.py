@@ -18,13 +18,18 @@ from kvraft.core.store.node import File, Node
 from kvraft.core.store.request import Op, Request, encode_request
 from kvraft.core.store.store import Store
 
-RESERVE_DIVISOR: Final = 8  # of 256 MB, the history keeps enough for 1000 changes of 4 KB values
-MAX_SHARED_RESERVE_BYTES: Final = 100_000_000  # of a shared quota; the keys may use the rest
+# One eighth of the quota is reserved for the history. With a quota of 256 MB, that is enough for
+# 1,000 changes of 4 KB values.
+RESERVE_DIVISOR: Final = 8
+MAX_SHARED_RESERVE_BYTES: Final = 100_000_000  # caps that reserve if v2 and v3 share a quota
 EXCEEDED: Final = "the v2 keys fill their quota; delete keys, or raise --quota-backend-bytes"
 TOO_LARGE: Final = "the write would exceed the quota; delete keys, or raise --quota-backend-bytes"
-EVICTION_AGE_NS: Final = 5 * 10**9  # watchers have read an event by then; spaces the evictions
-HISTORY_SLACK_BYTES: Final = 16 << 20  # beyond the history's room, memory matters more than age
-CONFLICT_VALUE_BYTES: Final = 64 << 10  # what a race can add unchecked; locks have small values
+# Watchers have read an event of this age, so it may be evicted. This also spaces the evictions.
+EVICTION_AGE_NS: Final = 5 * 10**9
+HISTORY_SLACK_BYTES: Final = 16 << 20  # a larger excess is evicted regardless of its age
+# A write of up to this size is exempt from the quota if its condition fails on this member. It may
+# still succeed in a race, so the size is limited; locks have small values.
+CONFLICT_VALUE_BYTES: Final = 64 << 10
 
 _CREATING_OPS: Final = frozenset((Op.SET, Op.CREATE, Op.CREATE_IN_ORDER))
 _WRITING_OPS: Final = _CREATING_OPS | {Op.UPDATE, Op.COMPARE_AND_SWAP}
@@ -106,7 +111,7 @@ class HistoryEvictor:
 
     def __init__(self) -> None:
         self._excess_index = 0  # the store's index when the history was found too large; 0: none
-        self._excess_ns = 0  # and the time
+        self._excess_ns = 0  # when the history was found too large
 
     def fillers(self, store: Store, quota_bytes: int, now_ns: int, unapplied: int) -> list[bytes]:
         """Return the entries that evict events now, given the number of entries before them.

@@ -145,13 +145,13 @@ class Readiness:
         self._leader_deadline_ns = leader_deadline_ns
         self._recovered_commit = core.commit
         self._recovered_last = core.log.last
-        self.is_loading = False  # a received snapshot; the store may lack its keys meanwhile
+        self.is_loading = False  # a received snapshot is being loaded; the store may lack its keys
         self._accepting = False
         self._auth_is_current = False
         self._catching_up = False  # the read barrier of `catch_up` is pending
         self._caught_up = False
         self._last_commit = 0  # at the previous tick
-        self._stalled_ticks = 0  # for which the disk has kept the commit index from advancing
+        self._stalled_ticks = 0  # consecutive ticks in which the disk held back the commit index
 
     def tick(self) -> None:
         """Measure for how long the disk has kept this member from receiving entries."""

@@ -26,11 +26,13 @@ if TYPE_CHECKING:
     from kvraft.core.store.store import Store
     from kvraft.lib.clock import Clock
 
-MAX_REQUEST_LEASES: Final = 1000  # in one request: 1 ms of the leader's time, 10 ms in the log
+MAX_REQUEST_LEASES: Final = 1000  # per request: the leader needs 1 ms, or 10 ms via the log
 MAX_PENDING_LEASES: Final = 65536  # in all requests of one member: several for each connection
 SLICE_LEASES: Final = 128  # sent at once: 2 ms if they are proposed as entries
 RESEND_TICKS: Final = 3  # as for forwarded writes
-BUSY_REQUESTS: Final = 4  # per tick; fewer would save little by sharing a heartbeat round
+# A member is busy above this many requests per tick. Fewer requests would save little by sharing a
+# heartbeat round.
+BUSY_REQUESTS: Final = 4
 
 
 class LeaseRequest(NamedTuple):
@@ -46,7 +48,7 @@ class LeaseRequest(NamedTuple):
 
 
 class LeaseReply(NamedTuple):
-    """The TTL of each lease, or 0 if it has ended. An error concerns the lease after the last."""
+    """The TTL of each lease, 0 if it has ended. An error concerns the first lease without a TTL."""
 
     to: int
     sender: int
@@ -91,10 +93,10 @@ class _Pending:
         self, number: int, request: LeaseRequest, done: LeaseDone, created_ns: int
     ) -> None:
         self.number = number
-        self.request = request  # without its first three fields
+        self.request = request  # `to`, `sender` and `number` are filled in when it is sent
         self.done = done
         self.created_ns = created_ns
-        self.resend_tick = 0  # 0: it is queued, or in the log
+        self.resend_tick = 0  # 0 while the request is queued or proposed as entries
 
 
 class Renewals:
@@ -102,8 +104,8 @@ class Renewals:
 
     def __init__(self, replica: LeaseHost, core: RaftCore, first_number: int) -> None:
         """`first_number`: differs after a restart, so that a late reply matches no request."""
-        self.has_old_observers = False  # of a release before 0.7.0; set by the driver
-        self.needs_log = False  # such a member or observer reads the deadlines from the log
+        self.has_old_observers = False  # it has observers older than 0.7.0; set by the driver
+        self.needs_log = False  # a member or observer that old reads lease deadlines from the log
         self._old_members: frozenset[int] = frozenset()
         self._published_old_observers = False
         self._replica = replica
@@ -113,8 +115,8 @@ class Renewals:
         self._pending_leases = 0
         self._queue: deque[_Pending] = deque()
         self._is_due = False  # the queue is sent with the next work, instead of the next tick
-        self._requests = self._earlier_requests = 0  # since the last tick, and in the one before
-        self._term = self._leader = 0  # to which the pending requests were sent
+        self._requests = self._earlier_requests = 0  # the counts in this tick and the previous one
+        self._term = self._leader = 0  # the term and leader that received the pending requests
         self._lessor: LeaseServer | None = None
         self.read_members()
 
@@ -132,7 +134,7 @@ class Renewals:
         return self.has_old_observers
 
     def is_record_outdated(self) -> bool:
-        """True if old observers have come or gone, and that matters."""
+        """True if v3 is enabled and `has_old_observers` differs from the published value."""
         has_changed = self._published_old_observers != self.has_old_observers
         return has_changed and self._replica.store.v3 is not None
 
@@ -253,7 +255,7 @@ class Renewals:
             LoggedRenewal(request, self._respond).propose_all(replica)
 
     def _respond(self, request: LeaseRequest, outcome: LeaseOutcome) -> None:
-        """Another member sends its request again after a failure, perhaps to the next leader."""
+        """Deliver an outcome. A failure is not sent to another member, which retries anyway."""
         if request.sender == self._core.member_id:
             self._complete(request.number, outcome)
         elif isinstance(outcome, LeaseReply):

@@ -137,7 +137,7 @@ class ReplicaSettings(NamedTuple):
     snapshot_keep_entries: int
     cluster_version: str
     strict_reconfig: bool = True
-    publishes: bool = True  # its name and client URLs; False if it only reads the log
+    publishes: bool = True  # whether it publishes its name and URLs; False for a log reader
     enable_v3: bool = False
     quota_bytes: int = 0  # of the v2 keys and their history; 0: none
     snapshot_log_bytes: int = limits.SNAPSHOT_LOG_BYTES
@@ -185,17 +185,16 @@ class Replica:
         # The members by id. Replaced on each change, so that drivers can compare by identity.
         self.members = membership.members_from_records(store.records(), core.membership.learners)
         self.skipped_command: tuple[int, str] | None = None  # last MalformedCommand: index, cause
-        self._empty_stamps = 0, 0  # the last run of applied stamps that expired nothing
-        # The clock by which keys expire.
+        self._empty_stamps = 0, 0  # (first, last) index of the latest stamps that expired nothing
         self.log_time = LogTime(time, store.now_ns, lag_at_last_stamp(core, store, time.wall_ns()))
 
         self.disk_full = False  # set by the Ready loop; new writes are rejected meanwhile
         self.checks: CheckListener | None = None  # runs digest checks; None: they are ignored
         self.wake: Callable[[], None] = _ignore  # called when an authorizer has resubmitted work
         self.on_v3_change: Callable[[], None] = _ignore  # called after `store.v3` may have changed
-        self.on_apply_error: Callable[[Applied], None] = _ignore  # if no submitter waits here
+        self.on_apply_error: Callable[[Applied], None] = _ignore  # called if no submitter waits
         self.proposals = ProposalTable(settings.max_pending_bytes)  # of this member's clients
-        self.machine_wait = MachineWait(core, clock)  # of commands, for the machine's snapshots
+        self.machine_wait = MachineWait(core, clock)  # delays commands during machine snapshots
         self._reads = ReadQueue()  # pending quorum reads
         self._lookahead = RenewalLookahead(core, self.proposals, clock)  # while applying lags
         self._outbox = ForwardOutbox(member_id, incarnation)  # writes forwarded to the leader
@@ -204,23 +203,23 @@ class Replica:
         # observers identify a log by its request ids.
         self._next_request_id = ids.first_request_id(member_id, incarnation + clock.wall_ns())
         self.renewals = Renewals(self, core, self._next_request_id)  # of v3 leases
-        # This term's leader has rejected writes. They wait for a tick or a new leader, not to loop.
+        # The term whose leader rejected writes. They are retried at the next tick or in a new term.
         self._rejected_term = 0
 
         # Membership changes: those of this member's clients, and as leader those of all members.
         self._own_changes = changes.PendingChanges(member_id, incarnation)
         self._leader_changes = changes.LeaderChanges(core, self, strict=settings.strict_reconfig)
         self.auth_changes = AuthChanges(core)  # as leader: where the log changes users and roles
-        self._reauthorizer = Reauthorizer(self, self._own_changes)  # writes that those outdated
+        self._reauthorizer = Reauthorizer(self, self._own_changes)  # retries outdated writes
 
         self.retention = _log_retention(settings, core, store)  # when to snapshot and compact
         self.snapshots = Snapshots(self, core, self.retention, settings.snapshot_keep_entries)
         self._on_keys_freed: Callable[[], None] | None = None  # while `free_keys` awaits readers
         self.snapshot_checksums: dict[int, int] = {}  # observer: log checksum by snapshot index
-        self.up_to_date_ns = started_ns  # for observers: the store has all commits up to this time
+        self.up_to_date_ns = started_ns  # for observers: all commits up to this time are applied
 
         self.readiness = Readiness(self, core, started_ns + 2 * election_ns)  # to serve clients
-        self.removals = Removals(member_id, election_ns, tick_ns)  # its own, and those of others
+        self.removals = Removals(member_id, election_ns, tick_ns)  # of this member and of others
         self._housekeeping = Housekeeping(self, core, election_ns, enable_v3=settings.enable_v3)
         self._retired = False  # stopped or removed: new requests are rejected
         self._published = not settings.publishes  # its name and URLs are proposed or applied
@@ -686,7 +685,9 @@ class Replica:
         if (
             core.role is Role.LEADER
             and core.term == frame.term
-            and self._inbox.expects(frame)  # first: only a seen batch is rejected definitely
+            # Call this before the disk check: it registers the session, and only a batch of a known
+            # session is rejected definitely.
+            and self._inbox.expects(frame)
             and not self.disk_full
         ):
             changed_at = self.auth_changes.outdated_by(
@@ -719,7 +720,7 @@ class Replica:
         """Apply a slice of a v3 entry; False if it needs more, and will be delivered again."""
         store = self.store
         if len(command) == 0:
-            if not self.members_without_v3():  # one may have restarted without it meanwhile
+            if not self.members_without_v3():  # a member may have restarted without v3 meanwhile
                 if store.v3 is None:
                     self.snapshots.v3_enabled()
                 store.enable_v3()
@@ -904,7 +905,8 @@ class Replica:
 
     def _install_snapshot(self, meta: SnapshotMeta, store: Store) -> None:
         old, self.store = self.store, store
-        self.machine_wait.finish(old.machine_snapshots)  # of one begun while this one was saved
+        # A local snapshot may have begun while the received one was being saved.
+        self.machine_wait.finish(old.machine_snapshots)
         self.store.attach(self._machine)
         # Must precede any completion: clients may still refer to `old`.
         self.store.take_over(old)

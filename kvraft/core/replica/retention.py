@@ -26,7 +26,7 @@ from kvraft.core.raft.entry import Entry, SnapshotMeta
 from kvraft.core.replica import limits
 from kvraft.errors import StorageError
 
-_EVICTION_STEPS: Final = 16  # to replace all entries in memory: freeing a step takes a millisecond
+_EVICTION_STEPS: Final = 16  # each eviction frees 1/16 of the entries, in about 1 ms
 
 
 class SlowReceiver(NamedTuple):
@@ -53,9 +53,9 @@ class LogRetention:
         self.on_slow_receiver: Callable[[SlowReceiver], None] = _ignore
         self.snapshot_index = 0  # the last entry of the newest snapshot
         self._snapshot_bytes = 0  # the size of that snapshot
-        self._snapshot_offset = 0  # and the log's offset at its last entry
+        self._snapshot_offset = 0  # the log's offset at that snapshot's last entry
         self._counted_bytes = 0  # of the snapshot that is being written
-        self._fresh_until_tick = 0  # until then the snapshot is sent, however long the log is
+        self._fresh_until_tick = 0  # until this tick, the snapshot never counts as stale
         self._tail_index = 0  # the entries after it stay, for followers that lag a little
         self._unreadable_index = 0  # entries up to it could not be read back
         self._core = core
@@ -106,7 +106,7 @@ class LogRetention:
         self._fresh_until_tick = core.ticks + core.settings.election_ticks
 
     def snapshot_taken(self, meta: SnapshotMeta, keep_entries: int) -> None:
-        """Record a durable local snapshot, and compact the log except for a tail of so many."""
+        """Record a durable local snapshot, and compact the log except for `keep_entries`."""
         if meta.index <= self.snapshot_index:
             return  # a newer one was received from the leader meanwhile
         self.snapshot_restored(meta.index, self._counted_bytes)

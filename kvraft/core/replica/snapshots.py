@@ -48,17 +48,19 @@ class Snapshots:
     def __init__(
         self, replica: AppliedState, core: RaftCore, retention: LogRetention, keep_entries: int
     ) -> None:
-        """`keep_entries`: of the log before a snapshot, for followers that lag a little."""
+        """`keep_entries`: how many entries before a snapshot are kept for lagging followers."""
         self.is_running = False  # a local snapshot is being written
         self._replica = replica
         self._core = core
         self._retention = retention
         self._keep_entries = keep_entries
         self._view: SnapshotView | None = None  # of the running snapshot, once that is open
-        self._lacks_v3 = False  # so an earlier release would start on a log that it cannot read
+        # True from enabling v3 until a snapshot contains it. Until then, an earlier release would
+        # start on a log that it cannot read.
+        self._lacks_v3 = False
         self._received: dict[SnapshotMeta, Store] = {}  # not installed yet
-        self.held: Persist | None = None  # it adopts a snapshot that cannot be installed yet
-        self.count_v3_calls: Callable[[], int] | None = None  # that may still read the store
+        self.held: Persist | None = None  # the write that adopts a snapshot, while it must wait
+        self.count_v3_calls: Callable[[], int] | None = None  # counts the store's v3 readers
 
     # --- local snapshots ------------------------------------------------------------------
 
@@ -101,7 +103,8 @@ class Snapshots:
     def _end(self) -> None:
         self.is_running = False
         self._retention.snapshot_ended()
-        if self._view is not None:  # still open if no chunk was read; it holds garbage
+        # The view is still open if no chunk was read, and would keep old nodes alive.
+        if self._view is not None:
             self._view.close()
             self._view = None
 
@@ -110,7 +113,7 @@ class Snapshots:
     def receive(self, message: InstallSnapshot, store: Store) -> None:
         """Pass a leader's snapshot to the Raft core, and keep its store if the core accepts it."""
         if self._replica.readiness.is_loading:
-            return  # the leader sends it again if the other one is not enough
+            return  # the leader resends it if the snapshot being loaded is not enough
         applied = self._replica.applied_index
         self._received = {meta: s for meta, s in self._received.items() if meta.index > applied}
         if len(self._received) < limits.MAX_INCOMING_SNAPSHOTS:
@@ -141,7 +144,7 @@ class Snapshots:
         return True
 
     def _may_install(self) -> bool:
-        """True once the snapshot is in memory, and `restore` cannot spoil one of the machine's."""
+        """True once the snapshot is in memory and the machine's open snapshots are detached."""
         replica = self._replica
         is_detached = replica.machine_wait.step(replica.store.machine_snapshots)
         return is_detached and (bool(self._received) or not replica.readiness.is_loading)
