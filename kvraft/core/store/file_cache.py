@@ -14,8 +14,8 @@ from kvraft.core.store.event import expiration_json, node_json, ttl_json
 from kvraft.core.store.node import File, Node, size_of
 from kvraft.lib.go.json_encoding import escape
 
-MAX_CACHE_BYTES: Final = 8 << 20  # a part of the sizing rule's base: 8,000 values of 300 bytes
-ENTRY_BYTES: Final = 100  # beside the file and the text; or beside each name
+MAX_CACHE_BYTES: Final = 8 << 20  # 8,000 values of 300 bytes; the sizing rule includes it
+ENTRY_BYTES: Final = 100  # the overhead per cached file, and per name in a cached order
 MIN_ORDER_NODES: Final = 32  # fewer are sorted as fast as their order is looked up
 MAX_ORDER_BYTES: Final = MAX_CACHE_BYTES // 8  # very long names must not displace all files
 
@@ -23,7 +23,7 @@ NAME: Final = attrgetter("name")
 
 
 class FileCache:
-    """It is emptied when it is full, which costs less than tracking the use of each entry."""
+    """A cache that is emptied when full, which costs less than tracking each entry's use."""
 
     def __init__(self) -> None:
         self.size_bytes = 0

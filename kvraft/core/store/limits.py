@@ -12,8 +12,8 @@ WATCH_BURST: Final = WATCH_QUEUE // 2  # entries applied between wake-ups, so th
 GET_INLINE_NODES: Final = 2000  # a larger response is streamed in slices: 3 ms of loop time
 
 # --- the memory of objects without their names and values, as the quota counts it --------
-FILE_BYTES: Final = 250  # with its indices and its entry in the directory
-DIRECTORY_BYTES: Final = 400  # the same, and its own dict
+FILE_BYTES: Final = 250  # a file, including its indices and its directory entry
+DIRECTORY_BYTES: Final = 400  # the same for a directory, plus its dict of children
 EVENT_BYTES: Final = 500  # with its cached document
 
 # --- peers -------------------------------------------------------------------------------

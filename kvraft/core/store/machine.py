@@ -33,7 +33,7 @@ from weakref import ref
 from kvraft.errors import ForeignData, KvraftError, StorageError
 
 _BYTES_LIKE: Final = (bytes, bytearray, memoryview)
-_SLICE_NS: Final = 1_000_000  # of detaching snapshots; then heartbeats and clients have their turn
+_SLICE_NS: Final = 1_000_000  # the time for detaching snapshots, before other work may run
 
 
 class Machine(Protocol):
@@ -103,7 +103,7 @@ def apply_command(machine: Machine, command: bytes, index: int) -> Applied:
     try:
         result = machine.apply(command, index)
     except MemoryError:
-        raise  # on this member only, and the command may be half-applied
+        raise  # not an outcome: it is local to this member, and the command may be half-applied
     except CannotApply as error:
         raise CannotApply(
             f"cannot apply log entry {index}: {str(error) or 'unknown command'}; upgrade the"
@@ -135,7 +135,7 @@ def restore_state(machine: Machine, parts: list[bytes]) -> None:
 
 
 def _reject_coroutine(result: object, machine: Machine, method: str) -> None:
-    """A decorator can hide an `async def` until it is called. Another coroutine is a result."""
+    """Reject an `async def` that a decorator hid. `apply` may return any other coroutine."""
     if isinstance(result, CoroutineType) and (method == "restore" or result.__name__ == method):
         result.close()
         raise MachineFailed(
@@ -204,7 +204,7 @@ class SnapshotParts:
             )
         except StopIteration:
             pass
-        except Exception as error:  # for the readers, not for a waiting command
+        except Exception as error:  # raised in the readers, not in a waiting command
             self._problem = self._failure(error)
         self._unread = None
         self.is_live = False
@@ -217,7 +217,7 @@ class MachineSnapshots:
     """The open snapshots of a machine, which must be detached from it before it changes."""
 
     def __init__(self) -> None:
-        self._live: list[ref[SnapshotParts]] = []  # weak: an abandoned one needs no more parts
+        self._live: list[ref[SnapshotParts]] = []  # weak, so abandoned snapshots are not read
 
     def open(self, machine: Machine) -> SnapshotParts:
         """Return the machine's current state, to be read later. Raises MachineNotSaved."""

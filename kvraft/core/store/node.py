@@ -50,8 +50,8 @@ class Directory:
         self.modified = modified
         self.created = created
         self.expiration_ns = expiration_ns
-        self.epoch = epoch  # of the last view that needs no copy before a change
-        self.below_bytes = 0  # the `size_of` its children, so that a delete need not visit them
+        self.epoch = epoch  # views up to this epoch need no copy before a change
+        self.below_bytes = 0  # the children's total `size_of`, so a delete need not visit them
 
 
 @final

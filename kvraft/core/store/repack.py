@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 MIN_VALUE_BYTES: Final = 480  # smaller values are in Python's own pools, where copying gains little
 MAX_VALUE_BYTES: Final = 128 << 10  # larger ones leave gaps that fit most values
 STEP_RECORDS: Final = 32  # at most 4 MiB of values
-BATCH_BYTES: Final = 2 << 20  # of originals that are freed together: thousands of small ones
+BATCH_BYTES: Final = 2 << 20  # originals are freed in batches of this size: thousands of values
 
 
 class _Copier:

@@ -228,7 +228,7 @@ def with_v3(chunks: Iterable[bytes], store: MvccStore) -> Iterator[bytes]:
     from kvraft.core.mvcc import snapshot  # only clusters with v3 load it
 
     view = snapshot.MvccView(store)
-    sections = filter(None, view.sections())  # exhausted at the first old chunk
+    sections = filter(None, view.sections())  # an iterator, so only the first old chunk emits them
     try:
         for chunk in chunks:
             if unpackb(chunk)[0] == _V3_CHUNK:
@@ -320,7 +320,7 @@ class Restorer:
     )
 
     def __init__(self, *, in_bulk: bool = False) -> None:
-        """`in_bulk`: take less time in all, but maybe seconds for one chunk."""
+        """`in_bulk`: restore faster overall, although a single chunk may take seconds."""
         self._in_bulk = in_bulk
         self._is_discarding = False
         self._state = StoreState()
@@ -422,7 +422,8 @@ class Restorer:
             if len(row) == 5:
                 _, value, modified, created, expiration_ns = row
                 if type(created) is int and created == modified:
-                    created = modified  # one object, as before the snapshot
+                    # Share one int object, as before the snapshot, to save memory.
+                    created = modified
                 node = File(
                     name,
                     _require_bytes(value),

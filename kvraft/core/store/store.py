@@ -101,15 +101,13 @@ class Store:
         self.node_count = state.node_count  # in the tree, or removed from it and not yet freed
         self.expiry_delays = Histogram(EXPIRY_DELAY_BOUNDS_S)  # delay of expirations, in log time
         self.hub = WatcherHub()
-        # For `kvraft log`: gets each event, and the node that it has removed, with all below it.
+        # For `kvraft log`: called with each event and the subtree that it removed, if any.
         self.on_event: Callable[[Event, Node | None], None] | None = None
         self.machine: Machine | None = None
         self.machine_snapshots = MachineSnapshots()
         self.max_depth = MAX_PATH_DEPTH  # raised to replay the log of etcd, which has no limit
         self.v3: MvccStore | None = state.v3  # the separate key space, once the cluster has it
-        self.app_state_parts = (
-            state.app_state_parts
-        )  # from a snapshot, until `attach` restores them
+        self.app_state_parts = state.app_state_parts  # kept until `attach` restores them
         self.root = state.root
         self._records = ServerRecords(state.records, state.stats)
         self.history = state.history
@@ -170,7 +168,7 @@ class Store:
         return bool(self._expirations)
 
     def expiry_due(self, time_ns: int = 0) -> bool:
-        """True if a SYNC with this time may expire a key; by default, if the last one left some."""
+        """True if a SYNC at `time_ns` (default: the current log time) may expire a key."""
         earliest_ns = self._expirations.earliest_ns()
         return earliest_ns is not None and earliest_ns <= max(self.now_ns, time_ns)
 
@@ -335,14 +333,15 @@ class Store:
         for watcher in old.hub.watchers():
             old.hub.remove(watcher)
             watcher.closed = False
-            watcher.start_index = self.index  # the events found below do not fill its queue
+            watcher.start_index = self.index  # replayed events do not count against the queue limit
             missing = max(old.index + 1, watcher.since_index)
             if missing < oldest and old.index < self.index:
                 watcher.closed = watcher.overflowed = True
             else:
                 room = max(HISTORY_EVENTS, len(watcher.events))
                 self._replay_history(watcher, missing)
-                if len(watcher.events) > HISTORY_EVENTS:  # else it grows with each snapshot
+                # Limit the queue, which could otherwise grow with each snapshot.
+                if len(watcher.events) > HISTORY_EVENTS:
                     watcher.closed = watcher.overflowed = True
                     while len(watcher.events) > room:
                         watcher.events.pop()
@@ -819,7 +818,7 @@ class Store:
         return wrap64(self.now_ns + ttl_seconds * _NS)
 
 
-# Not bound methods in each store: that cycle would keep a store that a snapshot has replaced.
+# Bound methods in each store would form a cycle that keeps a replaced store alive.
 _HANDLERS: Final[dict[int, Callable[[Store, Request], Event | None]]] = {
     Op.SET: Store._set,
     Op.CREATE: Store._create,

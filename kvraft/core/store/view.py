@@ -26,9 +26,9 @@ from kvraft.core.store.path import is_below
 from kvraft.core.store.ttl import Expirations
 from kvraft.lib.go.json_encoding import ESCAPE_SLICE_BYTES, escape, fill_in_slices
 
-_BATCH_NODES = 256  # taken from a directory at once; limits what is held, not what is read
+_BATCH_NODES = 256  # nodes copied from a directory at once; limits only memory
 _REFERENCE_BYTES = 8  # of a node in a list
-_SAVED_BYTES = 200  # of a saved directory, beside those references
+_SAVED_BYTES = 200  # the overhead of a saved directory, besides its references
 GET_DOCUMENT = b'{"action":"get","node":%b}\n'
 PREVIEW_BYTES = 80  # of a value in a listing of names: one line of a table
 
@@ -53,8 +53,8 @@ class OpenViews:
         self.epoch = 0  # of the latest view; directories created later carry it
         self.file_cache = FileCache()
         self.garbage: list[list[Any]] = []  # lists too long to be freed at once
-        self.index = 0  # the store's, when it last opened a view
-        self.removed_bytes = 0  # of all nodes so far that left the tree while a view may show them
+        self.index = 0  # the store's index when it last opened a view
+        self.removed_bytes = 0  # total size of the nodes removed while a view may show them
         self._open: dict[FrozenTree, None] = {}
 
     def add(self, view: FrozenTree) -> None:
@@ -233,7 +233,7 @@ class DirectoryView(FrozenTree):
         return None
 
     def close(self) -> None:
-        """Also drop the generator: it refers to this view, and the cycle would keep the values."""
+        """Close the view and drop its generator, whose reference cycle would keep the values."""
         self._pieces = iter(())
         super().close()
 
@@ -344,7 +344,7 @@ class Reclaimer:
         self._removed: deque[tuple[int, bytes, Directory]] = deque()
         self._replaced: list[Expirations] = []
         self._stack: list[tuple[bytes, Directory]] = []  # within the directory being freed
-        self._epoch = 0  # when that was removed; later views do not show it
+        self._epoch = 0  # the epoch when that directory was removed; later views lack it
 
     def add(self, path: bytes, directory: Directory) -> None:
         """Queue a directory that has just been removed from the tree."""
@@ -433,7 +433,7 @@ class NameListing(FrozenTree):
         self._directory = directory
         self._query = query
         self._now_ns = now_ns
-        # Linear for any text; `in` may compare each letter of a value with each letter of the text.
+        # A regex search takes linear time, whereas `in` can take quadratic time.
         self._search = re.compile(re.escape(query.text.lower())).search
         expiration_ns = directory.expiration_ns
         self._closing_json = b',"modifiedIndex":%d,"createdIndex":%d%b}\n' % (

@@ -63,7 +63,7 @@ class Watcher:
         self.woken = False  # already in the hub's list
 
     def has_queued(self, count: int) -> bool:
-        """Whether so many events wait, apart from those that were found in the history."""
+        """Return whether at least `count` events are queued, not counting replayed history."""
         return len(self.events) >= count and self.events[-count].index > self.start_index
 
     def matches_history(self, event: Event) -> bool:
@@ -136,7 +136,7 @@ class WatcherHub:
         while end:
             cut = path.rfind(b"/", 0, end)
             if path[cut + 1 : cut + 2] == b"_":
-                break  # hidden from here on upwards
+                break  # a hidden name hides the event from all watchers above it
             group = groups.get(path[:cut] or b"/")
             if group is not None:
                 for watcher in list(group):
