@@ -20,14 +20,14 @@ from kvraft.core.mvcc.messages import AuthChange, Caller, Permission, TokenUse
 ROOT: Final = "root"
 
 # These limits are part of the log's format: members with different ones would diverge.
-MAX_AUTH_BYTES: Final = 8 << 20  # of all users and roles, outside the quota: 10,000 of each
+MAX_AUTH_BYTES: Final = 8 << 20  # all users and roles (10,000 of each); outside the quota
 MAX_RECORD_BYTES: Final = 256 << 10  # of one user or role: merging its permissions takes 3 ms
 RECORD_OVERHEAD_BYTES: Final = 256
 ITEM_OVERHEAD_BYTES: Final = 64  # of a permission, or of a role of a user
 MAX_TOKENS: Final = 65536  # 300 bytes each; the least recently renewed is dropped
-EXPIRE_TOKENS: Final = 100  # dropped per login or renewal, which adds at most one
+EXPIRE_TOKENS: Final = 100  # the most dropped per login or renewal, which adds at most one
 
-EVICTION_SCANS: Final = 8  # per `MAX_TOKENS` logins; each takes up to 5 ms
+EVICTION_SCANS: Final = 8  # scans for tokens near eviction per `MAX_TOKENS` logins; 5 ms each
 
 
 class User(NamedTuple):
@@ -113,7 +113,7 @@ class AuthStore:
     # --- queries ---------------------------------------------------------------------------
 
     def user_of(self, caller: Caller) -> User:
-        """Return the user that a caller still is, or raise RpcError."""
+        """Return the caller's user; raise RpcError if it is gone or the token is outdated."""
         user = self.users.get(caller.name)
         if user is not None and caller.password_revision in (0, user.password_revision):
             return user
@@ -210,7 +210,7 @@ class AuthStore:
         elif action == messages.USER_CHANGE_PASSWORD:
             self.put_user(User(name, change.password_hash, self.revision + 1, user.roles))
         elif action == messages.USER_GRANT_ROLE:
-            if role != ROOT:  # which need not be created
+            if role != ROOT:  # root can be granted without having been created
                 self.role(role)
             self.put_user(user._replace(roles=tuple(sorted({*user.roles, role}))))
         else:

@@ -45,7 +45,7 @@ class Rights:
             self._advance(access, key)
 
     def require_interval(self, access: int, start: bytes, end: bytes | None) -> None:
-        """The roles together must cover all of it; of an empty interval, its start."""
+        """Require that the roles together cover the interval, or its start if it is empty."""
         if self.is_root:
             return
         position: bytes | None = start

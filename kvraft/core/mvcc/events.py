@@ -18,11 +18,13 @@ from kvraft.core.mvcc.slices import BATCH, Meter, Steps
 from kvraft.lib.protobuf import new_message
 
 RESPONSE_REVISIONS: int = 1000  # of one response, as in etcd
-RESPONSE_BYTES: int = 512 << 10  # no further revision is added; clients accept 4 MiB by default
-READ_REVISIONS: int = 1 << 16  # searched for one response, while the stream's other watchers wait
+RESPONSE_BYTES: int = 512 << 10  # a response takes no further revision; clients accept 4 MiB
+# One response searches at most this many revisions, since the stream's other watchers wait.
+READ_REVISIONS: int = 1 << 16
 EVENT_OVERHEAD_BYTES: Final = 64  # an upper limit for the encoding beside keys and values
-SHARED_EVENTS: Final = 128  # kept for the next watcher: those of a full Txn
-SHARED_BYTES: Final = 2 * RESPONSE_BYTES  # of those; a full response exceeds its limit a little
+SHARED_EVENTS: Final = 128  # the most events cached for the next watcher: one full Txn
+# The size limit of those events. It has a margin, because a full response exceeds RESPONSE_BYTES.
+SHARED_BYTES: Final = 2 * RESPONSE_BYTES
 EVENT_COST_US: Final = 2  # building one event
 
 
@@ -32,7 +34,7 @@ class Selection(NamedTuple):
     interval: Interval
     wants_puts: bool
     wants_deletes: bool
-    prev_kv_after: int | None  # events of later revisions have the previous value; None: none has
+    prev_kv_after: int | None  # only events after this revision carry prev_kv; None: no event does
 
 
 class EventBatch(NamedTuple):

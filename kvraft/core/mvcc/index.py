@@ -95,7 +95,8 @@ class Page:
         self._fingerprints = fingerprints  # one for each key
         self.modified = modified  # no later revision has changed this page
         self.live = len(keys)  # keys that are not deleted
-        self._counted_at = 0  # clients page through one past revision, and each page is counted
+        # Cache the count at one past revision: a paginating client needs it for each request.
+        self._counted_at = 0
         self._counted = 0
 
     def find(self, key: bytes) -> int:
@@ -170,7 +171,8 @@ class KeyIndex:
         """Set `_page_number` to a key's page, and return its position there, or -1.
 
         A put looks its key up twice, and a deletion visits keys in their order. Both pass the
-        index's own key object, which proves the position whatever has changed since the last call.
+        index's own key object, so an identity check validates the cached position, even after
+        changes.
         """
         if key is self._absent:
             return -1
@@ -179,7 +181,7 @@ class KeyIndex:
             keys, at = self._pages[self._page_number].keys, self._position
             if at < len(keys) and keys[at] is key:
                 return at
-            # Otherwise reading the next key would only be a cache miss.
+            # Try the next key only during a scan; otherwise that would just cost a CPU cache miss.
             if self._is_scanning and at + 1 < len(keys) and keys[at + 1] is key:
                 self._position = at + 1
                 return at + 1
@@ -264,9 +266,9 @@ class KeyIndex:
         return previous
 
     def append_page(self, records: list[KeyValue]) -> bool:
-        """Add live records as the last page, which takes no search. False if they make none.
+        """Append live records as a new last page, without a search. False if they do not qualify.
 
-        They make one if there are enough, and their keys ascend from beyond the greatest known key.
+        They qualify if there are enough, and their keys ascend from beyond the greatest known key.
         """
         if not PAGE_KEYS // 4 < len(records) <= PAGE_KEYS:
             return False

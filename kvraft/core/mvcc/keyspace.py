@@ -35,7 +35,8 @@ from kvraft.core.mvcc.slices import BATCH, SLICE_US
 RECORD_OVERHEAD_BYTES: Final = 256  # memory of a record beside its key and value; part of format 2
 RECLAIM_RECORDS: int = 500  # trimmed per call of `reclaim`: about 1.5 ms
 BLOCK_RECORDS: int = 2048  # of the history, which are sorted together: about 1 ms
-SORTED_SHARE: Final = 0.75  # of new keys, above which a sort pays: it slows other records down
+# Sorting pays only if more than this share of the records are new keys; it slows the others down.
+SORTED_SHARE: Final = 0.75
 
 _TRIMMED: Final = KeyValue()
 
@@ -79,8 +80,8 @@ class KeySpace:
         self._history: list[KeyValue] = []
         self._head = 0  # records before this position are trimmed
         self._dropped = 0  # trimmed records that were removed from the list
-        self._blocks: dict[int, _SortedBlock] = {}  # by first position; those that were searched
-        # By position in the history: the bytes that a compaction up to that record frees in all.
+        self._blocks: dict[int, _SortedBlock] = {}  # searched blocks, by their first position
+        # For each history position: the total bytes that a compaction up to that record frees.
         self._garbage: array[int] = array("q")
         self._garbage_bytes = 0
         self._written_bytes = 0
@@ -129,7 +130,7 @@ class KeySpace:
         if sum(record.version == 1 for record in records) <= SORTED_SHARE * len(records):
             self.extend(records)
             return
-        self._count_written(records)  # in the order of their memory
+        self._count_written(records)  # before sorting, while they are in memory order
         by_key = sorted(records, key=attrgetter("key"))
         by_key.reverse()  # so that it can shrink while the index grows
         first, garbage = len(self._history), self._garbage
@@ -142,7 +143,7 @@ class KeySpace:
                 continue
             for record in page:
                 if size := self._add(record):
-                    # Compactions take whole revisions, so any position in this one will do.
+                    # A compaction frees whole revisions, so any position in this revision will do.
                     at = bisect_left(records, record.mod_revision, first, key=MOD_REVISION)
                     garbage[at] += size
         for at in range(first, len(records)):
@@ -293,7 +294,8 @@ class KeySpace:
                 self._finish_trim()
                 return False
             record = history[at]
-            if record.version != 1:  # else it replaces at most a tombstone, which had its turn
+            # A key's first version can only follow a tombstone, which was trimmed earlier.
+            if record.version != 1:
                 self.record_count -= self.index.trim(record.key, oldest)
             if record.mod_revision < oldest:
                 history[at] = _TRIMMED

@@ -30,7 +30,7 @@ from kvraft.core.mvcc.validation import all_operations
 from kvraft.lib import protobuf
 from kvraft.lib.limits import MAX_ENTRY_BYTES
 
-MAX_NEW_KEYS: Final = 256  # of a lease, whose permissions are checked for each renewal: 0.5 ms
+MAX_NEW_KEYS: Final = 256  # per lease; checking their permissions takes 0.5 ms per renewal
 
 
 class LeaseForecast:
@@ -40,11 +40,11 @@ class LeaseForecast:
     """
 
     def __init__(self, store: MvccStore) -> None:
-        self.leases = Leases(store.leases.clock)  # its owner reports stamps and leader changes
+        self.leases = Leases(store.leases.clock)  # the caller applies stamps and leader changes
         self._store = store
-        self._copied: set[int] = set()  # `leases` has only those that a command has named
+        self._copied: set[int] = set()  # leases are copied from the store on first use
         self._unknown: set[int] = set()
-        self._new_keys: dict[int, set[bytes]] = {}  # that may have been attached, by lease
+        self._new_keys: dict[int, set[bytes]] = {}  # by lease: keys that may have been attached
         self._rights_are_unknown = False
         self._may_have_alarm = bool(store.alarms)
         self._size_bytes = store.size_bytes  # if all puts succeed; without new tombstones
@@ -56,7 +56,7 @@ class LeaseForecast:
         """
         decoder = protobuf.Decoder(Command, payload, len(payload), protobuf.MAX_DEPTH + 1)
         command = decoder.advance(LONG_TXN_FIELDS)
-        if command is None:  # it may put any key, with any lease
+        if command is None:  # too long to decode here; it may put any key, with any lease
             self._may_have_alarm = True
             self._rights_are_unknown |= self._store.auth.is_enabled
             return None
@@ -113,7 +113,7 @@ class LeaseForecast:
             self._new_keys.setdefault(put.lease, set()).add(put.key)
 
     def _grow(self, command: Command, added_bytes: int) -> None:
-        """Deletions can at most double the size: a tombstone is no larger than what it deletes."""
+        """Count growth. Deletions at most double the size, as no tombstone exceeds its record."""
         self._size_bytes += added_bytes
         if 2 * self._size_bytes > command.quota_bytes:
             self._may_have_alarm = True

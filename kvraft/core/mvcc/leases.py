@@ -31,8 +31,10 @@ MAX_TTL_S: Final = 9_000_000_000  # as etcd
 RECONNECT_GRACE_NS: Final = 1_000_000_000  # added to a restarted TTL: the default election timeout
 
 _NS: Final = 1_000_000_000
-_TTL_BITS: Final = 12  # from 2,048 s on, the delay by a burst of expiries does not matter
-_RESTARTED: Final = -1  # as a lease's epoch: leader changes have extended it since its renewal
+# TTLs of 2,048 s or more share one deadline index: a delay by a burst of expiries does not matter
+# to them.
+_TTL_BITS: Final = 12
+_RESTARTED: Final = -1  # the epoch of a lease that a leader change has extended since its renewal
 
 
 class Lease(NamedTuple):
@@ -101,7 +103,7 @@ class Leases:
         self._extensions: dict[int, int] = {}  # deadlines beyond the stored ones, by lease
         self._outdated: dict[int, int] = {}  # extensions of earlier terms, until they are reindexed
         # By the magnitude of the TTL, so that many long leases do not delay a short one's expiry.
-        self._by_deadline = [_DeadlineIndex() for _ in range(_TTL_BITS + 1)]  # with the extensions
+        self._by_deadline = [_DeadlineIndex() for _ in range(_TTL_BITS + 1)]  # includes extensions
         self.grants = self.renewals = self.revocations = 0  # done here; only for metrics
 
     def advance(self, log_ns: int) -> None:
@@ -124,7 +126,7 @@ class Leases:
         self._extensions = {}
 
     def reindex(self, count: int) -> None:
-        """Give this many leases whose extensions are outdated their stored deadlines again."""
+        """Reindex up to `count` leases with outdated extensions by their stored deadlines."""
         for lease_id in list(islice(self._outdated, count)):
             self.put(self.by_id[lease_id])
 
@@ -149,7 +151,7 @@ class Leases:
         self.put(new_message(Lease, (deadline_ns, lease_id, ttl_s, epoch)))
 
     def extend(self, lease: Lease, log_ns: int) -> bool:
-        """On the leader: restart a lease's TTL in memory. False if that takes an entry.
+        """On the leader: restart a lease's TTL in memory. False if a log entry is needed instead.
 
         The next leader is certain to restart only a lease with an entry of this term. And once a
         deadline has passed, the log may already have an `expire`.
@@ -201,7 +203,7 @@ class Leases:
         return max(0, deadline_ns - self._now_ns(log_ns)) // _NS
 
     def due(self, log_ns: int, count: int, grace_ns: int = 0) -> list[int]:
-        """Return up to `count` ids for which `check_expiry` has had work for the grace period.
+        """Return up to `count` leases whose indexed deadline passed at least `grace_ns` ago.
 
         They are ordered by deadline. If there are more, those with long TTLs are left out.
         """

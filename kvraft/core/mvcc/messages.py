@@ -37,7 +37,7 @@ class KeyValue(NamedTuple):
 
     key: bytes = b""
     create_revision: int = 0  # of its first put since it was last deleted
-    mod_revision: int = 0  # that wrote this record
+    mod_revision: int = 0  # the revision that wrote this record
     version: int = 0  # the number of puts from `create_revision` on
     value: bytes = b""
     lease: int = 0  # 0: none
@@ -323,7 +323,7 @@ class Caller(NamedTuple):
     """The user that a token or a client certificate names."""
 
     name: str = ""
-    password_revision: int = 0  # of the password that a token was issued for; else 0
+    password_revision: int = 0  # the revision of the password behind a token; 0 without a token
 
 
 ANONYMOUS: Final = Caller()

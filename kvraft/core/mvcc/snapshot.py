@@ -165,7 +165,7 @@ class MvccView:
             self._uncollected = iter(())
 
 
-_EMPTY_HASH: Final = 1_084_519_789  # as in etcd; JSON would omit 0
+_EMPTY_HASH: Final = 1_084_519_789  # etcd's hash of an empty store; JSON would omit 0
 
 
 def hash_keys(keyspace: KeySpace, revision: int) -> Steps[int]:

@@ -49,7 +49,7 @@ LEASE_BYTES: Final = 512  # the memory of a lease and its set of keys; part of f
 MAX_ALARMS: Final = 64  # clients may name any member id; more than a cluster has members
 EXPIRE_LEASES: Final = 1000  # expiries proposed per tick: some 10 ms; the next tick continues
 COMMAND_COST_US: Final = 15  # the work of decoding a small command (see `slices`)
-DECODED_BYTES_PER_US: Final = 16  # of a command with many small fields
+DECODED_BYTES_PER_US: Final = 16  # the decoding rate for a command with many small fields
 MAX_DECODING_US: Final = 500  # a longer command has large values, or is decoded in slices
 
 _ANY_FIELD_COUNT: Final = 1 << 30  # no limit when applying: the proposer has checked the request

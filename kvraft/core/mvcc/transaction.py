@@ -37,12 +37,13 @@ from kvraft.core.mvcc.slices import BATCH, Meter, Steps
 from kvraft.lib.protobuf import new_message
 
 WRITE_COST_US: Final = 4  # the work of appending one record (see `slices`)
-# In the ranges of one Txn, unless the store has more: 32 MB here, and about 400 MB as JSON.
+# The most records that the ranges of one Txn may return, unless the store is larger. They take
+# 32 MB here, and about 400 MB as JSON.
 MAX_TXN_RECORDS: Final = 4_000_000
 
 _SORT_FIELDS: Final = ("key", "version", "create_revision", "mod_revision", "value")
 _SORT_KEYS: Final = [itemgetter(KeyValue._fields.index(name)) for name in _SORT_FIELDS]
-_ALL: Final = -1  # as a number of records
+_ALL: Final = -1  # as a number of wanted records: no limit
 _ABSENT: Final = KeyValue()
 
 
@@ -54,15 +55,16 @@ class Transaction:
     ) -> None:
         """Without `responds` no client waits on this member, so reads are skipped."""
         self.revision = keyspace.revision  # what reads see; one more after the first change
-        self._write_revision: Any = keyspace.revision + 1  # compiled: records share one object
+        # Typed as Any so that compiled code keeps one int object, which all records share.
+        self._write_revision: Any = keyspace.revision + 1
         self._keyspace = keyspace
         self._index = keyspace.index
         self._leases = leases
         self._meter = meter
         self._responds = responds
         self._put_response: ResponseOp | None = None
-        self._results: list[list[KeyValue]] = []  # of its ranges
-        self._result_count = 0  # of the records in those
+        self._results: list[list[KeyValue]] = []  # the records of each range
+        self._result_count = 0  # the total number of those records
         self.is_too_large = False  # the response of `txn` is incomplete, and must not be sent
         self.on_result: Callable[[int], None] | None = None
         """Gets the number of records of each range of a Txn. May raise if nothing is written."""
@@ -198,7 +200,8 @@ class Transaction:
         end = interval_end(request.key, request.range_end)
         for page, low, high in self._index.spans(request.key, end, BATCH):
             records = page.records(low, high, self.revision)
-            # A page finds its own key objects without a search; a recreated key has another.
+            # The index finds its own key objects without a search. The record of a recreated key
+            # holds a different object.
             is_whole = len(records) == high - low
             for key in page.keys[low:high] if is_whole else [each.key for each in records]:
                 self._delete(key)

@@ -46,7 +46,8 @@ def validate_delete_range(request: DeleteRangeRequest) -> None:
 def validate_txn(request: TxnRequest, max_ops: int) -> None:
     """Validate all operations at every depth, and reject a branch that changes a key twice.
 
-    `max_ops` limits each list. A nested transaction gets what its parent's longest list leaves.
+    `max_ops` limits each list. For a nested transaction, the limit is reduced by the length of its
+    parent's longest list.
     """
     _validate_shape(request, max_ops)
     for branch in (request.success, request.failure):

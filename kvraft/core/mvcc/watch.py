@@ -42,8 +42,10 @@ from kvraft.core.mvcc.slices import BATCH, Meter, Steps
 
 MAX_WATCHERS: Final = 100_000  # per member; each takes about 0.7 KB
 MAX_WATCH_KEY_BYTES: Final = 64 << 20  # the keys of all watchers: 600 bytes for each
-FEW_WATCHERS: Final = 64  # a stream with fewer may exceed these limits, despite another's flood,
-FEW_WATCHERS_FACTOR: Final = 1.2  # by this factor
+# A stream with fewer watchers may exceed these limits by the factor below, so that a flood on
+# another stream does not lock it out.
+FEW_WATCHERS: Final = 64
+FEW_WATCHERS_FACTOR: Final = 1.2
 REMOVE_COST_US: Final = 4  # of one watcher
 WAKE_COST_US: Final = 10  # of one session, which may send its events at once
 
@@ -82,7 +84,7 @@ class Watcher:
         self.allows_fragments = request.fragment
         self.next_revision = request.start_revision or keyspace.revision + 1
         self.is_behind = False
-        self.behind_until = 0  # no later revision that has been dispatched concerns it
+        self.behind_until = 0  # the dispatched revisions after this one have no event for it
         self.is_idle = True  # it has had no event since the last progress notification
 
 
@@ -106,7 +108,7 @@ class _Read:
         )
 
     def response(self, watch_id: int, revision: int) -> WatchResponse:
-        """Return the events as a response. The first watchers of all streams share one."""
+        """Return the events as a response, which consecutive watchers with the same id share."""
         if self._response is None or watch_id != self._watch_id or revision != self._revision:
             self._watch_id, self._revision = watch_id, revision
             self._response = WatchResponse(header_at(revision), watch_id, events=self.batch.events)
@@ -126,8 +128,8 @@ class WatchHub:
         self.revision = keyspace().revision  # the last one that was dispatched
         self.is_marking = False  # some watchers do not yet know that they are behind
         self.watcher_count = 0
-        self.short_from = 0  # from this revision on, at most a batch of records was dispatched
-        self.last_read: _Read | None = None  # the watchers of an interval read one after another
+        self.short_from = 0  # the records dispatched since this revision fit into one batch
+        self.last_read: _Read | None = None  # cached, since watchers of an interval read in turn
         self._key_bytes = 0
         self._watchers: dict[Interval, dict[Watcher, None]] = {}
         self._intervals = IntervalSet()  # the keys of `_watchers`
@@ -138,7 +140,7 @@ class WatchHub:
     # --- for sessions ----------------------------------------------------------------------
 
     def has_room(self, watcher: Watcher, session_watchers: int) -> bool:
-        """True if the member's limits allow this watcher, in a session that has so many."""
+        """True if the member's limits allow this watcher in a session of `session_watchers`."""
         factor = FEW_WATCHERS_FACTOR if session_watchers < FEW_WATCHERS else 1.0
         return (
             self.watcher_count < factor * MAX_WATCHERS
@@ -146,7 +148,7 @@ class WatchHub:
         )
 
     def add(self, watcher: Watcher) -> None:
-        """Mark a watcher for the revisions after `revision`; the earlier ones are its session's."""
+        """Register a watcher for the revisions after `revision`; its session reads earlier ones."""
         interval = watcher.selection.interval
         self.watcher_count += 1
         self._key_bytes += watcher.key_bytes
@@ -205,7 +207,8 @@ class WatchHub:
             self._late = None
         sessions: dict[WatchSession, None] = {}
         self.revision, self.is_marking = last, True
-        _mark_behind(late, first, last, sessions)  # first: `matches` may lack earlier revisions
+        # Mark the late watchers first, because `matches` may lack their earlier revisions.
+        _mark_behind(late, first, last, sessions)
         for interval, (earliest, latest) in matches.items():
             watchers = list(self._watchers.get(interval, ()))
             for start in range(0, len(watchers), BATCH):
@@ -442,7 +445,7 @@ class WatchSession:
         return responses
 
     def _starts_in_future(self, watcher: Watcher) -> bool:
-        """If so, a progress response would make its client resume too early."""
+        """True if it starts at a future revision; progress would make its client resume early."""
         return watcher.next_revision > self._hub.revision + 1
 
 
