@@ -328,7 +328,8 @@ class Storage:
             plan = recover.recover(files, paths.wal, paths.snap, evict=evict, verify=verify)
             log = _repair(files, paths, plan, segment_bytes)
         if not (verify or plan.torn):
-            with suppress(OSError):  # keep the preallocated zeros: the start may still be refused
+            # Restore the preallocated zeros: the start may still be refused.
+            with suppress(OSError):
                 files.extend_to(log.handle, len(plan.last.data))
         return cls(files, paths, locks, log), recovered(plan)
 

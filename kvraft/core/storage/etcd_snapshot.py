@@ -100,7 +100,7 @@ class EtcdSnapshot:
         if self._view.v3 is not None:
             self._view.v3.free_later(self._v3.records)
         self._view.close()
-        self._writer = Writer({})  # it refers to this object, and a server collects no old cycles
+        self._writer = Writer({})  # break the reference cycle, which the server may never collect
 
     def _extra_items(self) -> Items:
         details = self._v3.details() if self._view.has_v3 else ()

@@ -63,8 +63,8 @@ from kvraft.core.storage.wal import (
 from kvraft.errors import Corrupt, ForeignData
 from kvraft.lib.files import Files, unreadable_error
 
-EVICTION_BYTES: Final = 1 << 20  # of log read at once: reused memory causes no page faults
-_BATCH_BYTES: Final = 64 << 10  # of log per batch of a replay: its entries stay in the CPU's cache
+EVICTION_BYTES: Final = 1 << 20  # log read at once; the memory is reused, which avoids page faults
+_BATCH_BYTES: Final = 64 << 10  # log per replayed batch, so that its entries stay in the CPU cache
 _CORRUPT: Final = "corrupted snapshot file"
 
 
@@ -84,7 +84,7 @@ class Evicted(NamedTuple):
 
 
 class LogTail(list[Entry]):
-    """Entries that do not follow the snapshot directly, but the evicted ones."""
+    """The entries in memory, when evicted entries lie between them and the snapshot."""
 
     def __init__(self, entries: list[Entry], evicted: Evicted) -> None:
         super().__init__(entries)

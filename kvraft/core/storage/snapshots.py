@@ -142,8 +142,9 @@ class FrameReader:
 
 FORMAT: Final = 1
 SUFFIX: Final = ".snap"
-# Handed to the disk at once, so that it works while the next chunks are made, and little is left
-# for the sync. A multiple of the page cache's largest unit, so that nothing is written twice.
+# Writeback starts after each block of this size, so that the disk works while the next chunks are
+# encoded, and the final sync is short. It is a multiple of the page cache's largest unit, so that
+# nothing is written twice.
 WRITEBACK_BYTES: Final = 8 << 20
 
 

@@ -50,9 +50,11 @@ from kvraft.lib.limits import ENTRY_OVERHEAD_BYTES, MAX_FRAME_BYTES, PACKER_BYTE
 WAL_SEGMENT_BYTES: Final = 64_000_000  # a segment is closed at this size; as etcd 2.3
 WAL_RECORD_BYTES: Final = 128 << 20  # one record: twice what a leader holds uncommitted
 WAL_PREALLOCATE_BYTES: Final = 256 << 10  # zeros written at once: about 0.3 ms on a fast disk
-LARGE_RECORD_BYTES: Final = 64 << 10  # for such records, zeros would halve the disk's bandwidth
+# After a larger record, only one page is preallocated: writing zeros would halve the disk's
+# bandwidth.
+LARGE_RECORD_BYTES: Final = 64 << 10
 SMALL_SEGMENT_BYTES: Final = 64 << 10  # a shorter segment is copied instead of starting another
-SNAPSHOTS_KEPT: Final = 2  # at least: the newest may turn out unreadable
+SNAPSHOTS_KEPT: Final = 2  # the minimum, because the newest may turn out to be unreadable
 
 
 FORMAT: Final = 1
@@ -436,7 +438,8 @@ class Wal:
         finally:
             if not self._failure_reason:
                 self._failure_reason = f"{self.path}: closed"
-                if self._preallocated_bytes or self._pending_steps:  # else it has added no tail
+                # Truncate only if this writer may have left bytes after the last record.
+                if self._preallocated_bytes or self._pending_steps:
                     self._truncate_preallocation()
             handle, self._handle = self._handle, -1
             self._files.close(handle)
@@ -545,7 +548,7 @@ class Wal:
 
     def _switch_to(self, name: SegmentName, content: bytes) -> None:
         """Open a new file; its name is durable after the next `_run_pending_steps`."""
-        if self._files.is_gone(self.path, self._handle):  # afterwards only the new file is checked
+        if self._files.is_gone(self.path, self._handle):  # later checks would see only the new file
             raise self.reject_writes(file_gone(self.path))
         try:
             handle = write_atomically(

@@ -20,7 +20,7 @@ from kvraft.errors import Corrupt
 from kvraft.lib.files import Files, unreadable_error
 
 READ_BYTES: Final = 4 << 20  # per read, or one record: more than clients write in one iteration
-READ_RECORDS: Final = 2048  # per read: decoding small ones holds the interpreter lock
+READ_RECORDS: Final = 2048  # per read, because decoding many small records holds the GIL
 
 
 class WalReader:
