@@ -41,14 +41,14 @@ class Backlog:
 
     def __init__(self, log: RaftLog, position: int) -> None:
         self.position = position  # the receiver has, or is being sent, the state up to this entry
-        self.snapshot_bytes = 0  # sent to it so far, if that is not the snapshot on the disk
+        self.snapshot_bytes = 0  # the size sent so far, if its snapshot is not the one on disk
         self.next_read = 0  # the index that the next read must begin with
         self._log = log
         self._loaded: RaftLog | None = None
         self._read = _Read.IDLE
         self._reader: Callable[[], list[Entry]] | None = None  # continues at `next_read`
         self._has_advanced = False  # the receiver has received entries
-        self._lowest_lag_bytes: int | None = None  # since then
+        self._lowest_lag_bytes: int | None = None  # the lowest lag since it first advanced
         self._is_too_slow = False
 
     def needs_read(self) -> bool:

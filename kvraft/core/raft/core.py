@@ -214,7 +214,7 @@ class RaftCore:
         assert self.log.last_term() <= self.term, "the log has a later term than the hard state"
 
         self.snapshot: SnapshotMeta | None = snapshot  # the newest durable; covers `log.compacted`
-        self.snapshot_is_stale = False  # the driver would rather write a new one than send it
+        self.snapshot_is_stale = False  # if so, the driver writes a new one instead of sending it
         self.snapshot_requested = False  # a member waits for a new one
         self.snapshot_unfinished: SnapshotMeta | None = None  # sent in place of a stale one
         self.installing: SnapshotMeta | None = None  # received, not restored; only on a follower
@@ -223,7 +223,8 @@ class RaftCore:
         self.forwarded = ForwardedReads(rng.randrange(0, 1 << 48))  # empty without another leader
         self.leader_commit = 0  # the commit index in the last append that it received
         self.acknowledged_round = 0  # the last read round of `leader` that it has confirmed
-        self.withheld_reply: AppendReply | None = None  # until it has applied more
+        # This reply is held back until the member has applied more entries.
+        self.withheld_reply: AppendReply | None = None
 
         self.messages: list[Message] = []  # to be sent with the next Ready
         self.messages_after_persist: list[Message] = []  # held until the next Persist is durable
@@ -233,7 +234,7 @@ class RaftCore:
         self._last_soft_state = (FOLLOWER, -1, 0)  # role, term and leader as of the last Ready
 
         self._outstanding_persist: Persist | None = None  # the one write that is being executed
-        self._persisting = hard_state  # in the last Persist that had one
+        self._persisting = hard_state  # the hard state most recently put into a Persist
         self._durable_term = self.term  # on the disk; at most `term`
         self._durable_vote = self.vote  # on the disk, for `_durable_term`
         self._flush_commit = False  # write the commit index even without entries; no sync needed
@@ -266,7 +267,7 @@ class RaftCore:
             replication.tick_leader(self)
             return
         if len(self.messages_after_persist) > limits.MAX_HELD_MESSAGES:
-            # The disk hangs. Any message may be lost, and the newest of a kind says the most.
+            # The disk hangs. Raft tolerates lost messages, so keep the newest per kind and peer.
             newest = {(type(held), held.to): held for held in self.messages_after_persist}
             self.messages_after_persist = list(newest.values())
         state = self.election

@@ -22,19 +22,22 @@ if TYPE_CHECKING:
 
 NO_QUORUM: Final = -1  # as the quorum index: the active followers are no majority
 
-# In a row: two until the successor has the log, its vote, a voter's, and its first entry.
+# A transfer takes this many sequential syncs: two until the successor has the log, then one each
+# for its own vote, a voter's vote, and its first entry.
 SYNCS_PER_TRANSFER: Final = 5
-HUNG_FACTOR: Final = 2  # a hung disk has delayed its member by this many times a transfer's cost
-SLOW_FACTOR: Final = 4  # equal disks differ by up to 2, since a write waits for the previous one
-SLOW_MIN_TICKS: Final = 0.3  # of mean latency; a busy CPU also causes a smaller one
+HUNG_FACTOR: Final = 2  # a disk is hung once it lags by this many times a transfer's cost
+# A disk is slow if its latency exceeds the majority's by this factor. Equal disks differ by up to a
+# factor of 2, since a write waits for the previous one.
+SLOW_FACTOR: Final = 4
+SLOW_MIN_TICKS: Final = 0.3  # a lower mean latency may just be due to a busy CPU
 MAX_HUNG_BACKOFF: Final = 4  # still yields a successor within 10 election timeouts
 
-# In election timeouts.
-# By default, the longest wait that still yields a successor in 3 s if only TTLs cause writes.
+# The remaining constants are in election timeouts.
+# By default, this is the longest wait that yields a successor in 3 s if only TTLs cause writes.
 HUNG_AFTER: Final = 2.3
-MAX_COST: Final = 15  # however long the majority took: the leader waits 30 s at most by default
+MAX_COST: Final = 15  # caps a transfer's estimated cost, so a leader waits at most 30 s by default
 SLOW_MAX_COST: Final = 1  # a disk that is only slow does not justify a longer outage
-SLOW_PERIODS: Final = 5  # in a row; one slow sync touches at most two
+SLOW_PERIODS: Final = 5  # consecutive slow periods; a single slow sync affects at most two
 BACKOFF_RESET_AFTER: Final = 3600  # since the last transfer; an hour by default
 
 
@@ -45,18 +48,18 @@ class DiskLag:
         self._election_ticks = election_ticks
         # Doubles with each transfer, in case the load of leading is what slows any disk down.
         self._backoff = 1
-        self._transfer_tick = 0  # of the last one
+        self._transfer_tick = 0  # the tick of the last transfer
         self.restart(0, 0)
 
     def restart(self, durable: int, now_tick: int) -> None:
         """Forget all measurements, at the start of a leadership."""
-        self.transfer_cost_ticks = 0  # for which a transfer would stop all writes
+        self.transfer_cost_ticks = 0  # how long a transfer would stop all writes
         self._now_tick = now_tick
         self._timed_index = 0  # the entry whose way to the majority is being timed
         self._timed_ticks = 0  # since it was appended
         self._quorum_index = 0  # at the previous tick
         self._durable = durable  # at the previous tick
-        self._ticks_behind = 0  # for which the majority has had the batch that is being written
+        self._ticks_behind = 0  # how long the majority has been ahead of the current write
         self._slow_periods = 0
         self._begin_period(durable)
 
@@ -85,7 +88,7 @@ class DiskLag:
         about an erratic disk.
         """
         cost = self.transfer_cost_ticks
-        if quorum_index == NO_QUORUM:  # an absence says nothing about a disk
+        if quorum_index == NO_QUORUM:  # unreachable followers say nothing about their disks
             cost = self._timed_index = self._timed_ticks = 0
         elif quorum_index >= self._timed_index:
             if quorum_index > self._quorum_index:

@@ -63,7 +63,7 @@ def restart_timer(core: RaftCore) -> None:
 
 
 def extend_timer(core: RaftCore) -> None:
-    """Spend a tick on writing term or vote: it does not count, and the voters may need as long."""
+    """Exclude a tick spent syncing term or vote, and allow the voters as much time again."""
     state = core.election
     state.timeout += 1
     if state.term_sync_ticks < limits.MAX_VOTE_WAIT_TIMEOUTS * core.settings.election_ticks:
@@ -76,7 +76,9 @@ def _yield_to_rival(core: RaftCore) -> None:
     state = core.election
     if state.term_sync_ticks > 1:  # the fastest sync can span one tick
         wait = core.settings.election_ticks + state.term_sync_ticks
-        limit = 3 * wait  # own sync, votes, and one rival; it may be unable to win
+        # Wait for our own sync, for the votes, and for one rival's attempt. Then campaign anyway,
+        # because the rival may be unable to win.
+        limit = 3 * wait
         state.timeout = max(state.timeout, min(state.elapsed + wait, limit))
 
 
@@ -408,7 +410,7 @@ def handle_vote(core: RaftCore, message: Vote) -> None:
         core.send_after_persist(_vote_reply(core, to, granted=True))
     else:
         if not _outranks(core, message):
-            core.election.retries_split_vote = False  # the rival does
+            core.election.retries_split_vote = False  # the higher-ranked rival retries instead
         core.reply(_vote_reply(core, to, granted=False))
 
 

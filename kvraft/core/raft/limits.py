@@ -11,13 +11,19 @@ MAX_INFLIGHT_BYTES: Final = 16 << 20  # in-flight bytes per follower: 512 full a
 MAX_UNCOMMITTED_BYTES: Final = 64 << 20  # a leader without quorum rejects writes, to limit memory
 MAX_APPLY_ENTRIES: Final = 512  # committed entries per Ready: a few ms of the loop's time
 MAX_APPLY_BYTES: Final = 16 << 20  # committed bytes per Ready, for the same reason
-MAX_UNAPPLIED_BYTES: int = 32 << 20  # a follower that catches up then pauses its leader
-MAX_UNWRITTEN_WINDOWS: Final = 2  # on a follower; leaders up to 0.5.0 send to a hung disk forever
-MAX_HELD_MESSAGES: int = 1024  # that wait for a sync: twice the replies to a full window
-MAX_VOTE_WAIT_TIMEOUTS: Final = 5  # added after a slow sync; more would delay recovery from a hang
+MAX_UNAPPLIED_BYTES: int = 32 << 20  # above this, a lagging follower withholds its replies
+# A follower drops appends once this many windows are unwritten, because leaders up to 0.5.0 keep
+# sending to a follower whose disk hangs.
+MAX_UNWRITTEN_WINDOWS: Final = 2
+MAX_HELD_MESSAGES: int = 1024  # messages awaiting a sync: twice the replies to a full window
+# After a slow sync, a member allows the voters at most this many extra election timeouts. More
+# would delay the recovery from a hung disk.
+MAX_VOTE_WAIT_TIMEOUTS: Final = 5
 
 # --- consensus, bookkeeping --------------------------------------------------------------
 PROMOTE_LAG_ENTRIES: Final = 1000  # a learner this close catches up within a heartbeat or two
 PROMOTE_LAG_BYTES: Final = 4 << 20  # 1,000 large values would take longer than that
-EVICTED_RUN_BYTES: Final = 1 << 20  # the error of a lag; a large one looks like a slow receiver
+# Evicted entries keep one offset per run of this size, which is thus the error of a measured lag. A
+# larger error would look like a slow receiver.
+EVICTED_RUN_BYTES: Final = 1 << 20
 MAX_WAITING_READS: Final = 4096  # batches of forwarded reads on a leader; more are sent again

@@ -47,7 +47,7 @@ class _Run(NamedTuple):
 
     last: int
     term: int
-    offset: int  # see `RaftLog.offset`; of `last`
+    offset: int  # `RaftLog.offset` at `last`
 
 
 def _last_of_run(run: _Run) -> int:

@@ -211,7 +211,8 @@ def handle_append_reply(core: RaftCore, message: AppendReply) -> None:
         progress.replicate()
         core.leadership.send_pending = True
     elif progress.state is REPLICATE and progress.next <= core.log.compacted:
-        progress.probe(progress.next)  # its disk works, so a snapshot need not wait for the window
+        # The follower's disk works, so its snapshot need not wait for room in the window.
+        progress.probe(progress.next)
     if index > core.commit:
         advance_commit(core)
     if progress.next <= core.log.last:
@@ -242,7 +243,7 @@ def handle_heartbeat_reply(core: RaftCore, message: HeartbeatReply) -> None:
     if message.read_round > progress.read_round:
         progress.read_round = message.read_round
         confirm_reads(core)
-    if progress.retry_tick != core.ticks:  # read rounds cause far more replies than that
+    if progress.retry_tick != core.ticks:  # once per tick; read rounds cause far more replies
         progress.retry_tick = core.ticks
         _retry(core, progress)
 
@@ -305,9 +306,8 @@ def best_successor(core: RaftCore) -> Progress | None:
 def _is_disk_sick(core: RaftCore) -> bool:
     """Compare this leader's disk with those of the active voters; called once per tick."""
     log, voters = core.log, _active_voters(core)
-    absent = [NO_QUORUM] * (
-        len(core.leadership.voter_peers) + 1 - len(voters)
-    )  # including the leader
+    # The leader counts as absent too, so that the majority is formed without it.
+    absent = [NO_QUORUM] * (len(core.leadership.voter_peers) + 1 - len(voters))
     matches = [progress.match for progress in voters]
     # A voter with appends in flight waits for its own disk, not for this one.
     presumed = [
