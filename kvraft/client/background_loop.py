@@ -107,7 +107,7 @@ class BackgroundLoop:
                 exited.cancel()
 
         submit_and_wait(exited, register)
-        # One caller only: a signal handler could interrupt a join while that holds its lock.
+        # Only one caller joins: a signal handler could interrupt a join that holds its lock.
         if next(self._close_counter) == 0 and _gevent() is None:
             self._loop_threads[0][1].join()
 
@@ -246,7 +246,7 @@ def submit_and_wait(future: Future[Any], submit: Callable[[], object]) -> None:
     if gevent and gevent.getcurrent() is not hub:
         finished = import_module("gevent.event").Event()
         future.add_done_callback(lambda _: hub.loop.run_callback_threadsafe(finished.set))
-        with hub.loop.async_() as keep_alive:  # or the hub would see nothing left to wait for
+        with hub.loop.async_() as keep_alive:  # else the hub would see nothing to wait for
             keep_alive.start(lambda: None)
             submit()
             finished.wait()

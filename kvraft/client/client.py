@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 
     from kvraft.lib.http.pool import ContextSource, Dial
 
-SYNC_INTERVAL_S: Final = 60  # members change rarely; an old list still contains one of them
+SYNC_INTERVAL_S: Final = 60  # members change rarely, so a stale list still has a live one
 
 DEFAULT_ENDPOINT: Final = "http://127.0.0.1:2379"
 
@@ -69,7 +69,7 @@ class Client(KeyMethods):
     is not valid UTF-8.
     """
 
-    _not_found_hint = ""  # set by the test servers that also have v3 keys
+    _not_found_hint = ""  # appended to KeyNotFound; set by test servers that also have v3 keys
 
     def __init__(
         self,

@@ -6,7 +6,7 @@ Pure: time and randomness are passed in.
 responds: its reads are monotonic, and its connection is warm. An endpoint that failed is skipped
 with exponential backoff; if all have failed, the one whose backoff ends first is tried first.
 
-An endpoint that *hangs* comes last until all others have failed since. Neither time nor a success
+An endpoint that *hangs* comes last until each other endpoint has failed. Neither time nor a success
 clears that: a member with a hung disk still serves local reads, and trying a write there would cost
 its whole timeout and leave its outcome unknown.
 
@@ -41,7 +41,7 @@ from kvraft.lib.go.url import with_scheme
 
 BACKOFF_MIN_S: Final = 0.5  # the backoff of an endpoint after its first failure
 BACKOFF_MAX_S: Final = 30  # the backoff of an endpoint that keeps failing
-MIN_ATTEMPT_BUDGET_S: Final = 0.5  # for one endpoint of many: quorum reads need this long
+MIN_ATTEMPT_BUDGET_S: Final = 0.5  # the least time per endpoint; quorum reads need this long
 
 
 def normalize_url(text: str) -> str:

@@ -294,7 +294,8 @@ class LockBase:
             cancelled_by_us = (
                 task.uncancel() <= self._cancel_count_at_entry and kind is asyncio.CancelledError
             )
-        if self._held:  # not in a fork, which may exit through the block of its parent
+        # A forked child may exit through its parent's block, and must not release the lock.
+        if self._held:
             await self._release()
         if cancelled_by_us or (kind is None and not still_held):
             raise LockLost(loss) from error

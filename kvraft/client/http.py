@@ -39,9 +39,13 @@ from kvraft.lib.net.tls import (
 )
 
 MAX_REDIRECTS: Final = 5  # of one request; a proxy or standby needs one
-MAX_DIALS: Final = 8  # per endpoint; handshakes share a core, and must meet the connect timeout
+# Concurrent connection attempts per endpoint. The handshakes share one CPU core, and each must
+# finish within the connect timeout.
+MAX_DIALS: Final = 8
 MAX_ORIGINS: Final = 64  # servers whose Host header is cached; a cluster has a few
-LOOKUP_TIMEOUT_S: Final = 10  # for new names, before a call's timeout starts: one dead name server
+# The first DNS lookup of a name gets this long, before the call's timeout starts. That is enough to
+# get past one dead name server.
+LOOKUP_TIMEOUT_S: Final = 10
 
 _SEE_OTHER: Final = 303
 _COMMON_HEADERS: Final = (("User-Agent", "kvraft"), ("Accept", "*/*"))
@@ -125,7 +129,7 @@ class Http:
                 safe=not request.changes,
                 head_only=request.method == "HEAD",
                 receive=None if request.receiver is None else request.receiver(),
-                has_turn=f"{endpoint}/".startswith(f"{origin}/"),  # or it was redirected
+                has_turn=f"{endpoint}/".startswith(f"{origin}/"),  # False after a redirect
             )
 
         status, headers, body = await self._send_with_redirects(endpoint, request, exchange)

@@ -168,7 +168,7 @@ class Lease:
         return self
 
     async def __aexit__(self, *exception: object) -> None:
-        if not fork_error_text(self._pid):  # a fork may exit through the block of its parent
+        if not fork_error_text(self._pid):  # a forked child may exit through its parent's block
             await finish(self._revoke_or_warn(), grace_period_s=RELEASE_TIMEOUT_S)
 
     async def _revoke_or_warn(self) -> None:

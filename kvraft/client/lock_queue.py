@@ -43,7 +43,7 @@ from kvraft.client.tree import parent_of
 
 IN_ORDER_NAME_DIGITS: Final = 20  # of the name of an in-order key
 
-log = logging.getLogger("kvraft.client.lockqueue")  # the released name
+log = logging.getLogger("kvraft.client.lockqueue")  # keeps the logger's name from earlier releases
 
 
 def index_of(key: str) -> int | None:
@@ -110,7 +110,7 @@ class _LocalQueue:
         self.waiters: dict[str, asyncio.Event] = {}  # by key; set when its entry stops waiting
         self._reading = asyncio.Lock()
         self._reads_begun = self._last_read = 0
-        self._outcome: _Listing | str = ""  # of the last read; a failure's text
+        self._outcome: _Listing | str = ""  # the last read's listing, or its error text
 
     @contextlib.contextmanager
     def waiting(self, key: str) -> Iterator[None]:
@@ -160,7 +160,7 @@ class QueueEntry:
         self._operations = operations
         self.directory = queue_directory(parent, name)
         self._parent = stored_key(parent)  # the application's; it is never removed
-        self._has_directory = False  # it was seen since the last release
+        self._has_directory = False  # the directory was seen to exist since the last release
         self._local = _LOCAL_QUEUES.setdefault((id(operations), self.directory), _LocalQueue())
         self._new_mark = new_mark
         self._mark = ""
@@ -261,7 +261,7 @@ class QueueEntry:
         """Keep a key with our mark alive; the request that created it was sent after `sent_s`."""
         self._unresolved_create_s = None
         self.refresher = Refresher(self._operations, key, self._ttl, sent_s, self._clock)
-        # it may be old; only a refresh establishes its deadline
+        # The key may be old, so only a refresh establishes its deadline.
         await self.refresher.refresh()
         self.refresher.start()
 
@@ -312,7 +312,8 @@ class QueueEntry:
             await asyncio.gather(lost, gone, return_exceptions=True)
 
     async def _watch(self, key: str, index: int) -> None:
-        # While that entry waits, another key is ahead of both.
+        # If that key's owner is also waiting in this client, another key is ahead of both. So no
+        # watch is needed until that owner stops waiting.
         if (predecessor := self._local.waiters.get(key)) is not None:
             await predecessor.wait()
         async with self._operations.watch(key, after_index=index) as changes:

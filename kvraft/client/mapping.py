@@ -25,7 +25,7 @@ from kvraft.client.model import Resync, WatchEvent
 from kvraft.client.operations import KeyOperations, Watching
 from kvraft.client.tree import Tree
 
-WRITE_VISIBLE_TIMEOUT_S: Final = 0.5  # until the watch shows a write; normally milliseconds
+WRITE_VISIBLE_TIMEOUT_S: Final = 0.5  # the longest wait for the watch to show a write
 QUEUED_CHECK_S: Final = 0.25  # between checks whether a read that had to queue has failed
 
 
@@ -44,7 +44,7 @@ class SharedMapping(Mapping[str, Any]):
         self, operations: KeyOperations, directory: str, timeout_s: float | None = None
     ) -> None:
         self._operations = operations
-        self._may_queue = False  # like the client's own timeout, ours excludes the wait for a turn
+        self._may_queue = False  # if True, time queued behind other calls does not count
         self._timeout_s = timeout_s
         self._tree = Tree(directory)
         self._prefix = f"{self._tree.root.rstrip('/')}/"
@@ -75,7 +75,8 @@ class SharedMapping(Mapping[str, Any]):
         before = self._tree.index
         state, changes = await self._load()
         assert self._watch_task is not None
-        # The old watch may have overtaken the read. An index below `before` is a replaced store.
+        # The old watch may have overtaken the read. An index below `before` means that the store
+        # was replaced.
         if self._watch_task.done() or before <= state.index < self._tree.index:
             await changes.aclose()
         else:
@@ -180,7 +181,7 @@ class SharedMapping(Mapping[str, Any]):
         )
 
     async def _first_change(self, changes: Watching) -> WatchEvent | Resync:
-        """Raises TimeoutError. A late read that has not failed is queued behind other calls."""
+        """Await the first change. Raises TimeoutError, unless `_may_queue` and nothing failed."""
         limit_s = self._timeout_s
         while True:
             try:

@@ -21,7 +21,7 @@ from kvraft.client.operations import KeyOperations
 from kvraft.lib.system import boot_time as boot_time
 
 REFRESHES_PER_TTL: Final = 3  # two may fail before the key is lost
-REFRESH_RETRY_MIN_S: Final = 0.1  # after a failed refresh; matters for TTLs of a second
+REFRESH_RETRY_MIN_S: Final = 0.1  # the least pause before a retry; matters for a TTL of 1 s
 RETRY_PAUSE_S: Final = 0.2  # in an outage; waiters must not hammer the servers
 RELEASE_TIMEOUT_S: Final = 3.0  # for deleting one's own key; after that it is left to expire
 

@@ -174,7 +174,8 @@ def put(
 
 
 def _write(method: str, target: str, form: bytes, ttl: int | None) -> Request:
-    # The holder of a lock or lease counts its TTL from before the request was queued.
+    # Writes with a TTL have their own lane, because the holder of a lock or lease counts its TTL
+    # from before the request was queued.
     return Request(method, target, form, FORM, changes=True, lane="" if ttl is None else "ttl")
 
 

@@ -69,11 +69,13 @@ WATCH_PAUSE_MAX_S: Final = 5  # between retries while the cluster is unreachable
 OUTAGE_LOG_DELAY_S: Final = 5  # before an outage is logged: a single member restarts in less
 POLL_HEALTHY_S: Final = 1  # a poll that lasted this long did not fail: no pause follows
 POLL_HEADER_TIMEOUT_S: Final = 5  # of a poll; some proxies hold the headers back
-STREAM_HEADER_TIMEOUT_S: Final = 2  # kvraft sends them at once; after that, fall back to polls
-POLL_IDLE_S: Final = 5  # of silence after the headers: the history had no event
+STREAM_HEADER_TIMEOUT_S: Final = 2  # kvraft sends headers at once; on a timeout, use polls
+POLL_IDLE_S: Final = 5  # silence this long after the headers proves that the history had no event
 IDLE_CHECK_MAX_S: Final = 60  # between checks of how far an idle watch lags
 RENEW_POLL_LAG: Final = 250  # events of other keys after which an idle poll is renewed
-RENEW_POLL_MAX_LAG: Final = 800  # of the 1000 that a server keeps: renewing might find them cleared
+# A poll that lags further is not renewed: a server keeps only 1,000 events, so the new poll might
+# find its index cleared.
+RENEW_POLL_MAX_LAG: Final = 800
 
 _log: Final = logging.getLogger("kvraft.client")
 
@@ -100,7 +102,7 @@ class OutageLogger:
         return self._logged
 
     def report_open_file_limit(self, error_text: str) -> None:
-        """Log once that watches lack descriptors. This is not an outage: the others are served."""
+        """Log once that watches hit the open file limit. It is not an outage: others work."""
         if not self._logged_limit and os.strerror(errno.EMFILE).lower() in error_text:
             self._logged_limit = True
             _log.warning(
@@ -510,7 +512,7 @@ class Watch:
     async def _check_idle_poll(self, poll: _Poll) -> None:
         """Check a poll that has been silent for a while."""
         index = await self._index_at(poll.url)
-        # Checked after the read, during which a stalled event loop has polled its sockets again.
+        # Check this after the read, which lets a stalled event loop poll its sockets again.
         if not poll.is_idle():
             return
         if index < self._seen_index:
