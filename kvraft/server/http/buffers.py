@@ -35,7 +35,7 @@ class BufferPool:
         return self.used_bytes > self.limit_bytes
 
     def is_under_pressure(self) -> bool:
-        """True if only the part is left that is reserved for clients that hold little."""
+        """True if only the reserve is left, which is kept for clients that hold little memory."""
         return self.used_bytes > PRESSURE_THRESHOLD * self.limit_bytes
 
 

@@ -51,15 +51,15 @@ if TYPE_CHECKING:
     from kvraft.server.http.port import Port
 
 MAX_HEAD_BYTES: Final = (1 << 20) + 4096  # request line and headers; what Go 1.19 allows
-MAX_HEADER_FIELDS: Final = 1000  # each costs some 150 bytes beside its own
+MAX_HEADER_FIELDS: Final = 1000  # each field takes about 150 bytes of overhead
 MAX_DISCARD_BYTES: Final = 256 << 10  # of an oversized body, before disconnecting
-MAX_SILENT_FRAMING_BYTES: Final = 1 << 20  # chunk headers and trailers without any data: an attack
+MAX_SILENT_FRAMING_BYTES: Final = 1 << 20  # framing without any body data; more is an attack
 INPUT_SLICE_BYTES: Final = 16 << 10  # given to the parser at once: at most 600 pipelined requests
 MAX_PIPELINED: Final = 64  # parsed requests in the queue before reading stops
-MAX_PIPELINED_BYTES: Final = 1 << 20  # in bytes; one more body may follow
+MAX_PIPELINED_BYTES: Final = 1 << 20  # their total size, which one more body may exceed
 REQUEST_OVERHEAD_BYTES: Final = 2000  # estimate for the headers of a queued request
 REQUEST_COST_US: Final = 25  # of a pipelined request
-MAX_REJECTED_CONNECTIONS: Final = 64  # get a 503; further ones are aborted
+MAX_REJECTED_CONNECTIONS: Final = 64  # this many excess connections get a 503; more are aborted
 
 log = logging.getLogger("kvraft.etcdhttp")
 
@@ -219,15 +219,16 @@ class HttpConnection(Exchange, asyncio.Protocol):
     def attach(self, transport: asyncio.Transport) -> None:
         """Start serving, without taking a slot of the port."""
         self.transport = transport
-        # Only now is a `connection_lost` certain, which breaks this cycle.
+        # The parser forms a reference cycle with this connection. Create it only now, when
+        # `connection_lost` is certain to be called and break that cycle.
         self._set_parser(HttpRequestParser(self))
         self._last_activity_s = self.port.now_s
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Release everything that belongs to this client."""
         self._stage = Stage.GONE
-        # The parser refers to this connection: without this, only the garbage collector could
-        # free them, and the server's does not look at what has lived for long.
+        # Break the reference cycle with the parser. The server's garbage collector skips long-lived
+        # objects, so it would never free them.
         self._set_parser(_NO_PARSER)
         self.on_more_body = None
         self._forget_waiting()
@@ -478,8 +479,8 @@ class HttpConnection(Exchange, asyncio.Protocol):
     def _headers_without_upgrade(self) -> bytes:
         """Rebuild the request line and headers of an upgrade request, without `Upgrade`.
 
-        The parser takes what follows such headers for the other protocol, so it is fed this version
-        first, and then the rest.
+        The parser treats the bytes after upgrade headers as the new protocol. So it is fed these
+        headers first, and then those bytes.
         """
         method = self._get_method()
         if method == b"CONNECT":

@@ -21,7 +21,7 @@ from kvraft.server.http.response import JSON, LAST_CHUNK, message, status_line
 if TYPE_CHECKING:
     from kvraft.server.http.port import Port
 
-FIRST_PROBE_DELAY_S: Final = 0.02  # most responses are complete by then; it doubles up to 1.3 s
+FIRST_PROBE_DELAY_S: Final = 0.02  # most responses are done by then; the delay doubles up to 1.3 s
 
 _RESPONSE_START: Final = b"HTTP/1."
 
@@ -113,7 +113,7 @@ class Exchange:
         self.paused = False
         self._input_ended = False  # the client has half-closed
         self._is_deferred = False  # from `defer_response` until the response begins
-        self._probe_count = 0  # its bytes that `_probe` has sent ahead
+        self._probe_count = 0  # how many bytes of the response `_probe` has sent ahead
         self._stage = Stage.OPEN
         self._stream: Stream | None = None
 

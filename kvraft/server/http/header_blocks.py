@@ -60,7 +60,8 @@ _CODES: Final = {
 }
 _TIMEOUT_CODES: Final[list[tuple[int, int]]] = [_CODES.get(bits, (0, 99)) for bits in range(256)]
 _MAX_TIMEOUT_BYTES: Final = 9  # eight digits and a unit
-# Only these are shared, since the speed of a lookup shows whether another client has sent a field.
+# Only these fields are shared, because the timing of a lookup would reveal whether another client
+# has sent the same value.
 _PUBLIC_NAMES: Final = frozenset(
     b":method :scheme :authority content-type user-agent te grpc-accept-encoding "
     b"client-api-version hasleader".split()
@@ -112,7 +113,7 @@ class BlockDecoder:
         return fields
 
     def _decode_fields(self, block: bytes, key: bytes, timeout_at: int) -> dict[bytes, bytes]:
-        """Cache the block under the key, if any, provided that its timeout is at that position."""
+        """Decode field by field; cache the block under `key` if its timeout is at `timeout_at`."""
         fields = {}
         at = size = 0
         found_at, timeout_name = -1, self._timeout_name

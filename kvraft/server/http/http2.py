@@ -116,21 +116,23 @@ __all__ = [
 ]  # fmt: skip
 
 MAX_STREAMS: Final = 8192  # per connection; generous, since each watch may hold one for days
-HEAVY_STREAMS: Final = 64  # of a connection; most clients have fewer calls at once
+HEAVY_STREAMS: Final = 64  # a connection with more streams is heavy; most clients have fewer
 MAX_RESETS: Final = MAX_STREAMS + 1000  # a client may cancel all its calls, but not in a loop
-RESETS_PER_S: Final = 1000  # are forgiven; far fewer than a member can handle
+RESETS_PER_S: Final = 1000  # the count of resets drops at this rate, which is easy to handle
 MAX_IDLE_FRAMES: Final = 1000  # pings, settings and empty frames per second without a response
-MAX_PLAIN_HEADER_BYTES: Final = 64 << 10  # if v2 is served, whose URLs hold values; as in curl
-FULL_STALL_TIMEOUT_S: Final = 2  # of a stream, beyond the limit of unsent bytes: two sweeps
+# The header limit if v2 is served, because its URLs may contain values. curl has the same limit.
+MAX_PLAIN_HEADER_BYTES: Final = 64 << 10
+# While the port exceeds its limit of unsent bytes, a stalled stream ends after two sweeps.
+FULL_STALL_TIMEOUT_S: Final = 2
 TURN_FRAMES: Final = 32  # parsed in a row while other connections wait: about a millisecond
-# Written together, at most: the client handles them and sends its next requests, while the server
-# works on the others. A write for fewer would cost more than that gains.
+# The most responses per write. The client handles one batch and sends its next requests while the
+# server works on the rest. Smaller batches would cost more in writes than they gain.
 WRITE_BATCH_RESPONSES: Final = 16
 FRAME_COST_US: Final = 5  # of receiving a frame, apart from its payload (see `scheduling`)
 STREAM_COST_US: Final = 75  # of a whole small call
 SWEEP_COST_US: Final = 2  # of checking the deadlines of a stream
-USUAL_BLOCK_BYTES: Final = 300  # of a call's headers; a larger block costs more than the call
-MAX_MESSAGE_CHARS: Final = 1000  # of a gRPC status: escaped, they still fit into one frame
+USUAL_BLOCK_BYTES: Final = 300  # a call's usual header size; larger blocks are charged by size
+MAX_MESSAGE_CHARS: Final = 1000  # of a gRPC status message, so that it fits one frame when escaped
 
 _DRAIN_PING: Final = b"draining"
 _GRPC_TYPES: Final = (b"application/grpc", b"application/grpc+", b"application/grpc;")
@@ -195,7 +197,7 @@ class Stream(StreamFlow):
         self.is_open = True
         self.input_memory = Reservation(connection.port.request_buffers)  # not yet consumed
         self.queue_memory = Reservation(connection.port.response_buffers)
-        self.progress_s = 0.0  # when its queue last began or moved
+        self.progress_s = 0.0  # when its queue was created or last sent data
         self.is_grpc = True
         self.is_ending = False  # `end` has been called
         self.trailers = b""
@@ -217,7 +219,7 @@ class Stream(StreamFlow):
         self.queue_memory.close()
 
     def has_room_for(self, size: int) -> bool:
-        """Whether the port's total allows more input; for little, the limit of streams applies."""
+        """Whether the port has room for more input. Small input is limited only by stream count."""
         if self.input_memory.size_bytes + size <= SMALL_INPUT_BYTES:
             return True
         pool = self.connection.port.request_buffers
@@ -547,7 +549,8 @@ class Http2Connection(asyncio.Protocol):
                 raise ConnectionViolation(PROTOCOL_ERROR, "a setting is out of range")
         self.writer.send(SETTINGS, ACK, CONNECTION, b"")
         self.port.budget.spend(len(payload) // 20 + len(self._streams) // 2)
-        self._idle_frames += len(self._streams) // 100  # or a flood would be too slow to be noticed
+        # SETTINGS takes longer with many streams, so a flood would otherwise stay under the limit.
+        self._idle_frames += len(self._streams) // 100
         self.flow.set_peer_window(window, self._streams.values())
 
     def _on_window_update(self, stream_id: int, increment: int) -> None:
@@ -641,7 +644,7 @@ class Http2Connection(asyncio.Protocol):
             if stream.is_grpc:
                 self.writer.send_reset(stream.id, NO_ERROR)
             else:
-                self.flow.lift_window(stream)  # curl would discard the response at a reset
+                self.flow.lift_window(stream)  # curl would discard the response after a reset
         self._close_stream(stream)
 
     def write_if_batch_is_full(self) -> None:
@@ -699,7 +702,7 @@ class Http2Connection(asyncio.Protocol):
         self._close()
 
     def _close(self) -> None:
-        """Close after the output. Input is discarded meanwhile, or the kernel would drop both."""
+        """Close after the output. Drain the input, or the kernel would drop that output."""
         if self.writer.is_closed:
             return
         self._stop_serving()

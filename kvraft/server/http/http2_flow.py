@@ -35,10 +35,10 @@ from kvraft.server.http.http2_frames import (
 )
 
 DEFAULT_WINDOW_BYTES: Final = 65535  # the protocol's initial size of every window
-CONNECTION_WINDOW_BYTES: Final = 16 << 20  # in flight; it is returned on arrival
+CONNECTION_WINDOW_BYTES: Final = 16 << 20  # bytes in flight; credit is returned on arrival
 CREDIT_BYTES: Final = 32 << 10  # consumed input is returned in one WINDOW_UPDATE from this size on
 WRITE_SLICE_BYTES: Final = 256 << 10  # framed and written per iteration: 0.5 ms with TLS
-FRAME_OVERHEAD_BYTES: Final = 250  # of that slice for each frame, so that tiny frames count too
+FRAME_OVERHEAD_BYTES: Final = 250  # charged to the slice per frame, so that tiny frames count too
 
 
 class StreamFlow:
@@ -55,7 +55,7 @@ class StreamFlow:
 
     @abstractmethod
     def on_dequeued(self, size: int) -> None:
-        """So many bytes of the queue have been sent. `queue` is None if they were the last."""
+        """Called when `size` queued bytes have been sent; `queue` is None if it is now empty."""
 
 
 class FlowControl:
@@ -85,7 +85,7 @@ class FlowControl:
             self._credit_bytes = 0
 
     def return_credit(self, stream: StreamFlow, size: int) -> None:
-        """Let the client replace input of a stream that is no longer buffered."""
+        """Return window credit to the client for input that is no longer buffered."""
         stream.credit_bytes += size
         if stream.credit_bytes >= CREDIT_BYTES and not stream.input_ended:
             self._writer.send_window_update(stream.id, stream.credit_bytes)

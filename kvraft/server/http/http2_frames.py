@@ -25,7 +25,9 @@ MAX_REASON_CHARS: Final = 200  # of a GOAWAY; it is only a hint for debugging
 # Go's client estimates the bandwidth with a ping after each response, unless one is unacknowledged.
 # That doubles the system calls of both sides, so the acknowledgment waits.
 BANDWIDTH_PING_DELAY_S: Final = 0.01
-BANDWIDTH_PING_DELAY_BYTES: Final = 16 << 10  # sent meanwhile; from 43 KB on, its buffers grow
+# The acknowledgment is sent early once this much data has followed the ping. From 43 KB on, the
+# client would enlarge its buffers.
+BANDWIDTH_PING_DELAY_BYTES: Final = 16 << 10
 
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 RELAYED_PREFACE: Final = PREFACE.replace(b"SM", b"RW")  # from a proxy; see `proxy.relay`
@@ -202,7 +204,7 @@ class FrameWriter:
 
     def __init__(self, loop: AbstractEventLoop, flush: Callable[[], None]) -> None:
         """`flush` is scheduled for new output; it must clear `is_flush_due` and call `take`."""
-        self.is_flush_due = False  # so nothing needs to schedule it
+        self.is_flush_due = False  # a flush is already scheduled or about to run
         self.is_paused = False  # the client is behind in reading
         self.is_closed = False
         self.has_responded = False  # set by each HEADERS and DATA frame

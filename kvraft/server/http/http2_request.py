@@ -87,8 +87,10 @@ class Http2Request:
         self._is_cut_short = False  # the stream is reset after its queued output
 
     def start(self, head: bytes) -> None:
-        """Further concurrent requests of a connection take the slots that they would over HTTP/1.1,
-        since each may need a descriptor or hold a watcher.
+        """Start the request.
+
+        Each concurrent request beyond a connection's first takes a slot, as it would over HTTP/1.1,
+        since it may need a descriptor or hold a watcher.
         """
         port, parent = self._port, self._stream.connection
         if parent.request_count:

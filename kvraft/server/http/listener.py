@@ -56,10 +56,10 @@ from kvraft.server.transport.tls import ContextSource
 
 # The kernel's backlog holds about ten seconds of work. The kernel also has its own limit.
 TLS_BACKLOG: Final = 8192
-# A process that runs the clients of all these handshakes has 40 ms for each before they time out.
+# Even if one process runs all these clients, it has 40 ms per handshake before they time out.
 TLS_HANDSHAKES: Final = 256
-# While those stall, the newest connection starts its handshake this often. All handshakes together
-# are limited to this multiple of `TLS_HANDSHAKES`, which takes 75 MB.
+# While all those handshakes stall, the newest connection may still start one at this interval. The
+# total is limited to this multiple of `TLS_HANDSHAKES`, which takes 75 MB.
 TLS_OVERTAKE_S: Final = 0.01
 TLS_OVERTAKE_FACTOR: Final = 6
 # These limit the work of one loop iteration, so that heartbeats and requests are not delayed.
@@ -253,8 +253,8 @@ class TlsListener:
         self._handshakes_scheduled = False
         self._overtake_timer: asyncio.TimerHandle | None = None
         self._sweeper: asyncio.TimerHandle | None = None
-        # These count the slow clients that have failed since their stage had ample room. A client
-        # that disconnects counts too, or a flood could hide by replacing its connections in time.
+        # These count the slow clients that have failed since their stage last had ample room. A
+        # disconnect counts too, or a flood could hide by reconnecting just before each timeout.
         self._failed_hellos = 0
         self._failed_handshakes = 0
         self._slow_success_s = -math.inf
@@ -311,7 +311,8 @@ class TlsListener:
         # If few connections wait, the other stages fill the listener, and the oldest may be new.
         if len(self._waiting) <= self._max_pending // 4:
             return False
-        # Silence shows a flood before its first timeouts, and failures one that reconnects in time.
+        # A long silence reveals a flood before its first timeouts. The failure count reveals a
+        # flood that reconnects before it times out.
         silent_s = self._loop.time() - next(iter(self._waiting)).since_s
         return silent_s >= TLS_TIMEOUT_S / 2 or self._failed_hellos > self._flood_failures
 

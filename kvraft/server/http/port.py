@@ -77,7 +77,7 @@ class Port(ConnectionSlots[PortConnection]):
         """Returns the handler of a new HTTP/2 stream (see `http2`); None rejects all gRPC calls."""
         self.open_request: Callable[[Any], Any] | None = None  # the same for other requests
         self.new_relay: Callable[[Port], Any] | None = None  # on a proxy: takes cleartext HTTP/2
-        self.duplex_targets: set[bytes] = set()  # are served while a chunked body still arrives
+        self.duplex_targets: set[bytes] = set()  # these are served while their chunked body arrives
         self.max_call_bytes = 0  # the largest gRPC message that `open_call` accepts
         self.budget = LoopBudget(loop)
         self.outbox = Outbox(loop)
@@ -114,7 +114,7 @@ class Port(ConnectionSlots[PortConnection]):
         return held
 
     def serve_routes_over_http2(self) -> None:
-        """Required if the TLS context prefers HTTP/2; otherwise that is only for gRPC."""
+        """Serve all routes over HTTP/2, not only gRPC. Required if the TLS context prefers it."""
         from kvraft.server.http.http2_request import open_request  # it loads HPACK
 
         self.open_request = open_request

@@ -26,10 +26,10 @@ if TYPE_CHECKING:
 
 TURN_US: Final = 10_000  # budget of one loop iteration: half of the longest permitted stall
 JOB_COST_US: Final = 2  # of a deferred job, beside what it spends itself
-WAKEUP_COST_US: Final = 100  # a waiting task continues: about 50 per iteration
+WAKEUP_COST_US: Final = 100  # the cost of waking a task; allows about 50 per iteration
 BYTES_PER_US: Final = 210  # of large values that are parsed or encoded: 2 MiB per iteration
-SHARE_TURNS: Final = 16  # calls of a connection in the budget's queue: about one iteration's work
-SHARE_LONG_JOBS: Final = 4  # of a connection: half of those that a member runs at once
+SHARE_TURNS: Final = 16  # the most calls per connection in the queue: one iteration's work
+SHARE_LONG_JOBS: Final = 4  # per connection: half of the long jobs that a member runs at once
 MAX_OUTBOX: Final = 64  # responses sent together: a millisecond of requests
 
 
@@ -56,7 +56,7 @@ class LoopBudget:
         self._has_woken_tasks = False
         self._spent_us = 0
         self._scheduled = False
-        self.full = False  # read before any work begins
+        self.full = False  # callers check it before they begin any work
 
     def spend(self, cost_us: int) -> None:
         """Count work against this iteration's budget; `full` says whether more may begin."""

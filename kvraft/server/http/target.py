@@ -17,7 +17,7 @@ from kvraft.lib.go.paths import clean, looks_clean
 MAX_PATH_SEGMENTS: Final = 4096  # slashes in a path; bounds the work of cleaning it
 MAX_REDIRECT_BYTES: Final = 64 << 10  # a path and query that are sent back in a cleaner form: 2 ms
 
-PERCENT: Final = ord("%")  # an int: searching for one byte as `bytes` raises an error internally
+PERCENT: Final = ord("%")  # an int, since `in` with a bytes operand raises an error internally
 IN_PATH: Final = bytes.maketrans(b"%", b"=")
 IN_FORM: Final = bytes.maketrans(b"%+", b"= ")
 

@@ -27,7 +27,7 @@ from kvraft.lib import system
 
 # OpenSSL's memory buffers never shrink, so data passes through them in slices.
 RECORD_BYTES: Final = 16 << 10  # the largest plaintext of a record
-INPUT_SLICE_BYTES: Final = 32 << 10  # each slice that ends within a record costs an exception
+INPUT_SLICE_BYTES: Final = 32 << 10  # large, since a slice that splits a record costs an exception
 TURN_RECORDS: Final = 256  # decrypted per iteration: under 1 ms; one read may have 10,000
 CLOSE_NOTIFY_TIMEOUT_S: Final = 2  # for the client to confirm a close, once it has the output
 
@@ -106,7 +106,7 @@ class TlsTransport(asyncio.Protocol):
                 start += INPUT_SLICE_BYTES
         except ssl.SSLError as error:
             self._send_records()  # the alert
-            self._end_handshake(error.with_traceback(None))  # which would refer to this object
+            self._end_handshake(error.with_traceback(None))  # a traceback would form a cycle
             self.abort()
             return
         self._send_records()
@@ -215,7 +215,7 @@ class TlsTransport(asyncio.Protocol):
     def write_eof(self) -> None:
         if self._output_ended or self._tcp.is_closing():
             return
-        with suppress(ssl.SSLError):  # it would go on to wait for the client's close_notify
+        with suppress(ssl.SSLError):  # raised because the client's close_notify is still missing
             self._tls.unwrap()
         self._send_records()
         self._output_ended = True
