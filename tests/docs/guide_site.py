@@ -1,7 +1,7 @@
 """The machines of the guide's cluster, on which its pages run as written.
 
 Each machine is a directory and a loopback address, to which the pages' paths and addresses are
-mapped. `systemctl`, `rsync` and the commands that install software or change users are stand-ins.
+mapped. `systemctl`, `ssh`, `rsync` and the commands for packages and users are stand-ins.
 A *release* is a directory with `kvraft`, `kvraftctl` and, for a package, its `kvraft.env`.
 """
 
@@ -28,14 +28,27 @@ PASSWORD = "typed-at-the-prompt"
 STAND_INS = """
 apt() { ln -sfn "$(readlink "$SITE/release")" "$SITE/bin"; }  # see `Site.offer`
 journalctl() { :; }; systemctl() { :; }
-ssh() { touch "$SITE/$1/reload"; }  # see `Site.reload`
+cluster/push.sh() { sh -c "$(sed "s,/etc/prometheus,$SITE&,g" $FUNCNAME)" $FUNCNAME "$@"; }
 runuser() { shift 3; "$@"; }
 install() { [[ $2 != -o ]] || set -- "$1" "${@:6}"; command install "$@"; }  # without -o and -g
-rsync() { to=${!#}; [[ $to = /* ]] || to=$SITE/${to/:/}; cp -a "${@:3:$#-3}" "$to"; }
 # Password hashing is slow on a busy machine.
 kvraftctl() { command kvraftctl --timeout 30s --total-timeout 30s "$@"; }
 etcdctl() { command etcdctl --dial-timeout 30s --command-timeout 30s "$@"; }
 """
+# These are programs, because `push.sh` does not see the shell's functions.
+REMOTE_STAND_INS = {
+    "ssh": """
+while [[ $1 = -o ]]; do shift 2; done
+machine=$SITE/$1
+systemctl() { [[ $1 = is-active ]] || touch "$machine/$1"; }  # see `Site.apply_requests`
+eval "${*:2}"
+""",
+    "rsync": """
+while [[ $1 = -* ]]; do shift; done
+to=${!#}; [[ $to = /* ]] || to=$SITE/${to/:/}
+cp -a "${@:1:$#-1}" "$to"
+""",
+}
 PACKAGED_DIRECTORIES = ("etc/prometheus", "etc/cron.daily", "var/lib/prometheus/node-exporter")
 
 
@@ -142,16 +155,20 @@ class Machine(Member):
 
 
 class Site:
-    """Three members, and the admin machine with its shell."""
+    """Three members, a machine for an observer, and the admin machine with its shell."""
 
     def __init__(self, root):
         self.root = root
         self.ports = tuple(free_ports(2))
         self.machines = [Machine(root, number, self.ports, self.real) for number in (1, 2, 3)]
+        self.observer = Machine(root, 4, self.ports, self.real)
         self.home = root / "root"
-        for directory in ("root", *PACKAGED_DIRECTORIES):
+        for directory in ("root", "stand-ins", *PACKAGED_DIRECTORIES):
             (root / directory).mkdir(parents=True)
-        path = os.pathsep.join([str(root / "bin"), os.environ["PATH"]])
+        for name, script in REMOTE_STAND_INS.items():
+            (root / "stand-ins" / name).write_text(f"#!/bin/bash{script}")
+            (root / "stand-ins" / name).chmod(0o755)
+        path = os.pathsep.join([str(root / "stand-ins"), str(root / "bin"), os.environ["PATH"]])
         self.environment = {"PATH": path, "SITE": str(root), "PYTHONPATH": str(ROOT)}
         self.shell = Shell(self.home, self.environment)
         self.shell.run(STAND_INS, TIMEOUT_S)
@@ -198,7 +215,7 @@ class Site:
             machine.systemctl(action)
         else:
             machine.map_settings()
-            path = os.pathsep.join([str(machine.release), os.environ["PATH"]])
+            path = os.pathsep.join([str(machine.release), self.environment["PATH"]])
             done = subprocess.run(
                 ["bash", "-ec", STAND_INS + self.real(line, machine.root)],
                 cwd=machine.root,
@@ -233,14 +250,18 @@ class Site:
             assert matches(), (command, printed)
         if command.startswith("kvraft init"):
             admin_env.write_text(self.real(admin_env.read_text(), self.root))
-        self.reload()
+        self.apply_requests()
 
-    def reload(self):
-        """Do the reloads that `ssh` has requested."""
-        for machine in self.machines:
-            if (machine.root / "reload").exists():
-                (machine.root / "reload").unlink()
+    def apply_requests(self):
+        """Do the reloads and starts that `ssh` has requested."""
+        for machine in (*self.machines, self.observer):
+            requests = {name for name in ("reload", "enable") if (machine.root / name).exists()}
+            for name in requests:
+                (machine.root / name).unlink()
+            if machine.running and "reload" in requests:
                 machine.reload_and_wait()
+            elif not machine.running and "enable" in requests:
+                machine.systemctl("enable")
 
     def context(self, client, ca):
         context = ssl.create_default_context(cafile=self.home / "cluster" / ca)
@@ -268,7 +289,7 @@ class Site:
 
     def close(self):
         self.shell.close()
-        for machine in self.machines:
+        for machine in (*self.machines, self.observer):
             if machine.process is not None:
                 print(machine.log_tail())
                 machine.kill()

@@ -22,6 +22,15 @@ PRODUCTION, OPERATING = (ROOT / "docs/guide" / name for name in ("production.md"
 OLD_VERSION = "0.6.0"
 PACKAGE = package("kvraft")
 NEW_PASSWORD = "chosen-after-the-loss"
+SECRET = (".key", ".pem", ".password")
+# Operators have copied this function from the manual of 0.7.0.
+OLD_PUSH = """push() {
+    for n in 1 2 3; do
+        rsync -a --chown=kvraft:kvraft cluster/infra$((n - 1))/* 10.0.0.$n:/etc/kvraft/ || return
+        ssh 10.0.0.$n systemctl reload kvraft || return
+    done
+    rsync -a --chown=prometheus:prometheus cluster/prometheus/{ca.pem,client.*} /etc/prometheus/
+}"""
 
 
 @pytest.fixture
@@ -68,7 +77,7 @@ def test_a_cluster_is_set_up_backed_up_repaired_renewed_and_upgraded(site):
     text = PRODUCTION.read_text()
     site.offer(SOURCE_TREE)
     site.follow(text)
-    assert site.commands <= 15
+    assert site.commands <= 13
     assert "<!-- file:" not in text
     Writer(site).v2(site.machines[0], "PUT", "/app/color?value=blue")
     site.type("etcdctl put /app/color green", ["OK"])
@@ -144,9 +153,27 @@ def upgrade(site, writer, release):
         writer.wait_for_round()
     site.type("apt install ./kvraft_*.deb", [])
     site.type("kvraft --version", ["...", f"kvraft Version: {kvraft.__version__} ...", "..."])
-    site.follow(read_section("commands/kvraft-init.md", "Later runs"))
-    site.follow(read_section("commands/kvraft-init.md", "After the first start"))
+    site.type("cp cluster/prometheus/* /etc/prometheus/", [])
+    site.type(OLD_PUSH, [])
+    site.type("kvraft init cluster --bootstrapped && push", ["..."])
     site.type(". cluster/admin.env", [])
+
+
+def restart_each(site, writer):
+    for machine in (*site.machines, site.observer):
+        if machine.running:
+            machine.systemctl("restart")
+            wait_until_healthy(site, machine)
+            writer.wait_for_round()
+
+
+def add_setting_and_observer(site, writer):
+    site.follow(read_section("commands/kvraft-init.md", "Your own settings"))
+    site.run_on(site.observer, "apt install ./kvraft_*.deb rsync")
+    site.follow(read_section("commands/kvraft-init.md", "Proxies and observers"))
+    wait_until_healthy(site, site.observer)
+    writer.machines.append(site.observer)
+    writer.wait_for_round()
 
 
 def check_load_balancer(site):
@@ -155,27 +182,65 @@ def check_load_balancer(site):
         site.type(f"curl -s --noproxy '*' $tls {balancer}/health", ['{"health":"true"...}'])
 
 
-def retire_key(site, writer):
+def replace_cas(site, writer, first_step):
     """Return a TLS context with the retired key, which trusts the members' new certificates."""
     leaked = writer.context
     steps = read_steps("tls.md", "Replacing a CA or a leaked key")
     assert len(steps) == 3
-    with writer.without_failures():
-        # A member's keys too, so that both CAs are replaced.
-        site.type("kvraft init cluster --retire infra1 --retire admin", ["..."])
-        for step in steps:
-            site.follow(step)
+    for number, step in enumerate(steps, 1):
+        with writer.without_failures():
+            site.follow(step.replace("--retire web --client web", first_step))
             writer.context = site.web_context()
             writer.wait_for_round()  # so that no write with the older files is in progress
+        if number == 2:
+            restart_each(site, writer)
     leaked.load_verify_locations(site.home / "cluster/clients/web/ca.pem")
     check_leaked_key(site, writer, leaked)
     for machine in site.machines:
         assert site.serves_current_certificates(machine)
         wait_until("a rejection", lambda one=machine: "client's certificate" in one.recent_log())
-        machine.systemctl("restart")
-        wait_until_healthy(site, machine)
-        writer.wait_for_round()
+    restart_each(site, writer)
     return leaked
+
+
+def leak_directory(site, writer):
+    """No key, CA or password of the leaked directory remains on any machine."""
+    directory = site.home / "cluster"
+    secrets = {path.read_bytes() for path in directory.rglob("*") if path.suffix in SECRET}
+    password = (directory / "root.password").read_text().strip()
+    leaked = replace_cas(site, writer, "--retire-all")
+    site.follow(read_section("tls.md", "A leaked or lost directory"))
+    paths = (path for path in site.root.rglob("*") if path.suffix in SECRET)
+    assert not [path for path in paths if any(one in path.read_bytes() for one in secrets)]
+    site.type(f"! kvraftctl -u root:{password} user list", ["...Insufficient cred...", "..."])
+    with pytest.raises((ssl.SSLError, ConnectionError)):
+        writer.v2(site.observer, "GET", "/app", leaked)
+    assert writer.lost_at(site.observer) == []
+    return leaked
+
+
+def remove_observer(site, writer):
+    writer.machines = list(site.machines)
+    writer.wait_for_round()
+    site.observer.lose()
+    missed = ["...", "updated infra2 on 10.0.0.3", "...", "missed edge on 10.0.0.4; ..."]
+    site.type("! cluster/push.sh", missed)
+    site.type("kvraft init cluster --remove edge && cluster/push.sh", ["..."])
+
+
+def lose_directory(site, writer):
+    """Follow the steps of "A leaked or lost directory", which have no example."""
+    site.type("mv cluster lost && mkdir cluster && cp lost/{root.password,local.env} cluster", [])
+    members = " ".join(f"{one.name}={one.address}" for one in site.machines)
+    options = "--enable-v3 --client web --san kv.example.com"
+    site.type(f"kvraft init cluster {members} {options}", ["..."])
+    site.type("kvraft init cluster --bootstrapped && cluster/push.sh", ["..."])
+    site.type(". cluster/admin.env", [])
+    for machine in site.machines:
+        machine.systemctl("restart")
+    for machine in site.machines:
+        wait_until_healthy(site, machine)
+    writer.context = site.web_context()
 
 
 def lose_two_disks(site, writer):
@@ -283,6 +348,7 @@ def test_a_cluster_survives_its_second_year(site, build):
         check_leaked_key(site, writer, leaked)
         check_load_balancer(site)
         check_auth(site)
+        assert {one.environment["ETCD_WAL_RETENTION"] for one in site.machines} == {"24h"}
 
     with writer.running():
         upgrade(site, writer, release)
@@ -290,7 +356,11 @@ def test_a_cluster_survives_its_second_year(site, build):
         with writer.without_failures():
             site.follow(read_section("tls.md", "Load balancers and NAT"))
             check_load_balancer(site)
-        leaked = retire_key(site, writer)
+        add_setting_and_observer(site, writer)
+        # A member's keys too, so that both CAs are replaced.
+        replace_cas(site, writer, "--retire web --client web --retire infra1 --retire admin")
+        leaked = leak_directory(site, writer)
+        remove_observer(site, writer)
         lose_two_disks(site, writer)
         recover_and_regrow(site, writer)
     check()
@@ -302,5 +372,7 @@ def test_a_cluster_survives_its_second_year(site, build):
     restore_lost_cluster(site)
     with writer.running():
         check()
+    lose_directory(site, writer)
+    check_auth(site)
     check_writes(site, writer)
     print("acknowledged writes:", {api: len(keys) for api, keys in writer.acknowledged.items()})

@@ -123,6 +123,18 @@ def test_the_stored_cas_are_replaced(site: Path) -> None:
     assert after["clients/web/client.key"] == before["clients/web/client.key"]
 
 
+@pytest.mark.ci
+def test_a_stored_directory_gets_an_observer_own_settings_and_new_keys(site: Path) -> None:
+    before = files_in(site)
+    (site / "local.env").write_text("ETCD_QUOTA_BACKEND_BYTES=7\n")
+    for step in ("--observer=edge=10.0.0.4", "--retire-all", "--use-new-ca", "--drop-old-ca"):
+        assert init.main([str(site), step]) == 0
+    after = files_in(site)
+    assert [path for path in before if path.endswith(".key") and before[path] == after[path]] == []
+    assert [settings_of(site, name).quota_bytes for name in ("a", "edge")] == [7, 7]
+    assert b"push edge 10.0.0.4" in after["push.sh"]
+
+
 def make_archive(commit: str) -> None:
     with tempfile.TemporaryDirectory() as name:
         released.unpack((place := Path(name)) / "old", commit, ("kvraft", "packaging"))

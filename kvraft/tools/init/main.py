@@ -7,10 +7,13 @@ nothing. The directory `ca` appears in one step, and from then on the cluster ex
 from __future__ import annotations
 
 import argparse
+import json
 import os
+import re
 import secrets
 import shutil
 import signal
+import stat
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, datetime, timedelta
@@ -27,13 +30,17 @@ from kvraft.tools.init import report
 from kvraft.tools.init.cluster import Cluster
 from kvraft.tools.init.plan import (
     CAS,
+    PROXIES,
+    PUSH,
     STATE,
     Certificate,
     Inputs,
     Plan,
     drop_old_cas,
+    missing_cas,
     plan,
     retire,
+    retire_all,
     successor,
     use_new_cas,
 )
@@ -42,14 +49,19 @@ CA_DAYS: Final = 3650  # replacing a CA involves every client, so it should be r
 _CLOCK_SKEW: Final = timedelta(hours=1)  # a machine whose clock is behind accepts new certificates
 _PASSWORD: Final = "root.password"
 _STAGING: Final = ".kvraft-init"
+_UNDO_EDIT: Final = (
+    "move your own settings to local.env, delete the file, and run the command again"
+)
 _HELP: Final = """\
-Write the CAs, certificates and settings of a cluster with mutual TLS into DIR. Copy the contents
-of DIR/NAME to /etc/kvraft on the member NAME. The command contacts no machine. A later run updates
-DIR, and prints what to copy. It never replaces root's password or a file that you have edited.
+Write the CAs, certificates and settings of a cluster with mutual TLS into DIR. The command contacts
+no machine; the script DIR/push.sh copies the files. A later run updates DIR, but never replaces
+root's password or a file that you have edited. Put your own settings into DIR/local.env, or into
+DIR/NAME/local.env for one machine, and run the command again.
 
     kvraft init cluster infra0=10.0.0.1 infra1=10.0.0.2 infra2=db.example.com --enable-v3
     kvraft init cluster infra3=2001:db8::4
     kvraft init cluster --client web
+    kvraft init cluster --observer edge=10.0.0.4
     kvraft init cluster --renew
     kvraft init cluster --san kv.example.com
     kvraft init cluster --retire web
@@ -66,14 +78,17 @@ def main(argv: list[str]) -> int:
     add("--quota-backend-bytes", type=int, metavar="N", help=quota)
     add("--client", action="append", default=[], metavar="NAME", help="add a client certificate")
     add("--replace", action="store_true", help="the given members replace those of the same name")
-    add("--remove", action="append", default=[], metavar="NAME", help="remove a member")
+    add("--remove", action="append", default=[], metavar="NAME", help="remove a member or proxy")
     add("--renew", action="store_true", help="renew the certificates of all members and clients")
     add("--days", type=int, default=365, metavar="N", help="certificate lifetime (default: 365)")
     add("--bootstrapped", action="store_true", help="the cluster runs; never bootstrap it again")
     add_list = partial(add, action="append", default=[])
+    add_list("--proxy", metavar="NAME=ADDRESS", help="add or change a proxy")
+    add_list("--observer", metavar="NAME=ADDRESS", help="add or change an observer")
     add_list("--san", metavar="[NAME=]HOST", help="certify another host for one or all members")
     add_list("--drop-san", metavar="[NAME=]HOST", help="undo --san")
     add_list("--retire", metavar="NAME", help="retire a leaked key; begins to replace its CA")
+    add("--retire-all", action="store_true", help="retire every key; begins to replace both CAs")
     add_list("--trust-new-ca", choices=CAS, help="replace a CA, step 1: trust its successor too")
     add("--use-new-ca", action="store_true", help="step 2: reissue the certificates")
     add("--drop-old-ca", action="store_true", help="step 3: stop trusting the old CA")
@@ -86,7 +101,8 @@ def main(argv: list[str]) -> int:
         parser.error("--quota-backend-bytes must be a positive 64-bit number")
     if flags.replace and not flags.members:
         parser.error("--replace requires a member as NAME=ADDRESS")
-    if bool(flags.retire or flags.trust_new_ca) + flags.use_new_ca + flags.drop_old_ca > 1:
+    is_first_step = bool(flags.retire or flags.retire_all or flags.trust_new_ca)
+    if is_first_step + flags.use_new_ca + flags.drop_old_ca > 1:
         parser.error("replace a CA one step at a time, and copy the files after each step")
     return run_reporting_errors(lambda: _run(Path(flags.directory), flags))
 
@@ -105,24 +121,16 @@ def _run(directory: Path, flags: argparse.Namespace) -> int:
 
     with _locked(directory):
         state, now = read(STATE), datetime.now(UTC)
-        cluster = _load(directory, state)
+        cluster = _load(directory, state, read(PROXIES))
         inputs = _inputs(directory, cluster, read, now, flags.days)
-        retired: dict[str, str] = {}
+        retired = retire_all(cluster, inputs) if flags.retire_all else {}
         for name in flags.retire:
             retired |= retire(cluster, inputs, name)
         deleted += retired
-        for name in flags.remove:
-            cluster.remove_member(name)
-        added = cluster.add_members(flags.members, is_new=state is None, replace=flags.replace)
-        renamed = [one for word in flags.drop_san for one in cluster.change_san(word, add=False)]
-        renamed += [one for word in flags.san for one in cluster.change_san(word, add=True)]
-        for name in flags.client:
-            cluster.add_client(name)
-        cluster.enable_v3 |= flags.enable_v3
-        cluster.bootstrapped |= flags.bootstrapped
-        cluster.quota_bytes = flags.quota_backend_bytes or cluster.quota_bytes
+        added, renamed = _apply(cluster, flags, is_new=state is None)
         if state is None:
-            if flags.bootstrapped or flags.trust_new_ca or flags.use_new_ca or flags.drop_old_ca:
+            steps = (flags.retire_all, flags.trust_new_ca, flags.use_new_ca, flags.drop_old_ca)
+            if flags.bootstrapped or any(steps):
                 raise CallerError(f"{directory} has no cluster yet; create and start it first")
             if read(_PASSWORD) is None:
                 files[_PASSWORD] = f"{secrets.token_hex(16)}\n".encode()
@@ -140,30 +148,71 @@ def _run(directory: Path, flags: argparse.Namespace) -> int:
         planned = plan(cluster, inputs, renew=flags.renew, added=[*added, *renamed])
         if cluster.encode() != state:
             files[STATE] = cluster.encode()
+        if cluster.proxies != json.loads(read(PROXIES) or b"{}"):
+            files[PROXIES] = json.dumps(cluster.proxies).encode() + b"\n"
         files |= planned.files
+        restart = any(_needs_restart(directory, path, data) for path, data in files.items())
         _write(directory, files, deleted)
         for ca in CAS if flags.drop_old_ca else ():
             for end in ("key", "pem"):
                 (directory / f"ca/{successor(ca)}.{end}").unlink(missing_ok=True)
         if state is None:
-            print_line(f"created {directory}; keep it private, and copy each member's directory")
-            print_line("start all members, and then run kvraftctl auth setup")
+            print_line(f"created {directory}; keep it private")
+            print_line(f"run {directory / PUSH} --start, and then kvraftctl auth setup")
         else:
-            _report_changes(directory, cluster, flags, list(files), added)
+            _report_changes(directory, cluster, flags, list(files), added, restart=restart)
         _report_state(directory, cluster, inputs, planned)
-    _require_complete(directory, planned, bootstrapped=flags.bootstrapped)
+        _require_complete(directory, cluster, inputs, flags, planned)
     return 0
 
 
-def _require_complete(directory: Path, planned: Plan, *, bootstrapped: bool) -> None:
+def _apply(
+    cluster: Cluster, flags: argparse.Namespace, *, is_new: bool
+) -> tuple[list[str], list[str]]:
+    """Change the description; return the added members, and the machines whose names changed."""
+    for name in flags.remove:
+        cluster.remove(name)
+    added = cluster.add_members(flags.members, is_new=is_new, replace=flags.replace)
+    for mode, words in (("on", flags.proxy), ("observe", flags.observer)):
+        for word in words:
+            cluster.add_proxy(word, mode)
+    cluster.validate_hosts()
+    renamed = [one for word in flags.drop_san for one in cluster.change_san(word, add=False)]
+    renamed += [one for word in flags.san for one in cluster.change_san(word, add=True)]
+    for name in flags.client:
+        cluster.add_client(name)
+    cluster.enable_v3 |= flags.enable_v3
+    cluster.bootstrapped |= flags.bootstrapped
+    cluster.quota_bytes = flags.quota_backend_bytes or cluster.quota_bytes
+    return added, renamed
+
+
+def _needs_restart(directory: Path, path: str, data: bytes) -> bool:
+    """Whether a file changes a setting that matters to a process that already has its data."""
+    if not (path.endswith("/kvraft.env") and (directory / path).exists()):
+        return False
+    setting = re.compile(rb"(?m)^ETCD_(?!INITIAL_|JOIN=).*\S")
+    return setting.findall((directory / path).read_bytes()) != setting.findall(data)
+
+
+def _require_complete(
+    directory: Path, cluster: Cluster, inputs: Inputs, flags: argparse.Namespace, planned: Plan
+) -> None:
     """Raise CallerError if an edited file has kept the run from doing what was requested."""
     if planned.not_issued:
         paths = ", ".join(str(directory / path) for path in planned.not_issued)
         raise CallerError(f"did not reissue {paths}; delete or replace each edited certificate")
     setting = "ETCD_INITIAL_CLUSTER_STATE=existing"
     unsafe = [str(directory / path) for path, lacks in planned.edited.items() if setting in lacks]
-    if bootstrapped and unsafe:
+    if flags.bootstrapped and unsafe:
         raise CallerError(f"a member can still bootstrap; set {setting} in {', '.join(unsafe)}")
+    for word in (*(flags.members if flags.replace else ()), *flags.proxy, *flags.observer):
+        name = word.partition("=")[0]
+        path, host = f"{name}/kvraft.env", re.escape(cluster.machines()[name])
+        if not re.search(rf"ADVERTISE_.*//\[?{host}]?:".encode(), inputs.read(path) or b""):
+            raise CallerError(f"{directory / path} lacks the new address; {_UNDO_EDIT}")
+    for path, ca in missing_cas(cluster, inputs) if flags.proxy or flags.observer else ():
+        raise CallerError(f"a proxy cannot connect; add ca/{ca}.pem to {directory / path}")
 
 
 def _inputs(
@@ -193,13 +242,13 @@ def _inputs(
     return Inputs(absolute, read, ca_file, x509.summarize, alerts, x509.new_key, issue)
 
 
-def _load(directory: Path, state: bytes | None) -> Cluster:
+def _load(directory: Path, state: bytes | None, proxies: bytes | None) -> Cluster:
     if state is None:
-        if set(os.listdir(directory)) - {_STAGING, _PASSWORD}:
+        if set(os.listdir(directory)) - {_STAGING, _PASSWORD, "local.env"}:
             raise CallerError(f"{directory} is not empty and has no {STATE}; use a new directory")
         return Cluster(token=secrets.token_hex(16))
     try:
-        return Cluster.decode(state)
+        return Cluster.decode(state, b"{}" if proxies is None else proxies)
     except ValueError as error:
         raise CallerError(f"cannot read {directory / STATE}: {error}; restore it") from None
 
@@ -212,21 +261,29 @@ def _new_ca(ca: str, stem: str, now: datetime) -> dict[str, bytes]:
 
 
 def _report_changes(
-    directory: Path, cluster: Cluster, flags: argparse.Namespace, paths: list[str], added: list[str]
+    directory: Path,
+    cluster: Cluster,
+    flags: argparse.Namespace,
+    paths: list[str],
+    added: list[str],
+    *,
+    restart: bool,
 ) -> None:
-    lines = [f"wrote {directory / path}" for path in paths if path != STATE]
+    lines = [f"wrote {directory / path}" for path in paths if path not in (STATE, PROXIES)]
     lines = lines if paths else [f"nothing to change in {directory}"]
-    # The other settings that a run changes matter only to a member without data.
-    restart = bool(flags.enable_v3 or flags.quota_backend_bytes)
-    lines += report.copy_steps(cluster, str(directory), paths, added, restart=restart)
+    lines += report.copy_steps(cluster, str(directory), paths, restart=restart)
     for name in added:
         lines.append(f"{name} will join the running cluster, which requires kvraftctl member add")
-    if added:
+    if added and not cluster.bootstrapped:
         lines.append(f"if the cluster has never started, delete {directory} and create it again")
     for name in flags.remove:
         lines.append(f"removed {name} from the settings; its files remain in {directory / name}")
     for name in flags.retire:
         lines.append(f"the retired key of {name} is accepted until step 3")
+    if flags.retire_all:
+        lines.append("the retired keys are accepted until step 3; then change root's password")
+    elif flags.trust_new_ca:
+        lines.append("the certificates keep their keys; after a leak, use --retire or --retire-all")
     if flags.enable_v3:
         lines.append("v3 needs no password until you run kvraftctl auth setup after the restarts")
     lines += report.ca_step(cluster, str(directory), has_dropped=flags.drop_old_ca)
@@ -248,10 +305,14 @@ def _report_state(directory: Path, cluster: Cluster, inputs: Inputs, planned: Pl
     secret = [path for path in (password, *directory.rglob("*.key")) if path.exists()]
     if readable := sorted(str(path) for path in secret if path.stat().st_mode & 0o044):
         warnings.append(f"other users may read {', '.join(readable)}; run chmod -R go= {directory}")
+    for host in sorted({host for hosts in cluster.sans.values() for host in hosts}):
+        if host.startswith("*.") and host.count(".") == 1:
+            warnings.append(f"clients that use OpenSSL ignore {host}; give --san the full names")
     for warning in warnings:
         print_error(f"warning: {warning}")
     for path, missing in planned.edited.items():
-        print_error(f"warning: kept the edited file {directory / path}; delete it to regenerate it")
+        fix = _UNDO_EDIT if path.endswith("/kvraft.env") else "delete it to regenerate it"
+        print_error(f"warning: kept the edited file {directory / path}; {fix}")
         for line in missing:
             print_error(f"  it lacks: {line}")
 
@@ -292,7 +353,8 @@ def _write(directory: Path, files: dict[str, bytes], deleted: list[str]) -> None
         for path, data in files.items():
             (staging / path).parent.mkdir(parents=True, exist_ok=True)
             flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
-            with open(os.open(staging / path, flags, FILE_MODE), "wb") as file:
+            mode = FILE_MODE | stat.S_IXUSR if path == PUSH else FILE_MODE
+            with open(os.open(staging / path, flags, mode), "wb") as file:
                 file.write(data)
                 file.flush()
                 system.sync_file(file.fileno())

@@ -2,9 +2,12 @@
 
 The members' CA signs only peer certificates. The clients' CA signs those of clients and of the
 client ports, so that a member with `--join` is accepted there while the two ports share no CA.
+A proxy connects to both ports with its peer files, so client ports then trust the members' CA too.
 
 Invariants:
 * A file is replaced only if its content is what an earlier run wrote.
+* `local.env` belongs to the operator, and is only read. It is appended to `kvraft.env`, so that
+  units of every release and `--env-file` find all settings in one file.
 * Only a retired key is replaced. So a renewal changes one file for each certificate, and a reader
   never finds a certificate that does not match its key.
 * If only the first of the planned files are written, the same command writes the rest.
@@ -13,6 +16,7 @@ Invariants:
 
 from __future__ import annotations
 
+import re
 from codecs import BOM_UTF8
 from collections.abc import Callable, Collection, Iterator
 from hashlib import sha256
@@ -27,6 +31,8 @@ if TYPE_CHECKING:
 
 CAS: Final = ("members", "clients")
 STATE: Final = "ca/cluster.json"
+PROXIES: Final = "ca/proxies.json"
+PUSH: Final = "push.sh"
 
 
 class Certificate(NamedTuple):
@@ -105,8 +111,6 @@ def retire(cluster: Cluster, inputs: Inputs, name: str) -> dict[str, str]:
 
     `name` may also be admin, prometheus or a member. Raises CallerError.
     """
-    if cluster.uses_new_cas:  # the successor has certified the key
-        raise CallerError(f"cannot retire {name} while a CA is replaced; finish with --drop-old-ca")
     # By the files, so that this also finds a removed member, and can be repeated.
     ends = ("tls/peer", "tls/server", "client")
     paths = (f"{one}/{end}" for one in (name.rstrip("/"), f"clients/{name}") for end in ends)
@@ -118,9 +122,25 @@ def retire(cluster: Cluster, inputs: Inputs, name: str) -> dict[str, str]:
             f"cannot retire {name}: it is both a client and a member; write clients/{name} for "
             f"the client, or {name}/ for the member"
         )
-    if edited := [stem for stem in stems if _is_edited(cluster, inputs, f"{stem}.pem")]:
-        raise CallerError(f"cannot retire {name}: {edited[0]}.pem was edited; delete it first")
+    keys = _retire_keys(cluster, inputs, name, stems)
     cluster.clients = [one for one in cluster.clients if f"clients/{one}/client" not in stems]
+    return keys
+
+
+def retire_all(cluster: Cluster, inputs: Inputs) -> dict[str, str]:
+    """Return the path of every key, also of removed members, with its CA. Raises CallerError."""
+    ends = ("/tls/peer.pem", "/tls/server.pem", "/client.pem")
+    stems = [path.removesuffix(".pem") for path in cluster.digests if path.endswith(ends)]
+    keys = _retire_keys(cluster, inputs, "all keys", stems)
+    cluster.new_cas = []  # the keys of the successors have leaked too
+    return keys
+
+
+def _retire_keys(cluster: Cluster, inputs: Inputs, what: str, stems: list[str]) -> dict[str, str]:
+    if cluster.uses_new_cas:  # the successor has certified the key
+        raise CallerError(f"cannot retire {what} while a CA is replaced; finish with --drop-old-ca")
+    if edited := [stem for stem in stems if _is_edited(cluster, inputs, f"{stem}.pem")]:
+        raise CallerError(f"cannot retire {what}: {edited[0]}.pem was edited; delete it first")
     return {f"{one}.key": "members" if one.endswith("peer") else "clients" for one in stems}
 
 
@@ -157,15 +177,22 @@ def plan(cluster: Cluster, inputs: Inputs, *, renew: bool, added: Collection[str
     for path, data in _other_files(cluster, inputs):
         if inputs.read(path) == data or not is_edited(path):
             write(path, data)
-        elif path.endswith((".env", "prometheus.yml")):
+        elif path.endswith((".env", "prometheus.yml", PUSH)):
             result.edited[path] = _missing_lines(inputs.read(path) or b"", data)
     return result
 
 
+def missing_cas(cluster: Cluster, inputs: Inputs) -> Iterator[tuple[str, str]]:
+    """Yield each edited file that lacks a CA that the proxies need, with the name of that CA."""
+    return ((path, ca) for path, ca in _proxy_ca_files(cluster) if not _trusts(inputs, path, ca))
+
+
 def _missing_lines(found: bytes, wanted: bytes) -> list[str]:
-    present = {line.strip() for line in _normalize(found).splitlines()}
+    """Quotes make no difference, because `member add` prints its settings with them."""
+    present = {line.strip().translate(None, b"\"'") for line in _normalize(found).splitlines()}
     lines = (line.strip() for line in wanted.splitlines() if line and not line.startswith(b"#"))
-    return [line.decode(errors="replace") for line in lines if line not in present]
+    missing = (line for line in lines if line.translate(None, b"\"'") not in present)
+    return [line.decode(errors="replace") for line in missing]
 
 
 def _is_edited(cluster: Cluster, inputs: Inputs, path: str) -> bool:
@@ -190,7 +217,7 @@ def _has_old_issuer(cluster: Cluster, inputs: Inputs, certificate: Certificate) 
 
 
 def certificates(cluster: Cluster) -> Iterator[Certificate]:
-    for name in cluster.members:
+    for name in cluster.machines():
         hosts = cluster.hosts(name)
         yield Certificate(f"{name}/tls/peer", "members", f"kvraft peer {name}", hosts)
         yield Certificate(f"{name}/tls/server", "clients", f"kvraft server {name}", hosts)
@@ -200,17 +227,38 @@ def certificates(cluster: Cluster) -> Iterator[Certificate]:
 
 
 def _ca_files(cluster: Cluster) -> Iterator[tuple[str, str]]:
-    """Yield the path of each file of trusted CAs, with the name of its CA."""
-    yield from ((f"{name}/tls/{ca}-ca.pem", ca) for name in cluster.members for ca in CAS)
+    """Yield the path of each file of trusted CAs, once with the name of each CA in it."""
+    yield from ((f"{name}/tls/{ca}-ca.pem", ca) for name in cluster.machines() for ca in CAS)
     yield from ((f"{directory}/ca.pem", "clients") for directory in cluster.client_directories())
+    yield from _proxy_ca_files(cluster)
+
+
+def _proxy_ca_files(cluster: Cluster) -> Iterator[tuple[str, str]]:
+    if cluster.proxies:
+        yield from ((f"{name}/tls/clients-ca.pem", "members") for name in cluster.members)
+        yield from ((f"{name}/tls/members-ca.pem", "clients") for name in cluster.proxies)
+
+
+def _own_settings(inputs: Inputs, path: str) -> bytes:
+    """Return the text to append for one of the operator's files. Raises CallerError."""
+    text = _normalize(inputs.read(path) or b"").strip()
+    if found := re.search(rb"(?m)^\s*(ETCD_(?:NAME|INITIAL_CLUSTER\w*|INITIAL_ADV\w*))\s*=", text):
+        raise CallerError(
+            f"cannot use {path}: kvraft init manages {found[1].decode()}; remove that line"
+        )
+    return text and b"\n# From %b:\n%b\n" % (path.encode(), text)
 
 
 def _other_files(cluster: Cluster, inputs: Inputs) -> Iterator[tuple[str, bytes]]:
-    for name in cluster.members:
-        yield f"{name}/kvraft.env", contents.member_env(cluster, name).encode()
+    for name in cluster.machines():
+        own = (_own_settings(inputs, path) for path in ("local.env", f"{name}/local.env"))
+        yield f"{name}/kvraft.env", contents.kvraft_env(cluster, name).encode() + b"".join(own)
+    trusted: dict[str, list[str]] = {}
     for path, ca in _ca_files(cluster):
-        trusted = (ca, successor(ca)) if ca in cluster.new_cas else (ca,)
-        yield path, b"\n".join(_normalize(inputs.ca_file(f"{one}.pem")) for one in trusted)
+        trusted.setdefault(path, []).extend((ca, successor(ca)) if ca in cluster.new_cas else (ca,))
+    for path, cas in trusted.items():
+        yield path, b"\n".join(_normalize(inputs.ca_file(f"{one}.pem")) for one in cas)
+    yield PUSH, contents.push_script(cluster).encode()
     yield (
         "admin.env",
         contents.admin_env(cluster, inputs.directory).encode(errors="surrogateescape"),

@@ -6,18 +6,16 @@ from collections.abc import Collection, Iterator
 from datetime import date
 
 from kvraft.tools.init.cluster import Cluster
-from kvraft.tools.init.plan import CAS, Inputs, certificates, successor
+from kvraft.tools.init.plan import CAS, PUSH, Inputs, certificates, successor
 
 
 def copy_steps(
-    cluster: Cluster, root: str, paths: Collection[str], added: Collection[str], *, restart: bool
+    cluster: Cluster, root: str, paths: Collection[str], *, restart: bool
 ) -> Iterator[str]:
     """Yield what to do with each directory in which one of `paths` has changed."""
-    action = "restart kvraft, one member at a time" if restart else "reload kvraft"
-    for name, host in cluster.members.items():
-        if any(path.startswith(f"{name}/") for path in paths):
-            then = "start kvraft" if name in added else action
-            yield f"copy {root}/{name} to /etc/kvraft on {host}, and {then}"
+    if any(path.partition("/")[0] in cluster.machines() for path in paths):
+        then = ", and restart kvraft on one machine at a time" if restart else ""
+        yield f"run {root}/{PUSH}{then}"
     for name in cluster.client_directories():
         if name != "admin" and any(path.startswith(f"{name}/") for path in paths):
             place = "/etc/prometheus, and reload it" if name == "prometheus" else "its application"
@@ -32,6 +30,10 @@ def ca_step(cluster: Cluster, root: str, *, has_dropped: bool) -> Iterator[str]:
     then = f"once {users} have loaded their files, run: kvraft init {root}"
     if cluster.uses_new_cas:
         yield f"step 2 of 3: the certificates are from the new CA; {then} --drop-old-ca"
+        yield (
+            "before step 3, restart the members one at a time and check every application, "
+            "because open connections hide outdated files"
+        )
     elif cluster.new_cas:
         yield f"step 1 of 3: the old and the new CA are trusted; {then} --use-new-ca"
     elif has_dropped:

@@ -151,7 +151,7 @@ def test_files_are_private_from_their_creation_and_members_get_no_secret(tmp_pat
     finally:
         assert os.umask(umask) == 0
     modes |= {path.stat().st_mode for path in (site, *site.rglob("*"))}
-    assert modes == {stat.S_IFREG | 0o600, stat.S_IFDIR | 0o700}
+    assert modes == {stat.S_IFREG | 0o600, stat.S_IFREG | 0o700, stat.S_IFDIR | 0o700}
     files = contents(site)
     for secret in ("ca/members.key", "ca/clients.key", "root.password"):
         holders = [path for path, data in files.items() if data and files[secret].strip() in data]
@@ -201,7 +201,7 @@ def test_an_added_member_joins_and_options_are_remembered(site, capsys):
     assert init(site, "--enable-v3", "--quota-backend-bytes", "1000") == 0
     changed = {path for path in changes(site, "d=10.0.0.4") if not path.startswith("d/")}
     assert "d will join the running cluster" in capsys.readouterr().out
-    lists = {"admin.env", "prometheus/prometheus.yml", "ca/cluster.json"}
+    lists = {"admin.env", "push.sh", "prometheus/prometheus.yml", "ca/cluster.json"}
     assert changed == {*lists, *(f"{name}/kvraft.env" for name in HOSTS)}
     old, new = settings(site, "a"), settings(site, "d")
     assert [one["ETCD_INITIAL_CLUSTER_STATE"] for one in (old, new)] == ["new", "existing"]
@@ -297,6 +297,7 @@ def test_secrets_that_were_moved_away_are_not_created_again(site, capsys):
         ("ca/cluster.json", b"[]", "cannot read"),
         ("ca/cluster.json", b'{"format": 3}', "upgrade kvraft"),
         ("ca/cluster.json", b"{", "cannot read"),
+        ("ca/proxies.json", b'{"x": 1}', "proxies.json"),
         ("ca/clients.key", b"junk", "not an unencrypted"),
         ("ca/clients.key", "ca/members.key", "does not match"),
         ("admin/client.key", b"", "not an unencrypted"),
@@ -330,6 +331,10 @@ BAD_ADDRESSES += ["a b", "a,b", "a\n", "*.example.com", "a_b", "-a", "a..b", "é
         (["--san", "https://lb"], "invalid address"),
         (["--retire", "x"], "no such client or member"),
         (["--bootstrapped"], "has no cluster yet"),
+        (["--retire-all"], "has no cluster yet"),
+        (["--proxy", "a=10.0.0.7"], "reserved or in use"),
+        (["--observer", "x=10.0.0.1"], "have the address"),
+        (["--observer", "x"], "is not NAME=ADDRESS"),
         (["--trust-new-ca", "clients", "--use-new-ca"], "one step at a time"),
         (["--days", "0"], "--days must be"),
         (["--quota-backend-bytes", "0"], "must be a positive"),
@@ -411,7 +416,9 @@ def test_members_bootstrap_only_together_and_only_until_that_is_confirmed(site, 
     assert "--bootstrapped" in capsys.readouterr().out
     assert bootstrap_settings("a") == ("new", 3)
     assert init(site, "--bootstrapped") == init(site, "--replace", MEMBERS[1]) == 0
-    assert "--bootstrapped" not in capsys.readouterr().out
+    assert init(site, "a=10.0.0.9") == 1
+    printed = "".join(capsys.readouterr())
+    assert [word for word in ("--bootstrapped", "delete", "restart") if word in printed] == []
     assert [bootstrap_settings(name) for name in "ab"] == [("existing", 3), ("existing", 0)]
     assert init(site, "--remove", "b", "--remove", "c") == 0
     assert bootstrap_settings("a") == ("existing", 0)  # it could only join itself
@@ -423,15 +430,18 @@ def test_bootstrapped_fails_until_an_edited_file_has_its_setting(site, capsys):
     path.write_text(path.read_text() + "ETCD_WAL_RETENTION=24h\n")
     assert init(site, "--bootstrapped") == 1
     assert f"STATE=existing in {path}\n" in capsys.readouterr().err
-    path.write_text(path.read_text().replace("STATE=new", "STATE=existing"))
+    path.write_text(path.read_text().replace("STATE=new", 'STATE="existing"'))
     assert init(site, "--bootstrapped") == 0
 
 
 @pytest.mark.ci
-def test_a_wildcard_is_certified(site):
+def test_a_wildcard_is_certified(site, capsys):
     assert init(site, "--san", "*.kv.example.com") == 0
     assert all(connect(site, "a", "east.kv.example.com"))
     assert changes(site) == set()
+    assert capsys.readouterr().err == ""
+    assert init(site, "--san", "*.svc") == 0
+    assert "OpenSSL ignore *.svc" in capsys.readouterr().err
 
 
 @pytest.mark.ci
@@ -475,8 +485,139 @@ def test_a_run_reports_dates_directories_and_risks(site, capsys):
     assert f"other users may read {site}/a/tls/peer.key;" in err
     assert init(site, "--enable-v3") == 0
     out = capsys.readouterr().out
-    assert "/etc/kvraft on 10.0.0.1, and restart" in out
+    assert f"run {site}/push.sh, and restart" in out
     assert "kvraftctl auth setup" in out
+
+
+# --- the operator's settings ----------------------------------------------------------------
+
+
+@pytest.mark.ci
+def test_own_settings_override_the_generated_ones_and_survive_changes(site, capsys):
+    own = {"local.env": b"\xef\xbb\xbfETCD_UI=edit\r\nETCD_QUOTA_BACKEND_BYTES=7"}
+    own["c/local.env"] = b"ETCD_UI=off\n"
+    for path, data in own.items():
+        (site / path).write_bytes(data)
+    assert changes(site) == {"ca/cluster.json", *(f"{name}/kvraft.env" for name in HOSTS)}
+    assert "push.sh, and restart" in capsys.readouterr().out
+    assert init(site, "--replace", "c=10.0.0.9", "--bootstrapped") == 0
+    assert capsys.readouterr().err == ""
+    assert [settings(site, name)["ETCD_UI"] for name in "ac"] == ["edit", "off"]
+    assert settings(site, "c")["ETCD_QUOTA_BACKEND_BYTES"] == "7"
+    assert "10.0.0.9" in settings(site, "c")["ETCD_INITIAL_ADVERTISE_PEER_URLS"]
+    assert {path: (site / path).read_bytes() for path in own} == own
+
+
+@pytest.mark.ci
+def test_own_settings_cannot_freeze_the_membership(site, capsys):
+    (site / "a/kvraft.env").rename(site / "a/local.env")
+    before = contents(site)
+    assert (init(site), contents(site)) == (1, before)
+    assert "cannot use a/local.env: kvraft init manages ETCD_NAME" in capsys.readouterr().err
+
+
+@pytest.mark.ci
+def test_a_new_address_fails_until_an_edited_file_has_it(site, capsys):
+    path = site / "a/kvraft.env"
+    path.write_text(path.read_text() + "ETCD_WAL_RETENTION=24h\n")
+    assert init(site, "--replace", "a=10.0.0.9") == init(site, "--replace", "a=10.0.0.9") == 1
+    assert f"{path} lacks the new address; move your own" in capsys.readouterr().err
+    path.write_text(path.read_text().replace("10.0.0.1", "10.0.0.9"))
+    assert init(site, "--replace", "a=10.0.0.9") == 0
+
+
+# --- proxies and observers ------------------------------------------------------------------
+
+
+def check_proxy(member, proxy):
+    """The proxy of one directory uses its peer files for both ports of another's member."""
+    ours, theirs = proxy / "edge/tls", member / "a/tls"
+    for role, ca in (("peer", "members-ca.pem"), ("server", "clients-ca.pem")):
+        cas = ours / "members-ca.pem", theirs / ca
+        assert all(handshake(theirs / role, ours / "peer", *cas, HOSTS["a"]))
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(("flag", "mode"), [("--proxy", "on"), ("--observer", "observe")])
+def test_a_proxy_is_certified_but_is_not_a_member(site, flag, mode):
+    before = contents(site)
+    changed = {path for path in changes(site, flag, "edge=10.0.0.4") if path[:5] != "edge/"}
+    cas = {f"{name}/tls/clients-ca.pem" for name in HOSTS}
+    assert changed == {"push.sh", "ca/cluster.json", "ca/proxies.json", *cas}
+    found = server_settings.parse([], settings(site, "edge"))
+    assert (found.proxy, sorted(found.initial_cluster)) == (mode, [*HOSTS])
+    assert found.client_tls.client_cert_auth
+    check_proxy(site, site)
+    assert "edge/tls/peer.pem" in changes(site, "--renew")
+    assert init(site, flag, "edge=10.0.0.5", "--san", "edge=lb.example.com") == 0
+    for host in ("10.0.0.5", "lb.example.com"):
+        assert all(connect(site, "edge", host))
+    assert init(site, "--remove", "edge") == 0
+    assert [path for path in (*cas, "push.sh") if contents(site)[path] != before[path]] == []
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("first", ["--trust-new-ca=members", "--trust-new-ca=clients"])
+def test_a_proxy_stays_connected_while_a_ca_is_replaced(site, tmp_path, first):
+    assert init(site, "--proxy", "edge=10.0.0.4") == 0
+    for step in (first, "--use-new-ca", "--drop-old-ca"):
+        before = shutil.copytree(site, tmp_path / step)
+        assert init(site, step) == 0
+        check_proxy(site, before)
+        check_proxy(before, site)
+
+
+@pytest.mark.ci
+def test_a_proxy_fails_if_an_edited_ca_file_would_reject_it(site, capsys):
+    path = site / "b/tls/clients-ca.pem"
+    path.write_text(f"# mine\n{path.read_text()}")
+    assert init(site, "--proxy", "edge=10.0.0.4") == 1
+    assert f"add ca/members.pem to {path}" in capsys.readouterr().err
+
+
+# --- the script that copies the files -------------------------------------------------------
+
+STAND_IN = """#!/bin/sh
+echo "${0##*/} $*" >>"$LOG"
+case "${0##*/} $*" in $FAILING) exit 1 ;; esac
+"""
+
+
+def push(site, *words, failing="nothing"):
+    """Run `push.sh` with programs that only log their arguments, and without a Prometheus."""
+    tools, log = site.with_name("tools"), site.with_name("log")
+    tools.mkdir(exist_ok=True)
+    log.write_text("")
+    for name, text in (("ssh", STAND_IN), ("rsync", STAND_IN), ("grep", "#!/bin/sh\nexit 1")):
+        (tools / name).write_text(text)
+        (tools / name).chmod(0o755)
+    env = {"PATH": f"{tools}:{os.defpath}", "LOG": str(log), "FAILING": failing}
+    command = [site / "push.sh", *words]
+    done = subprocess.run(command, cwd="/", env=env, capture_output=True, text=True, check=False)
+    return done, log.read_text().splitlines()
+
+
+@pytest.mark.ci
+def test_the_script_copies_to_each_machine_and_starts_only_on_request(site):
+    assert init(site, "--observer", "edge=10.0.0.4") == 0
+    done, calls = push(site)
+    assert (done.returncode, done.stderr, len(done.stdout.splitlines())) == (0, "", 4)
+    assert calls[2].endswith(" ./b/kvraft.env ./b/tls [2001:db8::2]:/etc/kvraft/")
+    assert " 2001:db8::2 if systemctl is-active" in calls[3]
+    assert not [call for call in calls if "enable" in call]
+    assert len([call for call in push(site, "--start")[1] if "systemctl enable" in call]) == 4
+    done, calls = push(site, "--help")
+    assert (done.returncode, calls) == (2, [])
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("program", ["rsync", "ssh"])
+def test_the_script_continues_after_a_failure_and_ends_with_what_it_missed(site, program):
+    assert init(site, "d=10.0.0.4") == 0
+    done, _ = push(site, failing=f"{program}*10.0.0.*")
+    assert done.stdout == "updated b on 2001:db8::2\nupdated c on db.example.com\n"
+    assert done.stderr.startswith("missed a on 10.0.0.1, d on 10.0.0.4; ")
+    assert done.returncode == 1
 
 
 # --- replacing a CA -------------------------------------------------------------------------
@@ -538,6 +679,25 @@ def test_a_retired_key_is_replaced_and_rejected(site, words, stems):
 
 
 @pytest.mark.ci
+@pytest.mark.parametrize("earlier", ["--renew", "--trust-new-ca=members"])
+def test_retiring_all_keys_leaves_none_of_a_leaked_directory(site, earlier):
+    assert init(site, earlier, "--proxy", "edge=10.0.0.4", "--remove", "c") == 0
+    leaked = leak(site)
+    keys = {path.read_bytes() for path in leaked.rglob("*.key")}
+    for step in ("--retire-all", "--use-new-ca", "--drop-old-ca", MEMBERS[2]):
+        assert init(site, step) == 0
+    assert keys.isdisjoint(path.read_bytes() for path in site.rglob("*.key"))
+    for stem in ("b/tls/peer", "c/tls/peer", "edge/tls/peer", "clients/root/client"):
+        assert (accepts(site, site, stem), accepts(site, leaked, stem)) == (True, False)
+
+
+@pytest.mark.ci
+def test_replacing_a_ca_reports_that_it_keeps_the_keys(site, capsys):
+    assert init(site, "--trust-new-ca=members", "--trust-new-ca=clients") == 0
+    assert "keep their keys; after a leak, use --retire" in capsys.readouterr().out
+
+
+@pytest.mark.ci
 @pytest.mark.parametrize(("name", "is_client"), [("clients/b", True), ("b/", False)])
 def test_a_name_of_both_a_member_and_a_client_must_be_qualified(site, capsys, name, is_client):
     assert init(site, "--client", "b") == 0
@@ -563,6 +723,7 @@ def test_steps_out_of_order_change_nothing(site, capsys):
     for step, wrong, message in (
         ("--trust-new-ca=clients", "--drop-old-ca", "run --use-new-ca"),
         ("--use-new-ca", "--retire=admin", "finish with --drop-old-ca"),
+        ("--use-new-ca", "--retire-all", "finish with --drop-old-ca"),
         ("--trust-new-ca=clients", "--trust-new-ca=members", "finish with --drop-old-ca"),
     ):
         assert init(site, step) == 0
