@@ -312,7 +312,7 @@ lowest:
 library: $(COMPILED)/.ready
 
 $(COMPILED)/.ready: $(READY) setup.py $(shell find kvraft kvraft_cli -type f ! -name '*.pyc' 2>/dev/null)
-	@echo "--- compiling: a minute and a half"
+	@echo "--- compiling: a few minutes"
 	@rm -rf $(COMPILED) && mkdir -p $(COMPILED)
 	@KVRAFT_COMPILED=1 $(BIN)/python setup.py -q build --build-lib $(COMPILED) >$(COMPILED).log 2>&1 \
 	    || { cat $(COMPILED).log; exit 1; }

@@ -1,7 +1,7 @@
 """The build steps that setup.cfg cannot express.
 
 With KVRAFT_COMPILED=1 in the environment, mypyc compiles the modules on the request path into one
-library, which is installed next to the sources. That needs a C compiler and takes a minute.
+library, which is installed next to the sources. That needs a C compiler and a few minutes.
 """
 
 from __future__ import annotations
