@@ -588,6 +588,9 @@ class KillableReplica:
     def is_waiting_for_machine(self) -> bool:
         return self._replica.is_waiting_for_machine()
 
+    def is_unchanged_since(self, index: int) -> bool:
+        return self._replica.is_unchanged_since(index)
+
     def take_work(self) -> Work | None:
         """Check the invariants between two rounds, then start the next round, if any."""
         if self._round:
