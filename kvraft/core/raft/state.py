@@ -37,7 +37,8 @@ class ElectionState:
         self.pre_votes: dict[int, bool] = {}
         # Its leader was reported down, and has been silent since. Only on a follower with a leader.
         self.suspects_leader = False
-        # The supporters in its running poll, itself included. None unless it suspects its leader.
+        # A member that suspects its leader polls the voters to see whether they do too. These
+        # voters support it, including itself. The value is None while no poll is running.
         self.poll: dict[int, bool] | None = None
         # It won a poll, so it campaigns again at once after a split vote. Only on a candidate.
         self.retries_split_vote = False

@@ -549,7 +549,8 @@ class Http2Connection(asyncio.Protocol):
                 raise ConnectionViolation(PROTOCOL_ERROR, "a setting is out of range")
         self.writer.send(SETTINGS, ACK, CONNECTION, b"")
         self.port.budget.spend(len(payload) // 20 + len(self._streams) // 2)
-        # SETTINGS takes longer with many streams, so a flood would otherwise stay under the limit.
+        # SETTINGS updates every stream, so each 100 streams count as one more frame toward
+        # `MAX_IDLE_FRAMES`. Otherwise a costly flood could stay under that limit.
         self._idle_frames += len(self._streams) // 100
         self.flow.set_peer_window(window, self._streams.values())
 
