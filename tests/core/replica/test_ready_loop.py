@@ -48,6 +48,7 @@ class Driver:
             disk_full=False,
             take_work=lambda: self.pending.pop(0) if self.pending else None,
             is_waiting_for_machine=lambda: False,
+            is_unchanged_since=lambda _: False,
             persisted=lambda persist: self.calls.append(("persisted", persist)) or persist.after,
         )
         self.storage = fake(snapshot_writer=lambda _: fake())
