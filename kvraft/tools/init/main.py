@@ -278,6 +278,8 @@ def _report_changes(
         lines.append(f"if the cluster has never started, delete {directory} and create it again")
     for name in flags.remove:
         lines.append(f"removed {name} from the settings; its files remain in {directory / name}")
+        if name not in flags.retire:
+            lines.append(f"the keys of {name} stay valid; to revoke them, use --retire {name}")
     for name in flags.retire:
         lines.append(f"the retired key of {name} is accepted until step 3")
     if flags.retire_all:

@@ -33,6 +33,7 @@ CAS: Final = ("members", "clients")
 STATE: Final = "ca/cluster.json"
 PROXIES: Final = "ca/proxies.json"
 PUSH: Final = "push.sh"
+_SETTING_LINE: Final = re.compile(rb"""([#;][^\0]*|\w+\s*=\s*(".*"|'.*'|(?![\s"'])[^\0]*))?""")
 
 
 class Certificate(NamedTuple):
@@ -138,7 +139,10 @@ def retire_all(cluster: Cluster, inputs: Inputs) -> dict[str, str]:
 
 def _retire_keys(cluster: Cluster, inputs: Inputs, what: str, stems: list[str]) -> dict[str, str]:
     if cluster.uses_new_cas:  # the successor has certified the key
-        raise CallerError(f"cannot retire {what} while a CA is replaced; finish with --drop-old-ca")
+        raise CallerError(
+            f"cannot retire {what} while a CA is replaced; finish with --drop-old-ca, and then "
+            "repeat this command, because the new CA has certified the leaked keys"
+        )
     if edited := [stem for stem in stems if _is_edited(cluster, inputs, f"{stem}.pem")]:
         raise CallerError(f"cannot retire {what}: {edited[0]}.pem was edited; delete it first")
     return {f"{one}.key": "members" if one.endswith("peer") else "clients" for one in stems}
@@ -242,6 +246,12 @@ def _proxy_ca_files(cluster: Cluster) -> Iterator[tuple[str, str]]:
 def _own_settings(inputs: Inputs, path: str) -> bytes:
     """Return the text to append for one of the operator's files. Raises CallerError."""
     text = _normalize(inputs.read(path) or b"").strip()
+    for number, line in enumerate(_normalize(inputs.read(path) or b"").split(b"\n"), 1):
+        if not _SETTING_LINE.fullmatch(line.strip()):
+            raise CallerError(
+                f"cannot use line {number} of {path}: write NAME=VALUE in UTF-8, without export, "
+                "and close each quote"
+            )
     if found := re.search(rb"(?m)^\s*(ETCD_(?:NAME|INITIAL_CLUSTER\w*|INITIAL_ADV\w*))\s*=", text):
         raise CallerError(
             f"cannot use {path}: kvraft init manages {found[1].decode()}; remove that line"

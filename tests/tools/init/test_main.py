@@ -517,6 +517,17 @@ def test_own_settings_cannot_freeze_the_membership(site, capsys):
 
 
 @pytest.mark.ci
+@pytest.mark.parametrize(
+    "line", ["ETCD_UI=off".encode("utf-16"), b'ETCD_UI="off', b"export ETCD_NAME=x", b"ETCD_UI"]
+)
+def test_own_settings_that_systemd_would_misread_are_rejected(site, capsys, line):
+    (site / "local.env").write_bytes(b"\n; a comment\nETCD_CORS = 'a b'\nEMPTY=\n" + line)
+    before = contents(site)
+    assert (init(site), contents(site)) == (1, before)
+    assert "cannot use line 5 of local.env" in capsys.readouterr().err
+
+
+@pytest.mark.ci
 def test_a_new_address_fails_until_an_edited_file_has_it(site, capsys):
     path = site / "a/kvraft.env"
     path.write_text(path.read_text() + "ETCD_WAL_RETENTION=24h\n")
@@ -723,7 +734,7 @@ def test_steps_out_of_order_change_nothing(site, capsys):
     for step, wrong, message in (
         ("--trust-new-ca=clients", "--drop-old-ca", "run --use-new-ca"),
         ("--use-new-ca", "--retire=admin", "finish with --drop-old-ca"),
-        ("--use-new-ca", "--retire-all", "finish with --drop-old-ca"),
+        ("--use-new-ca", "--retire-all", "--drop-old-ca, and then repeat"),
         ("--trust-new-ca=clients", "--trust-new-ca=members", "finish with --drop-old-ca"),
     ):
         assert init(site, step) == 0
