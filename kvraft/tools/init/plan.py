@@ -249,8 +249,8 @@ def _own_settings(inputs: Inputs, path: str) -> bytes:
     for number, line in enumerate(_normalize(inputs.read(path) or b"").split(b"\n"), 1):
         if not _SETTING_LINE.fullmatch(line.strip()):
             raise CallerError(
-                f"cannot use line {number} of {path}: write NAME=VALUE in UTF-8, without export, "
-                "and close each quote"
+                f"cannot use line {number} of {path}: write one NAME=VALUE or one comment on each "
+                "line, in UTF-8, without export, and close each quote"
             )
     if found := re.search(rb"(?m)^\s*(ETCD_(?:NAME|INITIAL_CLUSTER\w*|INITIAL_ADV\w*))\s*=", text):
         raise CallerError(
