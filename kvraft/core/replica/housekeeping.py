@@ -33,7 +33,6 @@ if TYPE_CHECKING:
 
 _STAMP_INTERVAL_NS: Final = limits.STAMP_INTERVAL_MS * 1_000_000
 _SYNC_INTERVAL_NS: Final = limits.SYNC_INTERVAL_MS * 1_000_000
-_MIN_LAG_NS: Final = int(limits.LOG_TIME_MIN_LAG_S * 1_000_000_000)
 _WALL_STAMP_INTERVAL_NS: Final = limits.WALL_STAMP_INTERVAL_MS * 1_000_000
 
 
@@ -175,15 +174,12 @@ class Housekeeping:
         """Stamp log time regularly while a key is about to expire, or the clocks differ."""
         store, log_time = self._replica.store, self._replica.log_time
         if store.has_ttls() and now_ns - self._last_sync_ns >= _SYNC_INTERVAL_NS:
-            clocks_agree = self._agreed_term == self._core.term and self._do_clocks_agree()
+            clocks_agree = self._agreed_term == self._core.term and log_time.matches_wall_clock()
             is_due = store.expiry_due(log_time.now_ns() + _SYNC_INTERVAL_NS) or not clocks_agree
         else:
             is_due = store.expiry_due()
         if is_due:
             self.append([], timed=True)
-
-    def _do_clocks_agree(self) -> bool:
-        return abs(self._replica.log_time.ahead_ns()) <= _MIN_LAG_NS
 
     def _due_stamp(self, wall_ns: int, timed: bool) -> Request | None:
         """Return the SYNC that must precede the next entries, if any."""
@@ -214,5 +210,5 @@ class Housekeeping:
         self._last_sync_ns = self._replica.clock.monotonic_ns()
         log_time = self._replica.log_time
         time_ns = log_time.lead(self._core.term)
-        self._agreed_term = self._core.term if self._do_clocks_agree() else 0
+        self._agreed_term = self._core.term if log_time.matches_wall_clock() else 0
         return Request.sync(time_ns, log_time.lag_ns(), max(wall_ns, 0))
