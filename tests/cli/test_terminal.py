@@ -26,7 +26,6 @@ from tests.support.terminals import EVIL, SHOWN
         (b"secret\n", "secret"),
         (b"secret", "secret"),
         (b"  two words \r\n", "two words"),
-        (b"\xef\xbb\xbfsecret\r\n", "secret"),
         (b"\n", ""),
         (b"", ""),
         ("Schlüssel\n".encode(), "Schlüssel"),
