@@ -193,7 +193,8 @@ async def test_running_member_keeps_two_snapshots_after_a_full_disk(
         while full == ".snap" and not member.member.metrics.disk_full_errors:
             await member.put("a")
         await until(lambda: "removing old snapshots" in caplog.text)
-        assert count_files(member.data_dir, ".snap") == 2
+        # A snapshot in progress is briefly a third file, until the full log fails to record it.
+        await until(lambda: count_files(member.data_dir, ".snap") == 2)
         member.files.full = ""
         await asyncio.gather(*writes)
         later = member.replica.applied_index + 10
