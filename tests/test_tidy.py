@@ -93,7 +93,7 @@ def style_violations(path: Path) -> list[str]:
         violations.append(f"{path}: {len(lines)} lines")
     if text.strip() and ast.get_docstring(tree, clean=False) is None:
         violations.append(f"{path}: no module docstring")
-    if annotated(tree) and ("from __future__ import annotations" in text) is (path in EVALUATED):
+    if ("from __future__ import annotations" in text) is (path in EVALUATED) and annotated(tree):
         violations.append(f"{path}: annotations are postponed everywhere but in a few modules")
     violations += [
         f"{path}:{node.lineno}: {node.name} has {code_lines(node)} lines"

@@ -104,7 +104,9 @@ def free_ports(count: int) -> list[int]:
     exit.
     """
     found: list[int] = []
-    for port in random.SystemRandom().sample(PORTS, len(PORTS)):
+    untried = list(PORTS)
+    while untried:
+        port = untried.pop(random.SystemRandom().randrange(len(untried)))
         if not take_port(port):
             continue
         found.append(port)
