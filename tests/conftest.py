@@ -61,6 +61,18 @@ def _restore_log_level(caplog: pytest.LogCaptureFixture) -> Iterator[None]:
     logger.setLevel(level)
 
 
+@pytest.fixture(autouse=True)
+def _restore_process_settings() -> Iterator[None]:
+    """Undo what commands set for their whole process, since tests run them in this one.
+
+    After `kvraftctl watch`, for example, a later test's SIGINT would end the test process.
+    """
+    handler, thresholds = signal.getsignal(signal.SIGINT), gc.get_threshold()
+    yield
+    signal.signal(signal.SIGINT, handler)
+    gc.set_threshold(*thresholds)
+
+
 if GUARDED:
 
     @pytest.fixture
