@@ -127,10 +127,13 @@ class Client(KeyMethods):
             await self._key_owners.close()
         finally:
             self._closed = True
-            await finish(self._disconnect())
+            watches = list(self._watches)
+            for watch in watches:  # before any of them finds the client closed, and raises
+                watch._stop()
+            await finish(self._disconnect(watches))
 
-    async def _disconnect(self) -> None:
-        for watch in list(self._watches):
+    async def _disconnect(self, watches: list[Watch]) -> None:
+        for watch in watches:
             await watch.aclose()
         self._outage.close()
         if self._http is not None:

@@ -300,16 +300,21 @@ class Watch:
         """End the watch; a pending `__anext__` raises StopAsyncIteration."""
         if fork_error_text(self._pid):
             return  # the task and the connection belong to the parent process
-        if not self._closed:
-            self._closed = True
-            self._on_close(self)
+        self._stop()
         task, self._task = self._task, None
         if task is not None:
-            task.cancel()
             await asyncio.wait((task,))
             if not task.cancelled():
                 task.exception()  # otherwise asyncio logs it as never retrieved
         self._close_poll()
+
+    def _stop(self) -> None:
+        """End the iteration and cancel the fetch, without waiting; `aclose` must follow."""
+        if not self._closed:
+            self._closed = True
+            self._on_close(self)
+            if self._task is not None:
+                self._task.cancel()
 
     async def _run(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Run work that `aclose` can interrupt, but that continues if the caller is cancelled.

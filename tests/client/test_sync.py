@@ -222,7 +222,7 @@ def test_process_exits_cleanly_with_an_open_watch(refusing_url: str) -> None:
         f"client = kvraft.SyncClient('{refusing_url}')\n"
         "events = client.watch('/a', after_index=3)\n"
         "threading.Thread(target=lambda: list(events), daemon=True).start()\n"
-        "time.sleep(0.3)\n"
+        "while not events.problem: time.sleep(0.01)\n"
     )
     done = subprocess.run(
         [sys.executable, "-W", "default", "-c", program],

@@ -328,6 +328,27 @@ def test_cancelled_wait_loses_no_events(run: Run) -> None:
     run(main())
 
 
+@pytest.mark.asyncio
+@pytest.mark.parametrize("steps", range(6))
+async def test_watch_that_connects_while_its_client_closes_ends_without_an_error(
+    refusing_url: str, steps: int
+) -> None:
+    client = Client(refusing_url)
+    watches = [client.watch(KEY, after_index=3) for _ in range(3)]
+
+    async def close() -> None:
+        for _ in range(steps):
+            await asyncio.sleep(0)
+        await client.close()
+
+    async def first_event(watch: Watch, delay_steps: int) -> object:
+        for _ in range(delay_steps):
+            await asyncio.sleep(0)
+        return await anext(watch, None)
+
+    assert await asyncio.gather(close(), *map(first_event, watches, range(3))) == [None] * 4
+
+
 def test_closing_the_watch_or_its_client_stops_the_iteration(run: Run) -> None:
     async def main() -> None:
         async with FakeCluster() as cluster:
