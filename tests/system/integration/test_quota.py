@@ -32,6 +32,7 @@ def test_member_above_its_new_quota_starts_and_recovers_after_a_delete(one):
     put(start(one), "big", "x" * 20_000)
     one.terminate()
     start(one, "--quota-backend-bytes", "10000")
+    assert len(value_of(one, "big")) == 20_000  # unlike a probe, it waits for the log's replay
     health = one.call("GET", "/health")
     assert (health.status, "--quota-backend-bytes" in str(health.body)) == (503, True)
     assert one.call("GET", "/readyz").status == 200
