@@ -35,7 +35,7 @@ Rules of the machine
    of those two overlap with any that may be in use elsewhere.
 7. A read gets an index after a majority has confirmed, once the read had arrived, that this
    member still leads. That index was committed then, and the leader must have committed an
-   entry of its own term (Thesis 6.4).
+   entry of its own term (Thesis 6.4). A voter's request confirms this for its own reads.
 8. A received snapshot replaces the log at once, but until the driver has installed it nothing
    is applied and the member does not campaign.
 9. A follower that catches up acknowledges entries no faster than it applies them, since they stay

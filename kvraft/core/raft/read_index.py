@@ -4,10 +4,12 @@ LeaderReads batches requests into rounds. A round carries the commit index at it
 confirmed once a majority has replied to a heartbeat of that round or a later one, so the leader
 still led *after* each of its requests arrived. ForwardedReads keeps a follower's requests to its
 leader, one for all reads that arrived together, until the reply comes or the leader changes.
-Neither sends anything or knows terms.
+Neither sends anything or knows terms. A request that completes a majority by itself needs no round
+(see `replication.handle_read_request`).
 
-The number of a forwarded request starts at random: a reply that was in flight during a restart must
-not match a request of the restarted member.
+A read never joins a request that has been sent, since the reply could be older than the read. For
+the same reason, the numbers of requests start at random: a message that was in flight during a
+restart must not match a request of the restarted member.
 
 Thesis: 6.4 (steps 1-5), 6.4 last paragraph (followers).
 """

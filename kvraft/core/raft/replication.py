@@ -29,7 +29,7 @@ from kvraft.core.raft.message import (
     TimeoutNow,
 )
 from kvraft.core.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress
-from kvraft.core.raft.quorum import reached_by_majority
+from kvraft.core.raft.quorum import majority, reached_by_majority
 from kvraft.core.raft.ready import ReadState, Role
 from kvraft.errors import DataLost, HistoryDiverged
 
@@ -354,9 +354,19 @@ def confirm_reads(core: RaftCore) -> None:
 
 
 def handle_read_request(core: RaftCore, message: ReadRequest) -> None:
-    """Queue a follower's read for the next round."""
-    if core.role is LEADER:
-        core.leadership.reads.add(message.sender, message.ctx)
+    """Reply to a follower's read at once if its request confirms the leadership; else queue it.
+
+    The sender was in this term after its reads began, as a heartbeat reply would show. That says
+    nothing about any other read, which may have begun after the request was sent.
+    """
+    if core.role is not LEADER:
+        return
+    state, sender, voters = core.leadership, message.sender, core.membership.voters
+    is_confirmed = sender in voters and majority(len(voters)) <= 2
+    if is_confirmed and core.commit >= state.term_start_index:
+        core.messages.append(ReadReply(sender, core.member_id, core.term, message.ctx, core.commit))
+    else:
+        state.reads.add(sender, message.ctx)
 
 
 # --- the follower's side ---------------------------------------------------------------
