@@ -251,7 +251,7 @@ def main() -> None:
         fcntl.flock(lock, fcntl.LOCK_EX)  # serializes concurrent runs of make
         update(TOOLS, [CONSTRAINTS], install_tools)
         if options.upgrade:
-            run(TOOLS / "bin/python", HERE / "conda.py", "upgrade")
+            print(run(TOOLS / "bin/python", HERE / "conda.py", "upgrade"), end="")
             return
         cpython = update(CPYTHON, [HERE / "conda.lock", HERE / "conda.py"], unpack_cpython)
         wheel = update(WHEEL, [cpython, *(ROOT / name for name in SOURCES)], compile_wheel)

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Final
 
 import rattler
+from rattler.exceptions import SolverError
 from rattler.package_streaming import download_and_extract
 
 LOCK: Final = Path(__file__).with_name("conda.lock")
@@ -27,6 +28,8 @@ CHANNEL: Final = rattler.Channel("conda-forge")
 SUBDIRS: Final = {"x86_64": "linux-64", "aarch64": "linux-aarch64"}
 # The build string excludes the free-threaded and the debug build.
 PYTHON: Final = "python 3.14.* *_cp314"
+# The long-term branch, supported until April 2030. Other branches get fixes for about a year.
+OPENSSL: Final = "openssl 3.5.*"
 # The oldest supported system, RHEL 8.
 HOST: Final = {"__glibc": "2.28", "__linux": "4.18", "__unix": "0"}
 # CPython's other dependencies serve modules that `build.py` removes. Readline is under the GPL.
@@ -65,7 +68,17 @@ async def upgrade() -> None:
         found = [(name, records[name]) for name in names]
         return [f"{subdir} {name} {x.version} {x.build} {x.sha256.hex()}\n" for name, x in found]
 
-    lines = [line for subdir in SUBDIRS.values() for line in await pins(subdir, [PYTHON], PACKAGES)]
+    lines = []
+    for subdir in SUBDIRS.values():
+        try:
+            lines += await pins(subdir, [PYTHON, OPENSSL], PACKAGES)
+        except SolverError:
+            # A mirror may lack that branch for one architecture, which must not block the other.
+            lines += await pins(subdir, [PYTHON], PACKAGES)
+            print(
+                f"warning: {OPENSSL} does not resolve for {subdir}, so another branch is pinned;"
+                " run `make upgrade` with all of conda-forge before you build for that platform"
+            )
     lines += await pins(SUBDIRS["x86_64"], LICENSES_ONLY, LICENSES_ONLY)
     LOCK.write_text(HEADER + "".join(lines))
 
