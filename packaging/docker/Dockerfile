@@ -28,6 +28,9 @@ FROM $BASE_IMAGE
 RUN apt-get update -qq && apt-get install -qq -y --no-install-recommends etcd-client \
     && apt-get clean && rm -rf /var/lib/apt/lists/* \
     && ln -s /usr/bin/etcdctl /usr/local/bin/etcdctl
+# The default base image has no bytecode, so each start and health check would compile its imports.
+RUN python3 -m compileall -q -x '/(tests?|site-packages)/' \
+    "$(python3 -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
 # The same IDs on all machines, so that files on a shared volume keep their owner. A new volume
 # gets the owner of its mount point, so etcd's usual data directories belong to this user, too.
 RUN groupadd --gid 2379 kvraft \
@@ -37,6 +40,8 @@ RUN groupadd --gid 2379 kvraft \
 COPY --from=build /opt/kvraft /opt/kvraft
 COPY packaging/docker/healthcheck.py /opt/kvraft/healthcheck.py
 COPY packaging/docker/entrypoint.sh /usr/local/bin/etcd
+# COPY keeps the modes of the clone, which depend on its umask. COPY --chmod would need BuildKit.
+RUN chmod 755 /opt/kvraft/healthcheck.py /usr/local/bin/etcd
 ENV PATH=/opt/kvraft/bin:$PATH \
     PYTHONUNBUFFERED=1 \
     ETCD_DATA_DIR=/var/lib/kvraft \

@@ -6,7 +6,8 @@
 x-member: &member
   image: kvraft
   pull_policy: never # infra0 builds it; the name on Docker Hub is not ours
-  restart: on-failure
+  # With on-failure, Docker would not start the members after a reboot.
+  restart: unless-stopped
   stop_grace_period: 20s
   read_only: true
   cap_drop: [ALL]

@@ -3,6 +3,12 @@
 # receives the container's signals.
 set -eu
 
+if [ "${1-}" = etcdutl ] && ! command -v etcdutl >/dev/null; then
+    echo "kvraft: cannot run etcdutl: this image does not contain it; use \"kvraft restore\" or" \
+        "another command from \"kvraft help\"" >&2
+    exit 127
+fi
+
 # etcd's image has no entry point, so commands written for that image start with a program.
 case ${1-} in
     -* | '') ;;

@@ -243,6 +243,17 @@ def test_entry_point_accepts_flags_subcommands_and_programs(
     assert run_entry_point(tmp_path, *given.split()) == (executed, "")
 
 
+@pytest.mark.ci
+@pytest.mark.unix
+def test_entry_point_names_the_replacement_for_etcdutl(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(os, "defpath", str(tmp_path))  # the host may have etcdutl
+    with pytest.raises(subprocess.CalledProcessError) as failure:
+        run_entry_point(tmp_path, "etcdutl", "snapshot", "restore")
+    assert 'use "kvraft restore"' in failure.value.stderr
+
+
 def test_compose_names_settings_that_exist() -> None:
     text = (PACKAGING / "docker" / "compose.yml").read_text()
     known = {f"ETCD_{name}" for name in variables()}
@@ -257,10 +268,11 @@ def test_compose_names_settings_that_exist() -> None:
         assert f"ETCD_INITIAL_ADVERTISE_PEER_URLS: {url}\n" in text
 
 
-def test_compose_builds_the_image_once_and_never_pulls_it() -> None:
+def test_compose_builds_the_image_once_and_restarts_members_after_a_reboot() -> None:
     services = yaml.safe_load((PACKAGING / "docker" / "compose.yml").read_text())["services"]
     assert [name for name, service in services.items() if "build" in service] == ["infra0"]
     assert {service["pull_policy"] for service in services.values()} == {"never"}
+    assert {service["restart"] for service in services.values()} == {"unless-stopped"}
 
 
 @pytest.mark.parametrize("file", [ROOT / "Makefile", DOCKERFILE, PACKAGING / "release.sh"])
