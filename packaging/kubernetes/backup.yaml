@@ -1,4 +1,5 @@
 # A daily backup of the cluster in kvraft.yaml. The newest KEEP files are retained.
+# `kubectl delete -k` also deletes this claim, and with it the backups.
 
 apiVersion: v1
 kind: PersistentVolumeClaim

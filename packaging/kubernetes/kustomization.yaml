@@ -5,4 +5,5 @@ images:
   # No image is published: build packaging/docker/Dockerfile, push it, and put its name here.
   - name: kvraft.invalid/kvraft
     newName: kvraft.invalid/kvraft
-    newTag: latest
+    # Use a new tag for each build: rollout.sh replaces only pods whose template has changed.
+    newTag: build-1

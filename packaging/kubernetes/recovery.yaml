@@ -1,4 +1,4 @@
-# A shell on one member's volume, while the StatefulSet is scaled to 0. Not part of the
+# A shell on the volume of a stopped member, or on that of the backups. Not part of the
 # kustomization: see "Recovery" in docs/operations/kubernetes.md.
 
 apiVersion: v1
@@ -27,9 +27,7 @@ spec:
         capabilities: {drop: [ALL]}
       volumeMounts:
         - {name: data, mountPath: /var/lib/kvraft}
-        - {name: backups, mountPath: /var/backups}
+  # Only one claim, because two volumes may be on different nodes or in different zones.
   volumes:
     - name: data
-      persistentVolumeClaim: {claimName: data-kvraft-0} # the member to recover
-    - name: backups
-      persistentVolumeClaim: {claimName: kvraft-backups}
+      persistentVolumeClaim: {claimName: data-kvraft-0} # or another member's, or kvraft-backups

@@ -15,13 +15,14 @@ from pathlib import Path
 from typing import Any, Final
 
 import pytest
+import yaml
 
 from jepsen_like.cluster import probes
 from jepsen_like.cluster.members import Member, call, launch, wait_until
 from jepsen_like.cluster.namespaces import Namespaces
 from kvraft.server.bootstrap import sizing
 from tests.system.integration.support import log_of, members_of, put, value_of, wait_for_log
-from tests.system.packaging.files import pod_specs, spec_of
+from tests.system.packaging.files import KUBERNETES, pod_specs, spec_of
 
 NAMESPACE: Final = "store"
 # The interpreter may be installed in root's home directory, so the user may read all files.
@@ -115,6 +116,12 @@ def test_only_evictions_within_the_disruption_budget_replace_pods() -> None:
     assert members["podManagementPolicy"] == "Parallel"  # immutable, and a quorum needs it
     assert members["updateStrategy"] == {"type": "OnDelete", "rollingUpdate": None}
     assert budget == {"maxUnavailable": 1, "selector": members["selector"]}
+
+
+def test_recovery_pod_mounts_only_one_claim() -> None:
+    """A member's volume and that of the backups may be on different nodes."""
+    (volume,) = yaml.safe_load((KUBERNETES / "recovery.yaml").read_text())["spec"]["volumes"]
+    assert volume["persistentVolumeClaim"] == {"claimName": "data-kvraft-0"}
 
 
 @pytest.mark.slow
