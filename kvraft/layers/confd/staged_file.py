@@ -55,7 +55,8 @@ class ReloadMarker:
         """Create the marker files. Raises FileError."""
         for path in self._paths:
             try:
-                os.close(_open_own(path, os.O_WRONLY | os.O_CREAT))
+                # The service may read all files in the directory, like Prometheus with `rules/*`.
+                os.close(_open_own(path, os.O_WRONLY | os.O_CREAT, 0o644))
             except FileError:
                 if self._required:
                     raise
@@ -106,12 +107,12 @@ def _remove(path: str) -> None:
         raise file_error("remove", path, error) from None
 
 
-def _open_own(path: str, flags: int) -> int:
+def _open_own(path: str, flags: int, mode: int = 0o600) -> int:
     """Open a file that belongs to this user. Raises FileError."""
     try:
         # Through a link, another user could choose where the file is made.
         flags |= os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
-        handle = os.open(path, flags, 0o600)
+        handle = os.open(path, flags, mode)
     except OSError as error:
         raise file_error("open", path, error) from None
     if not _is_own_file(os.fstat(handle)):

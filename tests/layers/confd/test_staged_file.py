@@ -155,6 +155,15 @@ def test_reload_marker_owned_by_another_user_is_not_trusted(tmp_path, monkeypatc
         ReloadMarker(dest).set()
 
 
+def test_reload_marker_is_readable_by_the_service(tmp_path):
+    previous = os.umask(0o022)
+    try:
+        ReloadMarker(str(tmp_path / "out")).set()
+    finally:
+        os.umask(previous)
+    assert (tmp_path / ".out.reload").stat().st_mode & 0o777 == 0o644
+
+
 def test_reload_marker_persists_until_cleared(tmp_path):
     dest = str(tmp_path / "out")
     ReloadMarker(dest).set()
