@@ -90,9 +90,10 @@ def compiled_paths() -> list[str]:
 
 def extensions(place: str) -> list[Extension]:
     """Return the compiled library, if requested; its C source is written to `place`."""
-    asked = WANTED and not ABOUT.intersection(sys.argv)
-    if not asked or find_spec("mypyc") is None:  # pip first queries the build requirements
+    if not WANTED or ABOUT.intersection(sys.argv):
         return []
+    if find_spec("mypyc") is None:
+        sys.exit(f"cannot compile kvraft: mypy is missing; first run `pip install {compiler()}`")
     from mypyc.build import mypycify
 
     made = mypycify(

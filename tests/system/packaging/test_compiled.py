@@ -70,6 +70,20 @@ def test_nothing_is_compiled_by_default(monkeypatch: pytest.MonkeyPatch) -> None
     assert given["ext_modules"] == given["setup_requires"] == []
 
 
+def test_a_compiled_build_fails_without_mypy(monkeypatch: pytest.MonkeyPatch) -> None:
+    given: dict[str, Any] = {}
+    monkeypatch.setenv("KVRAFT_COMPILED", "1")
+    monkeypatch.setattr(setuptools, "setup", given.update)
+    monkeypatch.setattr("importlib.util.find_spec", lambda _: None)
+    # pip queries the build requirements before it installs them.
+    monkeypatch.setattr("sys.argv", ["setup.py", "egg_info"])
+    runpy.run_path(str(ROOT / "setup.py"))
+    (requirement,) = given["setup_requires"]
+    monkeypatch.setattr("sys.argv", ["setup.py", "bdist_wheel"])
+    with pytest.raises(SystemExit, match=f"pip install {requirement}"):
+        runpy.run_path(str(ROOT / "setup.py"))
+
+
 def test_compiled_suite_includes_the_tests_of_compiled_modules() -> None:
     names = suite()
     assert [name for name in names if not (ROOT / name).is_file()] == []
