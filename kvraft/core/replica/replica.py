@@ -305,11 +305,6 @@ class Replica:
         log: writes acknowledged since then had their TTLs counted in a later leader's time.
         """
         core, log_time = self.core, self.log_time
-        may_win = core.role is Role.CANDIDATE or any(core.election.votes.values())
-        if may_win and not log_time.leader_time_ns(core.log.last_term()):
-            stamp = last_stamp(core.log.entries[-limits.STAMP_SEARCH_ENTRIES :])
-            if stamp is not None:
-                log_time.adopt_lag(stamp.time_ns, stamp.lag_ns)
         if not frame.context or frame.term < core.term:
             return
         if isinstance(frame, Heartbeat):
@@ -931,6 +926,11 @@ class Replica:
 
     def _leader_changed(self) -> None:
         core = self.core
+        # A sole voter wins without any reply, so the candidate cannot wait for one to do this.
+        if core.role is Role.CANDIDATE and not self.log_time.leader_time_ns(core.log.last_term()):
+            stamp = last_stamp(core.log.entries[-limits.STAMP_SEARCH_ENTRIES :])
+            if stamp is not None:
+                self.log_time.adopt_lag(stamp.time_ns, stamp.lag_ns)
         self._share_log_time()
         if self.checks is not None:
             self.checks.leader_changed()

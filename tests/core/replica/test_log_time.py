@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from kvraft.core.raft.entry import ConfChange, ConfChangeKind
 from kvraft.core.raft.message import Heartbeat
 from kvraft.core.replica.log_time import LogTime
+from kvraft.core.replica.membership import ChangeContext, encode_context
 from kvraft.lib.clock import ManualClock
 from tests.core.replica.replicas import led_by_one
 
@@ -245,6 +247,24 @@ def test_new_leader_continues_from_stamps_that_came_without_a_heartbeat(commits:
     cluster.settle()
     cluster.isolate(1)
     cluster.tick(39)
+    assert cluster.value(2, b"/lock") == b"v"
+    cluster.tick(7)
+    assert cluster.value(2, b"/lock") is None
+
+
+def test_sole_voter_continues_from_stamps_that_came_without_a_heartbeat() -> None:
+    """The leader commits its own removal, so its successor is elected without any vote reply."""
+    cluster = led_by_one(2)
+    cluster.clock.jump(5 * SECOND)
+    cluster.restart(2)
+    cluster.drop = lambda frame: type(frame) is Heartbeat
+    cluster.put(1, b"/lock", ttl=4)
+    cluster.settle()
+    removal = ConfChange(int(ConfChangeKind.REMOVE), 1, encode_context(ChangeContext()))
+    cluster[1].core.propose_conf_change(removal)
+    cluster.tick(39)
+    assert cluster[2].core.membership.voters == (2,)
+    assert cluster[2].core.leader == 2
     assert cluster.value(2, b"/lock") == b"v"
     cluster.tick(7)
     assert cluster.value(2, b"/lock") is None
