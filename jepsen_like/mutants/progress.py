@@ -16,12 +16,14 @@ from jepsen_like.mutants.mutant import (
     wraps,
 )
 from jepsen_like.sim.config import SimConfig
+from jepsen_like.sim.progress import IDLE_CLOCK_BEHIND, IDLE_CLOCK_CHANGE, IDLE_HUNG_DISK
 from jepsen_like.sim.slow_elections import LEADER_KILLED
 from kvraft.core.raft import disk_lag, election, replication
 from kvraft.core.raft.core import RaftCore
 from kvraft.core.raft.disk_lag import DiskLag
 from kvraft.core.raft.message import PreVote
 from kvraft.core.raft.progress import Progress
+from kvraft.core.replica import housekeeping
 
 if TYPE_CHECKING:
     from kvraft.core.raft.log import RaftLog
@@ -32,6 +34,10 @@ SICK_DISK: Final = "tests/core/replica/test_sick_disk.py"
 def _during(fault: str, expects: str, *, at_leader: bool = True) -> SimRuns:
     config = SimConfig(safety_ms=500, clients=2, check_core=False, progress_fault=fault)
     return SimRuns(config._replace(progress_at_leader=at_leader), expects)
+
+
+def _no_idle_stamps() -> list[Patch]:
+    return [(housekeeping, "_IDLE_STAMP_INTERVAL_NS", 1 << 62)]
 
 
 @replaces(DiskLag, "tick")
@@ -167,6 +173,14 @@ MUTANTS: Final = (
         _during("hung disk", "no healthy member leads"),
         _during("slow disk", "no healthy member leads"),
         ProcessRun("disk of the leader hangs", 3, "no healthy member leads"),
+    ),
+    define(
+        "no timestamps in an idle cluster",
+        "A leader stamps log time only when a key is about to expire.",
+        _no_idle_stamps,
+        _during(IDLE_HUNG_DISK, "no healthy member leads"),
+        _during(IDLE_CLOCK_BEHIND, "a key does not expire"),
+        _during(IDLE_CLOCK_CHANGE, "s early"),
     ),
     define(
         "transfer on every slow sync",

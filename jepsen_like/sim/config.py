@@ -158,7 +158,9 @@ PROGRESS_SHARE = 0.15  # of the runs: the progress phase follows; it costs as mu
 PROGRESS_FAULTS = (
     "hung disk", "hung disk", "slow disk", "pause", "partition", "all disks slow", "one slow sync",
     "the slowest disk at the leader", "slow disks and a dead leader",
-    "slow disks and a restart of all",
+    "slow disks and a restart of all", "an idle cluster and a restart",
+    "an idle cluster and a clock that is behind", "an idle cluster and a clock change",
+    "an idle cluster and a hung disk",
 )  # fmt: skip
 
 

@@ -79,6 +79,8 @@ class Member(Process):
         self.rng: random.Random = cluster.world.rng(f"member {name.removeprefix('m')}")
         self.disk = Disk(cluster.world.rng(f"disk {name}"))
         self.clock = Clock(self.world, self.rng, cluster.config.tick_ns, cluster.config.drift)
+        # A start corrects the wall clock, except for this error.
+        self.clock_error_ns = 0
         self.lost = False  # its disk is corrupted and it refused to start
         self.corrupted = False  # its disk; it may still start
         self.steps_until_kill = 0  # 0: it is not going to be killed
@@ -108,7 +110,8 @@ class Member(Process):
         if self.up or self.lost or self.gone:
             return
         self.incarnation += 1
-        self.clock.wall_offset_ns = self.rng.randint(-200, 200) * MILLISECOND_NS
+        skew_ns = self.rng.randint(-200, 200) * MILLISECOND_NS
+        self.clock.wall_offset_ns = self.clock_error_ns + skew_ns
         self.world.note("member", self.number, "starts, incarnation", self.incarnation)
         self.files = DiskFiles(self.disk)
         if self.recovery_cuts:

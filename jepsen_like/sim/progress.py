@@ -3,7 +3,8 @@
 The property: while a majority is healthy and connected, writes commit, v2 keys and v3 leases
 expire, and the queues of all members stay bounded. A faulty leader gets a successor, and a healthy
 one stays. A leader also stays after one slow sync, and if all disks are slow, even if its own is
-the slowest. Slow disks also elect a leader (`slow_elections.py`).
+the slowest. Slow disks also elect a leader (`slow_elections.py`). If the cluster is idle before the
+fault, a key still expires on time, and a leader with a hung disk still gets a successor.
 
 The phase follows the checks of the history. It restarts the members with Raft's default settings,
 and with byte limits so small that the writes during the fault exceed them several times.
@@ -60,6 +61,18 @@ SETTLE_NS: Final = 60 * SECOND_NS  # observers try one source after the other, w
 TTL_KEY: Final = b"/progress/ttl"
 LEASE_ID: Final = 1 << 40  # beyond those of the workload
 
+IDLE_RESTART: Final = "an idle cluster and a restart"
+IDLE_CLOCK_BEHIND: Final = "an idle cluster and a clock that is behind"
+IDLE_CLOCK_CHANGE: Final = "an idle cluster and a clock change"
+IDLE_HUNG_DISK: Final = "an idle cluster and a hung disk"
+IDLE_FAULTS: Final = (IDLE_RESTART, IDLE_CLOCK_BEHIND, IDLE_CLOCK_CHANGE, IDLE_HUNG_DISK)
+IDLE_TTL_S: Final = 40
+IDLE_S: Final = (15, 22)
+# The manual allows an idle cluster this long between two timestamps.
+IDLE_STAMP_NS: Final = 5 * SECOND_NS
+# Drift, the skew of a restart, a slowed log time and one sweep stay within this.
+TTL_ERROR_NS: Final = 2 * SECOND_NS
+
 
 class ProgressCheck:
     """Runs the phase on a cluster whose members and observers have converged."""
@@ -87,6 +100,9 @@ class ProgressCheck:
         if fault in (LEADER_KILLED, ALL_RESTARTED):
             self._situation = fault
             SlowElection(cluster, self._healthy).run(fault, spare)
+        elif fault in IDLE_FAULTS:
+            self._situation = fault
+            self._check_after_idle_time(fault)
         else:
             self._check_under_writes(fault, spare)
         self._world.faults[f"progress with {self._situation}"] += 1
@@ -197,6 +213,52 @@ class ProgressCheck:
                 member.sync_delay_ns, member.slow_disk_ns = delay_ns, delay_ns // 2
         world.run_until(world.now_ns + FAULT_TIMEOUTS * election_ns)
         self._check_term(term)
+
+    def _check_after_idle_time(self, fault: str) -> None:
+        """Leave one key with a TTL alone, inject the fault, and check when the key expires."""
+        cluster, world = self._cluster, self._world
+        due_ns = world.now_ns + IDLE_TTL_S * SECOND_NS
+        self._commit(SETTLE_NS, Request(Op.SET, TTL_KEY, b"v", ttl_seconds=IDLE_TTL_S))
+        world.run_until(world.now_ns + self._rng.randint(*(s * SECOND_NS for s in IDLE_S)))
+        outage_ns = 0
+        if fault == IDLE_HUNG_DISK:
+            leader = self._leader()
+            self._healthy.remove(leader)
+            self._inject(leader, "hung disk")
+            timeouts = SUCCESSOR_TIMEOUTS["hung disk"] + 1
+            budget_ns = IDLE_STAMP_NS + timeouts * cluster.config.election_ns
+            self._expect(
+                "no healthy member leads", budget_ns, lambda: cluster.leader() in self._healthy
+            )
+        else:
+            outage_ns = self._restart_when_idle(fault)
+
+        def expired() -> bool:
+            return not any(member.replica.store.has_ttls() for member in self._healthy)
+
+        late_ns = IDLE_STAMP_NS + outage_ns + TTL_ERROR_NS
+        self._expect("a key does not expire", due_ns + late_ns - world.now_ns, expired)
+        if (early_ns := due_ns - world.now_ns) > TTL_ERROR_NS:
+            raise Violation(f"a key expires {early_ns / SECOND_NS:.1f} s early, with {fault}")
+
+    def _restart_when_idle(self, fault: str) -> int:
+        """Restart all members, and return how long the cluster was down."""
+        world, members = self._world, self._cluster.running()
+        for member in members:
+            if fault == IDLE_RESTART:
+                # The snapshot replaces the entries with the last timestamp.
+                member.deliver(member.incarnation, member.take_snapshot_now)
+            elif fault == IDLE_CLOCK_BEHIND:
+                member.clock_error_ns = -3600 * SECOND_NS
+            else:
+                member.clock_error_ns = 10 * SECOND_NS
+                member.clock.wall_offset_ns += member.clock_error_ns
+        # A restart expires keys by a changed clock unless a timestamp has recorded the change.
+        pause_ns = IDLE_STAMP_NS if fault == IDLE_CLOCK_CHANGE else 0
+        world.run_until(world.now_ns + pause_ns + SECOND_NS)
+        began_ns = world.now_ns
+        self._restart()
+        return world.now_ns - began_ns
 
     # --- clients ------------------------------------------------------------------------
 

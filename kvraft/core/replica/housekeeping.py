@@ -8,9 +8,8 @@ Each stamp also has the wall clock, by which the tools date changes. Invariant: 
 stamp of its own term that is less than WALL_STAMP_INTERVAL_MS old. Such stamps are only appended
 along with other entries.
 
-An idle cluster writes nothing until a key is about to expire, with two exceptions. The clock of v3
-leases counts the stamps, so it needs regular ones. So do TTLs while log time differs from the wall
-clock, because a restarted cluster continues from the wall clock and the last stamp.
+An idle cluster writes nothing unless it has TTLs or v3 leases. The lease clock counts the stamps.
+TTLs need regular ones too, because a restarted cluster continues from the last stamp.
 """
 
 from __future__ import annotations
@@ -33,6 +32,7 @@ if TYPE_CHECKING:
 
 _STAMP_INTERVAL_NS: Final = limits.STAMP_INTERVAL_MS * 1_000_000
 _SYNC_INTERVAL_NS: Final = limits.SYNC_INTERVAL_MS * 1_000_000
+_IDLE_STAMP_INTERVAL_NS: Final = limits.IDLE_STAMP_INTERVAL_MS * 1_000_000
 _WALL_STAMP_INTERVAL_NS: Final = limits.WALL_STAMP_INTERVAL_MS * 1_000_000
 
 
@@ -65,7 +65,6 @@ class Housekeeping:
         self._core = core
         self._evictor = quota.HistoryEvictor()
         self._last_sync_ns = 0  # when this leader last stamped log time
-        self._agreed_term = 0  # of that stamp, if its time agreed with the wall clock
         self._stamp_term = 0  # of this leader's last stamp of either kind
         self._stamp_wall_ns = 0  # and its wall clock
         self._v3_round_index = 0  # the last entry that `maintain_v3` has appended
@@ -171,11 +170,11 @@ class Housekeeping:
         return [encode_request(0, Request.v3(command)) for command in commands]
 
     def _expire_keys(self, now_ns: int) -> None:
-        """Stamp log time regularly while a key is about to expire, or the clocks differ."""
-        store, log_time = self._replica.store, self._replica.log_time
-        if store.has_ttls() and now_ns - self._last_sync_ns >= _SYNC_INTERVAL_NS:
-            clocks_agree = self._agreed_term == self._core.term and log_time.matches_wall_clock()
-            is_due = store.expiry_due(log_time.now_ns() + _SYNC_INTERVAL_NS) or not clocks_agree
+        """Stamp log time often while a key is about to expire, and otherwise rarely."""
+        store, since_ns = self._replica.store, now_ns - self._last_sync_ns
+        if store.has_ttls() and since_ns >= _SYNC_INTERVAL_NS:
+            next_stamp_ns = self._replica.log_time.now_ns() + _SYNC_INTERVAL_NS
+            is_due = since_ns >= _IDLE_STAMP_INTERVAL_NS or store.expiry_due(next_stamp_ns)
         else:
             is_due = store.expiry_due()
         if is_due:
@@ -209,6 +208,4 @@ class Housekeeping:
     def _log_time_stamp(self, wall_ns: int) -> Request:
         self._last_sync_ns = self._replica.clock.monotonic_ns()
         log_time = self._replica.log_time
-        time_ns = log_time.lead(self._core.term)
-        self._agreed_term = self._core.term if log_time.matches_wall_clock() else 0
-        return Request.sync(time_ns, log_time.lag_ns(), max(wall_ns, 0))
+        return Request.sync(log_time.lead(self._core.term), log_time.lag_ns(), max(wall_ns, 0))

@@ -79,10 +79,6 @@ class LogTime:
         """Log time minus wall clock; 0 until a leader has sent its time."""
         return self.now_ns() - self._clock.wall_ns() if self._term else 0
 
-    def matches_wall_clock(self) -> bool:
-        """True if the two differ by so little that a restart would ignore it."""
-        return abs(self.ahead_ns()) <= _MIN_LAG_NS
-
     def lag_ns(self) -> int:
         """Return how far log time is behind the wall clock; 0 if it is not.
 

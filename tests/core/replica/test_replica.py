@@ -330,36 +330,35 @@ def test_keys_expire_within_a_sync_interval_and_not_early(cluster: Cluster) -> N
     assert cluster[1].store.digest() == cluster[2].store.digest() == cluster[3].store.digest()
 
 
-def test_an_idle_cluster_appends_nothing_until_a_key_is_about_to_expire(cluster: Cluster) -> None:
-    cluster.put(2, b"/a", ttl=10)
+def test_an_idle_cluster_stamps_rarely_until_a_key_is_about_to_expire(cluster: Cluster) -> None:
+    cluster.put(2, b"/a", ttl=13)
     cluster.tick()
     last = cluster[1].core.log.last
-    cluster.tick(9000 // TICK_MS)
-    assert cluster[1].core.log.last == last
+    cluster.tick(12_000 // TICK_MS)
+    assert cluster[1].core.log.last == last + 2
     cluster.tick(1000 // TICK_MS)
     assert [cluster.value(number, b"/a") for number in (1, 2, 3)] == [None] * 3
 
 
-@pytest.mark.parametrize("seconds", [-1, 1])
-def test_log_time_is_stamped_while_it_differs_from_the_wall_clock(seconds: int) -> None:
-    cluster = led_by_one()
-    log = cluster[1].core.log
-    cluster.put(1, b"/a", ttl=100)
-    cluster.tick()
-    for jump_ns, stamps in ((seconds * SECOND, 4), (-seconds * SECOND, 1)):
-        last = log.last
-        cluster.clock.jump(jump_ns)
-        cluster.tick(2000 // TICK_MS)
-        assert log.last - last == stamps
+@pytest.mark.parametrize("jump_s", [0, -3600], ids=["right clock", "clock behind"])
+def test_idle_time_before_a_restart_counts_against_a_ttl(jump_s: int) -> None:
+    cluster = led_by_one(1)
+    cluster.put(1, b"/a", ttl=30)
+    cluster.tick(22_000 // TICK_MS)
+    cluster.clock.jump(jump_s * SECOND)
+    cluster.restart(1)
+    cluster.tick(7900 // TICK_MS)
+    assert cluster.value(1, b"/a") == b"v"
+    cluster.tick(5000 // TICK_MS)
+    assert cluster.value(1, b"/a") is None
 
 
-def test_a_new_leader_stamps_log_time_once(cluster: Cluster) -> None:
-    cluster.put(1, b"/a", ttl=100)
+def test_leader_of_an_idle_cluster_with_a_ttl_resigns_if_its_disk_hangs(cluster: Cluster) -> None:
+    cluster.put(1, b"/a", ttl=3600)
     cluster.tick()
-    stamps = ops_of(cluster).count(Op.SYNC)
-    cluster[1].core.transfer_leadership(2)
-    cluster.tick(3000 // TICK_MS)
-    assert ops_of(cluster).count(Op.SYNC) == stamps + 1
+    cluster.slow.add(1)
+    cluster.tick(8000 // TICK_MS)
+    assert cluster[2].core.leader in (2, 3)
 
 
 def test_only_stamps_that_expire_nothing_leave_a_member_unchanged(cluster: Cluster) -> None:

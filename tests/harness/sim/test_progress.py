@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from jepsen_like.sim.config import SimConfig
+from jepsen_like.sim.progress import IDLE_FAULTS
 from jepsen_like.sim.run import Run, run_seed
 from jepsen_like.sim.slow_elections import ALL_RESTARTED, BOOTSTRAP, LEADER_KILLED, SlowElection
 
@@ -27,6 +28,15 @@ def test_majority_makes_progress_during_a_fault(fault, at_leader, situation):
     result = run_seed(1, CONFIG._replace(progress_fault=fault, progress_at_leader=at_leader))
     assert not result.failure, result.failure
     assert result.faults[f"progress with {situation}"] == 1
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("fault", IDLE_FAULTS)
+def test_key_of_an_idle_cluster_expires_on_time(fault):
+    config = SimConfig(safety_ms=500, clients=2, snapshot_keep_entries=0, progress_fault=fault)
+    result = run_seed(1, config)
+    assert not result.failure, result.failure
+    assert result.faults[f"progress with {fault}"] == 1
 
 
 @pytest.mark.ci
