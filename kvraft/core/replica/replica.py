@@ -966,7 +966,8 @@ class Replica:
     def _timeout_outcome(self, created_ns: int, definite: bool) -> Unavailable:
         core = self.core
         window_ns = 2 * self.settings.election_ticks * self.settings.tick_ms * _NANOS_PER_MS
-        if core.leader == 0:
+        # If committed entries still wait for this member's disk, no connection is at fault.
+        if core.leader == 0 or core.log.durable < core.commit:
             return Unavailable(TIMED_OUT, definite)
         if self.leader_since_ns - window_ns <= created_ns <= self.leader_since_ns:
             return Unavailable(LEADER_FAILED, definite)

@@ -9,7 +9,14 @@ from kvraft.core.raft.entry import Entry
 from kvraft.core.raft.message import Append, AppendReply, InstallSnapshot
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.store.store import Store
-from tests.core.replica.replicas import ELECTION_TICKS, assert_equal, led_by_one, renew, submit
+from tests.core.replica.replicas import (
+    ELECTION_TICKS,
+    TIMEOUT_TICKS,
+    assert_equal,
+    led_by_one,
+    renew,
+    submit,
+)
 
 LARGE = bytes(1 << 20)
 
@@ -62,6 +69,16 @@ def test_keys_and_leases_expire_while_the_leaders_disk_hangs(count):
     assert not cluster[2].store.v3.leases.by_id
     recover(cluster)
     assert_equal(cluster)
+
+
+@pytest.mark.parametrize("member", [1, 2], ids=["leader", "follower"])
+def test_timeout_at_a_hung_disk_does_not_blame_the_connection(member):
+    cluster = led_by_one()
+    cluster.tick(3 * ELECTION_TICKS)
+    cluster.slow.add(member)
+    write = cluster.put(member, b"/a")
+    cluster.tick(TIMEOUT_TICKS + 1)
+    assert write.unavailable.cause == "etcdserver: request timed out"
 
 
 def test_no_write_fails_during_the_transfer():
