@@ -139,8 +139,8 @@ class RetainedLog:
         found = cutoff.doubts()
         if not cutoff.next_index:
             found.append(
-                "warning: the log ends before that time; if this member was stopped or behind, "
-                "changes are missing, so try another member"
+                "warning: the log ends before that time. That is normal if the cluster was idle; "
+                "if this member was stopped or behind, changes are missing, so try another member"
             )
         return found
 
