@@ -107,7 +107,7 @@ def _snapshot_accepted_early() -> list[Patch]:
         core.messages += core.messages_after_persist[waiting:]
         del core.messages_after_persist[waiting:]
 
-    return _handling(InstallSnapshot, handle_install_snapshot)
+    return handling(InstallSnapshot, handle_install_snapshot)
 
 
 @wraps(Storage, "save")
@@ -135,10 +135,10 @@ def _commit_clipped() -> list[Patch]:
     def handle_heartbeat(core: RaftCore, message: Heartbeat) -> None:
         original(core, message._replace(commit=min(message.commit, core.log.last)))
 
-    return _handling(Heartbeat, handle_heartbeat)
+    return handling(Heartbeat, handle_heartbeat)
 
 
-def _handling(kind: type, handler: Callable[..., None]) -> list[Patch]:
+def handling(kind: type, handler: Callable[..., None]) -> list[Patch]:
     """Messages of this kind go to another function: the core's table is replaced as a whole."""
     return [(core, "_HANDLERS", {**core._HANDLERS, kind: handler})]
 

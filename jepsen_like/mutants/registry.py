@@ -12,6 +12,7 @@ from jepsen_like.mutants import (
     membership,
     observers,
     progress,
+    reads,
     ready_loop,
     replica,
     storage,
@@ -22,6 +23,7 @@ from jepsen_like.mutants.mutant import Mutant
 
 MUTANTS: Final[tuple[Mutant, ...]] = (
     *consensus.MUTANTS,
+    *reads.MUTANTS,
     *membership.MUTANTS,
     *replica.MUTANTS,
     *ready_loop.MUTANTS,

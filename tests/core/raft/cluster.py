@@ -143,6 +143,8 @@ class Cluster:
         self.hosts: dict[int, Host] = {}
         self.cut: set[tuple[int, int]] = set()
         self.dropped_kinds: set[str] = set()
+        self.delayed_kinds: set[str] = set()
+        self.delayed: list[Message] = []
         self.queue: deque[Message] = deque()
         self.sent: Counter[str] = Counter()
         self.snapshots: dict[SnapshotMeta, list[Entry]] = {self.base: []}
@@ -186,6 +188,12 @@ class Cluster:
         self.cut.clear()
         self.dropped_kinds.clear()
 
+    def release(self) -> None:
+        """Let the delayed messages arrive, even over links that have been cut since."""
+        self.queue += self.delayed
+        self.delayed.clear()
+        self.delayed_kinds.clear()
+
     def post(self, messages: Iterable[Message]) -> None:
         for message in messages:
             self.check_promise(message)
@@ -193,7 +201,7 @@ class Cluster:
             self.sent[kind] += 1
             lost = (message.sender, message.to) in self.cut or kind in self.dropped_kinds
             if not lost:
-                self.queue.append(message)
+                (self.delayed if kind in self.delayed_kinds else self.queue).append(message)
             elif isinstance(message, InstallSnapshot):
                 self.core(message.sender).report_snapshot(message.to, False)
 

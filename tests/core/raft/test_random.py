@@ -216,9 +216,12 @@ class Chaos:
 
     def read(self) -> None:
         if host := self.host():
-            self.next_ctx += 1
-            self.commit_at_request[self.next_ctx] = self.max_commit
-            host.core.read_index(self.next_ctx)
+            self.read_at(host)
+
+    def read_at(self, host: Host) -> None:
+        self.next_ctx += 1
+        self.commit_at_request[self.next_ctx] = self.max_commit
+        host.core.read_index(self.next_ctx)
 
     def slow(self) -> None:
         if host := self.host():
@@ -346,6 +349,44 @@ def deposed_leader(cluster: Cluster) -> None:
     cluster.propose(2, b"c")
 
 
+def deposed_leader_with_a_follower(cluster: Cluster) -> None:
+    """The follower is a learner, a removed member, or one of five voters.
+
+    A read request that a voter sent before the election is still in flight.
+    """
+    leader, count = cluster.elect(1), len(cluster.hosts)
+    if count == 3:
+        cluster.add_host(4)
+        leader.propose_conf_change(ConfChange(ConfChangeKind.ADD_LEARNER, 4, b""))
+    elif count == 4:
+        leader.propose_conf_change(ConfChange(ConfChangeKind.REMOVE, 4, b""))
+    cluster.tick(2)
+    cluster.delayed_kinds.add("ReadRequest")
+    cluster.core(2).read_index(0)
+    cluster.settle()
+    cluster.isolate(1, 4)
+    for member in cluster.hosts.keys() - {1, 4}:
+        cluster.restart(member)
+    cluster.elect(2)
+    cluster.release()
+
+
+def leader_without_the_commit_index(cluster: Cluster) -> None:
+    """Only its predecessor knows that the last entry is committed."""
+    leader = cluster.elect(1)
+    cluster.delayed_kinds.add("AppendReply")
+    cluster.propose(1, b"a")
+    cluster.isolate(1)
+    cluster.release()
+    cluster.settle()
+    assert leader.commit == leader.log.last
+    for host in cluster.up()[1:]:
+        host.start()
+    cluster.delayed_kinds.add("AppendReply")
+    cluster.elect(2)
+    cluster.release()
+
+
 def figure_3_7(cluster: Cluster) -> None:
     """The leader has an entry of an old term, which the last member can replace (Thesis 3.6.2)."""
     *_, last = members = list(cluster.hosts)
@@ -386,6 +427,8 @@ START_STATES: Final = (
     two_candidates,
     dead_leader,
     deposed_leader,
+    deposed_leader_with_a_follower,
+    leader_without_the_commit_index,
     figure_3_7,
     uncommitted_change,
     leader_removes_itself,
@@ -417,7 +460,7 @@ class Explorer(Chaos):
             host.slow = True
         self.changes = True
         self.begin_history()
-        self.has_changed_members = False
+        self.has_changed_members = self.cluster.core(1).membership != self.cluster.base.membership
         self.checked_commit = 1
         self.votes: dict[tuple[int, int], set[int]] = defaultdict(set)  # by term and candidate
         # Of each disk and link: the probability that it proceeds when it is chosen.
@@ -440,6 +483,9 @@ class Explorer(Chaos):
         self.check()
         self.check_elections()
         self.check_commits()
+        # A read is most likely to be stale before the members have heard from each other.
+        for host in self.cluster.up():
+            self.read_at(host)
         weights = [weight for weight, _ in self.actions]
         for _, action in self.rng.choices(self.actions, weights, k=EXPLORED_EVENTS):
             action()

@@ -7,6 +7,7 @@ Commands (members are numbers, `#` starts a comment):
   tick N [M...]                       time passes, for all or for these only
   isolate M... / cut A B / heal       cut: from A to B only
   drop KIND                           messages of this kind are lost until healed
+  delay KIND / release                messages of this kind stay in flight until released
   propose M words...                  change M KIND MEMBER / read M CTX / transfer M [TO]
   snapshot M [KEEP]                   join M: an empty member comes up
   down A M...                         these members get evidence that A's process has exited
@@ -112,6 +113,12 @@ class Runner:
 
     def do_drop(self, kind: str) -> None:
         self.cluster.dropped_kinds.add(kind)
+
+    def do_delay(self, kind: str) -> None:
+        self.cluster.delayed_kinds.add(kind)
+
+    def do_release(self) -> None:
+        self.cluster.release()
 
     def do_propose(self, member: str, *words: str) -> None:
         self.attempt(
