@@ -204,9 +204,12 @@ class CallForwarder:
         """Send all waiting renewals, and then those that have arrived meanwhile."""
         size = MAX_PIPELINED_RENEWALS  # a member would serve a longer request in several rounds
         while items := [item for item in self._renewals.pop(key).items() if not item[0].done()]:
-            self._renewals[key] = dict(items)
+            self._renewals[key] = {}
             batches = [dict(items[at : at + size]) for at in range(0, len(items), size)]
             await asyncio.gather(*map(self._race_members, batches))
+            # A member stops at a denied renewal. Another batch would reveal only one more denial.
+            rest = [{renewal: call} for renewal, call in items if not renewal.done()]
+            await asyncio.gather(*map(self._race_members, rest))
 
     async def _race_members(self, batch: Batch) -> None:
         """Add an attempt at the next member after each RENEWAL_FAILOVER_S, until one has ended.

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import socket
+from functools import partial
 
 import pytest
 
@@ -24,6 +25,8 @@ pytestmark = [
 
 GET = mvcc.RequestOp(mvcc.RangeRequest(b"k"))
 PUT = mvcc.RequestOp(None, mvcc.PutRequest(b"k"))
+RENEW = "Lease/LeaseKeepAlive"
+REVOKE_APP = m.RevokeRequest("app", b"app/", b"app0")
 
 
 @pytest.mark.parametrize("mode", ["on", "observe"])
@@ -134,6 +137,70 @@ async def test_denied_renewal_fails_no_other_in_its_batch(is_binary, tmp_path):
                 assert protobuf.decode(mvcc.LeaseResponse, response[5:], 100)[1:] == (1, 60)
             else:
                 assert json.loads(response)["result"]["TTL"] == "60"
+
+
+def count_round_trips(forwarder, calls):
+    """Hold all requests until this many calls wait. Returns each one's round trip, from 1."""
+    send, exchange = forwarder.send, forwarder._exchange
+    waiting, completed = [], [0]
+
+    async def note_call(call):
+        waiting.append(call)
+        return await send(call)
+
+    async def note_request(*args):
+        round_trip = max(completed) + 1
+        await until(lambda: len(waiting) >= calls)
+        response = await exchange(*args)
+        completed.append(round_trip)
+        return response
+
+    forwarder.send, forwarder._exchange = note_call, note_request
+    return completed
+
+
+@pytest.mark.parametrize("is_stale", [False, True])
+@pytest.mark.parametrize("change", ["password", "prefix"])
+async def test_denied_renewals_do_not_take_a_round_trip_each(change, is_stale, tmp_path):
+    async with through("observe", tmp_path) as (client, direct):
+        for lease in (1, 2):
+            await direct.grant(600, lease)
+        await direct.put(b"app/k", b"v", 1)
+        root, token = await protect(client)
+        streams = [await client.open(RENEW, mvcc.LeaseRef(1), token=token) for _ in range(8)]
+        assert [(await each.receive()).ttl for each in streams] == [600] * 8
+        if is_stale:
+            await client.member.server._stop_following()
+        front = direct if is_stale else client
+        if change == "password":
+            await front.call("Auth/UserChangePassword", m.PasswordRequest("app", "new"), token=root)
+        else:
+            await front.call("Auth/RoleRevokePermission", REVOKE_APP, token=root)
+
+        round_trips = count_round_trips(client.member.server._v3._forwarder, len(streams))
+        *denied, keyless = streams
+        for each in streams:
+            each.send(mvcc.LeaseRef(2 if each is keyless else 1))
+        error = errors.INVALID_TOKEN if change == "password" else errors.PERMISSION_DENIED
+        assert [await failure(each.receive()) for each in denied] == [error] * 7
+        if change == "password":
+            assert await failure(keyless.receive()) == error
+        else:
+            assert (await keyless.receive()).ttl == 600
+        assert max(round_trips) <= 3
+
+
+async def test_stale_observer_renews_a_lease_that_a_new_grant_permits(tmp_path):
+    async with through("observe", tmp_path) as (client, direct):
+        await direct.grant(600, 1)
+        await direct.put(b"other", b"v", 1)
+        root, token = await protect(client)
+        renew = partial(client.call, RENEW, mvcc.LeaseRef(1), token=token)
+        assert await failure(renew()) == errors.PERMISSION_DENIED
+        await client.member.server._stop_following()
+        grant = m.GrantRequest("app", mvcc.Permission(2, b"other"))
+        await direct.call("Auth/RoleGrantPermission", grant, token=root)
+        assert (await renew()).ttl == 600
 
 
 @pytest.mark.parametrize("is_sent", [False, True])
