@@ -54,7 +54,7 @@ if TYPE_CHECKING:
     from kvraft.embedded.sync import SyncNode as SyncNode
     from kvraft.errors import KvraftError as KvraftError
 
-__version__ = "0.8.0"
+__version__ = "0.9.0"
 
 _moved.MovedModuleImporter().install()
 

@@ -21,6 +21,7 @@ RELEASES: Final = {
     "0.5.0": "324327e4",
     "0.6.0": "1f981ce8",
     "0.7.0": "d138acc4",
+    "0.8.0": "0e2120c0",
 }
 """The commit of each release, oldest first."""
 WITHOUT_V3: Final = tuple(RELEASES.values())[:3]
