@@ -56,13 +56,16 @@ _LEFTOVER_FLAG = (
     " is permanently lost again, stop this member and run kvraft force-new-cluster"
 )
 
+_PEER_URL_FLAGS = frozenset({"initial-advertise-peer-urls", "peer-addr"})
+
 _log = logs.logger("etcdserver")
 
 
 class OpenedMember(NamedTuple):
     """The initial state of a member.
 
-    `initial_member_ids` is set if this start creates the cluster, `known_members` if it joins one.
+    `initial_member_ids` is set if this start creates the cluster. `known_members` has URLs that the
+    log may lack: this member's own, and those of the cluster that it joins.
     `follow_up` is the part of startup that must wait until the member runs.
     """
 
@@ -134,10 +137,24 @@ async def _open(
         )
         if exists:
             opened = await reconcile(settings, opened, context)
+        else:
+            opened = _with_own_urls(settings, opened)
         return opened._replace(incarnation=next_start(files, settings.data_dir, int(time.time())))
     except BaseException:
         storage.close()
         raise
+
+
+def _with_own_urls(settings: ServerSettings, opened: OpenedMember) -> OpenedMember:
+    """Have the member announce its configured peer URLs to its peers, besides the recorded ones.
+
+    They differ after an unplanned move, and between a `member update` and the restart.
+    """
+    if not settings.given & _PEER_URL_FLAGS:
+        return opened
+    urls = settings.initial_advertise_peer_urls
+    own = MemberInfo(opened.recovered.identity.member_id, settings.name, urls, ())
+    return opened._replace(known_members=(*opened.known_members, own))
 
 
 def _delete_seed(files: Files, data_dir: str) -> None:
@@ -176,21 +193,19 @@ async def reconcile(
         )
     # After the forced entries: a crash in between only makes a single member force again.
     opened.storage.set_forced(settings.force_new_cluster)
-    if await _has_moved(settings, recovered, store, known_members, context):
+    if await _has_moved(settings, recovered, store, known_members, context) and settings.join:
         from kvraft.server.bootstrap.running_cluster import update_record
 
         urls = settings.initial_advertise_peer_urls
-        # The member announces its recorded URLs to every peer that it connects to.
-        known_members += (MemberInfo(recovered.identity.member_id, settings.name, urls, ()),)
-        if settings.join:
-            follow_up = partial(update_record, recovered.identity, urls, context)
+        follow_up = partial(update_record, recovered.identity, urls, context)
     if ignored := cluster_mismatch_warning(settings, recovered, store):
         _log.warning(
             "%s; ignoring these flags because the cluster is already bootstrapped", ignored
         )
     if settings.join and settings.initial_cluster:
         _warn_about_unlisted_members(settings, recovered, store)
-    return opened._replace(recovered=recovered, known_members=known_members, follow_up=follow_up)
+    opened = opened._replace(recovered=recovered, known_members=known_members, follow_up=follow_up)
+    return _with_own_urls(settings, opened)
 
 
 async def _reopen(files: Files, settings: ServerSettings) -> _OpenedStorage:
@@ -244,7 +259,7 @@ async def _has_moved(
     context: ContextSource,
 ) -> bool:
     """See `running_cluster.has_moved`. The flag's default value is not evidence of a move."""
-    if not settings.given & {"initial-advertise-peer-urls", "peer-addr"}:
+    if not settings.given & _PEER_URL_FLAGS:
         return False
     listed = {member.id: member.peer_urls for member in known_members}
     recorded = listed.get(recovered.identity.member_id) or replica_builder.stored_peer_urls(

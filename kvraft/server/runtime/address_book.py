@@ -49,9 +49,10 @@ class AddressBook:
         """Return the URLs of each member, those in the log first. Drops obsolete hints."""
         records = {member.id: member.peer_urls for member in members.values()}
         for member in self._hints.keys() - {self._own_id}:
-            before = self._records.get(member)
-            changed = before is not None and before != records.get(member)
-            if changed or is_removed(member) or records.get(member) == self._hints[member]:
+            before, now, hint = self._records.get(member), records.get(member), self._hints[member]
+            # A hint that includes the new record was sent after the update, so it is still valid.
+            is_outdated = before not in (None, now) and not (now and set(now) <= set(hint))
+            if is_outdated or is_removed(member) or now == hint:
                 del self._hints[member]
         self._records = records
         found = dict(records)

@@ -82,32 +82,52 @@ class PeerHub:
         self._on_refused = on_refused
         self._own_urls: tuple[str, ...] = ()
         self._peers: dict[int, Peer] = {}
+        # These connect to the new URLs of members, and replace their peers once they succeed.
+        self._successors: dict[int, Peer] = {}
         self._closing: set[asyncio.Task[None]] = set()
 
     def update(self, urls_by_member: Mapping[int, Sequence[str]]) -> None:
-        """Connect to exactly these members, except this member itself."""
-        own_urls = tuple(urls_by_member.get(self._member_id, ()))
-        if own_urls != self._own_urls:
-            self._own_urls = own_urls
-            for member_id, peer in self._peers.items():
-                peer.hello = self.hello(member_id)
+        """Connect to exactly these members, except this member itself.
+
+        A member's old URLs stay in use until one of its new URLs works, because operators register
+        new URLs before they restart the member with them.
+        """
+        self._own_urls = tuple(urls_by_member.get(self._member_id, ()))
         desired = {m: tuple(u) for m, u in urls_by_member.items() if m != self._member_id and u}
-        for member_id, peer in list(self._peers.items()):
+        for member_id, peer in list(self._successors.items()):
             if desired.get(member_id) != peer.urls:
+                self._close_in_background(self._successors.pop(member_id))
+        for member_id, peer in list(self._peers.items()):
+            urls = desired.get(member_id)
+            if urls is None or (urls != peer.urls and not peer.last_working_url):
                 self._close_in_background(self._peers.pop(member_id))
         for member_id, urls in desired.items():
             if member_id not in self._peers:
-                self._peers[member_id] = Peer(
-                    urls,
-                    self.hello(member_id),
-                    self._encoder,
-                    on_unreachable=self._on_unreachable,
-                    on_state=self._on_state,
-                    context=self.context,
-                    election_ms=self._election_ms,
-                    on_removed=self._on_removed,
-                    on_refused=self._on_refused,
-                )
+                self._peers[member_id] = self._create_peer(member_id, urls)
+            elif urls != self._peers[member_id].urls and member_id not in self._successors:
+                self._successors[member_id] = self._create_peer(member_id, urls)
+        for peer in (*self._peers.values(), *self._successors.values()):
+            peer.hello = self.hello(peer.member_id)
+
+    def _create_peer(self, member_id: int, urls: Sequence[str]) -> Peer:
+        return Peer(
+            urls,
+            self.hello(member_id),
+            self._encoder,
+            on_unreachable=self._on_unreachable,
+            on_state=self._on_peer_state,
+            context=self.context,
+            election_ms=self._election_ms,
+            on_removed=self._on_removed,
+            on_refused=self._on_refused,
+        )
+
+    def _on_peer_state(self, member_id: int, connected: bool, reason: str) -> None:
+        successor = self._successors.get(member_id)
+        if successor is not None and successor.connected:
+            self._close_in_background(self._peers[member_id])
+            self._peers[member_id] = self._successors.pop(member_id)
+        self._on_state(member_id, connected, reason)
 
     def hello(self, member_id: int) -> Hello:
         return Hello(self._cluster_id, self._member_id, member_id, self._own_urls)
@@ -155,8 +175,9 @@ class PeerHub:
 
     async def close(self) -> None:
         """Close all connections."""
-        peers = [peer.close() for peer in self._peers.values()]
+        peers = [peer.close() for peer in (*self._peers.values(), *self._successors.values())]
         self._peers.clear()
+        self._successors.clear()
         await asyncio.gather(*peers, *self._closing)
 
     def _close_in_background(self, peer: Peer) -> None:

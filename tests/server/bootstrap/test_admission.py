@@ -267,7 +267,7 @@ async def test_restart_without_a_log_fetches_the_members_without_rejoining(tmp_p
         again = await open_member(settings, no_context)
         again.storage.close()
         assert again.recovered.identity == first.recovered.identity
-        assert [one.id for one in again.known_members] == [5]
+        assert [one.id for one in again.known_members] == [5, first.recovered.identity.member_id]
         assert cluster.changes() == ["POST"]
 
 

@@ -38,6 +38,15 @@ def test_urls_from_the_log_are_listed_before_hints() -> None:
     assert book.addresses(members, none_removed) == {1: A}
 
 
+def test_hint_that_includes_the_new_record_survives_the_update() -> None:
+    book = AddressBook()
+    book.addresses({1: info(1, A)}, none_removed)
+    book.add_hint(1, B + A)
+    assert book.addresses({1: info(1, B)}, none_removed) == {1: B + A}
+    book.add_hint(1, B)
+    assert book.addresses({1: info(1, B)}, none_removed) == {1: B}
+
+
 def test_removed_members_are_forgotten() -> None:
     book = AddressBook()
     book.add_hint(1, A)

@@ -73,8 +73,38 @@ async def test_hub_reconnects_when_a_member_changes_its_url(hub: PeerHub) -> Non
         hub.update({1: [old.url]})
         await until(lambda: hub.connected() == {1})
         hub.update({1: [new.url]})
-        assert hub.last_working_url(1) == new.url
         await until(lambda: len(new.connections) == 1 and not old.connections)
+        assert hub.last_working_url(1) == new.url
+        await hub.close()
+
+
+async def test_old_url_is_used_until_a_new_one_works(hub: PeerHub) -> None:
+    member, stranger = FakeMember(1), FakeMember(2)
+    async with listening(member) as old, listening(stranger) as wrong:
+        hub.update({1: [old.url]})
+        await until(hub.connected)
+        hub.update({1: [wrong.url]})
+        hub.send([beat(1)])
+        await until(lambda: member.frames and stranger.warnings)
+        assert hub.last_working_url(1) == old.url
+        [broken] = old.connections
+        broken.abort()
+        await until(lambda: old.connections - {broken})
+        async with listening(FakeMember(1)) as new:
+            hub.update({1: [new.url]})
+            await until(lambda: new.connections and not old.connections)
+            await hub.close()
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+async def test_new_url_is_dropped_if_the_update_is_undone(hub: PeerHub, is_removed: bool) -> None:
+    async with listening(FakeMember(1)) as old:
+        hub.update({1: [old.url]})
+        await until(hub.connected)
+        hub.update({1: ["http://127.0.0.1:1"]})
+        hub.update({} if is_removed else {1: [old.url]})
+        assert not hub._successors
+        assert hub.connected() == (set() if is_removed else {1})
         await hub.close()
 
 
