@@ -36,8 +36,8 @@ from kvraft.lib.http.lanes import TICK_S, Lanes
 
 ROUNDS: Final = 3  # over all endpoints; a cluster that fails this often is reported as down
 ROUND_PAUSE_S: Final = 0.1  # before the second round; doubles for each further one
-# Requests of one kind in flight at an endpoint. Each has a connection, and four kinds must fit in
-# the usual limit of 1,024 open files. With a lower limit, the lanes are narrower.
+# Requests of one kind in flight at an endpoint. Each has a connection, so a kind also gets at most
+# 1/16 of the limit of open files: the application needs the rest.
 MAX_WIDTH: Final = 256
 # An endpoint counts as hung after this long without a response. A healthy member needs far less.
 HANG_S: Final = 0.75
@@ -138,7 +138,7 @@ class Dispatcher:
         self.poll_only_urls: set[str] = set()  # endpoints that cannot stream a watch without loss
         self.on_hang: Callable[[str], None] | None = None  # gets an endpoint that begins to hang
         self._served_s: dict[object, float] = {}  # the time of the last response to each kind
-        self._width: float = min(MAX_WIDTH, system.descriptor_limit() // 4)
+        self._width: float = min(MAX_WIDTH, math.ceil(system.descriptor_limit() / 16))
 
     async def call(
         self,
@@ -230,12 +230,13 @@ class Dispatcher:
         # Nothing is sent yet, so even a change can leave time for the other endpoints.
         if (stall_s := min(stall_s, self._budget_s(call, untried, is_final=False))) <= 0:
             return None
+        # A change cannot fail over once it is sent. A read only avoids a hang that begins during
+        # its wait, since a member with a hung disk still serves local reads.
+        avoids_hang = untried > 1 and (call.request.changes or not self.endpoints.is_hung(url))
         has_turn = await self._wait_for_turn(lanes, call, stall_s)
         limit_s = self._budget_s(call, untried, is_final=call.request.changes)
-        # Once it is sent, a change cannot fail over, so it avoids an endpoint that hangs.
-        hangs = call.request.changes and untried > 1 and self.endpoints.is_hung(url)
         try:
-            if has_turn and limit_s > 0 and not hangs:
+            if has_turn and limit_s > 0 and not (avoids_hang and self.endpoints.is_hung(url)):
                 if sending is not None:
                     sending.set_result(None)
                 response = await self._send(url, call, limit_s)
@@ -286,6 +287,8 @@ class Dispatcher:
                 self._report_hang(url)
             raise
         except AttemptFailed as failed:
+            if not failed.sent:
+                hangs_at_s = min(hangs_at_s, began_s + 0.9 * self._timeouts.connect_timeout_s)
             self._report_failure(url, hangs_at_s)
             if failed.sent and request.changes:
                 raise call.outcome_unknown_error(url, failed.text) from failed
