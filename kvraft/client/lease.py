@@ -43,6 +43,7 @@ from kvraft.client.refresher import (
 from kvraft.client.requests import Value, stored_key, value_bytes
 
 MAX_CONCURRENT_REQUESTS: Final = 8  # per lease; its refreshes come in bursts
+_INTERRUPTIONS: Final = (asyncio.CancelledError, KeyboardInterrupt, SystemExit)
 
 log = logging.getLogger(__name__)
 
@@ -155,11 +156,17 @@ class Lease:
 
         A key that cannot be deleted expires; the first error is raised after all were tried.
         """
+        await self._revoke(tries_all=True)
+
+    async def _revoke(self, tries_all: bool) -> None:
         reject_fork(self._pid)
         leased = [self._stop_refreshing(key) for key in self.keys]
-        results = await asyncio.gather(
-            *(self._remove(one) for one in leased if one is not None), return_exceptions=True
-        )
+        tasks = [asyncio.create_task(self._remove(one)) for one in leased if one is not None]
+        try:
+            results = await asyncio.gather(*tasks, return_exceptions=tries_all)
+        finally:
+            for task in tasks:
+                task.cancel()
         for result in results:
             if isinstance(result, BaseException):
                 raise result
@@ -169,11 +176,13 @@ class Lease:
 
     async def __aexit__(self, *exception: object) -> None:
         if not fork_error_text(self._pid):  # a forked child may exit through its parent's block
-            await finish(self._revoke_or_warn(), grace_period_s=RELEASE_TIMEOUT_S)
+            # In an outage, trying every key would delay Ctrl-C by one timeout after another.
+            tries_all = not any(isinstance(each, _INTERRUPTIONS) for each in exception)
+            await finish(self._revoke_or_warn(tries_all), grace_period_s=RELEASE_TIMEOUT_S)
 
-    async def _revoke_or_warn(self) -> None:
+    async def _revoke_or_warn(self, tries_all: bool = True) -> None:
         try:
-            await self.revoke()
+            await self._revoke(tries_all)
         except ClientError as error:
             log.warning("lease: cannot delete its keys; they will expire: %s", error)
 

@@ -177,7 +177,7 @@ class SyncLease(SyncProxy[Lease]):
         return self
 
     def __exit__(self, *error: object) -> None:
-        self._portal.call_if_open(self._wrapped.__aexit__)
+        self._portal.call_if_open(lambda: self._wrapped.__aexit__(*error))
 
 
 class SyncMapping(MutableMapping[str, Any]):

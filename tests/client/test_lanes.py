@@ -26,6 +26,11 @@ from tests.support.scripted import head, http_response
 A, B, C = URLS = ["http://a:1", "http://b:1", "http://c:1"]
 
 
+@pytest.fixture(autouse=True)
+def many_open_files(monkeypatch) -> None:
+    monkeypatch.setattr("kvraft.lib.system.descriptor_limit", lambda: 65536)
+
+
 class Member:
     """`hangs`: "refused", "handshake", "process", or "disk", which forwards writes, and reads."""
 
@@ -83,7 +88,7 @@ class FakeClient(Client):
         self.at[url].dials += 1
         if self.at[url].hangs == "refused":
             raise ConnectionRefusedError
-        async with asyncio.timeout(1):
+        async with asyncio.timeout(self._timeouts.connect_timeout_s):
             if self.at[url].hangs == "handshake":
                 await asyncio.Event().wait()
             async with self._core:
@@ -154,8 +159,20 @@ def test_queued_calls_outlast_their_timeout_on_a_limited_number_of_connections()
     run(scenario)
 
 
+@pytest.mark.ci
+def test_a_burst_leaves_most_descriptors_to_the_application(monkeypatch) -> None:
+    monkeypatch.setattr("kvraft.lib.system.descriptor_limit", lambda: 1024)
+
+    async def scenario(client) -> None:
+        client.handshake_s = 0
+        await asyncio.gather(*(client.get("/a") for _ in range(850)))
+        assert client.at[A].dials <= 64
+
+    run(scenario)
+
+
 def test_a_low_limit_of_open_files_narrows_the_lanes(monkeypatch) -> None:
-    monkeypatch.setattr("kvraft.lib.system.descriptor_limit", lambda: 64)
+    monkeypatch.setattr("kvraft.lib.system.descriptor_limit", lambda: 256)
 
     async def scenario(client) -> None:
         client.handshake_s = 0
@@ -246,14 +263,17 @@ def test_handshakes_are_limited_and_calls_take_the_first_free_connection() -> No
     run(scenario)
 
 
-def test_calls_that_wait_for_a_dial_fail_over_with_it() -> None:
+@pytest.mark.parametrize("connect_timeout_s", [0.3, 1])
+@pytest.mark.parametrize("method", ["get", "delete"])
+def test_calls_that_wait_for_a_dial_fail_over_with_it(method, connect_timeout_s) -> None:
     async def scenario(client) -> None:
-        client.at[A].hangs = "handshake"
+        client.at[A].hangs, client.handshake_s = "handshake", 0
         began_s = now()
-        assert not failures(await client.writes(2 * MAX_DIALS))
-        assert (client.at[A].dials, now() - began_s < 1.5) == (MAX_DIALS, True)
+        await asyncio.gather(*(getattr(client, method)("/a") for _ in range(3 * MAX_DIALS)))
+        assert client.at[A].dials == MAX_DIALS
+        assert now() - began_s < connect_timeout_s + 0.2
 
-    run(scenario)
+    run(scenario, timeout_s=30, connect_timeout_s=connect_timeout_s)
 
 
 def test_a_refused_dial_fails_no_call_that_waits_beside_it() -> None:
@@ -690,6 +710,22 @@ def test_revoke_goes_to_another_member() -> None:
         assert client.at[B].count("DELETE") == 1
 
     run(scenario)
+
+
+@pytest.mark.parametrize("hangs", ["process", ""])
+def test_a_cancelled_lease_gives_up_on_its_keys_only_in_an_outage(hangs) -> None:
+    async def hold(client) -> None:
+        async with Lease(client, 300, clock=now) as lease:
+            await asyncio.gather(*(lease.set(f"/{number}", "v") for number in range(40)))
+            set_all(client, hangs=hangs, latency_s=1)
+            await asyncio.Event().wait()
+
+    async def scenario(client) -> None:
+        assert await outcome(asyncio.wait_for(hold(client), 1)) == ("TimeoutError", 6)
+        await asyncio.sleep(10)
+        assert (client.at[A].count("DELETE") == 40) == (not hangs)
+
+    run(scenario, [A])
 
 
 def test_hung_member_is_used_again_only_after_the_others_have_failed() -> None:
