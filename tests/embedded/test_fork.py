@@ -17,6 +17,8 @@ import pytest
 
 from kvraft import Client, Cluster, Node, SyncCluster, SyncNode
 from kvraft.errors import Locked
+from kvraft.lib.net.addresses import server_address
+from kvraft.lib.net.sockets import connect
 from kvraft.testing import AsyncCluster
 from tests.client.conftest import raised_in_fork
 from tests.core.replica.machines import Adder
@@ -129,6 +131,24 @@ async def test_child_keeps_the_descriptors_of_the_application(tmp_path):
             finally:
                 socket.setdefaulttimeout(None)
         assert os.get_blocking(own.fileno())
+    assert (tmp_path / "own").read_bytes() == b"child"
+
+
+@pytest.mark.asyncio
+async def test_child_keeps_a_file_that_has_reused_the_descriptor_of_a_connection(tmp_path):
+    """uvloop closes a descriptor before it detaches the socket; a thread may fork in between."""
+    with socket.create_server(("127.0.0.1", 0)) as server, FileIO(tmp_path / "own", "w") as file:
+        address = server_address(f"http://127.0.0.1:{server.getsockname()[1]}")
+        transport, _ = await connect(address, asyncio.Protocol, 10, None)
+        handle = transport.get_extra_info("socket").fileno()
+        original = os.dup(handle)
+        os.dup2(file.fileno(), handle)
+        try:
+            raised_in_fork(lambda: os.write(handle, b"child"))
+        finally:
+            os.dup2(original, handle, inheritable=False)
+            os.close(original)
+            transport.abort()
     assert (tmp_path / "own").read_bytes() == b"child"
 
 

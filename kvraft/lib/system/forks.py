@@ -22,10 +22,12 @@ from kvraft.lib import system
 
 _WILDCARDS: Final[dict[int, str]] = {socket.AF_INET: "0.0.0.0", socket.AF_INET6: "::"}
 
+_Sockets = dict[ref[socket.socket], os.stat_result]
+
 _locks: Final[dict[int, os.stat_result]] = {}  # by descriptor
-# Unlike a WeakSet, a plain set can be copied while another thread changes it.
-_bound: Final[set[ref[socket.socket]]] = set()
-_connected: Final[set[ref[socket.socket]]] = set()
+# Unlike a WeakKeyDictionary, a plain dict can be copied while another thread changes it.
+_bound: Final[_Sockets] = {}
+_connected: Final[_Sockets] = {}
 _pipes: Final[dict[int, tuple[int, int]]] = {}  # by forking thread; see `_wait_for_child`
 
 
@@ -44,17 +46,31 @@ def release_lock(handle: int) -> None:
 
 def exclude_port(sock: socket.socket) -> None:
     """Keep a bound socket, its duplicates and its accepted connections out of children."""
-    _bound.add(ref(sock, _bound.discard))
+    _record(_bound, sock)
 
 
 def exclude_connection(sock: socket.socket) -> None:
     """Keep an outgoing connection out of children."""
-    _connected.add(ref(sock, _connected.discard))
+    _record(_connected, sock)
 
 
-def _open_sockets(references: set[ref[socket.socket]]) -> list[socket.socket]:
-    sockets = (reference() for reference in references.copy())
-    return [sock for sock in sockets if sock is not None and sock.fileno() >= 0]
+def _record(sockets: _Sockets, sock: socket.socket) -> None:
+    # On Windows, a socket is not a file.
+    with contextlib.suppress(OSError):
+        sockets[ref(sock, lambda dead: sockets.pop(dead, None))] = os.fstat(sock.fileno())
+
+
+def _open_sockets(sockets: _Sockets) -> list[socket.socket]:
+    # uvloop closes a descriptor before it detaches the socket object, so the number may be stale.
+    recorded = ((reference(), status) for reference, status in sockets.copy().items())
+    return [sock for sock, status in recorded if sock and _is_same(sock.fileno(), status)]
+
+
+def _is_same(handle: int, status: os.stat_result) -> bool:
+    try:
+        return os.path.samestat(os.fstat(handle), status)
+    except OSError:
+        return False
 
 
 def _before_fork() -> None:
@@ -77,10 +93,7 @@ def _drop_in_child() -> None:
     try:
         bound = _open_sockets(_bound)
         handles = {sock.fileno() for sock in (*bound, *_open_sockets(_connected))}
-        for handle, status in _locks.items():
-            with contextlib.suppress(OSError):
-                if os.path.samestat(os.fstat(handle), status):  # or its number has been reused
-                    handles.add(handle)
+        handles.update(handle for handle, status in _locks.items() if _is_same(handle, status))
         if bound:
             with contextlib.suppress(OSError):  # the system may not list a process's descriptors
                 handles.update(_handles_at(bound))
