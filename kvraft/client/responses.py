@@ -54,7 +54,7 @@ _NOT_APPLIED_MESSAGES: Final = frozenset(
         "etcdserver: too many requests",
         "etcdserver: no space left on the device of the data directory",
         "too many passwords are being checked or changed; try again",
-        "too many connections or unfinished requests",
+        "503 Service Unavailable: too many connections or unfinished requests",
         "proxy: zero endpoints currently available",
     )
 )

@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from kvraft.client import errors, responses
 from kvraft.client.model import KeyNode, WatchEvent
 from kvraft.client.responses import ApiResponse, Disposition, InvalidResponse, classify
+from kvraft.server.http.response import OVERLOADED
 
 JSON = st.recursive(
     st.one_of(st.none(), st.booleans(), st.integers(), st.floats(), st.text()),
@@ -70,7 +71,7 @@ def error(code: int, cause: str = "", message: str = "m") -> bytes:
             error(300, "too many passwords are being checked or changed; try again"),
             Disposition.NOT_APPLIED,
         ),
-        (503, b"too many connections or unfinished requests", Disposition.NOT_APPLIED),
+        (503, OVERLOADED.partition(b"\r\n\r\n")[2], Disposition.NOT_APPLIED),
         (
             503,
             b'{"message":"proxy: zero endpoints currently available"}',
