@@ -84,6 +84,9 @@ class _Run:
         self._commands = commands
         machine = create_machine(factory)
         self._declares_copy = declares_copy(machine)
+        code = getattr(machine.snapshot, "__code__", None)
+        # A snapshot() that reads no attribute and no variable returns a constant.
+        self._is_stub = code is not None and not (code.co_names or code.co_freevars)
         self.states = [_state(machine)]  # by the number of applied commands
         self._outcomes = []
         for index, command in enumerate(commands, 1):
@@ -176,7 +179,7 @@ class _Run:
             return False
         # Only attributes that the check can read show that the commands have changed nothing.
         has_no_data = attributes.value is None and all(each == [] for each in attributes.of_class)
-        is_hidden = has_no_data or bool(attributes.unreadable)
+        is_hidden = self._is_stub or has_no_data or bool(attributes.unreadable)
         return self._attributes_change or (is_hidden and all(o is None for o in self._outcomes))
 
     def has_untested_copy(self) -> bool:

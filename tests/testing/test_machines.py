@@ -449,7 +449,12 @@ class Unreadable(Invisible):
         self.hash.update(command)
 
 
-@pytest.mark.parametrize("factory", [Invisible, Unreadable])
+class Configured(Invisible):
+    def __init__(self):
+        self.path = "state"
+
+
+@pytest.mark.parametrize("factory", [Invisible, Unreadable, Configured])
 def test_constant_snapshot_of_a_hidden_state_is_rejected(factory):
     with pytest.raises(AssertionError, match=r"cannot compare the states: .* digest\(\)"):
         check_state_machine(factory, COMMANDS)
