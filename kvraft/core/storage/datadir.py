@@ -9,7 +9,7 @@
         wal/*.wal               the log (or a directory of its own, with its own lock)
         wal/*.wal.broken        copy of a segment made before its torn tail was cut
         snap/*.snap             snapshots
-        snap/*.snap.broken      unreadable snapshots, set aside at start
+        snap/*.snap.broken      unreadable snapshots, set aside at start; or renamed by etcd
         */*.tmp                 never finished, removed at start
 
 `wal.py` and `snapshots.py` define the file formats. All calls block; at most one thread at a time
@@ -61,7 +61,7 @@ _CHECKSUM_RECORD: Final = b"\x08\x04"
 _PADDING_FLAG: Final = 0x80
 
 
-def reject_etcd_files(files: Files, data_dir: str, snap_dir: str, segments: list[str]) -> None:
+def reject_etcd_files(files: Files, paths: Paths, segments: list[str]) -> None:
     """Raise ForeignData if these segments, or a file beside the snapshots, are etcd's.
 
     kvraft uses etcd's file names, so that operators recognize them, but the contents are not. An
@@ -69,13 +69,15 @@ def reject_etcd_files(files: Files, data_dir: str, snap_dir: str, segments: list
     with an 8-byte length (little endian, with the padding of 3.x in the top byte) and a protobuf
     record of type 4, its running checksum.
     """
+    data_dir, database = paths.data, f"{paths.snap}/{recover.ETCD_DATABASE}"
     migration = (
         f"nothing was changed. To convert its data, run kvraft restore {data_dir} --data-dir"
         " NEW-DIR, and start kvraft with that --data-dir (see docs/operations/moving-from-etcd.md)"
     )
-    with disk_errors(snap_dir):
-        if files.exists(f"{snap_dir}/db"):
-            raise ForeignData(f"{data_dir} was written by etcd 3 ({snap_dir}/db); {migration}")
+    with disk_errors(paths.snap):
+        # etcd also creates its database when it fails to start on our data, which has a lock file.
+        if files.exists(database) and not (segments and files.exists(paths.lock)):
+            raise ForeignData(f"{data_dir} was written by etcd 3 ({database}); {migration}")
     for path in segments[:1]:
         with disk_errors(path):
             start = snapshots.read_prefix(files, path, _LENGTH_BYTES + len(_CHECKSUM_RECORD))
@@ -198,6 +200,7 @@ class Storage:
         self.retained_snapshots: Callable[[str], list[int]] | None = None
         """Takes the snapshot directory; `purge` spares these indices and the log after them."""
         self._wal = log
+        self._set_aside: list[snapshots.SnapshotName] = []  # those that were corrupt at the start
         self._writer_numbers = count(1)
         self._newest_file: snapshots.SnapshotFile | None = None
         self._mutex = Lock()  # around the log: a snapshot is recorded while batches are saved
@@ -226,9 +229,7 @@ class Storage:
             log_dir = f"{paths.data}/wal"  # etcd 2.0.0 and 2.0.1 have no member/
             with suppress(StorageError):  # anything else of this name is not ours to read
                 found = wal.segment_names(_list_dir(files, log_dir))
-        reject_etcd_files(
-            files, paths.data, paths.snap, [f"{log_dir}/{name.file_name()}" for name in found]
-        )
+        reject_etcd_files(files, paths, [f"{log_dir}/{name.file_name()}" for name in found])
         _check_separate_log(files, paths, bool(segments), restoring)
         if segments:
             return True
@@ -326,12 +327,13 @@ class Storage:
         with _release_on_error(files, paths, locks[0]):
             verify = verify or files.exists(paths.marker)
             plan = recover.recover(files, paths.wal, paths.snap, evict=evict, verify=verify)
-            log = _repair(files, paths, plan, segment_bytes)
+            storage = cls(files, paths, locks, _repair(files, paths, plan, segment_bytes))
+            storage._set_aside = snapshots.renamed_snapshots(files.list_dir(paths.snap))
         if not (verify or plan.torn):
             # Restore the preallocated zeros: the start may still be refused.
             with suppress(OSError):
-                files.extend_to(log.handle, len(plan.last.data))
-        return cls(files, paths, locks, log), recovered(plan)
+                files.extend_to(storage._wal.handle, len(plan.last.data))
+        return storage, recovered(plan)
 
     def save(self, hard_state: HardState | None, entries: Sequence[Entry], sync: bool) -> None:
         """Append a batch to the log; durable on return. With `sync` False and no entries the
@@ -396,12 +398,20 @@ class Storage:
         need, and the log after index `keep_after`. Returns the removed paths.
         """
         with disk_errors(self._paths.data):
+            self._restore_snapshot_names()
             spared = self.retained_snapshots(self._paths.snap) if self.retained_snapshots else []
             if spared:
                 keep_after = min(spared if keep_after is None else [*spared, keep_after])
             files, paths, recorded = self._files, self._paths, self._wal.snapshots
             removed = _purge_snapshots(files, paths, recorded, max_snapshots, spared)
             return removed + _purge_segments(files, paths, recorded, max_wals, keep_after)
+
+    def _restore_snapshot_names(self) -> None:
+        """Undo another program's renaming of snapshots, which would otherwise never be purged."""
+        for name in snapshots.renamed_snapshots(self._files.list_dir(self._paths.snap)):
+            if name not in self._set_aside:
+                path = f"{self._paths.snap}/{name.file_name()}"
+                self._files.rename(path + BROKEN_SUFFIX, path)
 
     def check_paths(self) -> None:
         """Raise DiskFailed if the log, the lock or the snapshot directory was removed or replaced.
@@ -645,6 +655,8 @@ def _repair(files: Files, paths: Paths, plan: recover.RecoveryPlan, segment_byte
     last = plan.last
     valid = memoryview(last.data)[: last.scan.end]  # a copy would add a third to the peak memory
     file_name = last.name.file_name()
+    for path in plan.renamed:
+        files.rename(path + BROKEN_SUFFIX, path)
     if plan.torn:
         files.close(write_atomically(files, paths.wal, file_name + BROKEN_SUFFIX, last.data))
     for meta in plan.bad_snapshots:
@@ -655,8 +667,11 @@ def _repair(files: Files, paths: Paths, plan: recover.RecoveryPlan, segment_byte
     if files.exists(paths.marker):  # the restore was killed after its last write
         files.remove(paths.marker)
     files.sync_dir(paths.snap)
-    for directory in (paths.member, paths.data, parent(paths.wal)):
+    for directory in (paths.member, paths.data):
         files.sync_dir(directory)
+    # A user who cannot read the parent of the WAL directory has created nothing in it.
+    with suppress(PermissionError):
+        files.sync_dir(parent(paths.wal))
     handle = write_atomically(files, paths.wal, file_name, valid)
     framer = Framer(last.scan.seed, last.scan.chain, last.scan.end)
     return Wal(

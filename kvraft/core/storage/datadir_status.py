@@ -9,6 +9,7 @@ one finds all on the next attempt, so callers retry before they report corruptio
 
 from __future__ import annotations
 
+import posixpath
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
@@ -70,7 +71,9 @@ def read_status(files: Files, data_dir: str, wal_dir: str | None = None) -> Data
             f"{plan.last.path} ends in the middle of a record (byte {plan.last.scan.end}): the"
             " write is in progress or was interrupted, and was never acknowledged"
         )
-    set_aside = [name for name in [*names, *snapshot_names] if name.endswith(BROKEN_SUFFIX)]
+    in_use = [posixpath.basename(path) + BROKEN_SUFFIX for path in plan.renamed]
+    set_aside = {name for name in [*names, *snapshot_names] if name.endswith(BROKEN_SUFFIX)}
+    set_aside.difference_update(in_use)
     remarks += [f"{name} was set aside by an earlier start" for name in sorted(set_aside)]
     problems += _check_earlier_segments(files, paths.wal, plan)
     intact, damaged = _check_snapshots(files, paths.snap, plan)
@@ -117,7 +120,7 @@ def _check_snapshots(
     files: Files, snap_dir: str, plan: recover.RecoveryPlan
 ) -> tuple[int, list[str]]:
     """Verify all snapshot files; return the number of intact ones and the others' problems."""
-    intact = 0
+    intact = sum(path.endswith(snapshots.SUFFIX) for path in plan.renamed)
     problems: list[str] = []
     for name in snapshots.snapshot_names(files.list_dir(snap_dir)):
         try:

@@ -20,6 +20,8 @@ Rules:
   - An older snapshot replaces a corrupt one only if the log is complete from there.
   - A snapshot of another cluster is never set aside or removed: it may be a restored one, beside
     the log that it was to replace. It is an error, unless the base is newer.
+  - etcd and its tools rename our snapshots to `.broken`, and empty the last segment after copying
+    it to that name. Such files count if they are intact, and get their names back.
   - Any other inconsistency raises Corrupt.
 
 Ramnatthan Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage", FAST 2018.
@@ -60,12 +62,13 @@ from kvraft.core.storage.wal import (
     segment_names,
     unpack,
 )
-from kvraft.errors import Corrupt, ForeignData
-from kvraft.lib.files import Files, unreadable_error
+from kvraft.errors import Corrupt, DiskFailed, ForeignData
+from kvraft.lib.files import BROKEN_SUFFIX, Files, unreadable_error
 
 EVICTION_BYTES: Final = 1 << 20  # log read at once; the memory is reused, which avoids page faults
 _BATCH_BYTES: Final = 64 << 10  # log per replayed batch, so that its entries stay in the CPU cache
 _CORRUPT: Final = "corrupted snapshot file"
+ETCD_DATABASE: Final = "db"  # the file that etcd 3 keeps beside its snapshots
 
 
 class Segment(NamedTuple):
@@ -102,6 +105,7 @@ class RecoveryPlan(NamedTuple):
     bad_snapshots: list[SnapshotMeta]  # to set aside
     orphans: list[snapshots.SnapshotName]  # snapshot files that the log never recorded
     notes: list[str]
+    renamed: list[str]  # paths whose contents another program has moved to `.broken`
 
 
 class _Replay:
@@ -207,7 +211,9 @@ def recover(
     names = consecutive_segments(segment_names(files.list_dir(wal_dir)))
     last = read_segment(files, wal_dir, names[-1])
     recorded = _recorded_snapshots(last)
-    found = snapshots.snapshot_names(files.list_dir(snap_dir))
+    found, renamed = _find_snapshots(files, snap_dir, last.head.identity.cluster_id)
+    if last.path.endswith(BROKEN_SUFFIX):
+        renamed.append(last.path.removesuffix(BROKEN_SUFFIX))
     newest = recorded[-1].index if recorded else 0
     orphans = [name for name in found if name.index > newest]
     bad: list[SnapshotMeta] = []
@@ -253,8 +259,37 @@ def recover(
         torn=last.scan.tail is Tail.TORN,
         bad_snapshots=bad,
         orphans=orphans,
-        notes=notes,
+        notes=notes + _notes_on_etcd(files, snap_dir, renamed),
+        renamed=renamed,
     )
+
+
+def _find_snapshots(
+    files: Files, snap_dir: str, cluster_id: int
+) -> tuple[list[snapshots.SnapshotName], list[str]]:
+    """Return all snapshots, oldest first, and the paths of the intact ones that were renamed."""
+    names = files.list_dir(snap_dir)
+    found, renamed = snapshots.snapshot_names(names), []
+    for name in snapshots.renamed_snapshots(names):
+        with suppress(Corrupt, DiskFailed):
+            snapshots.verify_named(files, snap_dir, cluster_id, name)
+            found.append(name)
+            renamed.append(f"{snap_dir}/{name.file_name()}")
+    return sorted(found), renamed
+
+
+def _notes_on_etcd(files: Files, snap_dir: str, renamed: list[str]) -> list[str]:
+    """Describe what etcd or its tools have done to the directory."""
+    notes = [
+        f"{path}{BROKEN_SUFFIX} is intact and is used; etcd and etcdctl backup give that suffix to"
+        " kvraft's files, so do not run them on this directory"
+        for path in renamed
+    ]
+    if files.exists(database := f"{snap_dir}/{ETCD_DATABASE}"):
+        notes.append(
+            f"ignoring {database}, which is etcd's; remove it, or import it with kvraft restore"
+        )
+    return notes
 
 
 def committed_entries(
@@ -334,6 +369,8 @@ def read_segment(files: Files, wal_dir: str, name: SegmentName) -> Segment:
     path = f"{wal_dir}/{name.file_name()}"
     try:
         data = files.read(path)
+        if not data and files.exists(path + BROKEN_SUFFIX):
+            return _read_copy(files, path, name)
     except OSError as error:
         raise unreadable_error(path, error, DAMAGED) from error
     result = scan(data, WAL_RECORD_BYTES)
@@ -347,6 +384,21 @@ def read_segment(files: Files, wal_dir: str, name: SegmentName) -> Segment:
     if result.tail is Tail.DAMAGED:
         raise Corrupt(path, result.end, result.reason, DAMAGED)
     return Segment(name, path, data, _segment_head(path, name, result.records[0]), result)
+
+
+def _read_copy(files: Files, path: str, name: SegmentName) -> Segment:
+    """Read the copy that etcd makes of a segment before it empties the segment."""
+    copy = path + BROKEN_SUFFIX
+    data = files.read(copy)
+    result = scan(data, WAL_RECORD_BYTES)
+    # A copy with a torn tail may be from an earlier repair, and lack all writes since then.
+    if not result.records or result.tail in (Tail.TORN, Tail.DAMAGED):
+        remedy = (
+            f"if etcd was started on this directory, it has moved the contents to {copy}: rename"
+            f" that file back, and start again. If etcd was not started: {DAMAGED}"
+        )
+        raise Corrupt(path, 0, "empty segment", remedy)
+    return Segment(name, copy, data, _segment_head(copy, name, result.records[0]), result)
 
 
 def _segment_head(path: str, name: SegmentName, first: Record) -> SegmentHead:

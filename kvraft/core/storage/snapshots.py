@@ -15,7 +15,7 @@ section 7.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from enum import IntEnum
 from typing import Final, NamedTuple, cast
 
@@ -28,6 +28,7 @@ from kvraft.core.storage.wal import decode_meta, encode_meta, parse_hex_pair, un
 from kvraft.errors import Corrupt, StorageError
 from kvraft.lib import system
 from kvraft.lib.files import (
+    BROKEN_SUFFIX,
     TEMPORARY_SUFFIX,
     FileReader,
     Files,
@@ -174,6 +175,14 @@ def snapshot_names(names: Iterable[str]) -> list[SnapshotName]:
     """The snapshots among the names of a directory, oldest first."""
     pairs = (parse_hex_pair(name, SUFFIX) for name in names)
     return sorted(SnapshotName(pair[1], pair[0]) for pair in pairs if pair is not None)
+
+
+def renamed_snapshots(names: list[str]) -> list[SnapshotName]:
+    """The snapshots that a directory has only as `.broken`, oldest first.
+
+    They may be intact: etcd and its tools give that suffix to every snapshot that is not etcd's.
+    """
+    return snapshot_names({name.removesuffix(BROKEN_SUFFIX) for name in names}.difference(names))
 
 
 class SnapshotFile:
@@ -325,6 +334,14 @@ class SnapshotReader(FrameReader):
         self.header = SnapshotHeader(cluster, meta, log_end)
 
 
+def _open(files: Files, path: str) -> SnapshotReader:
+    """Open a snapshot, also if another program has renamed it; see `renamed_snapshots`."""
+    with suppress(OSError):
+        if not files.exists(path) and files.exists(path + BROKEN_SUFFIX):
+            path += BROKEN_SUFFIX
+    return SnapshotReader(files, path)
+
+
 def read_chunks(
     files: Files, directory: str, cluster_id: int, meta: SnapshotMeta
 ) -> Iterator[bytes]:
@@ -333,7 +350,7 @@ def read_chunks(
     May raise Corrupt after some chunks: the caller must then discard what it built from them.
     """
     path = f"{directory}/{snapshot_name(meta)}"
-    with closing(SnapshotReader(files, path)) as reader:
+    with closing(_open(files, path)) as reader:
         if reader.header.cluster_id != cluster_id:
             raise Corrupt(path, 0, "snapshot of another cluster", DAMAGED)
         if reader.header.meta != meta:
@@ -350,7 +367,7 @@ def verify(files: Files, directory: str, cluster_id: int, meta: SnapshotMeta) ->
 def verify_named(files: Files, directory: str, cluster_id: int, name: SnapshotName) -> None:
     """Read a whole snapshot file; raises Corrupt unless it is intact and matches its name."""
     path = f"{directory}/{name.file_name()}"
-    with closing(SnapshotReader(files, path)) as reader:
+    with closing(_open(files, path)) as reader:
         meta = reader.header.meta
     if name != (meta.index, meta.term):
         raise Corrupt(path, 0, "the snapshot's index or term does not match its file name", DAMAGED)
@@ -360,7 +377,7 @@ def verify_named(files: Files, directory: str, cluster_id: int, name: SnapshotNa
 def is_local_snapshot(files: Files, directory: str, cluster_id: int, name: SnapshotName) -> bool:
     """True if the snapshot is local, not received. False also if its header is unreadable."""
     try:
-        reader = SnapshotReader(files, f"{directory}/{name.file_name()}")
+        reader = _open(files, f"{directory}/{name.file_name()}")
     except Corrupt:
         return False
     reader.close()

@@ -6,7 +6,9 @@ import msgpack
 import pytest
 
 from jepsen_like.sim.storage.history import (
+    DATA,
     HISTORIES,
+    IDENTITY,
     MEMBERS,
     SNAP,
     WAL,
@@ -21,7 +23,8 @@ from jepsen_like.sim.storage.history import (
     write_snapshot,
 )
 from kvraft.core.raft.entry import Entry, HardState, SnapshotMeta
-from kvraft.core.storage import Recovered, recover
+from kvraft.core.storage import Recovered, Storage, recover
+from kvraft.core.storage.datadir_status import read_status
 from kvraft.core.storage.record import Framer, scan
 from kvraft.core.storage.recover import committed_entries, first_needed_segment
 from kvraft.core.storage.snapshots import snapshot_name
@@ -359,3 +362,83 @@ def test_recovery_does_not_depend_on_the_size_of_its_reads(monkeypatch, block_by
     expected = started(disk.copy())
     monkeypatch.setattr(recover, "EVICTION_BYTES", block_bytes)
     assert started(disk) == expected
+
+
+def rename_snapshots(disk: FakeDisk) -> None:
+    """What `etcdctl backup` does to snapshots that it cannot read."""
+    for path in disk.paths(SNAP, ".snap"):
+        disk.rename(path, path + ".broken")
+
+
+def start_etcd(disk: FakeDisk) -> None:
+    """What a start of etcd 3.5 leaves behind."""
+    rename_snapshots(disk)
+    disk.put(f"{SNAP}/db", b"bolt")
+    last = segments(disk)[-1]
+    disk.put(last + ".broken", disk.contents(last))
+    disk.put(last, b"")
+
+
+@pytest.mark.parametrize("touch", [rename_snapshots, start_etcd])
+@pytest.mark.parametrize("steps", [TWO_SNAPSHOTS, [*MANY_SEGMENTS, Purge()]])
+def test_intact_files_that_etcd_has_renamed_are_used(touch, steps: list[Step]) -> None:
+    disk, _ = stopped(steps)
+    expected, names = started(disk.copy()), disk.names(SNAP)
+    touch(disk)
+    before = disk.state()
+    status = read_status(disk, DATA)
+    assert (status.snapshots, status.problems, status.remarks) == (len(names), [], [])
+    assert disk.state() == before
+    found = started(disk)
+    assert found[:4] == expected[:4]
+    assert "etcdctl backup" in found.repaired[0]
+    assert [name for name in disk.names(SNAP) if name != "db"] == names
+    assert disk.paths(WAL, ".broken") == []
+    assert started(disk)[:4] == expected[:4]
+
+
+def test_renamed_snapshot_with_a_wrong_checksum_stays_set_aside() -> None:
+    disk, _ = stopped(TWO_SNAPSHOTS)
+    older, newest = sorted(disk.names(SNAP))
+    disk.flip(f"{SNAP}/{newest}", -1, 0x20)
+    rename_snapshots(disk)
+    storage, found = reopen(disk)
+    storage.purge(5, 5)
+    assert found.snapshot is not None
+    assert snapshot_name(found.snapshot) == older
+    assert disk.names(SNAP) == [older, newest + ".broken"]
+
+
+def test_running_member_reads_and_purges_renamed_snapshots() -> None:
+    disk, _ = stopped(MANY_SEGMENTS)
+    storage, found = reopen(disk)
+    assert found.snapshot is not None
+    names, chunks = disk.names(SNAP), list(storage.read_snapshot(found.snapshot))
+    rename_snapshots(disk)
+    assert list(storage.read_snapshot(found.snapshot)) == chunks
+    storage.purge(2, 0)
+    assert disk.names(SNAP) == names[-2:]
+
+
+def test_copy_from_an_earlier_repair_does_not_replace_an_emptied_segment() -> None:
+    disk, _ = stopped([Save((9,), advance=1)])
+    (path,) = segments(disk)
+    disk.put(path + ".broken", disk.contents(path) + b"torn")
+    disk.put(path, b"")
+    assert served(disk) is None
+    with pytest.raises(Corrupt, match=r"if etcd was started .* rename that file back"):
+        reopen(disk)
+
+
+def test_restart_does_not_need_to_read_the_parent_of_the_wal_directory(monkeypatch) -> None:
+    disk, wal_dir = FakeDisk(), "/logs/wal"
+    Storage.create(disk, DATA, IDENTITY, [], HardState(1, 0, 0), wal_dir).close()
+    sync_dir = disk.sync_dir
+
+    def deny_parent(path: str) -> bool:
+        if path == "/logs":
+            raise PermissionError(path)
+        return sync_dir(path)
+
+    monkeypatch.setattr(disk, "sync_dir", deny_parent)
+    assert Storage.open(disk, DATA, wal_dir)[1].identity == IDENTITY
