@@ -150,13 +150,11 @@ class FlagSet(Flags):
         by_variable = {self.variable(prefix, name): self._resolve(name) for name in settings}
         tolerated = {self.variable(prefix, name) for name in tolerated}
         shadowed = {variable for variable, name in by_variable.items() if name in self.given}
-        used: set[str] = set()
         first_error: FlagValueError | None = None
         for variable, name in by_variable.items():
             text = environ.get(variable, "")
             if not text or variable in shadowed:
                 continue
-            used.add(variable)
             self.variables[name] = variable
             if not self._flags[name].quiet:
                 self._add_log_line(f"recognized and used environment variable {variable}={text}")
@@ -174,7 +172,7 @@ class FlagSet(Flags):
                     f"recognized environment variable {variable}, "
                     "but unused: shadowed by corresponding flag "
                 )
-            elif variable not in used and variable.startswith(prefix + "_"):
+            elif variable not in by_variable and variable.startswith(prefix + "_"):
                 # Without its value: it may be the password of another program.
                 self._add_log_line(f"unrecognized environment variable {variable}", logging.WARNING)
         if first_error:

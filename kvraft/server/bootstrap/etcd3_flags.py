@@ -12,6 +12,7 @@ import logging
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
+from kvraft.lib.net.urls import MAX_PORT, split_host_port
 from kvraft.lib.program.flags import (
     Flag,
     FlagSet,
@@ -114,6 +115,17 @@ _URL_FLAGS: Final = (
     "initial-advertise-peer-urls",
     "join",
 )
+# etcd 3 ignores the variables of these flags of etcd 0.4, so applications use the same names.
+# Each flag is listed with the flags that it conflicts with. An address implies its bind flag, and
+# so is listed after it.
+_OLD_FLAGS: Final[Mapping[str, tuple[str, ...]]] = {
+    "bind-addr": ("listen-client-urls",),
+    "addr": ("advertise-client-urls", "listen-client-urls"),
+    "peer-bind-addr": ("listen-peer-urls",),
+    "peer-addr": ("initial-advertise-peer-urls", "listen-peer-urls"),
+    "peers": (),
+    "peers-file": (),
+}
 
 
 def compatibility_flags() -> Iterator[Flag]:
@@ -137,9 +149,32 @@ def needs_etcd3(argv: Sequence[str]) -> bool:
 
 def read_environment(flags: FlagSet, environ: Mapping[str, str]) -> None:
     """Read the variables; `check` decides on invalid ones of etcd 3. Raises FlagValueError."""
-    flags.read_environment(environ, "ETCD", (*NAMES, "enable-v3"))
+    flags.read_environment(environ, "ETCD", (*NAMES, *_OLD_FLAGS, "enable-v3"))
+    for name in _OLD_FLAGS:
+        if reason := flags.invalid.pop(name, ""):
+            if not flags.boolean("enable-v3"):
+                raise FlagValueError(reason)
+            ignore_variable(flags, name, reason)
+        elif name in flags.variables and flags.boolean("enable-v3"):
+            _limit_old_address(flags, name)
     if environ.get("ETCD_TLS_MIN_VERSION", "").upper() in ("TLS1.0", "TLS1.1"):
         flags.invalid.pop("tls-min-version", None)  # the default is stricter
+
+
+def _limit_old_address(flags: FlagSet, name: str) -> None:
+    """Keep an address variable of etcd 0.4 from failing the start, or exposing a loopback port."""
+    from ipaddress import ip_address  # rarely needed
+
+    host, port = split_host_port(flags.text(name))
+    conflicts = [other for other in _OLD_FLAGS[name] if other in flags.given]
+    if conflicts:
+        ignore_variable(flags, name, f"--{conflicts[0]} is set")
+    elif not 0 <= int(port) <= MAX_PORT:
+        ignore_variable(flags, name, "invalid port")
+    elif "bind" not in name and ip_address(host).is_loopback:
+        bind = name.replace("addr", "bind-addr")
+        if bind not in flags.given:
+            flags.set(bind, flags.text(name))
 
 
 def ignore_variable(flags: FlagSet, name: str, reason: str) -> bool:

@@ -231,7 +231,6 @@ def test_unknown_or_empty_environment_variable_logs_a_warning():
     assert found.text("name") == "default"
     assert lines == [
         "W unrecognized environment variable ETCD_FOO",
-        "W unrecognized environment variable ETCD_NAME",
     ]
 
 

@@ -525,3 +525,42 @@ def test_the_command_line_of_kubeadm_starts_a_member(tmp_path):
 def test_size_in_a_config_file_may_have_an_exponent(config):
     found = parsed(config("name: 8e9\ndata-dir: d\nenable-v3: true\nmax-request-bytes: 2e6"))
     assert (found.name, found.v3.max_request_bytes) == ("8e9", 2_000_000)
+
+
+OWN_URLS = ("--listen-client-urls=http://[::1]:1", "--advertise-client-urls=http://[::1]:1")
+
+
+@pytest.mark.parametrize(
+    ("variable", "value", "words"),
+    [
+        ("ETCD_ADDR", "etcd:2379", ()),
+        ("ETCD_ADDR", "http://127.0.0.1:2379", ()),
+        ("ETCD_ADDR", "127.0.0.1:99999", ()),
+        ("ETCD_ADDR", "127.0.0.1:2379", OWN_URLS),
+        ("ETCD_BIND_ADDR", "127.0.0.1:2379", OWN_URLS),
+        ("ETCD_PEER_ADDR", "10.0.0.1:2380", ("--listen-peer-urls=http://[::1]:2",)),
+        ("ETCD_PEERS", "http://etcd:2379", ()),
+        ("ETCD_PEERS_FILE", "peers", ()),
+    ],
+)
+def test_applications_variable_stops_only_a_member_without_v3(variable, value, words):
+    found = parsed(*words, environ={variable: value, "ETCD_ENABLE_V3": "true"})
+    expected = parsed(*words, "--enable-v3")
+    assert [line for line in shown(found) if f"ignoring {variable}: " in line]
+    assert found._replace(lines=(), from_environment=frozenset()) == expected._replace(lines=())
+    assert settings.parse(words, {variable: value}).code == 1
+
+
+@pytest.mark.parametrize(
+    ("words", "environ", "listens_on"),
+    [
+        (["--enable-v3"], {"ETCD_ADDR": "127.0.0.1:1"}, "127.0.0.1:1"),
+        (["--enable-v3"], {"ETCD_ADDR": "[::1]:1", "ETCD_BIND_ADDR": "etcd"}, "[::1]:1"),
+        (["--enable-v3"], {"ETCD_ADDR": "127.0.0.1:1", "ETCD_BIND_ADDR": "0.0.0.0:2"}, "0.0.0.0:2"),
+        (["--enable-v3"], {"ETCD_ADDR": "10.0.0.1:1"}, "[::]:1"),
+        (["--enable-v3", "--addr=127.0.0.1:1"], {}, "[::]:1"),
+        ([], {"ETCD_ADDR": "127.0.0.1:1"}, "[::]:1"),
+    ],
+)
+def test_loopback_address_of_a_variable_stays_on_loopback_with_v3(words, environ, listens_on):
+    assert parsed(*words, environ=environ).listen_client_urls == (f"http://{listens_on}",)
