@@ -156,7 +156,8 @@ class DiscoveryClient:
     async def listing(self) -> Listing:
         _, node, _, index = await self._request("GET", "", read_query())
         children = node.nodes or []
-        if not node.key or len(children) > limits.DISCOVERY_MAX_REGISTRATIONS:
+        # The root directory has no key.
+        if not (node.key or node.dir) or len(children) > limits.DISCOVERY_MAX_REGISTRATIONS:
             raise RequestFailed(BAD_ENDPOINT)
         found = [
             Registration(child.key.rpartition("/")[2], child.value, child.created_index)

@@ -27,6 +27,7 @@ from kvraft.server.bootstrap.discovery_errors import (
     DuplicateId,
 )
 from kvraft.server.discovery import limits as discovery_limits
+from kvraft.testing import AsyncCluster
 from tests.server.bootstrap.helpers import shown
 from tests.server.discovery.world import World
 from tests.server.transport.authority import Authority
@@ -703,3 +704,12 @@ async def test_random_responses_cause_only_expected_errors(bodies, status):
         ):
             with contextlib.suppress(RequestFailed):
                 await operation()
+
+
+@pytest.mark.ci
+async def test_root_directory_of_a_store_serves_as_a_token():
+    async with AsyncCluster(1) as cluster:
+        await cluster.client().set("/_config/size", "2")
+        url = f"{cluster.urls[0]}/v2/keys"
+        found = await asyncio.gather(join(url, 0), join(url, 1))
+    assert found == [f"m0={peer(0)},m1={peer(1)}"] * 2
