@@ -295,6 +295,8 @@ _CERTIFICATE_ALERTS: Final = ("certificate", "handshake failure", "access denied
 _UNKNOWN_AUTHORITY: Final = (2, 18, 19, 20, 21)
 _EXPIRED: Final = (9, 10)
 _WRONG_NAME: Final = (62, 64)
+_SELF_SIGNED: Final = 18
+_WRONG_PURPOSE: Final = 26
 
 
 def remote_alert(error: BaseException) -> str:
@@ -319,6 +321,27 @@ def is_certificate_rejected(error: BaseException) -> bool:
 def is_not_tls(error: BaseException) -> bool:
     """Whether a handshake failed because the other side responded in another protocol."""
     return getattr(error, "reason", None) in _NOT_TLS_REASONS
+
+
+def is_wrong_name(error: BaseException) -> bool:
+    """Whether a handshake failed because the certificate lacks the host's name or address."""
+    return getattr(error, "verify_code", None) in _WRONG_NAME
+
+
+def verification_advice(error: BaseException) -> str:
+    """Return the fix for a rejected peer certificate, which Go may accept; else ""."""
+    code = getattr(error, "verify_code", None)
+    if code == _WRONG_PURPOSE:
+        return (
+            "; reissue it with digitalSignature in keyUsage, with serverAuth and clientAuth in"
+            " extendedKeyUsage (anyExtendedKeyUsage is not enough), and without nsCertType"
+        )
+    if code == _SELF_SIGNED:
+        return (
+            "; a certificate with its CA's subject and no key identifiers counts as self-signed, so"
+            " reissue it with a subject of its own, or add it to the trusted CA file"
+        )
+    return "; add its CA to the trusted CA file" if code in _UNKNOWN_AUTHORITY else ""
 
 
 def openssl_error_text(error: OSError) -> str:

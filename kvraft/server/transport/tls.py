@@ -23,9 +23,11 @@ from kvraft.lib.net.tls import (
     TlsError,
     bare_client_context,
     harden,
+    is_wrong_name,
     load_certificate,
     load_trusted_cas,
     openssl_error_text,
+    verification_advice,
 )
 from kvraft.server.transport.limits import CERTIFICATE_NOTICE_S
 
@@ -233,8 +235,23 @@ class Tls:
             return ""
         try:
             _decode_certificate(self.files, both_roles=False, host=to_tls_server_name(host))
-        except ssl.SSLCertVerificationError as error:
-            return openssl_error_text(error)
+        except ssl.SSLError as error:
+            return openssl_error_text(error) if is_wrong_name(error) else ""
+        return ""
+
+    def peer_error(self) -> str:
+        """Return why a peer with the same files rejects our certificate; else "".
+
+        Host names are left to `hostname_error`. Raises TlsError. Takes some milliseconds.
+        """
+        server, client, *_ = _load(self.files, peer=True)
+        if server is None:
+            return ""
+        client.check_hostname = False
+        try:
+            _handshake(client, server)
+        except ssl.SSLError as error:
+            return openssl_error_text(error) + verification_advice(error)
         return ""
 
     def problems(self, now_s: float) -> list[str]:
@@ -397,6 +414,13 @@ def _decode_certificate(
         server.verify_mode = ssl.CERT_REQUIRED
     if as_client:
         client.verify_mode = ssl.CERT_NONE
+    return _handshake(client, server, host)[1 if as_client else 0].getpeercert() or {}
+
+
+def _handshake(
+    client: ssl.SSLContext, server: ssl.SSLContext, host: str = ""
+) -> list[ssl.SSLObject]:
+    """Connect two contexts in memory, and return both ends. Raises ssl.SSLError."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     client_end = client.wrap_bio(to_client, to_server, server_hostname=host or None)
     sides = [client_end, server.wrap_bio(to_server, to_client, server_side=True)]
@@ -408,7 +432,7 @@ def _decode_certificate(
             except ssl.SSLWantReadError:
                 continue
             waiting.remove(side)
-    return sides[1 if as_client else 0].getpeercert() or {}
+    return sides
 
 
 def _chain(cert_file: str) -> list[Any]:

@@ -302,11 +302,23 @@ def _check_certificates(
         settings.initial_advertise_peer_urls,
         peer=True,
     )
+    if peer is not None and any(url.startswith("https:") for url in settings.listen_peer_urls):
+        yield from _check_as_peer(settings, peer)
     if client is not None and peer is not None:
         yield from map(warning, peer_port_warnings(settings, client, peer))
     if kind is ProcessKind.PROXY and (text := open_proxy_warning(settings)):
         yield warning(_sentence(text))
     return peer
+
+
+def _check_as_peer(settings: ServerSettings, tls: Tls) -> Iterator[Finding]:
+    """Report a certificate that peers reject; only a sole member can work with it."""
+    if reason := tls.peer_error():
+        is_alone = len(settings.initial_cluster) == 1 and settings.initial_cluster_state == "new"
+        yield (warning if is_alone and not settings.join else error)(
+            f"Peer TLS: members with the same CA file reject the certificate in "
+            f"{tls.files.cert_file}: {reason}."
+        )
 
 
 def _check_tls(

@@ -14,6 +14,10 @@ from dataclasses import dataclass
 from itertools import count
 
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from jepsen_like.cluster.members import free_ports
 from kvraft.core.raft.entry import Entry, EntryKind, HardState
@@ -26,7 +30,7 @@ from kvraft.tools.admin import check
 from kvraft.tools.admin.check import Severity
 from tests.cli.conftest import closed_url
 from tests.server.bootstrap.helpers import parsed
-from tests.server.transport.authority import OUTDATED, Authority
+from tests.server.transport.authority import FAR, LONG_AGO, OUTDATED, Authority
 
 OK, WARNING, ERROR = Severity.OK, Severity.WARNING, Severity.ERROR
 
@@ -534,3 +538,51 @@ def test_open_file_limit_determines_the_severity(monkeypatch, limit, severity, p
     (found,) = check._check_descriptor_limit()
     assert found.severity is severity
     assert part in found.text
+
+
+def _peer_certificate(directory, subject, extension):
+    """Write a CA named "ca", and a certificate without key identifiers; return their flags."""
+    ca_key, key = (ec.generate_private_key(ec.SECP256R1()) for _ in range(2))
+    issuer = x509.Name.from_rfc4514_string("CN=ca")
+    for file, name, owner, wanted in (
+        ("trusted-ca", issuer, ca_key, x509.BasicConstraints(True, None)),
+        ("cert", x509.Name.from_rfc4514_string(f"CN={subject}"), key, extension),
+    ):
+        builder = x509.CertificateBuilder(issuer, name, owner.public_key(), 1, LONG_AGO, FAR)
+        signed = builder.add_extension(wanted, critical=False).sign(ca_key, hashes.SHA256())
+        (directory / file).write_bytes(signed.public_bytes(Encoding.PEM))
+    pem = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+    (directory / "key").write_bytes(pem)
+    return [f"--peer-{file}-file={directory / file}" for file in ("trusted-ca", "cert", "key")]
+
+
+USAGE = x509.ExtendedKeyUsageOID
+BOTH_ROLES = x509.ExtendedKeyUsage([USAGE.SERVER_AUTH, USAGE.CLIENT_AUTH])
+NETSCAPE_CLIENT = x509.UnrecognizedExtension(
+    x509.ObjectIdentifier("2.16.840.1.113730.1.1"), bytes.fromhex("03020780")
+)
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    ("subject", "extension", "cause"),
+    [
+        ("member", BOTH_ROLES, ""),
+        ("ca", BOTH_ROLES, "its CA's subject"),
+        ("member", x509.KeyUsage(False, False, True, *[False] * 6), "digitalSignature"),
+        ("member", NETSCAPE_CLIENT, "nsCertType"),
+        ("member", x509.ExtendedKeyUsage([USAGE.ANY_EXTENDED_KEY_USAGE]), "anyExtendedKeyUsage"),
+        ("member", x509.ExtendedKeyUsage([USAGE.SERVER_AUTH]), "clientAuth"),
+    ],
+)
+def test_peer_certificate_is_verified_as_by_a_peer(place, subject, extension, cause):
+    url = place.peer.replace("http:", "https:")
+    words = _peer_certificate(place.directory, subject, extension)
+    words += ["--peer-client-cert-auth", f"--listen-peer-urls={url}"]
+    words += [f"--initial-advertise-peer-urls={url}", "--initial-cluster"]
+    alone = _examine(place, *words, f"default={url}")
+    assert _texts(ERROR, alone) == []
+    other = closed_url().replace("http:", "https:")
+    errors = _texts(ERROR, _examine(place, *words, f"default={url},other={other}"))
+    assert [cause in text for text in errors] == ([True] if cause else [])
+    assert set(errors) <= set(_texts(WARNING, alone))
