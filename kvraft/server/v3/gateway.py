@@ -261,7 +261,7 @@ class GatewayCall(Call):
 
 
 def _error_body(error: RpcError) -> bytes:
-    return _compact_json({"error": error.message, "message": error.message, "code": error.code})
+    return _compact_json({"error": error.message, "code": error.code, "message": error.message})
 
 
 def _stream_error_line(error: RpcError, status: int) -> bytes:

@@ -41,7 +41,11 @@ async def test_pipelined_requests_are_served_in_order(server):
     lines = responses[1].body.splitlines()
     assert [json.loads(line)["result"]["ID"] for line in lines] == ["1", "2"]
     message = errors.EMPTY_KEY[1]
-    assert responses[2].document == {"error": message, "message": message, "code": 3}
+    assert list(responses[2].document.items()) == [
+        ("error", message),
+        ("code", 3),
+        ("message", message),
+    ]
     assert responses[3].document["kvs"][0]["value"] == "MQ=="
 
 
