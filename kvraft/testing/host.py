@@ -22,7 +22,7 @@ from typing import BinaryIO, Final
 from kvraft.lib.program.process import raise_descriptor_limit
 from kvraft.lib.system import loops
 from kvraft.testing.control import AsyncCluster, ControlError
-from kvraft.testing.remote import CANCEL, CLOSE, START, Request, Response
+from kvraft.testing.remote import CANCEL, CLOSE, GREETING, START, Request, Response
 
 MAX_QUEUED_RECORDS: Final = 10_000  # a few MB, while the test process is stopped or busy
 EXIT_TIMEOUT_S: Final = 10.0  # closing takes milliseconds, unless the event loop is stuck
@@ -152,6 +152,7 @@ def main() -> None:
     with open(os.devnull, "r+b") as null:
         os.dup2(null.fileno(), 0)
         os.dup2(null.fileno(), 1)
+    responses.write(GREETING)
     os.chdir(sys.prefix)  # on Windows, a test could not delete this process's working directory
     raise_descriptor_limit()  # macOS starts with 256
     outbox: Outbox = SimpleQueue()

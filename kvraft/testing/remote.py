@@ -35,6 +35,8 @@ from kvraft.testing import _real_file_system
 START: Final = "start"
 CLOSE: Final = "close"
 CANCEL: Final = "cancel"
+GREETING: Final = b"kvraft test host\n"
+"""Precedes the responses: a `sitecustomize` module may have printed into their pipe."""
 
 _HOST_MAIN: Final = (
     "import sys; sys.path[:] = sys.argv[1:]; from kvraft.testing.host import main; main()"
@@ -126,6 +128,8 @@ class Host:
         # The reader does not own the pipe, because its lock would keep a fork from closing it.
         reader = BufferedReader(FileIO(self._responses.fileno(), "r", closefd=False))
         try:
+            while (line := reader.readline()) and not line.endswith(GREETING):
+                pass
             with suppress(EOFError):
                 while True:
                     self._deliver(load(reader))

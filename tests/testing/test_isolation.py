@@ -249,3 +249,14 @@ def test_arguments_need_not_be_picklable(kvraft_cluster):
     assert cluster.status(name=names.m1).name == "m1"
     with pytest.raises(TypeError, match="pass its URL"):
         pickle.dumps(cluster)
+
+
+def test_server_starts_although_sitecustomize_prints(tmp_path, monkeypatch):
+    (tmp_path / "sitecustomize.py").write_text("print('hello', end=' ', flush=True)")
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
+    source = """
+from kvraft.testing import Server
+with Server() as server:
+    print(server.client().set("/key", "value").value)
+"""
+    assert run_script(source) == ["hello", "value"]
