@@ -295,24 +295,15 @@ class Node(DirectKeys, Generic[M]):
     async def wait_ready(self, timeout_s: float | None = None) -> None:
         """Wait until a leader is known and everything that was committed before is applied.
 
-        With `join`, also wait until the node votes: before that, it cannot make up for a failed
-        member.
+        A new member also waits until it votes, unless it was added as a learner: before that, it
+        cannot make up for a failed member.
 
         Raises TimeoutError, or NodeStopped if the node stops meanwhile.
         """
         async with asyncio.timeout(timeout_s):
             # The member has no event for this, and it takes a few milliseconds.
-            while not self._is_ready():  # noqa: ASYNC110
+            while not self.running_member.member.is_ready():  # noqa: ASYNC110
                 await asyncio.sleep(_POLL_S)
-
-    def _is_ready(self) -> bool:
-        member = self.running_member.member
-        if not member.is_ready():
-            return False
-        if not (self._starter.settings.server.join and member.is_learner):
-            return True
-        # A member added with `--learner` may never be promoted.
-        return any(info.awaits_promotion for info in member.members() if info.id == self._member_id)
 
     def pause(self) -> None:
         """Stall like a process after SIGSTOP; for tests."""

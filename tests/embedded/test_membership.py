@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 import kvraft
-from jepsen_like.cluster.members import free_ports
+from jepsen_like.cluster.members import call, free_ports, wait_until
 from kvraft import Cluster, Node
 from kvraft.embedded.errors import NodeRemoved, NodeStopped, StartFailed
 from kvraft.server.bootstrap import admission, initial_state, limits, replica_builder
@@ -92,6 +92,31 @@ async def test_joined_node_is_ready_only_once_it_votes():
         async with Node(**options) as second:
             await second.wait_ready(TIMEOUT_S)
             assert not second.running_member.member.is_learner
+
+
+@pytest.mark.ci
+@pytest.mark.asyncio
+async def test_new_member_succeeds_on_no_route_before_it_votes():
+    # The leader promotes at a heartbeat, so this leaves time to observe the learner.
+    async with founder(heartbeat_interval=300, enable_v3=True) as first:
+        options = {"name": "b", "client_url": ANY, "peer_url": ANY, "enable_v3": True, **TIMING}
+        async with Node(join=first.client_url, **options) as second:
+
+            def votes_at_first_success(route):
+                method, path = route.split()
+                wait_until(route, lambda: call(second.client_url, method, path).status == 200)
+                return not second.running_member.member.is_learner
+
+            routes = ["GET /health", "GET /readyz", "GET /v2/keys/", "POST /v3/maintenance/status"]
+            probes = [asyncio.to_thread(votes_at_first_success, route) for route in routes]
+            assert await asyncio.gather(*probes) == [True] * len(routes)
+
+
+@virtual
+async def test_member_votes_when_cluster_add_returns():
+    async with Cluster(1) as cluster:
+        node = await cluster.add()
+        assert not node.running_member.member.is_learner
 
 
 @pytest.mark.ci

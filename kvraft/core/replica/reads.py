@@ -150,6 +150,7 @@ class Readiness:
         self._auth_is_current = False
         self._catching_up = False  # the read barrier of `catch_up` is pending
         self._caught_up = False
+        self._caught_up_tick = 0
         self._last_commit = 0  # at the previous tick
         self._stalled_ticks = 0  # consecutive ticks in which the disk held back the commit index
 
@@ -188,9 +189,32 @@ class Readiness:
         """
         if not self._auth_is_current:
             self._auth_is_current = self.accepting() and (
-                self._caught_up or self._may_serve_without_leader()
+                (self._caught_up and not self._expects_promotion())
+                or self._may_serve_without_leader()
             )
         return self._auth_is_current and not self.is_loading
+
+    def awaits_vote(self) -> bool:
+        """True while this member does not vote, unless it was added with `--learner`.
+
+        It must not report readiness meanwhile: a script would stop the next member, and with it
+        the quorum.
+        """
+        core = self._replica.core
+        if core.member_id in core.membership.voters:
+            return False
+        own = self._replica.members.get(core.member_id)
+        return own is None or not own.awaits_promotion
+
+    def _expects_promotion(self) -> bool:
+        """True while requests wait for the vote, since scripts take a response for readiness.
+
+        The leader may be unable to promote, for example with a full disk. So requests wait no
+        longer than they do for a leader.
+        """
+        core = self._replica.core
+        waited_ticks = core.ticks - self._caught_up_tick
+        return self.awaits_vote() and waited_ticks < 2 * core.settings.election_ticks
 
     def _may_serve_without_leader(self) -> bool:
         """True if no leader has appeared in time. Ticks measure that, so a pause does not count.
@@ -212,6 +236,7 @@ class Readiness:
     def _barrier_done(self, failure: Unavailable | None) -> None:
         self._catching_up = False
         self._caught_up = failure is None
+        self._caught_up_tick = self._replica.core.ticks
 
     def _is_past_deadline(self) -> bool:
         return self._replica.clock.monotonic_ns() >= self._leader_deadline_ns

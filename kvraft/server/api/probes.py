@@ -22,6 +22,7 @@ from kvraft.server.http.router import Router, respond_plain_text
 
 NO_SPACE: Final = "NOSPACE"  # in every `write_rejection_reason` that is about the quota
 _AWAITS_V3: Final = "the v3 API of this new cluster is not enabled yet"
+_AWAITS_VOTE: Final = "this member is not a voter"
 _GET: Final = (b"GET",)
 _NEEDS_QUORUM: Final = "linearizable_read"
 
@@ -92,6 +93,8 @@ def _serve_health(
     is_local = "true" in _values(exchange, b"serializable")
     # A local probe may decide on liveness, and a restart does not help a cluster to enable v3.
     cause = _rejection_reason(service, None if is_local else awaits_v3, ignore_quota=ignore_quota)
+    if not (cause or is_local) and service.awaits_vote:
+        cause = _AWAITS_VOTE
 
     def respond(is_healthy: bool) -> None:
         metrics.health[is_healthy] += 1
@@ -117,7 +120,7 @@ def _etcd3_reason(service: Service, cause: str) -> str:
     """Return etcd's text for a failure, or else `cause`, which is empty for a failed read."""
     if cause.startswith(f"alarm {NO_SPACE}"):
         return f"ALARM {NO_SPACE}"
-    if cause in ("", _AWAITS_V3) and service.leader() is None:
+    if cause in ("", _AWAITS_V3, _AWAITS_VOTE) and service.leader() is None:
         return "RAFT NO LEADER"
     return cause or "RANGE ERROR:etcdserver: request timed out"
 

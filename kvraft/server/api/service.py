@@ -139,6 +139,10 @@ class Service(Protocol):
         """
 
     @property
+    def awaits_vote(self) -> bool:
+        """True while this member has no vote, unless it was added with `--learner`."""
+
+    @property
     def is_learner(self) -> bool:
         """True while this member has no vote yet."""
 

@@ -134,6 +134,7 @@ class ObserverService:
 
     write_rejection_reason = ""
     is_learner = False
+    awaits_vote = False
 
     def propose(
         self, request: Request, done: WriteDone, authorizer: Authorizer | None = None
@@ -174,7 +175,7 @@ class ObserverService:
 
     def explain_delay(self, began_s: float, ended_s: float, local: bool) -> str:
         """See `Diagnostics.explain_delay`; a local read waits for no disk and no leader."""
-        return "the response itself was slow"
+        return "building the response was slow" if local else "waited for the cluster"
 
     def metrics(self, http: HttpMetrics, done: Callable[[bytes], None]) -> None:
         """See `Diagnostics.metrics`."""

@@ -113,7 +113,8 @@ class Announcer:
         self._learners = frozenset(status.learners)
 
     def _log_publication(self, own: MemberInfo | None) -> None:
-        if own is None or not own.client_urls:
+        # Scripts for etcd 2 take this line for readiness.
+        if own is None or not own.client_urls or self._replica.readiness.awaits_vote():
             return
         published = self._published
         if published is None or (published.name, published.client_urls) != (

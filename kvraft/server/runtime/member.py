@@ -357,9 +357,9 @@ class Member:
         return backup
 
     def is_ready(self) -> bool:
-        """Whether clients are served, and a leader and the version of the cluster are known."""
+        """Whether it serves clients, awaits no vote, and has a leader and a cluster version."""
         known = self.leader() is not None and self.cluster_version is not None
-        return known and self.accepting()
+        return known and self.accepting() and not self.awaits_vote
 
     def accepting(self) -> bool:
         return self._replica.readiness.auth_is_current()
@@ -423,6 +423,11 @@ class Member:
         """True while this member has no vote yet, even if its log does not list it so far."""
         core = self._replica.core
         return core.member_id not in core.membership.voters
+
+    @property
+    def awaits_vote(self) -> bool:
+        """See `Readiness.awaits_vote`."""
+        return self._replica.readiness.awaits_vote()
 
     def self_stats(self) -> dict[str, object]:
         """Return the document of `/v2/stats/self`."""

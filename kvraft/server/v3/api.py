@@ -123,8 +123,8 @@ class V3Api:
 
     async def _log_readiness(self) -> None:
         """Log etcd's line, for which launchers wait before they send their first request."""
-        backend = self.backend
-        while not (backend.is_started() and backend.has_leader()):  # noqa: ASYNC110
+        backend, service = self.backend, self.backend.port.service
+        while service.awaits_vote or not (backend.is_started() and backend.has_leader()):  # noqa: ASYNC110
             await asyncio.sleep(READY_POLL_S)
         _log.info("ready to serve client requests")
 

@@ -8,9 +8,9 @@ from typing import cast
 import pytest
 
 from kvraft.core.raft.core import RaftCore
-from kvraft.core.raft.entry import HardState, Membership
+from kvraft.core.raft.entry import ConfChange, ConfChangeKind, HardState, Membership
 from kvraft.core.replica import limits
-from kvraft.core.replica.outcomes import Unavailable
+from kvraft.core.replica.outcomes import MemberInfo, Unavailable
 from kvraft.core.replica.reads import Readiness, ReadQueue
 from kvraft.core.storage import Identity, Recovered
 from kvraft.core.store.store import Store
@@ -243,6 +243,42 @@ def test_member_serves_after_two_election_timeouts_without_a_leader(applied, vot
     replica.core.step(append(3, term=9))
     assert readiness.auth_is_current(), "once ready, it stays so"
     assert not Readiness(replica, replica.core, 0).auth_is_current(), "it has a leader now"
+
+
+def caught_up_learner(*, awaits_promotion=False):
+    """A learner that has a leader, and took long to catch up."""
+    replica, readiness = starting(membership=Membership((2, 3), (1,)))
+    replica.members[1] = MemberInfo(1, "", (), (), awaits_promotion)
+    follow(replica.core, 3 * ELECTION_TICKS)
+    readiness.catch_up()
+    replica.barriers.pop()(None)
+    return replica.core, readiness
+
+
+def follow(core: RaftCore, ticks: int) -> None:
+    for _ in range(ticks):
+        tick(core)
+        core.step(append(3))
+
+
+def test_new_member_serves_once_it_votes() -> None:
+    core, readiness = caught_up_learner()
+    assert (readiness.auth_is_current(), readiness.awaits_vote()) == (False, True)
+    core.apply_conf_change(ConfChange(int(ConfChangeKind.PROMOTE), 1, b""))
+    assert (readiness.auth_is_current(), readiness.awaits_vote()) == (True, False)
+
+
+def test_member_added_as_a_learner_serves_without_a_vote() -> None:
+    _, readiness = caught_up_learner(awaits_promotion=True)
+    assert (readiness.auth_is_current(), readiness.awaits_vote()) == (True, False)
+
+
+def test_new_member_serves_but_is_not_ready_if_its_promotion_has_to_wait() -> None:
+    core, readiness = caught_up_learner()
+    follow(core, 2 * ELECTION_TICKS - 1)
+    assert not readiness.auth_is_current()
+    follow(core, 1)
+    assert (readiness.auth_is_current(), readiness.awaits_vote()) == (True, True)
 
 
 def test_member_is_cut_off_if_its_disk_stalls_the_commit_index_for_an_election_timeout() -> None:

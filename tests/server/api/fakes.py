@@ -81,6 +81,7 @@ class FakeService:
         self.healthy = True
         self.write_rejection_reason = ""
         self.is_learner = False
+        self.awaits_vote = False
         self.leads = True
         self.unavailable: Unavailable | None = None
         self.held: list[tuple[Request, WriteDone]] | None = None

@@ -157,6 +157,13 @@ def test_probes_list_their_checks_on_request_or_failure(wire, client):
         assert client.request(get(b"/readyz/non_learner")).status == status
 
 
+def test_member_that_awaits_its_vote_is_alive_but_not_healthy(wire, client):
+    wire.service.awaits_vote = True
+    response = client.request(get(b"/health"))
+    assert (response.status, b"not a voter" in response.body) == (503, True)
+    assert client.request(get(b"/health?serializable=true")).status == 200
+
+
 def test_stats_routes_report_member_leader_observers_and_store(wire, client):
     own = client.request(get(b"/v2/stats/self"))
     assert own.body == b'{"name":"default","id":"7924593a81a969fd","state":"StateLeader"}'

@@ -6,6 +6,7 @@ import logging
 
 import pytest
 
+from kvraft.core.replica.changes import LeaderChanges
 from kvraft.core.replica.membership import version_record
 from kvraft.core.replica.outcomes import ChangeKind, MemberChange
 from kvraft.lib.versions import Downgrade
@@ -79,6 +80,24 @@ def test_membership_changes_are_logged(lines: pytest.LogCaptureFixture) -> None:
     cluster.tick(3)
     logger.log_changes()
     assert taken(lines) == [f"member {member:x} has caught up and is now a voter"]
+
+
+def test_new_member_logs_its_publication_once_it_votes(lines: pytest.LogCaptureFixture) -> None:
+    cluster = Cluster(1)
+    cluster.elect(1)
+    done = cluster.add(1, "http://n:1")
+    cluster.tick()
+    new = cluster.join(done.outcome.id, "n")
+    logger, core = Announcer(new, 0xC1), new.core
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(LeaderChanges, "_promote_learner", lambda _: None)
+        cluster.tick(4)
+    assert new.members[core.member_id].client_urls
+    for votes in (False, True):
+        logger.log_changes()
+        assert (core.member_id in core.membership.voters) is votes
+        assert any(line.startswith("published") for line in taken(lines)) is votes
+        cluster.tick(2)
 
 
 def test_a_removal_is_logged_once(lines: pytest.LogCaptureFixture) -> None:
