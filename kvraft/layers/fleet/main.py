@@ -230,6 +230,9 @@ def _report_unwritable(directory: str) -> None:
 
 def _require_same_backend(old: FleetSettings, new: FleetSettings) -> None:
     """Another backend would not find the running units, and would start second copies."""
+    fix = "stop kvraft-fleetd and then start it, because a restart would run them twice"
+    if old.keep_units:
+        fix = f"undo the change, reload with keep_units=false, and redo it; then {fix}"
     for name, is_changed in (
         (
             "units_directory",
@@ -239,7 +242,7 @@ def _require_same_backend(old: FleetSettings, new: FleetSettings) -> None:
         ("systemd_user", old.systemd_user != new.systemd_user),
     ):
         if is_changed:
-            raise KvraftError(f"{name} cannot change while units run; restart kvraft-fleetd")
+            raise KvraftError(f"{name} cannot change while units run; {fix}")
 
 
 def _new_daemon(components: Components) -> Daemon:

@@ -149,19 +149,34 @@ async def test_shutdown_during_reload_removes_units_and_machine_keys(fleetd):
         assert not [key for key in fleetd.keys.nodes if "m1" in key], iterations
 
 
-async def test_reload_does_not_abandon_running_units(fleetd, caplog):
+@pytest.mark.parametrize("keep_units", ["false", "true"])
+@pytest.mark.parametrize("name", ["units_directory", "unit_backend", "systemd_user"])
+async def test_advice_on_a_new_backend_leaves_no_unit_behind(name, keep_units, fleetd, caplog):
+    value = {"unit_backend": "process", "systemd_user": "true"}.get(name, fleetd.units / "new")
+
+    def reload_with_change():
+        fleetd.configure("a=2", "keep_units=false")
+        fleetd.file.write_text(f"{fleetd.file.read_text()}\n{name}={value}")
+        fleetd.host.reload()
+
+    fleetd.configure("a=1", f"keep_units={keep_units}")
     await fleetd.start()
     await Registry(fleetd.keys, KEYS).submit(
         "a.service", unit("Global=true"), DesiredState.LAUNCHED
     )
     await until(lambda: "1 units" in fleetd.host.status())
-    fleetd.units = fleetd.units / "elsewhere"
-    fleetd.configure("a=2")
-    fleetd.host.reload()
+    reload_with_change()
     await asyncio.sleep(1)
-    assert fleetd.metadata == {"a": "1"}
-    assert "units_directory cannot change while units run" in caplog.text
+    assert (fleetd.metadata, len(fleetd.backend.running)) == ({"a": "1"}, 1)
+    if keep_units == "true":
+        assert "undo the change, reload with keep_units=false, and redo it" in caplog.text
+        fleetd.configure("a=3", "keep_units=false")
+        fleetd.host.reload()
+        await until(lambda: fleetd.metadata == {"a": "3"} and "1 units" in fleetd.host.status())
+        reload_with_change()
+    assert f"{name} cannot change while units run; stop kvraft-fleetd and then start" in caplog.text
     await fleetd.host.stop()
+    assert not fleetd.backend.running
 
 
 async def test_state_dump_prints_json(fleetd, capsys):
