@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Iterable
 from shlex import quote
 from typing import Final
 
@@ -12,6 +13,80 @@ from kvraft.tools.init.cluster import Cluster
 CLIENT_PORT: Final = 2379
 PEER_PORT: Final = 2380
 _TLS: Final = "/etc/kvraft/tls"
+MEMBERS_CA: Final = f"{_TLS}/members-ca.pem"
+_PUSH_FUNCTIONS: Final = r"""
+usage() {
+    echo "usage: $0 [--dry-run] [--start | --restart] [NAME...]; the names are $machines" >&2
+    exit 2
+}
+dry='' mode='' names='' missed=''
+for word; do
+    case $word in
+        "") ;;
+        --dry-run) dry=yes ;;
+        --start | --restart) [ -z "$mode" ] || usage; mode=$word ;;
+        *) case " $machines " in *" $word "*) names="$names $word" ;; *) usage ;; esac ;;
+    esac
+done
+CDPATH='' cd -- "$(dirname -- "$0")" || exit
+export RSYNC_RSH="${RSYNC_RSH:-ssh -o ConnectTimeout=10 -o ServerAliveInterval=10}"
+
+# These run on the machines. A member that is still waiting to start has read its old settings.
+sudo='$([ "$(id -u)" = 0 ] || [ -w /etc/kvraft ] || echo sudo -n)'
+reload="if systemctl is-active --quiet kvraft; then $sudo systemctl reload kvraft"
+case $mode in
+    "") apply="$reload; fi && sync" ;;
+    --start) apply="$reload; else $sudo systemctl restart --no-block kvraft; fi &&
+        $sudo systemctl enable --quiet kvraft && sync" ;;
+    --restart) apply="sync && $sudo timeout 300 systemctl restart kvraft" ;;
+esac
+
+remote() { eval "$RSYNC_RSH"' "$@"'; }
+bracket() { case $1 in *:*) echo "[$1]" ;; *) echo "$1" ;; esac; }
+copy() { label=$1; shift; rsync -ac ${dry:+--dry-run "--out-format=$label: %n"} "$@"; }
+stop() { echo "stopped: $1; the remaining machines are unchanged" >&2; exit 1; }
+
+report() {
+    if [ "$1" = 0 ]; then
+        [ -n "$dry" ] || echo "updated $2"
+    else
+        missed="${missed:+$missed, }$2"
+    fi
+}
+
+# Unlike /health, /readyz ignores a full quota, which the restart may be meant to raise.
+ready() {
+    end=$(($(date +%s) + 60))
+    until error=$(curl -fgsS -m 5 --cacert admin/ca.pem --cert admin/client.pem \
+        --key admin/client.key "https://$(bracket "$1"):$port/readyz" 2>&1); do
+        [ $? != 127 ] && [ "$(date +%s)" -lt "$end" ] || { echo "$error" >&2; return 1; }
+        sleep 1
+    done
+}
+
+# rsync ignores an unknown owner, so id checks that the user exists.
+update() {
+    copy "$1" --rsync-path="id kvraft >/dev/null && $sudo rsync" --chown=kvraft:kvraft \
+        --exclude=local.env "./$1"/* "$(bracket "$2"):/etc/kvraft/" || return
+    [ -n "$dry" ] || { remote "$2" "$apply"; return; }
+    remote "$2" "$sudo cat /etc/kvraft/kvraft.env" | diff -u - "./$1/kvraft.env" || [ $? = 1 ]
+}
+
+push() {
+    case "${names:- $1} " in *" $1 "*) ;; *) return ;; esac
+    if [ "$mode$dry" = --restart ]; then
+        # The machine itself may be down, so that a corrected setting can repair it.
+        for host in $members; do
+            [ "$host" = "$2" ] || ready "$host" || stop "cannot restart $1 until $host is ready"
+        done
+        update "$1" "$2" && ready "$2" ||
+            stop "$1 on $2 failed; read its log, fix the cause, and run $0 --restart $1 first"
+    else
+        update "$1" "$2"
+    fi
+    report $? "$1 on $2"
+}
+"""
 
 
 def kvraft_env(cluster: Cluster, name: str) -> str:
@@ -48,7 +123,7 @@ ETCD_TRUSTED_CA_FILE={_TLS}/clients-ca.pem
 ETCD_CLIENT_CERT_AUTH=true
 ETCD_PEER_CERT_FILE={_TLS}/peer.pem
 ETCD_PEER_KEY_FILE={_TLS}/peer.key
-ETCD_PEER_TRUSTED_CA_FILE={_TLS}/members-ca.pem
+ETCD_PEER_TRUSTED_CA_FILE={MEMBERS_CA}
 ETCD_PEER_CLIENT_CERT_AUTH=true
 
 ETCD_QUOTA_BACKEND_BYTES={cluster.quota_bytes}
@@ -57,43 +132,31 @@ ETCD_QUOTA_BACKEND_BYTES={cluster.quota_bytes}
 
 def push_script(cluster: Cluster) -> str:
     """Return the POSIX shell script that copies each machine's directory."""
-    machines = cluster.machines().items()
-    pushes = "\n".join(f"push {quote(name)} {quote(host)}" for name, host in machines)
+    machines = cluster.machines()
+    pushes = "\n".join(f"push {quote(name)} {quote(host)}" for name, host in machines.items())
     hosts = " ".join(f"-e {quote(host)}" for host in cluster.members.values())
     return f"""\
 #!/bin/sh
-# From kvraft init. Copies each machine's files, and reloads kvraft if it is running there.
-# With --start, it also enables and starts kvraft. RSYNC_RSH replaces the ssh command.
-case $* in
-    "") start=true ;;
-    --start) start="systemctl enable --quiet --now --no-block kvraft" ;;
-    *) echo "usage: $0 [--start]" >&2; exit 2 ;;
-esac
-CDPATH='' cd -- "$(dirname -- "$0")" || exit
-export RSYNC_RSH="${{RSYNC_RSH:-ssh -o ConnectTimeout=10 -o ServerAliveInterval=10}}"
-reload="if systemctl is-active --quiet kvraft; then systemctl reload kvraft; fi"
-missed=
-
-report() {{
-    if [ "$1" = 0 ]; then echo "updated $2"; else missed="${{missed:+$missed, }}$2"; fi
-}}
-
-push() {{
-    case $2 in *:*) target="[$2]" ;; *) target=$2 ;; esac
-    rsync -ac --chown=kvraft:kvraft --exclude=local.env "./$1"/* "$target:/etc/kvraft/" &&
-        $RSYNC_RSH "$2" "$reload && $start"
-    report $? "$1 on $2"
-}}
-
+# From kvraft init. Copies the files of all machines or the named ones, and reloads kvraft if it is
+# running there. RSYNC_RSH replaces the ssh command.
+#   --dry-run  shows what would change
+#   --start    also enables and starts kvraft
+#   --restart  copies and restarts one machine at a time, and stops at the first that fails
+machines={quote(" ".join(machines))}
+members={quote(" ".join(cluster.members.values()))}
+port={CLIENT_PORT}
+{_PUSH_FUNCTIONS}
 {pushes}
 
 # A Prometheus on this machine gets the certificates only if it monitors this cluster.
-if [ -e /etc/prometheus/client.key ] && grep -qsFw {hosts} /etc/prometheus/prometheus.yml; then
-    rsync -ac --chown=prometheus:prometheus prometheus/ca.pem prometheus/client.* /etc/prometheus/
+if [ -z "$names" ] && [ -e /etc/prometheus/client.key ] &&
+    grep -qsFw {hosts} /etc/prometheus/prometheus.yml; then
+    copy prometheus --chown=prometheus:prometheus prometheus/ca.pem prometheus/client.* \\
+        /etc/prometheus/ && sync
     report $? /etc/prometheus
 fi
 if [ -n "$missed" ]; then
-    echo "missed $missed; fix the errors above, and repeat $0${{1:+ $1}} before the next step" >&2
+    echo "missed $missed; fix the errors above, and repeat $0${{1:+ $*}} before the next step" >&2
     exit 1
 fi
 """
@@ -115,7 +178,10 @@ ETCDCTL_PASSWORD=${{ETCDCTL_PASSWORD#"$(printf '\\357\\273\\277')"}} # a byte or
 
 def prometheus_config(cluster: Cluster) -> str:
     """Return `prometheus.yml`, whose paths are relative to its own directory."""
-    targets = [_address(host, CLIENT_PORT) for host in cluster.members.values()]
+    jobs = _scrape_job("kvraft-etcd", cluster.members.values())
+    # etcd's alerts count every target of a job with "etcd" in its name as a member.
+    if cluster.proxies:
+        jobs += _scrape_job("kvraft", (host for _, host in cluster.proxies.values()))
     return f"""\
 # From kvraft init. The alert rules select their targets by these job names.
 rule_files: [alerts.yml]
@@ -124,18 +190,24 @@ alerting:
     - static_configs:
         - targets: ["localhost:9093"]
 scrape_configs:
-  - job_name: kvraft-etcd
+{jobs}\
+  # The node exporter of the machine that takes the backups.
+  - job_name: kvraft-backup
+    static_configs:
+      - targets: ["localhost:9100"]
+"""
+
+
+def _scrape_job(name: str, hosts: Iterable[str]) -> str:
+    return f"""\
+  - job_name: {name}
     scheme: https
     tls_config:
       ca_file: ca.pem
       cert_file: client.pem
       key_file: client.key
     static_configs:
-      - targets: {json.dumps(targets)}
-  # The node exporter of the machine that takes the backups.
-  - job_name: kvraft-backup
-    static_configs:
-      - targets: ["localhost:9100"]
+      - targets: {json.dumps([_address(host, CLIENT_PORT) for host in hosts])}
 """
 
 

@@ -26,7 +26,7 @@ from kvraft.lib import system
 from kvraft.lib.files import DIRECTORY_MODE, FILE_MODE, PosixFiles
 from kvraft.lib.net import x509
 from kvraft.tools.admin.cli import new_parser, print_error, print_line, run_reporting_errors
-from kvraft.tools.init import report
+from kvraft.tools.init import report, validation
 from kvraft.tools.init.cluster import Cluster
 from kvraft.tools.init.plan import (
     CAS,
@@ -127,6 +127,7 @@ def _run(directory: Path, flags: argparse.Namespace) -> int:
         for name in flags.retire:
             retired |= retire(cluster, inputs, name)
         deleted += retired
+        old_hosts = cluster.machines()
         added, renamed = _apply(cluster, flags, is_new=state is None)
         if state is None:
             steps = (flags.retire_all, flags.trust_new_ca, flags.use_new_ca, flags.drop_old_ca)
@@ -151,6 +152,7 @@ def _run(directory: Path, flags: argparse.Namespace) -> int:
         if cluster.proxies != json.loads(read(PROXIES) or b"{}"):
             files[PROXIES] = json.dumps(cluster.proxies).encode() + b"\n"
         files |= planned.files
+        _validate_settings(cluster, inputs, planned, old_hosts)
         restart = any(_needs_restart(directory, path, data) for path, data in files.items())
         _write(directory, files, deleted)
         for ca in CAS if flags.drop_old_ca else ():
@@ -185,6 +187,22 @@ def _apply(
     cluster.bootstrapped |= flags.bootstrapped
     cluster.quota_bytes = flags.quota_backend_bytes or cluster.quota_bytes
     return added, renamed
+
+
+def _validate_settings(
+    cluster: Cluster, inputs: Inputs, planned: Plan, old_hosts: dict[str, str]
+) -> None:
+    """Raise CallerError for an error in a generated file, and print the other problems."""
+    warnings: dict[str, list[str]] = {}
+    for name in cluster.machines():
+        path, lost = f"{name}/kvraft.env", {old_hosts.get(name, "")} - {"", *cluster.hosts(name)}
+        data, is_proxy = inputs.read(path) or b"", name in cluster.proxies
+        for text, is_error in validation.problems(data, is_proxy=is_proxy, old_hosts=lost):
+            if is_error and path not in planned.edited:
+                raise CallerError(f"cannot use local.env or {name}/local.env: {text}")
+            warnings.setdefault(text, []).append(path)
+    for text, paths in warnings.items():
+        print_error(f"warning: {', '.join(paths)}: {text}")
 
 
 def _needs_restart(directory: Path, path: str, data: bytes) -> bool:

@@ -14,7 +14,7 @@ def copy_steps(
 ) -> Iterator[str]:
     """Yield what to do with each directory in which one of `paths` has changed."""
     if any(path.partition("/")[0] in cluster.machines() for path in paths):
-        then = ", and restart kvraft on one machine at a time" if restart else ""
+        then = " --restart, which restarts one machine at a time" if restart else ""
         yield f"run {root}/{PUSH}{then}"
     for name in cluster.client_directories():
         if name != "admin" and any(path.startswith(f"{name}/") for path in paths):
@@ -31,15 +31,16 @@ def ca_step(cluster: Cluster, root: str, *, has_dropped: bool) -> Iterator[str]:
     if cluster.uses_new_cas:
         yield f"step 2 of 3: the certificates are from the new CA; {then} --drop-old-ca"
         yield (
-            "before step 3, restart the members one at a time and check every application, "
+            f"before step 3, run {root}/{PUSH} --restart and check every application, "
             "because open connections hide outdated files"
         )
     elif cluster.new_cas:
         yield f"step 1 of 3: the old and the new CA are trusted; {then} --use-new-ca"
     elif has_dropped:
         yield (
-            "step 3 of 3: no old CA is trusted; after a leak, copy the files and then restart the "
-            "members one at a time, because a reload keeps the connections of a retired key open"
+            "step 3 of 3: no old CA is trusted; after a leak, copy the files and then run "
+            f"{root}/{PUSH} --restart for all members, proxies and observers, because a reload "
+            "keeps the connections of a retired key open"
         )
 
 

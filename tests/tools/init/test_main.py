@@ -485,7 +485,7 @@ def test_a_run_reports_dates_directories_and_risks(site, capsys):
     assert f"other users may read {site}/a/tls/peer.key;" in err
     assert init(site, "--enable-v3") == 0
     out = capsys.readouterr().out
-    assert f"run {site}/push.sh, and restart" in out
+    assert f"run {site}/push.sh --restart" in out
     assert "kvraftctl auth setup" in out
 
 
@@ -499,7 +499,7 @@ def test_own_settings_override_the_generated_ones_and_survive_changes(site, caps
     for path, data in own.items():
         (site / path).write_bytes(data)
     assert changes(site) == {"ca/cluster.json", *(f"{name}/kvraft.env" for name in HOSTS)}
-    assert "push.sh, and restart" in capsys.readouterr().out
+    assert "push.sh --restart" in capsys.readouterr().out
     assert init(site, "--replace", "c=10.0.0.9", "--bootstrapped") == 0
     assert capsys.readouterr().err == ""
     assert [settings(site, name)["ETCD_UI"] for name in "ac"] == ["edit", "off"]
@@ -518,13 +518,60 @@ def test_own_settings_cannot_freeze_the_membership(site, capsys):
 
 @pytest.mark.ci
 @pytest.mark.parametrize(
-    "line", ["ETCD_UI=off".encode("utf-16"), b'ETCD_UI="off', b"export ETCD_NAME=x", b"ETCD_UI"]
+    "line",
+    [
+        *("ETCD_UI=off".encode("utf-16"), b'ETCD_UI="off', b"export ETCD_NAME=x", b"ETCD_UI"),
+        *(b"ETCD_WAL_DIR=/caf\xe9", b"ETCD_WAL_DIR=/wal\t# fast", b'ETCD_WAL_DIR="/wal" # fast'),
+        *(b"ETCD_WAL_DIR=/wal\\", b"# this comment hides the next line \\"),
+    ],
 )
 def test_own_settings_that_systemd_would_misread_are_rejected(site, capsys, line):
-    (site / "local.env").write_bytes(b"\n; a comment\nETCD_CORS = 'a b'\nEMPTY=\n" + line)
+    (site / "local.env").write_bytes(b"\n; caf\xe9\nETCD_CORS = 'a #b'\nEMPTY=\n" + line)
     before = contents(site)
     assert (init(site), contents(site)) == (1, before)
     assert "cannot use line 5 of local.env" in capsys.readouterr().err
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    ("line", "message"),
+    [
+        ("ETCD_QUOTA_BACKEND_BYTES=1GB", "ignoring ETCD_QUOTA_BACKEND_BYTES"),
+        ("ETCD_AUTO_COMPACTION_RETENTION=soon", "ignoring ETCD_AUTO_COMPACTION_RETENTION"),
+        ("ETCD_HEARTBEAT_INTERVAL=900", "at least as 5 times"),
+        ("ETCD_WAL_RETENSION=24h", "unrecognized environment variable ETCD_WAL_RETENSION"),
+        ("ETCD_LOG_PACKAGE_LEVELS=raft", "couldn't parse log level"),
+    ],
+)
+def test_own_settings_that_the_server_would_reject_or_ignore_are_rejected(
+    site, capsys, line, message
+):
+    (site / "b/local.env").write_text(line)
+    before = contents(site)
+    assert (init(site, "--enable-v3"), contents(site)) == (1, before)
+    error = capsys.readouterr().err
+    assert "b/local.env: " in error
+    assert message in error
+
+
+@pytest.mark.ci
+def test_doubtful_settings_and_errors_in_an_edited_file_are_warnings(site, capsys):
+    own = "ETCD_WAL_RETENTION=24\nETCD_QUOTA_BACKEND_BYTES=\nETCD_CONFIG_FILE=/etc/there.yml"
+    (site / "a/local.env").write_text(own)
+    (site / "b/kvraft.env").write_text("ETCD_UI=none")
+    assert init(site, "--renew") == 0
+    first, second, *_ = capsys.readouterr().err.splitlines()
+    assert "warning: a/kvraft.env: --wal-retention is only 24 seconds" in first
+    assert 'warning: b/kvraft.env: invalid value "none" for ETCD_UI' in second
+
+
+@pytest.mark.ci
+def test_a_new_address_fails_while_own_settings_have_the_old_one(site, capsys):
+    (site / "a/local.env").write_text("ETCD_LISTEN_CLIENT_URLS=https://10.0.0.1:2379")
+    assert init(site, "--replace", "a=10.0.0.1") == 0
+    assert init(site, "--replace", "a=10.0.0.9") == init(site, "--replace", "a=10.0.0.9") == 1
+    assert "https://10.0.0.1:2379 has the old address" in capsys.readouterr().err
+    assert init(site, "--replace", "a=a.example.com", "--san", "a=10.0.0.1") == 0
 
 
 @pytest.mark.ci
@@ -554,7 +601,10 @@ def test_a_proxy_is_certified_but_is_not_a_member(site, flag, mode):
     before = contents(site)
     changed = {path for path in changes(site, flag, "edge=10.0.0.4") if path[:5] != "edge/"}
     cas = {f"{name}/tls/clients-ca.pem" for name in HOSTS}
-    assert changed == {"push.sh", "ca/cluster.json", "ca/proxies.json", *cas}
+    lists = {"push.sh", "prometheus/prometheus.yml", "ca/cluster.json", "ca/proxies.json"}
+    assert changed == lists | cas
+    job = yaml.safe_load((site / "prometheus/prometheus.yml").read_text())["scrape_configs"][1]
+    assert (job["job_name"], job["static_configs"]) == ("kvraft", [{"targets": ["10.0.0.4:2379"]}])
     found = server_settings.parse([], settings(site, "edge"))
     assert (found.proxy, sorted(found.initial_cluster)) == (mode, [*HOSTS])
     assert found.client_tls.client_cert_auth
@@ -565,6 +615,18 @@ def test_a_proxy_is_certified_but_is_not_a_member(site, flag, mode):
         assert all(connect(site, "edge", host))
     assert init(site, "--remove", "edge") == 0
     assert [path for path in (*cas, "push.sh") if contents(site)[path] != before[path]] == []
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("path", ["local.env", "edge/local.env"])
+def test_an_observer_gets_no_peer_port(site, capsys, path):
+    setting = "ETCD_LISTEN_PEER_URLS=https://0.0.0.0:2380"
+    (site / "a/local.env").write_text(setting)
+    assert init(site, "--observer", "edge=10.0.0.4") == 0
+    (site / path).write_text(setting)
+    before = contents(site)
+    assert (init(site), contents(site)) == (1, before)
+    assert "peer port would give all keys to any application" in capsys.readouterr().err
 
 
 @pytest.mark.ci
@@ -588,21 +650,30 @@ def test_a_proxy_fails_if_an_edited_ca_file_would_reject_it(site, capsys):
 
 # --- the script that copies the files -------------------------------------------------------
 
-STAND_IN = """#!/bin/sh
-echo "${0##*/} $*" >>"$LOG"
+LOGGER = """echo "${0##*/} $*" >>"$LOG"
 case "${0##*/} $*" in $FAILING) exit 1 ;; esac
 """
+# The machine's service is not active, its user is not root, and there is no Prometheus.
+STAND_INS = dict.fromkeys(("rsync", "curl", "sudo", "sync"), LOGGER) | {
+    "ssh": LOGGER + 'for command; do :; done; [ -z "$REMOTE" ] || sh -c "$command"',
+    "systemctl": "exit 3",
+    "id": "echo 1000",
+    "grep": "exit 1",
+    "sleep": "",
+    # Each reading of the clock is later than the last by more than any timeout.
+    "date": 'echo "$(wc -l <"$LOG")000"',
+}
 
 
-def push(site, *words, failing="nothing"):
-    """Run `push.sh` with programs that only log their arguments, and without a Prometheus."""
+def push(site, *words, failing="nothing", **variables):
+    """Run `push.sh` with programs that only log their arguments."""
     tools, log = site.with_name("tools"), site.with_name("log")
     tools.mkdir(exist_ok=True)
     log.write_text("")
-    for name, text in (("ssh", STAND_IN), ("rsync", STAND_IN), ("grep", "#!/bin/sh\nexit 1")):
-        (tools / name).write_text(text)
+    for name, text in STAND_INS.items():
+        (tools / name).write_text(f"#!/bin/sh\n{text}")
         (tools / name).chmod(0o755)
-    env = {"PATH": f"{tools}:{os.defpath}", "LOG": str(log), "FAILING": failing}
+    env = {"PATH": f"{tools}:{os.defpath}", "LOG": str(log), "FAILING": failing} | variables
     command = [site / "push.sh", *words]
     done = subprocess.run(command, cwd="/", env=env, capture_output=True, text=True, check=False)
     return done, log.read_text().splitlines()
@@ -617,8 +688,48 @@ def test_the_script_copies_to_each_machine_and_starts_only_on_request(site):
     assert " 2001:db8::2 if systemctl is-active" in calls[3]
     assert not [call for call in calls if "enable" in call]
     assert len([call for call in push(site, "--start")[1] if "systemctl enable" in call]) == 4
-    done, calls = push(site, "--help")
-    assert (done.returncode, calls) == (2, [])
+    for words in (["--help"], ["a", "typo"], ["--start", "--restart"]):
+        done, calls = push(site, *words)
+        assert (done.returncode, calls) == (2, [])
+
+
+@pytest.mark.ci
+@pytest.mark.skipif(os.access("/etc/kvraft", os.W_OK), reason="this user needs no sudo")
+def test_the_script_uses_sudo_and_restarts_a_member_that_waits_to_start(site):
+    done, calls = push(site, "--start", "a", REMOTE="runs", RSYNC_RSH="ssh -i 'my key'")
+    assert done.stdout == "updated a on 10.0.0.1\n"
+    assert "--rsync-path=id kvraft >/dev/null && " in calls[0]
+    assert calls[1].startswith("ssh -i my key 10.0.0.1 ")
+    assert calls[-3:] == [
+        "sudo -n systemctl restart --no-block kvraft",
+        "sudo -n systemctl enable --quiet kvraft",
+        "sync ",
+    ]
+
+
+@pytest.mark.ci
+def test_a_dry_run_shows_the_settings_and_changes_nothing(site):
+    done, (copy, remote) = push(site, "--dry-run", "--restart", "b")
+    assert (done.returncode, "updated" in done.stdout) == (0, False)
+    assert "\n+ETCD_NAME=b\n" in done.stdout
+    assert " --dry-run " in copy
+    assert remote.endswith(" cat /etc/kvraft/kvraft.env")
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    ("failing", "restarted", "message"),
+    [
+        ("nothing", 3, ""),
+        ("curl*db.example.com:2379/readyz", 0, "cannot restart a until db.example.com is ready"),
+        ("curl*10.0.0.1:2379/readyz", 1, "a on 10.0.0.1 failed"),
+        ("ssh*2001:db8::2*", 2, "b on 2001:db8::2 failed"),
+    ],
+)
+def test_a_rolling_restart_stops_at_a_member_that_is_not_ready(site, failing, restarted, message):
+    done, calls = push(site, "--restart", failing=failing)
+    assert (done.returncode, message in done.stderr) == (bool(message), True)
+    assert [call.split()[0] for call in calls if call[:4] != "curl"] == ["rsync", "ssh"] * restarted
 
 
 @pytest.mark.ci
