@@ -79,6 +79,7 @@ export PYTHONDONTWRITEBYTECODE :=
 NEEDS.plots        := $(PLOTS)
 NEEDS.workloads    := etcd-3.5
 NEEDS.everyday     := etcd-3.5
+NEEDS.distance     := etcd-3.5
 NEEDS.v3           := etcd-3.5
 NEEDS.v3_watch     := etcd-3.5
 NEEDS.crowd        := etcd-3.5
