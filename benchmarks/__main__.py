@@ -24,6 +24,7 @@ USAGE_ERROR: Final = 2
 BENCHMARKS: Final = {
     "workloads": "real clients' requests, with TLS, auth and leases (the default)",
     "everyday": "latency, CPU time and disk writes at everyday request rates",
+    "distance": "latency at the leader and at a follower when the members are far apart",
     "compare": "throughput and latency of small v2 requests, and memory",
     "writer": "latency of a single writer, and its floor",
     "v3": "throughput of the v3 API, and pauses with a million keys",

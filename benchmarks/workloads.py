@@ -176,23 +176,28 @@ class Deployment:
         return figures
 
 
+def use_tls(cluster: Cluster, *flags: str) -> None:
+    """Give members that have not started yet their certificates, and these further flags."""
+    files = create_certificates(cluster.members[0].data_dir.parent)
+    for member in cluster.members:
+        member.context = HTTP1_TLS
+        member.client_url, member.peer_url, member.initial_cluster = (
+            urls.replace("http:", "https:")
+            for urls in (member.client_url, member.peer_url, member.initial_cluster)
+        )
+        member.extra_flags = (
+            *flags,
+            *("--cert-file", files.server_cert, "--key-file", files.server_key),
+            *("--peer-cert-file", files.server_cert, "--peer-key-file", files.server_key),
+            *("--peer-trusted-ca-file", files.ca, "--peer-client-cert-auth"),
+        )
+
+
 @contextlib.contextmanager
 def tls_cluster(servers: Servers, server: str, *flags: str) -> Iterator[Cluster]:
     """Three running members, with TLS for clients and mutual TLS between peers."""
     with servers.prepared(server, 3) as cluster:
-        files = create_certificates(cluster.members[0].data_dir.parent)
-        for member in cluster.members:
-            member.context = HTTP1_TLS
-            member.client_url, member.peer_url, member.initial_cluster = (
-                urls.replace("http:", "https:")
-                for urls in (member.client_url, member.peer_url, member.initial_cluster)
-            )
-            member.extra_flags = (
-                *flags,
-                *("--cert-file", files.server_cert, "--key-file", files.server_key),
-                *("--peer-cert-file", files.server_cert, "--peer-key-file", files.server_key),
-                *("--peer-trusted-ca-file", files.ca, "--peer-client-cert-auth"),
-            )
+        use_tls(cluster, *flags)
         yield cluster.start()
 
 

@@ -17,6 +17,7 @@ from jepsen_like.cluster import etcd35
 SHORT_RUNS = (
     pytest.param("--rounds 1 --seconds 0.1", marks=pytest.mark.etcd35),
     pytest.param("everyday --rounds 1 --seconds 0.1 --keys 40", marks=pytest.mark.etcd35),
+    pytest.param("distance --requests 1 --milliseconds 2", marks=pytest.mark.etcd35),
     "--quick --only put,1 --sizes 1 --connections 1 --keys 2000",
     pytest.param(
         "v3 --rounds 1 --seconds 0.1 --sizes 1 --callers 2 --keys 1000",
