@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 import socket
 from functools import partial
 
@@ -89,6 +90,20 @@ async def test_an_observer_responds_only_with_what_it_has_applied(tmp_path):
         assert (put.done(), get.done()) == (False, False)
         server._start_following()
         assert (await put).header.revision == (await get).kvs[0].mod_revision
+
+
+@pytest.mark.parametrize("limit_ms", [0, 1])
+async def test_observer_logs_slow_requests(limit_ms, tmp_path, caplog):
+    async with through("observe", tmp_path, f"--slow-request-ms={limit_ms}") as (client, _):
+        server = client.member.server
+        await server._stop_following()
+        put = asyncio.create_task(http(client, "POST", "/v3/kv/put", {"key": "aw=="}))
+        await until(lambda: len(server.state.reads) == 1)
+        await asyncio.sleep(0.005)
+        server._start_following()
+        await put
+    pattern = r"slow request: POST /v3/kv/put took \S+: waited for the cluster"
+    assert len(re.findall(pattern, caplog.text)) == limit_ms
 
 
 async def test_observer_grants_and_renews_leases_without_its_source(tmp_path):
