@@ -21,7 +21,7 @@ from jepsen_like.cluster.membership import RETRY_S, STEP_S, MembershipChanges, m
 from jepsen_like.faults.fault import Fault, FaultContext
 from jepsen_like.faults.partition import between, network
 from jepsen_like.faults.processes import names, pause, restore
-from jepsen_like.faults.steps import a_leader, wait_for_writes, wait_until_all_vote
+from jepsen_like.faults.steps import a_leader, catch_up, wait_for_writes, wait_until_all_vote
 
 SMALLEST: Final = 3
 LARGEST: Final = 6
@@ -296,22 +296,50 @@ async def _everybody_falls(operator: Operator) -> None:
         operator.cluster.start([number])
 
 
-async def _move(operator: Operator) -> None:
-    """A member gets another peer address, and is restarted with it."""
-    cluster, number = operator.cluster, operator.any_member()
-    member = cluster.member(number)
+async def _register_new_url(operator: Operator, number: int) -> None:
+    """Update a member's peer URL; the member listens there after its next start."""
+    member = operator.cluster.member(number)
     target = await operator.changes.id_of(number)
     url = f"http://{member.host}:{free_ports(1)[0]}"
 
     def moved(members: list[dict[str, Any]]) -> bool:
         return any(one["peerURLs"] == [url] for one in members)
 
-    async with operator.meanwhile(operator.rng.choice((operator.disrupt_leader, operator.nothing))):
-        await operator.changes.change("PUT", "/" + target, {"peerURLs": [url]}, moved)
+    await operator.changes.change("PUT", "/" + target, {"peerURLs": [url]}, moved)
     member.peer_url = url
-    operator.context.note(f"moved {names([number])}")
+    operator.context.note(f"updated the peer URL of {names([number])}")
+
+
+async def _move(operator: Operator) -> None:
+    """A member gets another peer address, and is restarted with it."""
+    number = operator.any_member()
+    async with operator.meanwhile(operator.rng.choice((operator.disrupt_leader, operator.nothing))):
+        await _register_new_url(operator, number)
+    await operator.cluster.kill([number])
+    operator.cluster.start([number])
+
+
+async def _move_all(operator: Operator) -> None:
+    """Update the URLs of all running members, then restart one at a time, as for a move to TLS."""
+    cluster = operator.cluster
+    for number in cluster.numbers():
+        await _register_new_url(operator, number)
+    await wait_for_writes(operator.context, WITHOUT_ONE)
+    for number in operator.rng.sample(cluster.numbers(), cluster.size):
+        await cluster.kill([number])
+        await wait_for_writes(operator.context, WITHOUT_ONE)
+        cluster.start([number])
+        await catch_up(cluster, number)
+
+
+async def _move_while_one_is_down(operator: Operator) -> None:
+    cluster = operator.cluster
+    down, number = operator.rng.sample(cluster.numbers(), 2)
+    await cluster.kill([down])
+    await _register_new_url(operator, number)
+    await wait_for_writes(operator.context, WITHOUT_ONE)
     await cluster.kill([number])
-    cluster.start([number])
+    cluster.start([down, number])
 
 
 async def _never_started(operator: Operator) -> None:
@@ -401,7 +429,7 @@ FAULTS: Final = (
     Fault("remove the leader", 20, one_of(_remove_the_leader, _remove_while_the_leader_falls), 3),
     Fault("replace members", 20, one_of(_replace, _replace_the_leader), 3),
     Fault("replace all members", 20, one_of(_replace_all), 3, ClusterConfig(workloads=("steady",))),
-    Fault("update peer URLs", 20, one_of(_move), 3),
+    Fault("update peer URLs", 20, one_of(_move, _move_all, _move_while_one_is_down), 3),
     Fault("kill all during a change", 20, one_of(_everybody_falls), 3),
     Fault("membership change that risks quorum", 20, one_of(_never_started, _too_few_left), 3),
     Fault(

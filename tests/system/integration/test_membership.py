@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from jepsen_like.cluster.members import ETCD, Member, wait_until
+from jepsen_like.cluster.members import ETCD, Member, free_ports, wait_until
 from jepsen_like.cluster.membership import MembershipChanges, members_request
 from jepsen_like.cluster.process_cluster import ProcessCluster
 from tests.system.integration.conftest import StartCluster
@@ -94,6 +94,25 @@ def test_a_wiped_member_has_to_be_replaced(start_cluster: StartCluster) -> None:
     change(via, "POST", "", {"peerURLs": [wiped.peer_url]})
     start(wiped)
     wait_until("it has caught up", lambda: value_of(wiped, "k") == "kept")
+
+
+def test_cluster_stays_writable_while_all_peer_urls_change(start_cluster: StartCluster) -> None:
+    """All updates precede the first restart, as in etcd's guide for moving to TLS."""
+    members = start_cluster(3).members
+    ids = {member["name"]: member["id"] for member in members_of(members[0])}
+
+    def wait_for_write(via: Member) -> None:
+        wait_until("a write succeeds", lambda: via.call("PUT", "/v2/keys/k").status in (200, 201))
+
+    for member, port in zip(members, free_ports(3), strict=True):
+        member.peer_url = f"http://{member.host}:{port}"
+        change(members[0], "PUT", "/" + ids[member.name], {"peerURLs": [member.peer_url]})
+    for member in members:
+        wait_for_write(member)
+    for member in members:
+        member.kill()
+        start(member)
+        wait_for_write(member)
 
 
 def test_joining_fails_if_the_member_list_does_not_match(
