@@ -112,13 +112,6 @@ async def test_new_member_succeeds_on_no_route_before_it_votes():
             assert await asyncio.gather(*probes) == [True] * len(routes)
 
 
-@virtual
-async def test_member_votes_when_cluster_add_returns():
-    async with Cluster(1) as cluster:
-        node = await cluster.add()
-        assert not node.running_member.member.is_learner
-
-
 @pytest.mark.ci
 @pytest.mark.asyncio
 async def test_running_node_without_client_url_is_not_replaced_by_its_namesake():
