@@ -1,7 +1,7 @@
 """Three machines on which the procedures of the manual run as written.
 
 Each machine is a directory. A page's paths and addresses are mapped to it; `systemctl`, `scp`,
-`chown` and `apt` are stand-ins.
+`systemd-run`, `chown` and `apt` are stand-ins.
 """
 
 import json
@@ -25,6 +25,7 @@ PATIENCE = {"ETCDCTL_DIAL_TIMEOUT": "30s", "ETCDCTL_COMMAND_TIMEOUT": "30s"}
 STAND_INS = """
 set -e
 apt() { test "$1" = install; }
+systemd-run() (set -a; . ".${3#*=}"; "${@:4}")
 chown() { test -d "$3"; }
 scp() { cp "$1" "$2" "$SITE/${3%%:*}${3#*:}"; }
 """

@@ -96,7 +96,9 @@ def test_three_members_move_to_kvraft_and_back(site, has_wal_dir):
     lease = fill(site)
 
     expected = site.v3_state()
-    site.on_each(prepare)
+    for findings in site.on_each(prepare):
+        assert "is valid for another" in findings
+        assert not re.search("^error", findings, re.MULTILINE), findings
     printed = site.move(there, last_entry)
     site.run(check_health)
     check_v3(site, expected, lease)
