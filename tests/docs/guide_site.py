@@ -14,6 +14,9 @@ import socket
 import ssl
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import closing
+from http.client import HTTPSConnection
 from pathlib import Path
 
 from jepsen_like.cluster import released
@@ -28,8 +31,17 @@ PASSWORD = "typed-at-the-prompt"
 STAND_INS = """
 apt() { ln -sfn "$(readlink "$SITE/release")" "$SITE/bin"; }  # see `Site.offer`
 journalctl() { :; }; systemctl() { :; }
-cluster/push.sh() { sh -c "$(sed "s,/etc/prometheus,$SITE&,g" $FUNCNAME)" $FUNCNAME "$@"; }
-runuser() { shift 3; "$@"; }
+cluster/push.sh() {
+    sh -c "$(sed "s,/etc/prometheus,$SITE&,g; s,^port=.*,port=$PORT," $FUNCNAME)" $FUNCNAME "$@"
+}
+systemd-run() (
+    while [[ $1 = -* ]]; do
+        [[ $1 != *EnvironmentFile=* ]] || export $(grep ^ETCD_ "${1##*=}")
+        [[ $1 != --setenv=* ]] || export "${1#*=}"
+        shift
+    done
+    "$@"
+)
 install() { [[ $2 != -o ]] || set -- "$1" "${@:6}"; command install "$@"; }  # without -o and -g
 # Password hashing is slow on a busy machine.
 kvraftctl() { command kvraftctl --timeout 30s --total-timeout 30s "$@"; }
@@ -40,11 +52,18 @@ REMOTE_STAND_INS = {
     "ssh": """
 while [[ $1 = -o ]]; do shift 2; done
 machine=$SITE/$1
-systemctl() { [[ $1 = is-active ]] || touch "$machine/$1"; }  # see `Site.apply_requests`
+systemctl() {  # see `Site.apply_requests` and `Site.run`
+    [[ $1 = is-active ]] || touch "$machine/$1"
+    while [[ -e $machine/restart ]]; do sleep 0.1; done
+    [[ ! -e $machine/failed ]]
+}
+cat() { command cat "$machine$1"; }
+sudo() { shift; "$@"; }; timeout() { shift; "$@"; }
 eval "${*:2}"
 """,
+    "sync": "\n",
     "rsync": """
-while [[ $1 = -* ]]; do shift; done
+while [[ $1 = -* ]]; do [[ $1 != --dry-run ]] || exit 0; shift; done
 to=${!#}; [[ $to = /* ]] || to=$SITE/${to/:/}
 cp -a "${@:1:$#-1}" "$to"
 """,
@@ -170,6 +189,7 @@ class Site:
             (root / "stand-ins" / name).chmod(0o755)
         path = os.pathsep.join([str(root / "stand-ins"), str(root / "bin"), os.environ["PATH"]])
         self.environment = {"PATH": path, "SITE": str(root), "PYTHONPATH": str(ROOT)}
+        self.environment["PORT"] = str(self.ports[0])
         self.shell = Shell(self.home, self.environment)
         self.shell.run(STAND_INS, TIMEOUT_S)
         self.commands = 0
@@ -236,7 +256,7 @@ class Site:
         keyboard = f" <<<{PASSWORD}" if "auth grant" in command else ""
 
         def matches():
-            status, screen = self.shell.run(self.real(command, self.root) + keyboard, TIMEOUT_S)
+            status, screen = self.run(self.real(command, self.root) + keyboard)
             printed[:] = map(self.documented, screen.lines())
             print(f"$ {command}", *printed, sep="\n")
             return status == 0 and markdown.same(expected, printed)
@@ -251,6 +271,34 @@ class Site:
         if command.startswith("kvraft init"):
             admin_env.write_text(self.real(admin_env.read_text(), self.root))
         self.apply_requests()
+
+    def run(self, command):
+        """Run a command on the admin machine, and do the restarts for which it waits."""
+        with ThreadPoolExecutor() as pool:
+            result = pool.submit(self.shell.run, command, TIMEOUT_S)
+            while wait([result], 0.1).not_done:
+                for machine in (*self.machines, self.observer):
+                    if (machine.root / "restart").exists():
+                        self.restart(machine)
+            return result.result()
+
+    def restart(self, machine):
+        """As with systemd, the request ends once the process serves clients or has exited."""
+        context = self.context("admin/client", "admin/ca.pem")
+
+        def has_settled():
+            if machine.running:
+                with closing(HTTPSConnection(machine.host, self.ports[0], context=context)) as link:
+                    link.request("GET", "/readyz")
+                    return link.getresponse().status == 200
+            (machine.root / "failed").touch()
+            machine.kill()
+            return True
+
+        (machine.root / "failed").unlink(missing_ok=True)
+        machine.systemctl("restart")
+        wait_until(f"{machine.name} has started or failed", has_settled, TIMEOUT_S)
+        (machine.root / "restart").unlink()
 
     def apply_requests(self):
         """Do the reloads and starts that `ssh` has requested."""

@@ -73,6 +73,24 @@ def check_backup_job(site):
     assert metric in (site.root / "etc/prometheus/alerts.yml").read_text()
 
 
+def check_rollout_of_bad_setting(site):
+    """Only the machine shows that the file is missing. Its member is the only one that stops."""
+    first, *others = site.machines
+    writer = Writer(site)
+    writer.machines = others
+    before = [(one.process, one.settings.read_text()) for one in others]
+    with writer.running():
+        site.type("echo ETCD_KEY_FILE=/missing.key >cluster/local.env", [])
+        site.type("kvraft init cluster", ["..."])
+        site.type("! cluster/push.sh --restart", ["stopped: infra0 on 10.0.0.1 failed; ..."])
+        assert not first.running
+        assert [(one.process, one.settings.read_text()) for one in others] == before
+        writer.wait_for_round()
+        site.type("rm cluster/local.env && kvraft init cluster", ["..."])
+        site.type("cluster/push.sh --restart infra0", ["updated infra0 on 10.0.0.1"])
+    check_writes(site, writer)
+
+
 def test_a_cluster_is_set_up_backed_up_repaired_renewed_and_upgraded(site):
     text = PRODUCTION.read_text()
     site.offer(SOURCE_TREE)
@@ -92,6 +110,7 @@ def test_a_cluster_is_set_up_backed_up_repaired_renewed_and_upgraded(site):
 
     site.type("kvraftctl cluster-health | grep -c 'is healthy'", ["4"])
     check_backup_job(site)
+    check_rollout_of_bad_setting(site)
     # The replaced member has the keys of both APIs, which need a password.
     site.type("export ETCDCTL_ENDPOINTS=https://10.0.0.3:2379", [])
     site.type("kvraftctl --no-sync get /app/color", ["blue"])
@@ -160,11 +179,8 @@ def upgrade(site, writer, release):
 
 
 def restart_each(site, writer):
-    for machine in (*site.machines, site.observer):
-        if machine.running:
-            machine.systemctl("restart")
-            wait_until_healthy(site, machine)
-            writer.wait_for_round()
+    site.type("cluster/push.sh --restart", ["...", "updated edge on 10.0.0.4", "..."])
+    writer.wait_for_round()
 
 
 def add_setting_and_observer(site, writer):
