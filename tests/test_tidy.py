@@ -49,13 +49,18 @@ def text_of(path: Path) -> str:
     return (ROOT / path).read_text("utf-8")
 
 
-def code_lines(node: ast.FunctionDef | ast.AsyncFunctionDef) -> int:
-    """Count a function's lines without its docstring, so that documentation is not penalized."""
+def without_comments(lines: list[str]) -> int:
+    """Count the lines that are not comments, so that no limit pushes a comment into the margin."""
+    return sum(not line.lstrip().startswith("#") for line in lines)
+
+
+def code_lines(node: ast.FunctionDef | ast.AsyncFunctionDef, lines: list[str]) -> int:
+    """Count a function's lines without its docstring and comments; `lines` are its module's."""
     assert node.end_lineno is not None
     body = node.body[0]
     documented = ast.get_docstring(node, clean=False) is not None and body.end_lineno is not None
     docstring = (body.end_lineno or 0) - body.lineno + 1 if documented else 0
-    return node.end_lineno - node.lineno + 1 - docstring
+    return without_comments(lines[node.lineno - 1 : node.end_lineno]) - docstring
 
 
 def functions(node: ast.AST) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef]:
@@ -89,16 +94,16 @@ def style_violations(path: Path) -> list[str]:
         for found in UNFINISHED.finditer(text)
         if path != Path("tests/test_tidy.py")
     ]
-    if len(lines) > MAX_MODULE_LINES:
-        violations.append(f"{path}: {len(lines)} lines")
+    if len(lines) > MAX_MODULE_LINES and (count := without_comments(lines)) > MAX_MODULE_LINES:
+        violations.append(f"{path}: {count} lines")
     if text.strip() and ast.get_docstring(tree, clean=False) is None:
         violations.append(f"{path}: no module docstring")
     if ("from __future__ import annotations" in text) is (path in EVALUATED) and annotated(tree):
         violations.append(f"{path}: annotations are postponed everywhere but in a few modules")
     violations += [
-        f"{path}:{node.lineno}: {node.name} has {code_lines(node)} lines"
+        f"{path}:{node.lineno}: {node.name} has {length} lines"
         for node in functions(tree)
-        if code_lines(node) > MAX_FUNCTION_LINES
+        if (length := code_lines(node, lines)) > MAX_FUNCTION_LINES
     ]
     return violations
 
@@ -107,6 +112,11 @@ def test_modules_follow_the_house_style() -> None:
     assert len(SOURCES) > 1000
     violations = [line for path in SOURCES for line in style_violations(path)]
     assert not violations, "\n".join(violations)
+
+
+def test_comments_and_docstrings_do_not_lengthen_a_function() -> None:
+    text = 'def f():\n    """Summary."""\n    # A reason.\n    return 1  # a label\n'
+    assert code_lines(next(functions(parse(text))), text.splitlines()) == 2
 
 
 def imported_test_modules(text: str) -> list[str]:
