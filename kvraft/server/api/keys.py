@@ -186,16 +186,8 @@ class Keys:
 
     def set_plain(self, path: bytes, value: bytes, handler: ResultHandler) -> None:
         """Set a value without other parameters, the most common write."""
-        service = self._service
-        if not service.accepting():
-            self._startup.hold(lambda: self.set_plain(path, value, handler), handler)
-            return
-        service.store.count_auth_lookup()
-        service.propose(
-            _new_tuple(Request, (_SET, path, value, False, False, False, b"", 0, None, 0)),
-            handler.on_write,
-            handler.authorizer,
-        )
+        request = _new_tuple(Request, (_SET, path, value, False, False, False, b"", 0, None, 0))
+        self._propose(request, False, handler)
 
     def post(self, path: bytes, params: Params, handler: ResultHandler) -> None:
         """Create an in-order key below a directory."""
