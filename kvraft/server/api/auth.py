@@ -223,10 +223,10 @@ class AuthRoutes:
             self._reject(exchange, 500, failure_text(problem))
 
     def _reject(self, exchange: MemberConnection, status: int, text: str) -> None:
-        exchange.respond_message(status, text, exchange.member.cluster_header)
+        exchange.respond_message(status, text, exchange.client_port.cluster_header)
 
     def _respond(self, exchange: MemberConnection, status: int, body: bytes) -> None:
-        exchange.respond(status, JSON + exchange.member.cluster_header, body)
+        exchange.respond(status, JSON + exchange.client_port.cluster_header, body)
 
 
 def _creates_only(exchange: MemberConnection) -> bool:

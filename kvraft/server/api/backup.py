@@ -159,7 +159,7 @@ class BackupRoute:
 
         While auth is on, a copy of everything is for administrators.
         """
-        exchange.member.access.require_root(exchange, lambda: self._serve(exchange))
+        exchange.client_port.access.require_root(exchange, lambda: self._serve(exchange))
 
     def _serve(self, exchange: MemberConnection) -> None:
         try:
@@ -172,7 +172,7 @@ class BackupRoute:
             if outcome is not None:
                 self._reject(exchange, outcome.cause)
             else:  # authorize again, against the newest state
-                exchange.member.access.require_root(exchange, lambda: self._select(exchange))
+                exchange.client_port.access.require_root(exchange, lambda: self._select(exchange))
 
         if params.quorum:
             self._service.read_barrier(on_read_barrier)
@@ -181,7 +181,7 @@ class BackupRoute:
 
     def _select(self, exchange: MemberConnection) -> None:
         """Decide which password hashes the backup of an authorized client includes."""
-        access, store = exchange.member.access, self._service.store
+        access, store = exchange.client_port.access, self._service.store
         if access.has_administrators():
             self._start_backup(exchange, True, True)
             return
@@ -222,7 +222,7 @@ class BackupRoute:
         ) % (
             backup.file_name.encode(),
             _BINARY,
-            exchange.member.cluster_header,
+            exchange.client_port.cluster_header,
             backup.etcd_index,
             backup.raft_index,
             backup.raft_term,
@@ -237,7 +237,7 @@ class BackupRoute:
 
     def _reject(self, exchange: MemberConnection, reason: str) -> None:
         headers = b"Content-Type: application/json\r\nRetry-After: 5\r\n"
-        exchange.respond(503, headers + exchange.member.cluster_header, message(reason))
+        exchange.respond(503, headers + exchange.client_port.cluster_header, message(reason))
 
 
 def add_backup_route(

@@ -158,19 +158,19 @@ class MemberConnection(ForwardingConnection):
         "_received_counts",
         "_service",
         "auth_records",
-        "member",
+        "client_port",
     )
 
-    def __init__(self, member: ClientPort, forward: Callable[[Exchange], None] | None) -> None:
-        super().__init__(member, forward)
-        self.member = member
-        self._service = member.service
-        self._keys = member.keys
-        self._auth = member.auth
-        self._access = member.access
-        self._header_cache = member.header_cache
-        self._received_counts = member.metrics.received
-        self._durations = member.metrics.durations
+    def __init__(self, port: ClientPort, forward: Callable[[Exchange], None] | None) -> None:
+        super().__init__(port, forward)
+        self.client_port = port
+        self._service = port.service
+        self._keys = port.keys
+        self._auth = port.auth
+        self._access = port.access
+        self._header_cache = port.header_cache
+        self._received_counts = port.metrics.received
+        self._durations = port.metrics.durations
         # The current request.
         self.auth_records = SWITCH_BIT  # the auth records that allowed it
         self._kind = OTHER  # its label in the metrics
@@ -237,7 +237,7 @@ class MemberConnection(ForwardingConnection):
             return
         if self._credentials or bool(body_bytes) != (method == b"PUT"):
             return
-        if self._forward is not None and (body_bytes or not self.member.serves_reads):
+        if self._forward is not None and (body_bytes or not self.client_port.serves_reads):
             return
         if any(name.lower() in _DEFERRED_BODY_HEADERS for name, _ in self._fields):
             return
@@ -251,7 +251,7 @@ class MemberConnection(ForwardingConnection):
     def _start_plain(self, method: bytes, path: bytes, query: bytes) -> bool:
         """Start the operation of a plain request; False if it needs the general path."""
         if self._forward is not None and (
-            self._credentials is not None or method != b"GET" or not self.member.serves_reads
+            self._credentials is not None or method != b"GET" or not self.client_port.serves_reads
         ):
             return self._forward_plain(method, self._forward)
         guarded = self._auth.guarded
@@ -332,11 +332,11 @@ class MemberConnection(ForwardingConnection):
         return self
 
     def reauthorize(self, request: Request | None, resume: Callable[[], None]) -> None:
-        self.member.access.reauthorize(self, request, resume)
+        self.client_port.access.reauthorize(self, request, resume)
 
     def reauthorize_read(self, path: bytes, params: Params, resume: Callable[[], None]) -> None:
-        if self.member.auth.guarded:
-            self.member.access.admit_read(self, path, params, resume)
+        if self.client_port.auth.guarded:
+            self.client_port.access.admit_read(self, path, params, resume)
         else:
             resume()
 
@@ -345,9 +345,9 @@ class MemberConnection(ForwardingConnection):
     def on_read(self, index: int, body: bytes) -> None:
         """Respond to a read."""
         if self._plain and len(body) <= SHORT_BODY_BYTES and self._stage is not GONE:
-            service, template = self._service, self.member.ok_template
+            service, template = self._service, self.client_port.ok_template
             if len(body) > SMALL_RESPONSE_BYTES:
-                template = self.member.chunked_ok_template
+                template = self.client_port.chunked_ok_template
                 self._budget.spend(len(body) // JSON_BYTES_PER_US)
             self._outbox.put(
                 self,
@@ -363,7 +363,7 @@ class MemberConnection(ForwardingConnection):
             self._finish()
         else:
             self._budget.spend(len(body) // JSON_BYTES_PER_US)
-            self.respond(200, self.member.success_headers(index), body)
+            self.respond(200, self.client_port.success_headers(index), body)
 
     def on_write(self, result: Event | StoreError | Unavailable) -> None:
         """Respond to a write."""
@@ -371,7 +371,7 @@ class MemberConnection(ForwardingConnection):
             self._respond_with_failure(result)
         elif self._needs_slices(size := result.value_bytes()):
             status = 201 if result.created else 200
-            headers = self.member.success_headers(result.index)
+            headers = self.client_port.success_headers(result.index)
             self._respond_in_slices(status, headers, result.body_slices(), size)
         elif size > UNCACHED_VALUE_BYTES:
             self._respond_with_event(result, result.body_from(self._service.store.views.file_cache))
@@ -401,7 +401,7 @@ class MemberConnection(ForwardingConnection):
     def _respond_with_event(self, event: Event, body: bytes) -> None:
         if self._plain and len(body) <= SMALL_RESPONSE_BYTES and self._stage is not GONE:
             service = self._service
-            port = self.member
+            port = self.client_port
             self._write(
                 (port.created_template if event.created else port.ok_template)
                 % (event.index, service.applied_index, service.applied_term, len(body), body)
@@ -417,7 +417,7 @@ class MemberConnection(ForwardingConnection):
         else:
             self._budget.spend(len(body) // JSON_BYTES_PER_US)
             status = 201 if event.created else 200
-            self.respond(status, self.member.success_headers(event.index), body)
+            self.respond(status, self.client_port.success_headers(event.index), body)
 
     def _respond_with_failure(self, result: object) -> None:
         if isinstance(result, StoreError):
@@ -429,14 +429,14 @@ class MemberConnection(ForwardingConnection):
     def on_error(self, code: ErrorCode, cause: bytes, index: int) -> None:
         """Respond with an error code."""
         if self._needs_slices(len(cause)):
-            headers = b"%b%d\r\n" % (self.member.error_start, index)
+            headers = b"%b%d\r\n" % (self.client_port.error_start, index)
             self._respond_in_slices(
                 code.status, headers, error_slices(code, cause, index), len(cause)
             )
             return
         body = error_body(code, cause, index)
         if self._plain and len(body) <= SMALL_RESPONSE_BYTES and self._stage is not GONE:
-            port = self.member
+            port = self.client_port
             self._write(
                 b"%b%b%d\r\n%bContent-Length: %d\r\n\r\n%b"
                 % (
@@ -451,7 +451,7 @@ class MemberConnection(ForwardingConnection):
             self._count_response(code.status)
             self._finish()
         else:
-            self.respond(code.status, b"%b%d\r\n" % (self.member.error_start, index), body)
+            self.respond(code.status, b"%b%d\r\n" % (self.client_port.error_start, index), body)
 
     def on_listing(
         self, index: int, view: DirectoryView | NameListing, more_headers: bytes = b""
@@ -460,7 +460,7 @@ class MemberConnection(ForwardingConnection):
         self._budget.spend(VIEW_CHUNK_BYTES // JSON_BYTES_PER_US)  # for its first slice
         stream = SlicedResponse(self, 200, view.json_chunks(VIEW_SLICE_NODES), view.close)
         view.on_evict = stream.abort
-        self.respond_with_stream(more_headers + self.member.success_headers(index), stream)
+        self.respond_with_stream(more_headers + self.client_port.success_headers(index), stream)
 
     def on_watch(self, index: int, watcher: Watcher) -> None:
         """Respond with the events of a watcher as they occur."""
@@ -469,7 +469,7 @@ class MemberConnection(ForwardingConnection):
         if self._stage is GONE:
             stream.abandon()
             return
-        headers = self.member.success_headers(index)
+        headers = self.client_port.success_headers(index)
         if watcher.stream and wants_complete_stream(self.fields):
             headers += COMPLETE_STREAM
         elif watcher.stream:
@@ -500,8 +500,8 @@ class MemberConnection(ForwardingConnection):
         if status < 400 or kind >= OTHER:
             self._count_duration(now() - self._began_s, client_s)
         else:
-            self.member.metrics.fail(kind, status)
-            if now() - self._began_s > self.member.slow.limit_s:
+            self.client_port.metrics.fail(kind, status)
+            if now() - self._began_s > self.client_port.slow.limit_s:
                 self._record_slow_request(now() - self._began_s, client_s)
 
     def _count_duration(self, took_s: float, client_s: float = 0.0) -> None:
@@ -509,7 +509,7 @@ class MemberConnection(ForwardingConnection):
         histogram = self._durations[self._kind]
         histogram.counts[bisect_left(DURATION_BUCKETS_S, took_s)] += 1
         histogram.total += took_s
-        if took_s > self.member.slow.limit_s:
+        if took_s > self.client_port.slow.limit_s:
             self._record_slow_request(took_s, client_s)
 
     def _record_slow_request(self, took_s: float, client_s: float) -> None:
@@ -518,8 +518,8 @@ class MemberConnection(ForwardingConnection):
             method = self.method.decode() if kind == OTHER else METHOD_LABELS[kind]
             reads = kind == OTHER and self.method == b"GET" and self.path not in _QUORUM_PROBES
             local = reads or kind in (GET, HEAD)
-            self.member.metrics.slow += 1
-            self.member.slow.note(method, self.path, self._began_s, took_s, client_s, local)
+            self.client_port.metrics.slow += 1
+            self.client_port.slow.note(method, self.path, self._began_s, took_s, client_s, local)
 
 
 class GatedConnection(MemberConnection):
@@ -528,4 +528,4 @@ class GatedConnection(MemberConnection):
     __slots__ = ()
 
     def _start_plain(self, method: bytes, path: bytes, query: bytes) -> bool:
-        return self.member.v2_gate.is_open and super()._start_plain(method, path, query)
+        return self.client_port.v2_gate.is_open and super()._start_plain(method, path, query)

@@ -104,7 +104,7 @@ class MembersRoute:
     def __call__(self, exchange: MemberConnection) -> None:
         """Serve one request, whose method has been checked."""
         if exchange.method != b"GET":
-            exchange.member.access.require_root(exchange, lambda: self._change(exchange))
+            exchange.client_port.access.require_root(exchange, lambda: self._change(exchange))
         elif exchange.path in (PATH, PATH + b"/"):
             self._list(exchange)
         elif exchange.path == PATH + b"/leader":
@@ -130,7 +130,7 @@ class MembersRoute:
             self._respond(exchange, 200, member_json(leader) + b"\n")
 
     def _respond(self, exchange: MemberConnection, status: int, body: bytes) -> None:
-        exchange.respond(status, JSON + exchange.member.cluster_header, body)
+        exchange.respond(status, JSON + exchange.client_port.cluster_header, body)
 
     # --- changes -------------------------------------------------------------------------
 
@@ -139,7 +139,7 @@ class MembersRoute:
         if exchange.method != b"POST":
             text = exchange.path[len(PATH) :].removeprefix(b"/").decode("utf-8", "surrogateescape")
             if not text:
-                headers = PLAIN_ERROR + exchange.member.cluster_header
+                headers = PLAIN_ERROR + exchange.client_port.cluster_header
                 exchange.respond(405, headers, METHOD_NOT_ALLOWED)
                 return
             parsed = parse_member_id(text)
@@ -184,7 +184,7 @@ class MembersRoute:
         elif change.kind is ChangeKind.ADD and outcome is not None:
             self._respond(exchange, 201, member_json(outcome) + b"\n")
         else:
-            exchange.respond(204, exchange.member.cluster_header, b"")
+            exchange.respond(204, exchange.client_port.cluster_header, b"")
 
 
 _INTERNAL_ERROR: Final = (500, message("Internal Server Error"))

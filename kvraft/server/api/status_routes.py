@@ -84,7 +84,7 @@ class StatusRoutes:
             exchange.respond_message(400, f"Invalid log level {level}")
 
     def protected_log_level(self, exchange: MemberConnection) -> None:
-        exchange.member.access.require_root(exchange, lambda: self.log_level(exchange))
+        exchange.client_port.access.require_root(exchange, lambda: self.log_level(exchange))
 
 
 def _parse_log_level(body: bytes) -> str:
