@@ -23,7 +23,7 @@ from kvraft.core.raft.core import RaftCore
 from kvraft.core.raft.disk_lag import DiskLag
 from kvraft.core.raft.message import PreVote
 from kvraft.core.raft.progress import Progress
-from kvraft.core.replica import housekeeping
+from kvraft.core.replica import appender
 
 if TYPE_CHECKING:
     from kvraft.core.raft.log import RaftLog
@@ -37,7 +37,7 @@ def _during(fault: str, expects: str, *, at_leader: bool = True) -> SimRuns:
 
 
 def _no_idle_stamps() -> list[Patch]:
-    return [(housekeeping, "_IDLE_STAMP_INTERVAL_NS", 1 << 62)]
+    return [(appender, "_IDLE_STAMP_INTERVAL_NS", 1 << 62)]
 
 
 @replaces(DiskLag, "tick")

@@ -43,6 +43,7 @@ from kvraft.core.raft.message import (
 )
 from kvraft.core.raft.ready import Persist
 from kvraft.core.replica import changes, limits, membership, quota
+from kvraft.core.replica.appender import Appender
 from kvraft.core.replica.authorization import AuthChanges, Authorization, may_change_auth
 from kvraft.core.replica.changes import ChangeReply, ChangeRequest
 from kvraft.core.replica.digests import CHECK_FRAMES, CheckFrame, CheckListener
@@ -53,7 +54,6 @@ from kvraft.core.replica.forwarder import (
     ForwardReply,
     ForwardVerdict,
 )
-from kvraft.core.replica.housekeeping import Housekeeping
 from kvraft.core.replica.log_time import LogTime, lag_at_last_stamp, last_stamp
 from kvraft.core.replica.lookahead import RenewalLookahead
 from kvraft.core.replica.machine_wait import MachineWait
@@ -220,7 +220,7 @@ class Replica:
 
         self.readiness = Readiness(self, core, started_ns + 2 * election_ns)  # to serve clients
         self.removals = Removals(member_id, election_ns, tick_ns)  # of this member and of others
-        self._housekeeping = Housekeeping(self, core, election_ns, enable_v3=settings.enable_v3)
+        self._appender = Appender(self, core, election_ns, enable_v3=settings.enable_v3)
         self._retired = False  # stopped or removed: new requests are rejected
         self._published = not settings.publishes  # its name and URLs are proposed or applied
         self.last_leader = 0  # the leader at the last leader change
@@ -254,7 +254,7 @@ class Replica:
         is_outdated = self.settings.publishes and self.renewals.is_record_outdated()
         if (is_outdated or not self._published) and self.core.leader:
             self._publish()
-        self._housekeeping.tick(now_ns)
+        self._appender.tick(now_ns)
 
     def receive(self, frame: Frame) -> None:
         if type(frame) is Append or type(frame) is AppendReply:
@@ -460,14 +460,14 @@ class Replica:
         """As the leader, have all members compare their data at one entry of the log."""
         if self.core.role is not Role.LEADER:
             return False
-        return self._housekeeping.append([encode_request(0, Request.check(number))], timed=False)
+        return self._appender.append([encode_request(0, Request.check(number))], timed=False)
 
     def expire_now(self) -> bool:
         """As the leader, expire all keys that are due, without waiting for a tick.
 
         The keys are gone on a member once it has applied the log as it is after this call.
         """
-        return self._housekeeping.expire_now()
+        return self._appender.expire_now()
 
     def transfer_leadership(self, to: int = 0) -> None:
         """As the leader, transfer leadership to this voter, or to any (0) that can take it."""
@@ -611,7 +611,7 @@ class Replica:
         if self._reauthorizer.waiting:
             self._reauthorizer.release()
         self._wake_watchers()
-        self._housekeeping.shrink_history()
+        self._appender.shrink_history()
 
     # --- removal ---------------------------------------------------------------------------
 
@@ -667,7 +667,7 @@ class Replica:
         changed_at = self.auth_changes.outdated_by(authorization_of(batch))
         if changed_at:
             self._reauthorizer.add_writes(batch, changed_at)
-        elif self._housekeeping.append([pending.payload for pending in batch], timed):
+        elif self._appender.append([pending.payload for pending in batch], timed):
             term = self.core.term
             for pending in batch:
                 pending.term = term
@@ -690,7 +690,7 @@ class Replica:
             )
             if changed_at:
                 return self._inbox.reject(frame, changed_at)
-            if self._housekeeping.append(list(frame.payloads), frame.timed):
+            if self._appender.append(list(frame.payloads), frame.timed):
                 return self._inbox.accept(frame)
         return self._inbox.reject(frame)
 
@@ -705,7 +705,7 @@ class Replica:
 
     def awaits_v3(self) -> bool:
         """True while a cluster that was bootstrapped with the flag does not have v3 yet."""
-        return self._housekeeping.v3_activation.is_new_cluster and self.store.v3 is None
+        return self._appender.v3_activation.is_new_cluster and self.store.v3 is None
 
     def members_without_v3(self) -> list[int]:
         """The members whose records do not say that they run with `--enable-v3`."""
@@ -751,8 +751,8 @@ class Replica:
         return progressed
 
     def stamp_if_due(self) -> None:
-        """See `Housekeeping.stamp_if_due`."""
-        self._housekeeping.stamp_if_due()
+        """See `Appender.stamp_if_due`."""
+        self._appender.stamp_if_due()
 
     def _send_change(self, frame: ChangeRequest) -> None:
         if frame.to == self.core.member_id:
@@ -819,8 +819,8 @@ class Replica:
             self._read_members()
             if request.path == membership.removal_record(self.core.member_id):
                 self._undo_removal()
-            self._housekeeping.v3_activation.record_applied(request)
-            self._housekeeping.maintain_v3()
+            self._appender.v3_activation.record_applied(request)
+            self._appender.maintain_v3()
         assert outcome is not None
         self.proposals.complete(request_id, outcome, entry)
         return True
@@ -907,7 +907,7 @@ class Replica:
         self.store.take_over(old)
         self.applied_index, self.applied_term = meta.index, meta.term
         self.snapshots.installed(meta)
-        self._housekeeping.v3_activation.snapshot_restored(store)
+        self._appender.v3_activation.snapshot_restored(store)
         self.removals.commit_saved(meta.index)
         if self.is_removed(self.core.member_id):
             self.removals.own_removal_found(self.clock.monotonic_ns())
@@ -943,12 +943,12 @@ class Replica:
         if core.role is Role.LEADER and self.store.get_record(membership.VERSION_RECORD) is None:
             # Ignore the outcome: the next leader tries again if this is still needed.
             self.propose(membership.version_record(self.settings.cluster_version), _ignore)
-        self._housekeeping.leader_changed()
+        self._appender.leader_changed()
 
     def _publish(self) -> None:
         """Publish this member's name and client URLs; retried on each tick until it succeeds."""
         is_new = self.awaits_v3()
-        if is_new and self._housekeeping.v3_activation.is_replaying():
+        if is_new and self._appender.v3_activation.is_replaying():
             return
         self._published = True
         info = MemberInfo(self.core.member_id, self.settings.name, (), self.settings.client_urls)

@@ -1,7 +1,7 @@
 """The times of a log's entries, and the search for the entries up to a time.
 
 An entry has the time of the stamp before it, if the leader of its term has put its wall clock into
-that stamp (see `core/replica/housekeeping.py`). The entry itself may be up to a stamp interval
+that stamp (see `core/replica/appender.py`). The entry itself may be up to a stamp interval
 later. Leaders of release 0.4.0 have not. Of their entries it is only known that they lie between
 two stamps.
 """

@@ -1,8 +1,10 @@
-"""The entries that a leader appends without a client's request.
+"""Appends to a leader's log: every client write, and the entries that the leader adds itself.
 
-They stamp log time, by which v2 keys expire; expire v3 leases; create the v3 key space; and evict
-events from the v2 history. Each takes effect on all members at the same index, so only the leader
-decides. A round of v3 entries or of evictions waits until the previous one is applied.
+Its own entries stamp log time, by which v2 keys expire; expire v3 leases; create the v3 key space;
+and evict events from the v2 history. Each takes effect on all members at the same index, so only
+the leader decides. A round of v3 entries or of evictions waits until the previous one is applied.
+
+A stamp is an entry with `Op.SYNC`. That is etcd's name for it, and has nothing to do with the disk.
 
 Each stamp also has the wall clock, by which the tools date changes. Invariant: an entry follows a
 stamp of its own term that is less than WALL_STAMP_INTERVAL_MS old. Such stamps are only appended
@@ -31,13 +33,13 @@ if TYPE_CHECKING:
     from kvraft.lib.clock import Clock
 
 _STAMP_INTERVAL_NS: Final = limits.STAMP_INTERVAL_MS * 1_000_000
-_SYNC_INTERVAL_NS: Final = limits.SYNC_INTERVAL_MS * 1_000_000
+_EXPIRY_INTERVAL_NS: Final = limits.EXPIRY_INTERVAL_MS * 1_000_000
 _IDLE_STAMP_INTERVAL_NS: Final = limits.IDLE_STAMP_INTERVAL_MS * 1_000_000
 _WALL_STAMP_INTERVAL_NS: Final = limits.WALL_STAMP_INTERVAL_MS * 1_000_000
 
 
-class LeaderState(Protocol):
-    """The part of `Replica` that housekeeping reads; it is documented there."""
+class AppenderView(Protocol):
+    """The part of `Replica` that `Appender` reads; it is documented there."""
 
     settings: ReplicaSettings
     store: Store
@@ -53,18 +55,18 @@ class LeaderState(Protocol):
     def v2_quota_bytes(self) -> int: ...
 
 
-class Housekeeping:
-    """Appends a leader's own entries. Except for `append`, it does nothing on other members."""
+class Appender:
+    """Appends writes and a leader's own entries. On other members, it appends nothing."""
 
     def __init__(
-        self, replica: LeaderState, core: RaftCore, election_ns: int, *, enable_v3: bool
+        self, replica: AppenderView, core: RaftCore, election_ns: int, *, enable_v3: bool
     ) -> None:
         """`enable_v3` is that of `ReplicaSettings`."""
         self.v3_activation = V3Activation(core, replica.store, election_ns, enable_v3=enable_v3)
         self._replica = replica
         self._core = core
         self._evictor = quota.HistoryEvictor()
-        self._last_sync_ns = 0  # when this leader last stamped log time
+        self._log_time_stamped_ns = 0  # monotonic
         self._stamp_term = 0  # of this leader's last stamp of either kind
         self._stamp_wall_ns = 0  # and its wall clock
         self._v3_round_index = 0  # the last entry that `maintain_v3` has appended
@@ -83,7 +85,7 @@ class Housekeeping:
         self.maintain_v3()
 
     def append(self, payloads: list[bytes], timed: bool) -> bool:
-        """Append payloads to the leader's log, after a SYNC if one is due; False if rejected.
+        """Append payloads to the leader's log, after a stamp if one is due; False if rejected.
 
         `timed`: a payload starts a TTL, so it needs the current time.
         """
@@ -151,11 +153,11 @@ class Housekeeping:
         replica = self._replica
         # Holders count a TTL by their own clocks, so catching up with a follower must not count.
         expiries = self._lease_expiries(replica.log_time.gained_ns)
-        since_ns = replica.clock.monotonic_ns() - self._last_sync_ns
+        since_ns = replica.clock.monotonic_ns() - self._log_time_stamped_ns
         # The lease clock counts only from the first to the last stamp of a term. So a new
         # leader stamps at once, then at doubling intervals: short terms must count too.
-        led_ns = self._last_sync_ns - replica.leader_since_ns
-        overdue = since_ns >= min(led_ns, _SYNC_INTERVAL_NS)
+        led_ns = self._log_time_stamped_ns - replica.leader_since_ns
+        overdue = since_ns >= min(led_ns, _EXPIRY_INTERVAL_NS)
         if not (expiries or (overdue and has_leases)):
             return False
         self.append(expiries, timed=True)
@@ -171,9 +173,9 @@ class Housekeeping:
 
     def _expire_keys(self, now_ns: int) -> None:
         """Stamp log time often while a key is about to expire, and otherwise rarely."""
-        store, since_ns = self._replica.store, now_ns - self._last_sync_ns
-        if store.has_ttls() and since_ns >= _SYNC_INTERVAL_NS:
-            next_stamp_ns = self._replica.log_time.now_ns() + _SYNC_INTERVAL_NS
+        store, since_ns = self._replica.store, now_ns - self._log_time_stamped_ns
+        if store.has_ttls() and since_ns >= _EXPIRY_INTERVAL_NS:
+            next_stamp_ns = self._replica.log_time.now_ns() + _EXPIRY_INTERVAL_NS
             is_due = since_ns >= _IDLE_STAMP_INTERVAL_NS or store.expiry_due(next_stamp_ns)
         else:
             is_due = store.expiry_due()
@@ -181,11 +183,11 @@ class Housekeeping:
             self.append([], timed=True)
 
     def _due_stamp(self, wall_ns: int, timed: bool) -> Request | None:
-        """Return the SYNC that must precede the next entries, if any."""
+        """Return the stamp that must precede the next entries, if any."""
         replica = self._replica
         if timed or (
             replica.store.has_ttls()
-            and replica.clock.monotonic_ns() - self._last_sync_ns >= _STAMP_INTERVAL_NS
+            and replica.clock.monotonic_ns() - self._log_time_stamped_ns >= _STAMP_INTERVAL_NS
         ):
             return self._log_time_stamp(wall_ns)
         age_ns = wall_ns - self._stamp_wall_ns  # by the wall clock, so that its jumps count
@@ -206,6 +208,6 @@ class Housekeeping:
         return v3 is not None and bool(v3.leases.by_id)
 
     def _log_time_stamp(self, wall_ns: int) -> Request:
-        self._last_sync_ns = self._replica.clock.monotonic_ns()
+        self._log_time_stamped_ns = self._replica.clock.monotonic_ns()
         log_time = self._replica.log_time
         return Request.sync(log_time.lead(self._core.term), log_time.lag_ns(), max(wall_ns, 0))
