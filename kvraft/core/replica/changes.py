@@ -283,7 +283,7 @@ class PendingChanges:
         kind, member, context = waiting.change
         if kind == ConfChangeKind.PROMOTE:
             # A leader of 0.4.0 would close the stream. It rejects this addition instead, since
-            # `Replica.change_membership` has checked that the ID is taken.
+            # `Reconfiguration.submit` has checked that the ID is taken.
             kind = int(ConfChangeKind.ADD_LEARNER)
         return ChangeRequest(
             leader,

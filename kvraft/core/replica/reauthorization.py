@@ -11,7 +11,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import Protocol
 
-from kvraft.core.replica.changes import PendingChanges, WaitingChange
 from kvraft.core.replica.proposals import NOT_SENT, PendingWrite, ProposalTable
 
 
@@ -22,15 +21,13 @@ class Proposer(Protocol):
     proposals: ProposalTable
 
     def resubmit_write(self, request_id: int, pending: PendingWrite) -> None: ...
-    def resubmit_change(self, change: WaitingChange) -> None: ...
 
 
 class Reauthorizer:
     """Holds rejected writes and membership changes until they can be authorized again."""
 
-    def __init__(self, proposer: Proposer, changes: PendingChanges) -> None:
+    def __init__(self, proposer: Proposer) -> None:
         self._proposer = proposer
-        self._changes = changes
         self.waiting: list[tuple[int, Callable[[], None]]] = []  # log index, and what to call then
 
     def add_writes(self, rejected: list[PendingWrite], changed_at: int) -> None:
@@ -40,12 +37,11 @@ class Reauthorizer:
         outdated = [pending for pending in rejected if pending.authorizer is not None]
         for pending in outdated:
             pending.term = NOT_SENT
-        self.waiting.append((changed_at, partial(self._reauthorize_writes, outdated)))
-        self.release()
+        self.add(changed_at, partial(self._reauthorize_writes, outdated))
 
-    def add_change(self, change: WaitingChange, changed_at: int) -> None:
-        """Take a rejected membership change."""
-        self.waiting.append((changed_at, partial(self._reauthorize_change, change)))
+    def add(self, changed_at: int, reauthorize: Callable[[], None]) -> None:
+        """Call `reauthorize` once the auth change at this log index is applied."""
+        self.waiting.append((changed_at, reauthorize))
         self.release()
 
     def term_changed(self) -> None:
@@ -68,7 +64,3 @@ class Reauthorizer:
                 request_id, request = proposer.proposals.withdraw(pending)
                 resume = partial(proposer.resubmit_write, request_id, pending)
                 pending.authorizer.reauthorize(None if pending.writes_record else request, resume)
-
-    def _reauthorize_change(self, change: WaitingChange) -> None:
-        if change.authorizer is not None and self._changes.withdraw(change):
-            change.authorizer.reauthorize(None, partial(self._proposer.resubmit_change, change))

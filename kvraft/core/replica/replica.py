@@ -19,15 +19,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.core import ids
-from kvraft.core.raft import confchange
 from kvraft.core.raft.core import Role
-from kvraft.core.raft.entry import (
-    ConfChangeKind,
-    Entry,
-    EntryKind,
-    SnapshotMeta,
-    decode_conf_change,
-)
+from kvraft.core.raft.entry import Entry, EntryKind, SnapshotMeta
 from kvraft.core.raft.errors import ProposalRefused
 from kvraft.core.raft.message import (
     Append,
@@ -42,7 +35,7 @@ from kvraft.core.raft.message import (
     VoteReply,
 )
 from kvraft.core.raft.ready import Persist
-from kvraft.core.replica import changes, limits, membership, quota
+from kvraft.core.replica import limits, membership, quota
 from kvraft.core.replica.appender import Appender
 from kvraft.core.replica.authorization import AuthChanges, Authorization, may_change_auth
 from kvraft.core.replica.changes import ChangeReply, ChangeRequest
@@ -61,11 +54,7 @@ from kvraft.core.replica.membership import Removals
 from kvraft.core.replica.outcomes import (
     Authorizer,
     ChangeDone,
-    ChangeKind,
-    ChangeOutcome,
-    ChangeRejection,
     MemberChange,
-    MemberChangeError,
     MemberInfo,
     Unavailable,
 )
@@ -79,6 +68,7 @@ from kvraft.core.replica.proposals import (
 from kvraft.core.replica.reads import Barrier, Readiness, ReadQueue
 from kvraft.core.replica.ready_loop import Work
 from kvraft.core.replica.reauthorization import Reauthorizer
+from kvraft.core.replica.reconfiguration import Reconfiguration
 from kvraft.core.replica.renewals import LeaseReply, LeaseRequest, Renewals
 from kvraft.core.replica.retention import LogRetention
 from kvraft.core.replica.snapshots import Snapshots
@@ -97,7 +87,6 @@ from kvraft.core.store.request import (
 
 if TYPE_CHECKING:
     from kvraft.core.raft.core import RaftCore
-    from kvraft.core.raft.entry import ConfChange
     from kvraft.core.store.machine import Machine
     from kvraft.core.store.store import Store
     from kvraft.lib.clock import Clock
@@ -206,11 +195,9 @@ class Replica:
         # The term whose leader rejected writes. They are retried at the next tick or in a new term.
         self._rejected_term = 0
 
-        # Membership changes: those of this member's clients, and as leader those of all members.
-        self._own_changes = changes.PendingChanges(member_id, incarnation)
-        self._leader_changes = changes.LeaderChanges(core, self, strict=settings.strict_reconfig)
         self.auth_changes = AuthChanges(core)  # as leader: where the log changes users and roles
-        self._reauthorizer = Reauthorizer(self, self._own_changes)  # retries outdated writes
+        self._reauthorizer = Reauthorizer(self)  # retries outdated writes
+        self._changes = Reconfiguration(self, self._reauthorizer, incarnation)
 
         self.retention = _log_retention(settings, core, store)  # when to snapshot and compact
         self.snapshots = Snapshots(self, core, self.retention, settings.snapshot_keep_entries)
@@ -244,7 +231,7 @@ class Replica:
             definite = pending.term == 0
             self.proposals.complete(request_id, self._timeout_outcome(pending.created_ns, definite))
         self._reads.tick(limit_ns, self._timeout_outcome(limit_ns, definite=True))
-        self._tick_changes(limit_ns)
+        self._changes.tick(limit_ns, self._timeout_outcome)
         self.renewals.tick(limit_ns, self._timeout_outcome(limit_ns, definite=False))
         self._lookahead.tick(self.store)
         self.readiness.tick()
@@ -284,9 +271,9 @@ class Replica:
                 if frame.verdict != ForwardVerdict.ACCEPTED:
                     self._rejected_term = frame.term
         elif isinstance(frame, ChangeRequest):
-            self._leader_changes.take(frame, self.clock.monotonic_ns())
+            self._changes.handle_request(frame)
         elif isinstance(frame, ChangeReply):
-            self._handle_change_reply(frame)
+            self._changes.handle_reply(frame)
         elif self.checks is not None:
             self.checks.received(frame)
 
@@ -387,24 +374,15 @@ class Replica:
 
         `authorizer`: see `propose`. Only a member that is already listed here can be promoted.
         """
-        if self._retired:
-            done(Unavailable(STOPPED, definite=True))
-            return
-        if self.disk_full or self._own_changes.is_full():
-            done(Unavailable(DISK_FULL if self.disk_full else OVERLOADED, definite=True))
-            return
-        if change.kind is ChangeKind.PROMOTE and change.member_id not in self.members:
-            done(MemberChangeError(ChangeRejection.UNKNOWN_MEMBER))
-            return
-        request = self._next_request_id = (self._next_request_id + 1) & _MAX_UINT64
-        prepared = changes.prepare(change, request, self.clock.wall_ns() // 10**9)
-        if isinstance(prepared, MemberChangeError):
-            done(prepared)
-            return
-        waiting = changes.WaitingChange(request, prepared, done, self.clock.monotonic_ns())
-        if authorizer is not None:
-            waiting.set_authorizer(authorizer, self.applied_index)
-        self._own_changes.add(waiting)
+        if self.disk_full and not self._retired:
+            done(Unavailable(DISK_FULL, definite=True))
+        else:
+            self._changes.submit(change, done, authorizer)
+
+    def new_request_id(self) -> int:
+        """Return an unused request id. Writes inline this, to save a call."""
+        self._next_request_id = (self._next_request_id + 1) & _MAX_UINT64
+        return self._next_request_id
 
     def read_barrier(self, done: Barrier) -> None:
         """Call `done` once the store shows everything that was committed before this call."""
@@ -484,7 +462,7 @@ class Replica:
         self._retired = True
         outcome = Unavailable(STOPPED, definite=False)
         self.proposals.fail_all(outcome)
-        self._own_changes.fail_all(outcome)
+        self._changes.own.fail_all(outcome)
         self._reads.fail_all(outcome)
         self.renewals.fail_all(outcome)
 
@@ -522,8 +500,9 @@ class Replica:
         if queue and self._may_propose() and not proposals.batching.should_wait(len(queue)):
             progressed = True
             self._propose_queued()
-        if self._own_changes.waiting or self._leader_changes.queue or self._leader_changes.replies:
-            progressed |= self._work_on_changes()
+        changes = self._changes
+        if changes.own.waiting or changes.leader.queue or changes.leader.replies:
+            progressed |= changes.work()
         if self._reads.wants_round():
             self._reads.start_round(self.core)
         if not progressed and not self._send and not self.core.has_ready():
@@ -571,13 +550,13 @@ class Replica:
             if entry.term != self.applied_term:
                 self.applied_term = entry.term
                 self.proposals.requeue_lost(entry.term)
-                self._own_changes.requeue_lost(entry.term)
+                self._changes.own.requeue_lost(entry.term)
                 self._reauthorizer.term_changed()
                 if self.store.v3 is not None:
                     self.store.v3.leases.leader_changed()
             self.applied_index = entry.index
             if entry.kind == _CONFIG:
-                self._apply_conf_change(entry)
+                self._changes.apply(entry)
                 continue
             if len(entry.data) == 0:
                 continue
@@ -613,7 +592,13 @@ class Replica:
         self._wake_watchers()
         self._appender.shrink_history()
 
-    # --- removal ---------------------------------------------------------------------------
+    # --- members and their removal ---------------------------------------------------------
+
+    def read_members(self) -> None:
+        """Replace `members` by a new object, so that drivers notice."""
+        learners = self.core.membership.learners
+        self.members = membership.members_from_records(self.store.records(), learners)
+        self.renewals.read_members()
 
     def is_removed(self, member_id: int) -> bool:
         """True if that member has been removed from the cluster permanently."""
@@ -630,8 +615,16 @@ class Replica:
     def removal_reported(self, by: int) -> None:
         """Stop serving, because member `by` reports that this one has been removed."""
         self.removals.reported_by(by, self.clock.monotonic_ns())
-        self._own_changes.own_removal_reported()
-        self._retire()
+        self._changes.own.own_removal_reported()
+        self.retire_if_removed()
+
+    def retire_if_removed(self) -> None:
+        """Fail this member's requests once it is removed, so that its clients switch at once."""
+        if self.removals.own_removal_ns is not None and not self._retired:
+            self._retired = True
+            self.proposals.abort_all(STOPPED)
+            self._reads.fail_all(Unavailable(STOPPED, definite=True))
+            self.renewals.fail_all(Unavailable(STOPPED, definite=False))
 
     def may_leave(self) -> bool:
         """True if this member has been removed and the others no longer need it."""
@@ -694,6 +687,10 @@ class Replica:
                 return self._inbox.accept(frame)
         return self._inbox.reject(frame)
 
+    def stamp_if_due(self) -> None:
+        """See `Appender.stamp_if_due`."""
+        self._appender.stamp_if_due()
+
     def resubmit_write(self, request_id: int, pending: PendingWrite) -> None:
         """Queue a reauthorized write again; it keeps its request id and its deadline."""
         assert pending.authorizer is not None
@@ -732,55 +729,6 @@ class Replica:
             self.proposals.complete(request_id, applied, entry)
         return True
 
-    # --- changes of the membership --------------------------------------------------------
-
-    def _work_on_changes(self) -> bool:
-        """Send this member's changes and process those of the leader; True on any progress."""
-        core = self.core
-        progressed = False
-        if core.leader and self._own_changes.has_next():
-            progressed = True
-            self._send_change(self._own_changes.next(core.leader, core.term))
-        if self._leader_changes.has_work():
-            progressed = True
-            for reply in self._leader_changes.work():
-                if reply.to == core.member_id:
-                    self._handle_change_reply(reply)
-                else:
-                    self._send.append(reply)
-        return progressed
-
-    def stamp_if_due(self) -> None:
-        """See `Appender.stamp_if_due`."""
-        self._appender.stamp_if_due()
-
-    def _send_change(self, frame: ChangeRequest) -> None:
-        if frame.to == self.core.member_id:
-            self._leader_changes.take(frame, self.clock.monotonic_ns())
-        else:
-            self._send.append(frame)
-
-    def _handle_change_reply(self, reply: ChangeReply) -> None:
-        outdated = self._own_changes.handle_reply(reply)
-        if outdated is not None:
-            self._reauthorizer.add_change(outdated, int(reply.text))
-
-    def resubmit_change(self, change: changes.WaitingChange) -> None:
-        """Queue a reauthorized membership change again."""
-        assert change.authorizer is not None
-        change.set_authorizer(change.authorizer, self.applied_index)
-        if self._retired:
-            change.done(Unavailable(STOPPED, definite=True))
-        else:
-            self._own_changes.add(change)
-            self.wake()
-
-    def _tick_changes(self, limit_ns: int) -> None:
-        self._own_changes.expire(limit_ns, self._timeout_outcome)
-        for frame in self._own_changes.tick(self.core.leader, self.core.term):
-            self._send_change(frame)
-        self._leader_changes.tick(limit_ns)
-
     # --- applying -------------------------------------------------------------------------
 
     def _apply_internal(self, request_id: int, request: Request, entry: bytes) -> bool:
@@ -816,9 +764,11 @@ class Replica:
             self.proposals.complete(request_id, error, entry)
             return True
         if request.path.startswith(membership.SERVER_RECORDS):
-            self._read_members()
+            self.read_members()
             if request.path == membership.removal_record(self.core.member_id):
-                self._undo_removal()
+                # A new cluster was forced later in the log, which undoes this member's removal.
+                self.removals.undo_own_removal()
+                self._retired = False
             self._appender.v3_activation.record_applied(request)
             self._appender.maintain_v3()
         assert outcome is not None
@@ -830,62 +780,6 @@ class Replica:
         self.applied_index -= 1
         self.core.applied_to(self.applied_index)
         self.core.redeliver()
-
-    def _apply_conf_change(self, entry: Entry) -> None:
-        """Apply a committed membership change, unless it is invalid by now."""
-        change = decode_conf_change(entry.data)
-        context = membership.decode_context(change.context)
-        if change.kind == ConfChangeKind.PROMOTE:
-            self.core.apply_conf_change(change)
-            self._read_members()
-            if context is not None:
-                self._own_changes.applied(context.request, change, self.members.get(change.member))
-            return
-        if context is None:
-            return
-        membership.count_lookup(self.store.stats, self.store.records())
-        outcome: ChangeOutcome = membership.validation_error(
-            self.members, self.is_removed, change, context
-        )
-        if outcome is None:
-            outcome = self._change_members(change, context)
-            if change.kind == ConfChangeKind.REMOVE and outcome is None:
-                now_ns = self.clock.monotonic_ns()
-                self.removals.applied(change.member, entry.index, now_ns)
-        self._own_changes.applied(context.request, change, outcome)
-        if self.removals.own_removal_ns is not None:
-            self._retire()
-
-    def _retire(self) -> None:
-        """Fail the requests of this removed member, so that its clients switch at once."""
-        if not self._retired:
-            self._retired = True
-            self.proposals.abort_all(STOPPED)
-            self._reads.fail_all(Unavailable(STOPPED, definite=True))
-            self.renewals.fail_all(Unavailable(STOPPED, definite=False))
-
-    def _undo_removal(self) -> None:
-        """Undo this member's removal, because a new cluster was forced later in the log."""
-        self.removals.undo_own_removal()
-        self._retired = False
-
-    def _change_members(
-        self, change: ConfChange, context: membership.ChangeContext
-    ) -> ChangeOutcome:
-        reason = confchange.validation_error(self.core.membership, change)
-        if reason is not None:
-            return MemberChangeError(ChangeRejection.NOT_SAFE, reason)
-        self.core.apply_conf_change(change)
-        for write in membership.record_writes(change, context, self.store.get_record):
-            self.store.apply(write)
-        self._read_members()
-        return self.members.get(change.member)
-
-    def _read_members(self) -> None:
-        """Replace `members` by a new object, so that drivers notice."""
-        learners = self.core.membership.learners
-        self.members = membership.members_from_records(self.store.records(), learners)
-        self.renewals.read_members()
 
     def _wake_v2_watchers(self) -> None:
         for watcher in self.store.take_woken():
@@ -912,12 +806,11 @@ class Replica:
         if self.is_removed(self.core.member_id):
             self.removals.own_removal_found(self.clock.monotonic_ns())
         self.core.snapshot_restored(meta)
-        self._read_members()
+        self.read_members()
         unknown = Unavailable(CONNECTION_LOST, definite=False)
         self.proposals.fail_uncertain(meta.term, unknown)
-        self._own_changes.after_snapshot(meta.term, self, unknown)
-        if self.removals.own_removal_ns is not None:
-            self._retire()
+        self._changes.own.after_snapshot(meta.term, self, unknown)
+        self.retire_if_removed()
         self._reads.release(meta.index)
         self._reauthorizer.release()
         self._wake_watchers()

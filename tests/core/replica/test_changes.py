@@ -144,7 +144,7 @@ def added_learner(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> int:
     cluster.settle()
     member = added(done).id
     cluster.join(member, "new")
-    monkeypatch.setattr(cluster[1]._leader_changes, "_promote_learner", lambda: None)
+    monkeypatch.setattr(cluster[1]._changes.leader, "_promote_learner", lambda: None)
     cluster.tick(2)
     assert cluster[1].core.membership.learners == (member,)
     return member
