@@ -85,6 +85,13 @@ class Debian(machines.Machine):
         self._init = int((self.directory / "init").read_text() or 0)
         return self.systemctl("is-system-running") in ("running\n", "degraded\n")
 
+    def reboot(self) -> None:
+        """Stop all units in the order of a shutdown, and boot from the same disk."""
+        self.systemctl("start", "--no-block", "--job-mode=replace-irreversibly", "exit.target")
+        self._process.wait()
+        self.kill()
+        self.boot()
+
     def connect(self, other: Debian, name: str) -> None:
         """Connect two machines by a link that has this name on both."""
         ends = f"{name} netns {self._init} type veth peer name {name} netns {other._init}"

@@ -26,7 +26,15 @@ RESOURCE: Final = """\
 src = "a.j2"
 dest = "/root/a.conf"
 keys = ["/port"]
+reload_cmd = "sleep inf & echo $! >/run/daemon.pid"
 """
+# For all services. With this TTL, a machine disappears from the fleet only if it leaves.
+DROP_IN: Final = """\
+[Service]
+Environment=FLEET_AGENT_TTL=1h
+ExecStopPost=+/bin/sh -c 'echo %N $SERVICE_RESULT >>/root/stops'
+"""
+NETWORK: Final = '{"Network": "10.5.0.0/16", "Backend": {"Type": "vxlan"}}'
 CLOUD_CONFIG: Final = """\
 #cloud-config
 coreos:
@@ -44,6 +52,7 @@ After=kvraft-flanneld.service
 ExecStart=/bin/sleep inf
 """
 SERVICES: Final = ("kvraft", "kvraft-confd", "kvraft-discovery", "kvraft-flanneld", "kvraft-fleetd")
+COREOS_SERVICES: Final = ("etcd2", "confd", "kvraft-discovery", "flanneld", "fleet")
 
 pytestmark = [
     pytest.mark.slow,
@@ -170,6 +179,64 @@ def test_all_services_work_and_survive_an_upgrade(debian: Debian) -> None:
     assert {state(debian, unit) for unit in (*SERVICES, *fleet_units.RUNNING)} == {"inactive"}
 
 
+@pytest.mark.parametrize("services", [SERVICES, COREOS_SERVICES], ids=["kvraft", "coreos-names"])
+def test_services_keep_what_they_manage_through_an_upgrade_and_a_reboot(
+    debian: Debian, services: tuple[str, ...]
+) -> None:
+    member, *_, fleetd = services
+    debian.do(apt("install ./kvraft.deb ./kvraft-coreos-names.deb iptables curl"))
+    for unit in services:
+        (directory := debian.root / f"etc/systemd/system/{unit}.service.d").mkdir()
+        (directory / "test.conf").write_text(DROP_IN)
+    (debian.root / "etc/confd/templates/a.j2").write_text('port={{ getv("/port") }}\n')
+    (debian.root / "etc/confd/conf.d/a.toml").write_text(RESOURCE)
+    debian.do(f"systemctl enable {' '.join(services)}")
+    started(debian, member)
+    debian.do(f"kvraftctl set /coreos.com/network/config '{NETWORK}' && kvraftctl set /port 80")
+    started(debian, *services)
+    new_token = "curl -sf 127.0.0.1:8087/new?size=5"
+    token = wait_until("a token is created", lambda: debian.run(new_token)[1])
+    subnet = debian.do("cat /run/flannel/subnet.env")
+    (debian.root / "root/web.service").write_text("[Service]\nExecStart=/bin/sleep inf\n")
+    debian.do("cd /root && kvraft-fleetctl start web")
+
+    def check_services(port: int) -> None:
+        """The state of each service is intact, and confd still follows its key."""
+        wait_until("all are active", lambda: {state(debian, x) for x in services} == {"active"})
+        wait_until("fleet's unit runs", lambda: state(debian, "web") == "active")
+        size = f"curl -sf 127.0.0.1:8087/{token.strip().rpartition('/')[2]}/_config/size"
+        wait_until("the token exists", lambda: '"value":"5"' in debian.run(size)[1])
+        assert debian.do("cat /run/flannel/subnet.env") == subnet
+        assert "inet 10.5." in debian.do("ip address show flannel.1")
+        debian.do(
+            f"rm -f /run/daemon.pid && kvraftctl set --swap-with-value {port - 1} /port {port}"
+        )
+        wait_until("confd reloads", lambda: debian.run("test -s /run/daemon.pid")[0] == 0)
+        assert debian.do("cat /root/a.conf") == f"port={port}\n"
+
+    def stops() -> list[str]:
+        return sorted(debian.do("cat /root/stops && rm /root/stops").splitlines())
+
+    all_stopped_cleanly = sorted(f"{unit} success" for unit in services)
+    wait_until("confd reloads", lambda: debian.run("test -s /run/daemon.pid")[0] == 0)
+    check_services(81)
+    daemon, web = debian.do("cat /run/daemon.pid"), debian.systemctl("show", "-pMainPID", "web")
+    debian.do(newer(debian))
+    check_services(82)
+    assert stops() == all_stopped_cleanly
+    debian.do(f"kill -0 {daemon}")
+    assert debian.systemctl("show", "-pMainPID", "web") == web
+
+    debian.reboot()
+    check_services(83)
+    assert stops() == all_stopped_cleanly
+
+    # Without fleetd, the next boot shows what the shutdown has left in the store.
+    debian.do(f"systemctl disable {fleetd}")
+    debian.reboot()
+    assert "/object" not in debian.do("kvraftctl ls --recursive /_coreos.com/fleet/machines")
+
+
 def test_units_of_the_process_backend_survive_an_upgrade(debian: Debian) -> None:
     """They run in the control group of fleetd's service."""
     debian.do(apt("install ./kvraft.deb"))
@@ -229,8 +296,7 @@ def test_coreos_names_package_coexists_with_debians_etcd(debian: Debian) -> None
         "fleet lists the machine", lambda: "role=web" in debian.run("fleetctl list-machines")[1]
     )
     debian.do("test -d /var/lib/etcd2/member")
-    network = '{"Network": "10.5.0.0/16", "Backend": {"Type": "vxlan"}}'
-    assert debian.do(f"etcdctl set /coreos.com/network/config '{network}'").strip() == network
+    assert debian.do(f"etcdctl set /coreos.com/network/config '{NETWORK}'").strip() == NETWORK
     started(debian, "flanneld", "confd")
     debian.do("test -e /run/flannel/subnet.env")
     assert "etcdctl version 2.3.8" in debian.do("etcdctl --version")
