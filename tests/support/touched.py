@@ -1,14 +1,15 @@
 """`python -m tests.support.touched`: selects the tests for changes since main, for `make check`.
 
 Tests mirror the packages. A module selects the test file of the same name, or else all tests of its
-package. A page of the manual selects its examples. Indirect effects of a change are left to
+package. A page of the manual selects its examples. A module that flags or metrics pass through also
+selects the tests that compare their lists. Other indirect effects of a change are left to
 `make test` and `make ci`.
 """
 
 from __future__ import annotations
 
 import subprocess
-from collections.abc import Iterable
+from collections.abc import Collection
 from pathlib import Path
 from typing import Final
 
@@ -23,6 +24,26 @@ ALWAYS: Final = ("tests/test_layering.py", "tests/test_tidy.py")
 # For top-level modules, which all packages use: in-memory members exercise most of their code.
 TOP_LEVEL_TESTS: Final = "tests/embedded"
 EXAMPLES: Final = "tests/docs/test_examples.py::test_examples_do_what_the_page_shows"
+# A new flag or metric passes through these files, and has to appear in several lists.
+FLAG_AND_METRIC_FILES: Final = (
+    "docs/flags.md",
+    "docs/operations/monitoring.md",
+    "kvraft/embedded/options.py",
+    "kvraft/embedded/settings.py",
+    "kvraft/server/bootstrap/server_flags.py",
+    "kvraft/server/bootstrap/settings.py",
+    "kvraft/server/monitoring/metric_families.py",
+    "kvraft/server/monitoring/metrics.py",
+    "kvraft/server/observer/server.py",
+    "kvraft/server/observer/service.py",
+    "kvraft/server/running_member.py",
+)
+FLAG_AND_METRIC_TESTS: Final = (
+    "tests/docs/test_server_pages.py",
+    "tests/embedded/test_options.py",
+    "tests/server/bootstrap/test_settings.py",
+    "tests/server/monitoring/test_metrics.py",
+)
 
 
 def changed() -> list[str]:
@@ -67,9 +88,11 @@ def tests_of(file: str) -> str | None:
     return TOP_LEVEL_TESTS if directory == Path("tests") else str(directory)
 
 
-def touched(files: Iterable[str]) -> list[str]:
+def touched(files: Collection[str]) -> list[str]:
     """The arguments of pytest for these files, each test once."""
     found = {test for file in files if (test := tests_of(file)) is not None}
+    if any(file in FLAG_AND_METRIC_FILES for file in files):
+        found.update(FLAG_AND_METRIC_TESTS)
     within = {test for test in found if found & {str(above) for above in Path(test).parents}}
     return [*ALWAYS, *sorted(found - within - set(ALWAYS))]
 
