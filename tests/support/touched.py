@@ -43,6 +43,8 @@ FLAG_AND_METRIC_TESTS: Final = (
     "tests/embedded/test_options.py",
     "tests/server/bootstrap/test_settings.py",
     "tests/server/monitoring/test_metrics.py",
+    "tests/system/packaging/test_files.py::test_every_queried_metric_exists",
+    "tests/system/packaging/test_manual.py::test_documented_metrics_exist",
 )
 
 
