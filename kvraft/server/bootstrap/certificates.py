@@ -1,7 +1,7 @@
 """Loads the TLS files of both sides of a member or proxy, and reloads them when they change.
 
-A thread checks the files once a minute and on SIGHUP. A certificate that others reject, or soon
-will, is logged once.
+A thread checks the files once a minute, on SIGHUP, and when a peer connects. A certificate that
+others reject, or soon will, is logged once.
 """
 
 from __future__ import annotations
@@ -48,6 +48,8 @@ class Certificates:
         self._problem_log = DedupLogger(_log)
         self._task: asyncio.Task[None] | None = None
         self._reload_requested = asyncio.Event()
+        # A peer that has restarted with a new CA retries until this member uses the new files too.
+        self.peer.on_handshake = self._reload_requested.set
 
     def problems(self) -> list[str]:
         """List the reasons why others reject these certificates, or soon will."""

@@ -156,6 +156,7 @@ class Tls:
         """Create the state without reading any file; see `load`."""
         self.files = files
         self.side = "peer" if peer else "client"
+        self.on_handshake: Callable[[], None] | None = None  # for each accepted connection
         self._fingerprints: object = None  # of the loaded files, to detect changes
         self._loaded: _LoadedContexts | None = None
 
@@ -261,6 +262,8 @@ class Tls:
         return [*self._loaded.remarks, *_date_problems(self._loaded.dates, now_s)]
 
     def _current_server_context(self) -> ssl.SSLContext:
+        if self.on_handshake is not None:
+            self.on_handshake()
         context = self.server_context()
         assert context is not None, "a listener has had one from the start"
         return context
