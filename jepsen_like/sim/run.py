@@ -51,7 +51,7 @@ if TYPE_CHECKING:
     from jepsen_like.sim.nemesis import Action
 
 LIVENESS_TIMEOUTS = 20  # election timeouts until a healed majority must agree
-SWEEP_NS = limits.EXPIRY_INTERVAL_MS * MILLISECOND_NS  # keys are expired that often
+SWEEP_NS = limits.SYNC_INTERVAL_MS * MILLISECOND_NS  # keys are expired that often
 COMMIT_NS = 100 * MILLISECOND_NS  # a commit and an apply in a healthy cluster, amply
 LIVENESS_WRITES = 20  # and so many writes must have succeeded by then
 HEALTHY_NS = SECOND_NS  # duration of the load without faults

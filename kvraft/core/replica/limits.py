@@ -13,7 +13,7 @@ FORWARD_WINDOW_BATCHES: Final = 64  # forwarded batches without a reply, per lea
 FORWARD_BATCH_BYTES: Final = 1 << 20  # one forwarded batch: the size of one append
 BATCH_WAIT_ITERATIONS: Final = 8  # the longest delay of a small batch; shorter than a fast sync
 STAMP_INTERVAL_MS: Final = 20  # how stale log time may be for a write while keys with a TTL exist
-EXPIRY_INTERVAL_MS: Final = 500  # the leader expires keys at most this often; as etcd 2.3
+SYNC_INTERVAL_MS: Final = 500  # the leader expires keys at most this often; as etcd 2.3
 # An idle cluster with TTLs stamps this often. A restart can extend TTLs by the time since the last
 # stamp, and only a write reveals a hung disk.
 IDLE_STAMP_INTERVAL_MS: Final = 5000
