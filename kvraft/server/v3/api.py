@@ -53,6 +53,7 @@ class V3Api:
         """`handler_of` decides how this process serves a method."""
         config, replica = backend.config, backend.replica
         self.backend = backend
+        self._service = port.service
         self._watches = reads.watches
         self._on_fatal = on_fatal
         self._gateway_calls: set[GatewayCall] = set()
@@ -123,10 +124,16 @@ class V3Api:
 
     async def _log_readiness(self) -> None:
         """Log etcd's line, for which launchers wait before they send their first request."""
-        backend, service = self.backend, self.backend.port.service
-        while service.awaits_vote or not (backend.is_started() and backend.has_leader()):  # noqa: ASYNC110
+        while not self._is_ready():  # noqa: ASYNC110
             await asyncio.sleep(READY_POLL_S)
         _log.info("ready to serve client requests")
+
+    def _is_ready(self) -> bool:
+        return (
+            self.backend.is_started()
+            and self.backend.has_leader()
+            and not self._service.awaits_vote
+        )
 
     async def _run_after_start(self) -> None:
         """Wait until v3 is enabled and the store has caught up, and log what delays that."""
