@@ -72,7 +72,9 @@ def reject_etcd_files(files: Files, paths: Paths, segments: list[str]) -> None:
     data_dir, database = paths.data, f"{paths.snap}/{recover.ETCD_DATABASE}"
     migration = (
         f"nothing was changed. To convert its data, run kvraft restore {data_dir} --data-dir"
-        " NEW-DIR, and start kvraft with that --data-dir (see docs/operations/moving-from-etcd.md)"
+        " NEW-DIR, and start kvraft with that --data-dir. For several members, restore the same"
+        " data on each, with its --name, --initial-cluster and --initial-advertise-peer-urls (see"
+        " docs/operations/moving-from-etcd.md)"
     )
     with disk_errors(paths.snap):
         # etcd also creates its database when it fails to start on our data, which has a lock file.

@@ -108,6 +108,7 @@ def test_etcd_data_dir_is_rejected_and_left_unchanged(one: Member) -> None:
     result = run_member(one)
     assert result.returncode == 1
     assert "was written by etcd 3" in lines(result.stderr)[-1]
+    assert "with its --name, --initial-cluster" in lines(result.stderr)[-1]
     assert {path: path.stat().st_mtime_ns for path in one.data_dir.rglob("*.wal")} == before
 
 
