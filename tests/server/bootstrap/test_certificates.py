@@ -13,7 +13,8 @@ from tests.support.loops import until
 
 
 @pytest.mark.asyncio
-async def test_a_peer_that_trusts_only_the_new_ca_needs_no_signal(tmp_path):
+async def test_a_peer_that_trusts_only_the_new_ca_needs_no_signal(tmp_path, monkeypatch):
+    monkeypatch.setattr("kvraft.server.bootstrap.certificates.CERTIFICATE_CHECK_S", 3600)
     files = Authority(tmp_path).issue("own")
     flags = f"--peer-cert-file={files.cert_file}", f"--peer-key-file={files.key_file}"
     certificates = Certificates(parsed(*flags))
