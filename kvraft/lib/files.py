@@ -125,7 +125,10 @@ class PosixFiles:
 
     def create(self, path: str) -> int:
         flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC
-        return os.open(path, flags, FILE_MODE)
+        handle = os.open(path, flags, FILE_MODE)
+        # An etcd that is started on a running member's directory would truncate an unlocked log.
+        system.mark_in_use(handle)
+        return handle
 
     # These two run for every batch, so they have no Python wrapper.
     write = staticmethod(os.write)

@@ -17,6 +17,7 @@ import errno
 import os
 import select
 import socket
+import struct
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -170,6 +171,15 @@ def start_writeback(handle: int, offset: int, size: int) -> None:
         # Python lacks sync_file_range. This advice also starts the writes, and keeps dirty pages.
         with contextlib.suppress(OSError):
             os.posix_fadvise(handle, offset, size, os.POSIX_FADV_DONTNEED)
+
+
+def mark_in_use(handle: int) -> None:
+    """Take the kind of lock that etcd checks before it changes a file, if the system has it."""
+    if sys.platform == "linux":
+        # The locked byte is far beyond the end, because some file systems enforce locks on readers.
+        lock = struct.pack("hhqqi4x", fcntl.F_WRLCK, os.SEEK_SET, 1 << 40, 1, 0)
+        with contextlib.suppress(OSError):
+            fcntl.fcntl(handle, fcntl.F_OFD_SETLK, lock)
 
 
 if sys.platform == "win32":
