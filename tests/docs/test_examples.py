@@ -126,6 +126,16 @@ def test_relative_links_and_anchors_exist(page: Path) -> None:
             assert anchor in anchors(other), f"{target}#{anchor}"
 
 
+def test_the_raft_page_links_to_existing_functions() -> None:
+    page = ROOT / "docs" / "raft.md"
+    links = re.findall(r"\[`([\w.]+)`\]\((\S+?\.py)\)", page.read_text("utf-8"))
+    assert links
+    for name, target in links:
+        source = (page.parent / target).read_text("utf-8")
+        for part in name.split("."):
+            assert re.search(rf"\b(def|class) {part}\b", source), f"{name} is not in {target}"
+
+
 @pytest.mark.slow
 @pytest.mark.timeout(600)  # a minute of computing, longer on a busy machine
 def test_the_manual_builds_without_warnings(tmp_path: Path) -> None:
