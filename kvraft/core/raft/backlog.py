@@ -40,9 +40,12 @@ class Backlog:
     """The position of one receiver that is catching up, and the entries read back for it."""
 
     def __init__(self, log: RaftLog, position: int) -> None:
-        self.position = position  # the receiver has, or is being sent, the state up to this entry
-        self.snapshot_bytes = 0  # the size sent so far, if its snapshot is not the one on disk
-        self.next_read = 0  # the index that the next read must begin with
+        # The receiver has the state up to the entry at `position`, or that state is being sent.
+        self.position = position
+        # If the receiver's snapshot is not the snapshot on disk, this counts the bytes sent so far.
+        self.snapshot_bytes = 0
+        # The next read from the disk must begin with the entry at `next_read`.
+        self.next_read = 0
         self._log = log
         self._loaded: RaftLog | None = None
         self._read = _Read.IDLE
@@ -115,7 +118,9 @@ class Backlog:
                 continue
             if entry.index > expected:
                 return False
-            if entry.index > commit:  # it may yet be replaced, and the reader cannot go back
+            if entry.index > commit:
+                # An uncommitted entry may still be replaced. The reader cannot go back to this
+                # entry, so the next read needs a new reader.
                 self._reader = None
                 break
             entries.append(entry)

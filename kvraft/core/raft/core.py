@@ -104,7 +104,8 @@ __all__ = ["RaftCore", "Randomness", "Role"]
 FOLLOWER: Final = Role.FOLLOWER
 CANDIDATE: Final = Role.CANDIDATE
 LEADER: Final = Role.LEADER
-_new_tuple: Final = tuple.__new__  # twice as fast as the constructor of a NamedTuple
+# `tuple.__new__` builds a NamedTuple twice as fast as the class's own constructor.
+_new_tuple: Final = tuple.__new__
 
 
 class Randomness(Protocol):
@@ -188,41 +189,56 @@ class RaftCore:
         base_index, base_term, membership = snapshot or (0, 0, EMPTY_MEMBERSHIP)
         self.settings = settings  # fixed for the core's life
         self.member_id = settings.member_id
-        self.rng = rng  # draws election timeouts and the first id of forwarded reads
+        # `rng` draws the election timeouts and the first ID of forwarded reads.
+        self.rng = rng
         self.ticks = 0  # since the start; the core's only clock
-        self.context = 0  # the driver's value for heartbeats and for replies
+        self.context = 0  # see `set_context`
 
-        self.term = hard_state.term  # never decreases; no entry has a later one
-        self.vote = hard_state.vote  # in `term`, or 0; set at most once per term
+        # The term never decreases, and no entry in the log has a later term.
+        self.term = hard_state.term
+        # `vote` is the member's choice in the current term, or 0. It is set at most once per term.
+        self.vote = hard_state.vote
         self.role: Role = FOLLOWER  # in `term`
-        self.leader = 0  # of `term`; 0 if unknown, and on every candidate
+        # `leader` leads the current term. It is 0 if the leader is unknown, and on every candidate.
+        self.leader = 0
         self.election = ElectionState()
         self.leadership = LeaderState()
-        self.disk_lag = DiskLag(settings.election_ticks)  # its backoff outlasts a leadership
-        self.disk_transfers = 0  # leadership transfers that were begun because of the disk
+        # `disk_lag` is not part of `leadership`, because its backoff outlasts a leadership.
+        self.disk_lag = DiskLag(settings.election_ticks)
+        # `disk_transfers` counts the leadership transfers that a slow or hung disk has triggered.
+        self.disk_transfers = 0
 
         self.log = evicted or RaftLog(base_index, base_term, [])  # after the last compaction
         self.log.append_durable(entries)
         self.log.applied(applied)
         self.replay = Backlog(self.log, applied)  # reads back the evicted entries for applying
         self.commit = max(hard_state.commit, base_index)  # never decreases; at most `log.last`
-        self.delivered = applied  # given to the driver for applying; at most `commit`
-        self.applied = applied  # confirmed by the driver; at most `delivered`
+        # The driver has received the entries up to `delivered`, which is at most `commit`.
+        self.delivered = applied
+        # The driver has applied the entries up to `applied`, which is at most `delivered`.
+        self.applied = applied
         self.membership: Membership = membership  # voters and learners as of `applied`
         assert self.commit <= self.log.last, "the commit index is beyond the end of the log"
         assert base_index <= applied <= self.commit, "the applied index is out of range"
         assert self.log.last_term() <= self.term, "the log has a later term than the hard state"
 
-        self.snapshot: SnapshotMeta | None = snapshot  # the newest durable; covers `log.compacted`
-        self.snapshot_is_stale = False  # if so, the driver writes a new one instead of sending it
-        self.snapshot_requested = False  # a member waits for a new one
-        self.snapshot_unfinished: SnapshotMeta | None = None  # sent in place of a stale one
-        self.installing: SnapshotMeta | None = None  # received, not restored; only on a follower
-        self.install_pending = False  # `installing` is not part of a Persist yet
+        # `snapshot` is the newest durable snapshot. It covers at least `log.compacted`.
+        self.snapshot: SnapshotMeta | None = snapshot
+        # The driver writes a new snapshot instead of sending a stale snapshot.
+        self.snapshot_is_stale = False
+        self.snapshot_requested = False  # a member waits for a new snapshot
+        # A snapshot that is still being written can be sent instead of a stale snapshot.
+        self.snapshot_unfinished: SnapshotMeta | None = None
+        # `installing` is a received snapshot that is not restored yet. Only a follower has one.
+        self.installing: SnapshotMeta | None = None
+        # `install_pending` is True while `installing` has yet to be put into a Persist.
+        self.install_pending = False
 
         self.forwarded = ForwardedReads(rng.randrange(0, 1 << 48))  # empty without another leader
-        self.leader_commit = 0  # the commit index in the last append that it received
-        self.acknowledged_round = 0  # the last read round of `leader` that it has confirmed
+        # `leader_commit` is the commit index in the last append that this member received.
+        self.leader_commit = 0
+        # `acknowledged_round` is the current leader's last read round that this member confirmed.
+        self.acknowledged_round = 0
         # This reply is held back until the member has applied more entries.
         self.withheld_reply: AppendReply | None = None
 
@@ -230,15 +246,20 @@ class RaftCore:
         self.messages_after_persist: list[Message] = []  # held until the next Persist is durable
         self.reads: list[ReadState] = []  # confirmed reads, for the next Ready
         self.reads_failed: list[int] = []  # contexts of reads that lost their leader
-        self.state_changed = True  # role, term or leader may differ from `_last_soft_state`
-        self._last_soft_state = (FOLLOWER, -1, 0)  # role, term and leader as of the last Ready
+        # `state_changed` is True if role, term or leader may differ from `_last_soft_state`.
+        self.state_changed = True
+        # `_last_soft_state` holds the role, term and leader as of the last Ready.
+        self._last_soft_state = (FOLLOWER, -1, 0)
 
         self._outstanding_persist: Persist | None = None  # the one write that is being executed
-        self._persisting = hard_state  # the hard state most recently put into a Persist
+        # `_persisting` is the hard state that was last put into a Persist.
+        self._persisting = hard_state
         self._durable_term = self.term  # on the disk; at most `term`
         self._durable_vote = self.vote  # on the disk, for `_durable_term`
-        self._flush_commit = False  # write the commit index even without entries; no sync needed
-        self._sync_commit = False  # write and sync the commit index: a removal was applied
+        # `_flush_commit` requests a write of the commit index even without entries, but no sync.
+        self._flush_commit = False
+        # `_sync_commit` requests a synced write of the commit index, after a removal was applied.
+        self._sync_commit = False
         election.restart_timer(self)
         self.commit_previous_change()
 
@@ -527,7 +548,8 @@ class RaftCore:
         self.snapshot = meta
         if self.installing == meta:
             self.installing = None
-        self.membership = meta.membership  # only a follower restores, so its role stays
+        # Only a follower restores a snapshot, so the new membership cannot change the role.
+        self.membership = meta.membership
 
     def applied_to(self, index: int) -> None:
         """Record that the driver has applied all entries up to `index`."""
@@ -634,7 +656,9 @@ class RaftCore:
             return True
         if self._outstanding_persist is None and (
             log.last > log.persisting_index
-            or self.messages_after_persist  # a granted vote or a snapshot has its reply here
+            # This condition also covers a granted vote and a received snapshot, whose replies wait
+            # in this list.
+            or self.messages_after_persist
             or self._flush_commit
             or self._sync_commit
             or self.term != self._persisting.term

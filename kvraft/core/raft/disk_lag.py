@@ -20,25 +20,35 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from kvraft.core.raft.log import RaftLog
 
-NO_QUORUM: Final = -1  # as the quorum index: the active followers are no majority
+# The quorum index has this value if the active followers are not a majority.
+NO_QUORUM: Final = -1
 
 # A transfer takes this many sequential syncs: two until the successor has the log, then one each
 # for its own vote, a voter's vote, and its first entry.
 SYNCS_PER_TRANSFER: Final = 5
-HUNG_FACTOR: Final = 2  # a disk is hung once it lags by this many times a transfer's cost
+# A disk counts as hung once it lags by this many times the cost of a transfer.
+HUNG_FACTOR: Final = 2
 # A disk is slow if its latency exceeds the majority's by this factor. Equal disks differ by up to a
 # factor of 2, since a write waits for the previous one.
 SLOW_FACTOR: Final = 4
-SLOW_MIN_TICKS: Final = 0.3  # a lower mean latency may just be due to a busy CPU
-MAX_HUNG_BACKOFF: Final = 4  # still yields a successor within 10 election timeouts
+# A disk is slow only if its mean latency exceeds this. Less may just be due to a busy CPU.
+SLOW_MIN_TICKS: Final = 0.3
+# This limits the backoff for a hung disk, so that a successor still leads within 10 election
+# timeouts.
+MAX_HUNG_BACKOFF: Final = 4
 
 # The remaining constants are in election timeouts.
 # By default, this is the longest wait that yields a successor in 3 s if only TTLs cause writes.
 HUNG_AFTER: Final = 2.3
-MAX_COST: Final = 15  # caps a transfer's estimated cost, so a leader waits at most 30 s by default
-SLOW_MAX_COST: Final = 1  # a disk that is only slow does not justify a longer outage
-SLOW_PERIODS: Final = 5  # consecutive slow periods; a single slow sync affects at most two
-BACKOFF_RESET_AFTER: Final = 3600  # since the last transfer; an hour by default
+# This limits the estimated cost of a transfer, so that a leader waits at most 30 s by default.
+MAX_COST: Final = 15
+# A slow disk causes a transfer only up to this cost, because mere slowness does not justify a
+# longer outage.
+SLOW_MAX_COST: Final = 1
+# A disk must be slow for this many periods in a row. A single slow sync affects at most two.
+SLOW_PERIODS: Final = 5
+# The backoff is reset after this time without a transfer. By default, that is an hour.
+BACKOFF_RESET_AFTER: Final = 3600
 
 
 class DiskLag:
@@ -53,13 +63,16 @@ class DiskLag:
 
     def restart(self, durable: int, now_tick: int) -> None:
         """Forget all measurements, at the start of a leadership."""
-        self.transfer_cost_ticks = 0  # how long a transfer would stop all writes
+        # The cost of a transfer is the estimated time for which it would stop all writes.
+        self.transfer_cost_ticks = 0
         self._now_tick = now_tick
-        self._timed_index = 0  # the entry whose way to the majority is being timed
+        # `_timed_ticks` measures how long the entry at `_timed_index` takes to reach the majority.
+        self._timed_index = 0
         self._timed_ticks = 0  # since it was appended
         self._quorum_index = 0  # at the previous tick
         self._durable = durable  # at the previous tick
-        self._ticks_behind = 0  # how long the majority has been ahead of the current write
+        # `_ticks_behind` measures how long the majority has been ahead of the current write.
+        self._ticks_behind = 0
         self._slow_periods = 0
         self._begin_period(durable)
 

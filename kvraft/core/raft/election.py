@@ -373,7 +373,9 @@ def handle_pre_vote(core: RaftCore, message: PreVote) -> None:
     """Reply whether this member would grant the vote; term and vote do not change."""
     _learn_commit(core, message)
     if not core.is_term_durable():
-        return  # the reply would be sent along with a vote, and depose the winner of that vote
+        # Do not reply. The reply would wait for the sync, and be sent together with this member's
+        # vote. A granted pre-vote could then depose the winner of that election.
+        return
     if core.election.suspects_leader and message.term == core.term:
         _handle_poll(core, message)
         return

@@ -5,25 +5,41 @@ from __future__ import annotations
 from typing import Final
 
 # --- consensus ---------------------------------------------------------------------------
-MAX_APPEND_BYTES: Final = 1 << 20  # one append: amortises a frame, does not delay heartbeats
-MAX_INFLIGHT_APPENDS: Final = 512  # in-flight appends per follower; as etcd 2.3
-MAX_INFLIGHT_BYTES: Final = 16 << 20  # in-flight bytes per follower: 512 full appends are too many
-MAX_UNCOMMITTED_BYTES: Final = 64 << 20  # a leader without quorum rejects writes, to limit memory
-MAX_APPLY_ENTRIES: Final = 512  # committed entries per Ready: a few ms of the loop's time
-MAX_APPLY_BYTES: Final = 16 << 20  # committed bytes per Ready, for the same reason
-MAX_UNAPPLIED_BYTES: int = 32 << 20  # above this, a lagging follower withholds its replies
+# An append of this size amortizes the cost of its frame, but does not delay heartbeats.
+MAX_APPEND_BYTES: Final = 1 << 20
+# A leader has at most this many appends in flight to each follower, as in etcd 2.3.
+MAX_INFLIGHT_APPENDS: Final = 512
+# The bytes in flight to each follower are limited too, because 512 full appends are too large.
+MAX_INFLIGHT_BYTES: Final = 16 << 20
+# A leader rejects writes beyond this many uncommitted bytes, which limits its memory while it has
+# no quorum.
+MAX_UNCOMMITTED_BYTES: Final = 64 << 20
+# A Ready has at most this many committed entries, so that applying them blocks the event loop for
+# only a few ms.
+MAX_APPLY_ENTRIES: Final = 512
+# A Ready has at most this many committed bytes, which also keeps applying short.
+MAX_APPLY_BYTES: Final = 16 << 20
+# A lagging follower withholds its replies while more than this many committed bytes are unapplied.
+MAX_UNAPPLIED_BYTES: int = 32 << 20
 # A follower drops appends once this many windows are unwritten, because leaders up to 0.5.0 keep
 # sending to a follower whose disk hangs.
 MAX_UNWRITTEN_WINDOWS: Final = 2
-MAX_HELD_MESSAGES: int = 1024  # messages awaiting a sync: twice the replies to a full window
+# If more messages than this wait for a sync, only the newest of each kind and peer are kept. The
+# value is twice the number of replies to a full window.
+MAX_HELD_MESSAGES: int = 1024
 # After a slow sync, a member allows the voters at most this many extra election timeouts. More
 # would delay the recovery from a hung disk.
 MAX_VOTE_WAIT_TIMEOUTS: Final = 5
 
 # --- consensus, bookkeeping --------------------------------------------------------------
-PROMOTE_LAG_ENTRIES: Final = 1000  # a learner this close catches up within a heartbeat or two
-PROMOTE_LAG_BYTES: Final = 4 << 20  # 1,000 large values would take longer than that
+# A learner may be promoted if it lacks at most this many entries. It then catches up within one or
+# two heartbeats.
+PROMOTE_LAG_ENTRIES: Final = 1000
+# The learner's lag is also limited in bytes, because 1,000 large values would take longer.
+PROMOTE_LAG_BYTES: Final = 4 << 20
 # Evicted entries keep one offset per run of this size, which is thus the error of a measured lag. A
 # larger error would look like a slow receiver.
 EVICTED_RUN_BYTES: Final = 1 << 20
-MAX_WAITING_READS: Final = 4096  # batches of forwarded reads on a leader; more are sent again
+# A leader queues at most this many batches of forwarded reads. It ignores further batches, which
+# the followers send again.
+MAX_WAITING_READS: Final = 4096

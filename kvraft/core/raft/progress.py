@@ -69,18 +69,24 @@ class Progress:
         self.state = PROBE
         self.paused = False  # PROBE: an append is in flight
         self.snapshot_index = 0  # SNAPSHOT: which one was sent
-        self.backlog: Backlog | None = None  # while it catches up from a snapshot or from the disk
-        self.commit_sent = 0  # the highest commit index sent in an append
+        # The member has a backlog while it catches up from a snapshot or from the leader's disk.
+        self.backlog: Backlog | None = None
+        # `commit_sent` is the highest commit index that was sent to the member in an append.
+        self.commit_sent = 0
         self.read_round = 0  # the last read round confirmed
-        self.active_tick = now_tick  # its last reply, or the start of this leadership
-        self.has_replied = False  # it has replied to this leader at least once
-        self.retry_tick = now_tick - 1  # when a heartbeat reply last triggered a retry
+        # `active_tick` is the tick of the member's last reply, or of the creation of this record.
+        self.active_tick = now_tick
+        self.has_replied = False
+        # `retry_tick` is the last tick in which a heartbeat reply triggered a retry.
+        self.retry_tick = now_tick - 1
         self.max_count = max_count
         self.max_bytes = max_bytes
         self.inflight: deque[tuple[int, int]] = deque()
         self.inflight_bytes = 0
-        self.forgotten_bytes = 0  # of the appends that `free_one` has dropped from the window
-        self.forgotten_index = 0  # their last entry; they count until it is acknowledged
+        # These are the total size and the last index of the appends that `free_one` has dropped
+        # from the window. The bytes count in `is_saturated` until that index is acknowledged.
+        self.forgotten_bytes = 0
+        self.forgotten_index = 0
 
     def may_send(self) -> bool:
         """True if an append may be sent now."""
@@ -121,7 +127,8 @@ class Progress:
         """Search for the match index from `next_index` down."""
         self._forget_window()
         self.state = PROBE
-        self.commit_sent = 0  # the last messages to it may be lost
+        # The last messages to the member may be lost, so the commit index must be sent again.
+        self.commit_sent = 0
         self.paused = paused
         self.next = max(next_index, self.match + 1)
 

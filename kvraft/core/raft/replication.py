@@ -39,7 +39,8 @@ if TYPE_CHECKING:
     from kvraft.core.raft.message import SnapshotReport
 
 LEADER: Final = Role.LEADER
-_new_tuple: Final = tuple.__new__  # twice as fast as the constructor of a NamedTuple
+# `tuple.__new__` builds a NamedTuple twice as fast as the class's own constructor.
+_new_tuple: Final = tuple.__new__
 
 
 # --- the leader sends ------------------------------------------------------------------
@@ -84,7 +85,9 @@ def send_append(core: RaftCore, progress: Progress, *, even_empty: bool = False)
             core.term,
             previous,
             log.term_at(previous),
-            progress.commit_sent,  # an empty probe carries nothing new, so it gets a reply
+            # An empty probe must not carry a new commit index, because a follower does not reply to
+            # an empty append that advances its commit index.
+            progress.commit_sent,
             entries,
             round_ if round_ > progress.read_round else 0,
         )
@@ -198,7 +201,8 @@ def handle_append_reply(core: RaftCore, message: AppendReply) -> None:
         _handle_rejection(core, progress, message)
         return
     if index > core.log.last:
-        return  # no member of this version acknowledges entries that it was not sent
+        # Ignore the reply: no member of this version acknowledges entries that were never sent.
+        return
     progress.acknowledged(index)
     if progress.backlog is not None:
         progress.backlog.advance(index)
@@ -243,7 +247,8 @@ def handle_heartbeat_reply(core: RaftCore, message: HeartbeatReply) -> None:
     if message.read_round > progress.read_round:
         progress.read_round = message.read_round
         confirm_reads(core)
-    if progress.retry_tick != core.ticks:  # once per tick; read rounds cause far more replies
+    # Retry at most once per tick, because read rounds cause far more heartbeat replies than that.
+    if progress.retry_tick != core.ticks:
         progress.retry_tick = core.ticks
         _retry(core, progress)
 
@@ -409,10 +414,13 @@ def handle_append(core: RaftCore, message: Append) -> None:
     if message.commit > core.commit and last > core.commit:
         core.commit = min(message.commit, last)
         if not message.entries:
-            return  # the leader expects no reply to a bare commit index
+            # The leader expects no reply to an append that only advances the commit index.
+            return
     reply = _new_tuple(AppendReply, (leader, core.member_id, core.term, last, True, 0, 0))
     if message.commit >= last and core.is_behind_in_applying():
-        core.withheld_reply = reply  # no commit waits for it, and the leader's window fills up
+        # These entries are already committed, so withholding the reply delays no commit. The
+        # leader's window fills up, which lets this member catch up with applying.
+        core.withheld_reply = reply
     else:
         core.send_after_persist(reply)
 
