@@ -67,8 +67,9 @@ class Appender:
         self._core = core
         self._evictor = quota.HistoryEvictor()
         self._log_time_stamped_ns = 0  # monotonic
-        self._stamp_term = 0  # of this leader's last stamp of either kind
-        self._stamp_wall_ns = 0  # and its wall clock
+        # These are the term and wall clock of this leader's last stamp, with or without log time.
+        self._stamp_term = 0
+        self._stamp_wall_ns = 0
         self._v3_round_index = 0  # the last entry that `maintain_v3` has appended
         self._eviction_round_index = 0  # the last entry that `shrink_history` has appended
 
@@ -141,8 +142,9 @@ class Appender:
 
     def _activate_v3(self) -> bool:
         replica = self._replica
+        # Until `last_leader` is this member, `leader_since_ns` still refers to an earlier leader.
         if not replica.settings.enable_v3 or replica.last_leader != self._core.member_id:
-            return False  # in the second case, until the replica has set `leader_since_ns`
+            return False
         led_ns = replica.clock.monotonic_ns() - replica.leader_since_ns
         requests = self.v3_activation.requests(replica.members_without_v3(), led_ns)
         if requests:
@@ -190,7 +192,8 @@ class Appender:
             and replica.clock.monotonic_ns() - self._log_time_stamped_ns >= _STAMP_INTERVAL_NS
         ):
             return self._log_time_stamp(wall_ns)
-        age_ns = wall_ns - self._stamp_wall_ns  # by the wall clock, so that its jumps count
+        # The age is measured by the wall clock, so that a jump of that clock causes a new stamp.
+        age_ns = wall_ns - self._stamp_wall_ns
         if self._stamp_term == self._core.term and 0 <= age_ns < _WALL_STAMP_INTERVAL_NS:
             return None
         if self._may_have_leases():
@@ -203,7 +206,8 @@ class Appender:
         """True if a term's first stamp needs log time, because it restarts the lease clock."""
         replica = self._replica
         v3 = replica.store.v3
-        if replica.applied_index < self._core.term_start_index - 1:  # these may grant one
+        if replica.applied_index < self._core.term_start_index - 1:
+            # The unapplied entries of earlier terms may grant a lease.
             return v3 is not None or replica.settings.enable_v3
         return v3 is not None and bool(v3.leases.by_id)
 

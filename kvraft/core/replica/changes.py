@@ -130,7 +130,8 @@ class WaitingChange(AuthorizedChange):
         self.done = done
         self.created_ns = created_ns
         self.term = NOT_SENT
-        self.held = False  # True while the change waits to be reauthorized
+        # A change is held while it waits to be reauthorized.
+        self.held = False
         self.authorizer = None
         self.auth_index, self.auth_records = NO_AUTHORIZATION
 
@@ -336,9 +337,11 @@ class _QueuedChange:
         self.queued_ns = queued_ns
         self.confirming = False  # a heartbeat round is in progress
         self.confirmed = False  # that round has ended
-        self.held = False  # True while an unsafe change waits for the next tick
+        # An unsafe change is held until the next tick.
+        self.held = False
         self.wait_ticks = SAFETY_WAIT_TICKS
-        self.transferred = False  # this leader, which the change removes, has tried a transfer
+        # `transferred` is True once this leader, which the change removes, has tried a transfer.
+        self.transferred = False
 
 
 class LeaderChanges:
@@ -357,7 +360,9 @@ class LeaderChanges:
         """Queue a member's change, which may be a duplicate; the reply may come later."""
         core = self._core
         if core.role is not Role.LEADER or core.term != frame.term:
-            return  # the sender learns from the log that this leader is gone
+            # No reply is needed. The sender requeues the change when it applies a later term's
+            # entry.
+            return
         if self._term != frame.term:
             self._begin_term(frame.term)
         number, reply = self._handled.get(frame.sender, (0, None))
@@ -517,7 +522,8 @@ class LeaderChanges:
             info = self._view.members.get(learner)
             if info is not None and info.awaits_promotion:
                 continue
-            if core.is_active(learner):  # an unreachable learner must not cause log writes
+            # Stamp only for an active learner: an unreachable learner must not cause log writes.
+            if core.is_active(learner):
                 self._view.stamp_if_due()
             try:
                 core.propose_conf_change(ConfChange(int(ConfChangeKind.PROMOTE), learner, b""))

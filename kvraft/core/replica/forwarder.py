@@ -34,7 +34,8 @@ class Forward(NamedTuple):
     term: int
     session: int
     number: int
-    timed: bool  # whether any of the proposals has a TTL
+    # `timed` is True if any of the proposals has a TTL.
+    timed: bool
     payloads: Sequence[bytes]
     auth_index: int = 0
     auth_records: int = 0

@@ -37,9 +37,13 @@ from kvraft.lib import protobuf
 if TYPE_CHECKING:
     from kvraft.core.raft.core import RaftCore
 
-SLICE_US: Final = 1000  # the work per slice; the Ready loop runs up to eight slices
-REQUEST_COST_US: Final = 3  # per request; each of its leases adds 1 µs
-LOGGED_COST_US: Final = 15  # of proposing one renewal
+# A slice ends after this much estimated work. The Ready loop runs up to eight slices per event loop
+# iteration.
+SLICE_US: Final = 1000
+# Serving a request costs this much, plus 1 µs for each of its leases.
+REQUEST_COST_US: Final = 3
+# Proposing one renewal as an entry costs this much.
+LOGGED_COST_US: Final = 15
 
 Respond = Callable[[LeaseRequest, LeaseOutcome], None]
 
@@ -57,7 +61,9 @@ class Lessor:
         self._arrived: list[LeaseRequest] = []
         self._round: list[LeaseRequest] = []
         self._confirmed: deque[tuple[int, LeaseRequest]] = deque()  # (commit index, request)
-        self._late = 0  # how many confirmed requests were still waiting at the last tick
+        # The first `_late` requests of `_confirmed` were already waiting at the last tick. They no
+        # longer wait for the store.
+        self._late = 0
 
     def take(self, request: LeaseRequest) -> None:
         """Accept a request, unless it is in progress or over the limit; the sender will retry."""
@@ -103,7 +109,8 @@ class Lessor:
         assert store is not None, "a leader keeps its store"
         leases, log_ns = store.leases, replica.log_time.now_ns()
         ttls_s: list[int] = []
-        logged: list[int] = []  # positions of the leases whose renewal must be proposed
+        # `logged` holds the positions of the leases whose renewal must be proposed as an entry.
+        logged: list[int] = []
         code, message = 0, b""
         try:
             is_checked = store.auth.is_enabled and not request.is_query
@@ -140,7 +147,8 @@ class LoggedRenewal:
     def __init__(self, request: LeaseRequest, respond: Respond) -> None:
         self._request = request
         self._respond = respond
-        self._ttls_s: list[int] = []  # the TTLs of the leases before the first error
+        # `_ttls_s` has a TTL for each lease before the first lease with an error.
+        self._ttls_s: list[int] = []
         self._error_code, self._error_message = 0, b""
         self._failure: Unavailable | None = None
         self._missing = 0

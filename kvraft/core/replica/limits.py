@@ -5,39 +5,61 @@ from __future__ import annotations
 from typing import Final
 
 # --- proposals, forwarding, reads --------------------------------------------------------
-MAX_PENDING_BYTES: Final = 256 << 20  # total size of pending writes; fits a few of the largest
-MAX_PENDING_PROPOSALS: Final = 16384  # pending writes per member: twice the connections expected
-MAX_PENDING_READS: Final = 65536  # quorum reads waiting for a round; each costs little
-PROPOSAL_BATCH_ENTRIES: Final = 1024  # proposals given to the log at once: a few ms of work
-FORWARD_WINDOW_BATCHES: Final = 64  # forwarded batches without a reply, per leader
-FORWARD_BATCH_BYTES: Final = 1 << 20  # one forwarded batch: the size of one append
-BATCH_WAIT_ITERATIONS: Final = 8  # the longest delay of a small batch; shorter than a fast sync
-STAMP_INTERVAL_MS: Final = 20  # how stale log time may be for a write while keys with a TTL exist
-SYNC_INTERVAL_MS: Final = 500  # the leader expires keys at most this often; as etcd 2.3
+# This limits the total size of a member's pending writes. A few of the largest writes fit.
+MAX_PENDING_BYTES: Final = 256 << 20
+# A member has at most this many pending writes, which is twice the expected number of connections.
+MAX_PENDING_PROPOSALS: Final = 16384
+# At most this many quorum reads wait for a heartbeat round. Each waiting read costs little.
+MAX_PENDING_READS: Final = 65536
+# At most this many proposals are appended to the log at once, which takes a few ms.
+PROPOSAL_BATCH_ENTRIES: Final = 1024
+# A follower forwards at most this many batches to the leader before it needs a reply.
+FORWARD_WINDOW_BATCHES: Final = 64
+# A batch of proposals ends at this size, which is the size of one append.
+FORWARD_BATCH_BYTES: Final = 1 << 20
+# A small batch waits at most this many event loop iterations, which take less than a fast sync.
+BATCH_WAIT_ITERATIONS: Final = 8
+# While keys with a TTL exist, a write gets a new stamp once the last log time stamp is this old.
+STAMP_INTERVAL_MS: Final = 20
+# The leader appends a stamp to expire keys at most this often, as in etcd 2.3.
+SYNC_INTERVAL_MS: Final = 500
 # An idle cluster with TTLs stamps this often. A restart can extend TTLs by the time since the last
 # stamp, and only a write reveals a hung disk.
 IDLE_STAMP_INTERVAL_MS: Final = 5000
-WALL_STAMP_INTERVAL_MS: Final = 500  # the largest error of an entry's time in `kvraft log`
+# Every entry follows a wall clock stamp younger than this, so this is the largest error of an
+# entry's time in `kvraft log`.
+WALL_STAMP_INTERVAL_MS: Final = 500
 
 # --- peers -------------------------------------------------------------------------------
-MAX_INCOMING_SNAPSHOTS: Final = 2  # received, but not installed yet: the current and the next
-DISK_FULL_RETRY_MS: Final = 1000  # how soon a write is tried again on a full disk
+# A member keeps at most this many received snapshots that are not installed yet: the current
+# snapshot and the next.
+MAX_INCOMING_SNAPSHOTS: Final = 2
+# A log write that failed on a full disk is retried after this delay.
+DISK_FULL_RETRY_MS: Final = 1000
 
 # --- storage -----------------------------------------------------------------------------
-DEFAULT_SNAPSHOT_COUNT: Final = 10_000  # entries between snapshots, at least; as etcd 2.3
+# By default, more than this many entries lie between two snapshots, as in etcd 2.3, unless their
+# size makes a snapshot due earlier.
+DEFAULT_SNAPSHOT_COUNT: Final = 10_000
 # A snapshot writes at most this many keys per change since the previous one. So a restart replays
 # about one entry per ten keys.
 SNAPSHOT_KEYS_PER_CHANGE: Final = 10
 # A v3 record counts as this many keys. Each v3 write adds a record, so a snapshot writes at most
 # two records per change.
 V3_RECORD_WEIGHT: Final = 5
-SNAPSHOT_LOG_BYTES: Final = 64_000_000  # log between snapshots of a small store: one WAL segment
-MEMORY_LOG_BYTES: Final = 32_000_000  # of applied entries: twice a follower's in-flight bytes
-ENTRY_COST_BYTES: Final = 192  # the memory of an entry's objects, beyond its size in the log
+# A small store gets a snapshot after this much log, which is one WAL segment.
+SNAPSHOT_LOG_BYTES: Final = 64_000_000
+# Applied entries may use this much memory, which is twice the bytes in flight to a follower.
+MEMORY_LOG_BYTES: Final = 32_000_000
+# The Python objects of an entry use this much memory, beyond the entry's size in the log.
+ENTRY_COST_BYTES: Final = 192
 # This much log before the last snapshot is kept for slow followers: 5,000 entries of 3 KB.
 KEPT_LOG_BYTES: Final = 16_000_000
-SNAPSHOT_RETRY_S: Final = 1  # first delay after a snapshot failed on a full disk; then doubled
-SNAPSHOT_MAX_RETRY_S: Final = 60  # longest delay: each attempt reads a store of maybe gigabytes
+# A snapshot that failed on a full disk is retried after this delay, which doubles with each
+# failure.
+SNAPSHOT_RETRY_S: Final = 1
+# The delay grows up to this value, because each attempt reads a store that may have gigabytes.
+SNAPSHOT_MAX_RETRY_S: Final = 60
 
 # --- members and observers that are catching up ------------------------------------------
 # The limit of a backlog, in snapshot sizes. It must hold the log between two snapshots, the writes
@@ -54,18 +76,25 @@ STALE_SNAPSHOT_DIVISOR: Final = 4
 LAG_GROWTH_BYTES: int = 16_000_000
 
 # --- backups -----------------------------------------------------------------------------
-PURGE_INTERVAL_S: float = 30  # how often old files are purged; as etcd 2.3
+# Old files are purged this often, as in etcd 2.3.
+PURGE_INTERVAL_S: float = 30
 
 # --- observability -----------------------------------------------------------------------
-CLOCK_DIFFERENCE_S: Final = 1.0  # a larger one between members logs a warning, as etcd 2.3
-CLOCK_SKEW_S: Final = 0.25  # above the usual skew of synchronized clocks and message delay
+# A member logs a warning if another member's clock differs by more than this, as in etcd 2.3.
+CLOCK_DIFFERENCE_S: Final = 1.0
+# Log time tolerates clock differences up to this value, which exceeds the usual skew of
+# synchronized clocks and the usual message delay.
+CLOCK_SKEW_S: Final = 0.25
 # The search for the last stamp reads this many entries, in 2 ms. Hardly more arrive between two
 # heartbeats.
 STAMP_SEARCH_ENTRIES: Final = 8192
-LOG_TIME_MIN_LAG_S: Final = 0.05  # a restart drops a smaller lag, so that jitter does not add up
-# A larger lag exceeds any message delay, so it means that the wall clock was wrong.
+# If log time lags behind the wall clock by less than this, a restart ignores the lag, so that
+# jitter does not add up.
+LOG_TIME_MIN_LAG_S: Final = 0.05
+# A lag above this value exceeds any message delay, so it means that the wall clock was wrong.
 LOG_TIME_LAG_S: Final = 30.0
 
 # --- membership --------------------------------------------------------------------------
 MAX_WAITING_CHANGES: Final = 64  # pending membership changes of one member's clients
-MAX_QUEUED_CHANGES: Final = 256  # on a leader, from all members; each needs its own commit
+# A leader queues at most this many changes from all members. Each change needs its own commit.
+MAX_QUEUED_CHANGES: Final = 256

@@ -36,7 +36,8 @@ _MAX_AHEAD_NS = int(limits.CLOCK_DIFFERENCE_S * 1_000_000_000)
 _SKEW_NS = int(limits.CLOCK_SKEW_S * 1_000_000_000)
 _MIN_LAG_NS = int(limits.LOG_TIME_MIN_LAG_S * 1_000_000_000)
 _MAX_LAG_NS = int(limits.LOG_TIME_LAG_S * 1_000_000_000)
-_SLEW_DIVISOR = 50  # at most 2% slower or faster than the clock: no TTL is off by 3%
+# Log time runs at most 2% slower or faster than the clock, so the error of a TTL stays below 3%.
+_SLEW_DIVISOR = 50
 
 
 class LogTime:
@@ -49,14 +50,17 @@ class LogTime:
         self._stamp_ns = last_stamp_ns
         known_lag_ns = lag_ns if _MIN_LAG_NS < lag_ns <= _MAX_LAG_NS else 0
         self._log_ns = max(last_stamp_ns, clock.wall_ns() - known_lag_ns)
-        self._term = 0  # the term whose leader supplied this time; 0: derived from the wall clock
+        # The leader of `_term` supplied this time. If `_term` is 0, the wall clock supplied it.
+        self._term = 0
         self._slow = False
         # What log time has gained on the monotonic clock under this leader; at most _SKEW_NS.
         self.gained_ns = 0
-        self._behind_ns = 0  # by how much a follower was ahead of this leader since the last tick
+        # `_behind_ns` is the most that a follower was ahead of this leader since the last tick.
+        self._behind_ns = 0
         self._last_tick_ns = self._monotonic_ns
         self._wall_offset_ns = clock.wall_ns() - self._monotonic_ns
-        self._wall_jumps_ns = 0  # the sum of the wall clock's jumps since the start
+        # `_wall_jumps_ns` is the sum of the wall clock's jumps since this member started.
+        self._wall_jumps_ns = 0
 
     def now_ns(self) -> int:
         """Return the time to stamp into the log, and to compute remaining TTLs with."""

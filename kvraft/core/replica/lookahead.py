@@ -23,7 +23,8 @@ if TYPE_CHECKING:
     from kvraft.core.store.store import Store
     from kvraft.lib.clock import Clock
 
-SLICE_BYTES: Final = 8 << 10  # the entries read per slice: at most 100, in about 1 ms
+# One slice reads this many bytes of entries. That is at most 100 entries, and takes about 1 ms.
+SLICE_BYTES: Final = 8 << 10
 
 
 class RenewalLookahead:
@@ -36,9 +37,10 @@ class RenewalLookahead:
         self._forecast: LeaseForecast | None = None  # None while applying keeps up
         self._last_commit = 0  # at the previous tick
         self._first_commit = 0  # the commit index when the forecast started
-        self._index = 0  # the last entry that the forecast has read
-        self._term = 0  # of that entry
-        self._log_ns = 0  # the log time at that entry
+        # These are the index, term and log time of the last entry that the forecast has read.
+        self._index = 0
+        self._term = 0
+        self._log_ns = 0
 
     def tick(self, store: Store) -> None:
         """Start to read ahead if a renewal may be waiting.
@@ -49,7 +51,8 @@ class RenewalLookahead:
         lags = core.applied < self._last_commit or core.applied == core.log.durable < core.commit
         self._last_commit = core.commit
         if core.applied >= self._first_commit:
-            self._forecast = None  # restart it: a forecast can predict less the longer it runs
+            # Restart the forecast, because a forecast can predict less the longer it runs.
+            self._forecast = None
         if self._forecast is not None or store.v3 is None or not lags:
             return
         if self._proposals.has_timed():

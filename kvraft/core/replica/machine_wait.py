@@ -15,7 +15,8 @@ if TYPE_CHECKING:
     from kvraft.core.store.machine import MachineSnapshots
     from kvraft.lib.clock import Clock
 
-LONG_WAIT_NS: Final = 1_000_000_000  # clients notice it, and /health fails
+# A wait longer than this is reported, because clients notice the delay and /health fails.
+LONG_WAIT_NS: Final = 1_000_000_000
 
 
 class MachineWait:
@@ -27,7 +28,8 @@ class MachineWait:
         self.on_long_wait: Callable[[], None] | None = None  # called once per wait
         self._core = core
         self._clock = clock
-        self._began_ns = self._last_ns = 0  # the start of this wait, and the end of its last slice
+        # The current wait began at `_began_ns`, and its latest slice ended at `_last_ns`.
+        self._began_ns = self._last_ns = 0
         # The excluded periods (start, end) that may still extend the timeout of a request.
         self._periods: list[tuple[int, int]] = []
 

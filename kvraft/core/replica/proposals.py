@@ -52,7 +52,8 @@ class BatchDelay:
         """True if this many queued requests should wait for more."""
         self.holding = queued < self._expected and self._iterations < BATCH_WAIT_ITERATIONS
         if not self.holding:
-            self._expected = 0  # do not wait for the same clients again
+            # The batch is released, so the next batch must not wait for the same clients again.
+            self._expected = 0
         return self.holding
 
 
@@ -93,7 +94,8 @@ class PendingWrite(AuthorizedChange):
         self.created_ns = created_ns
         self.term = NOT_SENT
         self.completed = False
-        self.growth_bytes = 0  # what it adds to the v2 keys, if they have a quota
+        # `growth_bytes` estimates what the write adds to the v2 keys. It stays 0 without a quota.
+        self.growth_bytes = 0
         self.writes_record = writes_record  # such a write may outdate other authorizations
         self.authorizer = None
         self.auth_index, self.auth_records = NO_AUTHORIZATION
@@ -123,8 +125,10 @@ class ProposalTable:
         self.queue: deque[PendingWrite] = deque()
         self.batching = BatchDelay()
         self.durations = Histogram(DURATION_BOUNDS_S)  # latencies of applied writes
-        self.failed = 0  # writes completed without having been seen in the log
-        self._now_ns = 0  # the time of the current batch, so that the clock is read once
+        # `failed` counts the writes that were completed without having appeared in the log.
+        self.failed = 0
+        # `begin_completing` sets `_now_ns`, so that the clock is read only once per batch.
+        self._now_ns = 0
 
     def __len__(self) -> int:
         return len(self._pending)
@@ -222,7 +226,8 @@ class ProposalTable:
     def overdue(self, created_before_ns: int) -> Iterator[tuple[int, PendingWrite]]:
         """Yield the writes created at or before `created_before_ns`, with their request ids."""
         for request_id, pending in list(self._pending.items()):
-            if pending.created_ns <= created_before_ns:  # no early exit: reauthorization reorders
+            # Check every write: reauthorization reorders the table, so it is not sorted by age.
+            if pending.created_ns <= created_before_ns:
                 yield request_id, pending
 
     def abort_all(self, cause: str) -> None:

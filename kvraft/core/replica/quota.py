@@ -21,12 +21,14 @@ from kvraft.core.store.store import Store
 # One eighth of the quota is reserved for the history. With a quota of 256 MB, that is enough for
 # 1,000 changes of 4 KB values.
 RESERVE_DIVISOR: Final = 8
-MAX_SHARED_RESERVE_BYTES: Final = 100_000_000  # caps that reserve if v2 and v3 share a quota
+# If v2 and v3 share a quota, the reserve for the history takes at most this much of it.
+MAX_SHARED_RESERVE_BYTES: Final = 100_000_000
 EXCEEDED: Final = "the v2 keys fill their quota; delete keys, or raise --quota-backend-bytes"
 TOO_LARGE: Final = "the write would exceed the quota; delete keys, or raise --quota-backend-bytes"
 # Watchers have read an event of this age, so it may be evicted. This also spaces the evictions.
 EVICTION_AGE_NS: Final = 5 * 10**9
-HISTORY_SLACK_BYTES: Final = 16 << 20  # a larger excess is evicted regardless of its age
+# If the history exceeds its room by more than this, events are evicted regardless of their age.
+HISTORY_SLACK_BYTES: Final = 16 << 20
 # A write of up to this size is exempt from the quota if its condition fails on this member. It may
 # still succeed in a race, so the size is limited; locks have small values.
 CONFLICT_VALUE_BYTES: Final = 64 << 10
@@ -110,8 +112,10 @@ class HistoryEvictor:
     """Decides when the leader shrinks the history. A round costs up to 1000 entries."""
 
     def __init__(self) -> None:
-        self._excess_index = 0  # the store's index when the history was found too large; 0: none
-        self._excess_ns = 0  # when the history was found too large
+        # These are the store's index and the time at which the history was found too large. The
+        # index is 0 if no excess is recorded.
+        self._excess_index = 0
+        self._excess_ns = 0
 
     def fillers(self, store: Store, quota_bytes: int, now_ns: int, unapplied: int) -> list[bytes]:
         """Return the entries that evict events now, given the number of entries before them.

@@ -145,14 +145,18 @@ class Readiness:
         self._leader_deadline_ns = leader_deadline_ns
         self._recovered_commit = core.commit
         self._recovered_last = core.log.last
-        self.is_loading = False  # a received snapshot is being loaded; the store may lack its keys
+        # `is_loading` is True while a received snapshot is being loaded. The store may lack its
+        # keys during that time.
+        self.is_loading = False
         self._accepting = False
         self._auth_is_current = False
         self._catching_up = False  # the read barrier of `catch_up` is pending
         self._caught_up = False
         self._caught_up_tick = 0
         self._last_commit = 0  # at the previous tick
-        self._stalled_ticks = 0  # consecutive ticks in which the disk held back the commit index
+        # `_stalled_ticks` counts the consecutive ticks in which the disk held back the commit
+        # index.
+        self._stalled_ticks = 0
 
     def tick(self) -> None:
         """Measure for how long the disk has kept this member from receiving entries."""

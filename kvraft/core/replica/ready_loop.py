@@ -166,9 +166,11 @@ class ReadyLoop:
         self._purge_deferred = False
         self._pending_purges = 0
         self._unsaved_hard_state: HardState | None = None
-        self._saved_state: HardState | None = None  # the last one that was passed to the log
+        # `_saved_state` is the last hard state that was passed to the log.
+        self._saved_state: HardState | None = None
         self._commit_save_due_s = 0.0  # see `save_commit_index`
-        self._snapshot_backoff_s = 0.0  # before the next attempt; 0 if the last one had space
+        # This is the delay before a failed snapshot is retried. It is 0 after a success.
+        self._snapshot_backoff_s = 0.0
 
     def work(self) -> bool:
         """Do all available work. Returns True if some is left for another iteration."""
@@ -187,7 +189,9 @@ class ReadyLoop:
             if work.committed:
                 replica.apply(work.committed)
             if replica.is_waiting_for_machine():
-                break  # its parts may be slow, and several in a row would delay heartbeats
+                # The parts of a state machine's snapshot may be slow to read, and several slices in
+                # a row would delay heartbeats.
+                break
         if self._snapshots.is_due():
             self.take_snapshot()
         while (backlog := self._retention.wanted_read()) is not None:
@@ -290,7 +294,9 @@ class ReadyLoop:
             self._defer_snapshot(error)
         else:
             SnapshotTask(self._runtime, job, self._on_snapshot_done).begin(self._storage)
-            if not self._snapshot_backoff_s:  # else it will probably fail too, and its transfer
+            # After a failed snapshot, do not send this snapshot while it is being written. It will
+            # probably fail too, and its transfer would fail with it.
+            if not self._snapshot_backoff_s:
                 self._snapshots.offer(job.meta)
 
     def _on_snapshot_done(self, task: SnapshotTask, error: SnapshotError | None) -> None:
@@ -312,7 +318,8 @@ class ReadyLoop:
 
     def purge_regularly(self) -> None:
         """Remove old files now and every PURGE_INTERVAL_S."""
-        if not self._pending_purges:  # they would pile up behind a hung disk
+        # Skip the purge if another is pending, because purges would pile up on a hung disk.
+        if not self._pending_purges:
             self.purge()
         self._runtime.later(limits.PURGE_INTERVAL_S, self.purge_regularly)
 

@@ -26,9 +26,12 @@ if TYPE_CHECKING:
     from kvraft.core.store.store import Store
     from kvraft.lib.clock import Clock
 
-MAX_REQUEST_LEASES: Final = 1000  # per request: the leader needs 1 ms, or 10 ms via the log
-MAX_PENDING_LEASES: Final = 65536  # in all requests of one member: several for each connection
-SLICE_LEASES: Final = 128  # sent at once: 2 ms if they are proposed as entries
+# A request has at most this many leases. The leader renews them in 1 ms, or in 10 ms via the log.
+MAX_REQUEST_LEASES: Final = 1000
+# This limits the leases in all pending requests of one member. It allows several per connection.
+MAX_PENDING_LEASES: Final = 65536
+# One slice sends about this many leases, which takes 2 ms if they are proposed as entries.
+SLICE_LEASES: Final = 128
 RESEND_TICKS: Final = 3  # as for forwarded writes
 # A member is busy above this many requests per tick. Fewer requests would save little by sharing a
 # heartbeat round.
@@ -93,10 +96,12 @@ class _Pending:
         self, number: int, request: LeaseRequest, done: LeaseDone, created_ns: int
     ) -> None:
         self.number = number
-        self.request = request  # `to`, `sender` and `number` are filled in when it is sent
+        # The request's `to`, `sender` and `number` are filled in when the request is sent.
+        self.request = request
         self.done = done
         self.created_ns = created_ns
-        self.resend_tick = 0  # 0 while the request is queued or proposed as entries
+        # `resend_tick` is 0 while the request is queued, or is proposed as entries.
+        self.resend_tick = 0
 
 
 class Renewals:
@@ -104,8 +109,11 @@ class Renewals:
 
     def __init__(self, replica: LeaseHost, core: RaftCore, first_number: int) -> None:
         """`first_number`: differs after a restart, so that a late reply matches no request."""
-        self.has_old_observers = False  # it has observers older than 0.7.0; set by the driver
-        self.needs_log = False  # a member or observer that old reads lease deadlines from the log
+        # The driver sets `has_old_observers` if this member has observers older than 0.7.0.
+        self.has_old_observers = False
+        # `needs_log` is True if the cluster has a member or observer older than 0.7.0. Those
+        # releases read lease deadlines from the log.
+        self.needs_log = False
         self._old_members: frozenset[int] = frozenset()
         self._published_old_observers = False
         self._replica = replica
@@ -114,9 +122,12 @@ class Renewals:
         self._pending: dict[int, _Pending] = {}  # by number, the oldest first
         self._pending_leases = 0
         self._queue: deque[_Pending] = deque()
-        self._is_due = False  # the queue is sent with the next work, instead of the next tick
-        self._requests = self._earlier_requests = 0  # the counts in this tick and the previous one
-        self._term = self._leader = 0  # the term and leader that received the pending requests
+        # If `_is_due` is True, the next call of `work` sends the queue without waiting for a tick.
+        self._is_due = False
+        # These count the requests in the current tick and in the previous tick.
+        self._requests = self._earlier_requests = 0
+        # The pending requests were sent to this leader, in this term.
+        self._term = self._leader = 0
         self._lessor: LeaseServer | None = None
         self.read_members()
 

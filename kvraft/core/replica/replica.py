@@ -126,15 +126,23 @@ class ReplicaSettings(NamedTuple):
     snapshot_keep_entries: int
     cluster_version: str
     strict_reconfig: bool = True
-    publishes: bool = True  # whether it publishes its name and URLs; False for a log reader
+    # `publishes` is False if the replica must not publish its name and URLs, as in a log reader.
+    publishes: bool = True
     enable_v3: bool = False
-    quota_bytes: int = 0  # of the v2 keys and their history; 0: none
+    # `quota_bytes` limits the v2 keys and their history. 0 means no quota.
+    quota_bytes: int = 0
     snapshot_log_bytes: int = limits.SNAPSHOT_LOG_BYTES
-    memory_log_bytes: int | None = limits.MEMORY_LOG_BYTES  # None: there is no disk to evict to
+    # `memory_log_bytes` is None if there is no disk to which entries could be evicted.
+    memory_log_bytes: int | None = limits.MEMORY_LOG_BYTES
     max_pending_bytes: int = limits.MAX_PENDING_BYTES
-    max_retained_bytes: int = 0  # old data that only slow readers keep; 0: no limit
-    min_quota_bytes: int = 0  # of each API, if they share `quota_bytes`; 0: each has its own quota
-    memory_limit_bytes: int = 0  # of the process; 0: none, or an application owns the process
+    # `max_retained_bytes` limits the old data that only slow readers keep alive. 0 means no limit.
+    max_retained_bytes: int = 0
+    # If v2 and v3 share `quota_bytes`, each API gets at least `min_quota_bytes`. 0 means that each
+    # API has its own quota.
+    min_quota_bytes: int = 0
+    # `memory_limit_bytes` is the memory limit of the process. It is 0 if there is no limit, or if
+    # an application owns the process.
+    memory_limit_bytes: int = 0
 
 
 class Replica:
@@ -164,20 +172,26 @@ class Replica:
         store.attach(machine)
         self.settings = settings  # fixed for the lifetime of the replica
         self.core = core  # the Raft state machine
-        self.store = store  # the key space; replaced when a snapshot is installed
+        # Installing a snapshot replaces `store`, the key space, by a new object.
+        self.store = store
         self.clock = clock  # for request deadlines and rate limits
-        self._machine = machine  # the application's state machine, attached to each new store
-        self._send: list[Frame] = []  # frames for the next `Work`, besides those of the core
+        # The application's state machine is attached to each new store.
+        self._machine = machine
+        # `_send` holds the frames for the next `Work` that do not come from the Raft core.
+        self._send: list[Frame] = []
 
         self.applied_index = core.applied  # the last entry applied to the store
-        self.applied_term = core.log.term_at(core.applied) if core.applied else 0  # and its term
+        self.applied_term = core.log.term_at(core.applied) if core.applied else 0  # of that entry
         # The members by id. Replaced on each change, so that drivers can compare by identity.
         self.members = membership.members_from_records(store.records(), core.membership.learners)
         self.skipped_command: tuple[int, str] | None = None  # last MalformedCommand: index, cause
-        self._empty_stamps = 0, 0  # (first, last) index of the latest stamps that expired nothing
+        # `_empty_stamps` is the first and last index of the latest run of stamps that expired
+        # nothing.
+        self._empty_stamps = 0, 0
         self.log_time = LogTime(time, store.now_ns, lag_at_last_stamp(core, store, time.wall_ns()))
 
-        self.disk_full = False  # set by the Ready loop; new writes are rejected meanwhile
+        # The Ready loop sets `disk_full`. New writes are rejected while it is True.
+        self.disk_full = False
         self.checks: CheckListener | None = None  # runs digest checks; None: they are ignored
         self.wake: Callable[[], None] = _ignore  # called when an authorizer has resubmitted work
         self.on_v3_change: Callable[[], None] = _ignore  # called after `store.v3` may have changed
@@ -195,7 +209,8 @@ class Replica:
         # The term whose leader rejected writes. They are retried at the next tick or in a new term.
         self._rejected_term = 0
 
-        self.auth_changes = AuthChanges(core)  # as leader: where the log changes users and roles
+        # On a leader, `auth_changes` tracks the log indexes at which users and roles change.
+        self.auth_changes = AuthChanges(core)
         self._reauthorizer = Reauthorizer(self)  # retries outdated writes
         self._changes = Reconfiguration(self, self._reauthorizer, incarnation)
 
@@ -203,13 +218,17 @@ class Replica:
         self.snapshots = Snapshots(self, core, self.retention, settings.snapshot_keep_entries)
         self._on_keys_freed: Callable[[], None] | None = None  # while `free_keys` awaits readers
         self.snapshot_checksums: dict[int, int] = {}  # observer: log checksum by snapshot index
-        self.up_to_date_ns = started_ns  # for observers: all commits up to this time are applied
+        # Everything that was committed before `up_to_date_ns` is applied here. Observers use this
+        # time to measure their staleness.
+        self.up_to_date_ns = started_ns
 
         self.readiness = Readiness(self, core, started_ns + 2 * election_ns)  # to serve clients
         self.removals = Removals(member_id, election_ns, tick_ns)  # of this member and of others
         self._appender = Appender(self, core, election_ns, enable_v3=settings.enable_v3)
         self._retired = False  # stopped or removed: new requests are rejected
-        self._published = not settings.publishes  # its name and URLs are proposed or applied
+        # `_published` is True once the member's name and URLs are proposed or applied, or if the
+        # replica never publishes them.
+        self._published = not settings.publishes
         self.last_leader = 0  # the leader at the last leader change
         self.leader_since_ns = 0  # when that leader appeared
         if self.is_removed(member_id):
@@ -245,7 +264,8 @@ class Replica:
 
     def receive(self, frame: Frame) -> None:
         if type(frame) is Append or type(frame) is AppendReply:
-            pass  # nearly all frames; the checks below would double their cost
+            # Nearly all frames have these types, and the checks below would double their cost.
+            pass
         elif isinstance(frame, (LeaseRequest, LeaseReply)):
             self.renewals.receive(frame)
             return
@@ -317,7 +337,8 @@ class Replica:
         """Propose a command for the v3 store, which must exist; `done` is called exactly once."""
         request_id = self._next_request_id = (self._next_request_id + 1) & _MAX_UINT64
         payload, now_ns = encode_v3(request_id, command, timed), self.clock.monotonic_ns()
-        changes_auth = not timed and may_change_auth(payload)  # only leases and tokens have a TTL
+        # Only leases and tokens have a TTL, so a timed command changes no user or role.
+        changes_auth = not timed and may_change_auth(payload)
         pending = PendingWrite(payload, timed, done, now_ns, changes_auth)
         self._enqueue(request_id, pending)
 
@@ -712,7 +733,9 @@ class Replica:
         """Apply a slice of a v3 entry; False if it needs more, and will be delivered again."""
         store = self.store
         if len(command) == 0:
-            if not self.members_without_v3():  # a member may have restarted without v3 meanwhile
+            # An empty command enables v3. Check the members again, because a member may have
+            # restarted without v3 since the leader proposed the command.
+            if not self.members_without_v3():
                 if store.v3 is None:
                     self.snapshots.v3_enabled()
                 store.enable_v3()

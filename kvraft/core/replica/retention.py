@@ -26,7 +26,8 @@ from kvraft.core.raft.entry import Entry, SnapshotMeta
 from kvraft.core.replica import limits
 from kvraft.errors import StorageError
 
-_EVICTION_STEPS: Final = 16  # each eviction frees 1/16 of the entries, in about 1 ms
+# Each eviction frees 1/16 of the applied entries in memory, which takes about 1 ms.
+_EVICTION_STEPS: Final = 16
 
 
 class SlowReceiver(NamedTuple):
@@ -34,7 +35,8 @@ class SlowReceiver(NamedTuple):
 
     member: int | None  # None: an observer
     lag_bytes: int
-    dropped: bool  # its backlog has exceeded the limit, so it needs another snapshot
+    # `dropped` is True if the backlog has exceeded its limit. The receiver then needs a snapshot.
+    dropped: bool
 
 
 class LogRetention:
@@ -51,13 +53,18 @@ class LogRetention:
         """The arguments are those of `ReplicaSettings`."""
         self.observer_backlogs: list[Backlog] = []  # their feeds add and remove them
         self.on_slow_receiver: Callable[[SlowReceiver], None] = _ignore
-        self.snapshot_index = 0  # the last entry of the newest snapshot
-        self._snapshot_bytes = 0  # the size of that snapshot
-        self._snapshot_offset = 0  # the log's offset at that snapshot's last entry
+        # These are the newest snapshot's last index, its size, and the log's offset at that index.
+        self.snapshot_index = 0
+        self._snapshot_bytes = 0
+        self._snapshot_offset = 0
         self._counted_bytes = 0  # of the snapshot that is being written
-        self._fresh_until_tick = 0  # until this tick, the snapshot never counts as stale
-        self._tail_index = 0  # the entries after it stay, for followers that lag a little
-        self._unreadable_index = 0  # entries up to it could not be read back
+        # Up to `_fresh_until_tick`, the snapshot never counts as stale, however long the log is.
+        self._fresh_until_tick = 0
+        # Compaction keeps the entries after `_tail_index` for followers that lag a little, unless
+        # those entries were evicted.
+        self._tail_index = 0
+        # Evicted entries up to `_unreadable_index` could not be read back from the disk.
+        self._unreadable_index = 0
         self._core = core
         self._snapshot_count = snapshot_count
         self._log_bytes = log_bytes
@@ -81,7 +88,8 @@ class LogRetention:
         """The size of the entries that were applied after the last snapshot."""
         log = self._core.log
         if self.snapshot_index < log.compacted:
-            return 0  # a received snapshot has replaced the log, and is not installed yet
+            # A received snapshot has replaced the log, but is not installed yet.
+            return 0
         return log.offset(self._core.applied) - self._snapshot_offset
 
     def counted(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
@@ -108,7 +116,8 @@ class LogRetention:
     def snapshot_taken(self, meta: SnapshotMeta, keep_entries: int) -> None:
         """Record a durable local snapshot, and compact the log except for `keep_entries`."""
         if meta.index <= self.snapshot_index:
-            return  # a newer one was received from the leader meanwhile
+            # A newer snapshot arrived from the leader while this snapshot was being written.
+            return
         self.snapshot_restored(meta.index, self._counted_bytes)
         self._core.snapshot_taken(meta)
         log = self._core.log
@@ -194,7 +203,9 @@ class LogRetention:
                 " intact at the start; check the disk, then run kvraft verify"
             )
         if backlog not in self.backlogs():
-            return True  # it was dropped meanwhile, and its entries were purged
+            # The log is not at fault: the backlog was dropped during the read, and its entries were
+            # purged.
+            return True
         self._unreadable_index = core.log.first - 1
         self.compact()
         return False

@@ -54,12 +54,14 @@ class Snapshots:
         self._core = core
         self._retention = retention
         self._keep_entries = keep_entries
-        self._view: SnapshotView | None = None  # of the running snapshot, once that is open
+        # `_view` is the frozen view of the store that the running snapshot reads, once it is open.
+        self._view: SnapshotView | None = None
         # True from enabling v3 until a snapshot contains it. Until then, an earlier release would
         # start on a log that it cannot read.
         self._lacks_v3 = False
         self._received: dict[SnapshotMeta, Store] = {}  # not installed yet
-        self.held: Persist | None = None  # the write that adopts a snapshot, while it must wait
+        # `held` is the write that adopts a received snapshot, until that snapshot can be installed.
+        self.held: Persist | None = None
         self.count_v3_calls: Callable[[], int] | None = None  # counts the store's v3 readers
 
     # --- local snapshots ------------------------------------------------------------------
@@ -113,13 +115,15 @@ class Snapshots:
     def receive(self, message: InstallSnapshot, store: Store) -> None:
         """Pass a leader's snapshot to the Raft core, and keep its store if the core accepts it."""
         if self._replica.readiness.is_loading:
-            return  # the leader resends it if the snapshot being loaded is not enough
+            # Drop this snapshot. The leader resends it if the snapshot being loaded is too old.
+            return
         applied = self._replica.applied_index
         self._received = {meta: s for meta, s in self._received.items() if meta.index > applied}
         if len(self._received) < limits.MAX_INCOMING_SNAPSHOTS:
             self._received[message.meta] = store
             self._core.step(message)
-            if self._core.installing != message.meta:  # of an old term, or not needed any more
+            if self._core.installing != message.meta:
+                # The core has ignored the snapshot, which is of an old term or no longer needed.
                 del self._received[message.meta]
 
     def receive_stored(self, message: InstallSnapshot) -> bool:
@@ -128,9 +132,12 @@ class Snapshots:
         If the result is True, clients are no longer served. The driver may then call `free_keys`,
         and must call `loaded`.
         """
-        previous = self._core.installing  # mypyc would assume that a tested attribute stays None
+        # Test a local variable. If the attribute were tested, mypyc would assume that it is still
+        # None after `step`.
+        previous = self._core.installing
         if previous is not None:
-            return False  # as in `receive`
+            # Another snapshot is being installed. The leader resends this snapshot if it is needed.
+            return False
         self._received.clear()
         self._core.step(message)
         is_accepted = self._replica.readiness.is_loading = self._core.installing == message.meta
