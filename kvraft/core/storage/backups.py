@@ -50,7 +50,8 @@ _COMPRESSORS: Final = {
 _ETCD_FILE: Final = re.compile(
     rb'(?s)\x08.{1,5}\x12.{1,5}\x0a.{1,5}\{"Root"|.\0{6}[\0\x80-\x87]\x08\x04\x10'
 )
-_PREFIX_BYTES: Final = 32  # enough for all of these
+# This many bytes at the start of a file are enough to recognize all of the formats above.
+_PREFIX_BYTES: Final = 32
 
 
 class BackupFrameKind(IntEnum):
@@ -63,7 +64,8 @@ class BackupFrameKind(IntEnum):
 
 class BackupInfo(NamedTuple):
     cluster_id: int
-    member_id: int  # the member that made it; 0 in a snapshot file
+    # `member_id` identifies the member that made the backup. It is 0 for a snapshot file.
+    member_id: int
     meta: SnapshotMeta
     etcd_index: int | None  # None in a snapshot file
     created_unix_s: int | None  # None in a snapshot file

@@ -89,7 +89,7 @@ def reject_etcd_files(files: Files, paths: Paths, segments: list[str]) -> None:
 
 
 INCOMPLETE: Final = "incomplete"
-_GROUP_AND_OTHERS: Final = 0o077  # all permissions of users other than the owner
+_GROUP_AND_OTHERS: Final = 0o077
 _LOCK_NAME: Final = "lock"
 _STARTS_NAME: Final = "starts"
 _FORCED_NAME: Final = "forced"
@@ -205,7 +205,9 @@ class Storage:
         self._set_aside: list[snapshots.SnapshotName] = []  # those that were corrupt at the start
         self._writer_numbers = count(1)
         self._newest_file: snapshots.SnapshotFile | None = None
-        self._mutex = Lock()  # around the log: a snapshot is recorded while batches are saved
+        # The mutex guards the log, because one thread records a snapshot while another saves
+        # batches.
+        self._mutex = Lock()
 
     def with_advice(self, lost: DataLost) -> StorageError:
         """Build the error that stops the member, with the log's path and advice."""
@@ -229,7 +231,8 @@ class Storage:
         log_dir, found = paths.wal, segments
         if not segments:
             log_dir = f"{paths.data}/wal"  # etcd 2.0.0 and 2.0.1 have no member/
-            with suppress(StorageError):  # anything else of this name is not ours to read
+            # If this path cannot be listed, it is some unrelated file or directory, and is ignored.
+            with suppress(StorageError):
                 found = wal.segment_names(_list_dir(files, log_dir))
         reject_etcd_files(files, paths, [f"{log_dir}/{name.file_name()}" for name in found])
         _check_separate_log(files, paths, bool(segments), restoring)
@@ -422,7 +425,9 @@ class Storage:
         thread may call this method.
         """
         if self._missing_path():
-            with self._mutex:  # a segment may have been cut just now
+            # Check again under the lock, because the writer may have just switched to a new
+            # segment.
+            with self._mutex:
                 if path := self._missing_path():
                     raise self._wal.reject_writes(advice.file_gone(path))
 
@@ -481,7 +486,8 @@ def purge_stopped(files: Files, paths: Paths, max_snapshots: int, max_wals: int)
         plan = recover.recover(files, paths.wal, paths.snap, evict=True)
         recorded = plan.log_end.snapshots
         removed: list[str] = []
-        if not plan.bad_snapshots:  # else the older files may be needed for a repair by hand
+        # If a snapshot is corrupt, keep the older files, which a manual repair may need.
+        if not plan.bad_snapshots:
             removed += _purge_snapshots(files, paths, recorded, max_snapshots, [])
             removed += _purge_segments(files, paths, recorded, max_wals, None)
     _release(files, held)
@@ -655,7 +661,8 @@ def _repair(files: Files, paths: Paths, plan: recover.RecoveryPlan, segment_byte
     replaced last.
     """
     last = plan.last
-    valid = memoryview(last.data)[: last.scan.end]  # a copy would add a third to the peak memory
+    # Use a view, because a copy of the segment would add a third to the peak memory.
+    valid = memoryview(last.data)[: last.scan.end]
     file_name = last.name.file_name()
     for path in plan.renamed:
         files.rename(path + BROKEN_SUFFIX, path)
@@ -666,7 +673,8 @@ def _repair(files: Files, paths: Paths, plan: recover.RecoveryPlan, segment_byte
         files.rename(path, path + BROKEN_SUFFIX)
     for name in plan.orphans:
         files.remove(f"{paths.snap}/{name.file_name()}")
-    if files.exists(paths.marker):  # the restore was killed after its last write
+    # The data is complete, so a marker means that the restore was killed after its last write.
+    if files.exists(paths.marker):
         files.remove(paths.marker)
     files.sync_dir(paths.snap)
     for directory in (paths.member, paths.data):

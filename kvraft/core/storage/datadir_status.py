@@ -25,7 +25,8 @@ from kvraft.lib.files import BROKEN_SUFFIX, Files, disk_errors
 class DataDirStatus(NamedTuple):
     """The contents of a data directory."""
 
-    recovered: Recovered  # the state that a start would begin with
+    # `recovered` is the state with which the member would start.
+    recovered: Recovered
     segments: int
     snapshots: int
     problems: list[str]  # corruption that does not prevent a start

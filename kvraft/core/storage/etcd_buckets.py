@@ -11,7 +11,8 @@ from typing import Final, NamedTuple
 
 from kvraft.core.mvcc.messages import Permission
 
-KEYS: Final = b"key"  # revision name: KeyValue; an empty value only raises the revision
+# `KEYS` maps a revision name to a KeyValue. An empty value only raises the revision.
+KEYS: Final = b"key"
 META: Final = b"meta"
 LEASES: Final = b"lease"  # ID: StoredLease
 AUTH: Final = b"auth"
@@ -22,8 +23,9 @@ MEMBERS: Final = b"members"
 REMOVED_MEMBERS: Final = b"members_removed"
 CLUSTER: Final = b"cluster"
 
-# The keys of META.
-CONSISTENT_INDEX: Final = b"consistent_index"  # the last log entry that the database includes
+# The following three constants are the keys of META.
+# The consistent index is the index of the last log entry that the database includes.
+CONSISTENT_INDEX: Final = b"consistent_index"
 FINISHED_COMPACTION: Final = b"finishedCompactRev"  # a revision name
 SCHEDULED_COMPACTION: Final = b"scheduledCompactRev"
 
@@ -35,13 +37,15 @@ UINT64: Final = struct.Struct(">Q")
 INT64: Final = struct.Struct(">q")
 REVISION_NAME: Final = struct.Struct(">qcq")  # revision, SEPARATOR, position in the transaction
 SEPARATOR: Final = b"_"
-TOMBSTONE_MARK: Final = b"t"  # follows the name of a deletion, whose KeyValue has only the key
+# This mark follows the revision name of a deletion, whose KeyValue has only the key.
+TOMBSTONE_MARK: Final = b"t"
 
 
 class StoredLease(NamedTuple):
     id: int = 0
     ttl_s: int = 0
-    remaining_s: int = 0  # at the last checkpoint, if etcd takes any
+    # `remaining_s` is the remaining TTL at the last checkpoint, if etcd takes lease checkpoints.
+    remaining_s: int = 0
 
 
 class UserOptions(NamedTuple):

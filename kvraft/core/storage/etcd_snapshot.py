@@ -41,7 +41,8 @@ from kvraft.lib.go.bbolt_writer import Items, Writer
 from kvraft.lib.protobuf import encode
 
 FORMAT: Final = 1
-BLOB_BYTES: Final = 32 << 10  # of one message of the Snapshot call, as in etcd
+# One message of the Snapshot call carries this many bytes, as in etcd.
+BLOB_BYTES: Final = 32 << 10
 
 EXTRA_BUCKET: Final = b"kvraft"
 _CHUNK_PREFIX: Final = b"chunk/"
@@ -100,7 +101,9 @@ class EtcdSnapshot:
         if self._view.v3 is not None:
             self._view.v3.free_later(self._v3.records)
         self._view.close()
-        self._writer = Writer({})  # break the reference cycle, which the server may never collect
+        # The writer refers back to this object. Break that cycle, which the server's garbage
+        # collector may never free.
+        self._writer = Writer({})
 
     def _extra_items(self) -> Items:
         details = self._v3.details() if self._view.has_v3 else ()
@@ -125,7 +128,8 @@ class _V3Buckets:
         self._revision = self._compacted = 0
         self._is_auth_enabled, self._auth_revision = False, 1
         self._header: Section = []
-        self._tables: list[Section] = []  # the sections between the header and the records
+        # `_tables` holds the sections between the header and the records.
+        self._tables: list[Section] = []
 
     def collect(self, view: MvccView) -> Steps[None]:
         """Read the view, and sort each of its sections."""
@@ -210,7 +214,8 @@ class _V3Buckets:
 
 def _merge(runs: list[list[T]], key: Callable[[T], int | bytes]) -> Iterator[T | None]:
     """Merge sorted runs stably. None is a pause: `heapq.merge` would visit all runs at once."""
-    heap: list[tuple[int | bytes, int, int]] = []  # a key, its run, and its position in that run
+    # Each item of the heap is a row's key, the number of its run, and its position in that run.
+    heap: list[tuple[int | bytes, int, int]] = []
     for number, run in enumerate(runs):
         heappush(heap, (key(run[0]), number, 0))
         yield None

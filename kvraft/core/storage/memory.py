@@ -14,7 +14,8 @@ import os
 
 from kvraft.lib.files import DIRECTORY_MODE, FILE_MODE, parent
 
-_REPORTED_FREE_BYTES = 1 << 40  # enough for any member; the machine's memory is not measured
+# The machine's memory is not measured, so report free space that is enough for any member.
+_REPORTED_FREE_BYTES = 1 << 40
 
 
 class MemoryFiles:

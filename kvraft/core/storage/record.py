@@ -41,7 +41,8 @@ from typing import Final, NamedTuple
 
 from kvraft.lib.checksum import crc32
 
-_HEAD: Final = Struct("<IIQI")  # tag, length, position, crc: what chain and check cover
+# `_HEAD` is the part of a header that `chain` and `check` cover: tag, length, position and crc.
+_HEAD: Final = Struct("<IIQI")
 _CHECKSUMS: Final = Struct("<II")  # chain, check
 _HEADER: Final = Struct("<IIQIII")
 MAGIC: Final = b"kvR"
@@ -53,8 +54,10 @@ _U32: Final = 0xFFFF_FFFF
 HEAD_BYTES: Final = _HEAD.size
 HEADER_BYTES: Final = _HEADER.size
 OVERHEAD_BYTES: Final = HEADER_BYTES + len(_END_MARK)
-BLOCK_BYTES: Final = 512  # the smallest unit in which a disk loses or keeps a write
-_VIEW_BYTES: Final = 256  # a copy of a shorter payload takes less memory than a view
+# A block is the smallest unit in which a disk loses or keeps a write.
+BLOCK_BYTES: Final = 512
+# A payload shorter than this is copied, because the copy takes less memory than a memoryview.
+_VIEW_BYTES: Final = 256
 
 Payload = bytes | memoryview
 
@@ -77,7 +80,8 @@ class Record(NamedTuple):
     kind: int
     position: int
     offset: int
-    payload: Payload  # a view keeps the whole file in memory
+    # If the payload is a memoryview, it keeps the whole file in memory.
+    payload: Payload
 
 
 class FrameHeader(NamedTuple):
@@ -98,8 +102,10 @@ class Scan(NamedTuple):
     chain: int  # chain value at `end`
     seed: int
     tail: Tail
-    reason: str  # why the frame at `end` is invalid; empty if CLEAN
-    torn_position: int | None  # position of that frame, if its header is whole
+    # `reason` describes why the frame at `end` is invalid. It is empty if the tail is CLEAN.
+    reason: str
+    # `torn_position` is the position field of the frame at `end`, if its header is intact.
+    torn_position: int | None
 
 
 class Framer:
@@ -201,7 +207,8 @@ def _classify_tail(
     data: bytes, offset: int, seed: int, max_payload_bytes: int
 ) -> tuple[Tail, str, int | None]:
     """Classify the rest of a file that has no valid frame at `offset`."""
-    written = len(data.rstrip(b"\0"))  # no frame ends with zeros, but preallocation may follow
+    # No frame ends with a zero, so trailing zeros are preallocated or were never written.
+    written = len(data.rstrip(b"\0"))
     if written <= offset:
         return Tail.ZEROS, "only zeros follow", None
     view = memoryview(data)

@@ -65,10 +65,14 @@ from kvraft.core.storage.wal import (
 from kvraft.errors import Corrupt, DiskFailed, ForeignData
 from kvraft.lib.files import BROKEN_SUFFIX, Files, unreadable_error
 
-EVICTION_BYTES: Final = 1 << 20  # log read at once; the memory is reused, which avoids page faults
-_BATCH_BYTES: Final = 64 << 10  # log per replayed batch, so that its entries stay in the CPU cache
+# Recovery reads an older segment in blocks of this size. The memory of a block is reused, which
+# avoids page faults.
+EVICTION_BYTES: Final = 1 << 20
+# A replayed batch covers about this much log, so that its entries stay in the CPU cache.
+_BATCH_BYTES: Final = 64 << 10
 _CORRUPT: Final = "corrupted snapshot file"
-ETCD_DATABASE: Final = "db"  # the file that etcd 3 keeps beside its snapshots
+# etcd 3 keeps a file of this name beside its snapshots.
+ETCD_DATABASE: Final = "db"
 
 
 class Segment(NamedTuple):
@@ -97,15 +101,18 @@ class LogTail(list[Entry]):
 class RecoveryPlan(NamedTuple):
     """The state that a start begins with, and the repairs before it."""
 
-    log_end: SegmentHead  # the log's end, as the head of a next segment: writing continues there
+    # `log_end` describes where writing continues, in the form of the head of a next segment.
+    log_end: SegmentHead
     snapshot: SnapshotMeta | None
     entries: list[Entry]  # after the snapshot, or a `LogTail`
     last: Segment
-    torn: bool  # the last segment has a tail to cut, of which a copy is kept
+    # `torn` is True if the last segment has a tail to truncate. A copy of the segment is kept.
+    torn: bool
     bad_snapshots: list[SnapshotMeta]  # to set aside
     orphans: list[snapshots.SnapshotName]  # snapshot files that the log never recorded
     notes: list[str]
-    renamed: list[str]  # paths whose contents another program has moved to `.broken`
+    # `renamed` has the paths whose contents another program has moved to a `.broken` file.
+    renamed: list[str]
 
 
 class _Replay:
@@ -187,7 +194,8 @@ class _Replay:
         index, term = (0, 0) if snapshot is None else (snapshot.index, snapshot.term)
         last = min(self.state.commit, self.last_index - 1)
         if last <= max(index, self.base):
-            self.remove(last)  # the snapshot covers them, and they may fill a segment
+            # The snapshot covers these entries. Free them, because they may fill a segment.
+            self.remove(last)
             return
         if self.evicted is None:
             if self.base > index or (snapshot is not None and not self.contains(snapshot)):
@@ -221,7 +229,8 @@ def recover(
     base: SnapshotMeta | None = None
     for meta in reversed(recorded):
         if (meta.index, meta.term) not in found:
-            if meta in recorded[-SNAPSHOTS_KEPT:]:  # a purge may have removed an older one
+            # Report only the newest snapshots as missing: a purge may have removed older snapshots.
+            if meta in recorded[-SNAPSHOTS_KEPT:]:
                 notes.append(f"snapshot {snapshots.snapshot_name(meta)} is missing")
             continue
         try:
@@ -318,7 +327,8 @@ def committed_entries(
                 yield from replay.take(min(replay.state.commit, last))
                 taken_at = record.offset
             _replay_or_raise(segment.path, record, replay)
-            del record  # it may be a view of the whole segment
+            # The record's payload may be a view that keeps the whole segment in memory.
+            del record
             if replay.state.commit >= last:
                 break
         yield from replay.take(min(replay.state.commit, last))
@@ -521,7 +531,8 @@ def _replay(
                 _check_continuity(previous, part, replay)
                 replay.state = part.head.state
             for record in part.scan.records:
-                if record.offset:  # else it is the head
+                # The record at offset 0 is the segment's head, which is not replayed.
+                if record.offset:
                     _replay_or_raise(part.path, record, replay)
             if evict and part is not last:
                 replay.evict(base)

@@ -302,7 +302,8 @@ class SnapshotFile:
 class SnapshotHeader(NamedTuple):
     cluster_id: int
     meta: SnapshotMeta
-    log_end: int  # where the log of its writer ended when the snapshot was made
+    # `log_end` is the last index of the writing member's log when the snapshot file was created.
+    log_end: int
 
 
 class SnapshotReader(FrameReader):

@@ -47,21 +47,28 @@ from kvraft.errors import DiskFailed, DiskFull
 from kvraft.lib.files import Files, disk_error, write_all, write_atomically
 from kvraft.lib.limits import ENTRY_OVERHEAD_BYTES, MAX_FRAME_BYTES, PACKER_BYTES
 
-WAL_SEGMENT_BYTES: Final = 64_000_000  # a segment is closed at this size; as etcd 2.3
-WAL_RECORD_BYTES: Final = 128 << 20  # one record: twice what a leader holds uncommitted
-WAL_PREALLOCATE_BYTES: Final = 256 << 10  # zeros written at once: about 0.3 ms on a fast disk
+# A new segment begins once the current segment reaches this size, as in etcd 2.3.
+WAL_SEGMENT_BYTES: Final = 64_000_000
+# A record has at most this size, which is twice the limit of a leader's uncommitted entries.
+WAL_RECORD_BYTES: Final = 128 << 20
+# Preallocation writes up to this many zeros at once, which takes about 0.3 ms on a fast disk.
+WAL_PREALLOCATE_BYTES: Final = 256 << 10
 # After a larger record, only one page is preallocated: writing zeros would halve the disk's
 # bandwidth.
 LARGE_RECORD_BYTES: Final = 64 << 10
-SMALL_SEGMENT_BYTES: Final = 64 << 10  # a shorter segment is copied instead of starting another
-SNAPSHOTS_KEPT: Final = 2  # the minimum, because the newest may turn out to be unreadable
+# If a sync fails on a full disk, a segment up to this size is replaced by a copy. A larger segment
+# is followed by a new segment.
+SMALL_SEGMENT_BYTES: Final = 64 << 10
+# At least this many snapshots are kept, because the newest may turn out to be unreadable.
+SNAPSHOTS_KEPT: Final = 2
 
 
 FORMAT: Final = 1
 SUFFIX: Final = ".wal"
 _HEX_DIGITS: Final = 16
 _PAGE_BYTES: Final = 4096
-_new_tuple: Final = tuple.__new__  # twice as fast as the constructor of a NamedTuple
+# `tuple.__new__` builds a NamedTuple twice as fast as the class's own constructor.
+_new_tuple: Final = tuple.__new__
 
 
 class RecordKind(IntEnum):
@@ -277,7 +284,8 @@ class Wal:
         self._segment_bytes = segment_bytes
         self._cut_at_bytes = segment_bytes
         self._preallocated_bytes = 0  # the file's preallocated length
-        self._state_unwritten = False  # the hard state waits for the next record
+        # `_state_unwritten` is True while the hard state waits to be written with the next record.
+        self._state_unwritten = False
         # To run before the next record, after a full disk.
         self._pending_steps: list[Callable[[], None]] = []
         self._failure_reason = ""
@@ -301,7 +309,8 @@ class Wal:
         segment had been purged.
         """
         head = SegmentHead(identity, 0, 0, 0, 0, HardState(0, 0, 0), ())
-        name = SegmentName(0, 0)  # as etcd names it, though the first entry has index 1
+        # etcd names its first segment with index 0, although the first entry has index 1.
+        name = SegmentName(0, 0)
         if snapshot is not None:
             index, term = snapshot.index, snapshot.term
             prior_state = HardState(term, 0, index)
@@ -434,7 +443,8 @@ class Wal:
             if self._state_unwritten and not self._failure_reason:
                 self._put_state(self.state)
         except DiskFull:
-            pass  # the waiting state was never promised to be durable
+            # Losing the waiting hard state is harmless: `save` never promised to make it durable.
+            pass
         finally:
             if not self._failure_reason:
                 self._failure_reason = f"{self.path}: closed"
@@ -494,7 +504,8 @@ class Wal:
         limit = WAL_PREALLOCATE_BYTES if record_bytes < LARGE_RECORD_BYTES else _PAGE_BYTES
         ahead = min(self._framer.offset // 2, limit)
         self._preallocated_bytes = self._framer.offset + ahead
-        with suppress(OSError):  # where that is not possible, each record makes the file longer
+        # Preallocation is optional. If it fails, each record extends the file.
+        with suppress(OSError):
             self._files.extend_to(self._handle, self._preallocated_bytes)
 
     def _truncate_preallocation(self) -> None:
@@ -548,7 +559,8 @@ class Wal:
 
     def _switch_to(self, name: SegmentName, content: bytes) -> None:
         """Open a new file; its name is durable after the next `_run_pending_steps`."""
-        if self._files.is_gone(self.path, self._handle):  # later checks would see only the new file
+        # Check the old file now, because checks after the switch see only the new file.
+        if self._files.is_gone(self.path, self._handle):
             raise self.reject_writes(file_gone(self.path))
         try:
             handle = write_atomically(
@@ -561,7 +573,8 @@ class Wal:
         self._preallocated_bytes = 0
         old, self._handle, self._name = self._handle, handle, name
         self._pending_steps.append(self._sync_directory)
-        with suppress(OSError):  # all of it was synced
+        # A failure to close the old file is harmless, because all of its records were synced.
+        with suppress(OSError):
             self._files.close(old)
 
     def _cut_if_possible(self) -> None:

@@ -19,8 +19,11 @@ from kvraft.core.storage.recover import first_needed_segment, read_block
 from kvraft.errors import Corrupt
 from kvraft.lib.files import Files, unreadable_error
 
-READ_BYTES: Final = 4 << 20  # per read, or one record: more than clients write in one iteration
-READ_RECORDS: Final = 2048  # per read, because decoding many small records holds the GIL
+# One read takes this many bytes, or a single larger record. That is more than clients write in one
+# event loop iteration.
+READ_BYTES: Final = 4 << 20
+# One read decodes at most this many records, because decoding many small records holds the GIL.
+READ_RECORDS: Final = 2048
 
 
 class WalReader:
