@@ -17,7 +17,8 @@ from typing import Any, Final, NamedTuple
 from kvraft.errors import CallerError
 from kvraft.lib.go.json_encoding import escape
 
-ROOT: Final = "root"  # the required user, and the role with all permissions
+# `ROOT` names both the user that auth requires and the role that has all permissions.
+ROOT: Final = "root"
 GUEST: Final = "guest"  # the role of requests without credentials
 
 RECORDS: Final = b"/2"
@@ -106,7 +107,8 @@ _BAD_JSON: Final = "Invalid JSON in request body."
 
 
 def _reject_constant(name: str) -> object:
-    raise ValueError(name)  # NaN or an infinity, which Python would accept
+    # Python's JSON parser would accept NaN and the infinities, which are not valid JSON.
+    raise ValueError(name)
 
 
 def _fields(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
