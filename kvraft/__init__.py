@@ -10,7 +10,8 @@ from __future__ import annotations
 
 from kvraft import _moved
 
-TYPE_CHECKING = False  # importing `typing` would take several times as long as the rest
+# Importing this flag from `typing` would take several times as long as the rest of this module.
+TYPE_CHECKING = False
 if TYPE_CHECKING:
     from kvraft.client.client import Client as Client
     from kvraft.client.errors import AuthError as AuthError
@@ -112,7 +113,9 @@ __all__ = [  # noqa: PLE0604
 def __getattr__(name: str) -> object:
     from importlib import import_module
 
-    if f"kvraft.{name}" in _moved.MOVED:  # it used to appear as a side effect of other imports
+    # Callers may use an old subpackage as an attribute without importing it, because earlier
+    # releases imported the subpackage as a side effect.
+    if f"kvraft.{name}" in _moved.MOVED:
         return import_module(f"kvraft.{name}")
     if name not in _LAZY:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -11,7 +11,8 @@ from __future__ import annotations
 
 import sys
 
-TYPE_CHECKING = False  # importing `typing` would take longer than all of `import kvraft`
+# Importing this flag from `typing` would take longer than all of `import kvraft`.
+TYPE_CHECKING = False
 if TYPE_CHECKING:
     from importlib.machinery import ModuleSpec
     from types import CodeType, ModuleType
@@ -381,7 +382,9 @@ class MovedModuleImporter:
         if found is None:
             return None
         is_package = found.submodule_search_locations is not None
-        loader: Any = self  # deriving from `importlib.abc.Loader` would slow down every start
+        # The type is `Any` because this class does not derive from `importlib.abc.Loader`.
+        # Importing that module would slow down every start.
+        loader: Any = self
         return spec_from_loader(name, loader, origin=found.origin, is_package=is_package)
 
     def create_module(self, spec: ModuleSpec) -> None:

@@ -26,7 +26,9 @@ DEV = "dev"
 LAB = "lab"
 """The subcommand that runs the hosts of a cloud-config on this machine."""
 
-_TOOLS_GC_THRESHOLD = 100_000  # allocations; a store has no cycles, so scanning it only costs time
+# The tools collect garbage only after this many allocations. A store has no reference cycles, so
+# scanning the store only costs time.
+_TOOLS_GC_THRESHOLD = 100_000
 _HINT = '"kvraft dev" starts a development cluster; "kvraft --help" lists all flags'
 
 
@@ -62,7 +64,8 @@ def main(argv: list[str] | None = None) -> None:
 
 def _serve(words: list[str]) -> NoReturn:
     """Run a server, or check its settings; exits the process."""
-    gc.disable()  # imports create no garbage, and scanning them takes 10% of the startup
+    # Imports create no garbage, and collections during them would take 10% of the startup time.
+    gc.disable()
     from kvraft.lib.program import logs, process
     from kvraft.server.bootstrap import settings as server_settings
 
@@ -81,7 +84,9 @@ def _serve(words: list[str]) -> NoReturn:
 
         try:
             sys.exit(check.run(outcome, sys.stdout))
-        except BrokenPipeError:  # as in `| head`; the flush at exit must not fail again
+        except BrokenPipeError:
+            # The reader has closed the pipe, as `| head` does. Without `sys.stdout`, Python skips
+            # the flush at exit, which would fail again.
             del sys.stdout
             sys.exit(1)
     outputs = None

@@ -23,7 +23,8 @@ class Histogram:
 
     def __init__(self, bounds: tuple[float, ...]) -> None:
         self.bounds = bounds
-        self.counts = [0] * (len(bounds) + 1)  # one per upper bound; the last is the overflow
+        # `counts` has one bucket per upper bound, and a last bucket for values above all bounds.
+        self.counts = [0] * (len(bounds) + 1)
         self.total = 0.0
 
     def observe(self, value: float) -> None:
