@@ -95,7 +95,8 @@ def _file_steps(root: Item, host: Host) -> Iterator[Write]:
             mode = None if append and not file.text_of("permissions") else parse_mode(file)
             step = Write(path, decode_content(file), mode, file.text_of("owner"), append)
             if append and path in (_HOSTS_FILE, _UPDATE_FILE, ENVIRONMENT_FILE):
-                additions.append(step)  # last, or the generated file would replace it
+                # Append to this file last, because the generated file would replace the addition.
+                additions.append(step)
                 continue
             paths.add(path)
             additions = [each for each in additions if each.path != path]

@@ -16,7 +16,8 @@ from kvraft.lib.go.goyaml import reader
 from kvraft.lib.go.goyaml.reader import Node, Scalar
 from kvraft.lib.go.goyaml.scalars import Value
 
-MAX_VALUES: Final = 100_000  # values and keys in a document; usual ones have a hundred
+# The limit on the values and keys in a document. A typical document has about a hundred.
+MAX_VALUES: Final = 100_000
 
 MAP: Final = "map"
 LIST: Final = "slice"
@@ -38,7 +39,9 @@ class Item(NamedTuple):
     text: str = ""
     value: Value = None
     items: tuple[Item, ...] = ()
-    second_document_line: int = 0  # root only: where a second, ignored YAML document starts
+    # In the root item, this is the line where a second YAML document starts. That document is
+    # ignored.
+    second_document_line: int = 0
 
     def child(self, name: str) -> Item | None:
         """Return the value of a key; None if it is missing or null."""
@@ -79,7 +82,8 @@ EMPTY: Final = Item("", 0, MAP)
 
 def parse(text: str) -> Item:
     """Read a document; an empty one is an empty mapping. Raises DocumentError."""
-    import yaml  # slow to import, and not needed for a script
+    # PyYAML is slow to import, and a script does not need it.
+    import yaml
 
     root, second_document_line = reader.read(text, yaml, MAX_VALUES)
     found = _to_item(root, "", root.line)

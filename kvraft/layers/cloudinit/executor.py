@@ -19,14 +19,18 @@ from kvraft.errors import CallerError
 from kvraft.layers.cloudinit.plan import DEFAULT_MODE, Mask, RunCommand, Step, Unmask, Write, encode
 from kvraft.lib.atomic_file import AtomicFile, file_error
 
-MAX_HOST_FILE_BYTES: Final = 64 << 20  # read from the host; /etc/passwd is the longest
-MAX_NAME_BYTES: Final = 255  # of a file name, on all common file systems
-MAX_LINKS: Final = 40  # followed while resolving a path, as in Linux
+# The limit on a file that is read from the host. The largest such file is /etc/passwd.
+MAX_HOST_FILE_BYTES: Final = 64 << 20
+# All common file systems limit a file name to this length.
+MAX_NAME_BYTES: Final = 255
+# Resolving a path follows at most this many symbolic links, as in Linux.
+MAX_LINKS: Final = 40
 
 _DIRECTORY_MODE: Final = 0o755
 _DEV_NULL: Final = "/dev/null"
 _ID: Final = re.compile("[0-9]{1,10}")
-_MAX_ID: Final = (1 << 32) - 2  # the next one means no user
+# This is the highest user or group ID, because 2**32 - 1 means "no ID".
+_MAX_ID: Final = (1 << 32) - 2
 _USERS: Final = "/etc/passwd"
 
 
@@ -138,7 +142,8 @@ def _check_destination(step: Write, tree: RootDirectory, all_paths: set[str]) ->
     if os.path.isdir(path) and not os.path.islink(path):
         raise ApplyError(f"write {step.path}: is a directory")
     if step.append and os.path.exists(path) and not tree.read_file(step.path):
-        raise ApplyError(f"append to {step.path}: not a regular file")  # it would be replaced
+        # Staging would replace the special file with a regular file.
+        raise ApplyError(f"append to {step.path}: not a regular file")
     while not os.path.isdir(parent := os.path.dirname(parent)):
         if parent in all_paths or os.path.lexists(parent):
             raise ApplyError(f"mkdir {parent}: file exists")
@@ -187,7 +192,9 @@ def _stage(
         content = base.content + content
         with suppress(OSError):  # there may be no file yet
             shutil.copystat(source, staged.path)  # for its ACL and other extended attributes
-            os.utime(staged.path)  # an old temporary file without a lock counts as abandoned
+            # `copystat` also copied the modification time. Reset that time, because an old
+            # temporary file without a lock counts as abandoned.
+            os.utime(staged.path)
     uid, gid = _resolve_owner(step, tree)
     file = _File(
         content,
@@ -196,7 +203,8 @@ def _stage(
         base.gid if gid is None else gid,
     )
     staged.fill(*file)
-    staged.close()  # a document may have more files than this process has descriptors
+    # Close the file now, because a document may have more files than this process can keep open.
+    staged.close()
     planned[path] = file, staged.path
     return staged
 
@@ -220,7 +228,7 @@ def append_once(steps: Sequence[Step], tree: RootDirectory, workspace: str) -> l
             continue
         path, addition = group[0].path, b"".join(step.content for step in group)
         content = b""
-        with suppress(CallerError):  # likewise
+        with suppress(CallerError):  # `find_obstacles` reports it
             content = file.content if (file := edit or tree.read_file(path)) else b""
         name = hashlib.sha256(encode(f"{path}\0") + addition).hexdigest()
         record = Write(f"{workspace}/appended/{name}", encode(f"{path}\n"), 0o600)
@@ -267,7 +275,8 @@ def _resolve_owner(step: Write, tree: RootDirectory) -> tuple[int | None, int | 
 
 def _look_up_id(name: str, table: str, step: Write, tree: RootDirectory) -> int:
     if name == "root":
-        return 0  # a new image may have no /etc/passwd or /etc/group yet
+        # A new image may have no /etc/passwd or /etc/group yet.
+        return 0
     number = name if name.isdecimal() else ""
     if not number:
         for line in tree.read(table).splitlines():
@@ -276,7 +285,8 @@ def _look_up_id(name: str, table: str, step: Write, tree: RootDirectory) -> int:
                 number = fields[2]
                 break
         else:
-            if tree.is_this_host:  # which may have more accounts, as in LDAP
+            # The running host may have accounts that are not in the file, for example in LDAP.
+            if tree.is_this_host:
                 import grp  # imported late: Windows has neither module
                 import pwd
 

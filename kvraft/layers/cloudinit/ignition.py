@@ -29,8 +29,10 @@ from kvraft.layers.cloudinit.plan import (
 from kvraft.lib.quoting import quote
 
 VERSION: Final = "2.0.0"
-_ROOT_FILESYSTEM: Final = "root"  # the only file system that needs no definition
-_HASH_PREFIX: Final = "sha512-"  # the only kind in this version
+# This is the only file system that a configuration may use without defining it.
+_ROOT_FILESYSTEM: Final = "root"
+# Ignition 2.0.0 supports no other hash function.
+_HASH_PREFIX: Final = "sha512-"
 _NOT_APPLIED: Final = (
     *(("storage", name) for name in ("disks", "raid", "filesystems")),
     *(("passwd", name) for name in ("users", "groups")),

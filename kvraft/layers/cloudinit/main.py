@@ -90,7 +90,8 @@ def parse_flags(argv: Sequence[str]) -> CloudinitSettings | Exit:
     return settings._replace(root=settings.root or "/")
 
 
-MAX_DOCUMENT_BYTES: Final = 16 << 20  # clouds pass 16 KiB at most, and people write less
+# This limit is generous: clouds typically allow 16 KiB, and handwritten documents are smaller.
+MAX_DOCUMENT_BYTES: Final = 16 << 20
 
 _HEADER: Final = "#cloud-config"
 _LINE_END: Final = re.compile("[\r\n]")

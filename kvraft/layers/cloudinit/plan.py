@@ -13,8 +13,10 @@ from kvraft.errors import CallerError
 from kvraft.layers.cloudinit.document import Item
 from kvraft.lib.quoting import quote
 
-MAX_FILE_BYTES: Final = 64 << 20  # of one unpacked file: a few bytes can unpack to gigabytes
-MAX_CONTENT_BYTES: Final = 256 << 20  # of all files together, which are held in memory
+# One decompressed file is limited, because a small input can decompress to gigabytes.
+MAX_FILE_BYTES: Final = 64 << 20
+# The total size of all files is limited, because their contents are held in memory.
+MAX_CONTENT_BYTES: Final = 256 << 20
 
 DEFAULT_MODE: Final = 0o644
 _GZIP_WBITS: Final = 16 + zlib.MAX_WBITS
@@ -65,9 +67,8 @@ def gunzip(data: bytes) -> bytes:
 
 
 _NETWORKD_SUFFIXES: Final = (".network", ".netdev", ".link")
-_SYSTEMCTL_VERBS: Final = {
-    "reload-or-try-restart": "try-reload-or-restart"
-}  # what systemctl calls them
+# This maps a unit's command to systemctl's name for it, where the two differ.
+_SYSTEMCTL_VERBS: Final = {"reload-or-try-restart": "try-reload-or-restart"}
 
 
 class Write(NamedTuple):
@@ -78,7 +79,8 @@ class Write(NamedTuple):
     mode: int | None = DEFAULT_MODE
     owner: str = ""
     append: bool = False
-    is_edit: bool = False  # the content is based on the existing file, with its earlier additions
+    # The content of an edit is derived from the existing file, and so includes earlier additions.
+    is_edit: bool = False
 
     def __str__(self) -> str:
         if self.append:

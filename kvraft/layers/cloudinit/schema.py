@@ -17,7 +17,8 @@ class Field(NamedTuple):
 
     kind: str = TEXT
     pattern: re.Pattern[str] | None = None
-    variable: str = ""  # overrides the default: the section's prefix plus the key
+    # The name of the setting's variable. The default is the section's prefix plus the key.
+    variable: str = ""
 
 
 class ListOf(NamedTuple):

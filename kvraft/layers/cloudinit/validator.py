@@ -16,7 +16,8 @@ from kvraft.layers.cloudinit.plan import MAX_CONTENT_BYTES, BadContent, decode_c
 from kvraft.layers.cloudinit.schema import Field, ListOf, Schema
 from kvraft.lib.quoting import quote
 
-MAX_SHOWN_CHARS: Final = 100  # of a wrong value: enough to find it
+# An error quotes this many characters of an invalid value, which is enough to find the value.
+MAX_SHOWN_CHARS: Final = 100
 
 ERROR: Final = "error"
 WARNING: Final = "warning"
