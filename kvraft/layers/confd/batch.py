@@ -30,7 +30,8 @@ from kvraft.layers.confd.staged_file import Manifest, StagedFile
 from kvraft.lib.atomic_file import AtomicFile
 from kvraft.lib.quoting import quote
 
-MAX_SHOWN_ERRORS: Final = 10  # of one run, in one line
+# The error message of a run is one line, and lists at most this many errors.
+MAX_SHOWN_ERRORS: Final = 10
 
 
 class Change(NamedTuple):

@@ -19,10 +19,10 @@ from typing import Final
 from kvraft.layers.confd.commands import SHELL, Commands
 from kvraft.layers.confd.logger import log
 
-HANDLER_TIMEOUT_S: Final = (
-    10.0  # for a starting program to install its signal handler; most are quick
-)
-HANDLER_POLL_S: Final = 0.05  # how often that is checked; it takes microseconds
+# How long a starting program may take to install its signal handler. Most programs are quick.
+HANDLER_TIMEOUT_S: Final = 10.0
+# The interval between checks for that handler. A check takes microseconds.
+HANDLER_POLL_S: Final = 0.05
 
 # Patterns of the shell's syntax; operators and assignments count outside of literal parts only.
 _PLAIN_WORDS: Final = r"""(?:[\w @%+=:,./-]|'[^']*'|"[^"$`\\]*")+"""
@@ -31,8 +31,10 @@ _LITERAL: Final = rf"""(?s){_EXPANSION}|'[^']*'|"(?:{_EXPANSION}|[^"])*+"|[<>]&|
 _COMMENT: Final = r"(?<!\S)#[^\n]*"
 _OPERATOR: Final = r"[;&|(\n]"
 _ASSIGNMENTS: Final = r"^(?:[A-Za-z_]\w*=\S*\s+)*"
-_BUILTIN: Final = r"(?:exec|eval|command|exit|[.!])\s"  # `exec` cannot run these
-_SHELL_WITHOUT_EXEC: Final = rb"(?s)[^\0]*sh\0-\w*c\0(?!.*\bexec\s)"  # as in /proc/PID/cmdline
+# `exec` cannot run these shell builtins and keywords.
+_BUILTIN: Final = r"(?:exec|eval|command|exit|[.!])\s"
+# This matches /proc/PID/cmdline of a shell whose `-c` command has no `exec`.
+_SHELL_WITHOUT_EXEC: Final = rb"(?s)[^\0]*sh\0-\w*c\0(?!.*\bexec\s)"
 
 
 class Child:
@@ -44,7 +46,8 @@ class Child:
 
         self._command = command
         self._on_change = on_change
-        self._lock = threading.Lock()  # held while it starts, so that `notify` knows if it has
+        # This lock is held while the command starts, so that `notify` never sees a partial start.
+        self._lock = threading.Lock()
         words = [os.fsencode(word) for word in to_argv(command)]
         self._supervisor = Supervisor("kvraft-confd", words, grace_s)
 
@@ -90,7 +93,8 @@ def to_argv(command: str) -> list[str]:
     command = command.strip()
     masked = re.sub(f"{_LITERAL}|{_COMMENT}", lambda found: "-" * len(found[0]), command)
     start = len(re.findall(_ASSIGNMENTS, masked)[0])
-    nested = "${" in masked[:start]  # the end of the assignments is not known then
+    # A `${` that is left after masking is a nested expansion. It hides where the assignments end.
+    nested = "${" in masked[:start]
     if nested or re.search(_OPERATOR, masked) or re.match(_BUILTIN, masked[start:]):
         return [SHELL, "-c", command]
     if not start and re.fullmatch(_PLAIN_WORDS, command):

@@ -31,7 +31,8 @@ from kvraft.lib.quoting import quote
 if TYPE_CHECKING:
     import subprocess
 
-MAX_OUTPUT_BYTES: Final = 16 << 10  # of a command, in one log line: its last lines have the error
+# A log line has at most this much of a command's output. The end is kept, because it has the error.
+MAX_OUTPUT_BYTES: Final = 16 << 10
 
 SHELL: Final = "/bin/sh"
 FILE_FIELD: Final = re.compile(r"\{\{\s*\.(?:src|dest)\s*\}\}")
@@ -54,7 +55,8 @@ class Commands:
         """Commands keep the present limit of open files: a higher one breaks users of `select`."""
         self._descriptor_limit = system.descriptor_limit()
         self._lock = threading.Lock()
-        self._running: dict[subprocess.Popen[bytes], bool] = {}  # and whether it is a check
+        # Each running command is mapped to True if it is a check.
+        self._running: dict[subprocess.Popen[bytes], bool] = {}
         self._is_init = False
         self._ended = False
 
@@ -169,12 +171,15 @@ class Commands:
             with self._lock:
                 del self._running[process]
             if self._is_init:
-                self.collect_orphans()  # until now `waitid` may have shown this process only
+                # `collect_orphans` stops at a command that has exited, so this command may have
+                # hidden orphans until now.
+                self.collect_orphans()
 
 
 def _output_file(dest: str) -> IO[bytes]:
     """Create a file without a name; on a read-only root, only the directory of `dest` takes it."""
-    import tempfile  # imported late: most runs change nothing and run no command
+    # The import is deferred, because most runs change nothing and run no command.
+    import tempfile
 
     try:
         return tempfile.TemporaryFile()

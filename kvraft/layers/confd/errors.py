@@ -6,7 +6,8 @@ from typing import Final
 
 from kvraft.errors import CallerError, KvraftError
 
-RETRY_S: Final = 2.0  # after a failure while watching: what confd waits
+# The delay before `-watch` retries after a failure. confd waits equally long.
+RETRY_S: Final = 2.0
 
 
 class RunError(CallerError):

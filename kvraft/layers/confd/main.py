@@ -33,9 +33,9 @@ if TYPE_CHECKING:
 
     from kvraft.client.client import Client
 
-MAX_DESCRIPTORS: Final = (
-    1 << 16
-)  # each watch and each staged file takes one; more than members serve
+# The limit of open files is raised to this value, because each watch and each staged file takes a
+# descriptor. That allows more watches than the members can serve.
+MAX_DESCRIPTORS: Final = 1 << 16
 
 _EXIT_WOULD_CHANGE: Final = 2
 _SIGNAL_NAMES: Final = {signal.SIGINT: "interrupt", signal.SIGTERM: "terminated"}
@@ -61,7 +61,8 @@ def main(argv: Sequence[str] | None = None) -> NoReturn:
     child = (
         Child(options.exec, options.exec_signal, options.exec_kill_after) if options.exec else None
     )
-    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if it is ignored, a failed check seems to pass
+    # If the parent left SIGCHLD ignored, exit statuses would be lost and a failed check would pass.
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     for number in _SIGNAL_NAMES:
         signal.signal(number, _on_signal)
     pause = _Pause()
@@ -78,7 +79,8 @@ def main(argv: Sequence[str] | None = None) -> NoReturn:
         sys.exit(1)
     except _Signalled as signalled:
         if options.onetime or options.explain:
-            from kvraft.lib.program.process import die_by  # the parent has to see how it ended
+            # Die by the same signal, so that the parent sees that the run was interrupted.
+            from kvraft.lib.program.process import die_by
 
             die_by(signalled.number)
         log.info("Captured %s. Exiting...", _SIGNAL_NAMES[signalled.number])
@@ -92,7 +94,8 @@ def _exit_at_once(status: int) -> NoReturn:
 
 
 def _on_signal(number: int, _frame: FrameType | None) -> None:
-    signal.signal(number, signal.SIG_DFL)  # a second one ends the process at once
+    # Restore the default action, so that a repeated signal kills the process at once.
+    signal.signal(number, signal.SIG_DFL)
     raise _Signalled(signal.Signals(number))
 
 
@@ -121,7 +124,8 @@ def _run(options: ConfdSettings, pause: _Pause, child: Child | None) -> int:
     log.info("Starting confd")
     backend, lock = open_backend(options, os.environ)
     commands = Commands()
-    system.raise_descriptor_limit(MAX_DESCRIPTORS)  # after `child` and `commands`, which keep it
+    # `child` and `commands` must exist already: they keep the original limit for their processes.
+    system.raise_descriptor_limit(MAX_DESCRIPTORS)
     try:
         if options.explain:
             return _explain(options, backend)

@@ -32,7 +32,8 @@ from kvraft.lib.go.template.values import to_bytes, to_text
 from kvraft.lib.program.optional_deps import import_optional
 
 _JINJA_SUFFIX: Final = ".j2"
-_JINJA_SOURCE: Final = "<template>"  # Jinja2's file name for a template made from a string
+# Jinja2 uses this file name for a template that was created from a string.
+_JINJA_SOURCE: Final = "<template>"
 
 
 class RenderingError(CallerError):
@@ -144,7 +145,9 @@ class SystemHost:
         try:
             found = look_up(f"_{service}._{protocol}.{name}" if service or protocol else name)
         except SrvLookupError as error:
-            if not error.missing:  # as in confd, rendering continues, but with a warning
+            # Rendering continues after a failed lookup, as in confd. Log a warning, unless the
+            # records simply do not exist.
+            if not error.missing:
                 log.warning("%s", error)
             return []
         return [Service(*each) for each in found]

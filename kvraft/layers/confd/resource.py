@@ -29,16 +29,17 @@ from kvraft.lib.go.globs import PatternError, literal_start, translate
 from kvraft.lib.program.flags import FlagValueError, read_unsigned
 from kvraft.lib.quoting import quote
 
-MAX_EACH_FILES: Final = (
-    100_000  # files of one resource: a runaway client must not use up all inodes
-)
-MAX_NAME_BYTES: Final = 255  # of a file name, on all common file systems
+# The number of files per resource is limited, so that a runaway client cannot use up all inodes.
+MAX_EACH_FILES: Final = 100_000
+# All common file systems limit a file name to this length.
+MAX_NAME_BYTES: Final = 255
 
 NAME_FIELD: Final = re.compile(r"\{\{\s*\.name\s*\}\}")
 _SAFE_NAME: Final = re.compile(r"[\w@%+=:,][\w.@%+=:,-]*")
 
 
-FILE_SUFFIX: Final = "toml"  # confd takes names without a dot before it, too
+# The suffix has no dot, because confd accepts any file name that ends in `toml`.
+FILE_SUFFIX: Final = "toml"
 PERMISSION_BITS: Final = 0o777
 # Common wrong names, and the settings that they mean.
 _SUGGESTIONS: Final = {

@@ -13,7 +13,8 @@ from typing import Final
 
 from kvraft.errors import CallerError
 
-MAX_FILE_BYTES: Final = 1 << 20  # real settings and resources have a few thousand bytes
+# The limit is generous: real settings and resource files have a few thousand bytes.
+MAX_FILE_BYTES: Final = 1 << 20
 
 
 _GO_TYPE_NAMES: Final[dict[type, str]] = {
@@ -161,7 +162,8 @@ def _quoting_hint(line: str) -> str:
         return ""
     name, value = found.groups()
     if value.startswith("[") != value.endswith("]"):
-        return ""  # a list that continues on the next lines
+        # The value is part of a list that spans several lines.
+        return ""
     try:
         tomllib.loads(f"value = {value}")
     except tomllib.TOMLDecodeError:

@@ -30,7 +30,8 @@ from kvraft.lib.program import watchdog
 
 # Large templates take seconds. One that is merely slow must finish, since a restart would not help.
 UPDATE_CPU_LIMIT_S: Final = 300
-LOCK_TTL_S: Final = 30  # how long a crashed machine can block other machines
+# The TTL of a `reload_lock` limits how long a crashed machine can block the other machines.
+LOCK_TTL_S: Final = 30
 
 
 class HeldLock(Protocol):
@@ -141,7 +142,8 @@ class Updater:
             if noop:
                 self._log_noop(group, batch.changes)
                 if batch.changes and check_lock is None and self._lock is None:
-                    return False  # as in a real run, which cannot get the lock
+                    # The backend has no locks, so fail as a real run would.
+                    return False
             elif check_lock is None:
                 if batch.changes or pending:
                     return False
@@ -193,7 +195,8 @@ class Updater:
     def _reload(self, resource: Resource, marker: ReloadMarker) -> None:
         child = self._settings.child
         if child and not child.notify():
-            return  # the program will start with the new files
+            # The program has not started yet, and will read the new files when it does.
+            return
         if resource.reload_cmd and not self._settings.sync_only:
             on_start = None if resource.reload_retry_s else marker.clear
             try:

@@ -29,11 +29,13 @@ from kvraft.layers.confd.logger import log
 from kvraft.layers.confd.resource import Group
 from kvraft.layers.confd.update import Updater, read_group, update_watchdog
 
-SHUTDOWN_GRACE_S: Final = 2.0  # for runs in progress at shutdown; most take milliseconds
+# How long a shutdown waits for runs in progress. Most runs take milliseconds.
+SHUTDOWN_GRACE_S: Final = 2.0
 
 Clock = Callable[[], float]
 
-_INDEX_SUFFIX: Final = re.compile(r" \[\d+\]$")  # the store's index, at the end of an error
+# This matches the store's index at the end of an error message.
+_INDEX_SUFFIX: Final = re.compile(r" \[\d+\]$")
 
 
 class Progress(NamedTuple):
@@ -134,7 +136,8 @@ class GroupWatcher:
                     self._follow(listings, index, next_change)
             except Closed:
                 return
-            except Exception as error:  # a thread that ends would leave its files out of date
+            except Exception as error:
+                # Retry after any error. If this thread exited, its files would become outdated.
                 if not self._ended.wait(RETRY_S):
                     known = isinstance(error, KvraftError)
                     log.error("%s", error, exc_info=None if known else error)

@@ -30,9 +30,12 @@ from kvraft.lib.go.goyaml import reader
 from kvraft.lib.go.goyaml.reader import DocumentError, Scalar
 from kvraft.lib.go.goyaml.scalars import format_scalar
 
-FILE_POLL_S: Final = 1.0  # to notice changed files; mounts of containers send no events
-MAX_FILE_VALUES: Final = 2_000_000  # nodes of a YAML file: a million pairs, aliases included
-MAX_KEYS_CHARS: Final = 256 << 20  # of all keys of a YAML file: each repeats the names above it
+# The files are polled for changes at this interval, because container mounts deliver no events.
+FILE_POLL_S: Final = 1.0
+# The limit on the nodes of a YAML file, aliases included. It allows a million key-value pairs.
+MAX_FILE_VALUES: Final = 2_000_000
+# The total length of a YAML file's keys is limited, because each key repeats its parents' names.
+MAX_KEYS_CHARS: Final = 256 << 20
 
 
 def flatten(node: reader.Node, path: str = "/") -> Iterator[tuple[str, str]]:

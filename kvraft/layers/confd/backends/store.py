@@ -48,12 +48,16 @@ if TYPE_CHECKING:
     from kvraft.client.client import Client
     from kvraft.client.syncrecipes import SyncLock
 
-PLAIN_READ_TIMEOUT_S: Final = (
-    3.0  # for the first attempt; then the client tries all members, for longer
-)
-SNAPSHOT_PASSES: Final = 5  # over the keys of a group; if these fail, the keys change constantly
-MAX_KEY_WATCHES: Final = 500  # each takes a connection, of which a member may have under 1,000
-SPARE_DESCRIPTORS: Final = 100  # beside the watches: for reads, staged files and commands
+# The first, plain read has this short timeout. If that read fails, the client tries all members
+# with a longer timeout.
+PLAIN_READ_TIMEOUT_S: Final = 3.0
+# A group's keys are reread at most this many times to get a consistent snapshot. If that is not
+# enough, the keys change constantly.
+SNAPSHOT_PASSES: Final = 5
+# Each watch takes a connection, and a member may accept fewer than 1,000 connections.
+MAX_KEY_WATCHES: Final = 500
+# The watches must leave this many descriptors for reads, staged files and commands.
+SPARE_DESCRIPTORS: Final = 100
 
 
 class _ClientThread:
@@ -98,7 +102,9 @@ class _Feed:
         """Report the changes after this index to a follower."""
         with self._lock:
             self._followers.add(follower)
-            if index != self._index:  # it may have missed some, or a restart of the indices
+            # If the indexes differ, the follower may have missed changes, or the store's index may
+            # have been reset.
+            if index != self._index:
                 follower.put(Change(self._index, is_resync=True))
             if self.error:
                 follower.fail(self.error)
@@ -114,7 +120,9 @@ class _Feed:
             async with client.watch(key, recursive=True, after_index=self._index) as watch:
                 async for event in watch:
                     self._report(event)
-        except Exception as error:  # any, since `Closed` would end the updates silently
+        except Exception as error:
+            # Pass every error to the followers. The default, `Closed`, would stop their updates
+            # silently.
             end = error
         finally:
             with self._lock:
@@ -217,7 +225,9 @@ class Store:
         most = min(MAX_KEY_WATCHES, limit // 2)
         if sum(len(outermost_keys(wanted)) for wanted in groups) <= most:
             return
-        self._ensure_client()  # which limits its connections, unlike plain reads of many threads
+        # Switch to the client, which limits its connections. Plain reads from many threads have no
+        # such limit.
+        self._ensure_client()
         keys = outermost_keys([key for wanted in groups for key in wanted])
         for depth in range(max(key.count("/") for key in keys), 0, -1):
             if len(keys) > most:

@@ -16,7 +16,9 @@ from kvraft.lib.go.gojson import syntax_error
 from kvraft.lib.go.template.signatures import Function, FunctionError, function
 from kvraft.lib.go.template.values import ANYTHING, MAP, Slice, to_bytes, well_formed
 
-MAX_JSON_DEPTH: Final = 100  # of nested arrays and objects: 10 is usual; printing recurses, too
+# The nesting of arrays and objects is limited, because converting and printing them is recursive. A
+# depth of 10 is typical.
+MAX_JSON_DEPTH: Final = 100
 
 _GO_TYPE_NAMES: Final = {
     dict: "object",

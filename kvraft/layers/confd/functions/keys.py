@@ -18,7 +18,8 @@ from kvraft.lib.go.template.values import STRINGS, Slice, Struct, to_bytes, to_t
 
 PAIRS_TYPE: Final = "[]memkv.KVPair"
 _SORTED_PAIRS_TYPE: Final = "memkv.KVPairs"
-_AFTER_SLASH: Final = b"0"  # the next byte: all names that begin with `x/` come before `x0`
+# `0` is the byte after `/`, so all names that begin with `x/` sort before `x0`.
+_AFTER_SLASH: Final = b"0"
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,7 +12,9 @@ from kvraft.lib.go.template.numbers import parse_bool, parse_integer, wrap
 from kvraft.lib.go.template.signatures import Function, FunctionError, function
 from kvraft.lib.go.template.values import INTEGERS, STRINGS, Slice, to_bytes, to_text, well_formed
 
-MAX_SEQUENCE: Final = 1_000_000  # numbers of one `seq`: 40 MB; a wrong count in a key means more
+# One `seq` may return this many numbers, which take 40 MB. Without a limit, a wrong count in a key
+# could exhaust the memory.
+MAX_SEQUENCE: Final = 1_000_000
 
 _LINE_ENDS: Final = b"\r\n"
 _BASE64: Final = re.compile(rb"(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?")
