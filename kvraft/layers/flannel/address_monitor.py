@@ -25,7 +25,9 @@ from kvraft.lib.program.logs import DedupLogger, logger
 # Before a fallback in another network is used, to which other hosts may have no route. A DHCP
 # client retries about once a minute.
 FALLBACK_GRACE_S: Final = 300.0
-MAX_USED_ADDRESSES: Final = 100  # remembered to return to; a host rarely has had more than three
+# The monitor remembers this many addresses, so that it can return to an earlier address. A host has
+# rarely had more than three.
+MAX_USED_ADDRESSES: Final = 100
 
 _log = logger("flannel")
 
@@ -33,8 +35,10 @@ _log = logger("flannel")
 class _Rank(NamedTuple):
     """Orders addresses: the lowest is preferred."""
 
-    is_floating: bool  # a /32, as keepalived and load balancers add them
-    was_skipped: bool  # at the daemon's start
+    # A floating address is a /32. keepalived and load balancers add such addresses.
+    is_floating: bool
+    # A skipped address existed when the daemon started, but was not chosen.
+    was_skipped: bool
     first_use: int
 
 

@@ -52,14 +52,20 @@ from kvraft.layers.flannel.settings import FlannelSettings
 from kvraft.layers.flannel.subnet_file import SubnetFile, read_subnet_file, write_subnet_file
 from kvraft.lib.program.logs import DedupLogger, logger
 
-REPAIR_INTERVAL_S: Final = 10.0  # how long a removed route may be missing, as flanneld
-SETTLE_S: Final = 0.05  # after a change, so that a few passes handle a hundred joining hosts
-RETRY_S: Final = 1.0  # while the configuration is missing or the store is down, as flanneld
-RENEW_RETRY_S: Final = 60.0  # after a renewal failed: an hour is left, as flanneld
-LOST_LEASE_HOLD_S: Final = (
-    10.0  # how long other hosts may need to recreate leases that the store lost
-)
-MAX_SLEEP_S: Final = 60.0  # how late a renewal may be after the machine has slept
+# Repairs run at this interval, as in flanneld. It limits how long a deleted route stays missing.
+REPAIR_INTERVAL_S: Final = 10.0
+# This minimum pause between repairs batches changes, so that a few passes handle 100 new hosts.
+SETTLE_S: Final = 0.05
+# The retry interval while the configuration is missing or the store is down, as in flanneld.
+RETRY_S: Final = 1.0
+# A failed renewal is retried after this delay, as in flanneld. There is time for that, because
+# renewals start an hour before the lease expires by default.
+RENEW_RETRY_S: Final = 60.0
+# The routes of a lost lease are kept this long, so that its host has time to recreate the lease.
+LOST_LEASE_HOLD_S: Final = 10.0
+# The longest sleep between checks for a due renewal. It limits how late a renewal is after the
+# machine was suspended.
+MAX_SLEEP_S: Final = 60.0
 
 _log = logger("flannel")
 KeepRules = Callable[[Iterable[RuleSet], Iterable[RuleSet]], Coroutine[Any, Any, None]]
@@ -99,7 +105,8 @@ class Daemon:
         self._hold_s = LOST_LEASE_HOLD_S if settings.keep_subnet else 0.0
         self._lost_leases = LostLeases(self._hold_s)
         self._invalid_keys = DedupLogger(_log)
-        self._unwritten: SubnetFile | None = None  # to write again at each repair
+        # If the subnet file could not be written, it is kept here, and each repair tries again.
+        self._unwritten: SubnetFile | None = None
         self._write_errors = DedupLogger(_log)
 
     async def run(self) -> None:
@@ -337,7 +344,9 @@ class Daemon:
             except (KeyNotFound, CompareFailed, KeyExists):
                 self._own_lease_changed.set()
             except ClientError as error:
-                if changed:  # other hosts keep the routes of a lost lease for a few seconds only
+                # A failed check is retried sooner than a failed renewal, because other hosts keep
+                # the routes of a lost lease for only a few seconds.
+                if changed:
                     failed_checks.update(f"cannot read this host's lease (retrying): {error}")
                     await asyncio.sleep(RETRY_S)
                     self._own_lease_changed.set()

@@ -269,7 +269,8 @@ async def _daemon_entries(
 ) -> set[Entry]:
     """Find the daemon's entries; without the store, any subnet of its size counts as a lease."""
     own, address, device = file.subnet, IPv4Interface(file.subnet), ""
-    with suppress(NoInterface):  # its routes have disappeared with its address
+    # If the interface has lost its address, the kernel has already removed its routes.
+    with suppress(NoInterface):
         interface, address = await _chosen_interface(settings, kernel, interfaces)
         device = interface.name
     if tunnel and (vxlan := await kernel.tunnel(tunnel)):
@@ -330,7 +331,8 @@ async def _read_state(
     settings: FlannelSettings, store: KeyOperations, kernel: Kernel
 ) -> NetworkState:
     file = None
-    with suppress(_NotASubnetFile):  # units overwrite it with Docker's options
+    # Some units overwrite the subnet file with Docker's options.
+    with suppress(_NotASubnetFile):
         file = _require_subnet_file(settings)
     network = await _read_config(settings, store)
     interfaces = await kernel.interfaces()

@@ -19,8 +19,10 @@ from typing import Final, NamedTuple
 from kvraft.errors import KvraftError
 from kvraft.lib.program.logs import DedupLogger, logger
 
-IPTABLES_TIMEOUT_S: Final = 30.0  # it waits while other programs change rules, which takes seconds
-RULES_INTERVAL_S: Final = 5.0  # between checks that restore deleted rules
+# The timeout of an iptables command. It may wait for seconds while other programs change rules.
+IPTABLES_TIMEOUT_S: Final = 30.0
+# The interval between the checks that restore deleted rules.
+RULES_INTERVAL_S: Final = 5.0
 
 _log = logger("flannel")
 _PROGRAM: Final = "iptables"
@@ -78,7 +80,8 @@ def _rewrites_source(rule: str, rules: RuleSet) -> bool:
     try:
         words = shlex.split(rule)
         return not _SOURCE_NAT.isdisjoint(words) and not _is_outside(words, rules.network)
-    except ValueError:  # for example a mask with gaps
+    except ValueError:
+        # The rule cannot be parsed, for example because its netmask is not contiguous.
         return True
 
 

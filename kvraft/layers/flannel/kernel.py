@@ -21,14 +21,18 @@ from kvraft.layers.flannel.interface import Interface
 from kvraft.layers.flannel.routes import Attachment, Entry, FdbEntry, Neighbour, Route, Tunnel
 from kvraft.lib.program.optional_deps import missing_library_text
 
-MAX_DUMP_ATTEMPTS: Final = 100  # starting and stopping containers interrupts dumps (a few ms each)
+# A container that starts or stops interrupts a dump. Many attempts are cheap, because each takes
+# only a few milliseconds.
+MAX_DUMP_ATTEMPTS: Final = 100
 
 # Linux constants, named as in the kernel's headers.
 _RT_TABLE_MAIN: Final = 254
 _RTN_UNICAST: Final = 1
-_RTPROT_BOOT: Final = 3  # flanneld's routes, and those made by hand
+# flanneld's routes have this protocol, and so do routes that were added manually.
+_RTPROT_BOOT: Final = 3
 _RTNH_F_ONLINK: Final = 4
-_NTF_SELF: Final = 2  # an entry of the device itself, not of a bridge above it
+# This flag puts an FDB entry on the device itself, not on a bridge that the device belongs to.
+_NTF_SELF: Final = 2
 _NUD_PERMANENT: Final = 0x80
 _IFF_UP: Final = 1
 _CAP_NET_ADMIN: Final = 12

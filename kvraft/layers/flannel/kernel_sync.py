@@ -41,7 +41,8 @@ from kvraft.layers.flannel.udp import Forwarder
 from kvraft.lib.program.logs import DedupLogger, logger
 
 _log = logger("flannel")
-_LOCAL_MAC_BIT: Final = 0x02  # in the first byte of a MAC: locally administered, unicast
+# This bit in the first byte of a MAC address marks the address as locally administered.
+_LOCAL_MAC_BIT: Final = 0x02
 
 
 class KernelSync:
@@ -69,7 +70,9 @@ class KernelSync:
         self._forwarder: Forwarder | None = None
         self._attachment: Attachment | None = None
         self._inherited: frozenset[Entry] | None = None  # the entries before the first `apply`
-        self._created: set[Entry] = set()  # a reservation may lie outside of the configured range
+        # The daemon's own entries are tracked, because their subnets do not always identify them: a
+        # reservation may lie outside the configured range.
+        self._created: set[Entry] = set()
         self._problems = DedupLogger(_log)
 
     async def prepare(self, rng: random.Random) -> None:
@@ -107,7 +110,9 @@ class KernelSync:
         elif self._tunnel is not None:
             device = self._tunnel.name
         else:
-            with suppress(KernelError):  # only to stop `-cleanup`: such daemons may overlap
+            # This claim only blocks `-cleanup`. Daemons without a device may run at the same time,
+            # so a failed claim is not an error.
+            with suppress(KernelError):
                 self._kernel.claim(str(subnet))
         self._attachment = Attachment(
             self._interface.name,

@@ -22,9 +22,12 @@ from kvraft.client.operations import KeyOperations
 from kvraft.errors import CallerError
 from kvraft.layers.flannel.network_config import ALLOC, UDP, NetworkConfig, lower_names
 
-LEASE_TTL_S: Final = 86_400  # a host that is gone frees its subnet after a day, as with flanneld
-MAX_CANDIDATES: Final = 100  # free subnets to choose from: enough to make collisions rare
-MAX_ATTEMPTS: Final = 10  # lost races for a subnet before the start is given up, as flanneld does
+# The subnet of a host that is gone becomes free after a day, as with flanneld.
+LEASE_TTL_S: Final = 86_400
+# A host picks at random among this many free subnets, which makes collisions rare.
+MAX_CANDIDATES: Final = 100
+# The start fails after this many lost races for a subnet, as in flanneld.
+MAX_ATTEMPTS: Final = 10
 
 _KEY_NAME: Final = re.compile(r"([0-9]{1,3}(?:\.[0-9]{1,3}){3})-([0-9]{1,2})")
 _MAC: Final = re.compile(r"[0-9a-fA-F]{2}(?::[0-9a-fA-F]{2}){5}")
@@ -290,7 +293,8 @@ class LostLeases:
     def __init__(self, hold_s: float) -> None:
         self._hold_s = hold_s
         self._present: dict[IPv4Network, Lease] = {}
-        self._lost: dict[IPv4Network, tuple[Lease, float]] = {}  # with its expiry time
+        # Each lost lease is stored with the time until which it is held.
+        self._lost: dict[IPv4Network, tuple[Lease, float]] = {}
 
     def with_held(self, leases: Sequence[Lease], now_s: float) -> list[Lease]:
         """Record the current leases; return them plus the ended ones that are still held."""

@@ -73,7 +73,8 @@ class FlannelServer(Server):
         runner = None
         try:
             if options.healthz_port:
-                from kvraft.layers.flannel import health  # an HTTP server takes a moment to load
+                # The import is deferred, because the HTTP server is slow to load.
+                from kvraft.layers.flannel import health
 
                 runner = await health.serve(
                     options.healthz_ip, options.healthz_port, self._has_lost_store

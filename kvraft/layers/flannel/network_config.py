@@ -15,7 +15,8 @@ from typing import Final
 from kvraft.errors import CallerError
 from kvraft.lib.go import gojson
 
-MAX_CONFIG_BYTES: Final = 64 << 10  # a real configuration has a few hundred bytes
+# The limit is generous: a real configuration has a few hundred bytes.
+MAX_CONFIG_BYTES: Final = 64 << 10
 
 UDP: Final = "udp"
 VXLAN: Final = "vxlan"
@@ -26,8 +27,10 @@ OVERHEAD_BYTES: Final = {UDP: 28, VXLAN: 50, HOST_GW: 0, ALLOC: 0}
 """The headers that each backend adds to a packet; they reduce the MTU."""
 
 _DEFAULT_SUBNET_LEN: Final = 24
-_MAX_SUBNET_LEN: Final = 30  # an address for the host's bridge and one for a container
-_SPARE_BITS: Final = 2  # four subnets: the first is never used
+# A /30 is the smallest subnet with addresses for both the host's bridge and a container.
+_MAX_SUBNET_LEN: Final = 30
+# A network must have room for four subnets, of which the first is never used.
+_SPARE_BITS: Final = 2
 _MAX_PORT: Final = 0xFFFF
 _MAX_VNI: Final = 0xFFFFFF
 _UDP_PORT: Final = 8285

@@ -66,11 +66,12 @@ class FdbEntry:
 
 
 Entry = Route | Neighbour | FdbEntry
+# A route is installed after the entries that it needs, so that its first packet is delivered.
 _INSTALL_ORDER: Final = {
     Neighbour: 0,
     FdbEntry: 1,
     Route: 2,
-}  # so a route works from its first packet on
+}
 
 
 @dataclass(frozen=True, slots=True)

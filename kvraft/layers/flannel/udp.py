@@ -24,9 +24,11 @@ _HEADER_BYTES: Final = 20
 _IP_VERSION: Final = 4
 _TTL, _PROTOCOL, _CHECKSUM, _SOURCE, _DESTINATION = 8, 9, 10, 12, 16
 _IPPROTO_ICMP: Final = 1
-_ICMP_DEST_UNREACH: Final = 3  # the ICMP type; its code 0 means network unreachable
+# The ICMP type "destination unreachable". With code 0, it means that the network is unreachable.
+_ICMP_DEST_UNREACH: Final = 3
 _REPLY_TTL: Final = 8
-_QUOTED_BYTES: Final = 8  # after the header: the ports, for the sender
+# An ICMP error quotes this many bytes after the IP header, so that the sender can see the ports.
+_QUOTED_BYTES: Final = 8
 _FIRST_MULTICAST: Final = 224
 
 
@@ -116,7 +118,9 @@ def _checksum(data: bytes) -> bytes:
     return (~total & 0xFFFF).to_bytes(2, "big")
 
 
-PACKETS_PER_BATCH: Final = 64  # read in a row from one side: below a millisecond, then the other
+# At most this many packets are forwarded in one direction before the other direction is served. A
+# batch takes less than a millisecond.
+PACKETS_PER_BATCH: Final = 64
 
 _TUN_PATH: Final = "/dev/net/tun"
 _TUNSETIFF: Final = 0x400454CA
@@ -188,7 +192,8 @@ class Forwarder:
                 packet, sender = self._socket.recvfrom(_MAX_PACKET_BYTES)
             except BlockingIOError:
                 return
-            except OSError:  # a host has reported that its port is closed
+            except OSError:
+                # A receive error must not hold up the remaining packets.
                 continue
             if table.admits(packet, sender[0]):
                 self._to_containers(decrement_ttl(packet))
