@@ -32,13 +32,20 @@ from kvraft.layers.fleet.registry_cache import DEBOUNCE_S, RegistryCache
 from kvraft.lib.atomic_file import AtomicFile, FileError
 from kvraft.lib.program.logs import logger
 
-RECONCILE_INTERVAL_S: Final = 5.0  # before a failed task is retried, as in fleet
-LOAD_BATCH_S: Final = 1.0  # for all loaded units to appear in the registry before one starts
-TASK_WAIT_S: Final = 2.0  # how long one slow unit may delay the others of a pass
-MAX_CONCURRENT_TASKS: Final = 16  # more would only wait for the disk
-STOP_EFFECT_TIMEOUT_S: Final = 5.0  # for a stop to take effect; normally milliseconds
-STOP_POLL_INTERVAL_S: Final = 1.0  # between polls of a unit that stops slowly
-LEAVE_TIMEOUT_S: Final = 80.0  # for units to stop at shutdown; systemd waits 90 s in total
+# The interval between periodic passes, and the delay before a failed task is retried, as in fleet.
+RECONCILE_INTERVAL_S: Final = 5.0
+# After a load, starts wait up to this long for all loaded units to appear in the registry.
+LOAD_BATCH_S: Final = 1.0
+# One slow unit may delay the other units of a pass by this long.
+TASK_WAIT_S: Final = 2.0
+# Concurrent tasks are limited, because more of them would only wait for the disk.
+MAX_CONCURRENT_TASKS: Final = 16
+# How long a stop may take to show in the unit's state. It normally takes milliseconds.
+STOP_EFFECT_TIMEOUT_S: Final = 5.0
+# The longest interval between polls of a unit that stops slowly.
+STOP_POLL_INTERVAL_S: Final = 1.0
+# How long a shutdown waits for units to stop. systemd allows 90 s for the whole shutdown.
+LEAVE_TIMEOUT_S: Final = 80.0
 
 _FILE_ACTIONS: Final = frozenset((Action.UNLOAD, Action.LOAD))
 _STOPPING_ACTIONS: Final = frozenset((Action.UNLOAD, Action.STOP))
@@ -164,7 +171,8 @@ class Agent:
         self._is_acknowledged = is_acknowledged  # see `handover.infer`
         self._starting: dict[str, float] = {}  # see `Handover.starting`
         self._trusted_registry = trusted_registry or TrustedRegistry()
-        self._orphans: Set[str] = frozenset()  # kept although the registry has lost them
+        # Orphans are units that the agent keeps although the registry has lost them.
+        self._orphans: Set[str] = frozenset()
         self._earlier_jobs: Set[tuple[str, int]] = frozenset()  # name and `Unit.once`
         self._clock = clock
         self._backend = backend
@@ -255,7 +263,8 @@ class Agent:
         now_s = asyncio.get_running_loop().time()
         if now_s < self._scan_due_s:
             return
-        busy = frozenset(self._running_tasks)  # the agent knows their state better than the backend
+        # For units with a running task, `loaded` is more up to date than the backend's list.
+        busy = frozenset(self._running_tasks)
         found = dict(await self._backend.units())
         if not self.has_scanned:
             found |= await self._adopt_units(fleet, found)
@@ -411,7 +420,8 @@ class Agent:
         if task.action in _STOPPING_ACTIONS:
             await self._bound_units.before_stop(name, self.assigned, self.launched)
             self._save_handover()
-        elif name in self.launched:  # it has stopped with another unit, or is about to
+        elif name in self.launched:
+            # This is a restart of a unit that has stopped with another unit, or is about to stop.
             await self._wait_for_exit(task)
         async with self._semaphore:
             if task.action is Action.START:
@@ -433,7 +443,9 @@ class Agent:
         self._save_handover()
         try:
             await self._backend.start(name)
-        except Exception:  # not after a cancellation, when the unit may still start
+        except Exception:
+            # A cancellation is not caught here, because the unit may still start. The unit must
+            # then stay in `_starting`.
             del self._starting[name]
             raise
         del self._starting[name]
@@ -450,7 +462,8 @@ class Agent:
             if state.active != "deactivating" and waited_s > STOP_EFFECT_TIMEOUT_S:
                 if task.action is Action.UNLOAD:
                     raise BackendError("it was started again")
-                return  # another unit needs it, and has started it again
+                # Another unit needs this unit, and has started it again.
+                return
             await asyncio.sleep(min(STOP_POLL_INTERVAL_S, DEBOUNCE_S + waited_s / 4))
         if task.action is Action.UNLOAD:
             self.removed_units.add(name)

@@ -7,10 +7,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from kvraft.errors import KvraftError
 
-if TYPE_CHECKING:  # runners load this module, and parse no unit files
+# Runners import this module, but do not need the parser of unit files.
+if TYPE_CHECKING:
     from kvraft.layers.fleet.unit_file import UnitFile
 
-SAMPLE_INTERVAL_S: Final = 1.0  # maximum age of a unit's published state, as in fleet
+# Unit states are sampled at this interval, as in fleet. It limits the age of a published state.
+SAMPLE_INTERVAL_S: Final = 1.0
 _STOPPED_STATES: Final = frozenset(("inactive", "failed"))
 
 

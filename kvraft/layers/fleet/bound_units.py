@@ -17,7 +17,9 @@ from kvraft.layers.fleet.backend import NOT_FOUND, SAMPLE_INTERVAL_S, RunState, 
 from kvraft.layers.fleet.constraints import reachable
 from kvraft.layers.fleet.model import Unit
 
-MAX_RESTART_DELAY_S: Final = 60.0  # a later restart has another cause: longer than RestartSec=
+# If a bound unit stopped while no daemon ran, the unit that it is bound to counts as the cause only
+# if it restarted within this time. The limit is longer than a typical RestartSec=.
+MAX_RESTART_DELAY_S: Final = 60.0
 CLOCK_ERROR_S: Final = 0.001  # tolerated difference between two clocks
 
 _ACTIVE = "active"
@@ -30,9 +32,11 @@ class BoundUnits:
         self.stopped_by: dict[str, Set[str]] = {}
         """For each stopped unit, the units whose stop stopped it; none if it exited by itself."""
         self._backend = backend
-        self._last_active_s: dict[str, float] = {}  # when a bound unit was last seen to be active
+        # This holds the time at which each bound unit was last seen to be active.
+        self._last_active_s: dict[str, float] = {}
         self._states: Mapping[str, RunState] = {}
-        self._initially_stopped: set[str] | None = None  # stopped while no daemon ran
+        # `_initially_stopped` holds the units that stopped while no daemon was running.
+        self._initially_stopped: set[str] | None = None
 
     def restartable(self) -> dict[str, Set[str]]:
         """Return the units that can restart, each with the units that it stopped with."""

@@ -19,8 +19,10 @@ from kvraft.layers.fleet.model import DesiredState, Fleet, Machine, Unit
 from kvraft.layers.fleet.requirements import Glob, Requirements
 from kvraft.lib.go.globs import literal_start
 
-DRAIN: Final = "drain"  # metadata key, with any value: the machine is being drained
-WEIGHT: Final = "weight"  # metadata: a machine with weight=2 takes twice the units
+# A machine that has this metadata key, with any value, is being drained.
+DRAIN: Final = "drain"
+# This metadata key sets a machine's share of the units. With weight=2, it takes twice as many.
+WEIGHT: Final = "weight"
 
 
 def rejection_reasons(fleet: Fleet, unit: Unit) -> dict[str, str]:
@@ -116,7 +118,8 @@ class Placement:
                 return f"does not have {peer}, which MachineOf requires"
         if rival := self._conflicting_unit(unit, machine):
             return f"conflicts with {rival}"
-        if unit.needs.is_global:  # it is wherever it fits, see `place_global_units`
+        # A global unit runs on every machine where it fits (see `place_global_units`).
+        if unit.needs.is_global:
             return ""
         if successor := self._replacing_unit(unit, machine):
             return f"has {successor}, which replaces this unit"
@@ -227,7 +230,8 @@ class _PatternRelation:
 def _other_members(
     name: str, groups: Sequence[Set[str]] | None, placed_units: Set[str]
 ) -> Set[str]:
-    if not groups:  # the common case, for every unit and machine
+    # This is a fast path: the function runs for every unit and machine, and usually gets no groups.
+    if not groups:
         return frozenset()
     return {each for group in groups for each in group & placed_units if each != name}
 

@@ -35,7 +35,9 @@ from kvraft.layers.fleet.state_reporter import StateReporter
 from kvraft.lib.program.logs import logger
 from kvraft.lib.versions import FLEET_VERSION
 
-HEARTBEAT_TTLS: Final = 12  # unit keys may live long: the machine's key shows when it is gone
+# The TTL of a unit's state keys is this multiple of the machine's TTL. It can be long, because the
+# machine's own key shows when the machine is gone.
+HEARTBEAT_TTLS: Final = 12
 
 _log = logger("fleet")
 

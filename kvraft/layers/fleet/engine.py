@@ -41,10 +41,15 @@ from kvraft.layers.fleet.scheduler import (
 )
 from kvraft.lib.program.logs import logger
 
-START_GRACE_S: Final = 90.0  # before the next unit leaves a drained machine; systemd's own limit
-CONTENT_GRACE_S: Final = 5.0  # for a client that wrote a unit's content to write the unit, too
-LEASE_INTERVALS: Final = 4  # passes that may fail before another engine leads: 8 s by default
-MAX_UNITS_PLANNED_INLINE: Final = 100  # planning these blocks the loop for a few ms
+# A drain waits this long for starting units before it moves the next unit. The value is systemd's
+# default start timeout.
+START_GRACE_S: Final = 90.0
+# Unused content is kept this long, because a client writes a unit's content before the unit itself.
+CONTENT_GRACE_S: Final = 5.0
+# The lease lasts this many reconcile intervals (8 s by default). Then another engine may lead.
+LEASE_INTERVALS: Final = 4
+# Up to this many units are planned on the event loop, which blocks it for a few milliseconds.
+MAX_UNITS_PLANNED_INLINE: Final = 100
 
 _log = logger("fleet")
 
@@ -98,7 +103,9 @@ class Engine:
             clock=clock,
         )
         self._semaphore = asyncio.Semaphore(MAX_CONCURRENT_WRITES)
-        self._homes: Mapping[str, str] = {}  # where units run that the registry had lost
+        # `_homes` maps each running unit that the registry has lost to its machine. If the unit is
+        # resubmitted, the plan prefers that machine.
+        self._homes: Mapping[str, str] = {}
         self._logged_absent: Set[str] = frozenset()  # absent machines that were logged
         self._logged_errors: dict[str, type[ClientError]] = {}
 

@@ -124,7 +124,8 @@ def infer(
         if unit.desired is DesiredState.LOADED and unit.started_by != machine:
             if is_acknowledged(unit.name) if is_reported else unit.name in activated:
                 launched.discard(unit.name)
-        elif unit.needs.is_global and is_acknowledged(unit.name):  # it has no `started_by`
+        elif unit.needs.is_global and is_acknowledged(unit.name):
+            # A global unit has no `started_by`, so only the machine's report shows its launch.
             launched.add(unit.name)
         if is_reported and last_known(unit.name).at_rest:
             others = (name for name in unit.bound_to() if states[name] != NOT_FOUND)

@@ -40,7 +40,8 @@ class Heartbeat(NamedTuple):
 
 
 class _WrittenKey(NamedTuple):
-    value: str | None  # None: the key is ours, whatever its value is
+    # If `value` is None, the key belongs to this machine regardless of its stored value.
+    value: str | None
     version: int  # its modified index; 0 if unknown
     due_s: float
 
@@ -94,7 +95,8 @@ class Heartbeats:
             try:
                 await write()
             except (DidNotHappen, OutcomeUnknown):
-                self._unreachable = True  # the other writes would only time out as well
+                # Skip the remaining writes of this `sync`, because they would time out as well.
+                self._unreachable = True
             except ClientError as error:
                 self._rejections.update(f"cannot publish unit states to the registry: {error}")
 

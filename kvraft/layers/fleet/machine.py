@@ -29,15 +29,19 @@ from kvraft.layers.fleet.registry_cache import RETRY_S
 from kvraft.lib.program.logs import DedupLogger, logger
 from kvraft.lib.quoting import quote
 
-ADDRESS_INTERVAL_S: Final = 60.0  # how often the machine's address is looked up, as in fleet
-CHECKS_PER_TTL: Final = 12  # often enough to notice every overdue refresh
+# The machine's address is looked up at this interval, as in fleet.
+ADDRESS_INTERVAL_S: Final = 60.0
+# The key is checked this many times per TTL, which is enough to notice every overdue refresh.
+CHECKS_PER_TTL: Final = 12
 ID_FILE: Final = "/etc/machine-id"
-_ID_PATTERN: Final = re.compile(r"[0-9a-zA-Z_.-]{1,64}")  # a part of keys, and of URLs
+# A machine ID becomes part of keys and URLs, so its characters are restricted.
+_ID_PATTERN: Final = re.compile(r"[0-9a-zA-Z_.-]{1,64}")
 _MISSING_ID_ADVICE: Final = "run systemd-machine-id-setup, or set FLEET_MACHINE_ID"
 _ROUTE_TABLE_FILE: Final = "/proc/net/route"
 _RTF_UP: Final = 1  # from linux/route.h
 _SIOCGIFADDR: Final = 0x8915  # gets an interface's address, see netdevice(7)
-_ADDRESS_OFFSET: Final = 20  # in struct ifreq: after a 16-byte name, family and port
+# In struct ifreq, the IPv4 address follows the 16-byte name, the family and the port.
+_ADDRESS_OFFSET: Final = 20
 
 _log = logger("fleet")
 
@@ -83,7 +87,8 @@ def local_address() -> str:
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as any_socket:
             result = fcntl.ioctl(any_socket, _SIOCGIFADDR, struct.pack("256s", device.encode()))
     except OSError:
-        return ""  # no such file, no such interface, or it has no address
+        # The route table is missing, or there is no default interface with an address.
+        return ""
     address = IPv4Address(result[_ADDRESS_OFFSET : _ADDRESS_OFFSET + 4])
     unusable = address.is_loopback or address.is_link_local or address.is_multicast
     return "" if unusable else str(address)

@@ -36,11 +36,11 @@ from kvraft.lib.program.flags import Exit
 from kvraft.lib.program.optional_deps import missing_library_text
 from kvraft.lib.program.process import start_refused
 
-SYSTEMD_RUNTIME_DIR: Final = (
-    "/run/systemd/system"  # exists if systemd is the init system, see sd_booted(3)
-)
+# This directory exists if systemd is the init system. See sd_booted(3).
+SYSTEMD_RUNTIME_DIR: Final = "/run/systemd/system"
 _NO_SYSTEMD_ADVICE: Final = "use -unit-backend=process to run units without systemd"
-MAX_CONFIG_BYTES: Final = 1 << 20  # a config file has a few hundred bytes
+# Only this much of the config file is read. A real config file has a few hundred bytes.
+MAX_CONFIG_BYTES: Final = 1 << 20
 
 _log = logs.logger("fleet")
 

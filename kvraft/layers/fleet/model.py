@@ -10,7 +10,8 @@ from typing import Final, NamedTuple
 from kvraft.layers.fleet.requirements import TRUE_VALUES, Requirements, expand
 from kvraft.layers.fleet.unit_file import UnitFile
 
-SHORT_ID_LENGTH: Final = 8  # length of the abbreviated machine ids that users see and type
+# Users see and type machine IDs abbreviated to this length.
+SHORT_ID_LENGTH: Final = 8
 WEIGHTED: Final = "WEIGHTED"
 """A capability that only kvraft-fleetd reports: whether its engine honors weights."""
 LEAVING: Final = "LEAVING"
@@ -143,8 +144,10 @@ class Fleet:
     machines: Mapping[str, Machine] = field(default_factory=dict)
     states: Mapping[tuple[str, str], UnitState] = field(default_factory=dict)  # (unit, machine)
     leader: str = ""  # the machine whose engine leads
-    registry: str = ""  # the id of the registry; "" until the engine has given it one
-    replaces: str = ""  # the id of the registry that an operator declared it to replace
+    # The ID of the registry, or "" until the engine has assigned an ID.
+    registry: str = ""
+    # The ID of an earlier registry, if an operator has declared that this registry replaces it.
+    replaces: str = ""
     unreadable: Set[str] = frozenset()  # units whose records are corrupt
 
     def current_state(self, unit: Unit) -> DesiredState | None:

@@ -35,10 +35,11 @@ from kvraft.layers.fleet import records
 from kvraft.layers.fleet.model import DesiredState
 from kvraft.layers.fleet.unit_file import UnitFile
 
-MAX_WRITE_ATTEMPTS: Final = (
-    20  # per unit under contention; each lost attempt means that another won
-)
-MAX_CONCURRENT_WRITES: Final = 16  # per machine: a small part of a store's capacity
+# The limit on attempts to write one unit under contention. Each failed attempt means that another
+# client's write succeeded.
+MAX_WRITE_ATTEMPTS: Final = 20
+# Each machine limits its concurrent writes to a small part of the store's capacity.
+MAX_CONCURRENT_WRITES: Final = 16
 
 
 class UnknownUnit(CallerError):
@@ -114,7 +115,9 @@ class Registry:
             raise UnknownUnit(f"unit {name} does not exist") from None
         except CompareFailed:
             raise WriteConflict(f"another client has just changed {name}; try again") from None
-        with suppress(ClientError):  # the rest is not a unit, see `_remove_leftovers`
+        # The unit is destroyed even if this cleanup fails. The next submission of the same name
+        # removes the leftover keys.
+        with suppress(ClientError):
             index = max(index, await self._remove_leftovers(job))
             await self._store.delete_dir(self._keys.job(name))
         return index
@@ -170,7 +173,8 @@ class Registry:
                 job = await self._read_job(name)
                 is_current = job.object is not None and content in (None, job.object.value)
                 if is_current and file is not None:
-                    with suppress(KeyExists):  # it may have been deleted by hand
+                    # Recreate the content in case an operator has deleted it.
+                    with suppress(KeyExists):
                         await self._store.create(*self._content_entry(file))
                 if is_current and job.desired is not None and job.desired.value == desired:
                     return job.last_index

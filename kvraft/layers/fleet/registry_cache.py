@@ -24,9 +24,11 @@ from kvraft.layers.fleet.model import Fleet
 from kvraft.layers.fleet.registry_view import RegistryView
 from kvraft.lib.program.logs import DedupLogger, logger
 
-IDLE_PROBE_S: Final = 10.0  # without events, before each machine probes the store
+# Each machine probes the store after this long without an event.
+IDLE_PROBE_S: Final = 10.0
 RETRY_S: Final = 1.0  # while the store is unreachable
-DEBOUNCE_S: Final = 0.05  # after a change: a hundred new units then need only a few passes
+# This pause after a change batches events, so that a few passes handle 100 new units.
+DEBOUNCE_S: Final = 0.05
 
 _log = logger("fleet")
 
@@ -125,7 +127,8 @@ class RegistryCache:
         try:
             await self._store.get(self._keys.engine_version, quorum=True)
         except EtcdError:
-            self._mark_reachable()  # an error response proves that, too
+            # An error response also proves that the store is reachable.
+            self._mark_reachable()
         except ClientError:
             self._mark_unreachable()
         else:

@@ -36,15 +36,17 @@ class RegistryView:
         self._machines: dict[str, Machine] = {}
         self._states: dict[tuple[str, str], UnitState] = {}
         self._files: dict[str, UnitFile] = {}  # hash -> content
-        self._units_by_hash: dict[str, set[str]] = defaultdict(
-            set
-        )  # hash -> units with this content
+        # `_units_by_hash` maps a hash to the units that have this content.
+        self._units_by_hash: dict[str, set[str]] = defaultdict(set)
         self._hashes: dict[str, str] = {}  # unit -> hash
         self._unreadable_units: set[str] = set()  # units whose records are corrupt
-        self._metadata: dict[str, dict[str, str]] = defaultdict(dict)  # set later, by machine
+        # `_metadata` holds the metadata that was set at run time, by machine.
+        self._metadata: dict[str, dict[str, str]] = defaultdict(dict)
         self.departed: set[str] = set()
         """Machines that deleted their own key, as opposed to letting it expire."""
-        self._reset_index = 0  # when the registry was emptied or rolled back, voiding its id
+        # The index at which the registry was last emptied or rolled back. A registry ID that was
+        # written up to this index is invalid.
+        self._reset_index = 0
         self.skipped: dict[str, str] = {}
         """Keys with malformed records, with the reason."""
 
@@ -169,7 +171,8 @@ class RegistryView:
 
     def _add_machine(self, key: str, name: str) -> None:
         if (text := self._value(key)) is None:
-            return  # expired; its run-time metadata is kept for its return
+            # The machine's key is gone. Its run-time metadata is kept in case the machine returns.
+            return
         found = records.decode_machine(text)
         metadata = {**found.metadata, **self._metadata.get(name, {})}
         self._machines[name] = Machine(

@@ -61,8 +61,10 @@ class Glob:
 class Requirements:
     """The requirements of one unit. Without the section all are empty."""
 
-    machine_id: str = ""  # whole, or its first eight characters
-    peers: tuple[str, ...] = ()  # units that have to be on the same machine
+    # `machine_id` is a full machine ID, or its first eight characters.
+    machine_id: str = ""
+    # `peers` are the units that must be on the same machine (MachineOf=).
+    peers: tuple[str, ...] = ()
     metadata: Mapping[str, frozenset[str]] = field(default_factory=dict)  # key -> one of these
     conflicts: tuple[Glob, ...] = ()
     avoids: tuple[Glob, ...] = ()  # soft conflicts; a kvraft extension

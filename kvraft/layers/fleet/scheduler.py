@@ -262,7 +262,8 @@ class _Planner:
             ):
                 groups[place].append(group)
         for each in groups.values():
-            each.sort(key=len, reverse=True)  # the last ones go first: single units
+            # `pop` takes from the end, so the smallest groups move first.
+            each.sort(key=len, reverse=True)
         moves: list[Move] = []
         while groups and len(moves) < max_moves:
             source = max(groups, key=lambda name: (self._placement.load(name), name))
@@ -296,7 +297,8 @@ class _Planner:
         """Move units together to another machine whose load stays `below`; True on success."""
         start = self._placement.machine_of[group[0]]
         if not self._units.keys() >= set(group):
-            return False  # one of them is to be left alone
+            # The group includes a unit that the planner must not move.
+            return False
         for name in group:
             self._placement.remove(name)
         # Without a target they count as new, so that no draining machine accepts them.
@@ -338,7 +340,8 @@ class LostMachines:
             self._wait_s = max(self._wait_s, ttl_s / 2)
         self._present: Set[str] = frozenset()
         self._silent_since_s: dict[str, float] = {}  # machine -> when its key expired
-        self._earliest_move_s = 0.0  # until then all machines are waited for
+        # No unresponsive machine loses its units before this time.
+        self._earliest_move_s = 0.0
         self._timed_out: set[str] = set()
 
     def update(

@@ -33,10 +33,14 @@ from kvraft.lib.program.flags import (
 from kvraft.lib.program.logs import LogLine
 from kvraft.lib.quoting import quote
 
-MIN_AGENT_TTL_S: Final = 2  # a heartbeat has to fit in twice
-MAX_AGENT_TTL_S: Final = 86_400  # a machine that is gone for a day is gone
-MAX_INTERVAL_S: Final = 3600  # reconciling less often would leave the fleet unmanaged
-MAX_TAIL_LINES: Final = 1000  # the store is not a log archive
+# The TTL must be long enough for two heartbeats.
+MIN_AGENT_TTL_S: Final = 2
+# A longer TTL is pointless: a machine that has been unreachable for a day can be considered gone.
+MAX_AGENT_TTL_S: Final = 86_400
+# A longer interval between reconciliations would leave the fleet unmanaged.
+MAX_INTERVAL_S: Final = 3600
+# The stored log tail of a failed unit is limited, because the store is not a log archive.
+MAX_TAIL_LINES: Final = 1000
 ENV_PREFIX: Final = "FLEET"
 DEFAULT_CONFIG_FILE: Final = "/etc/fleet/fleet.conf"
 

@@ -32,8 +32,10 @@ from kvraft.layers.fleet.records import KeyLayout
 from kvraft.layers.fleet.registry_cache import RegistryCache
 from kvraft.lib.program.logs import DedupLogger, logger
 
-MAX_TAIL_CHARS: Final = 64 << 10  # the store is not a log archive; the newest lines are kept
-TAIL_TTL_S: Final = 3600  # for the last lines of a failed unit: long enough to investigate
+# A stored log tail is cut to its newest characters, because the store is not a log archive.
+MAX_TAIL_CHARS: Final = 64 << 10
+# The log tail of a failed unit is kept long enough to investigate the failure.
+TAIL_TTL_S: Final = 3600
 
 _log = logger("fleet")
 _FAILED: Final = "failed"
@@ -84,7 +86,8 @@ class StateReporter:
         self._agent = agent
         self._backend = backend
         self._cache = cache
-        self._last_compared_change = 0  # the last change of the view that was compared
+        # The value of `cache.changes` at the last comparison with the registry.
+        self._last_compared_change = 0
         self._tail_lines = tail_lines
 
     async def run(self) -> None:
@@ -104,14 +107,17 @@ class StateReporter:
         """Query all states, and report the changes."""
         self._agent.step_done.clear()
         if not self._agent.has_scanned:
-            return  # the states that a previous daemon reported are still valid
+            # Until the agent has scanned the backend, the previous daemon's reports remain valid.
+            return
         self._compare_with_registry()
         before, queried_s = self.states, asyncio.get_running_loop().time()
         try:
             self.states = await self._backend.states(tuple(self._agent.loaded))
             await self._agent.observe(self.states, queried_s)
         except (BackendError, OSError):
-            await self._write_heartbeats()  # units whose state is unknown are still here
+            # The units are still on this machine although their states are unknown, so their keys
+            # must not expire.
+            await self._write_heartbeats()
             raise
         await self._write_heartbeats()
         await self._remove_directories(sorted(before.keys() - self.states.keys()))
@@ -128,7 +134,8 @@ class StateReporter:
             return
         fleet = cache.fleet()
         if self._machine not in fleet.machines:
-            return  # the view hides the units of an unregistered machine
+            # The view omits the unit states of an unregistered machine, so they cannot be compared.
+            return
         self._last_compared_change = cache.changes
         reported_units = {unit for unit, machine in fleet.states if machine == self._machine}
         started = [unit.name for unit in fleet.units.values() if unit.started_by == self._machine]
@@ -164,7 +171,9 @@ class StateReporter:
 
     async def _remove_directories(self, names: Iterable[str]) -> None:
         """Remove the directories of units that are gone; the store keeps those with content."""
-        with suppress(ClientError):  # if the store is unreachable, the rest would only time out
+        # Stop at the first request that cannot reach the store, because the rest would time out
+        # too.
+        with suppress(ClientError):
             for name in names:
                 states = parent_of(self._keys.state(name, self._machine))
                 for directory in (states, self._keys.job(name)):

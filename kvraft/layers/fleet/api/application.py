@@ -43,8 +43,11 @@ from kvraft.layers.fleet.registry_cache import RegistryCache
 from kvraft.lib.program.logs import logger
 from kvraft.lib.versions import FLEET_VERSION
 
-MAX_FOLLOWERS: Final = 64  # of journals: each holds a connection and, with systemd, a process
-MAX_JOURNAL_LINES: Final = 10_000  # about a megabyte; the machine itself keeps all lines
+# The number of clients that follow a journal is limited, because each holds a connection and, with
+# systemd, a process.
+MAX_FOLLOWERS: Final = 64
+# A request may fetch this many journal lines, about a megabyte. The rest stay on the machine.
+MAX_JOURNAL_LINES: Final = 10_000
 EXIT_STATUS_HEADER: Final = "X-Exit-Status"
 """The header with the exit status of `systemctl status`: 0 for a unit that is active."""
 
@@ -53,8 +56,10 @@ MACHINE_ID_HEADER: Final = "X-Machine-Id"
 
 _NUMBER: Final = re.compile("[0-9]{1,9}")
 
-MAX_BODY_BYTES: Final = 1 << 20  # unit files are a few KB, and the store accepts no more
-SYNC_TIMEOUT_S: Final = 2.0  # for the local view to show a write; fleetctl times out after 3 s
+# A request body is limited to the largest value that the store accepts. Unit files have a few KB.
+MAX_BODY_BYTES: Final = 1 << 20
+# How long a request waits for the local view to show a write. fleetctl times out after 3 s.
+SYNC_TIMEOUT_S: Final = 2.0
 SERVER: Final = f"fleetd/{FLEET_VERSION}"
 STORE_UNREACHABLE: Final = "fleet server unable to communicate with etcd"
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
@@ -180,7 +185,9 @@ class RegistryHandlers:
         await self._check_store()
         api_response = resources.handle(self._cache.fleet(), api_request, self._token_limit)
         if api_response.changes:
-            if _has_disconnected(request):  # other clients may have made newer changes since
+            # Drop the request of a client that has disconnected, because other clients may have
+            # made newer changes in the meantime.
+            if _has_disconnected(request):
                 raise RequestRejected(
                     HTTPStatus.REQUEST_TIMEOUT, "the client disconnected; nothing was changed"
                 )
@@ -255,7 +262,8 @@ async def _error_middleware(request: web.Request, handler: Handler) -> web.Strea
     """Send all errors in one format."""
     try:
         if (unit := request.match_info.get("name")) is not None:
-            names.check(unit)  # on every route: the name becomes part of keys and paths
+            # Validate the name here, for every route, because it becomes part of keys and paths.
+            names.check(unit)
         return await handler(request)
     except web.HTTPRequestEntityTooLarge:
         message = f"the request body exceeds {MAX_BODY_BYTES} bytes"

@@ -17,7 +17,8 @@ from kvraft.layers.fleet.model import Fleet, Machine, Unit, UnitState
 from kvraft.layers.fleet.unit_file import Option
 from kvraft.lib.go import gojson
 
-MAX_TOKEN_NUMBER: Final = 0xFFFF  # a page token holds two numbers of 16 bits
+# A page token holds the page size and the page number in 16 bits each.
+MAX_TOKEN_NUMBER: Final = 0xFFFF
 
 Document = dict[str, Any]
 T = TypeVar("T")

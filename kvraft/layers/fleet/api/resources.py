@@ -26,11 +26,8 @@ from kvraft.lib.quoting import quote
 T = TypeVar("T")
 ROOTS: Final = ("/fleet/v1", "/v1-alpha")
 JSON: Final = "application/json"
-_METADATA_PATH: Final = (
-    re.compile(  # machine and name become key components, so . and .. are invalid
-        r"/(?!\.\.?/)([^/]+)/metadata/(?!\.\.?$)([A-Za-z0-9_.-]+)"
-    )
-)
+# The machine ID and the metadata name become components of a key, so neither may be `.` or `..`.
+_METADATA_PATH: Final = re.compile(r"/(?!\.\.?/)([^/]+)/metadata/(?!\.\.?$)([A-Za-z0-9_.-]+)")
 
 
 class ApiRequest(NamedTuple):

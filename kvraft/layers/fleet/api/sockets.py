@@ -20,7 +20,8 @@ from kvraft.lib.net import urls
 from kvraft.lib.program.logs import logger
 
 SHUTDOWN_TIMEOUT_S: Final = 1.0  # for open requests to finish at shutdown
-MAX_CONNECTIONS: Final = 256  # the remaining descriptors are for the machine's units
+# Connections are limited, so that descriptors remain for the machine's units.
+MAX_CONNECTIONS: Final = 256
 UNIX_SCHEME: Final = "unix://"
 LISTEN_FDS_START: Final = 3  # the first inherited descriptor, see sd_listen_fds(3)
 REJECTION_TEXTS: Final = RejectionTexts(
@@ -44,7 +45,8 @@ async def serve(
     """
     runner = web.AppRunner(
         application,
-        handler_cancellation=True,  # stops following a journal when the client disconnects
+        # Cancel a handler when its client disconnects, so that it stops following a journal.
+        handler_cancellation=True,
         shutdown_timeout=SHUTDOWN_TIMEOUT_S,
     )
     await runner.setup()
@@ -127,10 +129,12 @@ def _remove_dead_socket(path: str) -> None:
             sock.connect(path)
         except FileNotFoundError:
             return
-        except ConnectionRefusedError:  # also raised for a regular file, which is left alone
+        except ConnectionRefusedError:
+            # A regular file also causes this error, and must not be removed.
             if stat.S_ISSOCK(os.stat(path).st_mode):
                 os.unlink(path)
             return
         except BlockingIOError:
-            pass  # its backlog is full, so it is alive
+            # The socket's backlog is full, so a process is listening.
+            pass
     raise CannotListen(f"{UNIX_SCHEME}{path}: another process is already listening on this socket")

@@ -30,9 +30,11 @@ KVRAFT_ROOT: Final = "/kvraft/v1"  # kvraft's extensions
 PARTS: Final = ("units", "machines", "states")
 BAD_REQUEST: Final = 400
 NOT_FOUND: Final = 404
-EXIT_STATUS_HEADER: Final = "x-exit-status"  # headers of kvraft-fleetd
+# Only kvraft-fleetd sends these two headers.
+EXIT_STATUS_HEADER: Final = "x-exit-status"
 MACHINE_ID_HEADER: Final = "x-machine-id"
-UNKNOWN_UNIT: Final = 4  # the exit code of `systemctl status` for an unknown unit
+# `systemctl status` exits with this code for an unknown unit.
+UNKNOWN_UNIT: Final = 4
 PERMISSION_DENIED: Final = os.strerror(errno.EACCES).lower()
 
 

@@ -19,9 +19,11 @@ if TYPE_CHECKING:
     from kvraft.lib.cli.flags import Flags
     from kvraft.lib.cli.tls import TlsFiles
 
-STORE_PORTS: Final = (2379, 4001)  # endpoints with these ports are those of the store
+# An endpoint with one of these ports is assumed to be the store, not a fleetd.
+STORE_PORTS: Final = (2379, 4001)
 STORE_ENDPOINT: Final = "http://127.0.0.1:2379,http://127.0.0.1:4001"
-SOCKET_HOST: Final = "domain-sock"  # the host in URLs of a unix socket
+# Requests over a Unix socket use this placeholder as the host in their URLs.
+SOCKET_HOST: Final = "domain-sock"
 
 
 def connect(options: Flags, warn: Callable[[str], None]) -> Driver:

@@ -39,10 +39,12 @@ def _run_until_terminated(
     """Unwind on SIGTERM and SIGHUP as on Ctrl-C: `restart` must not leave its unit stopped."""
 
     def on_signal(number: int, _frame: object) -> None:
-        signal.signal(number, signal.SIG_DFL)  # a second one ends the process at once
+        # Restore the default action, so that a repeated signal kills the process at once.
+        signal.signal(number, signal.SIG_DFL)
         raise _Terminated(number)
 
-    for number in (signal.SIGTERM, getattr(signal, "SIGHUP", signal.SIGTERM)):  # not on Windows
+    # Windows has no SIGHUP.
+    for number in (signal.SIGTERM, getattr(signal, "SIGHUP", signal.SIGTERM)):
         if signal.getsignal(number) == signal.SIG_DFL:
             signal.signal(number, on_signal)
     try:

@@ -23,12 +23,18 @@ from kvraft.lib.quoting import escape_controls
 if TYPE_CHECKING:
     from kvraft.layers.fleet.ctl.context import Context
 
-EXIT_NOT_REACHED: Final = 1  # exit status: the awaited state was not reached
-ATTEMPT_S: Final = 2.0  # what --block-attempts counts
-FIRST_PAUSE_S: Final = 0.05  # a fleet that watches its store is that quick
-PAUSE_S: Final = 0.25  # as the original
-PROGRESS_INTERVAL_S: Final = 1.5  # units that are up by then need no progress report
-UNREACHABLE_TIMEOUT_S: Final = 10.0  # restarting a fleetd takes less
+# fleetctl exits with this status if the awaited state was not reached.
+EXIT_NOT_REACHED: Final = 1
+# Each attempt of --block-attempts adds this much to the timeout.
+ATTEMPT_S: Final = 2.0
+# The first pause between polls is short, because a fleet that watches its store reacts quickly.
+FIRST_PAUSE_S: Final = 0.05
+# The pause doubles up to this value, which is the polling interval of the original fleetctl.
+PAUSE_S: Final = 0.25
+# The interval between progress reports. Units that are up before the first report need none.
+PROGRESS_INTERVAL_S: Final = 1.5
+# Polling fails after fleetd has been unreachable this long. A restart of fleetd takes less time.
+UNREACHABLE_TIMEOUT_S: Final = 10.0
 MAX_SHOWN_REASONS: Final = 4
 _CLEAR_LINE: Final = "\r\x1b[K"
 
@@ -274,7 +280,8 @@ class ProgressReports:
         found = [fleet.units[name] for name in units if name in fleet.units]
         if unplaced := [unit for unit in found if not unit.target]:
             try:
-                fleet = self._context.driver.fleet()  # the reason may be any other unit
+                # Read the whole fleet, because any other unit may be what prevents the placement.
+                fleet = self._context.driver.fleet()
             except DriverError:
                 return  # the next poll reports a lasting error
         for unit in found if self._context.stderr.isatty() else unplaced:

@@ -18,7 +18,8 @@ from kvraft.layers.fleet.model import Fleet, Machine
 from kvraft.lib.net.urls import UrlError, split_host_port
 
 PROGRAM: Final = "ssh"
-EXIT_CONNECTION_FAILED: Final = 255  # the exit code of ssh when it could not connect
+# ssh exits with this code if it could not connect.
+EXIT_CONNECTION_FAILED: Final = 255
 DEFAULT_PORT: Final = 22
 
 
@@ -31,7 +32,8 @@ class SshOptions(NamedTuple):
 
     username: str = "core"
     timeout_s: float = 10.0
-    strict: bool = True  # whether a machine must present its known host key
+    # With `strict`, a machine must present its known host key.
+    strict: bool = True
     known_hosts: str = ""  # a file; "" leaves it to ssh
     tunnel: str = ""  # HOST or HOST:PORT through which everything goes
 

@@ -23,7 +23,8 @@ from kvraft.lib.quoting import quote
 if TYPE_CHECKING:
     from kvraft.layers.fleet.ctl.context import Context
 
-MAX_BYTES: Final = 1 << 20  # no store takes more than 1 MiB in one value
+# A unit file is stored as one value, and no store accepts a value above 1 MiB.
+MAX_BYTES: Final = 1 << 20
 _MAX_SHOWN_CHARS: Final = 80  # characters of a bad line
 
 _TRAILING_SPACE: Final = re.compile(r"[ \t\r]+$", re.MULTILINE)
@@ -181,7 +182,8 @@ class Submission:
         except UnitSourceError:
             if self._replace:
                 self._read_local_file(path, name, "file")
-            file = UnitFile(())  # it differs in any case
+            # An unreadable file counts as different from the unit in the registry.
+            file = UnitFile(())
         if not self._replace:
             if file is not None and file.hash != unit.file.hash:
                 self.warnings.append(

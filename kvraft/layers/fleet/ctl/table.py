@@ -14,7 +14,8 @@ from kvraft.lib.versions import FLEET_VERSION
 
 # Linked as fleetctl, for scripts that call it so, its texts name the command that was typed.
 PROGRAM: Final = "fleetctl" if sys.argv[0].rpartition("/")[2] == "fleetctl" else "kvraft-fleetctl"
-VERSION: Final = FLEET_VERSION  # the fleetctl that the commands are compatible with
+# `VERSION` is the release of the original fleetctl that the commands are compatible with.
+VERSION: Final = FLEET_VERSION
 SUMMARY: Final = "control the systemd units of a cluster"
 DEFAULT_ENDPOINT: Final = "unix:///var/run/fleet.sock"
 

@@ -22,7 +22,8 @@ if TYPE_CHECKING:
     from kvraft.lib.cli.flags import Flags
 
 CHUNK_BYTES: Final = 64 << 10
-RESPONSE_TIMEOUT_S: Final = 10.0  # for a response to start after EOF on stdin; fleetd needs 2 s
+# How long to wait for a response to start after EOF on stdin. fleetd may need 2 s.
+RESPONSE_TIMEOUT_S: Final = 10.0
 STDIN: Final = 0
 STDOUT: Final = 1
 
@@ -31,11 +32,13 @@ def read_ssh_options(options: Flags) -> ssh.SshOptions:
     """Read the global ssh options; create the known-hosts directory, which ssh does not."""
     strict = options.boolean("strict-host-key-checking")
     known_hosts = os.path.expanduser(options.text("known-hosts-file"))
-    if strict and known_hosts and not known_hosts.startswith("~"):  # which stays without a home
+    # If the user has no home directory, `expanduser` leaves the `~` in place.
+    if strict and known_hosts and not known_hosts.startswith("~"):
         try:
             os.makedirs(os.path.dirname(known_hosts) or ".", mode=0o700, exist_ok=True)
         except OSError:
-            pass  # ssh warns that it cannot write there, and continues
+            # ssh continues without the directory, and prints its own warning.
+            pass
     return ssh.SshOptions(
         options.text("ssh-username"),
         options.seconds("ssh-timeout"),
@@ -67,14 +70,17 @@ class Tunnel:
         connected = b""
         try:
             connected = self._ssh.stdout.readline()
-        finally:  # also after Ctrl-C at a prompt of ssh
+        finally:
+            # Clean up even if the user presses Ctrl-C at a prompt of ssh.
             if not connected:
                 self.close()
         if not connected:
             raise ssh.SshError(f"cannot connect to {settings.tunnel}")
 
     def close(self) -> None:
-        self._ssh.terminate()  # the network may be gone, and no request is in flight
+        # Do not wait for ssh to exit by itself, because the network may be down. No request is in
+        # flight at this point.
+        self._ssh.terminate()
         self._ssh.communicate()
         self._remove_directory()
 
@@ -94,7 +100,8 @@ def join(connection: socket.socket) -> None:
     EOF on stdin is forwarded only once the response has started or timed out: a server may mistake
     a half-close for a disconnect.
     """
-    with selectors.PollSelector() as selector:  # stdin may be a file, which epoll does not take
+    # Use poll, because stdin may be a regular file, which epoll rejects.
+    with selectors.PollSelector() as selector:
         selector.register(STDIN, selectors.EVENT_READ)
         selector.register(connection, selectors.EVENT_READ)
         awaiting_response = ended = False
@@ -121,7 +128,8 @@ def _forward(data: bytes, connection: socket.socket) -> bool:
     """Send the data; return False at EOF or if the peer has closed."""
     try:
         connection.sendall(data)
-    except OSError:  # the peer has closed, perhaps leaving a response to read
+    except OSError:
+        # The peer has closed the connection, but its response may still be waiting to be read.
         return False
     return bool(data)
 

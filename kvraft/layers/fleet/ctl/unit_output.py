@@ -27,8 +27,10 @@ if TYPE_CHECKING:
     from kvraft.lib.cli.flags import Flags
 
 MACHINE_ID_FILE: Final = "/etc/machine-id"
-COMMAND_NOT_FOUND: Final = 127  # a shell's exit status for a missing command
-SIGNAL_EXIT_BASE: Final = 128  # plus the signal: a shell's exit status for a killed command
+# A shell exits with this status if a command does not exist.
+COMMAND_NOT_FOUND: Final = 127
+# A shell reports a killed command as this number plus the number of the signal.
+SIGNAL_EXIT_BASE: Final = 128
 
 
 class _FleetdStatus(NamedTuple):
@@ -111,7 +113,8 @@ class OutputReader:
                 try:
                     status = driver.local_status(unit.name)
                 except DriverError:
-                    continue  # the tools of systemd need no fleetd
+                    # If no fleetd responds, the caller falls back to systemd's tools.
+                    continue
                 if status and _is_from_target(status, unit):
                     yield _FleetdStatus(driver, status)
                     return

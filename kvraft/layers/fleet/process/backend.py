@@ -44,7 +44,8 @@ from kvraft.layers.fleet.process.unit_directory import (
 from kvraft.layers.fleet.requirements import Glob
 from kvraft.layers.fleet.unit_file import UnitFile
 
-STATUS_LINES: Final = 10  # of the journal below a status, as systemctl
+# A status ends with this many journal lines, as in systemctl.
+STATUS_LINES: Final = 10
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -54,7 +55,8 @@ DEFAULT_PRESENT_UNITS: Final = tuple(
     "*.mount *.path *.device *.slice".split()
 )
 """What units may depend on although the fleet does not run it."""
-_INHERITED_VARIABLES: Final = ("PATH", "LANG", "HOME")  # what programs need, and systemd gives them
+# Units inherit these variables, because programs need them and systemd also sets them.
+_INHERITED_VARIABLES: Final = ("PATH", "LANG", "HOME")
 
 
 def _in_thread(function: Callable[P, T]) -> Callable[P, Coroutine[Any, Any, T]]:
@@ -81,7 +83,8 @@ class ProcessBackend:
         self._environ = {
             name: os.environ[name] for name in _INHERITED_VARIABLES if name in os.environ
         }
-        self._supervised: set[str] = set()  # units that have had a runner since this backend began
+        # These units have had a runner at some time since this backend was created.
+        self._supervised: set[str] = set()
         self._plans_refreshed = False
 
     @property
@@ -95,7 +98,8 @@ class ProcessBackend:
         found = {}
         for name in self._unit_names():
             unit = self._unit(name)
-            with contextlib.suppress(FileNotFoundError):  # removed since
+            # The unit may have been removed since the directory was listed.
+            with contextlib.suppress(FileNotFoundError):
                 if not unit.is_loaded():
                     jobs.remove_forgotten(unit)
                 elif self._is_intact(unit):
@@ -197,7 +201,8 @@ class ProcessBackend:
         if self._ensure_runner(unit):
             return True
         with unit.locked():
-            if unit.has_runner():  # started since
+            # The unit may have been started since the check above.
+            if unit.has_runner():
                 return True
             unit.forget()
             unit.write(STATUS, Status().to_json())

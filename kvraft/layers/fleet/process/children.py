@@ -118,7 +118,8 @@ class Children:
             return
         for pid in self._all_pids() if plan.kill_mode == "control-group" else list(self._started):
             processes.send(pid, plan.kill_signal)
-            processes.send(pid, signal.SIGCONT)  # a stopped process could not handle it
+            # A suspended process cannot handle the stop signal until it is resumed.
+            processes.send(pid, signal.SIGCONT)
             if plan.hangs_up:
                 processes.send(pid, signal.SIGHUP)
 

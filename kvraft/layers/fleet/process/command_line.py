@@ -140,7 +140,8 @@ def _parse_command(words: list[str], specifiers: Mapping[str, str]) -> list[Comm
         raise CommandLineError(
             f"{program or words[0]} is neither an absolute path nor a plain executable name"
         )
-    marks = prefixes.replace("!!", "", 1)  # for kernels before 4.3
+    # Ignore the prefix `!!`, which has an effect only on kernels before 4.3.
+    marks = prefixes.replace("!!", "", 1)
     if len(set(marks)) < len(marks) or ("+" in prefixes and "!" in prefixes):
         raise CommandLineError(f"conflicting prefixes {prefixes} before {program}")
     if "@" in marks and not others:

@@ -45,7 +45,8 @@ class ConditionTest(NamedTuple):
     """One kind of condition."""
 
     holds: Callable[[str], bool]
-    check: Callable[[str], object]  # raises ValueError for what cannot be tested
+    # `check` validates a value, and raises ValueError if the value cannot be tested.
+    check: Callable[[str], object]
 
 
 def unmet(conditions: Iterable[Condition]) -> Condition | None:

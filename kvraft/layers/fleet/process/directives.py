@@ -32,8 +32,11 @@ class Group(NamedTuple):
     section: str
     topic: str
     support: Support
-    names: str  # `Name=a|b`: these values of a rejected directive are no-ops, and are accepted
-    advice: str = ""  # an alternative, or what differs from systemd; "" if nothing does
+    # The names are separated by spaces. For a rejected directive, `Name=a|b` lists the values that
+    # are still accepted, because they have no effect.
+    names: str
+    # `advice` gives an alternative, or a difference from systemd. It is "" if nothing differs.
+    advice: str = ""
 
 
 _SUPPORTED, _IGNORED, _REJECTED = Support

@@ -37,7 +37,8 @@ _PR_CAP_AMBIENT_RAISE: Final = 2
 _LINUX_CAPABILITY_VERSION_3: Final = 0x20080522
 _CAPABILITY_SETS: Final = ("effective", "permitted", "inheritable")
 _MAX_CAPABILITIES: Final = 64  # as many as there can be
-_OUTPUT_FILE_MODE: Final = 0o666  # of files for output, less the umask
+# Output files are created with this mode, minus the umask.
+_OUTPUT_FILE_MODE: Final = 0o666
 _OUTPUT_OPEN_FLAGS: Final = {
     "file": os.O_WRONLY | os.O_CREAT,
     "append": os.O_WRONLY | os.O_CREAT | os.O_APPEND,
@@ -98,7 +99,8 @@ class Program(NamedTuple):
     environ: Mapping[str, str]
     directive: str
     command: Command
-    private: Mapping[str, str] = {}  # this run's directories, by the paths where programs see them
+    # `private` maps each path that the program sees to this run's private directory for that path.
+    private: Mapping[str, str] = {}
 
 
 def exec_program(program: Program, plan: Plan, output: int, exec_errors: int) -> NoReturn:
@@ -197,7 +199,8 @@ def set_limits(limits: Mapping[str, tuple[int, int]]) -> None:
         number = getattr(resource, f"RLIMIT_{name}")
         try:
             resource.setrlimit(number, (soft, hard))
-        except ValueError:  # Python's word for a hard limit that only root may raise
+        except ValueError:
+            # Python raises ValueError if the process is not permitted to raise the hard limit.
             highest = resource.getrlimit(number)[1]
             resource.setrlimit(number, (_min_limit(soft, highest), _min_limit(hard, highest)))
 

@@ -44,7 +44,8 @@ _CODE_NAMES: Final = {code: name for name, code in CODES.items()}
 class Exit(NamedTuple):
     """How a process exited: with a code, or by a signal."""
 
-    code: int = 0  # with a signal: 1 if it dumped core
+    # If a signal killed the process, `code` is 1 after a core dump and 0 otherwise.
+    code: int = 0
     signal: int = 0
 
     @property

@@ -32,7 +32,8 @@ from kvraft.layers.fleet.process.unit_directory import (
 )
 
 _STATES_WITH_MAIN_PROCESS: Final = (State.START, State.START_POST, State.RUNNING)
-SPAWN_TIMEOUT_S: Final = 90.0  # starting Python takes under a second; this is systemd's timeout
+# The timeout for spawning a runner is systemd's default. Python normally starts within a second.
+SPAWN_TIMEOUT_S: Final = 90.0
 _RUNNER_MODULE: Final = "kvraft.layers.fleet.process.runner"
 _STDERR_FILE: Final = "errors"  # the runner's stderr
 
@@ -197,6 +198,7 @@ def _is_left_running(unit: UnitDirectory, before: Status) -> bool:
         return False
     try:
         os.close(processes.open_pidfd(main.pid))
-    except OSError:  # it has exited, or the kernel predates 5.3 and has no pidfd
+    except OSError:
+        # The process has exited, or the kernel is older than 5.3 and has no pidfds.
         return False
     return main.pid in processes.find_marked(unit.path)

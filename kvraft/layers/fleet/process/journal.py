@@ -18,7 +18,9 @@ from typing import BinaryIO, Final, NamedTuple
 
 from kvraft.lib.files import PosixFiles
 
-MAX_JOURNAL_BYTES: Final = 1 << 20  # some ten thousand lines; twice as much is kept at most
+# A journal is rotated at this size, about 10,000 lines. One older file is kept, so the total is at
+# most twice as much.
+MAX_JOURNAL_BYTES: Final = 1 << 20
 MAX_LINE_BYTES: Final = 48 << 10  # longer lines are split, as by journald
 READ_BYTES: Final = 64 << 10  # the capacity of a pipe
 FOLLOW_INTERVAL_S: Final = 0.2  # polling interval for new lines: feels immediate
@@ -58,7 +60,8 @@ class Journal:
         if self._size and self._size + len(data) > MAX_JOURNAL_BYTES:
             try:
                 self._rotate()
-            except OSError:  # as below: a full disk loses lines, not the unit
+            except OSError:
+                # Drop the lines, as after a failed write below. A full disk must not stop the unit.
                 return
         with contextlib.suppress(OSError):
             self._size += os.write(self._descriptor, data)
@@ -199,7 +202,8 @@ class OutputPipes:
         """Read what exited processes have written; others may still write."""
         for pipe in list(self._sources):
             if self.read(pipe):
-                self.read(pipe)  # the end, if there is one: it completes the last line
+                # Read again to detect EOF, which flushes a last line that has no newline.
+                self.read(pipe)
 
     def close(self) -> None:
         """Read what is there, and no more."""

@@ -21,13 +21,15 @@ from typing import Final
 class State(StrEnum):
     """The states of a unit."""
 
-    WAITING = "waiting"  # for units that are ordered before this one
+    # In WAITING, the unit waits for the units that are ordered before it.
+    WAITING = "waiting"
     CONDITION = "condition"
     START_PRE = "start-pre"
     START = "start"
     START_POST = "start-post"
     RUNNING = "running"
-    EXITED = "exited"  # all is done, and it counts as active until it is stopped
+    # In EXITED, the unit's commands have finished, but it counts as active until it is stopped.
+    EXITED = "exited"
     STOP = "stop"
     STOP_SIGTERM = "stop-sigterm"
     STOP_SIGKILL = "stop-sigkill"
@@ -42,10 +44,10 @@ class Event(StrEnum):
     """The events of a unit."""
 
     DONE = "done"  # the state's action has succeeded
-    BROKEN = "broken"  # the action has failed, and its failure is not ignored
+    BROKEN = "broken"  # the state's action has failed (not ignored)
     ENDED = "ended"  # the main process has exited successfully
-    KEPT = "kept"  # the same, with RemainAfterExit=
-    EMPTY = "empty"  # all processes that had to exit are gone
+    KEPT = "kept"  # like ENDED, but with RemainAfterExit=
+    EMPTY = "empty"  # all awaited processes have exited
     TIMEOUT = "timeout"  # the state has timed out
     STOP = "stop"  # a stop was requested
 
@@ -65,7 +67,8 @@ class Result(StrEnum):
     ASSERT = "assert"
     EXEC_CONDITION = "exec-condition"  # ExecCondition= skipped the start
     RESOURCES = "resources"  # something that a command needs is missing
-    LOST = "lost"  # the runner was killed, and it is not known how the unit ended
+    # LOST means that the runner was killed, so the outcome of the unit is unknown.
+    LOST = "lost"
 
 
 class Restart(StrEnum):
@@ -77,7 +80,7 @@ class Restart(StrEnum):
     ON_FAILURE = "on-failure"
     ON_ABNORMAL = "on-abnormal"
     ON_ABORT = "on-abort"
-    ON_WATCHDOG = "on-watchdog"  # which only systemd has
+    ON_WATCHDOG = "on-watchdog"  # only systemd has a watchdog
 
 
 ACTIVE_STATE: Final[Mapping[State, str]] = {

@@ -23,7 +23,8 @@ from kvraft.layers.fleet.process.processes import LIBC, kernel_error
 
 CLONE_NEWNS: Final = 0x20000
 MS_RDONLY, MS_NOSUID, MS_NODEV, MS_NOEXEC, MS_REMOUNT = 1, 2, 4, 8, 32  # of mount(2)
-MS_BIND, MS_REC, MS_SLAVE = 4096, 16384, 1 << 19  # a slave receives the host's mounts
+# A mount with MS_SLAVE still receives the mounts that the host makes.
+MS_BIND, MS_REC, MS_SLAVE = 4096, 16384, 1 << 19
 _OPTION_FLAGS: Final = {
     "nosuid": MS_NOSUID,
     "nodev": MS_NODEV,
@@ -85,7 +86,8 @@ def _apply_mount(mount: Mount, path: str, private: Mapping[str, str]) -> None:
         _hide(path)
     elif mount.kind == MountKind.TMPFS:
         given = [each for each in mount.options.split(",") if "=" in each]
-        options = ",".join(("mode=755", *given))  # the last one counts
+        # The unit's own mode overrides this default, because the last of repeated options applies.
+        options = ",".join(("mode=755", *given))
         _mount("tmpfs", path, "tmpfs", MS_NOSUID | MS_NODEV, options)
     elif mount.kind == MountKind.DEVICES:
         _make_private_dev(path)
@@ -100,7 +102,8 @@ def _hide(path: str) -> None:
     """Hide a path, even from root."""
     if os.path.isdir(path):
         _mount("tmpfs", path, "tmpfs", MS_RDONLY | MS_NOSUID | MS_NODEV | MS_NOEXEC, "mode=0")
-    else:  # a device that cannot be opened, since the mount is nodev
+    else:
+        # Cover the file with a device. The mount is nodev, so the device cannot be opened.
         _mount(os.devnull, path, flags=MS_BIND)
         _remount(path, MS_RDONLY | MS_NOSUID | MS_NODEV | MS_NOEXEC)
 
@@ -148,7 +151,8 @@ def _remount(path: str, flags: int) -> None:
     try:
         _mount("", path, flags=MS_REMOUNT | MS_BIND | flags)
     except OSError as error:
-        if error.errno not in (errno.EINVAL, errno.ENOENT):  # hidden by another mount
+        # These two errors mean that another mount hides this mount.
+        if error.errno not in (errno.EINVAL, errno.ENOENT):
             raise
 
 

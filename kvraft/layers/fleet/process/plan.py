@@ -16,7 +16,8 @@ from typing import Any, Final, NamedTuple
 PRIVATE_PATHS: Final = ("/tmp", "/var/tmp")
 UMASK: Final = 0o022  # of programs, as systemd
 EXEC_START: Final = "ExecStart"
-PLAN_FORMAT: Final = 2  # a plan in another format is rebuilt from the unit file
+# A stored plan with another format number is rebuilt from the unit file.
+PLAN_FORMAT: Final = 2
 _CLEAN_EXIT_SIGNALS: Final = (signal.SIGHUP, signal.SIGINT, signal.SIGPIPE, signal.SIGTERM)
 
 
@@ -37,7 +38,8 @@ class Condition(NamedTuple):
     test: str
     value: str
     negated: bool = False
-    triggers: bool = False  # one of these suffices
+    # Of all conditions with `triggers`, only one has to hold.
+    triggers: bool = False
     asserts: bool = False  # if unmet, the start counts as failed
 
     def __str__(self) -> str:
@@ -62,17 +64,19 @@ class ManagedDirectory(NamedTuple):
     path: str
     variable: str  # the environment variable that holds the path
     mode: int = 0o755
-    removed: str = "no"  # or `always`: with each run; `stop`: not if the unit starts again
+    # `removed` is "no" to keep the directory, "always" to remove it after each run, or "stop" to
+    # remove it unless the unit restarts.
+    removed: str = "no"
 
 
 class MountKind(StrEnum):
     """What is mounted at a path for a unit's processes, the strictest first."""
 
     HIDDEN = "hidden"
-    PRIVATE = "private"  # a directory that lasts as long as the run
-    DEVICES = "devices"  # /dev without real ones
+    PRIVATE = "private"  # a temporary directory for one run
+    DEVICES = "devices"  # a /dev without physical devices
     TMPFS = "tmpfs"
-    BIND = "bind"  # another path is seen there
+    BIND = "bind"  # a bind mount of another path
     READ_ONLY = "read-only"
     WRITABLE = "writable"  # unless the file system is read-only
 
@@ -84,7 +88,8 @@ class Mount(NamedTuple):
     path: str
     source: str = ""
     options: str = ""
-    optional: bool = False  # the path, or its source, may be missing
+    # An optional mount is skipped if its path or its source is missing.
+    optional: bool = False
 
 
 class Relations(NamedTuple):
@@ -103,7 +108,8 @@ class Relations(NamedTuple):
     on_success: tuple[str, ...] = ()
     required_by: tuple[str, ...] = ()
     wanted_by: tuple[str, ...] = ()
-    present: tuple[str, ...] = ()  # required units that count as present without being loaded
+    # `present` lists the required units that count as present although they are not loaded.
+    present: tuple[str, ...] = ()
 
 
 class Plan(NamedTuple):
@@ -115,14 +121,18 @@ class Plan(NamedTuple):
     # --- what is run, and when
     commands: Mapping[str, tuple[Command, ...]] = {}
     conditions: tuple[Condition, ...] = ()
-    oneshot: bool = False  # it has started when ExecStart has ended
-    awaits_exec: bool = False  # it has started when exec has succeeded
-    heard: str = ""  # NotifyAccess= of a Type=notify unit: `main`, `exec` or `all`
+    # A `oneshot` unit counts as started when its ExecStart commands have exited.
+    oneshot: bool = False
+    # With `awaits_exec`, the unit counts as started when exec has succeeded.
+    awaits_exec: bool = False
+    # `heard` is NotifyAccess= ("main", "exec" or "all") for Type=notify, and "" for other types.
+    heard: str = ""
     remain: bool = False  # RemainAfterExit=: stays active after a successful exit
     start_timeout_s: float | None = None
     stop_timeout_s: float | None = None
     run_limit_s: float | None = None
-    run_limit_extra_s: float = 0.0  # a random part of this is added
+    # A random fraction of `run_limit_extra_s` is added to `run_limit_s`.
+    run_limit_extra_s: float = 0.0
     restart: str = "no"
     restart_delay_s: float = 0.0
     start_limit: int = 0  # 0 for none
@@ -137,14 +147,16 @@ class Plan(NamedTuple):
     hangs_up: bool = False  # SendSIGHUP=
     # --- the environment of its processes
     environ: Mapping[str, str] = {}
-    environ_files: tuple[str, ...] = ()  # those after a "-" may be missing
+    environ_files: tuple[str, ...] = ()  # a leading "-" allows a missing file
     passed: tuple[str, ...] = ()  # PassEnvironment=: variables inherited from the runner
     unset: tuple[str, ...] = ()
-    directory: str = ""  # "~" for that of the user; one after a "-" may be missing
+    # The working directory. "~" is the user's home, and a leading "-" allows a missing directory.
+    directory: str = ""
     folders: tuple[ManagedDirectory, ...] = ()
     streams: tuple[str, str, str] = ("null", "journal", "inherit")
     author: str = ""  # SyslogIdentifier=; by default the program's name
-    has_levels: bool = True  # lines may start with a log level, which is stripped
+    # With `has_levels`, a log level at the start of an output line is stripped.
+    has_levels: bool = True
     ignores_sigpipe: bool = True
     # --- the privileges of its processes
     user: str = ""
@@ -152,14 +164,16 @@ class Plan(NamedTuple):
     groups: tuple[str, ...] = ()
     root: str = ""
     root_for_main: bool = False  # RootDirectoryStartOnly=: other commands are not chrooted
-    has_kernel_in_root: bool = True  # MountAPIVFS=: mount /proc, /sys, /dev and /run in `root`
+    # `has_kernel_in_root` is MountAPIVFS=, which mounts /proc, /sys, /dev and /run in `root`.
+    has_kernel_in_root: bool = True
     mounts: tuple[Mount, ...] = ()
-    own_mounts: bool = False  # PrivateMounts=: only its own programs see what they mount
+    # `own_mounts` is PrivateMounts=, which hides the unit's mounts from all other programs.
+    own_mounts: bool = False
     umask: int = 0o022
     capabilities: tuple[int, ...] | None = None  # None for all
     given: tuple[int, ...] = ()  # ambient capabilities
     no_new_privileges: bool = False
-    limits: Mapping[str, tuple[int, int]] = {}  # of resources: soft, hard; -1 for none
+    limits: Mapping[str, tuple[int, int]] = {}  # (soft, hard) by resource; -1 is unlimited
     relations: Relations = Relations()
 
     def accepts(self, command: Command, code: int, number: int, *, main: bool) -> bool:

@@ -25,9 +25,9 @@ from kvraft.lib.program.process_tree import (
     send,
 )
 
-KILL_TIMEOUT_S: Final = (
-    30.0  # until what was killed is gone: milliseconds, longer on a machine that swaps
-)
+# How long killed processes may take to disappear. That normally takes milliseconds, but longer on a
+# machine that swaps.
+KILL_TIMEOUT_S: Final = 30.0
 
 # Re-exported: the other modules of this package handle processes through this one alone.
 __all__ = ["adopt_orphans", "descendants", "fork", "kill_all", "send"]
@@ -40,7 +40,8 @@ TRIGGER_PREFIX: Final = "MONITOR_"
 LIBC: Final = ctypes.CDLL(None, use_errno=True)
 _SYS_PIDFD_OPEN: Final = 434  # on all architectures except Alpha and MIPS
 _KILL_INTERVAL_S: Final = 0.005
-_EXEC_TIMEOUT_S: Final = 5.0  # loading a program takes a millisecond, or seconds from a slow disk
+# How long to wait for execve(2). It takes a millisecond, or seconds from a slow disk.
+_EXEC_TIMEOUT_S: Final = 5.0
 
 _OUTPUT_DESCRIPTORS: Final = (1, 2)  # the descriptors of stdout and stderr
 
@@ -132,7 +133,7 @@ class OrphanedProcesses:
     def __init__(self, mark: str, poll: select.poll) -> None:
         self._mark = mark
         self._poll = poll
-        self._pids: dict[int, int] = {}  # by their pidfds
+        self._pids: dict[int, int] = {}  # pidfd -> PID
 
     def __iter__(self) -> Iterator[int]:
         return iter(self._pids.values())
@@ -172,7 +173,8 @@ class OrphanedProcesses:
                     if pipe.startswith("pipe:") and pipe not in seen:
                         yield os.open(path, os.O_RDONLY | os.O_NONBLOCK), pid
                         seen.add(pipe)
-                except OSError:  # it has ended, or closed it
+                except OSError:
+                    # The process has exited, or has closed the descriptor.
                     continue
 
 

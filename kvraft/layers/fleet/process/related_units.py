@@ -36,8 +36,9 @@ class RelatedUnits:
         self._own_unit = own
         self._plan = plan
         self._poll = poll
-        self._bound_units: dict[int, str] = {}  # by the pipes of their runners
-        self._awaited_stops: dict[int, str] = {}  # those that have to end before this one
+        self._bound_units: dict[int, str] = {}  # runner's pipe -> unit name
+        # `_awaited_stops` holds the units that must stop before this unit, by their runners' pipes.
+        self._awaited_stops: dict[int, str] = {}
         self._dependencies = Dependencies({})
 
     def read_relations(self) -> None:
@@ -127,5 +128,6 @@ class RelatedUnits:
         if descriptor is None:
             return False
         among[descriptor] = other.name
-        self._poll.register(descriptor, 0)  # errors are always reported
+        # The event mask is empty, because poll always reports the error that signals the exit.
+        self._poll.register(descriptor, 0)
         return True

@@ -44,9 +44,11 @@ from kvraft.layers.fleet.process.unit_directory import (
     start_id,
 )
 
-DEPENDENCY_POLL_S: Final = 0.1  # between checks of a unit that has to start first
+# The interval between checks of the units that must start first.
+DEPENDENCY_POLL_S: Final = 0.1
 _EXEC_CONDITION: Final = "ExecCondition"
-_SKIP_EXIT_CODES: Final = range(1, 255)  # of ExecCondition=: skip the unit without failing it
+# If ExecCondition= exits with one of these codes, the unit is skipped and does not fail.
+_SKIP_EXIT_CODES: Final = range(1, 255)
 _STOP_DIRECTIVES: Final = ("ExecStop", "ExecStopPost")
 
 
@@ -70,9 +72,9 @@ class Run:
         self._pending_commands: list[tuple[str, Command]] = []  # still to be run in this state
         self._control_pid = 0  # the process that this state waits for
         self._notify_socket: NotifySocket | None = None
-        self._exec_error_pipe = (
-            -1
-        )  # the pipe that reports whether the main program's exec succeeded
+        # This pipe reports whether the exec of the main program succeeded. It is -1 while no result
+        # is awaited.
+        self._exec_error_pipe = -1
         self._passed_start_checks = False  # no limit, condition or dependency blocked it
         self._was_active = False  # at some time since the last start
         self._hit_start_limit = False
@@ -100,7 +102,9 @@ class Run:
         """Start the run; `before` is the last status of a previous runner."""
         starts_s = () if before.state in AT_REST else before.starts_s
         self._status = self._status._replace(state=State.WAITING, starts_s=starts_s)
-        self._save_status()  # before anything runs: the next runner has to know of it
+        # Save the status before any command runs, so that the next runner finds a record of this
+        # run.
+        self._save_status()
         self._handle(self._enter(State.WAITING))
         self._save_status()
 
@@ -246,7 +250,8 @@ class Run:
             elif command == BOUND_UNIT_STOPPED and names[0] in self._plan.relations.binds_to:
                 self._related_ended(names[0])
             elif command == START and self._status.state is State.AUTO_RESTART:
-                self._handle(Event.TIMEOUT)  # the user does not want to wait
+                # An explicit start skips the rest of the restart delay.
+                self._handle(Event.TIMEOUT)
             elif command == START:
                 self._run_again = self._status.state in ENDING
 
@@ -345,7 +350,8 @@ class Run:
             self._poll.unregister(self._exec_error_pipe)
             os.close(self._exec_error_pipe)
             self._exec_error_pipe = -1
-            if exec_errors:  # the process is about to end
+            if exec_errors:
+                # The exec has failed, and the process is about to exit.
                 self._log(exec_errors.rstrip())
             else:
                 self._control_pid = 0
@@ -420,7 +426,8 @@ class Run:
         event = self._run_commands(EXEC_START)
         if self._plan.oneshot or self._plan.heard or self._exec_error_pipe >= 0:
             return event
-        self._control_pid = 0  # no state waits for its end
+        # The unit counts as started now, so no state waits for the main process to exit.
+        self._control_pid = 0
         return event or Event.DONE
 
     def _enter_running(self) -> Event | None:

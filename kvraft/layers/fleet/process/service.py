@@ -37,9 +37,12 @@ from kvraft.layers.fleet.process.unit_directory import boot_id
 from kvraft.layers.fleet.process.values import ALL_CAPABILITIES, Values
 from kvraft.layers.fleet.unit_file import UnitFile
 
-DEFAULT_TIMEOUT_S: Final = 90.0  # for each command of the start and of the end, as systemd
-RESTART_DELAY_S: Final = 0.1  # before a unit is started again by itself, as systemd
-START_LIMIT: Final = 5  # starts within the interval; one more and the unit has failed, as systemd
+# The default timeout for each start or stop command, as in systemd.
+DEFAULT_TIMEOUT_S: Final = 90.0
+# The default delay before an automatic restart, as in systemd.
+RESTART_DELAY_S: Final = 0.1
+# By default, a unit fails if it starts more often than this within the interval, as in systemd.
+START_LIMIT: Final = 5
 START_LIMIT_INTERVAL_S: Final = 10.0  # for START_LIMIT, as in systemd
 EXEC_DIRECTIVES: Final = (
     "ExecCondition",
@@ -221,7 +224,8 @@ def _with_commands(plan: Plan, values: Values) -> Plan:
     if problem := _start_problem(values):
         raise BackendError(problem)
     heard = values.choice("NotifyAccess", ("none", "main", "exec", "all"), "none")
-    if heard == "none":  # some sender must be accepted, or the unit would never be ready
+    # Accept at least the main process as a sender, or a Type=notify unit would never become ready.
+    if heard == "none":
         heard = "main"
     if values.boolean("PermissionsStartOnly"):
         for directive in set(EXEC_DIRECTIVES) - {EXEC_START}:
@@ -272,7 +276,8 @@ def _with_exit(plan: Plan, values: Values) -> Plan:
 
 
 def _with_environment(plan: Plan, values: Values, host: Host, environ: Mapping[str, str]) -> Plan:
-    if values.last_raw("User"):  # that user has another home
+    # A unit with User= must not inherit the daemon's HOME.
+    if values.last_raw("User"):
         environ = {name: value for name, value in environ.items() if name != "HOME"}
     if search := values.text("ExecSearchPath"):
         environ = {**environ, "PATH": search}

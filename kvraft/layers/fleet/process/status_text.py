@@ -17,7 +17,8 @@ from kvraft.layers.fleet.process.lifecycle import ACTIVE_STATE, Result, State
 from kvraft.layers.fleet.process.unit_directory import Process, Status
 from kvraft.lib.quoting import escape_controls
 
-ACTIVE_CODE: Final = 0  # exit codes of `systemctl status`
+# These are the exit codes of `systemctl status`.
+ACTIVE_CODE: Final = 0
 INACTIVE_CODE: Final = 3
 NOT_FOUND_CODE: Final = 4
 NO_ENTRIES: Final = "-- No entries --"

@@ -35,8 +35,10 @@ from kvraft.layers.fleet.process.plan import Plan, Relations
 from kvraft.lib.files import PosixFiles
 
 START: Final = "start"
-STOP: Final = "stop"  # its arguments are units that must stop first
-BOUND_UNIT_STOPPED: Final = "left"  # its argument is a unit that has stopped and will restart
+# The arguments of STOP are the units that must stop first.
+STOP: Final = "stop"
+# The argument of BOUND_UNIT_STOPPED is a unit that has stopped and will restart.
+BOUND_UNIT_STOPPED: Final = "left"
 UNIT: Final = "unit"
 PLAN: Final = "plan.json"
 RELATIONS: Final = "relations.json"
@@ -49,7 +51,8 @@ _TEMPORARY_SUFFIX: Final = ".new"
 _OWN_FILES: Final = frozenset(
     f"{UNIT} {PLAN} {RELATIONS} {REJECTION} {STATUS} control journal journal.1 errors".split()
 )
-_START_TIME_FIELD: Final = 19  # of the fields after the name in /proc/PID/stat
+# The index of the start time among the fields that follow the name in /proc/PID/stat.
+_START_TIME_FIELD: Final = 19
 
 
 class Process(NamedTuple):
@@ -66,15 +69,17 @@ class Status(NamedTuple):
 
     state: State = State.DEAD
     result: Result = Result.SUCCESS
-    boot_id: str = ""  # `start_id()`; a status from another boot is void
+    # `boot_id` is the value of `start_id()`. A status from another boot is ignored.
+    boot_id: str = ""
     runner: int = 0
-    since: float = 0.0  # when `ACTIVE[state]` last changed
+    since: float = 0.0  # when `ACTIVE_STATE[state]` last changed
     main: Process | None = None
     processes: tuple[Process, ...] = ()  # the commands other than the main one
     asked: bool = False  # a stop was requested
     restarts: int = 0
     private: str = ""  # see `execution.make_private_tmp`
-    starts_s: tuple[float, ...] = ()  # monotonic times of recent starts, for the start limit
+    # The monotonic times of recent starts, which count towards the start limit.
+    starts_s: tuple[float, ...] = ()
 
     def to_json(self) -> str:
         return json.dumps(self._asdict())
@@ -110,7 +115,8 @@ def start_id() -> str:
     try:
         with open("/proc/1/stat", encoding="utf-8", errors="replace") as file:
             began = file.read().rpartition(")")[2].split()[_START_TIME_FIELD]
-    except OSError:  # hidden from all but root
+    except OSError:
+        # /proc may hide other users' processes from everyone except root.
         began = ""
     return f"{boot_id()}-{began}"
 
@@ -157,13 +163,15 @@ class UnitDirectory:
             try:
                 descriptor = files.open_dir(self.path)
             except FileNotFoundError:
-                if create:  # removed since
+                # With `create`, another process has removed the directory since `makedirs`.
+                if create:
                     continue
                 raise
             fcntl.flock(descriptor, fcntl.LOCK_EX)
             if not files.is_gone(self.path, descriptor):
                 return descriptor
-            os.close(descriptor)  # of a directory that was removed while this one waited
+            # The directory was removed while this process waited for the lock, so try again.
+            os.close(descriptor)
 
     def write(self, name: str, text: str) -> None:
         """Write a file atomically."""
@@ -233,7 +241,8 @@ class UnitDirectory:
         found = self.last_status()
         if found.state in AT_REST or self.has_runner():
             return found
-        again = self.last_status()  # the runner may have come to its end in between
+        # Read the status again, because the runner may have exited normally since the first read.
+        again = self.last_status()
         if again != found:
             return self.status()
         return found._replace(state=State.FAILED, result=Result.LOST)

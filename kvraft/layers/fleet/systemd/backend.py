@@ -27,10 +27,13 @@ from kvraft.lib.program.logs import logger
 
 _FILE_MODE: Final = 0o644
 
-STOPPING_INTERVAL_S: Final = 0.5  # between polls of stopping units, which may take long; one call
-_JOB_MODE_REPLACE: Final = "replace"  # job mode: replace a queued job of the unit
+# The interval between polls of stopping units. A stop may take long, but a poll is only one call.
+STOPPING_INTERVAL_S: Final = 0.5
+# In this mode, a new job replaces a conflicting job that is queued for the unit.
+_JOB_MODE_REPLACE: Final = "replace"
 
-STATUS_TIMEOUT_S: Final = 30.0  # systemctl searches the whole journal for the last lines
+# `systemctl status` can be slow, because it searches the whole journal for the unit's last lines.
+STATUS_TIMEOUT_S: Final = 30.0
 MAX_LINE_BYTES: Final = 1 << 20  # ample: journald splits output at 48 KiB
 _STATE_CHANGE_PROPERTY: Final = "StateChangeTimestampMonotonic"
 
@@ -59,7 +62,8 @@ class UnitFileDirectory:
         foreign = set()
         for name in self._names():
             if name.startswith("."):
-                continue  # the daemon's own
+                # Names that start with a dot are the daemon's own state files.
+                continue
             path = self.path(name)
             if name.rpartition(".")[2] in names.TYPES and os.path.isfile(path):
                 found[name] = _file_hash(path)
@@ -151,9 +155,8 @@ class SystemdBackend:
 
     async def states(self, names: Iterable[str]) -> dict[str, RunState]:
         defaults = dict.fromkeys(names, NOT_FOUND)
-        valid = [
-            name for name in defaults if _is_runnable_name(name)
-        ]  # one invalid name fails the call
+        # Leave out invalid names, because a single one would fail the whole call.
+        valid = [name for name in defaults if _is_runnable_name(name)]
         [units] = await self._manager.call("ListUnitsByNames", "as", valid)
         return defaults | {unit[0]: RunState(*unit[2:5]) for unit in units}
 
@@ -286,4 +289,5 @@ async def _subprocess(*command: str) -> AsyncIterator[Process]:
         if process.returncode is None:
             with contextlib.suppress(ProcessLookupError):
                 process.kill()
-            await process.communicate()  # to the end of the pipe, which closes it
+            # Read the pipe to EOF, so that asyncio closes it.
+            await process.communicate()

@@ -16,7 +16,8 @@ from typing import Any, Final
 from kvraft.layers.fleet.backend import BackendError
 
 CONNECT_TIMEOUT_S: Final = 10.0  # a healthy bus responds within milliseconds
-CALL_TIMEOUT_S: Final = 90.0  # reloading thousands of units is slow; systemctl's own timeout
+# Reloading thousands of units is slow, so a call may take as long as systemd's default timeout.
+CALL_TIMEOUT_S: Final = 90.0
 _SERVICE: Final = "org.freedesktop.systemd1"
 _OBJECT: Final = "/org/freedesktop/systemd1"
 _SYSTEM_BUS: Final = "unix:path=/run/dbus/system_bus_socket"

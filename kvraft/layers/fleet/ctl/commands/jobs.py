@@ -38,9 +38,13 @@ STATES: Final = frozenset(
     "active inactive failed activating deactivating reloading "
     "running exited dead waiting listening elapsed mounted".split()
 )
-STATE_REPORT_DELAY_S: Final = 3.0  # machines sample their units once a second; a job may be shorter
-UNLOAD_TIMEOUT_S: Final = 10.0  # for the state of an earlier run to disappear; usually a moment
-STEADY_S: Final = 5.0  # a service with bad settings or a taken port exits sooner
+# A job that was never seen running counts as finished after this delay. Machines sample their units
+# once a second, and so may miss a short job.
+STATE_REPORT_DELAY_S: Final = 3.0
+# How long `run` waits for the state of an earlier run to disappear. That usually takes a moment.
+UNLOAD_TIMEOUT_S: Final = 10.0
+# A unit must stay active this long. A service with bad settings or a port in use exits sooner.
+STEADY_S: Final = 5.0
 SIGNALS: Final = {number.name.removeprefix("SIG"): number for number in signal.Signals}
 _MAIN_PID: Final = re.compile(r"Main PID: ([0-9]+)")
 _MAIN_EXIT: Final = re.compile(

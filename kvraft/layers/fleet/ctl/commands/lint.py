@@ -27,7 +27,8 @@ if TYPE_CHECKING:
 WHOLE_FILE: Final = 0
 _ACTIVATING_TYPES: Final = ("timer", "socket", "path")  # units that start a service
 _TRAILING_COMMENT: Final = re.compile(r"(^|\s)[#;]")
-VERIFY_TIMEOUT_S: Final = 20.0  # it loads the units of this machine, too
+# `systemd-analyze verify` can be slow, because it also loads the units of this machine.
+VERIFY_TIMEOUT_S: Final = 20.0
 
 
 class Finding(NamedTuple):

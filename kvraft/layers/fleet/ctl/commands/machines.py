@@ -22,11 +22,14 @@ if TYPE_CHECKING:
     from kvraft.layers.fleet.ctl.driver import Write
     from kvraft.lib.cli.flags import Flags
 
-MAX_WAITING_LINES: Final = 1000  # a slow terminal slows the readers instead of filling memory
+# The queue of lines is limited, so that a slow terminal blocks the readers instead of filling the
+# memory.
+MAX_WAITING_LINES: Final = 1000
+# In these journal formats, each entry names its machine, so the lines need no prefix.
 MACHINE_READABLE: Final = (
     "json",
     "export",
-)  # journal formats whose entries name their machine
+)
 
 Reader = Callable[["Write"], int]
 """Passes bytes to its argument as they arrive, and returns an exit status. May raise Failure."""

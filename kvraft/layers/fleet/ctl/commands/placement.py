@@ -111,7 +111,8 @@ def _wait_until_empty(context: Context, machine: Machine, poller: Poller) -> int
         for name in sorted(left - here):
             unit = fleet.units.get(name)
             if unit and not unit.target and unit.desired is not DesiredState.INACTIVE:
-                continue  # it is on the way to its next machine
+                # The unit has left this machine, but is not yet assigned to the next machine.
+                continue
             left.remove(name)
             poller.restart_timeout()
             if unit and unit.target:

@@ -26,7 +26,8 @@ class _Verb(NamedTuple):
 
     name: str
     participle: str
-    goals: tuple[DesiredState, ...]  # the first is requested; the others are accepted, too
+    # The command requests the first of these states, and accepts any of them as the result.
+    goals: tuple[DesiredState, ...]
 
 
 _SUBMIT: Final = _Verb("submit", "creating", (DesiredState.INACTIVE,))
@@ -115,7 +116,8 @@ def restart(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
             if unit.desired is not DesiredState.LOADED:
                 _set_desired_state(verb, context, unit, DesiredState.LOADED)
                 wait(context, [unit.name], _STOP.goals, attempts)
-        finally:  # also after Ctrl-C: the unit must not stay stopped
+        finally:
+            # The unit must not stay stopped, even after Ctrl-C.
             _set_desired_state(verb, context, unit, DesiredState.LAUNCHED)
         wait(context, [unit.name], _START.goals, attempts)
         if unit.desired is not DesiredState.LOADED:
