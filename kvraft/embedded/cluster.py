@@ -225,7 +225,9 @@ class Cluster(Generic[M]):
         """Let the first member lead a new cluster; the others wait, so there is no contest."""
         running = [node for node in self.nodes if node.running]
         initial_members = [node for node in running if node.running_member.initial_member_ids]
-        in_memory = self._network is not None  # over sockets it may not reach the others yet
+        # On an in-memory network, only the first initial member campaigns. Over sockets, every
+        # member does, because the first member may not reach its peers yet.
+        in_memory = self._network is not None
         for node in running:
             if not in_memory or node not in initial_members[1:]:
                 node.campaign(first=in_memory)
@@ -377,7 +379,9 @@ class Cluster(Generic[M]):
             await node.wait_ready()
         except BaseException:
             await node.kill()
-            if isinstance(node.failed, MachineFailed):  # it would block the next addition
+            # If the new member's state machine failed, remove the member, because it would block
+            # the next addition.
+            if isinstance(node.failed, MachineFailed):
                 await leader.change_members(MemberChange(ChangeKind.REMOVE, int(node.id, 16)))
             raise
         return node

@@ -48,7 +48,9 @@ class DirectKeys(KeyMethods):
 
     def __init__(self) -> None:
         self.watches: set[NodeWatch] = set()  # notified when the node stops
-        self._parent_pid = 0  # set in a fork of the process in which the node was active
+        # In a child that was forked while the node was active, this is the parent's PID. Otherwise
+        # it is 0.
+        self._parent_pid = 0
 
     def _reject_fork(self) -> None:
         reject_fork(self._parent_pid)

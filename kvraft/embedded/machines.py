@@ -13,7 +13,9 @@ from kvraft.core.replica.machine_wait import MachineWait
 from kvraft.core.store.machine import Applied, Machine
 from kvraft.lib.program.logs import logger
 
-ERROR_LOG_INTERVAL_S: Final = 10  # an application may reject thousands of commands a second
+# Each exception class is logged at most once in this interval, because an application may reject
+# thousands of commands a second.
+ERROR_LOG_INTERVAL_S: Final = 10
 _PARAMETERS: Final = {"apply": ("command", "index"), "snapshot": (), "restore": ("parts",)}
 
 _log = logger("etcdserver")
@@ -49,7 +51,9 @@ def _validate_methods(owner: object) -> None:
     for name, parameters in _PARAMETERS.items():
         method = getattr(owner, name, None)
         if not inspect.isfunction(method) and not inspect.ismethod(method):
-            continue  # an instance may get it later; and without `snapshot`, the whole log is kept
+            # A missing method is accepted, because an instance may get it later. Also, `snapshot`
+            # is optional: without it, the whole log is kept.
+            continue
         subject = f"state_machine: {class_name}.{name}()"
         if inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method):
             raise TypeError(f"{subject} is never awaited; define it without async")
@@ -89,7 +93,8 @@ class ApplyErrorLog:
 
     def __init__(self, node_name: str) -> None:
         self._node_name = node_name
-        self._quiet_until: dict[type, float] = {}  # by class: a frequent one must not hide others
+        # Each exception class has its own rate limit, so that a frequent class cannot hide others.
+        self._quiet_until: dict[type, float] = {}
         self._omitted: dict[type, int] = {}
 
     def report(self, applied: Applied) -> None:

@@ -22,7 +22,8 @@ if TYPE_CHECKING:
     from kvraft.lib.http.client_connection import Connection
     from kvraft.lib.http.pool import Dial
 
-PIPE_HIGH_WATER_BYTES: Final = 64 << 10  # unread bytes until a writer pauses; as sockets in asyncio
+# A writer is paused when more than this many bytes are unread, as with asyncio's sockets.
+PIPE_HIGH_WATER_BYTES: Final = 64 << 10
 
 
 _NO_PROTOCOL: Final = asyncio.Protocol()

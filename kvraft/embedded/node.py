@@ -173,7 +173,8 @@ class Node(DirectKeys, Generic[M]):
         self._failed: BaseException | None = None
         self._sockets: Sockets | None = None
         self._member_id = 0
-        self._pid = 0  # of the process that last bound its addresses
+        # The PID of the process that last bound this node's addresses.
+        self._pid = 0
         self._inherited_member: RunningMember | None = None
 
     # --- start and stop -----------------------------------------------------------------
@@ -203,7 +204,9 @@ class Node(DirectKeys, Generic[M]):
         if has_placeholder or (self._starter.settings.network is None and self.peer_url is None):
             try:
                 await self.wait_ready()
-                if has_placeholder:  # or no other member could reach this one
+                # Replace the placeholder with the real peer URLs, so that other members can reach
+                # this member.
+                if has_placeholder:
                     urls = self._starter.settings.server.initial_advertise_peer_urls
                     await self.change_members(
                         MemberChange(ChangeKind.UPDATE, self._member_id, urls)
@@ -225,7 +228,8 @@ class Node(DirectKeys, Generic[M]):
             raise StartFailed(
                 f"cannot start node {self.name!r}: it was removed from its cluster; add a new one"
             )
-        if self._running_member is not None or self._stopping is not None:  # release its resources
+        # Release the resources of the previous run.
+        if self._running_member is not None or self._stopping is not None:
             await self.kill()
         if self._sockets is None:
             self._starting, self._pid = True, os.getpid()
@@ -256,7 +260,8 @@ class Node(DirectKeys, Generic[M]):
             if self._running_member is None:
                 self._sockets.close()
                 self._sockets = None
-        if self.failed is not None:  # during the start
+        # The member may have failed during the start.
+        if self.failed is not None:
             self._fail(self.failed)
 
     def _require_stopped(self) -> None:
@@ -269,7 +274,8 @@ class Node(DirectKeys, Generic[M]):
 
         `first`: this node campaigns, and the others wait for it.
         """
-        if self._running_member is not None:  # or its join has failed already
+        # There is no running member if the join has already failed.
+        if self._running_member is not None:
             self._running_member.campaign(first=first)
 
     async def stop(self) -> None:
@@ -331,7 +337,8 @@ class Node(DirectKeys, Generic[M]):
         try:
             await asyncio.shield(ending)
         except asyncio.CancelledError:
-            await asyncio.wait((ending,))  # nothing may be left behind
+            # Finish the stop despite the cancellation, so that no resource is left open.
+            await asyncio.wait((ending,))
             raise
 
     def _stop_soon(self, stop: Coroutine[Any, Any, None]) -> asyncio.Future[None]:
@@ -522,7 +529,8 @@ class Node(DirectKeys, Generic[M]):
 
     async def _request_removal(self) -> None:
         try:
-            await self.read_barrier()  # or the list of members may be stale
+            # Without the barrier, the list of members below could be stale.
+            await self.read_barrier()
         except BarrierTimeout as timeout:
             raise DidNotHappen(f"cannot leave the cluster: {timeout}") from None
         if len(await self.members()) == 1:
@@ -637,7 +645,8 @@ class Node(DirectKeys, Generic[M]):
         try:
             await self._read_barrier()
         except ReadFailed:
-            _ = self.running_member  # raises if that is because the member has stopped
+            # The property raises NodeStopped if the read failed because the member has stopped.
+            _ = self.running_member
             return False
         return True
 

@@ -105,7 +105,8 @@ _PEERS: Final = _Side("peer_url", "listen_peer_urls", "initial_advertise_peer_ur
 def validate(given: NodeArguments) -> NodeSettings:
     """Validate and combine the arguments. Raises ValueError or TypeError, naming the argument."""
     _check_own_arguments(given)
-    given = given._replace(  # compiled modules reject a float
+    # Round the numbers, because the compiled modules reject a float.
+    given = given._replace(
         tick_ms=given.tick_ms and round(given.tick_ms),
         election_ticks=round(given.election_ticks),
         snapshot_count=round(min(given.snapshot_count, _MAX_SNAPSHOT_COUNT)),
@@ -134,7 +135,8 @@ def validate(given: NodeArguments) -> NodeSettings:
         server = server._replace(listen_peer_urls=(), initial_advertise_peer_urls=())
     if _CLIENTS.listen not in texts:
         server = server._replace(listen_client_urls=(), advertise_client_urls=())
-    if server.host_whitelist:  # `Node.client` uses this name
+    # `Node.client` uses the in-memory host name, so a whitelist must include that name.
+    if server.host_whitelist:
         server = server._replace(host_whitelist=(*server.host_whitelist, memory_host(given.name)))
     election_ticks = server.election_ticks
     if not _has_server_timing(options):

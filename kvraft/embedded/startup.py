@@ -58,7 +58,8 @@ if TYPE_CHECKING:
     from kvraft.core.store.machine import Applied, Machine
     from kvraft.server.bootstrap.settings import ServerSettings
 
-MEMORY_SEGMENT_BYTES: Final = 1 << 20  # small, so that a log in memory is freed early
+# Segments in memory are small, so that the log's memory is freed soon after a snapshot.
+MEMORY_SEGMENT_BYTES: Final = 1 << 20
 
 _log = logger("etcdserver")
 
@@ -244,7 +245,9 @@ class NodeStarter:
                 with _as_start_failure(OSError):
                     await monitoring.start(sockets.metrics, certificates.client)
             opened = await self._open(server, sockets, certificates)
-            if had_data:  # only with the lock: a factory may reset files that another node uses
+            # With existing data, create the state machine only now that the directory is locked.
+            # Its factory may reset files that another node is using.
+            if had_data:
                 config = config._replace(machine=make_machine())
             running = RunningMember(
                 config,
@@ -352,7 +355,9 @@ class NodeStarter:
                 url for info in members_from_records(records).values() for url in info.peer_urls
             ]
             self.has_placeholder = len(urls) == 1 and is_placeholder(urls[0])
-            if self.has_placeholder:  # it has not moved, so there is no old address to probe
+            # A member with a placeholder URL has not moved. Treat its peer URL flag as unset, so
+            # that `reconcile` does not probe the old address.
+            if self.has_placeholder:
                 server = server._replace(given=server.given - {"initial-advertise-peer-urls"})
             return await reconcile(server, opened, tls.client_context)
         except BaseException:
@@ -370,7 +375,7 @@ class NodeStarter:
     ) -> MemberConfig:
         network = self.settings.network
         if network is None and not server.listen_peer_urls:
-            network = MemoryNetwork()  # with this member alone
+            network = MemoryNetwork()  # a network with only this member
         make_queue: MakeQueue = ThreadQueue if self.memory is None else InlineQueue
         config = member_config(server, certificates)
         return config._replace(
@@ -413,7 +418,8 @@ async def _release(
     """Release what a failed start has opened."""
     if running is not None:
         running.abort()
-        await running.stop()  # it owns the others
+        # Stopping the member also closes the storage and the monitoring port.
+        await running.stop()
         return
     if opened is not None:
         opened.storage.close()

@@ -54,7 +54,8 @@ class NodeWatch:
         self._filter = EventFilter(self._key, recursive)
         self._seen_index = after_index or 0
         self._has_start_index = after_index is not None
-        self._resync_reason = INITIAL if initial else ""  # why the state has to be read first
+        # While this reason is set, the next item is a `Resync` with the current state.
+        self._resync_reason = INITIAL if initial else ""
         self._running_member: RunningMember | None = None
         self._watcher: Watcher | None = None
         self._wakeup: asyncio.Future[None] | None = None
@@ -88,7 +89,8 @@ class NodeWatch:
 
     @yields_before_retry
     async def __anext__(self) -> WatchEvent | Resync:
-        self._node._reject_fork()  # no event would ever arrive
+        # In a forked child, no event would ever arrive.
+        self._node._reject_fork()
         while not self._closed:
             if self._resync_reason:
                 return await self._read_state()
@@ -151,7 +153,8 @@ class NodeWatch:
                     return event
         assert self._running_member is not None
         if not self._member_stopped():
-            if watcher.closed:  # it overflowed: the rest is in the history
+            if watcher.closed:
+                # The watcher's queue overflowed. The next watcher reads the rest from the history.
                 self._unregister()
             return None
         # Everything that the stopped member applied has been seen: no other event matched.
