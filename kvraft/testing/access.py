@@ -11,7 +11,8 @@ TlsMode = bool | Literal["mutual"]
 
 ROOT: Final = "root"
 DEFAULT_PASSWORD: Final = "secret"
-_BCRYPT_COST: Final = 4  # the minimum: a reset and a login then take a millisecond, not fifty
+# This is bcrypt's minimum cost. With it, a reset and a login take 1 ms instead of 50 ms.
+_BCRYPT_COST: Final = 4
 
 
 class Credentials(NamedTuple):

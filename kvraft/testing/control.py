@@ -38,10 +38,15 @@ if TYPE_CHECKING:
     from kvraft.embedded.options import ClusterOptions
     from kvraft.testing.observer import Observer
 
-LEADER_WAIT_S: Final = 10.0  # elections take 0.1 s, or a second on a busy machine
-OBSERVERS_WAIT_S: Final = 10.0  # to catch up; an observer detects a paused source after 3 s
-MAX_OBSERVERS: Final = 64  # per cluster: as many as one member feeds by default
-ADVANCE_MAX_S: Final = 10**9  # thirty years; the clock of log time counts nanoseconds in 64 bits
+# How long to wait for a leader. An election takes 0.1 s, or a second on a busy machine.
+LEADER_WAIT_S: Final = 10.0
+# How long observers may take to catch up. An observer needs 3 s to detect that its source is
+# paused.
+OBSERVERS_WAIT_S: Final = 10.0
+# A cluster may have as many observers as one member serves by default.
+MAX_OBSERVERS: Final = 64
+# One `advance` is limited to about 30 years, because the log's clock counts nanoseconds in 64 bits.
+ADVANCE_MAX_S: Final = 10**9
 
 TICK_MS: Final = 10
 """The heartbeat interval. All members share one event loop, so a busy machine delays them alike,
@@ -220,7 +225,8 @@ class AsyncCluster:
     async def close(self) -> None:
         """Kill all members and release everything; a second call does nothing."""
         if self._cluster is not None and self._cluster._parent_pid:
-            return  # everything belongs to the parent of this process
+            # This process is a fork, and the cluster's resources belong to its parent.
+            return
         await self._kill_all()
         self._reserved_ports.close()
         self._temporary_files.close()
@@ -511,7 +517,8 @@ class AsyncCluster:
             await self.wait_leader()
             if await self._expire():
                 return True
-            await asyncio.sleep(_POLL_S)  # a leader rejects proposals while it transfers leadership
+            # Retry after a pause, because a leader rejects proposals while it transfers leadership.
+            await asyncio.sleep(_POLL_S)
         return False
 
     async def _expire(self) -> bool:
@@ -547,7 +554,9 @@ class AsyncCluster:
         directory, pid = tempfile.mkdtemp(prefix="kvraft-tls-", dir=temporary_root()), os.getpid()
 
         def delete() -> None:
-            if os.getpid() == pid:  # a TemporaryDirectory would also be deleted when a fork exits
+            # Only the creating process deletes the directory. A TemporaryDirectory would also be
+            # deleted when a forked child exits.
+            if os.getpid() == pid:
                 shutil.rmtree(directory, ignore_errors=True)
 
         self._temporary_files.callback(weakref.finalize(self, delete))
@@ -592,7 +601,8 @@ class AsyncCluster:
             explain_missing_v3(node)
 
     async def _kill_all(self) -> None:
-        for group in (self._observers, self._nodes):  # observers reconnect until they are stopped
+        # Kill the observers first, because they would keep reconnecting to the killed members.
+        for group in (self._observers, self._nodes):
             await asyncio.gather(*(one.kill() for one in group.values()))
         self._observer_ports.close()
 

@@ -41,8 +41,10 @@ from kvraft.client.requests import Request, Value
 from kvraft.testing.virtual import now
 
 LATENCY_S = 0.01
-CALLER_TIMEOUT_S = 1.0  # until a caller without a response gets an error
-LATE_S = 2.5  # the delay before a late request is applied
+# A caller that gets no response receives an error after this long.
+CALLER_TIMEOUT_S = 1.0
+# A request with `Fault.LATE` is applied after this delay.
+LATE_S = 2.5
 
 
 class Fault(enum.Enum):

@@ -24,8 +24,11 @@ from kvraft.lib.system import loops
 from kvraft.testing.control import AsyncCluster, ControlError
 from kvraft.testing.remote import CANCEL, CLOSE, GREETING, START, Request, Response
 
-MAX_QUEUED_RECORDS: Final = 10_000  # a few MB, while the test process is stopped or busy
-EXIT_TIMEOUT_S: Final = 10.0  # closing takes milliseconds, unless the event loop is stuck
+# Log records queue up while the test process is stopped or busy. This limit keeps them to a few MB.
+MAX_QUEUED_RECORDS: Final = 10_000
+# The host exits by force if closing its clusters takes this long. Closing takes milliseconds,
+# unless the event loop is stuck.
+EXIT_TIMEOUT_S: Final = 10.0
 
 Outbox = SimpleQueue[Response | logging.LogRecord]
 
@@ -88,7 +91,9 @@ class _Clusters:
 
     def _respond(self, task: asyncio.Task[object]) -> None:
         call_id = self._calls.pop(task).call_id
-        if task.cancelled():  # if the caller has cancelled the call, it ignores the response
+        # A task is cancelled if its cluster was closed, or if the caller cancelled the call. Such a
+        # caller ignores the response, so the error names only the closed cluster.
+        if task.cancelled():
             response = Response(call_id, None, RuntimeError("this test cluster was closed"))
         elif (error := task.exception()) is not None:
             response = Response(call_id, None, _picklable(error))
@@ -153,8 +158,10 @@ def main() -> None:
         os.dup2(null.fileno(), 0)
         os.dup2(null.fileno(), 1)
     responses.write(GREETING)
-    os.chdir(sys.prefix)  # on Windows, a test could not delete this process's working directory
-    raise_descriptor_limit()  # macOS starts with 256
+    # Leave the test's directory, because Windows cannot delete a process's working directory.
+    os.chdir(sys.prefix)
+    # The default limit on macOS is only 256 open files.
+    raise_descriptor_limit()
     outbox: Outbox = SimpleQueue()
     logging.getLogger().addHandler(_LogForwarder(outbox))
     threading.Thread(target=_send_all, args=(outbox, responses), daemon=True).start()

@@ -134,7 +134,8 @@ class _Run:
         """Test a declared copy: no change after its first part may alter the snapshot."""
         if not self._declares_copy:
             return ""
-        later = self._commands[count:] + self._commands[:count]  # the last state needs some, too
+        # Wrap around, so that the last state also has commands to apply after its snapshot.
+        later = self._commands[count:] + self._commands[:count]
         schedules: dict[str, Iterator[list[bytes] | None]] = {
             "a command after each part": ([command] for command in cycle(later)),
             "one command after the first part": iter([later[:1]]),
@@ -246,7 +247,8 @@ class _Run:
             for index, command in enumerate(self._commands, 1):
                 apply_command(other, command, index)
             return before == again != list(state_of(idle))
-        except MachineNotSaved:  # the factory has closed or deleted what they share
+        except MachineNotSaved:
+            # Creating the second machine has closed or deleted state that the two machines share.
             return True
 
     def _name(self, count: int) -> str:

@@ -27,7 +27,8 @@ class PlainData:
 
     def __init__(self, value: object, *, with_class: bool = False) -> None:
         """`with_class`: also copy its class variables, and what its methods have captured."""
-        self.unreadable: set[str] = set()  # the names of the types whose content is missing
+        # `unreadable` holds the names of the types whose content could not be copied.
+        self.unreadable: set[str] = set()
         self.databases: list[list[str]] = []  # the dumps of its SQLite connections
         self._parents: set[int] = set()
         self.value = self._copy(value)
@@ -75,7 +76,8 @@ class PlainData:
                 self.databases.append(content := list(value.iterdump()))
             else:
                 content = _pickled_content(value)
-        except Exception:  # a file, a connection, or anything else that pickle rejects
+        except Exception:
+            # The value is a file, a connection, or another object that pickle rejects.
             self.unreadable.add(type(value).__name__)
             content = object.__getstate__(value)
         return self._copy(content)
@@ -109,7 +111,8 @@ def _captured(function: FunctionType) -> Iterable[object]:
 
 def _class_variables(value: object) -> Iterable[object]:
     if isinstance(value, _CONTAINERS):
-        yield object.__getstate__(value)  # its attributes, which the copy of its items lacks
+        # The copy of a container has only its items, so add its instance attributes here.
+        yield object.__getstate__(value)
     for base in type(value).__mro__:
         for name, each in vars(base).items():
             is_data = not hasattr(each, "__get__") and not name.startswith(("__", "_abc_"))

@@ -53,7 +53,8 @@ def pytest_collection_finish(session: pytest.Session) -> None:
     if not session.config.getoption("collectonly") and any(
         _SERVER_FIXTURES.intersection(getattr(item, "fixturenames", ())) for item in session.items
     ):
-        with contextlib.suppress(Exception):  # the fixtures try again, and report the error
+        # Ignore errors here, because the fixtures try again and report them.
+        with contextlib.suppress(Exception):
             _import(session.config, "kvraft.testing.remote").running_host()
             _import(session.config, _CLUSTER)
 
@@ -125,7 +126,8 @@ def kvraft_v3_clean_server(kvraft_v3_session_server: Server) -> Iterator[Server]
     cluster.reset()
     earlier_clients = len(cluster._clients)
     yield kvraft_v3_session_server
-    cluster.reset()  # first, so that no client waits for a paused server while it closes
+    # Reset before closing the clients, so that no client waits for a paused server while it closes.
+    cluster.reset()
     cluster._close_clients(keep=earlier_clients)
 
 
@@ -158,7 +160,8 @@ def kvraft_once(
 
     worker = getattr(pytestconfig, "workerinput", {})
     directory = tmp_path_factory.getbasetemp()
-    if worker:  # a local worker's directory is inside the session's
+    # Under xdist, each local worker has its own directory inside the session's shared directory.
+    if worker:
         directory = directory.parent
 
     def once(name: str, function: Callable[[], Any]) -> Any:

@@ -93,7 +93,9 @@ class Host:
                 stdin=child_input,
                 stdout=child_output,
                 env=_ENVIRONMENT,
-                start_new_session=True,  # Ctrl-C is for the tests, whose teardown needs the host
+                # In its own session, the host does not receive Ctrl-C. The tests' teardown still
+                # needs the host after an interrupt.
+                start_new_session=True,
             )
         unpatched_thread_function("start_new_thread")(self._receive, ())
 
@@ -119,7 +121,8 @@ class Host:
     def disown(self) -> None:
         """In a fork: close the copies of the pipes, which would keep the host alive."""
         self.forked = True
-        self._process.returncode = 0  # not a child of this process, so there is nothing to reap
+        # The host is not a child of this fork. Mark it as exited, so that Popen does not reap it.
+        self._process.returncode = 0
         self._requests.close()
         self._responses.close()
 
@@ -143,7 +146,8 @@ class Host:
         if isinstance(message, logging.LogRecord):
             logger = logging.getLogger(message.name)
             if logger.isEnabledFor(message.levelno):
-                with suppress(Exception):  # a test's faulty handler must not end all clusters
+                # An exception in a test's log handler must not stop all clusters.
+                with suppress(Exception):
                     logger.handle(message)
         elif (future := self._pending.pop(message.call_id, None)) is not None:
             with suppress(InvalidStateError):  # the caller has cancelled it
@@ -161,7 +165,9 @@ class Host:
             self._deliver(Response(call_id, None, error))
 
 
-_hosts: Final[list[Host]] = []  # more than one only if a host has exited, or threads have raced
+# The last host is the current one. There are several only if a host has exited, or if threads have
+# raced to start a host.
+_hosts: Final[list[Host]] = []
 
 
 def running_host() -> Host:
@@ -231,7 +237,8 @@ class RemoteCluster:
 
     def close(self) -> None:
         """Stop the cluster, and wait for that. Does nothing the second time, or in a fork."""
-        if not sys.is_finalizing():  # by then, no thread receives responses
+        # While the interpreter is finalizing, no thread receives responses.
+        if not sys.is_finalizing():
             with suppress(RuntimeError, HostExited):
                 self.call(CLOSE)
         self._host.cluster_ids.discard(self._id)
