@@ -19,15 +19,24 @@ from kvraft.core.mvcc.messages import AuthChange, Caller, Permission, TokenUse
 
 ROOT: Final = "root"
 
-# These limits are part of the log's format: members with different ones would diverge.
-MAX_AUTH_BYTES: Final = 8 << 20  # all users and roles (10,000 of each); outside the quota
-MAX_RECORD_BYTES: Final = 256 << 10  # of one user or role: merging its permissions takes 3 ms
-RECORD_OVERHEAD_BYTES: Final = 256
-ITEM_OVERHEAD_BYTES: Final = 64  # of a permission, or of a role of a user
-MAX_TOKENS: Final = 65536  # 300 bytes each; the least recently renewed is dropped
-EXPIRE_TOKENS: Final = 100  # the most dropped per login or renewal, which adds at most one
+# The six limits below are part of the log's format: members with other values would diverge.
 
-EVICTION_SCANS: Final = 8  # scans for tokens near eviction per `MAX_TOKENS` logins; 5 ms each
+# All users and roles together may have this size, which allows 10,000 of each. The quota does not
+# include them.
+MAX_AUTH_BYTES: Final = 8 << 20
+# Merging the permissions of a role takes 3 ms at this size, the limit for one user or role.
+MAX_RECORD_BYTES: Final = 256 << 10
+RECORD_OVERHEAD_BYTES: Final = 256
+# This overhead is added for each permission of a role, and for each role of a user.
+ITEM_OVERHEAD_BYTES: Final = 64
+# Each token takes 300 bytes. At this limit, a login drops the least recently renewed token.
+MAX_TOKENS: Final = 65536
+# A login or renewal drops at most this many tokens. That suffices, because it adds at most one.
+EXPIRE_TOKENS: Final = 100
+
+# The store scans this many times per `MAX_TOKENS` logins for tokens that are near eviction. Each
+# scan takes 5 ms.
+EVICTION_SCANS: Final = 8
 
 
 class User(NamedTuple):
@@ -35,7 +44,8 @@ class User(NamedTuple):
 
     name: str
     password_hash: str  # empty if the user cannot log in
-    password_revision: int  # the auth revision that set the password; its tokens carry it
+    # `password_revision` is the auth revision that set the password. The user's tokens carry it.
+    password_revision: int
     roles: tuple[str, ...]
 
 
@@ -99,7 +109,8 @@ class AuthStore:
 
     def __init__(self) -> None:
         self.is_enabled = False
-        self.revision = 1  # counts the changes, but not those of tokens
+        # The revision counts auth changes. Adding or renewing a token does not advance it.
+        self.revision = 1
         self.users: dict[str, User] = {}
         self.roles: dict[str, Role] = {}
         self.tokens: OrderedDict[bytes, Token] = OrderedDict()  # least recently renewed first
@@ -210,7 +221,8 @@ class AuthStore:
         elif action == messages.USER_CHANGE_PASSWORD:
             self.put_user(User(name, change.password_hash, self.revision + 1, user.roles))
         elif action == messages.USER_GRANT_ROLE:
-            if role != ROOT:  # root can be granted without having been created
+            # The role `root` can be granted without having been created.
+            if role != ROOT:
                 self.role(role)
             self.put_user(user._replace(roles=tuple(sorted({*user.roles, role}))))
         else:

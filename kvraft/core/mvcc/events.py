@@ -18,12 +18,16 @@ from kvraft.core.mvcc.slices import BATCH, Meter, Steps
 from kvraft.lib.protobuf import new_message
 
 RESPONSE_REVISIONS: int = 1000  # of one response, as in etcd
-RESPONSE_BYTES: int = 512 << 10  # a response takes no further revision; clients accept 4 MiB
+# Once a response has this size, it takes no further revision. Clients accept up to 4 MiB.
+RESPONSE_BYTES: int = 512 << 10
 # One response searches at most this many revisions, since the stream's other watchers wait.
 READ_REVISIONS: int = 1 << 16
-EVENT_OVERHEAD_BYTES: Final = 64  # an upper limit for the encoding beside keys and values
-SHARED_EVENTS: Final = 128  # the most events cached for the next watcher: one full Txn
-# The size limit of those events. It has a margin, because a full response exceeds RESPONSE_BYTES.
+# The encoding of a record adds at most this many bytes to its key and value.
+EVENT_OVERHEAD_BYTES: Final = 64
+# At most this many events are cached for the next watcher. That is enough for one full Txn.
+SHARED_EVENTS: Final = 128
+# This limits the size of the cached events. It has a margin, because a full response exceeds
+# `RESPONSE_BYTES`.
 SHARED_BYTES: Final = 2 * RESPONSE_BYTES
 EVENT_COST_US: Final = 2  # building one event
 
@@ -34,14 +38,16 @@ class Selection(NamedTuple):
     interval: Interval
     wants_puts: bool
     wants_deletes: bool
-    prev_kv_after: int | None  # only events after this revision carry prev_kv; None: no event does
+    # Only events after this revision carry `prev_kv`. If the field is None, no event carries it.
+    prev_kv_after: int | None
 
 
 class EventBatch(NamedTuple):
     """The events of consecutive revisions."""
 
     events: list[Event]
-    next_revision: int  # the first one that the batch does not cover
+    # This is the first revision that the batch does not cover.
+    next_revision: int
 
 
 def read_events(

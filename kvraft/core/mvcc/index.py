@@ -39,11 +39,13 @@ from typing import Final
 
 from kvraft.core.mvcc.messages import KeyValue
 
-PAGE_KEYS: int = 1024  # a fuller page is split; inserting into one moves 8 KB at most
+# A page with more keys is split, so that an insertion moves at most 8 KB.
+PAGE_KEYS: int = 1024
 
 MOD_REVISION: Final = itemgetter(KeyValue._fields.index("mod_revision"))
 _FIRST: Final = itemgetter(0)
-_chr: Final = chr  # compiled code looks up a built-in name on each call
+# Compiled code looks up a built-in name on each call. This alias avoids the lookup.
+_chr: Final = chr
 
 Versions = KeyValue | list[KeyValue]
 """The retained records of a key, oldest first. Most keys have only one, and need no list."""
@@ -161,11 +163,14 @@ class KeyIndex:
 
     def __init__(self) -> None:
         self._pages = [Page([], [], "", 0)]
-        self._bounds = [b""]  # page n has the keys from bounds[n] up to bounds[n + 1]
+        # Page n has the keys from `_bounds[n]` up to, but not including, `_bounds[n + 1]`.
+        self._bounds = [b""]
         self._page_number = 0  # where the last `_find` ended
         self._position = 0
-        self._is_scanning = False  # the last two keys were in the same page
-        self._absent: bytes | None = None  # the key of the last `_find`, while the index lacks it
+        # `_is_scanning` is true if the last search ended in the same page as the search before it.
+        self._is_scanning = False
+        # `_absent` is the key that the last `_find` did not find. An insertion resets it.
+        self._absent: bytes | None = None
 
     def _find(self, key: bytes) -> int:
         """Set `_page_number` to a key's page, and return its position there, or -1.
@@ -280,7 +285,8 @@ class KeyIndex:
         modified = max(map(MOD_REVISION, records))
         fingerprints = "".join([_fingerprint(key) for key in keys])
         self._pages.append(Page(keys, list(records), fingerprints, modified))
-        self._bounds.append(bytes(memoryview(keys[0])))  # copies lie closer together in memory
+        # The bound is a copy of the key, because copies lie closer together in memory.
+        self._bounds.append(bytes(memoryview(keys[0])))
         self._absent = None
         return True
 
@@ -303,7 +309,8 @@ class KeyIndex:
         if not isinstance(versions, list):
             versions = [versions]
         elif (newest := versions[-1]).version and newest.mod_revision <= revision:
-            page.versions[at] = newest  # the usual case, which need not read the older records
+            # Usually only the newest record remains, so the older records need not be read.
+            page.versions[at] = newest
             return len(versions) - 1
         first = _position_at(versions, revision)
         if not versions[first].version and versions[first].mod_revision < revision:

@@ -32,10 +32,14 @@ from kvraft.core.mvcc.index import MOD_REVISION, PAGE_KEYS, KeyIndex, KeySet
 from kvraft.core.mvcc.messages import KeyValue
 from kvraft.core.mvcc.slices import BATCH, SLICE_US
 
-RECORD_OVERHEAD_BYTES: Final = 256  # memory of a record beside its key and value; part of format 2
-RECLAIM_RECORDS: int = 500  # trimmed per call of `reclaim`: about 1.5 ms
-BLOCK_RECORDS: int = 2048  # of the history, which are sorted together: about 1 ms
-# Sorting pays only if more than this share of the records are new keys; it slows the others down.
+# A record takes this much memory in addition to its key and value. The number is part of format 2.
+RECORD_OVERHEAD_BYTES: Final = 256
+# One call of `reclaim` trims at most this many records, which takes about 1.5 ms.
+RECLAIM_RECORDS: int = 500
+# The history is sorted in blocks of this many records. Sorting one block takes about 1 ms.
+BLOCK_RECORDS: int = 2048
+# `extend_history` sorts by key only if more than this share of the records are new keys. Sorting
+# slows down the other records.
 SORTED_SHARE: Final = 0.75
 
 _TRIMMED: Final = KeyValue()
@@ -72,14 +76,16 @@ class KeySpace:
     def __init__(self, revision: int = 1, compacted: int = 0) -> None:
         self.revision = revision
         self.compacted = compacted
-        self.oldest = compacted  # the history is still complete from this revision on
+        # The history is still complete from the revision `oldest` on.
+        self.oldest = compacted
         self.index = KeyIndex()
         self.lease_keys: dict[int, KeySet] = {}
         self.record_count = 0  # in the index
-        self.puts = self.deletes = self.ranges = self.txns = 0  # executed here; only for metrics
+        self.puts = self.deletes = self.ranges = self.txns = 0  # local counts, only for metrics
         self._history: list[KeyValue] = []
         self._head = 0  # records before this position are trimmed
-        self._dropped = 0  # trimmed records that were removed from the list
+        # `_dropped` counts the trimmed records that have been removed from `_history`.
+        self._dropped = 0
         self._blocks: dict[int, _SortedBlock] = {}  # searched blocks, by their first position
         # For each history position: the total bytes that a compaction up to that record frees.
         self._garbage: array[int] = array("q")
@@ -87,7 +93,8 @@ class KeySpace:
         self._written_bytes = 0
         self._freed_bytes = 0
         self._pins: dict[int, int] = {}  # readers by revision
-        self._trim_at = -1  # the position that `reclaim` continues at; -1 if it is idle
+        # `reclaim` continues at the position `_trim_at`, which is -1 while no trim is in progress.
+        self._trim_at = -1
         self._next_oldest = compacted
 
     @property
@@ -106,7 +113,8 @@ class KeySpace:
         """Add the newest version of a key, or its tombstone. Readers see it after `commit`."""
         self._written_bytes += size_of(record.key, record.value)
         self._garbage_bytes += self._add(record)
-        if record.mod_revision >= self.compacted:  # else it comes from a snapshot
+        # A record from before the compacted revision comes from a snapshot, and is only indexed.
+        if record.mod_revision >= self.compacted:
             self._history.append(record)
             self._garbage.append(self._garbage_bytes)
             if record.mod_revision == self.compacted:
@@ -130,9 +138,11 @@ class KeySpace:
         if sum(record.version == 1 for record in records) <= SORTED_SHARE * len(records):
             self.extend(records)
             return
-        self._count_written(records)  # before sorting, while they are in memory order
+        # Count the records before sorting them, while the list still has their order in memory.
+        self._count_written(records)
         by_key = sorted(records, key=attrgetter("key"))
-        by_key.reverse()  # so that it can shrink while the index grows
+        # The reversed list is consumed from its end, so it shrinks while the index grows.
+        by_key.reverse()
         first, garbage = len(self._history), self._garbage
         garbage.extend(repeat(0, len(records)))
         records[:0] = self._history

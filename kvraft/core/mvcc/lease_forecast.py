@@ -30,7 +30,9 @@ from kvraft.core.mvcc.validation import all_operations
 from kvraft.lib import protobuf
 from kvraft.lib.limits import MAX_ENTRY_BYTES
 
-MAX_NEW_KEYS: Final = 256  # per lease; checking their permissions takes 0.5 ms per renewal
+# With more new keys on a lease, the caller's permissions count as unknown. Checking this many keys
+# takes 0.5 ms per renewal.
+MAX_NEW_KEYS: Final = 256
 
 
 class LeaseForecast:
@@ -42,12 +44,15 @@ class LeaseForecast:
     def __init__(self, store: MvccStore) -> None:
         self.leases = Leases(store.leases.clock)  # the caller applies stamps and leader changes
         self._store = store
-        self._copied: set[int] = set()  # leases are copied from the store on first use
+        # A lease is copied from the store on first use. `_copied` has the IDs that were looked up.
+        self._copied: set[int] = set()
         self._unknown: set[int] = set()
-        self._new_keys: dict[int, set[bytes]] = {}  # by lease: keys that may have been attached
+        # For each lease, `_new_keys` has the keys that the commands so far may have attached.
+        self._new_keys: dict[int, set[bytes]] = {}
         self._rights_are_unknown = False
         self._may_have_alarm = bool(store.alarms)
-        self._size_bytes = store.size_bytes  # if all puts succeed; without new tombstones
+        # This estimate of the store's size assumes that all puts succeed, and omits new tombstones.
+        self._size_bytes = store.size_bytes
 
     def follow(self, payload: bytes) -> LeaseResponse | None:
         """Take the next command. Returns its response if it is a renewal of a known lease.
@@ -56,7 +61,8 @@ class LeaseForecast:
         """
         decoder = protobuf.Decoder(Command, payload, len(payload), protobuf.MAX_DEPTH + 1)
         command = decoder.advance(LONG_TXN_FIELDS)
-        if command is None:  # too long to decode here; it may put any key, with any lease
+        if command is None:
+            # The command is too long to decode here, and may put any key with any lease.
             self._may_have_alarm = True
             self._rights_are_unknown |= self._store.auth.is_enabled
             return None

@@ -28,13 +28,15 @@ from typing import Final, NamedTuple
 from kvraft.lib.protobuf import new_message
 
 MAX_TTL_S: Final = 9_000_000_000  # as etcd
-RECONNECT_GRACE_NS: Final = 1_000_000_000  # added to a restarted TTL: the default election timeout
+# A TTL that restarts after a leader change is extended by the default election timeout.
+RECONNECT_GRACE_NS: Final = 1_000_000_000
 
 _NS: Final = 1_000_000_000
 # TTLs of 2,048 s or more share one deadline index: a delay by a burst of expiries does not matter
 # to them.
 _TTL_BITS: Final = 12
-_RESTARTED: Final = -1  # the epoch of a lease that a leader change has extended since its renewal
+# A lease has this epoch if a leader change has extended it since its last renewal.
+_RESTARTED: Final = -1
 
 
 class Lease(NamedTuple):
@@ -43,7 +45,8 @@ class Lease(NamedTuple):
     deadline_ns: int  # on the lease clock
     id: int
     ttl_s: int
-    epoch: int  # `LeaseClock.epoch` at the last renewal in the log, or _RESTARTED
+    # This is `LeaseClock.epoch` at the last renewal in the log, or `_RESTARTED`.
+    epoch: int
 
 
 class _DeadlineIndex:
@@ -71,7 +74,8 @@ class _DeadlineIndex:
         del ids[lease_id]
         if len(ids) == 1:
             self._ids[deadline_ns] = next(iter(ids))
-        elif len(ids) in (4, 32, 256):  # a table does not shrink by itself
+        elif len(ids) in (4, 32, 256):
+            # A dict does not shrink when items are deleted, so replace it with a smaller copy.
             self._ids[deadline_ns] = dict(ids)
 
     def due(self, now_ns: int, count: int) -> list[tuple[int, int]]:
@@ -89,9 +93,10 @@ class LeaseClock(NamedTuple):
     """The lease clock as of the last applied entry."""
 
     now_ns: int = 0
-    stamp_ns: int = 0  # the log time of the last stamp; 0 if this term has had none
+    # `stamp_ns` is the log time of the last stamp, or 0 if this term has had no stamp yet.
+    stamp_ns: int = 0
     epoch: int = 0  # the number of leader changes
-    epoch_start_ns: int = 0  # `now_ns` at the last of them
+    epoch_start_ns: int = 0  # `now_ns` at the last leader change
 
 
 class Leases:
@@ -101,10 +106,11 @@ class Leases:
         self.clock = clock
         self.by_id: dict[int, Lease] = {}
         self._extensions: dict[int, int] = {}  # deadlines beyond the stored ones, by lease
-        self._outdated: dict[int, int] = {}  # extensions of earlier terms, until they are reindexed
+        # `_outdated` keeps the extensions of earlier terms until their leases are reindexed.
+        self._outdated: dict[int, int] = {}
         # By the magnitude of the TTL, so that many long leases do not delay a short one's expiry.
         self._by_deadline = [_DeadlineIndex() for _ in range(_TTL_BITS + 1)]  # includes extensions
-        self.grants = self.renewals = self.revocations = 0  # done here; only for metrics
+        self.grants = self.renewals = self.revocations = 0  # local counts, only for metrics
 
     def advance(self, log_ns: int) -> None:
         """Apply a stamp of log time."""
@@ -185,7 +191,9 @@ class Leases:
         self.by_id[lease_id] = lease
         if old is not None:
             if lease_id in self._extensions and self._extensions[lease_id] > lease.deadline_ns:
-                return  # it was extended while this renewal was on its way through the log
+                # The lease was extended while this renewal was being replicated, so it stays
+                # indexed by the later deadline.
+                return
             self._unindex(old)
         self._index_of(lease).add(lease.deadline_ns, lease_id)
 

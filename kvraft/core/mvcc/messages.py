@@ -21,7 +21,8 @@ NO_ORDER, ASCEND, DESCEND = range(3)
 BY_KEY, BY_VERSION, BY_CREATE, BY_MOD, BY_VALUE = range(5)
 EQUAL, GREATER, LESS, NOT_EQUAL = range(4)
 VERSION, CREATE, MOD, VALUE, LEASE = range(5)
-PUT, DELETE = range(2)  # types of events; also the filters NOPUT and NODELETE
+# PUT and DELETE are the event types. The watch filters NOPUT and NODELETE have the same numbers.
+PUT, DELETE = range(2)
 ALARM_GET, ALARM_ACTIVATE, ALARM_DEACTIVATE = range(3)
 NOSPACE: Final = 1
 READ: Final = 0
@@ -36,7 +37,8 @@ class KeyValue(NamedTuple):
     """One version of a key. A deletion is a tombstone: only `key` and `mod_revision` are set."""
 
     key: bytes = b""
-    create_revision: int = 0  # of its first put since it was last deleted
+    # `create_revision` is the revision of the key's first put since its last deletion.
+    create_revision: int = 0
     mod_revision: int = 0  # the revision that wrote this record
     version: int = 0  # the number of puts from `create_revision` on
     value: bytes = b""
@@ -123,7 +125,8 @@ class RangeResponse(NamedTuple):
     header: ResponseHeader | None = None
     kvs: Sequence[KeyValue] = ()
     more: bool = False  # the limit has left out records
-    total: Annotated[int, Field("count")] = 0  # keys in the interval, before limit and filters
+    # This is the number of keys in the interval, before the limit and the filters are applied.
+    total: Annotated[int, Field("count")] = 0
 
 
 class PutRequest(NamedTuple):
@@ -323,7 +326,8 @@ class Caller(NamedTuple):
     """The user that a token or a client certificate names."""
 
     name: str = ""
-    password_revision: int = 0  # the revision of the password behind a token; 0 without a token
+    # This is the auth revision that set the password used for the token, or 0 without a token.
+    password_revision: int = 0
 
 
 ANONYMOUS: Final = Caller()

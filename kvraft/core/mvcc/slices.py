@@ -21,9 +21,14 @@ from typing import Any, Final, TypeVar
 
 from kvraft.core.mvcc.messages import KeysOnly, KeyValue
 
-SLICE_US: int = 600  # estimated at 1 us per item in plain Python; 8 slices may run in a row
-BATCH: int = 128  # records handled between two looks at the meter
-LONG_TXN_FIELDS: Final = 4000  # decoded in 4 ms; a Txn without nesting has at most 2,500 fields
+# A slice ends after this much work, estimated at 1 us per item in plain Python. It is short because
+# 8 slices may run in a row.
+SLICE_US: int = 600
+# A loop handles this many records between two checks of its `Meter`.
+BATCH: int = 128
+# A Txn with more fields is decoded in slices. This many take 4 ms, and a Txn without nesting has at
+# most 2,500.
+LONG_TXN_FIELDS: Final = 4000
 
 T = TypeVar("T")
 Steps = Generator[None, None, T]

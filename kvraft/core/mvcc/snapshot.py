@@ -42,8 +42,9 @@ from kvraft.core.mvcc.store import MvccStore
 from kvraft.lib.protobuf import new_message
 
 SECTION_ROWS: int = 500  # restoring one takes about 2 ms
-SECTION_ROLES: Final = 4  # each may have thousands of permissions
-SECTION_BYTES: Final = 1 << 20  # a section ends early at large values: 1 ms of copying
+SECTION_ROLES: Final = 4  # each role may have thousands of permissions
+# A section with large values ends early at this size, which takes 1 ms to copy.
+SECTION_BYTES: Final = 1 << 20
 
 # The kinds of sections; part of format 2.
 HEADER: Final = 0
@@ -165,7 +166,8 @@ class MvccView:
             self._uncollected = iter(())
 
 
-_EMPTY_HASH: Final = 1_084_519_789  # etcd's hash of an empty store; JSON would omit 0
+# This is etcd's hash of an empty store. It replaces a checksum of 0, which JSON would omit.
+_EMPTY_HASH: Final = 1_084_519_789
 
 
 def hash_keys(keyspace: KeySpace, revision: int) -> Steps[int]:
@@ -224,7 +226,9 @@ class MvccRestorer:
         self.store = MvccStore(KeySpace(*_integers([revision, compacted])), leases)
         self.store.alarms = [AlarmMember(*_integers(alarm)) for alarm in alarms]
         self.is_complete = False
-        self.in_bulk = False  # index the history with the last section: faster, but one long call
+        # With `in_bulk`, the history is indexed when the last section arrives. That is faster
+        # overall, but takes one long call.
+        self.in_bulk = False
         self._is_discarding = False
         self._deferred: list[KeyValue] = []
         self._last_revision = 0  # of the second run so far

@@ -44,15 +44,26 @@ from kvraft.lib.protobuf import Message
 if TYPE_CHECKING:
     from kvraft.core.mvcc.snapshot import MvccView
 
-EMPTY_BYTES: Final = 4096  # the size of an empty store; tools take 0 for "unknown"
-LEASE_BYTES: Final = 512  # the memory of a lease and its set of keys; part of format 2
-MAX_ALARMS: Final = 64  # clients may name any member id; more than a cluster has members
-EXPIRE_LEASES: Final = 1000  # expiries proposed per tick: some 10 ms; the next tick continues
-COMMAND_COST_US: Final = 15  # the work of decoding a small command (see `slices`)
-DECODED_BYTES_PER_US: Final = 16  # the decoding rate for a command with many small fields
-MAX_DECODING_US: Final = 500  # a longer command has large values, or is decoded in slices
+# An empty store reports this size, because tools interpret a size of 0 as "unknown".
+EMPTY_BYTES: Final = 4096
+# A lease and its set of keys take this much memory. The number is part of format 2.
+LEASE_BYTES: Final = 512
+# A client can raise an alarm for any member ID, so the number of alarms needs a limit. This limit
+# exceeds the number of members in a cluster.
+MAX_ALARMS: Final = 64
+# The leader proposes at most this many expiries per tick, which takes about 10 ms. The next tick
+# continues with the rest.
+EXPIRE_LEASES: Final = 1000
+# This is the estimated time to decode a small command (see `slices`).
+COMMAND_COST_US: Final = 15
+# A command with many small fields is decoded at this rate.
+DECODED_BYTES_PER_US: Final = 16
+# The estimate of the decoding time is capped, because a longer command either consists of large
+# values or is decoded in slices.
+MAX_DECODING_US: Final = 500
 
-_ANY_FIELD_COUNT: Final = 1 << 30  # no limit when applying: the proposer has checked the request
+# The field count is not limited on applying, because the proposer has checked the request.
+_ANY_FIELD_COUNT: Final = 1 << 30
 
 
 class MvccStore:
@@ -67,7 +78,8 @@ class MvccStore:
         self._meter = Meter()
         self._unfinished: Steps[None] | None = None  # the rest of a partly applied command
         self._response: Message | RpcError | None = None  # left by `_execute` for `apply`
-        self._replaced: list[KeySpace] = []  # key spaces that a snapshot replaced, until freed
+        # The key spaces that a snapshot has replaced stay here until `reclaim` has freed them.
+        self._replaced: list[KeySpace] = []
 
     @property
     def size_bytes(self) -> int:
@@ -262,7 +274,8 @@ class MvccStore:
         a user, or asks for keys that it may not read.
         """
         keys: list[bytes] = []
-        self.rights(caller)  # rejects a caller that is not a user
+        # The result is unused: the call raises RpcError if the caller is not a user.
+        self.rights(caller)
         while request.keys and request.id in self.keyspace.lease_keys:
             self.rights(caller).require_lease(messages.READ, request.id)
             batch = self.keyspace.lease_keys[request.id].after(keys[-1] if keys else b"", 8 * BATCH)
@@ -289,7 +302,8 @@ class MvccStore:
             leases.append(LeaseRef(lease_id))
             if meter.spend(1 if rights.is_root else 5):  # root needs no check of the keys
                 yield
-                rights = self.rights(caller)  # they may have changed between slices
+                # The caller's rights may have changed between the slices.
+                rights = self.rights(caller)
         return LeaseLeasesResponse(header, leases)
 
     # --- freeing memory --------------------------------------------------------------------
@@ -303,7 +317,9 @@ class MvccStore:
 
     def take_over(self, old: MvccStore) -> None:
         """Adopt the memory of the store that this one replaces; `reclaim` frees it when unused."""
-        old._unfinished = None  # it refers to `old`, and the server does not collect cycles
+        # The generator of an unfinished command refers to `old`. Break that reference cycle,
+        # because the server does not collect cycles.
+        old._unfinished = None
         self._replaced += [*old._replaced, old.keyspace]
         self.views += old.views
 

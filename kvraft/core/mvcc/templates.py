@@ -20,9 +20,12 @@ from kvraft.core.mvcc.messages import (
 from kvraft.lib import protobuf
 from kvraft.lib.protobuf import new_message, varint
 
-_MAX_ID_BYTES: Final = 9  # of a positive lease ID, as a varint
-_COPY_BYTES: Final = 16 << 10  # one more copy of a longer value costs more than a template saves
-_base64: Final = b2a_base64  # compiled code looks up an imported name on each call
+# A positive lease ID takes at most this many bytes as a varint.
+_MAX_ID_BYTES: Final = 9
+# The template for puts skips longer values, because its extra copy would cost more than it saves.
+_COPY_BYTES: Final = 16 << 10
+# Compiled code looks up an imported name on each call. This alias avoids the lookup.
+_base64: Final = b2a_base64
 
 
 class RecordTemplate(protobuf.ListTemplate):

@@ -36,14 +36,16 @@ from kvraft.core.mvcc.messages import (
 from kvraft.core.mvcc.slices import BATCH, Meter, Steps
 from kvraft.lib.protobuf import new_message
 
-WRITE_COST_US: Final = 4  # the work of appending one record (see `slices`)
+# This is the estimated time to append one record (see `slices`).
+WRITE_COST_US: Final = 4
 # The most records that the ranges of one Txn may return, unless the store is larger. They take
 # 32 MB here, and about 400 MB as JSON.
 MAX_TXN_RECORDS: Final = 4_000_000
 
 _SORT_FIELDS: Final = ("key", "version", "create_revision", "mod_revision", "value")
 _SORT_KEYS: Final = [itemgetter(KeyValue._fields.index(name)) for name in _SORT_FIELDS]
-_ALL: Final = -1  # as a number of wanted records: no limit
+# `_read` returns all records if it gets this value as `wanted`.
+_ALL: Final = -1
 _ABSENT: Final = KeyValue()
 
 
@@ -54,7 +56,8 @@ class Transaction:
         self, keyspace: KeySpace, leases: Container[int], meter: Meter, *, responds: bool = True
     ) -> None:
         """Without `responds` no client waits on this member, so reads are skipped."""
-        self.revision = keyspace.revision  # what reads see; one more after the first change
+        # Reads see this revision. The transaction's first change advances it by one.
+        self.revision = keyspace.revision
         # Typed as Any so that compiled code keeps one int object, which all records share.
         self._write_revision: Any = keyspace.revision + 1
         self._keyspace = keyspace
@@ -65,7 +68,8 @@ class Transaction:
         self._put_response: ResponseOp | None = None
         self._results: list[list[KeyValue]] = []  # the records of each range
         self._result_count = 0  # the total number of those records
-        self.is_too_large = False  # the response of `txn` is incomplete, and must not be sent
+        # If `is_too_large` is set, the response of `txn` is incomplete and must not be sent.
+        self.is_too_large = False
         self.on_result: Callable[[int], None] | None = None
         """Gets the number of records of each range of a Txn. May raise if nothing is written."""
 

@@ -97,7 +97,8 @@ def _reject_duplicates(ops: Sequence[RequestOp]) -> tuple[list[bytes], list[Dele
 
     Deletes may overlap, and the two branches of a nested transaction exclude each other.
     """
-    put_by: dict[bytes, int] = {}  # the position of the operation that puts a key
+    # `put_by` maps each key to the position of the operation that puts it.
+    put_by: dict[bytes, int] = {}
     deletes: list[tuple[int, DeleteRangeRequest]] = []
     for position, op in enumerate(ops):
         if op.request_put is not None:

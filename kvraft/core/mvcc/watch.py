@@ -41,15 +41,18 @@ from kvraft.core.mvcc.messages import (
 from kvraft.core.mvcc.slices import BATCH, Meter, Steps
 
 MAX_WATCHERS: Final = 100_000  # per member; each takes about 0.7 KB
-MAX_WATCH_KEY_BYTES: Final = 64 << 20  # the keys of all watchers: 600 bytes for each
-# A stream with fewer watchers may exceed these limits by the factor below, so that a flood on
-# another stream does not lock it out.
+# This limit on the keys of all watchers allows about 600 bytes for each of `MAX_WATCHERS`.
+MAX_WATCH_KEY_BYTES: Final = 64 << 20
+# A stream with fewer watchers may exceed the two limits above by the factor below, so that a flood
+# on another stream does not lock it out.
 FEW_WATCHERS: Final = 64
 FEW_WATCHERS_FACTOR: Final = 1.2
 REMOVE_COST_US: Final = 4  # of one watcher
-WAKE_COST_US: Final = 10  # of one session, which may send its events at once
+# This is the estimated time to wake one session, which may send its events at once.
+WAKE_COST_US: Final = 10
 
-NO_WATCH: Final = -1  # the id in a rejection, and in a progress response for the whole stream
+# A rejection carries this watch ID, and so does a progress response for the whole stream.
+NO_WATCH: Final = -1
 
 
 def watched_interval(request: WatchCreateRequest) -> Interval:
@@ -84,8 +87,10 @@ class Watcher:
         self.allows_fragments = request.fragment
         self.next_revision = request.start_revision or keyspace.revision + 1
         self.is_behind = False
-        self.behind_until = 0  # the dispatched revisions after this one have no event for it
-        self.is_idle = True  # it has had no event since the last progress notification
+        # The dispatched revisions after `behind_until` have no event for this watcher.
+        self.behind_until = 0
+        # The watcher is idle if it has had no event since the last round of progress notifications.
+        self.is_idle = True
 
 
 class _Read:
@@ -96,7 +101,8 @@ class _Read:
         self._selection = selection
         self._first = first
         self._last = last
-        self._response: WatchResponse | None = None  # the last one, with its id and revision
+        # The last response is cached, together with its watch ID and revision.
+        self._response: WatchResponse | None = None
         self._watch_id = self._revision = 0
 
     def suits(self, watcher: Watcher) -> bool:
@@ -126,10 +132,13 @@ class WatchHub:
         """`keyspace` returns the current key space, which a snapshot may replace."""
         self.keyspace = keyspace
         self.revision = keyspace().revision  # the last one that was dispatched
-        self.is_marking = False  # some watchers do not yet know that they are behind
+        # While `is_marking` is set, some watchers that are behind may not be marked yet.
+        self.is_marking = False
         self.watcher_count = 0
-        self.short_from = 0  # the records dispatched since this revision fit into one batch
-        self.last_read: _Read | None = None  # cached, since watchers of an interval read in turn
+        # The records that were dispatched from the revision `short_from` on fit into one batch.
+        self.short_from = 0
+        # The last read is cached, because the watchers of an interval read one after another.
+        self.last_read: _Read | None = None
         self._key_bytes = 0
         self._watchers: dict[Interval, dict[Watcher, None]] = {}
         self._intervals = IntervalSet()  # the keys of `_watchers`
@@ -190,7 +199,8 @@ class WatchHub:
     def dispatch(self) -> Steps[None]:
         """Mark the watchers of the new revisions as behind, and wake their sessions."""
         meter = Meter()
-        for _ in range(min(len(self._abandoned), 8 * BATCH)):  # more would delay the events
+        # Limit the removals per dispatch, because they delay the events.
+        for _ in range(min(len(self._abandoned), 8 * BATCH)):
             self.remove(self._abandoned.pop())
             if meter.spend(REMOVE_COST_US):
                 yield
@@ -199,7 +209,8 @@ class WatchHub:
         late: list[Watcher] = []
         self._late, self.short_from = late, last + 1
         try:
-            if first < keyspace.oldest:  # any watcher may have missed an event
+            if first < keyspace.oldest:
+                # The new revisions are partly trimmed, so any watcher may have missed an event.
                 matches = dict.fromkeys(self._watchers, (first, last))
             else:
                 matches = yield from self._match(keyspace, first, last, meter)
@@ -273,7 +284,8 @@ class WatchSession:
         # Served in turn. A plain dict finds its first item by skipping all the deleted ones.
         self._behind: OrderedDict[Watcher, None] = OrderedDict()
         self._next_id = 0
-        self._progress_revision = 0  # a progress request waits until this has been delivered
+        # A progress request waits until this revision has been delivered. It is 0 if none waits.
+        self._progress_revision = 0
 
     def close(self) -> None:
         """Remove all watchers. The hub may need a dispatch afterwards."""
