@@ -108,9 +108,12 @@ class Event:
         self.action = action
         self.path = path
         self.node = node  # after the change; None: removed
-        self.prev = prev  # before the change; None: absent, or the action does not show it
+        # `prev` is the node before the change. It is None if the key did not exist, or if the
+        # action does not report the previous node.
+        self.prev = prev
         self.index = index  # the store index of this change
-        self.refresh = refresh  # only the ttl was renewed: watchers are not notified
+        # A refresh only renews the TTL, and watchers are not notified of it.
+        self.refresh = refresh
         self.time_ns = time_ns  # log time at the change
         self._body: bytes | None = None
         self._long_body: LongBody | None = None

@@ -14,10 +14,14 @@ from kvraft.core.store.event import expiration_json, node_json, ttl_json
 from kvraft.core.store.node import File, Node, size_of
 from kvraft.lib.go.json_encoding import escape
 
-MAX_CACHE_BYTES: Final = 8 << 20  # 8,000 values of 300 bytes; the sizing rule includes it
-ENTRY_BYTES: Final = 100  # the overhead per cached file, and per name in a cached order
-MIN_ORDER_NODES: Final = 32  # fewer are sorted as fast as their order is looked up
-MAX_ORDER_BYTES: Final = MAX_CACHE_BYTES // 8  # very long names must not displace all files
+# The cache holds 8,000 values of 300 bytes. The rule for sizing a member's memory includes it.
+MAX_CACHE_BYTES: Final = 8 << 20
+# This overhead is counted for each cached file, and for each name in a cached order.
+ENTRY_BYTES: Final = 100
+# Fewer nodes are sorted directly, which is as fast as looking up their order.
+MIN_ORDER_NODES: Final = 32
+# A larger order is not cached, so that very long names cannot displace all cached files.
+MAX_ORDER_BYTES: Final = MAX_CACHE_BYTES // 8
 
 NAME: Final = attrgetter("name")
 
@@ -27,7 +31,8 @@ class FileCache:
 
     def __init__(self) -> None:
         self.size_bytes = 0
-        self._texts: dict[File, bytes] = {}  # of an expiring file, only the part before `ttl`
+        # For a file that expires, `_texts` has only the JSON before the changing `ttl` field.
+        self._texts: dict[File, bytes] = {}
         self._orders: dict[tuple[bytes, ...], list[int]] = {}
 
     def json(self, prefix: bytes, file: File, now_ns: int) -> bytes:

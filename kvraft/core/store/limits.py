@@ -5,24 +5,37 @@ from __future__ import annotations
 from typing import Final
 
 # --- key space ---------------------------------------------------------------------------
-HISTORY_EVENTS: Final = 1000  # as etcd 2.3; clients rely on error 401 beyond it
-MAX_PATH_DEPTH: Final = 128  # components of a key: ample; depth slows down lookups
+# The history keeps as many events as in etcd 2.3. Clients rely on error 401 for older indices.
+HISTORY_EVENTS: Final = 1000
+# A key has at most this many components. That is ample, and deeper keys slow down lookups.
+MAX_PATH_DEPTH: Final = 128
 WATCH_QUEUE: Final = 100  # undelivered events per watcher; as etcd 2.3
-WATCH_BURST: Final = WATCH_QUEUE // 2  # entries applied between wake-ups, so that their events fit
-GET_INLINE_NODES: Final = 2000  # a larger response is streamed in slices: 3 ms of loop time
+# Watchers are woken after this many applied entries, so that the events fit their queues.
+WATCH_BURST: Final = WATCH_QUEUE // 2
+# A response with more nodes is streamed in slices. This many nodes take 3 ms of event loop time.
+GET_INLINE_NODES: Final = 2000
 
 # --- the memory of objects without their names and values, as the quota counts it --------
-FILE_BYTES: Final = 250  # a file, including its indices and its directory entry
-DIRECTORY_BYTES: Final = 400  # the same for a directory, plus its dict of children
+# The size of a file includes its indices and its directory entry.
+FILE_BYTES: Final = 250
+# The size of a directory includes its indices, its directory entry and its dict of children.
+DIRECTORY_BYTES: Final = 400
 EVENT_BYTES: Final = 500  # with its cached document
 
 # --- peers -------------------------------------------------------------------------------
-SNAPSHOT_CHUNK_NODES: Final = 1000  # nodes per snapshot chunk: about 1 ms of encoding
+# A snapshot chunk has at most this many nodes, which take about 1 ms to encode.
+SNAPSHOT_CHUNK_NODES: Final = 1000
 
 # --- key space: slices of long work ------------------------------------------------------
-EXPIRE_BATCH: Final = 2000  # keys that one SYNC expires: about 10 ms; the next one continues
-VIEW_CHUNK_BYTES: Final = 256 << 10  # one slice of a listing: few large values fill it early
-SORT_RUN_NODES: Final = 4096  # names sorted at once: about 2 ms, then merged lazily
-SNAPSHOT_CHUNK_BYTES: Final = 1 << 20  # a chunk ends early at large values: 1 ms of copying
-RECLAIM_SLICE_NODES: Final = 2000  # removed nodes freed per loop iteration: about 1 ms
-RECLAIM_BACKLOG: Final = 1000  # removed directories not yet freed; beyond it, deletes free some
+# One SYNC expires at most this many keys, which takes about 10 ms. The next SYNC continues.
+EXPIRE_BATCH: Final = 2000
+# A slice of a listing also ends at this size, because a few large values can fill it.
+VIEW_CHUNK_BYTES: Final = 256 << 10
+# This many names are sorted at once, which takes about 2 ms. The sorted runs are merged lazily.
+SORT_RUN_NODES: Final = 4096
+# A snapshot chunk with large values ends early at this size, which takes 1 ms to copy.
+SNAPSHOT_CHUNK_BYTES: Final = 1 << 20
+# One event loop iteration frees this many removed nodes, which takes about 1 ms.
+RECLAIM_SLICE_NODES: Final = 2000
+# If more removed directories than this wait to be freed, a further delete frees some nodes itself.
+RECLAIM_BACKLOG: Final = 1000

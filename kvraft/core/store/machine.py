@@ -33,7 +33,8 @@ from weakref import ref
 from kvraft.errors import ForeignData, KvraftError, StorageError
 
 _BYTES_LIKE: Final = (bytes, bytearray, memoryview)
-_SLICE_NS: Final = 1_000_000  # the time for detaching snapshots, before other work may run
+# Detaching snapshots pauses after this time, so that other work can run.
+_SLICE_NS: Final = 1_000_000
 
 
 class Machine(Protocol):
@@ -103,13 +104,16 @@ def apply_command(machine: Machine, command: bytes, index: int) -> Applied:
     try:
         result = machine.apply(command, index)
     except MemoryError:
-        raise  # not an outcome: it is local to this member, and the command may be half-applied
+        # This error is not an outcome of the command: it occurs only on this member, and the
+        # command may be half-applied.
+        raise
     except CannotApply as error:
         raise CannotApply(
             f"cannot apply log entry {index}: {str(error) or 'unknown command'}; upgrade the"
             " application and start this member again with the same data"
         ) from error
-    except Exception as error:  # an outcome: the same on every member
+    except Exception as error:
+        # Any other exception is the command's outcome, and is the same on every member.
         return Applied(None, error, index)
     _reject_coroutine(result, machine, "apply")
     return Applied(result, None, index)
@@ -161,7 +165,8 @@ class SnapshotParts:
     """
 
     def __init__(self, machine: Machine) -> None:
-        self.is_live = True  # the unread parts may depend on the machine's current state
+        # While `is_live` is set, the unread parts may depend on the machine's current state.
+        self.is_live = True
         self._is_copy = declares_copy(machine)
         self._method = f"{type(machine).__name__}.snapshot()"
         self._parts: list[bytes] = []
@@ -196,7 +201,9 @@ class SnapshotParts:
             part = next(self._unread)
             if isinstance(part, _BYTES_LIKE):
                 self._parts.append(bytes(part))
-                self.is_live = not self._is_copy  # a generator has taken its copy only now
+                # A generator takes its copy only when the first part is read, so the snapshot was
+                # live until now.
+                self.is_live = not self._is_copy
                 return
             self._problem = (
                 f"{self._method} of the state machine returned {type(part).__name__} instead of"
@@ -204,7 +211,9 @@ class SnapshotParts:
             )
         except StopIteration:
             pass
-        except Exception as error:  # raised in the readers, not in a waiting command
+        except Exception as error:
+            # Save the error for the snapshot's readers. It must not be raised in a command that
+            # waits for the snapshot to be detached.
             self._problem = self._failure(error)
         self._unread = None
         self.is_live = False
@@ -222,7 +231,8 @@ class MachineSnapshots:
     def open(self, machine: Machine) -> SnapshotParts:
         """Return the machine's current state, to be read later. Raises MachineNotSaved."""
         live = self._still_live()
-        if live and live[-1].is_shared:  # the machine has not changed since
+        # If the last snapshot is still live, the machine has not changed since it was opened.
+        if live and live[-1].is_shared:
             return live[-1]
         parts = SnapshotParts(machine)
         self._live.append(ref(parts))

@@ -50,8 +50,10 @@ class Directory:
         self.modified = modified
         self.created = created
         self.expiration_ns = expiration_ns
-        self.epoch = epoch  # views up to this epoch need no copy before a change
-        self.below_bytes = 0  # the children's total `size_of`, so a delete need not visit them
+        # Views up to this epoch need no copy of the directory before it changes.
+        self.epoch = epoch
+        # The total `size_of` the children is kept here, so that a delete need not visit them.
+        self.below_bytes = 0
 
 
 @final

@@ -21,10 +21,13 @@ if TYPE_CHECKING:
     from kvraft.core.mvcc.keyspace import KeySpace
     from kvraft.core.store.store import Store
 
-MIN_VALUE_BYTES: Final = 480  # smaller values are in Python's own pools, where copying gains little
-MAX_VALUE_BYTES: Final = 128 << 10  # larger ones leave gaps that fit most values
+# Smaller values are in Python's own memory pools, where copying them gains little.
+MIN_VALUE_BYTES: Final = 480
+# Larger values are not copied, because the gaps that they leave fit most values.
+MAX_VALUE_BYTES: Final = 128 << 10
 STEP_RECORDS: Final = 32  # at most 4 MiB of values
-BATCH_BYTES: Final = 2 << 20  # originals are freed in batches of this size: thousands of values
+# The originals are freed in batches of this size, which hold thousands of values.
+BATCH_BYTES: Final = 2 << 20
 
 
 class _Copier:

@@ -184,8 +184,10 @@ def decode_request(data: bytes) -> tuple[int, Request]:
             data
         )
     except MemoryError:
-        raise  # says nothing about the entry
-    except Exception as error:  # the codec raises many types, which differ between versions
+        # Running out of memory does not mean that the entry is malformed.
+        raise
+    except Exception as error:
+        # msgpack raises many types of exception, and the types differ between its versions.
         raise MalformedRequest(f"not a request: {error!r}") from error
     if not _are_valid(
         request_id, op, path, value, flags, prev_value, prev_index, ttl_seconds, time_ns
@@ -261,7 +263,8 @@ def op_of(data: bytes) -> int:
 
 def encode_v3(request_id: int, command: bytes, timed: bool) -> bytes:
     """Return the payload of the entry for a v3 command of any size."""
-    if len(command) > 0xFF or request_id <= 0xFFFF_FFFF:  # msgpack gives these other types
+    # msgpack encodes a longer command or a smaller ID with other types than the template has.
+    if len(command) > 0xFF or request_id <= 0xFFFF_FFFF:
         return encode_request(request_id, Request.v3(command, timed=timed))
     head = _pack_head(_START, request_id, _AFTER_ID, len(command))
     return b"%b%b%b" % (head, command, _TIMED_END if timed else _UNTIMED_END)

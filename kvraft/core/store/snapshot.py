@@ -64,7 +64,8 @@ _ACTIONS: Final = (
     actions.EXPIRE,
 )
 _ACTION_NUMBERS: Final = {action: number for number, action in enumerate(_ACTIONS)}
-_ROW_BYTES: Final = 32  # approximate size of a row without its name and value
+# A row takes about this many bytes in addition to its name and value.
+_ROW_BYTES: Final = 32
 
 
 class StoreState:
@@ -95,7 +96,8 @@ class StoreState:
         self.stats = Stats()
         self.app_state_parts: list[bytes] | None = None  # None: no state machine
         self.v3: MvccStore | None = None
-        self.restored_bytes = 0  # the size of the chunks that it was built from
+        # `restored_bytes` is the total size of the chunks that this state was built from.
+        self.restored_bytes = 0
 
 
 class SnapshotView(FrozenTree):
@@ -155,12 +157,14 @@ class SnapshotView(FrozenTree):
         for rows in _group_rows(map(_event_row, self._history), max_nodes):
             yield _pack([_HISTORY_CHUNK, rows])
         if is_last:
-            self._history = []  # a slow reader must not keep the events
+            # Release the events now, so that a slow reader does not keep them in memory.
+            self._history = []
         count = 0
         for rows in _group_rows(self._node_rows(), max_nodes):
             count += len(rows)
             yield _pack([NODES_CHUNK, rows])
-        pack = Packer().pack  # growing a new buffer for each chunk would cost 40% more
+        # Reuse one packer, because growing a new buffer for each chunk would cost 40% more.
+        pack = Packer().pack
         for section in v3_sections:
             yield self._pause_chunk if section is None else pack([_V3_CHUNK, section])
         app_state_parts = self._app_state_parts
@@ -228,7 +232,8 @@ def with_v3(chunks: Iterable[bytes], store: MvccStore) -> Iterator[bytes]:
     from kvraft.core.mvcc import snapshot  # only clusters with v3 load it
 
     view = snapshot.MvccView(store)
-    sections = filter(None, view.sections())  # an iterator, so only the first old chunk emits them
+    # The first old v3 chunk exhausts this iterator, so the new sections are emitted only once.
+    sections = filter(None, view.sections())
     try:
         for chunk in chunks:
             if unpackb(chunk)[0] == _V3_CHUNK:

@@ -96,17 +96,22 @@ class Store:
             state = StoreState()
         self.index = state.index
         self.now_ns = state.now_ns
-        self.restored_bytes = state.restored_bytes  # the size of the snapshot that it came from
+        # `restored_bytes` is the size of the snapshot that this store was restored from.
+        self.restored_bytes = state.restored_bytes
         self.stats = state.stats
-        self.node_count = state.node_count  # in the tree, or removed from it and not yet freed
+        # `node_count` includes the nodes below removed directories. `count_nodes` subtracts the
+        # nodes that have been freed.
+        self.node_count = state.node_count
         self.expiry_delays = Histogram(EXPIRY_DELAY_BOUNDS_S)  # delay of expirations, in log time
         self.hub = WatcherHub()
         # For `kvraft log`: called with each event and the subtree that it removed, if any.
         self.on_event: Callable[[Event, Node | None], None] | None = None
         self.machine: Machine | None = None
         self.machine_snapshots = MachineSnapshots()
-        self.max_depth = MAX_PATH_DEPTH  # raised to replay the log of etcd, which has no limit
-        self.v3: MvccStore | None = state.v3  # the separate key space, once the cluster has it
+        # An import raises `max_depth` to replay the log of etcd, which has no depth limit.
+        self.max_depth = MAX_PATH_DEPTH
+        # The v3 key space is separate from the tree. It is None until the cluster enables v3.
+        self.v3: MvccStore | None = state.v3
         self.app_state_parts = state.app_state_parts  # kept until `attach` restores them
         self.root = state.root
         self._records = ServerRecords(state.records, state.stats)
@@ -114,7 +119,8 @@ class Store:
         self._expirations = state.expirations
         self._views = OpenViews()
         self._reclaimer = Reclaimer(self._views, self._expirations)
-        self.is_reclaiming = False  # the last call of `reclaim` has left work
+        # `is_reclaiming` is true if the last call of `reclaim` left work to do.
+        self.is_reclaiming = False
         # A clean path splits into an empty name and its components, so a walk can start here.
         self._above_root = Directory(b"", 0, 0, 0, 0)
         self._above_root.children[b""] = self.root
@@ -333,7 +339,8 @@ class Store:
         for watcher in old.hub.watchers():
             old.hub.remove(watcher)
             watcher.closed = False
-            watcher.start_index = self.index  # replayed events do not count against the queue limit
+            # Events up to `start_index` are replayed, and do not count against the queue limit.
+            watcher.start_index = self.index
             missing = max(old.index + 1, watcher.since_index)
             if missing < oldest and old.index < self.index:
                 watcher.closed = watcher.overflowed = True
@@ -448,7 +455,8 @@ class Store:
         except StoreError as error:
             self.stats.create_fail += 1
             if error.kind is ErrorKind.NOT_A_DIRECTORY:
-                self.stats.sets_fail += 1  # etcd counts a create below a file twice
+                # etcd counts a create below a file twice: as a failed create and as a failed set.
+                self.stats.sets_fail += 1
             raise
         self.stats.create_success += 1
         return event
@@ -470,7 +478,8 @@ class Store:
         value = request.value
         refresh = False
         if old is not None:
-            name = old.name  # the same object as the key in the directory
+            # Reuse the name object that is already the key in the directory's dict.
+            name = old.name
             if action is not actions.SET:
                 raise StoreError(ErrorKind.KEY_EXISTS, path, self.index)
             if type(old) is not File:
@@ -702,7 +711,8 @@ class Store:
         event = Event(action, path, None, before, self.index + 1, False, self.now_ns)
         self._commit_event(event, node)
         if type(node) is Directory and node.children:
-            self._reclaimer.add(path, node)  # last, because it may begin to free the children
+            # This must come last, because the reclaimer may free the children at once.
+            self._reclaimer.add(path, node)
         return event
 
     def _sync(self, request: Request) -> None:

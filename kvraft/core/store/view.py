@@ -26,11 +26,14 @@ from kvraft.core.store.path import is_below
 from kvraft.core.store.ttl import Expirations
 from kvraft.lib.go.json_encoding import ESCAPE_SLICE_BYTES, escape, fill_in_slices
 
-_BATCH_NODES = 256  # nodes copied from a directory at once; limits only memory
+# A reader copies this many nodes from a directory at once. The number only limits memory.
+_BATCH_NODES = 256
 _REFERENCE_BYTES = 8  # of a node in a list
-_SAVED_BYTES = 200  # the overhead of a saved directory, besides its references
+# A saved directory takes this many bytes in addition to its references to nodes.
+_SAVED_BYTES = 200
 GET_DOCUMENT = b'{"action":"get","node":%b}\n'
-PREVIEW_BYTES = 80  # of a value in a listing of names: one line of a table
+# A listing of names shows this much of each value, which fills one line of a table.
+PREVIEW_BYTES = 80
 
 
 class SavedDirectory:
@@ -50,11 +53,16 @@ class OpenViews:
     __slots__ = ("_open", "epoch", "file_cache", "garbage", "index", "removed_bytes")
 
     def __init__(self) -> None:
-        self.epoch = 0  # of the latest view; directories created later carry it
+        # `epoch` is the number of the latest view. A new directory starts with this epoch, because
+        # no open view shows it.
+        self.epoch = 0
         self.file_cache = FileCache()
-        self.garbage: list[list[Any]] = []  # lists too long to be freed at once
-        self.index = 0  # the store's index when it last opened a view
-        self.removed_bytes = 0  # total size of the nodes removed while a view may show them
+        # `garbage` holds the lists of closed views, which may be too long to be freed at once.
+        self.garbage: list[list[Any]] = []
+        # `index` is the store's index at the time when the store last opened a view.
+        self.index = 0
+        # This is the total size of the nodes that were removed while a view may have shown them.
+        self.removed_bytes = 0
         self._open: dict[FrozenTree, None] = {}
 
     def add(self, view: FrozenTree) -> None:
@@ -108,7 +116,8 @@ class FrozenTree:
         self.is_open = False
         self.path = path
         self.saved: dict[Directory, SavedDirectory] = {}
-        self.list_bytes = 0  # its share of the saved and sorted lists, without their nodes
+        # `list_bytes` is this view's share of the saved and sorted lists, without their nodes.
+        self.list_bytes = 0
         self.on_evict: Callable[[], None] | None = None
         """Set by a reader that a client can slow down: ends that reader, and closes the view."""
         self._views = views
@@ -225,7 +234,8 @@ class DirectoryView(FrozenTree):
         """
         self._budget = max_nodes
         piece = next(self._pieces)
-        if piece.endswith(b"\n"):  # the only bare newline of a document is its last byte
+        # A piece that ends in a newline is the whole document, which has no other bare newline.
+        if piece.endswith(b"\n"):
             self.close()
             return piece
         self._first_piece = piece
@@ -338,13 +348,15 @@ class Reclaimer:
     __slots__ = ("_epoch", "_expirations", "_views", "_removed", "_replaced", "_stack", "freed")
 
     def __init__(self, views: OpenViews, expirations: Expirations) -> None:
-        self.freed = 0  # nodes freed so far, not counting the removed directories themselves
+        # `freed` counts the nodes freed so far, but not the directories that were passed to `add`.
+        self.freed = 0
         self._views = views
         self._expirations = expirations
         self._removed: deque[tuple[int, bytes, Directory]] = deque()
         self._replaced: list[Expirations] = []
         self._stack: list[tuple[bytes, Directory]] = []  # within the directory being freed
-        self._epoch = 0  # the epoch when that directory was removed; later views lack it
+        # The directory being freed was removed at `_epoch`, so later views do not show it.
+        self._epoch = 0
 
     def add(self, path: bytes, directory: Directory) -> None:
         """Queue a directory that has just been removed from the tree."""
@@ -494,7 +506,8 @@ class NameListing(FrozenTree):
         if not self._query.in_values or type(node) is not File:
             return False
         value = node.value
-        overlap = max(0, len(self._query.text) - 1)  # the text may lie across the end of a slice
+        # The slices overlap, because a match may cross the end of a slice.
+        overlap = max(0, len(self._query.text) - 1)
         for begin in range(0, max(1, len(value) - overlap), VIEW_CHUNK_BYTES):
             if begin:
                 yield b""

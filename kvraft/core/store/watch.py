@@ -57,7 +57,9 @@ class Watcher:
         self.start_index = start_index  # the store index at registration
         self.events: deque[Event] = deque()  # the owner takes them from the left
         self.closed = False  # no event follows those in the queue
-        self.overflowed = False  # closed because the queue was full: events were lost
+        # `overflowed` is set if the watcher was closed because events were lost, for example
+        # because its queue was full.
+        self.overflowed = False
         self.hub: WatcherHub | None = None  # where it is registered
         self.owner: WatcherOwner | None = None  # serves the client
         self.woken = False  # already in the hub's list
@@ -88,7 +90,8 @@ class WatcherHub:
     __slots__ = ("_groups", "_woken", "count")
 
     def __init__(self) -> None:
-        self.count = 0  # registered watchers; while it is 0, events need not be published
+        # `count` is the number of registered watchers. While it is 0, events need not be published.
+        self.count = 0
         self._groups: dict[bytes, dict[Watcher, None]] = {}
         self._woken: list[Watcher] = []
 
@@ -136,7 +139,8 @@ class WatcherHub:
         while end:
             cut = path.rfind(b"/", 0, end)
             if path[cut + 1 : cut + 2] == b"_":
-                break  # a hidden name hides the event from all watchers above it
+                # A hidden name hides the event from the watchers of all directories above it.
+                break
             group = groups.get(path[:cut] or b"/")
             if group is not None:
                 for watcher in list(group):
