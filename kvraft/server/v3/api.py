@@ -33,8 +33,10 @@ if TYPE_CHECKING:
     from kvraft.server.http.exchange import Exchange
     from kvraft.server.runtime.member import Member
 
-READY_POLL_S: Final = 0.02  # adds little to a start, and costs little without a quorum
-UPKEEP_INTERVAL_S: Final = 1.0  # as the port's own sweep of connections
+# Polling for readiness at this interval barely delays a start, and costs little without a quorum.
+READY_POLL_S: Final = 0.02
+# The periodic checks run as often as the port sweeps its connections.
+UPKEEP_INTERVAL_S: Final = 1.0
 
 _log = logger("etcdserver")
 
@@ -87,7 +89,8 @@ class V3Api:
             self._log_readiness(),
         ]
         self._tasks = [asyncio.create_task(job, name="v3") for job in jobs]
-        for task in self._tasks:  # without them, watchers would wait for events forever
+        # A failed task is fatal, because watchers would otherwise wait for events indefinitely.
+        for task in self._tasks:
             report_failure(task, self._on_fatal)
 
     async def stop(self) -> None:

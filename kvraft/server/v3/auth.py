@@ -31,8 +31,11 @@ if TYPE_CHECKING:
     from kvraft.server.v3.member_backend import MemberBackend
 
 TOKEN_BYTES: Final = 16  # of randomness
-FAILED_LOGIN_LOG_S: Final = 1  # a repeated failure costs no bcrypt, so nothing else slows it
-FAILED_LOGIN_LINES: Final = 10  # in that time, before a summary: each user's typo is still logged
+# The log of failed logins is throttled per interval of this length. A repeated failure skips
+# bcrypt, so nothing else limits its rate.
+FAILED_LOGIN_LOG_S: Final = 1
+# Each interval logs this many failures before a summary, so that every user's typo is logged.
+FAILED_LOGIN_LINES: Final = 10
 
 _HASHED_PASSWORD_ERROR: Final = (
     Code.INVALID_ARGUMENT,

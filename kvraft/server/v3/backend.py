@@ -45,18 +45,34 @@ if TYPE_CHECKING:
     from kvraft.server.bootstrap.settings import V3Config
     from kvraft.server.http.port import Port
 
-MESSAGE_OVERHEAD_BYTES: Final = 512 << 10  # a message may exceed a write's limit by it, as in etcd
-MIN_MESSAGE_FIELDS: Final = 8000  # decoded in 15 ms; a transaction without nesting has 2,500
-MIN_TXN_FIELDS: Final = 40_000  # 64 nested transactions of 64 puts in both branches have 33,000
-FIELDS_PER_TXN_OP: Final = 20  # a compare and two operations; applies if --max-txn-ops is raised
-MAX_LONG_JOBS: Final = 8  # reads of several slices at once; each holds its response in memory
-MEASURED_WEIGHT: Final = 2.5  # a margin on measured work: 4 ms of it use up an iteration's budget
-CACHED_TOKENS: Final = 1024  # 300 KB; hashing one is a twentieth of a small read
-MAX_CACHED_TOKEN_BYTES: Final = 64  # ours are shorter, but a client may send anything
-MAX_ENABLE_WAIT_S: Final = 4.0  # for members that have not started; etcdctl gives up after 5 s
-START_POLL_S: Final = 0.002  # while calls wait for the start, for at most the request timeout
+# As in etcd, a message may exceed the size limit of a write by this much.
+MESSAGE_OVERHEAD_BYTES: Final = 512 << 10
+# A request may always have this many fields, which take 15 ms to decode. A transaction without
+# nesting has up to 2,500.
+MIN_MESSAGE_FIELDS: Final = 8000
+# A Txn may always have this many fields. With 64 nested transactions of 64 puts in both branches,
+# it has 33,000.
+MIN_TXN_FIELDS: Final = 40_000
+# If --max-txn-ops is raised, the field limit grows by this much per operation. That covers one
+# compare and one operation in each branch.
+FIELDS_PER_TXN_OP: Final = 20
+# At most this many jobs of several slices run at once, because each holds its response in memory.
+# Bulk work and other work are limited separately.
+MAX_LONG_JOBS: Final = 8
+# Measured time is multiplied by this safety margin, so 4 ms of work use up an iteration's budget.
+MEASURED_WEIGHT: Final = 2.5
+# The digests of this many tokens are cached, in 300 KB. Hashing a token costs 5% of a small read.
+CACHED_TOKENS: Final = 1024
+# A longer token is not cached. kvraft's tokens are shorter, but a client may send anything.
+MAX_CACHED_TOKEN_BYTES: Final = 64
+# A call waits this long for members that have not started. Its error must arrive before etcdctl
+# gives up, after 5 s.
+MAX_ENABLE_WAIT_S: Final = 4.0
+# A call that waits for the start polls at this interval or slower, for at most the request timeout.
+START_POLL_S: Final = 0.002
 
-_UNKNOWN_TOKEN: Final = Caller("", password_revision=-1)  # no user has it, so checks fail
+# No user matches this caller, so its permission checks fail.
+_UNKNOWN_TOKEN: Final = Caller("", password_revision=-1)
 
 _SHORT_PREFIXES: Final = [size.to_bytes(5, "big") for size in range(256)]
 
@@ -69,7 +85,7 @@ class LastEncoded:
     def __init__(self) -> None:
         self.header = b""  # as a field of a response
         self.revision = self.term = -1  # of that header
-        self.watch_response: object = None  # it has that header
+        self.watch_response: object = None  # the last one, encoded with `header`
         self.watch_message = b""  # its result of `encode_if_small`
         self.large_watch_response: object = None  # with its complete header
         self.large_watch_pieces: list[bytes] = []
@@ -250,7 +266,8 @@ class Backend:
         is_due = left_ns < share * self.config.token_ttl_s * 1e9
         is_due = is_due or self.store.auth.take_eviction_warning(record.digest)
         if is_due and token not in self._renewing:
-            with suppress(RpcError):  # its user has changed, so the call fails anyway
+            # If the token's user has changed, skip the renewal. The call fails anyway.
+            with suppress(RpcError):
                 self.store.rights(record.caller)
                 renewal = self._start_token_renewal(token, record.caller)
                 renewal.add_done_callback(lambda _: self._renewing.remove(token))
@@ -297,7 +314,8 @@ class Backend:
 
         The jobs of watches and locks are not bulk work, and so do not wait for clients' reads.
         """
-        slots: list[asyncio.Semaphore] = []  # that it holds, since it is a long job
+        # `slots` has the semaphores that the job acquires once it needs more than one slice.
+        slots: list[asyncio.Semaphore] = []
         results: list[T] = []
         slices = collect(steps, results)
         try:

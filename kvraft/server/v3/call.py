@@ -65,21 +65,30 @@ from kvraft.server.v3.backend import Backend, complete, is_shared, unavailable
 from kvraft.server.v3.member_backend import MemberBackend, Outcome, response_of
 from kvraft.server.v3.messages import HealthResponse
 
-MAX_CALLS: Final = 65536  # in progress on a member; each takes about 5 KB
+# A member has at most this many calls in progress. Each call takes about 5 KB.
+MAX_CALLS: Final = 65536
 MAX_RESPONSE_BYTES: Final = (1 << 31) - 1  # no gRPC client accepts more
-UNCOUNTED_REQUEST_BYTES: Final = 256  # a smaller request is included in a call's 5 KB
-DECODED_FACTOR: Final = 16  # decoded size / encoded size, for lists of small messages
-MAX_DECODED_BYTES: Final = 256 << 10  # caps that estimate, since the fields are limited
-EVENT_BYTES: Final = 80  # per event that waits to be encoded; its records belong to the store
+# A request up to this size is not counted, because the 5 KB of a call include it.
+UNCOUNTED_REQUEST_BYTES: Final = 256
+# A list of small messages takes this many times its encoded size once it is decoded.
+DECODED_FACTOR: Final = 16
+# The estimate by `DECODED_FACTOR` is capped, because the number of fields is limited.
+MAX_DECODED_BYTES: Final = 256 << 10
+# An event that waits to be encoded takes this much memory. Its records belong to the store.
+EVENT_BYTES: Final = 80
 UNCOUNTED_EVENTS: Final = 50  # 4 KB
-RECORD_BYTES: Final = 8  # per record that waits to be encoded: a reference into the store
+# A record that waits to be encoded takes only a reference into the store.
+RECORD_BYTES: Final = 8
 UNCOUNTED_RECORDS: Final = 500  # 4 KB
 # A response within both of these limits does not queue behind long jobs.
 SHORT_RESPONSE_SLICES: Final = 3  # at most 6 ms
 SHORT_RESPONSE_BYTES: Final = 128 << 10  # larger than nearly all single values
-LARGE_RESPONSE_PIECES: Final = 32  # a smaller response is freed within a millisecond
-OPEN_CALL_TOKEN_SHARE: Final = 0.3  # an open call renews its token with this share of the TTL left
-LEADERLESS_ELECTIONS: Final = 3  # election timeouts until a call that requires a leader fails
+# A response with more pieces is freed in slices. A smaller response is freed within 1 ms.
+LARGE_RESPONSE_PIECES: Final = 32
+# An open call renews its token once less than this share of the token's TTL is left.
+OPEN_CALL_TOKEN_SHARE: Final = 0.3
+# A call that requires a leader fails after this many election timeouts without a leader.
+LEADERLESS_ELECTIONS: Final = 3
 
 _TIMEOUT: Final = re.compile(rb"([0-9]{1,8})([HMSmun])")
 _UNITS_S: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
@@ -135,8 +144,10 @@ class Method(NamedTuple):
     request: type[Message]
     handler: Handler[object]
     is_streaming: bool = False
-    may_block: bool = False  # it can wait indefinitely, although it is unary
-    is_public: bool = False  # it needs no user, and ignores a token
+    # With `may_block`, a call can wait indefinitely although the method is unary.
+    may_block: bool = False
+    # A public method needs no user, and ignores a token.
+    is_public: bool = False
     metrics: MethodMetrics = MethodMetrics()  # `V3Api` gives each method its own
 
 
@@ -148,7 +159,8 @@ def untyped(handler: Handler[R]) -> Handler[object]:
 class Call:
     """The state of a call, from its headers to its status; the base class of the transports."""
 
-    share: Share | None = None  # of its connection, if that has concurrent calls
+    # `share` belongs to the call's connection, and is None unless that has concurrent calls.
+    share: Share | None = None
 
     def __init__(
         self,
@@ -175,7 +187,8 @@ class Call:
         self._encoding_memory = Reservation(backend.port.response_buffers)  # until `_write`
         self._uncounted_records = 0
         self._has_outcome = False  # the outcome of its `Write` has arrived
-        self._has_begun = False  # the member has started, and the caller is known
+        # The call has begun once the member has started and the caller is identified.
+        self._has_begun = False
         self._awaits_request = False  # of a unary method
         self._read: Read | None = None  # a read that waits for its barrier
         self._job: Job | None = None  # until the task begins to run it
@@ -310,7 +323,8 @@ class Call:
         Called about once a second. gRPC clients cancel a call at its deadline themselves, so a call
         needs no timer of its own.
         """
-        if self.token and self.caller.name:  # its client needs the token to reconnect
+        # Keep the token valid, because the client needs it to reconnect.
+        if self.token and self.caller.name:
             self.backend.renew_token(self.token, OPEN_CALL_TOKEN_SHARE)
         timeout = _TIMEOUT.fullmatch(self._timeout)
         if timeout and now_s - self._began_s > int(timeout[1]) * _UNITS_S[timeout[2]]:
@@ -533,7 +547,8 @@ class Call:
                 if len(pieces) > 1:
                     self._count_encoding(sum(map(len, pieces)))
             else:
-                if isinstance(result, tuple):  # it is bulk work only if one slice is not enough
+                # A computed response queues as bulk work only if one slice is not enough.
+                if isinstance(result, tuple):
                     await self.backend.wait_for_turn(self.share)
                 steps = self._compute_and_encode(result)
                 pieces = await self.backend.run(steps, self.share, is_bulk=self._is_bulk())
@@ -604,7 +619,8 @@ class Call:
         pieces = self._encode_if_short(response) if must_queue else []
         if not pieces:
             if must_queue:
-                yield  # `Backend.run` queues a job after its first slice
+                # `Backend.run` queues a job only after its first slice, so end that slice now.
+                yield
             pieces = yield from self._encode(response)
         self.method.metrics.sent_bytes += sum(map(len, pieces))
         if len(pieces) > 1 and is_shared(response):

@@ -121,7 +121,8 @@ class ClusterService:
         if change.kind in (ChangeKind.ADD, ChangeKind.UPDATE):
             _validate_urls(change.peer_urls)
         if change.kind is ChangeKind.PROMOTE:
-            await backend.read_barrier()  # another member may just have added the learner
+            # Catch up first, because the learner may just have been added through another member.
+            await backend.read_barrier()
         if backend.replica.settings.strict_reconfig:
             await self._require_safety(change)
         pending = _PendingChange(backend, call)

@@ -60,9 +60,12 @@ if TYPE_CHECKING:
     from kvraft.server.v3.kv import KvReads, KvWrites
     from kvraft.server.v3.watch import WatchService
 
-DEFAULT_TTL_S: Final = 60  # of the lease that a call without one gets, as in etcd
+# As in etcd, a call that names no lease gets a new lease with this TTL.
+DEFAULT_TTL_S: Final = 60
 
-_RECIPE_OPS: Final = 2  # the largest transaction here; --max-txn-ops limits only those of clients
+# No transaction in this module has a longer list of operations. The flag --max-txn-ops limits only
+# the transactions of clients.
+_RECIPE_OPS: Final = 2
 _NO_LEADER: Final = Code.UNKNOWN, "election: no leader"
 _NOT_LEADER: Final = Code.UNKNOWN, "election: not leader"
 _NO_LEADER_KEY: Final = Code.UNKNOWN, '"leader" field must be provided'
@@ -175,7 +178,9 @@ class Contenders:
             outcome.add_done_callback(self._withdraw_if_created)
             raise
         own = _own_key(joined)
-        may_withdraw = joined.succeeded  # else an earlier call may hold the lock with this key
+        # If the key already existed, an earlier call may hold the lock with it. A failure must then
+        # not delete the key, unless the key turns out to have a predecessor.
+        may_withdraw = joined.succeeded
         try:
             while True:
                 header, current, predecessor = await self._find_place(call, request.name, own)
@@ -233,7 +238,7 @@ class Contenders:
         """Delete the key of a failed call, unless another has written it; else its lease does."""
         unchanged = Compare(messages.EQUAL, messages.MOD, own.key, mod_revision=own.mod_revision)
         # As root, since the call may have failed because its user lost the permission.
-        self._submit(Caller(ROOT), _delete_if(unchanged)).cancel()  # only the wait for its outcome
+        self._submit(Caller(ROOT), _delete_if(unchanged)).cancel()  # cancels only the wait
 
     def _submit(self, caller: Caller, request: TxnRequest) -> asyncio.Future[Outcome]:
         validation.validate_txn(request, _RECIPE_OPS)

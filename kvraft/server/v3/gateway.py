@@ -29,11 +29,17 @@ if TYPE_CHECKING:
     from kvraft.server.http.exchange import Exchange
     from kvraft.server.v3.backend import Backend
 
-MAX_CHUNK_BYTES: Final = 4 << 20  # a larger response is split; some clients need one chunk for each
-MAX_JOINED_BYTES: Final = 256 << 10  # copies of a larger one would miss the CPU's cache
-JSON_OVERHEAD_BYTES: Final = 64 << 10  # names and punctuation, beside the base64 of a message
-LONG_TXN_OBJECTS: Final = 1000  # of JSON, decoded in 4 ms; a Txn without nesting has 640
-LONG_BODY_BYTES: Final = 512 << 10  # decoded in 4 ms, if it is full of escapes
+# Some clients need each response in one chunk, so only a response beyond this size is split.
+MAX_CHUNK_BYTES: Final = 4 << 20
+# A larger response is not joined into one piece, because its copies would miss the CPU's cache.
+MAX_JOINED_BYTES: Final = 256 << 10
+# In addition to its base64 data, a JSON body may have this many bytes of names and punctuation.
+JSON_OVERHEAD_BYTES: Final = 64 << 10
+# A Txn with more JSON objects is decoded in slices. This many take 4 ms, and a Txn without nesting
+# has up to 640.
+LONG_TXN_OBJECTS: Final = 1000
+# A larger body is decoded in slices. A body of this size takes 4 ms if it is full of escapes.
+LONG_BODY_BYTES: Final = 512 << 10
 
 BINARY_REQUEST: Final = b"application/x-kvraft-protobuf"  # in Content-Type: one plain message
 BINARY_RESPONSE: Final = b"application/x-kvraft-grpc"  # in Accept: length-prefixed messages
@@ -88,14 +94,16 @@ class GatewayCall(Call):
         self._has_sent_headers = False
         self._is_complete = False  # the response ends after the queue
         self._paused_since_s = 0.0  # 0 while the client reads
-        self._client_s = 0.0  # how long it did not, for the log of slow requests
+        # `_client_s` is the total time in which the client did not read, for the slow request log.
+        self._client_s = 0.0
         calls.add(self)
         exchange.defer_response(self)
 
     def start(self) -> None:
         """As `Call.start`, but drop a call that could wait forever for a client that has left."""
         if self.is_open_ended:
-            if self._exchange.is_half_closed():  # while this request was queued
+            if self._exchange.is_half_closed():
+                # The client closed its side of the connection while this request was queued.
                 self.abandon()
                 self._exchange.abort_response()
                 return
@@ -142,7 +150,8 @@ class GatewayCall(Call):
         self._input = bytearray(rest)
         self._input_memory.resize(len(rest))
         self.method.metrics.received_bytes += max(0, len(body) - len(rest))
-        if not (requests or self._has_request) and self.input_ended:  # as etcd: like `{}`
+        # As in etcd, a body without a request is treated as `{}`.
+        if not (requests or self._has_request) and self.input_ended:
             requests = [self.method.request()]
         if requests:
             self._has_request = True
@@ -166,7 +175,8 @@ class GatewayCall(Call):
             return protobuf_json.decode_all(request, body, 2 * max_fields), b""
         except protobuf.TrailingData as trailing:
             if self.input_ended:
-                return trailing.messages, b""  # as etcd
+                # As in etcd, trailing data at the end of the body is ignored.
+                return trailing.messages, b""
             self._has_new_input = True
             return trailing.messages, trailing.rest
         except protobuf.DecodeError:

@@ -17,7 +17,8 @@ from kvraft.server.v3.backend import Backend, message_prefix
 from kvraft.server.v3.call import Call, LongRequest, Method, memory_of
 from kvraft.server.v3.compression import decompress
 
-MAX_QUEUED_BYTES: Final = 16 << 10  # of a stream's responses, before its method has to wait
+# A method has to wait while more than this many bytes of its stream's responses are queued.
+MAX_QUEUED_BYTES: Final = 16 << 10
 
 _PREFIX_BYTES: Final = 5  # a compression flag and a length
 _OK: Final = grpc_status(Code.OK, "")
@@ -67,7 +68,8 @@ class GrpcCall(Call):
         self.share = stream.connection.share
         self._stream = stream
         self._encoding = headers.get(b"grpc-encoding", b"")
-        self._request_bytes = 0  # of the decoded request, until the method asks for the next
+        # The decoded request reserves `_request_bytes` until the method polls for the next request.
+        self._request_bytes = 0
         self._input = b""
         self._at = 0  # where its next message begins
         self._later_input: bytearray | None = None  # collected until it completes a message
@@ -159,7 +161,9 @@ class GrpcCall(Call):
 
     def _consume(self, size: int) -> None:
         self._at += size
-        if 2 * self._at >= len(self._input):  # consumed input is not counted, so keep little
+        # Consumed input no longer counts against the memory limits, so drop it once it fills half
+        # of the buffer.
+        if 2 * self._at >= len(self._input):
             self._input, self._at = self._input[self._at :], 0
         self._stream.consumed(size)
         self.method.metrics.received_bytes += size

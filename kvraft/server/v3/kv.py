@@ -41,12 +41,19 @@ from kvraft.server.v3.backend import Backend, unavailable
 from kvraft.server.v3.call import Call, Read, RequestStream, Write
 from kvraft.server.v3.member_backend import MemberBackend
 
-MAX_PIPELINED_RENEWALS: Final = 256  # of one stream that share a request to the leader
-RENEWAL_COST_US: Final = 2  # of forwarding one
-PERIODIC_RENEWAL_S: Final = 0.5  # a stream that pauses this long renews in the background
-SHORT_RANGE_KEYS: Final = 64  # are read without a task; the response to more is never small
-TRIM_POLL_S: Final = 0.02  # while a physical compaction waits; a fifth of the default tick
-MIN_TTL_ELECTIONS: Final = 1.5  # as etcd: a shorter lease could not be renewed across an election
+# At most this many renewals of one stream share a request to the leader.
+MAX_PIPELINED_RENEWALS: Final = 256
+RENEWAL_COST_US: Final = 2  # of forwarding one renewal
+# A stream that pauses this long counts as a periodic background renewal. On a busy member, its
+# renewals may wait for the next tick.
+PERIODIC_RENEWAL_S: Final = 0.5
+# A range of up to this many keys is read without a task. A longer range never has a small response.
+SHORT_RANGE_KEYS: Final = 64
+# A physical compaction polls for the freed memory at this interval, 20% of the default tick.
+TRIM_POLL_S: Final = 0.02
+# As in etcd, a TTL is at least this many election timeouts. A shorter lease could not be renewed
+# across an election.
+MIN_TTL_ELECTIONS: Final = 1.5
 
 
 class KvReads:
@@ -99,7 +106,8 @@ class KvReads:
             if op.request_range is None:
                 return None
             serializable.append(op.request_range.serializable)
-        is_serializable = serializable and all(serializable)  # compares must not be stale either
+        # A Txn without ranges is linearizable, so that its compares are not stale.
+        is_serializable = serializable and all(serializable)
         return Read(not is_serializable, partial(self._compute_txn, request, call))
 
     def read_only_txn(self, request: TxnRequest, call: Call) -> Read:
@@ -198,7 +206,8 @@ class KvWrites:
             if lease_ids:
                 caller, renewal = call.caller, _Renewal(call)
                 if backend.store.auth.is_enabled:
-                    backend.store.auth.user_of(caller)  # only users can cause work at the leader
+                    # Reject a caller that is not a user here, before it causes work at the leader.
+                    backend.store.auth.user_of(caller)
                 may_wait = backend.port.loop.time() - responded_s >= PERIODIC_RENEWAL_S
                 backend.member.renew_leases(
                     lease_ids, caller.name, caller.password_revision, renewal, may_wait=may_wait

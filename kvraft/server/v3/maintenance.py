@@ -43,11 +43,17 @@ if TYPE_CHECKING:
 SERVER_VERSION: Final = V3_SERVER_VERSION
 CLUSTER_VERSION: Final = "3.5.0"
 
-UNCOMPACTED_REVISIONS: Final = 10_000  # beyond one for each key; more than a trial needs
+# A warning is logged if a history that was never compacted has this many more revisions than keys.
+# That is more than a trial run needs.
+UNCOMPACTED_REVISIONS: Final = 10_000
 QUOTA_WARNING_SHARE: Final = 0.8  # leaves time to compact before writes fail
-REVISION_MODE_AGE_S: Final = 5.0  # newer revisions are kept too, so that a paged list can finish
-MAX_SAMPLE_INTERVAL_S: Final = 360.0  # between two periodic compactions; else retention / 10
-LEADER_POLL_S: Final = 0.005  # while MoveLeader waits for the election, which takes milliseconds
+# Compaction in revision mode also keeps all revisions that are younger than this, so that a
+# paginated list can finish.
+REVISION_MODE_AGE_S: Final = 5.0
+# Periodic compaction runs at an interval of 10% of the retention, but at least this often.
+MAX_SAMPLE_INTERVAL_S: Final = 360.0
+# MoveLeader polls at this interval while it waits for the election, which takes milliseconds.
+LEADER_POLL_S: Final = 0.005
 
 _SERVING: Final = 1  # of grpc.health.v1
 

@@ -24,7 +24,9 @@ if TYPE_CHECKING:
     from kvraft.server.http.port import Port
     from kvraft.server.runtime.member import Member
 
-TOKEN_SLACK: Final = 0.1  # of its TTL: how much longer a token lives, and how often it is renewed
+# A token lives longer than its TTL by this share. A token in use therefore needs a renewal only
+# once per this share of its TTL.
+TOKEN_SLACK: Final = 0.1
 
 Outcome = Applied | Unavailable
 """What became of a proposed command; see `response_of`."""

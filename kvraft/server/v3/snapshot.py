@@ -51,7 +51,8 @@ class SnapshotService:
     async def snapshot(self, requests: RequestStream[EmptyRequest], call: Call) -> None:
         """Stream the file, only as fast as the client reads it."""
         await requests.receive()
-        with suppress(RpcError):  # a member without a quorum may have the last copy of the data
+        # Ignore a failure: a member without a quorum may have the last copy of the data.
+        with suppress(RpcError):
             await self._backend.catch_up()
         authorize_administrator(self._backend, call)
         if not self._slots.acquire():

@@ -40,7 +40,8 @@ class _Sender:
 
     def __init__(self, call: Call) -> None:
         self._call = call
-        self.auth_revision = call.backend.store.auth.revision  # that permits its watchers
+        # The permissions of the stream's watchers were last checked at this auth revision.
+        self.auth_revision = call.backend.store.auth.revision
         self.idle_session: WatchSession | None = None  # while the task waits for work
         self.unsent: list[WatchResponse] = []  # the task must send these first
 
@@ -119,7 +120,8 @@ class WatchService:
             self._changed.clear()
             while self._hub is not None and self._has_work(self._hub):
                 if self._backend.port.budget.full:
-                    await self._backend.wait_for_turn()  # but for no slot: all watchers need this
+                    # The dispatch takes no slot for long jobs, because all watchers depend on it.
+                    await self._backend.wait_for_turn()
                 else:
                     self._dispatch_slice(self._hub)
 
@@ -192,7 +194,8 @@ class WatchService:
         if create is not None and backend.store.auth.is_enabled:
             interval = watched_interval(create)
             if self._denial(call.caller, interval):
-                await backend.catch_up()  # the permission may have been granted just now
+                # Catch up before denying, because the permission may have been granted just now.
+                await backend.catch_up()
             if reason := self._denial(call.caller, interval):
                 return [rejection(backend.store.keyspace.revision, reason)]
         return session.handle(request)
