@@ -37,7 +37,8 @@ if TYPE_CHECKING:
     from kvraft.server.observer.search import SourceSearch
     from kvraft.server.transport.tls import ContextSource
 
-DOCUMENT_TIMEOUT_S: Final = 2  # for a source's member list, and for connecting to it
+# This timeout applies to fetching a source's member list, and again to connecting to the source.
+DOCUMENT_TIMEOUT_S: Final = 2
 
 _FAILURES = (OSError, ValueError, HandshakeError, MalformedFrame, MalformedMessage, CorruptSnapshot)
 _READ_BYTES = 256 << 10
@@ -60,7 +61,8 @@ class SourceFollower:
         """`report`: makes the report of this observer to its source, see `tree.encode_report`."""
         self.search = search
         self.cluster_id = 0  # 0 until a source has reported it
-        self._last_warning = ""  # the last warning about sources that cannot be followed
+        # The last warning about unusable sources is kept, so that it is not logged again.
+        self._last_warning = ""
         self._state = state
         self._context = context
         self._report = report

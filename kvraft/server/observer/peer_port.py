@@ -9,7 +9,9 @@ from typing import TYPE_CHECKING
 from kvraft.core.replica import membership
 from kvraft.lib.go.json_encoding import go_json
 from kvraft.lib.program.logs import logger
-from kvraft.server.feed.connection import ObserverConnection as ObserverConnection  # released here
+
+# `ObserverConnection` is re-exported because it was released under this module's name.
+from kvraft.server.feed.connection import ObserverConnection as ObserverConnection
 from kvraft.server.feed.connection import admit
 from kvraft.server.feed.feeds import Feeds
 from kvraft.server.monitoring.metrics import warn_of_slow_receiver
@@ -44,7 +46,8 @@ class ObserverPeers:
     ) -> asyncio.Protocol | Sequence[str]:
         """See `PeerPort.admit_observer`; it admits none while it has no source itself."""
         if not self._follower.search.url:
-            return ()  # without a source, this copy may be stale
+            # Without a source, this observer's copy may be stale.
+            return ()
         return admit(self.feeds, index, term, urls, verify)
 
     def document(self, path: str) -> Document | None:

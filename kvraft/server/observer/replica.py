@@ -39,10 +39,16 @@ if TYPE_CHECKING:
     from kvraft.lib.clock import Clock
     from kvraft.server.feed.feeds import Feeds
 
-MAX_DISTANCE: Final = 64  # hops from an observer to the members: a tree has about four levels
-KEPT_ENTRIES: Final = 5000  # applied entries that are kept for downstream observers
-CLOCK_INTERVAL_S: Final = 1  # between clock readings for the source: no drift accumulates
-COMPARED_REVISIONS: Final = 16  # of v3, with a snapshot that replaces an unverified log: below 1 ms
+# An observer is at most this many hops from the members. A real tree has about four levels.
+MAX_DISTANCE: Final = 64
+# The log is trimmed once it has grown by twice this many entries. Downstream observers are fed from
+# the entries that it keeps.
+KEPT_ENTRIES: Final = 5000
+# An observer sends its clock reading to the source at this interval, so that no drift accumulates.
+CLOCK_INTERVAL_S: Final = 1
+# A snapshot that replaces an unverified log is compared with this many of the latest v3 revisions.
+# That takes less than 1 ms.
+COMPARED_REVISIONS: Final = 16
 
 
 class UnusableSource(ValueError):
@@ -107,9 +113,12 @@ class ObserverState:
         self._apply_waiters: dict[Callable[[], None], _Progress] = {}
         self.reads = SourceReads()
         self.feeds: Feeds | None = None  # of observers that follow this one
-        self.is_applying = False  # `work` has stopped within an entry, and must be called again
-        self.confirmed = False  # the copy has been current at least once
-        self.serves_unconfirmed = True  # False if the staleness of reads is limited
+        # `is_applying` is set if `work` has stopped within an entry, and must be called again.
+        self.is_applying = False
+        # `confirmed` is set once the copy has been current for the first time.
+        self.confirmed = False
+        # `serves_unconfirmed` is false if --max-behind limits the staleness of reads.
+        self.serves_unconfirmed = True
 
     def staleness_s(self) -> float:
         """Return the seconds since this copy last had all committed entries, or since the start."""
@@ -184,7 +193,8 @@ class ObserverState:
         if meta.index == replica.applied_index:
             replica.reload(meta, store)
             if self.feeds is not None:
-                self.feeds.close()  # they were verified against the previous state
+                # The downstream observers were verified against the previous state.
+                self.feeds.close()
         else:
             replica.receive_snapshot(message, store)
         self.work()
@@ -267,7 +277,8 @@ class SourceFrames:
         self._records = RecordDecoder(
             max(shared_limits.MAX_SNAPSHOT_CHUNK_BYTES, shared_limits.MAX_FRAME_BYTES)
         )
-        self._bodies: deque[bytes] = deque()  # records that wait for an entry to be applied
+        # Received records wait in `_bodies` while an earlier entry is still being applied.
+        self._bodies: deque[bytes] = deque()
         self._restorer: Restorer | None = None
         self._message: InstallSnapshot | None = None
         self._checksum = UNKNOWN_CHECKSUM  # of the snapshot that is being received
@@ -314,7 +325,9 @@ class SourceFrames:
                     f"the source is stale: its Raft term {frame.term} is below this "
                     f"observer's term {term}"
                 )
-            frame = frame._replace(term=term)  # the later leader left no entry in this history
+            # The source has verified this observer's log, so the later term's leader left no entry
+            # in this history. Raise the frame's term, so that the Raft core accepts it.
+            frame = frame._replace(term=term)
         if type(frame) is InstallSnapshot:
             self._message, self._restorer = frame, Restorer()
             return

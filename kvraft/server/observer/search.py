@@ -8,7 +8,8 @@ from typing import Final
 
 MAX_SUGGESTED: Final = 16  # alternatives that a full source may suggest
 RETRY_S: Final = 0.2  # between rounds; doubles while no source responds
-MAX_RETRY_S: Final = 5  # a cluster that is unreachable for long is still tried regularly
+# The pause between rounds is capped, so that a cluster is still tried regularly in a long outage.
+MAX_RETRY_S: Final = 5
 
 
 class SourceSearch:
@@ -28,13 +29,15 @@ class SourceSearch:
         """`sources`: the peer URLs that may be followed now, the best ones first."""
         self.url = ""  # of the source that is followed
         self.own_urls: tuple[str, ...] = ()  # where this observer can be followed
-        self.followed = False  # whether any source was followed in this round
+        # `followed` is true if any source has accepted the observer in this round.
+        self.followed = False
         self.rounds = 0  # the number of rounds that have begun
         self._sources = sources
         self._untried: deque[str] = deque()
         self._tried: set[str] = set()
         self._pause_s = RETRY_S
-        self._last_url = ""  # of the source that was followed last: it may be stale
+        # The source that was followed last may be stale, so the next round tries it last.
+        self._last_url = ""
         self._same_cluster: dict[str, bool | None] = {}  # by member; None: no response this round
 
     def begin(self) -> None:

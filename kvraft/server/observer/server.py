@@ -257,7 +257,8 @@ class ObserverServer(ProxyServer):
 
     async def stop(self) -> None:
         """Finish the requests in progress, then disconnect from the source and from observers."""
-        await super().stop()  # first: draining writes wait until they are applied here
+        # Drain the clients first, because their writes wait until this observer has applied them.
+        await super().stop()
         await self._stop_following()
         if self._follower_task is not None:
             self._peers.feeds.close()

@@ -41,7 +41,8 @@ class ObserverMetrics(ProxyMetrics):
     ) -> None:
         self._state = state
         self._follower = follower
-        self.http: HttpMetrics | None = None  # of the client port, which is created later
+        # `http` has the metrics of the client port. It is set later, once that port exists.
+        self.http: HttpMetrics | None = None
         super().__init__(certificates)
 
     def collect(self) -> Iterator[Metric]:

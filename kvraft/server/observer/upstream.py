@@ -27,8 +27,11 @@ if TYPE_CHECKING:
 # A write waits this long to be applied here: a stale source is replaced after 3 s, which takes a
 # moment, and clients time out after 5 s.
 OWN_WRITE_TIMEOUT_S: Final = 3.5
-OWN_WRITE_MIN_TIMEOUT_S: Final = 0.5  # without a source: enough to find one; etcdctl waits for 1 s
-REPORTED_STALENESS_S: Final = 1  # responses from a staler copy report their age
+# A write waits only this long if the observer has no source. That is enough to find a source, and
+# less than the 1 s that etcdctl waits.
+OWN_WRITE_MIN_TIMEOUT_S: Final = 0.5
+# If the copy is staler than this, responses report its staleness in a header.
+REPORTED_STALENESS_S: Final = 1
 
 _KEYS_PATH: Final = b"/v2/keys"
 _LOCAL_PATHS: Final = frozenset((b"/health", b"/metrics"))
@@ -148,7 +151,8 @@ class _ReadYourWritesForwarding(ForwardedRequest):
         connection = self.connection
         assert connection is not None, "a response has just arrived on it"
         if complete:
-            self.connection = None  # others may use it by now
+            # The response is complete, so other requests may already be using the connection.
+            self.connection = None
         else:
             connection.pause()
         loop = asyncio.get_running_loop()

@@ -54,14 +54,22 @@ if TYPE_CHECKING:
     from kvraft.server.proxy.forwarder import ProxyContext
     from kvraft.server.v3.call import Call
 
-MAX_FORWARDED_CALLS: Final = 128  # each has a connection; more wait, and fill no larger batches
-MAX_BLOCKED_CALLS: Final = 1024  # of Lock and Campaign, which hold their connections indefinitely
-MAX_RENEWAL_DIALS: Final = 8  # per member; a burst of TLS handshakes would exceed the dial timeout
-RENEWAL_FAILOVER_S: Final = 0.5  # at each member: a quarter of the default minimum TTL
+# Each forwarded call takes a connection, and calls beyond this limit wait. More concurrent calls
+# would not make the members' batches larger.
+MAX_FORWARDED_CALLS: Final = 128
+# Lock and Campaign have their own limit, because they hold their connections indefinitely.
+MAX_BLOCKED_CALLS: Final = 1024
+# At most this many connections for renewals are opened to a member at once. A burst of TLS
+# handshakes would exceed the dial timeout.
+MAX_RENEWAL_DIALS: Final = 8
+# After this time without a response, a renewal is also sent to the next member. The time is 25% of
+# the default minimum TTL.
+RENEWAL_FAILOVER_S: Final = 0.5
 
 _RENEWAL_PATH: Final = "lease/keepalive"
 _NO_RESPONSE: Final = Status(Code.UNAVAILABLE, causes.CONNECTION_LOST)
-_KEYLESS_WRITES: Final = ("/LeaseGrant", "/LeaseKeepAlive")  # only linearizable reads show them
+# These writes need no read barrier afterwards, because only linearizable reads show their effect.
+_KEYLESS_WRITES: Final = ("/LeaseGrant", "/LeaseKeepAlive")
 _REPEATABLE_PATHS: Final = (
     _RENEWAL_PATH,
     "lease/timetolive",
@@ -140,9 +148,11 @@ class ForwardedCall(NamedTuple):
     """A client's unary call, on its way to a member."""
 
     path: str  # in the JSON gateway
-    request: Request  # or the IDs of the leases, in a batch of renewals
+    # In a batch of renewals, `request` holds the IDs of the leases instead.
+    request: Request
     token: bytes
-    is_binary: bool  # the response is a gRPC message, not JSON
+    # With `is_binary`, the response is a gRPC message instead of JSON.
+    is_binary: bool
     caller: Caller = ANONYMOUS
 
 
@@ -162,7 +172,8 @@ class CallForwarder:
         self._timeout_s = timeout_s + RESPONSE_SLACK_MS / 1000
         self._on_fatal = on_fatal
         self._slots = asyncio.Semaphore(MAX_FORWARDED_CALLS)
-        self._renewal_slots = asyncio.Semaphore(MAX_FORWARDED_CALLS)  # no write delays a renewal
+        # Renewals have slots of their own, so that no write delays a renewal.
+        self._renewal_slots = asyncio.Semaphore(MAX_FORWARDED_CALLS)
         self._renewals: dict[BatchKey, Batch] = {}  # each has a task that sends them
         self._tasks: set[asyncio.Task[None]] = set()
         self._blocked_calls = 0
@@ -202,7 +213,8 @@ class CallForwarder:
 
     async def _send_renewals(self, key: BatchKey) -> None:
         """Send all waiting renewals, and then those that have arrived meanwhile."""
-        size = MAX_PIPELINED_RENEWALS  # a member would serve a longer request in several rounds
+        # Limit each batch, because a member would serve a longer request in several rounds.
+        size = MAX_PIPELINED_RENEWALS
         while items := [item for item in self._renewals.pop(key).items() if not item[0].done()]:
             self._renewals[key] = {}
             batches = [dict(items[at : at + size]) for at in range(0, len(items), size)]
@@ -239,7 +251,8 @@ class CallForwarder:
             body = b"".join(await self._try_members(call, self._timeout_s, endpoints))
             outcomes = _split(body, call.is_binary) or [_NO_RESPONSE]
         except RpcError as error:
-            is_own = error.code in (Code.PERMISSION_DENIED, Code.UNAUTHENTICATED)  # lease or token
+            # These errors concern only the first renewal's lease or token, not the whole batch.
+            is_own = error.code in (Code.PERMISSION_DENIED, Code.UNAUTHENTICATED)
             outcomes = [Status(error.code, error.message)] * (1 if is_own else len(batch))
         for renewal, outcome in zip(batch, outcomes, strict=False):
             complete(renewal, outcome)
@@ -276,7 +289,8 @@ class CallForwarder:
         headers = b"Content-Type: %b\r\nContent-Length: %d\r\n" % (kind, len(body))
         if is_binary:
             headers += b"Accept: %b\r\n" % BINARY_RESPONSE
-        if token:  # HTTP/2 can carry line breaks; quoting changes no valid token
+        if token:
+            # A token sent over HTTP/2 can contain line breaks. Quoting changes no valid token.
             headers += b"Authorization: %b\r\n" % quote(token).encode()
         for endpoint in endpoints or context.director.available():
             start = f"POST /v3/{path} HTTP/1.1\r\nHost: {host_header(endpoint)}\r\n".encode()
@@ -305,7 +319,8 @@ class CallForwarder:
                 context.health.mark_unresponsive(endpoint)
             if not is_repeatable:
                 break
-        raise RpcError(failure.code, failure.message)  # a new one, so that this frame is no cycle
+        # Raising `failure` itself would form a reference cycle between it and this frame.
+        raise RpcError(failure.code, failure.message)
 
     async def _exchange(
         self,
@@ -325,7 +340,8 @@ class CallForwarder:
                     endpoint,
                     partial(deadline.reschedule, 0),
                     retryable=retryable,
-                    has_headers=timeout_s == math.inf,  # so that it is probed as rarely as a watch
+                    # During a blocking call, the member is probed as rarely as during a watch.
+                    has_headers=timeout_s == math.inf,
                 )
                 try:
                     response = await pool.exchange(
@@ -370,7 +386,8 @@ def _split(body: bytes, is_binary: bool) -> list[bytes]:
     if not is_binary:
         return [line for line in body.splitlines(keepends=True) if line.startswith(b'{"result"')]
     responses: list[bytes] = []
-    while body.startswith(b"\0"):  # a gRPC message: this flag, four bytes of length, and the data
+    # A gRPC message consists of a zero flag byte, four bytes of length, and the data.
+    while body.startswith(b"\0"):
         end = 5 + int.from_bytes(body[1:5], "big")
         responses.append(body[:end])
         body = body[end:]

@@ -44,8 +44,10 @@ class ObserverBackend(Backend):
     ) -> None:
         """`renew_at_member` has a member renew a token."""
         super().__init__(state.replica, port, config)
-        self.trusts_common_name = False  # the name could not be forwarded to a member
-        self.is_replaced = False  # the cluster no longer has the history of this copy
+        # An observer cannot forward the name in a client's certificate to a member.
+        self.trusts_common_name = False
+        # `is_replaced` is set once the cluster no longer has the history of this copy.
+        self.is_replaced = False
         self._state = state
         self._follower = follower
         self._upstream = upstream
