@@ -11,7 +11,8 @@ from kvraft.server.feed.feeds import Feed, Feeds
 from kvraft.server.transport.codec import MalformedFrame
 from kvraft.server.transport.peer import detect_dead_link
 
-FEED_UNSENT_BYTES: Final = 4 << 20  # buffered for a slow observer; further entries wait in the log
+# At most about this many bytes are buffered for a slow observer. Further entries wait in the log.
+FEED_UNSENT_BYTES: Final = 4 << 20
 
 _log = logger("observer")
 
@@ -28,7 +29,8 @@ class ObserverConnection(asyncio.Protocol):
         # uvloop's transports do not derive from asyncio's, they only behave like them.
         link = cast("asyncio.Transport", transport)
         link.set_write_buffer_limits(FEED_UNSENT_BYTES)
-        detect_dead_link(link)  # a vanished observer must not keep its slot
+        # An observer that has vanished without closing its connection must not keep its slot.
+        detect_dead_link(link)
         self._feeds.begin(self._feed, link)
 
     def data_received(self, data: bytes) -> None:

@@ -41,7 +41,9 @@ if TYPE_CHECKING:
     from kvraft.core.replica.replica import Replica
     from kvraft.server.feed.reads import SourceReads
 
-AHEAD_MARGIN_S: Final = 1  # before an observer ahead of its source is rejected: clocks drift
+# An observer that is ahead of its source is rejected only if the source was current this long after
+# admitting it. The margin allows for clock drift.
+AHEAD_MARGIN_S: Final = 1
 
 # All observers get the same bytes, as if from one leader to one member.
 _OBSERVER_ID = 1
@@ -78,12 +80,17 @@ class Feed:
         self.urls = urls
         self.paused = False  # the observer reads slowly
         self.snapshot: Generator[bytes] | None = None  # the pieces that were not sent yet
-        self.backlog: Backlog | None = None  # while it catches up from a snapshot or from the disk
-        self.piece_scheduled = False  # the next piece of the snapshot is about to be sent
+        # The feed has a backlog while the observer catches up from a snapshot or from the disk.
+        self.backlog: Backlog | None = None
+        # `piece_scheduled` is set while the next piece of the snapshot is about to be sent.
+        self.piece_scheduled = False
         self.branch = Branch()
         self.admitted_ns = admitted_ns
-        self.unverified_checksum: int | None = None  # of its log, until that has been compared
-        self.clock_offset_ns: int | None = None  # from the source's clock; None: release 0.3.0
+        # The checksum of the observer's log stays here until the source has verified it.
+        self.unverified_checksum: int | None = None
+        # `clock_offset_ns` is the observer's clock minus the source's. It is None for an observer
+        # of release 0.3.0, which sends no clock readings.
+        self.clock_offset_ns: int | None = None
         self.read_confirmed = False  # a `READ` notice follows the applied entries
 
     def is_open(self) -> bool:
@@ -106,8 +113,12 @@ class Feeds:
         `reads`: the read barriers, if this source is an observer.
         """
         self._read_barrier = replica.read_barrier if reads is None else reads.add
-        self.distance = 0  # hops to the members: one more than the distance of its own source
-        self.proven = True  # False: the source may be stale, so an observer may be ahead of it
+        # `distance` counts the hops to the members: 0 on a member, and on an observer one more than
+        # on its source.
+        self.distance = 0
+        # If `proven` is false, this source is only assumed to be current. It may be stale, so an
+        # observer may rightly be ahead of it.
+        self.proven = True
         self._replica = replica
         self._max_feeds = max_feeds
         self._last_term_with_leader = 0  # as seen by the calls of `_term`
@@ -183,7 +194,8 @@ class Feeds:
             feed.read_confirmed = True
             self._call_soon(self.advance)
         elif feed in self._feeds:
-            self._disconnect(feed)  # the observer repeats its request at another source
+            # After the disconnection, the observer repeats its read request at another source.
+            self._disconnect(feed)
 
     def tree(self, now_s: float) -> Tree:
         """Return the tree of all observers that follow this source, directly or through others."""
@@ -242,7 +254,8 @@ class Feeds:
         """Send newly applied entries to the observers; called after each step of the replica."""
         self._disconnect_if_stale()
         applied = self._replica.applied_index
-        encoded: dict[Position, tuple[Position, bytes]] = {}  # most share one
+        # Most observers are at the same position, so they share one encoded frame.
+        encoded: dict[Position, tuple[Position, bytes]] = {}
         for feed in self._feeds:
             while feed.position.index < applied and feed.is_open():
                 if feed.position not in encoded:
@@ -289,7 +302,8 @@ class Feeds:
             return
         feed.unverified_checksum = None
         if UNKNOWN_CHECKSUM in checksums:
-            self._begin_snapshot(feed)  # a snapshot replaces a log that cannot be verified
+            # The observer's log cannot be verified, so a snapshot replaces it.
+            self._begin_snapshot(feed)
 
     def _encode_notice(self, kind: NoticeKind, value: int) -> bytes:
         return self._encoder.encode([Notice(kind, value)])
@@ -360,7 +374,8 @@ class Feeds:
         replica, core = self._replica, self._replica.core
         if replica.readiness.is_loading:
             feed.paused = True
-            feed.link.abort()  # the store lacks its keys, so the observer tries other sources
+            # A loading store lacks its keys, so disconnect: the observer tries other sources.
+            feed.link.abort()
             return
         meta = SnapshotMeta(replica.applied_index, replica.applied_term, core.membership)
         feed.position = Position(meta.index, meta.term)
@@ -372,7 +387,8 @@ class Feeds:
         feed.snapshot = self._snapshot_pieces(
             feed, InstallSnapshot(_OBSERVER_ID, _SOURCE_ID, self._term(), meta)
         )
-        feed.link.write(next(feed.snapshot))  # at once, so that the keys are frozen as they are
+        # Take the first piece at once: that freezes the store in the state that `meta` describes.
+        feed.link.write(next(feed.snapshot))
         self._send_piece_soon(feed)
 
     def _snapshot_pieces(self, feed: Feed, message: InstallSnapshot) -> Generator[bytes]:

@@ -28,10 +28,12 @@ if TYPE_CHECKING:
     from kvraft.core.raft.entry import Entry
     from kvraft.core.replica.replica import Replica
 
-SOURCE_SILENCE_S: Final = 3  # a source is replaced if silent or stale: longer than an election
+# An observer leaves a source that is silent or stale for this long. An election takes less time.
+SOURCE_SILENCE_S: Final = 3
 
 _NOTICE_FRAME_NUMBER: Final = 128  # the frames between members have lower numbers
-_CLOCK_RECORD: Final = Struct("<xQ")  # starts with a zero byte, unlike the JSON of a report
+# A clock record starts with a zero byte, which distinguishes it from the JSON of a report.
+_CLOCK_RECORD: Final = Struct("<xQ")
 
 READ_REQUEST: Final = b"\0"
 """The body of a record that requests a `READ` notice. Only sources that support v3 receive it."""
@@ -89,7 +91,8 @@ def decode_clock(body: bytes) -> int | None:
 
 
 UNKNOWN_CHECKSUM: Final = 0
-_INITIAL_CHECKSUM: Final = 1  # before the first entry that a checksum covers
+# A checksum starts with this value, before the first entry that it covers.
+_INITIAL_CHECKSUM: Final = 1
 _CHECKSUM_BYTES: Final = 8
 
 

@@ -21,7 +21,8 @@ class SourceReads:
     """The pending reads. They outlast a change of the source; callers enforce their timeouts."""
 
     def __init__(self) -> None:
-        self.send: Callable[[bytes], None] | None = None  # to a source that has verified the log
+        # `send` writes to the source. It is None until a source has verified this observer's log.
+        self.send: Callable[[bytes], None] | None = None
         self._waiting: dict[ReadDone, None] = {}
         self._round: dict[ReadDone, None] | None = None  # while a request is in flight
 

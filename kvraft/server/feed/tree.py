@@ -19,28 +19,39 @@ from kvraft.lib.versions import release
 from kvraft.server.feed.protocol import READ_REQUEST, decode_clock
 from kvraft.server.transport.codec import RecordDecoder, record_header
 
-REPORT_INTERVAL_S: Final = 1  # between reports of an observer, so that many cost a source little
-REPORT_BYTES_PER_S: Final = 8 << 10  # longer reports come less often, for the same reason
-MAX_REPORTED_OBSERVERS: Final = 256  # listed in a report: more than people read; others are counted
-MAX_TEXT_BYTES: Final = 128  # of a name or a URL in a report: people do not read longer ones
+# An observer waits at least this long between reports, so that many observers cost a source little.
+REPORT_INTERVAL_S: Final = 1
+# Longer reports are sent less often, to stay within this rate and limit the source's work.
+REPORT_BYTES_PER_S: Final = 8 << 10
+# A report lists at most this many observers, more than people read. The rest are only counted.
+MAX_REPORTED_OBSERVERS: Final = 256
+# A name or URL in a report is limited to this size, because people do not read longer texts.
+MAX_TEXT_BYTES: Final = 128
 MAX_VERSION_CHARS: Final = 16  # more than any release has
 MAX_URLS: Final = 3  # client URLs of one observer
-MAX_REPORT_BYTES: Final = 1 << 20  # the longest that these limits allow, each character escaped
-LESSOR_RELEASE: Final = (0, 7)  # earlier observers compute the TTLs of leases from the log
+# This size fits the longest report that the limits above allow, with every character escaped.
+MAX_REPORT_BYTES: Final = 1 << 20
+# Observers before this release compute the TTLs of leases from the log.
+LESSOR_RELEASE: Final = (0, 7)
 
-_MAX_INTEGER: Final = (1 << 53) - 1  # the largest that all JSON parsers read exactly
+# This is the largest integer that all JSON parsers read exactly.
+_MAX_INTEGER: Final = (1 << 53) - 1
 
 
 class Observer(NamedTuple):
     """One observer of a tree."""
 
-    level: int  # its source is the last observer before it with level - 1; level 1: the root
+    # An observer's source is the last observer before it with `level - 1`. At level 1, its source
+    # is the root of the tree.
+    level: int
     name: str
     client_urls: Sequence[str]
-    behind: int  # entries that the source has applied and this observer has not
+    # `behind` counts the entries that the source has applied and this observer has not.
+    behind: int
     watchers: int
     clients: int  # connections
-    version: str = ""  # empty if it, or a source above it, runs an earlier release
+    # The version is empty if this observer, or a source above it, runs an earlier release.
+    version: str = ""
 
 
 class Tree(NamedTuple):
@@ -129,7 +140,9 @@ class Branch:
         self.requests_read = False  # until the source takes the request
         self.has_old_observers = False  # see LESSOR_RELEASE
         self._records = RecordDecoder(MAX_REPORT_BYTES)
-        self._tree = Tree((), more=1)  # an observer of an earlier release never reports
+        # Until its first report, the observer is only counted. An observer of an earlier release
+        # never reports.
+        self._tree = Tree((), more=1)
         self._applied = self._source_applied = 0
         self._report_deadline_s = -math.inf  # when another report should have come
 
