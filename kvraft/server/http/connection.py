@@ -50,16 +50,26 @@ from kvraft.server.http.tls_transport import half_close, send_queue_bytes
 if TYPE_CHECKING:
     from kvraft.server.http.port import Port
 
-MAX_HEAD_BYTES: Final = (1 << 20) + 4096  # request line and headers; what Go 1.19 allows
-MAX_HEADER_FIELDS: Final = 1000  # each field takes about 150 bytes of overhead
-MAX_DISCARD_BYTES: Final = 256 << 10  # of an oversized body, before disconnecting
-MAX_SILENT_FRAMING_BYTES: Final = 1 << 20  # framing without any body data; more is an attack
-INPUT_SLICE_BYTES: Final = 16 << 10  # given to the parser at once: at most 600 pipelined requests
-MAX_PIPELINED: Final = 64  # parsed requests in the queue before reading stops
-MAX_PIPELINED_BYTES: Final = 1 << 20  # their total size, which one more body may exceed
-REQUEST_OVERHEAD_BYTES: Final = 2000  # estimate for the headers of a queued request
-REQUEST_COST_US: Final = 25  # of a pipelined request
-MAX_REJECTED_CONNECTIONS: Final = 64  # this many excess connections get a 503; more are aborted
+# The request line and the headers together may be as large as Go 1.19 allows.
+MAX_HEAD_BYTES: Final = (1 << 20) + 4096
+# The number of header fields is limited too, because each takes about 150 bytes of overhead.
+MAX_HEADER_FIELDS: Final = 1000
+# The server discards this much of a body beyond the size limit before it closes the connection.
+MAX_DISCARD_BYTES: Final = 256 << 10
+# A client that sends more chunk framing than this without any body data is treated as an attacker.
+MAX_SILENT_FRAMING_BYTES: Final = 1 << 20
+# The parser gets at most this much input at once, which holds at most 600 pipelined requests.
+INPUT_SLICE_BYTES: Final = 16 << 10
+# Reading stops when this many parsed requests wait in a connection's queue.
+MAX_PIPELINED: Final = 64
+# Reading also stops when the queued requests exceed this size, which they may do by one body.
+MAX_PIPELINED_BYTES: Final = 1 << 20
+# The headers of a queued request are estimated at this size.
+REQUEST_OVERHEAD_BYTES: Final = 2000
+# Each pipelined request is charged this much to the loop's budget.
+REQUEST_COST_US: Final = 25
+# This many connections beyond the port's limit get a 503 response. Further connections are aborted.
+MAX_REJECTED_CONNECTIONS: Final = 64
 
 log = logging.getLogger("kvraft.etcdhttp")
 
@@ -164,7 +174,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._known_hosts = port.guards.known_hosts
         self._set_parser(_NO_PARSER)
         # The request being received.
-        self._receiving_request = False  # a request has begun and is not complete
+        self._receiving_request = False
         self._request_started_s = self._last_activity_s = port.now_s
         self._headers_complete = False
         self._target = b""
@@ -173,18 +183,23 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._request_content_type: bytes | None = None
         self._credentials: bytes | None = None
         self._request_body = b""
-        self._body_buffer: bytearray | None = None  # the whole body, if it arrives in pieces
+        # If the body arrives in several pieces, this buffer collects all of them.
+        self._body_buffer: bytearray | None = None
         self._body_bytes = 0
-        self._needs_general_path = False  # it has an unusual header
-        self._expects_continue = False  # its client waits for `100 Continue`
-        self._owes_continue = False  # `100 Continue` is due after the earlier responses
-        self._rejection: bytes | None = None  # the error to send once its headers are complete
-        self._framing_bytes = 0  # received since the last data of its body
-        self._partial_memory = Reservation(port.request_buffers)  # until it is complete
-        self._request_bytes = 0  # its bytes received so far
+        self._needs_general_path = False  # the request has an unusual header
+        self._expects_continue = False  # the client waits for `100 Continue`
+        # If this is True, `100 Continue` is sent once the earlier requests have their responses.
+        self._owes_continue = False
+        # This error response is sent as soon as the request's headers are complete.
+        self._rejection: bytes | None = None
+        # This counts the bytes that have been received since the last data of the body.
+        self._framing_bytes = 0
+        # The request's input counts toward the port's limit until the request is complete.
+        self._partial_memory = Reservation(port.request_buffers)
+        self._request_bytes = 0  # received so far
         self._partial_start = b""  # input that `_normalize_start` cannot rewrite yet
         self._unparsed: list[bytes] = []  # input that is parsed in slices
-        self._parsed_bytes = 0  # of `_unparsed[0]`
+        self._parsed_bytes = 0  # offset into `_unparsed[0]`
         self._parsing_deferred = False  # parsing resumes in a later loop iteration
         # The request being served, and the queue.
         self._active = False  # a request is being served
@@ -193,8 +208,10 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._serving_queued = False  # `_serve_queued` is running
         self._reading_paused = False
         self._input_pending = False  # the client may still be sending
-        self._unsent_memory = Reservation(port.response_buffers)  # what the client has not read
-        self._undelivered_bytes = 0  # at the last sweep; includes the socket's send queue
+        self._unsent_memory = Reservation(port.response_buffers)  # output that is not sent yet
+        # This much output had not reached the client at the last sweep, including the bytes in the
+        # socket's send queue.
+        self._undelivered_bytes = 0
 
     def _set_parser(self, parser: HttpRequestParser) -> None:
         self._parser = parser
@@ -246,7 +263,9 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._outbox.flush()  # the caller may close the connection
         open_ended = self._stream is not None and self._stream.is_open_ended
         if open_ended or not (self._active or self._waiting):
-            return False  # also after the last response, when the queue is empty
+            # This also closes a connection that has sent its last response, since its queue is
+            # empty.
+            return False
         self._stage = Stage.DRAINING
         self._input_ended = True
         self._probe_later()
@@ -447,7 +466,8 @@ class HttpConnection(Exchange, asyncio.Protocol):
         if not self._request_bytes:
             self._request_started_s = port.now_s
         self._request_bytes += received
-        if not self.body_is_open:  # otherwise its handler counts what it keeps
+        # An open body is not counted here, because its handler counts the input that it keeps.
+        if not self.body_is_open:
             self._partial_memory.add(received)
         if port.request_buffers.is_full():
             self._reject_and_close(OVERLOADED)
@@ -484,7 +504,8 @@ class HttpConnection(Exchange, asyncio.Protocol):
         """
         method = self._get_method()
         if method == b"CONNECT":
-            return b""  # it has been served as it is
+            # A CONNECT request has already been served unchanged.
+            return b""
         head = [b"%b %b HTTP/1.1\r\n" % (method, self._target)]
         for name, value in self._fields:
             if name.lower() != b"upgrade":
@@ -567,7 +588,8 @@ class HttpConnection(Exchange, asyncio.Protocol):
     def on_body(self, data: bytes) -> None:
         self._framing_bytes = -len(data)
         if self.body_is_open:
-            if self.on_more_body is not None:  # otherwise the response has ended
+            # There is no callback once the response has ended.
+            if self.on_more_body is not None:
                 self.on_more_body(data)
             return
         size = self._body_bytes + len(data)
@@ -789,7 +811,8 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self.respond(403, PLAIN_ERROR, rejection)
             return False
         changes = origin is not None and request.method in UNSAFE_METHODS
-        changes = changes and not self.path.startswith(V3_READ_ONLY_PREFIX)  # v3 reads are POSTs
+        # The v3 API uses POST even for reads, and this prefix serves only reads.
+        changes = changes and not self.path.startswith(V3_READ_ONLY_PREFIX)
         if changes and not guards.accepts_referer(self.field(b"referer")):
             self.respond(403, PLAIN_ERROR, WEB_UI_READ_ONLY_TEXT)
             return False

@@ -21,7 +21,9 @@ from kvraft.server.http.response import JSON, LAST_CHUNK, message, status_line
 if TYPE_CHECKING:
     from kvraft.server.http.port import Port
 
-FIRST_PROBE_DELAY_S: Final = 0.02  # most responses are done by then; the delay doubles up to 1.3 s
+# The first `_probe` of a half-closed connection waits this long, because most responses are
+# complete by then. The delay doubles after each probe, up to 1.3 s.
+FIRST_PROBE_DELAY_S: Final = 0.02
 
 _RESPONSE_START: Final = b"HTTP/1."
 
@@ -30,8 +32,10 @@ class Stage(IntEnum):
     """The stages of closing a connection; they only advance."""
 
     OPEN = 0
-    DRAINING = 1  # pending requests are served; later input is discarded
-    LINGERING = 2  # the last response is being sent
+    # While draining, the connection serves its pending requests and discards later input.
+    DRAINING = 1
+    # While lingering, the connection sends its last response.
+    LINGERING = 2
     GONE = 3
 
 
@@ -91,7 +95,8 @@ class Exchange:
     def __init__(self, port: Port) -> None:
         self.port = port
         self._outbox = port.outbox
-        self.client = ("", 0)  # host and port, cached by handlers that need them
+        # A handler that needs the client's host and port caches them here.
+        self.client = ("", 0)
         # The current request; after the fast path, attributes that it does not need may be stale.
         self.method = b""
         self.target = b""  # path and query as they were sent
@@ -101,8 +106,11 @@ class Exchange:
         self.fields: list[tuple[bytes, bytes]] = []
         self.body = b""
         self.body_too_large = False
-        self.body_is_open = False  # it is still arriving; only at `Port.duplex_targets`
-        self.on_more_body: Callable[[bytes], None] | None = None  # gets the rest; b"" at its end
+        # An open body is still arriving while its request is served. Only requests to
+        # `Port.duplex_targets` can have an open body.
+        self.body_is_open = False
+        # This callback gets the further pieces of an open body, and b"" at its end.
+        self.on_more_body: Callable[[bytes], None] | None = None
         # The form of the response: plain means HTTP/1.1, kept alive, not HEAD, no CORS.
         self._plain = True
         self._http10 = False
@@ -113,7 +121,8 @@ class Exchange:
         self.paused = False
         self._input_ended = False  # the client has half-closed
         self._is_deferred = False  # from `defer_response` until the response begins
-        self._probe_count = 0  # how many bytes of the response `_probe` has sent ahead
+        # `_probe` has already sent this many bytes of the response.
+        self._probe_count = 0
         self._stage = Stage.OPEN
         self._stream: Stream | None = None
 

@@ -35,12 +35,18 @@ from typing import Any, Final
 from hpack import Decoder, HPACKError
 from hpack.huffman_constants import REQUEST_CODES, REQUEST_CODES_LENGTH
 
-MAX_HEADER_BYTES: Final = 16 << 10  # encoded or decoded; gRPC's own limit is 8 KiB
-CACHED_FIELDS: Final = 64  # per connection; a client uses about ten, and one per method
-CACHED_FIELD_BYTES: Final = 256  # longer fields are rare, and would make the cache large
-SHARED_FIELDS: Final = 256  # of all connections: the methods, and a few fields per client library
-CACHED_BLOCKS: Final = 16  # per connection: one per method that a client calls often
-CACHED_BLOCK_BYTES: Final = 2048  # decoded; a usual one has a quarter of that
+# This limits a header block, both encoded and decoded. gRPC's own limit is 8 KiB.
+MAX_HEADER_BYTES: Final = 16 << 10
+# Each connection caches this many fields. A client uses about ten, plus one per method.
+CACHED_FIELDS: Final = 64
+# Longer fields are not cached: they are rare, and would make the cache large.
+CACHED_FIELD_BYTES: Final = 256
+# The cache that all connections share holds the methods, and a few fields per client library.
+SHARED_FIELDS: Final = 256
+# Each connection caches this many blocks. A client needs one per method that it calls often.
+CACHED_BLOCKS: Final = 16
+# A block with a larger decoded size is not cached. A usual block has a quarter of this size.
+CACHED_BLOCK_BYTES: Final = 2048
 
 EMPTY_TABLE: Final = b"\x20"
 """Begins a block to declare that the encoder uses no dynamic table."""
@@ -48,8 +54,9 @@ EMPTY_TABLE: Final = b"\x20"
 _FIELD_OVERHEAD_BYTES: Final = 32  # RFC 7541, section 4.1
 # The first bits of a field say what it is (section 6); the other bits begin an integer.
 _INDEXED: Final = 0x80  # name and value are in a table
-_ADDED_TO_TABLE: Final = 0x40  # a literal value that the dynamic table would keep
-_HUFFMAN: Final = 0x80  # in the first byte of a string, before its length
+_ADDED_TO_TABLE: Final = 0x40  # a literal to be indexed
+# This bit precedes the length in the first byte of a string, and marks a Huffman-coded string.
+_HUFFMAN: Final = 0x80
 _LENGTH_MASK: Final = 0x7F
 _TIMEOUT: Final = b"grpc-timeout"
 # By the next 8 bits of a Huffman-coded timeout: its next character, and the length of that code.
@@ -84,12 +91,14 @@ class BlockDecoder:
         self._decoder = Decoder(max_bytes)
         self._is_stateless = False
         self._cache: dict[bytes, tuple[bytes, bytes]] = {}
-        self._blocks: dict[bytes, dict[bytes, bytes]] = {}  # by their bytes without the timeout
+        # The key of a cached block is its encoding without the value of the timeout.
+        self._blocks: dict[bytes, dict[bytes, bytes]] = {}
         self._timeout_name = b""  # how this client's timeout field begins
 
     def decode(self, block: bytes) -> dict[bytes, bytes]:
         """Return the last value of each field. Raises BlockError."""
-        if block.startswith(EMPTY_TABLE):  # as a client's first block does
+        # A client declares the empty table at the start of its first block.
+        if block.startswith(EMPTY_TABLE):
             self._decode(EMPTY_TABLE)
             self._is_stateless, block = True, block[len(EMPTY_TABLE) :]
         if not self._is_stateless or (block and _is_table_size_update(block[0])):
@@ -146,11 +155,13 @@ class BlockDecoder:
         if field is None:
             field = self._decode(encoded)[0]
             _share(encoded, field)
-        if field[0] == _TIMEOUT:  # not in the static table, so its name is a literal
+        if field[0] == _TIMEOUT:
+            # `grpc-timeout` is not in the static table, so the field's name is a literal.
             length, at = _read_integer(encoded, 1, _LENGTH_MASK)
             if self._timeout_name != encoded[: at + length]:
                 self._timeout_name = encoded[: at + length]
-                self._blocks.clear()  # their keys depend on it
+                # The keys of the cached blocks depend on the encoded name.
+                self._blocks.clear()
         if len(self._cache) >= CACHED_FIELDS:
             self._cache.clear()
         if len(encoded) <= CACHED_FIELD_BYTES:
@@ -183,7 +194,8 @@ def _decode_timeout(field: bytes, at: int) -> bytes:
     if not field[at] & _HUFFMAN:
         return field[at + 1 :]
     value: list[int] = []
-    bits = count = 0  # not yet decoded
+    # `bits` holds the `count` input bits that are not decoded yet.
+    bits = count = 0
     while True:
         if count < 8 and at + 1 < len(field):
             at += 1
@@ -210,7 +222,8 @@ def _end_of_field(block: bytes, at: int) -> int:
     if first & _INDEXED:
         return _read_integer(block, at, 0x7F)[1]
     index, at = _read_integer(block, at, 0x3F if first & _ADDED_TO_TABLE else 0x0F)
-    for _ in range(1 if index else 2):  # the value; without an index, first the name
+    # Skip the value. A field without an index has a literal name before its value.
+    for _ in range(1 if index else 2):
         length, at = _read_integer(block, at, _LENGTH_MASK)
         at += length
     return at

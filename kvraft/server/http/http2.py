@@ -115,24 +115,39 @@ __all__ = [
     "WRITE_SLICE_BYTES", "Http2Connection", "Stream", "StreamHandler", "grpc_status", "split_block",
 ]  # fmt: skip
 
-MAX_STREAMS: Final = 8192  # per connection; generous, since each watch may hold one for days
-HEAVY_STREAMS: Final = 64  # a connection with more streams is heavy; most clients have fewer
-MAX_RESETS: Final = MAX_STREAMS + 1000  # a client may cancel all its calls, but not in a loop
-RESETS_PER_S: Final = 1000  # the count of resets drops at this rate, which is easy to handle
-MAX_IDLE_FRAMES: Final = 1000  # pings, settings and empty frames per second without a response
+# The limit of streams per connection is generous, because each watch may hold a stream for days.
+MAX_STREAMS: Final = 8192
+# A connection with more streams than this is heavy (see `is_heavy`). Most clients have fewer.
+HEAVY_STREAMS: Final = 64
+# More stream resets than this end the connection. A client may cancel all its calls, but may not do
+# so in a loop.
+MAX_RESETS: Final = MAX_STREAMS + 1000
+# A connection's count of resets drops by this much per second, a rate that is easy to handle.
+RESETS_PER_S: Final = 1000
+# A client may send this many pings, settings and empty frames per second. Each response restarts
+# the count.
+MAX_IDLE_FRAMES: Final = 1000
 # The header limit if v2 is served, because its URLs may contain values. curl has the same limit.
 MAX_PLAIN_HEADER_BYTES: Final = 64 << 10
 # While the port exceeds its limit of unsent bytes, a stalled stream ends after two sweeps.
 FULL_STALL_TIMEOUT_S: Final = 2
-TURN_FRAMES: Final = 32  # parsed in a row while other connections wait: about a millisecond
+# While other connections wait, a connection parses at most this many frames in a row, which takes
+# about a millisecond.
+TURN_FRAMES: Final = 32
 # The most responses per write. The client handles one batch and sends its next requests while the
 # server works on the rest. Smaller batches would cost more in writes than they gain.
 WRITE_BATCH_RESPONSES: Final = 16
-FRAME_COST_US: Final = 5  # of receiving a frame, apart from its payload (see `scheduling`)
-STREAM_COST_US: Final = 75  # of a whole small call
-SWEEP_COST_US: Final = 2  # of checking the deadlines of a stream
-USUAL_BLOCK_BYTES: Final = 300  # a call's usual header size; larger blocks are charged by size
-MAX_MESSAGE_CHARS: Final = 1000  # of a gRPC status message, so that it fits one frame when escaped
+# Each received frame is charged this much to the loop's budget (see `scheduling`). Its payload is
+# charged separately.
+FRAME_COST_US: Final = 5
+# A whole small call is charged this much to the budget.
+STREAM_COST_US: Final = 75
+# Checking the deadlines of one stream costs this much.
+SWEEP_COST_US: Final = 2
+# A usual call's header block is smaller than this. Larger blocks are charged by their size.
+USUAL_BLOCK_BYTES: Final = 300
+# A gRPC status message is cut to this length, so that it fits into one frame when escaped.
+MAX_MESSAGE_CHARS: Final = 1000
 
 _DRAIN_PING: Final = b"draining"
 _GRPC_TYPES: Final = (b"application/grpc", b"application/grpc+", b"application/grpc;")
@@ -197,7 +212,8 @@ class Stream(StreamFlow):
         self.is_open = True
         self.input_memory = Reservation(connection.port.request_buffers)  # not yet consumed
         self.queue_memory = Reservation(connection.port.response_buffers)
-        self.progress_s = 0.0  # when its queue was created or last sent data
+        # This is the time at which the stream's queue was created, or last sent data.
+        self.progress_s = 0.0
         self.is_grpc = True
         self.is_ending = False  # `end` has been called
         self.trailers = b""
@@ -284,10 +300,12 @@ class Http2Connection(asyncio.Protocol):
         self.port = port
         self.writer = FrameWriter(port.loop, self._flush)
         self.flow = FlowControl(self.writer, port.max_call_bytes)
-        self.reads = True  # False while frames wait, and the transport is paused
+        # `reads` is False while received frames wait to be handled. The transport is paused then.
+        self.reads = True
         self.held_bytes = 0  # the input and output of its streams
         self.share = Share()
-        self.request_count = 0  # of `Port.open_request`, in progress
+        # This counts the requests in progress that are not gRPC calls.
+        self.request_count = 0
         self.on_lost: Callable[[Http2Connection], None] | None = None
         only_grpc = port.open_request is None
         self._max_header_bytes = MAX_HEADER_BYTES if only_grpc else MAX_PLAIN_HEADER_BYTES
@@ -295,11 +313,14 @@ class Http2Connection(asyncio.Protocol):
         self._decoder = BlockDecoder(self._max_header_bytes)
         self._streams: dict[int, Stream] = {}
         self._last_stream = 0
-        self._final_stream = -1  # after the final GOAWAY: the last stream that is served
+        # The final GOAWAY sets this to the id of the last stream that is served.
+        self._final_stream = -1
         self._output_responses = 0  # see `write_if_batch_is_full`
         self._parse_scheduled = False
-        self._transport_memory = Reservation(port.response_buffers)  # what the client has not read
-        self._undelivered_bytes = 0  # at the last sweep; includes the socket's send queue
+        self._transport_memory = Reservation(port.response_buffers)  # output that is not sent yet
+        # This much output had not reached the client at the last sweep, including the bytes in the
+        # socket's send queue.
+        self._undelivered_bytes = 0
         self._idle_frames = self._resets = 0
         self._active_s = port.now_s
 
@@ -454,7 +475,8 @@ class Http2Connection(asyncio.Protocol):
     def _parse(self) -> None:
         if self.writer.is_closed:
             return
-        if self.transport.is_closing():  # `connection_lost` follows, perhaps much later
+        if self.transport.is_closing():
+            # Stop now, because `connection_lost` may be called much later.
             self._stop_serving()
             return
         flushes, self.writer.is_flush_due = not self.writer.is_flush_due, True
@@ -574,7 +596,8 @@ class Http2Connection(asyncio.Protocol):
             self._last_stream = frame.stream_id
             self._open_stream(Stream(self, frame.stream_id, headers), ended)
             return
-        stream = self._streams.get(frame.stream_id)  # trailers, which gRPC clients do not send
+        # Further headers on a stream are trailers, which gRPC clients do not send.
+        stream = self._streams.get(frame.stream_id)
         if stream is None:
             self._count_idle_frame()
         elif ended:
@@ -615,7 +638,9 @@ class Http2Connection(asyncio.Protocol):
         if not data and not ended:
             self._count_idle_frame()
         elif not data and stream is None:
-            self._count_reset()  # a late half-close, which each stream may have
+            # The client has half-closed a stream that is already closed. That may happen once per
+            # stream, so it counts toward the larger limit of resets.
+            self._count_reset()
         self.flow.count_received(frame.size)
         if stream is not None:
             self._deliver(stream, data, frame.size, ended)
@@ -645,7 +670,9 @@ class Http2Connection(asyncio.Protocol):
             if stream.is_grpc:
                 self.writer.send_reset(stream.id, NO_ERROR)
             else:
-                self.flow.lift_window(stream)  # curl would discard the response after a reset
+                # The rest of the request is accepted and dropped, because curl would discard the
+                # response after a reset.
+                self.flow.lift_window(stream)
         self._close_stream(stream)
 
     def write_if_batch_is_full(self) -> None:

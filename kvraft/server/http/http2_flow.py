@@ -35,10 +35,14 @@ from kvraft.server.http.http2_frames import (
 )
 
 DEFAULT_WINDOW_BYTES: Final = 65535  # the protocol's initial size of every window
-CONNECTION_WINDOW_BYTES: Final = 16 << 20  # bytes in flight; credit is returned on arrival
-CREDIT_BYTES: Final = 32 << 10  # consumed input is returned in one WINDOW_UPDATE from this size on
-WRITE_SLICE_BYTES: Final = 256 << 10  # framed and written per iteration: 0.5 ms with TLS
-FRAME_OVERHEAD_BYTES: Final = 250  # charged to the slice per frame, so that tiny frames count too
+# This window limits only the bytes in flight, because its credit is returned when data arrives.
+CONNECTION_WINDOW_BYTES: Final = 16 << 20
+# A stream's credit is returned in one WINDOW_UPDATE once this much input has been consumed.
+CREDIT_BYTES: Final = 32 << 10
+# A connection frames and writes this much per event loop iteration, which takes 0.5 ms with TLS.
+WRITE_SLICE_BYTES: Final = 256 << 10
+# Each frame is charged this much extra to the write slice, so that tiny frames count too.
+FRAME_OVERHEAD_BYTES: Final = 250
 
 
 class StreamFlow:
@@ -50,7 +54,8 @@ class StreamFlow:
         self.receive_window = control.stream_window
         self.credit_bytes = 0  # consumed and not yet returned
         self.send_window = control.peer_window
-        self.queue: deque[bytes] | None = None  # only while it has pieces, since a deque is large
+        # The queue exists only while it has pieces, because even an empty deque is large.
+        self.queue: deque[bytes] | None = None
         self.sent_bytes = 0  # of `queue[0]`
 
     @abstractmethod
@@ -68,8 +73,10 @@ class FlowControl:
         self._writer = writer
         self._credit_bytes = 0  # received and not yet returned
         self._send_window = DEFAULT_WINDOW_BYTES
-        self._turns: dict[StreamFlow, None] = {}  # the streams with data and window, in order
-        self._slice_bytes = WRITE_SLICE_BYTES  # what may still be sent before the next flush
+        # These streams have queued data and a positive window. They send in this order.
+        self._turns: dict[StreamFlow, None] = {}
+        # This many bytes may still be sent before the next flush.
+        self._slice_bytes = WRITE_SLICE_BYTES
 
     # --- receiving -------------------------------------------------------------------------
 

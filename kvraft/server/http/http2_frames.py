@@ -19,9 +19,12 @@ from typing import Final
 from kvraft.server.http.buffers import BufferPool, Reservation
 from kvraft.server.http.header_blocks import EMPTY_TABLE, MAX_HEADER_BYTES
 
-MAX_FRAME_BYTES: Final = 16384  # of a payload: the protocol's default, in both directions
-MAX_CONTINUATIONS: Final = 32  # of one header block; four are enough for the largest
-MAX_REASON_CHARS: Final = 200  # of a GOAWAY; it is only a hint for debugging
+# The payload of a frame is limited to the protocol's default size, in both directions.
+MAX_FRAME_BYTES: Final = 16384
+# This limits the frames of one header block. Four full frames are enough for the largest block.
+MAX_CONTINUATIONS: Final = 32
+# The reason in a GOAWAY is cut to this length, since it is only a hint for debugging.
+MAX_REASON_CHARS: Final = 200
 # Go's client estimates the bandwidth with a ping after each response, unless one is unacknowledged.
 # That doubles the system calls of both sides, so the acknowledgment waits.
 BANDWIDTH_PING_DELAY_S: Final = 0.01
@@ -74,7 +77,8 @@ CANCEL: Final = 8
 COMPRESSION_ERROR: Final = 9
 ENHANCE_YOUR_CALM: Final = 11
 
-CONNECTION: Final = 0  # the stream id of a frame that is about the whole connection
+# A frame with this stream id applies to the whole connection.
+CONNECTION: Final = 0
 MAX_INT31: Final = (1 << 31) - 1  # the largest stream id and window
 SETTING: Final = Struct(">HI")  # identifier and value
 
@@ -119,8 +123,9 @@ class FrameReader:
         self._max_header_bytes = max_header_bytes
         self._input = b""
         self._at = 0  # where the next frame begins
-        self._headers: Frame | None = None  # whose block continues in CONTINUATION frames
-        self._fragments: list[bytes] = []  # of that block
+        # These are the HEADERS frame and the fragments of a block that is still incomplete.
+        self._headers: Frame | None = None
+        self._fragments: list[bytes] = []
 
     def feed(self, data: bytes) -> None:
         """Append input. The caller limits it, by not reading while frames wait."""
@@ -204,11 +209,13 @@ class FrameWriter:
 
     def __init__(self, loop: AbstractEventLoop, flush: Callable[[], None]) -> None:
         """`flush` is scheduled for new output; it must clear `is_flush_due` and call `take`."""
-        self.is_flush_due = False  # a flush is already scheduled or about to run
+        # A flush is due while it is scheduled or about to run. No second flush is scheduled then.
+        self.is_flush_due = False
         self.is_paused = False  # the client is behind in reading
         self.is_closed = False
         self.has_responded = False  # set by each HEADERS and DATA frame
-        self.must_declare_table = False  # the client has set the size of its HPACK table
+        # After the client has set its HPACK table size, the next block must declare our table size.
+        self.must_declare_table = False
         self._loop = loop
         self._flush: Callable[[], None] | None = flush
         self._output: list[bytes | memoryview] = []

@@ -22,7 +22,8 @@ from kvraft.server.http.response import LAST_CHUNK, OVERLOADED, encode_chunk
 if TYPE_CHECKING:
     from kvraft.server.http.connection import HttpConnection
 
-HIGH_WATER_BYTES: Final = 64 << 10  # of queued output, when a response pauses; as with a socket
+# A response pauses when its stream has queued more output than this, as it would on a socket.
+HIGH_WATER_BYTES: Final = 64 << 10
 
 _PSEUDO_FIELDS: Final = frozenset((b":method", b":path", b":scheme", b":authority"))
 _CONNECTION_FIELDS: Final = frozenset(  # RFC 9113, section 8.2.2
@@ -82,9 +83,12 @@ class Http2Request:
         self._reads = True
         # The response.
         self._fields: list[tuple[bytes, bytes]] = []
-        self._status = 0  # the final one, once it has been sent
-        self._has_framing = False  # otherwise it ends when the transport is closed
-        self._is_cut_short = False  # the stream is reset after its queued output
+        # The status stays 0 until the headers of the final response, not a 1xx, have been sent.
+        self._status = 0
+        # A response without Content-Length or Transfer-Encoding ends when the transport is closed.
+        self._has_framing = False
+        # If the response was cut short, the stream is reset after its queued output has been sent.
+        self._is_cut_short = False
 
     def start(self, head: bytes) -> None:
         """Start the request.

@@ -63,20 +63,24 @@ TLS_HANDSHAKES: Final = 256
 TLS_OVERTAKE_S: Final = 0.01
 TLS_OVERTAKE_FACTOR: Final = 6
 # These limit the work of one loop iteration, so that heartbeats and requests are not delayed.
-TLS_STARTS_PER_TURN: Final = 4  # A signature takes 1 ms with RSA 2048.
-TLS_REPLIES_PER_TURN: Final = 8  # A client's certificate takes 0.5 ms.
-TLS_ACCEPTS_PER_TURN: Final = 64  # Together they take about 1 ms.
-TLS_TIMEOUTS_PER_SWEEP: Final = 256  # Together they take about 10 ms.
+TLS_STARTS_PER_TURN: Final = 4  # 1 ms per signature with RSA 2048
+TLS_REPLIES_PER_TURN: Final = 8  # 0.5 ms per client certificate
+TLS_ACCEPTS_PER_TURN: Final = 64  # about 1 ms in total
+TLS_TIMEOUTS_PER_SWEEP: Final = 256  # about 10 ms in total
 # A client has this long for its ClientHello, and again for its handshake. Queueing does not count.
 TLS_TIMEOUT_S: Final = 10
 # A client counts as slow after this long in one stage. A round trip takes far less.
 TLS_SLOW_S: Final = 1
-MAX_HELLO_BYTES: Final = 16384 + 5  # This is the largest TLS record, with its header.
-ACCEPT_RETRY_S: Final = 1  # Accepting pauses this long if descriptors or memory have run out.
-HANDSHAKE_LOG_S: Final = 1  # Handshakes that fail within this interval share one line of the log.
+# The listener peeks at no more than the largest TLS record, with its header.
+MAX_HELLO_BYTES: Final = 16384 + 5
+# Accepting pauses this long if descriptors or memory have run out.
+ACCEPT_RETRY_S: Final = 1
+# Handshakes that fail within this interval share one line of the log.
+HANDSHAKE_LOG_S: Final = 1
 
 _log = logging.getLogger("kvraft.tls")
-_TLS_HANDSHAKE_RECORD: Final = 22  # This content type is the first byte of a ClientHello.
+# A ClientHello begins with this byte, the content type of a handshake record.
+_TLS_HANDSHAKE_RECORD: Final = 22
 _TLS_RECORD_HEADER_BYTES: Final = 5
 _PLAINTEXT_REJECTION: Final = (
     b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n"
@@ -129,7 +133,8 @@ async def listen(
     """
     backlog = listen_backlog() if context is None else TLS_BACKLOG
     factory = with_gate_if_configured(factory)
-    for sock in sockets:  # uvloop would also listen, but its error gives no cause.
+    # uvloop would call `listen` too, but its error does not name the cause.
+    for sock in sockets:
         try:
             sock.listen(backlog)
         except OSError as error:
@@ -171,7 +176,8 @@ class PlainListener:
         self._factory = factory
         self._backlog = backlog
         self._servers: list[loops.Server] = []
-        self._waiting: tuple[socket.socket, ...] = ()  # These hold the backlog during a pause.
+        # During a pause, these duplicates of the sockets keep the kernel's backlog open.
+        self._waiting: tuple[socket.socket, ...] = ()
 
     async def open(self, sockets: Sequence[socket.socket]) -> None:
         """Accept connections on the sockets. Raises OSError."""
@@ -213,9 +219,11 @@ class _PendingConnection:
     def __init__(self, sock: socket.socket, address: Any, since_s: float) -> None:
         self.sock = sock
         self.address = address
-        self.since_s = since_s  # This is the time of the accept, and later that of the handshake.
+        # `since_s` is the time of the accept, and later the time at which the handshake began.
+        self.since_s = since_s
         self.peek_delay_s = _FIRST_PEEK_DELAY_S
-        self.handshake_started = False  # From then on, the loop owns the socket.
+        # Once the handshake has started, the event loop owns the socket.
+        self.handshake_started = False
         self.timer: asyncio.TimerHandle | None = None
 
 
@@ -366,7 +374,8 @@ class TlsListener:
                 # After any other error, the loop calls again if another connection is waiting.
                 if error.errno in _RESOURCE_ERRNOS:
                     _log.error("temporarily unable to accept connections: %s", error.strerror)
-                    self._lacks_resources = True  # An immediate retry would keep the loop busy.
+                    # Accepting pauses, because an immediate retry would keep the event loop busy.
+                    self._lacks_resources = True
                     self._loop.call_later(ACCEPT_RETRY_S, self._accept_again)
                 return
             if not self._has_room():
@@ -509,7 +518,8 @@ class TlsListener:
     # --- 3: the handshake ------------------------------------------------------------------
 
     async def _handshake(self, pending: _PendingConnection) -> None:
-        if system.peer_has_closed(pending.sock):  # A signature would only delay other clients.
+        # Computing a signature for a client that has disconnected would only delay other clients.
+        if system.peer_has_closed(pending.sock):
             self._log_failure(pending, _HANDSHAKE_ABANDONED_TEXT)
             return
         pending.handshake_started = True

@@ -38,7 +38,8 @@ class PausedConnection(asyncio.Protocol):
         self._released = True
         transport, connection = self._transport, self._connection
         if transport is None:
-            return  # the loop has not made it yet
+            # The event loop has not called `connection_made` yet.
+            return
         if self._connection_lost_args is not None:
             connection.connection_lost(*self._connection_lost_args)
             return

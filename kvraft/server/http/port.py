@@ -31,8 +31,11 @@ from kvraft.server.http.limits import MAX_BUFFERED_BODY_BYTES, MAX_PORT_STREAMS,
 from kvraft.server.http.paused import PausedConnection
 from kvraft.server.http.scheduling import LoopBudget, Outbox
 
-LAST_REQUEST_S: Final = 0.05  # grace period in which busy clients send a last request
-LAST_CALLS_S: Final = 4.0  # further wait for unary gRPC calls, which clients do not retry
+# When a port begins to drain, busy clients have this grace period to send a last request.
+LAST_REQUEST_S: Final = 0.05
+# If HTTP/2 streams are still open after the drain timeout, the port waits this much longer, because
+# clients do not retry unary gRPC calls.
+LAST_CALLS_S: Final = 4.0
 
 log = logging.getLogger("kvraft.etcdhttp")
 
@@ -75,18 +78,23 @@ class Port(ConnectionSlots[PortConnection]):
         self.max_body_bytes = max_body_bytes
         self.open_call: Callable[[Any], Any] | None = None
         """Returns the handler of a new HTTP/2 stream (see `http2`); None rejects all gRPC calls."""
-        self.open_request: Callable[[Any], Any] | None = None  # the same for other requests
-        self.new_relay: Callable[[Port], Any] | None = None  # on a proxy: takes cleartext HTTP/2
-        self.duplex_targets: set[bytes] = set()  # these are served while their chunked body arrives
+        # `open_request` returns the handler of a new HTTP/2 stream that is not a gRPC call.
+        self.open_request: Callable[[Any], Any] | None = None
+        # On a proxy, `new_relay` creates the protocol that takes over a cleartext HTTP/2
+        # connection.
+        self.new_relay: Callable[[Port], Any] | None = None
+        # Requests to these targets are served while their chunked body is still arriving.
+        self.duplex_targets: set[bytes] = set()
         self.max_call_bytes = 0  # the largest gRPC message that `open_call` accepts
         self.budget = LoopBudget(loop)
         self.outbox = Outbox(loop)
         self.request_buffers = BufferPool(MAX_BUFFERED_BODY_BYTES)
         self.response_buffers = BufferPool(MAX_UNSENT_BYTES)
-        self.stream_count = 0  # of HTTP/2
+        self.stream_count = 0  # open HTTP/2 streams
         self.draining = False
-        self._all_closed = asyncio.Event()  # set when a draining port has lost its last connection
-        self._paused_connections: list[PausedConnection] | None = None  # while paused
+        # This event is set when a draining port has lost its last connection.
+        self._all_closed = asyncio.Event()
+        self._paused_connections: list[PausedConnection] | None = None  # None unless paused
         self._refresh()
 
     @property
@@ -115,13 +123,15 @@ class Port(ConnectionSlots[PortConnection]):
 
     def serve_routes_over_http2(self) -> None:
         """Serve all routes over HTTP/2, not only gRPC. Required if the TLS context prefers it."""
-        from kvraft.server.http.http2_request import open_request  # it loads HPACK
+        # The import is late because it loads HPACK.
+        from kvraft.server.http.http2_request import open_request
 
         self.open_request = open_request
 
     def switch_to_http2(self, connection: HttpConnection, data: bytes) -> None:
         """Replace an idle connection whose input begins with the preface of HTTP/2."""
-        from kvraft.server.http import http2  # only gRPC clients need it, and HPACK
+        # The import is late because it loads HPACK, and only HTTP/2 clients need it.
+        from kvraft.server.http import http2
 
         transport = connection.transport
         new_relay = None if transport.get_extra_info("ssl_object") else self.new_relay

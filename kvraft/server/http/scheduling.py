@@ -24,13 +24,20 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from kvraft.server.http.exchange import Exchange
 
-TURN_US: Final = 10_000  # budget of one loop iteration: half of the longest permitted stall
-JOB_COST_US: Final = 2  # of a deferred job, beside what it spends itself
-WAKEUP_COST_US: Final = 100  # the cost of waking a task; allows about 50 per iteration
-BYTES_PER_US: Final = 210  # of large values that are parsed or encoded: 2 MiB per iteration
-SHARE_TURNS: Final = 16  # the most calls per connection in the queue: one iteration's work
-SHARE_LONG_JOBS: Final = 4  # per connection: half of the long jobs that a member runs at once
-MAX_OUTBOX: Final = 64  # responses sent together: a millisecond of requests
+# The budget of one event loop iteration is half of the longest permitted stall.
+TURN_US: Final = 10_000
+# Each deferred job is charged this much, in addition to what the job itself spends.
+JOB_COST_US: Final = 2
+# Waking a task is charged this much, which allows about 50 wakeups per iteration.
+WAKEUP_COST_US: Final = 100
+# Large values are parsed or encoded at this rate, which allows 2 MiB per iteration.
+BYTES_PER_US: Final = 210
+# At most this many calls of one connection wait in a queue. They are one iteration's work.
+SHARE_TURNS: Final = 16
+# One connection may run half of the long jobs that a member runs at once.
+SHARE_LONG_JOBS: Final = 4
+# At most this many responses are sent together. Their requests take about a millisecond.
+MAX_OUTBOX: Final = 64
 
 
 class _Queue:
@@ -38,7 +45,7 @@ class _Queue:
 
     def __init__(self) -> None:
         self.jobs: deque[Callable[[], None]] = deque()
-        self.retries: deque[Callable[[], None]] = deque()  # these go first
+        self.retries: deque[Callable[[], None]] = deque()  # run before `jobs`
 
     def size(self) -> int:
         return len(self.retries) + len(self.jobs)
@@ -56,7 +63,8 @@ class LoopBudget:
         self._has_woken_tasks = False
         self._spent_us = 0
         self._scheduled = False
-        self.full = False  # callers check it before they begin any work
+        # Callers check `full` before they begin any work, and defer the work if it is set.
+        self.full = False
 
     def spend(self, cost_us: int) -> None:
         """Count work against this iteration's budget; `full` says whether more may begin."""
@@ -86,7 +94,9 @@ class LoopBudget:
 
     def _wake_task(self, turn: Future[None]) -> None:
         if not turn.done():
-            self.spend(WAKEUP_COST_US)  # first, so that the budget is reset before the task runs
+            # `spend` schedules the reset of the budget. It comes before `set_result`, so that the
+            # reset runs before the task does.
+            self.spend(WAKEUP_COST_US)
             self._has_woken_tasks = True
             turn.set_result(None)
 
@@ -104,7 +114,9 @@ class LoopBudget:
         self._spent_us = 0
         self.full = False
         try:
-            if self._has_woken_tasks:  # they run in this iteration, and need its budget
+            if self._has_woken_tasks:
+                # The woken tasks run in this iteration and need its budget, so no deferred job
+                # runs.
                 self._has_woken_tasks = False
             elif self.is_contended():
                 self._run_jobs()

@@ -14,10 +14,13 @@ from typing import Final
 
 from kvraft.lib.go.paths import clean, looks_clean
 
-MAX_PATH_SEGMENTS: Final = 4096  # slashes in a path; bounds the work of cleaning it
-MAX_REDIRECT_BYTES: Final = 64 << 10  # a path and query that are sent back in a cleaner form: 2 ms
+# The number of slashes in a path is limited, which limits the work of cleaning the path.
+MAX_PATH_SEGMENTS: Final = 4096
+# This limits the path and query of a redirect to a cleaned path. Escaping that much takes 2 ms.
+MAX_REDIRECT_BYTES: Final = 64 << 10
 
-PERCENT: Final = ord("%")  # an int, since `in` with a bytes operand raises an error internally
+# This is an int, because `in` with a bytes operand raises and catches an error internally.
+PERCENT: Final = ord("%")
 IN_PATH: Final = bytes.maketrans(b"%", b"=")
 IN_FORM: Final = bytes.maketrans(b"%+", b"= ")
 

@@ -27,9 +27,13 @@ from kvraft.lib import system
 
 # OpenSSL's memory buffers never shrink, so data passes through them in slices.
 RECORD_BYTES: Final = 16 << 10  # the largest plaintext of a record
-INPUT_SLICE_BYTES: Final = 32 << 10  # large, since a slice that splits a record costs an exception
-TURN_RECORDS: Final = 256  # decrypted per iteration: under 1 ms; one read may have 10,000
-CLOSE_NOTIFY_TIMEOUT_S: Final = 2  # for the client to confirm a close, once it has the output
+# The input slices are large, because each slice that splits a record costs an exception.
+INPUT_SLICE_BYTES: Final = 32 << 10
+# At most this many records are decrypted per event loop iteration, which takes under 1 ms. One read
+# may contain 10,000 tiny records.
+TURN_RECORDS: Final = 256
+# Once the client has received all output, it has this long to confirm a close.
+CLOSE_NOTIFY_TIMEOUT_S: Final = 2
 
 _NO_PROTOCOL: Final = asyncio.Protocol()
 
@@ -65,17 +69,21 @@ class TlsTransport(asyncio.Protocol):
         self._loop = loop
         self._factory = factory
         self._queue_reply = queue_reply
-        self._has_turn = True  # for a step of the handshake
+        self._has_turn = True  # may run the handshake's next step
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
-        self._protocol: Any = _NO_PROTOCOL  # from the end of the handshake to `connection_lost`
-        self._certificate: object = None  # the client's; decoding it takes longer than a request
+        # The real protocol is attached from the end of the handshake until `connection_lost`.
+        self._protocol: Any = _NO_PROTOCOL
+        # The client's certificate is cached, because decoding it takes longer than a request.
+        self._certificate: object = None
         self._reads = True
-        self._backlog: bytes | None = None  # input that waits for its turn; TCP is paused meanwhile
+        # The backlog is input that waits for a later iteration. TCP is not read meanwhile.
+        self._backlog: bytes | None = None
         self._is_backlog_scheduled = False
         self._input_ended = False
-        self._owes_eof = False  # the protocol has not been told that the input has ended
+        # This is True from the end of the input until the protocol's `eof_received` is called.
+        self._owes_eof = False
         self._output_ended = False
         self._is_closing = False
         self._close_timer: asyncio.TimerHandle | None = None
@@ -105,7 +113,7 @@ class TlsTransport(asyncio.Protocol):
                 self._decrypt(pieces)
                 start += INPUT_SLICE_BYTES
         except ssl.SSLError as error:
-            self._send_records()  # the alert
+            self._send_records()  # sends the TLS alert
             self._end_handshake(error.with_traceback(None))  # a traceback would form a cycle
             self.abort()
             return
@@ -147,8 +155,10 @@ class TlsTransport(asyncio.Protocol):
                 else:
                     self._end_input()
         except ssl.SSLWantReadError:
-            pass  # the rest of the record is still on its way
-        except ssl.SSLZeroReturnError:  # close_notify, after ours
+            # The rest of the record has not arrived yet.
+            pass
+        except ssl.SSLZeroReturnError:
+            # The client's close_notify has arrived after the server sent its own.
             self._end_input()
 
     def _start_protocol(self) -> None:
@@ -215,7 +225,9 @@ class TlsTransport(asyncio.Protocol):
     def write_eof(self) -> None:
         if self._output_ended or self._tcp.is_closing():
             return
-        with suppress(ssl.SSLError):  # raised because the client's close_notify is still missing
+        # `unwrap` sends close_notify, and raises because the client's close_notify is still
+        # missing.
+        with suppress(ssl.SSLError):
             self._tls.unwrap()
         self._send_records()
         self._output_ended = True
