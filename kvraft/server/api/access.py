@@ -50,15 +50,19 @@ from kvraft.server.http.limits import SMALL_INPUT_BYTES
 if TYPE_CHECKING:
     from kvraft.server.api.member_connection import MemberConnection
 
-GUEST_LOG_INTERVAL_S: Final = 1  # one log line for thousands of anonymous requests
-FIELD_OVERHEAD_BYTES: Final = 130  # the objects of one parsed header
+# Anonymous requests are logged at most once per interval, because there may be thousands.
+GUEST_LOG_INTERVAL_S: Final = 1
+# The objects of one parsed header take this much memory, in addition to its text.
+FIELD_OVERHEAD_BYTES: Final = 130
 
 INSUFFICIENT_CREDENTIALS: Final = "Insufficient credentials"
 V3_ROOT_REQUIRED: Final = (
     "Insufficient credentials: only v3 auth is enabled, so this needs the name and password of a "
     "v3 user with the root role"
 )
-_NO_COMMON_NAME: Final = "\0"  # as in etcd, such a client is an unknown user, not an anonymous one
+# This name stands in if a certificate has no common name. As in etcd, such a client is an unknown
+# user, not an anonymous client.
+_NO_COMMON_NAME: Final = "\0"
 BUSY: Final = "too many passwords are being checked or changed; try again"
 # As strict as Go: the library's own strictness differs between its versions.
 _BASE64: Final = re.compile(
@@ -265,7 +269,8 @@ class AccessControl:
             return
 
         def authorize(user: User) -> None:
-            if not self._service.accepting():  # a snapshot began to load during the password check
+            if not self._service.accepting():
+                # A snapshot began to load during the password check.
                 self.admit(exchange, needed, run)
                 return
             verdict = self._decide_user(user, needed)
@@ -291,7 +296,8 @@ class AccessControl:
 
         `recursive` is the client's parameter, whether or not it affects this write.
         """
-        if not self._service.accepting():  # the permission depends on the keys
+        # The needed permission depends on the keys, so the member must catch up first.
+        if not self._service.accepting():
             self._startup.hold(
                 lambda: self.admit_change(exchange, request, recursive, run), exchange
             )
@@ -304,7 +310,8 @@ class AccessControl:
     def _names_directory(self, request: Request) -> bool:
         """Whether a trailing slash means a directory, as in `admit_read`; never for a file."""
         if request.op == Op.CREATE_IN_ORDER:
-            return True  # it touches nothing but what is below
+            # An in-order create changes only what is below the path.
+            return True
         kind = self._node_type(request.path)
         if request.op == Op.UPDATE:
             return kind is Directory
@@ -328,7 +335,8 @@ class AccessControl:
         A trailing slash in the request means a directory, which `/a/*` allows reading. A file is
         not a directory however it is spelled, nor is a missing key that a watch waits for.
         """
-        if not self._service.accepting():  # the permission depends on the keys
+        # The needed permission depends on the keys, so the member must catch up first.
+        if not self._service.accepting():
             self._startup.hold(lambda: self.admit_read(exchange, path, params, run), exchange)
             return
         if exchange.path[-1:] == b"/":
@@ -547,7 +555,8 @@ def _directory_path(exchange: MemberConnection, path: bytes) -> bytes:
 def client_address(transport: BaseTransport) -> str:
     try:
         peer = transport.get_extra_info("peername")
-    except AttributeError:  # uvloop, if the client has left while its request was held
+    except AttributeError:
+        # uvloop raises this if the client has disconnected while its request was held.
         peer = None
     return str(peer[0]) if peer else ""
 

@@ -23,8 +23,10 @@ from kvraft.server.api.service import Service
 from kvraft.server.http.response import JSON
 from kvraft.server.http.router import Router, reject_method
 
-MAX_AUTH_BODY_BYTES: Final = 256 << 10  # a user or role in a request: about 2 ms of parsing
-AUTH_INLINE_RECORDS: Final = 500  # longer lists of users or roles are made in a thread: 3 ms
+# This limits the body of a request for a user or role. Parsing that much takes about 2 ms.
+MAX_AUTH_BODY_BYTES: Final = 256 << 10
+# A list of this many users or roles takes 3 ms to build. Longer lists are built in a thread.
+AUTH_INLINE_RECORDS: Final = 500
 
 PATH: Final = b"/v2/auth"
 NOT_CAPABLE: Final = "Not capable of accessing auth feature during rolling upgrades."

@@ -28,9 +28,12 @@ if TYPE_CHECKING:
     from kvraft.server.api.password import Passwords
 
 _log: Final = logging.getLogger("kvraft.auth")
-MAX_AUTH_RECORDS: Final = 10_000  # users and roles: they all go into one chunk of a snapshot
-MAX_RECORD_ATTEMPTS: Final = 200  # retries of a conflicting change; one always wins
-_NOTICE: Final = 25  # the server's log level between INFO and WARNING
+# The number of users and roles is limited, because they all go into one chunk of a snapshot.
+MAX_AUTH_RECORDS: Final = 10_000
+# A change that conflicts with other changes is attempted this often. One change wins each conflict.
+MAX_RECORD_ATTEMPTS: Final = 200
+# This is the server's log level between INFO and WARNING.
+_NOTICE: Final = 25
 _ON: Final = b"true"
 _OFF: Final = b"false"
 
@@ -183,7 +186,8 @@ class AuthStore:
 
         record_name = model.user_record(name)
         try:
-            derive(self._record(record_name), "")  # do not hash if it is rejected anyway
+            # Validate first, so that no password is hashed for a request that is rejected anyway.
+            derive(self._record(record_name), "")
         except AuthError as error:
             finished(error)
             return
@@ -346,7 +350,8 @@ class AuthStore:
         def created(outcome: object) -> None:
             nonlocal left, failure
             left -= 1
-            if not isinstance(outcome, Event | StoreError):  # another member may have won the race
+            # A StoreError is not a failure: another member may have created the record first.
+            if not isinstance(outcome, Event | StoreError):
                 failure = outcome
             if not left:
                 then(failure)

@@ -31,7 +31,9 @@ if TYPE_CHECKING:
     from kvraft.core.store.store import Store
     from kvraft.server.api.service import Backup
 
-MAX_BACKUPS: Final = 2  # concurrent: each holds a view, and so the old values of changed keys
+# Concurrent backups are limited, because each holds a view of the store, and with it the old values
+# of changed keys.
+MAX_BACKUPS: Final = 2
 
 PATH: Final = b"/v2/admin/backup"
 BUSY: Final = f"{MAX_BACKUPS} backups are already in progress; try again later"
@@ -126,7 +128,8 @@ class BackupResponse:
         try:
             data = part.result()
         except Exception:
-            self._abort()  # or its client would wait forever, and keep a slot
+            # Without the abort, the client would wait forever and keep a backup slot.
+            self._abort()
             raise
         self._exchange.chunk(data)
         if not self._exchange.paused:
@@ -171,7 +174,8 @@ class BackupRoute:
         def on_read_barrier(outcome: Unavailable | None) -> None:
             if outcome is not None:
                 self._reject(exchange, outcome.cause)
-            else:  # authorize again, against the newest state
+            else:
+                # Authorize again, against the newest state.
                 exchange.client_port.access.require_root(exchange, lambda: self._select(exchange))
 
         if params.quorum:
@@ -187,7 +191,8 @@ class BackupRoute:
             return
 
         def start(v3_users: bool, passwords: bool) -> None:
-            if access.has_administrators():  # auth was enabled while a password was being checked
+            if access.has_administrators():
+                # Auth was enabled while a password was being checked.
                 access.require_root(exchange, lambda: self._select(exchange))
             else:
                 self._start_backup(exchange, passwords, v3_users)
@@ -204,7 +209,8 @@ class BackupRoute:
             identify_v2_root(True)
 
     def _start_backup(self, exchange: MemberConnection, passwords: bool, v3_users: bool) -> None:
-        if not self._service.accepting():  # a snapshot began to load while this request waited
+        if not self._service.accepting():
+            # A snapshot began to load while this request waited.
             self._reject(exchange, LOADING)
             return
         if not self._slots.acquire():

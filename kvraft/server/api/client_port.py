@@ -29,7 +29,8 @@ from kvraft.server.http.port import Port
 from kvraft.server.http.response import JSON, LAST_CHUNK, METRICS, status_line
 from kvraft.server.http.router import Router
 
-MAX_FORM_BYTES: Final = 10 << 20  # a form body; what Go 1.19 allows
+# A form body may be as large as Go 1.19 allows.
+MAX_FORM_BYTES: Final = 10 << 20
 
 
 class Upstream(Protocol):
@@ -96,7 +97,8 @@ class ClientPort(Port):
         self.backup_slots = BackupSlots()
         add_backup_route(router, service, self.backup_slots, loop)
 
-    def _serve_or_forward(self, exchange: Any) -> None:  # also a monitoring port's exchange
+    def _serve_or_forward(self, exchange: Any) -> None:
+        # The exchange may also come from a monitoring port.
         assert self._upstream is not None
         if not self._upstream.try_forward(exchange):
             self.router.serve(exchange)

@@ -31,10 +31,15 @@ if TYPE_CHECKING:
     from kvraft.core.store.view import DirectoryView
     from kvraft.core.store.watch import Watcher
 
-MAX_WAITING_FOR_START: Final = 10_000  # requests held back until the member has caught up
-START_WAIT_S: Final = 7  # then error 300, as for any request that times out
-START_POLL_MS: Final = 10  # between checks whether the member has caught up
-BULK_READ_BYTES: Final = 64 << 10  # in the store; a smaller read takes under a millisecond
+# At most this many requests wait for the member to catch up. Further requests fail at once.
+MAX_WAITING_FOR_START: Final = 10_000
+# A request that has waited this long fails with error 300, like any request that times out.
+START_WAIT_S: Final = 7
+# While requests wait, the queue checks at this interval whether the member has caught up.
+START_POLL_MS: Final = 10
+# Reading a node that is larger than this in the store is bulk work. A smaller read takes under a
+# millisecond.
+BULK_READ_BYTES: Final = 64 << 10
 
 TIMED_OUT: Final = b"etcdserver: request timed out"
 
@@ -56,7 +61,9 @@ class StartupQueue:
         self._loop = loop
         self._waiting: deque[tuple[float, Callable[[], None], ErrorHandler]] = deque()
         self._timer: TimerHandle | None = None
-        self.excluded_ns: Callable[[], int] = lambda: 0  # all waits for a state machine so far
+        # This returns the total time that the member has waited for an application's state machine.
+        # That time does not count toward the timeout.
+        self.excluded_ns: Callable[[], int] = lambda: 0
 
     def _now_s(self) -> float:
         return self._loop.time() - self.excluded_ns() / 1e9
@@ -222,7 +229,8 @@ class Keys:
 
     def _read_now(self, path: bytes, params: Params, handler: ResultHandler) -> None:
         service = self._service
-        if not service.accepting():  # it has begun to load a snapshot while this read waited
+        if not service.accepting():
+            # The member began to load a snapshot while this read waited.
             read = partial(self._read_now, path, params, handler)
             self._startup.hold(partial(_reauthorize, path, params, handler, read), handler)
             return
@@ -247,7 +255,8 @@ class Keys:
     def _read_after_barrier(
         self, path: bytes, params: Params, handler: ResultHandler, problem: Unavailable | None
     ) -> None:
-        if self._budget.full:  # one round of heartbeats releases many reads at once
+        # One heartbeat round releases many reads at once, which may exhaust the budget.
+        if self._budget.full:
             self._budget.later(partial(self._read_after_barrier, path, params, handler, problem))
         elif problem is not None:
             handler.on_error(RAFT_INTERNAL, problem.cause.encode(), 0)

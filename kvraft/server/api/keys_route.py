@@ -56,7 +56,8 @@ class KeysRoute:
                 if form is None:
                     form = _form_params(exchange, self)
                 if form is None:
-                    return  # a long form: this is called again once it is parsed
+                    # `_LongForm` calls this route again once it has parsed the long form.
+                    return
                 params = form
                 kind, operation = KINDS[method], keys.put if method == b"PUT" else keys.post
                 change = put_request if method == b"PUT" else post_request
@@ -125,5 +126,6 @@ class _LongForm:
         except BadParameters as bad:
             exchange.on_error(bad.code, bad.cause, 0)
         else:
-            budget.spend(LISTING_COST_US)  # it takes as long as a slice of a listing
+            # A slice of a form takes as long as a slice of a listing.
+            budget.spend(LISTING_COST_US)
             budget.later(self.read, is_bulk=True)

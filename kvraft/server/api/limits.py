@@ -4,7 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
-LISTING_COST_US: Final = 1000  # of one slice of a listing
-JSON_BYTES_PER_US: Final = 80  # of a v2 document; binary values are escaped about this slowly
-VIEW_SLICE_NODES: Final = 500  # of a streamed listing per loop iteration: under 1 ms
-MAX_CHANGE_BYTES: Final = 64 << 10  # of a membership change: far more than any list of URLs
+# Each slice of a listing is charged at least this much to the loop's budget.
+LISTING_COST_US: Final = 1000
+# A v2 document is charged to the budget at this rate, about that of escaping binary values.
+JSON_BYTES_PER_US: Final = 80
+# A streamed listing encodes this many nodes per event loop iteration, which takes under 1 ms.
+VIEW_SLICE_NODES: Final = 500
+# This limits the body of a membership change. Any real list of URLs is far smaller.
+MAX_CHANGE_BYTES: Final = 64 << 10

@@ -70,10 +70,14 @@ if TYPE_CHECKING:
     from kvraft.server.api.params import Params
     from kvraft.server.http.port import Port
 
-MAX_CACHED_HEADERS: Final = 256  # distinct sets of headers; a client has a few
-MAX_CACHED_HEADER_BYTES: Final = 1024  # per set: what clients send is shorter
-UNCACHED_VALUE_BYTES: Final = 512  # of an event; escaping so little costs less than caching it
-SHORT_BODY_BYTES: Final = 16 << 10  # is encoded and copied in well under a millisecond
+# The header cache holds this many distinct sets of headers. Each client uses a few.
+MAX_CACHED_HEADERS: Final = 256
+# A larger set of headers is not cached. Usual clients send less.
+MAX_CACHED_HEADER_BYTES: Final = 1024
+# An event's values bypass the cache up to this size, because escaping them costs less than caching.
+UNCACHED_VALUE_BYTES: Final = 512
+# A body up to this size is encoded and copied in well under a millisecond.
+SHORT_BODY_BYTES: Final = 16 << 10
 
 log = logging.getLogger("kvraft.etcdhttp")
 
@@ -84,8 +88,10 @@ _SLASH: Final = ord("/")
 _GET_PREFIX: Final = b"GET "
 _PUT_PREFIX: Final = b"PUT "
 _TARGET_BYTES: Final = bytes(range(0x21, 0x7F))  # the bytes allowed in a target
-_MAX_PLAIN_PATH_BYTES: Final = 256  # a longer path may be too deep, and takes the general path
-_QUORUM_PROBES: Final = (b"/health", b"/readyz")  # the only other reads that involve other members
+# A longer path takes the general path, which checks that it does not have too many segments.
+_MAX_PLAIN_PATH_BYTES: Final = 256
+# These probes involve other members. Any other slow GET that is not about keys is treated as local.
+_QUORUM_PROBES: Final = (b"/health", b"/readyz")
 # Sent to clients that request it: unlike etcd's, our streams have all events from waitIndex on, and
 # end when they cannot continue (etcd-2.3.8.md, section 15).
 COMPLETE_STREAM: Final = b"X-Kvraft-Stream: complete\r\n"
@@ -123,7 +129,7 @@ class ForwardingConnection(HttpConnection):
             method not in _FORWARDED_METHODS
             or self._body_bytes > self.port.max_body_bytes
             or self._credentials is not None
-            or not self._fields  # it was not parsed
+            or not self._fields  # `_serve_repeated` skipped the parser
         ):
             return False
         rest = self._body_buffer
@@ -172,9 +178,9 @@ class MemberConnection(ForwardingConnection):
         self._received_counts = port.metrics.received
         self._durations = port.metrics.durations
         # The current request.
-        self.auth_records = SWITCH_BIT  # the auth records that allowed it
+        self.auth_records = SWITCH_BIT  # the records that authorized it
         self._kind = OTHER  # its label in the metrics
-        self._began_s = 0.0  # when it was complete
+        self._began_s = 0.0  # when it had fully arrived
 
     def _dispatch(self, request: ParsedRequest) -> None:
         self._kind = OTHER
@@ -198,7 +204,8 @@ class MemberConnection(ForwardingConnection):
         elif method == _PUT_PREFIX:
             body_at = data.find(b"\r\n\r\n") + 4
             if not 0 < target_end < body_at:
-                return False  # compiled code fails on a slice that ends before it starts
+                # Compiled code would fail on the slice below, which would end before it starts.
+                return False
         else:
             return False
         size = self._header_cache.get(data[target_end:body_at], -1)
@@ -269,7 +276,8 @@ class MemberConnection(ForwardingConnection):
                 self._keys.get_plain(path[8:], self)
                 return True
             params = cached_get_params(query)
-            if params is None or params.stream:  # a stream depends on the headers
+            # A streaming watch depends on the request's headers, which the fast path does not keep.
+            if params is None or params.stream:
                 return False
             if params.quorum and self._forward is not None:
                 return False
@@ -474,12 +482,14 @@ class MemberConnection(ForwardingConnection):
             headers += COMPLETE_STREAM
         elif watcher.stream:
             headers += web_ui_stream_headers(self.field(b"referer"))
-        self._forget_request()  # it may take days until there is an event
+        # Free the request, because the next event may be days away.
+        self._forget_request()
         self._write_stream_headers(200, headers)
         self._stream = stream
         stream.resume()
         if (self._input_ended or self.port.draining) and self._is_streaming(stream):
-            stream.shut_down()  # it was requested earlier, and has been queued until now
+            # The client half-closed, or the port began to drain, while this request was queued.
+            stream.shut_down()
 
     def _is_streaming(self, stream: Stream) -> bool:
         """A method, since compiled code assumes that no call has changed the attribute."""

@@ -30,7 +30,8 @@ PATH: Final = b"/v2/members"
 METHODS: Final = (b"GET", b"POST", b"DELETE", b"PUT")
 _JSON_CONTENT_TYPE: Final = b"application/json"
 _PEER_URLS_FIELD: Final = "peerurls"
-_MAX_ID_DIGITS: Final = 1000  # leading zeros are allowed; a longer ID is invalid
+# An ID may have leading zeros, but it is invalid if it has more digits than this.
+_MAX_ID_DIGITS: Final = 1000
 _HEX_DIGITS: Final = frozenset("0123456789abcdefABCDEF")
 
 
@@ -152,7 +153,8 @@ class MembersRoute:
             return
         given = (exchange.content_type or b"").rstrip(b" \t")  # the parser leaves blanks at the end
         media_type, has_parameters, _ = given.partition(b";")
-        if has_parameters:  # only then does etcd 3 ignore the case
+        if has_parameters:
+            # etcd 3 ignores the case of the media type only if parameters follow the type.
             media_type = media_type.rstrip(b" \t").lower()
         if media_type != _JSON_CONTENT_TYPE:
             reason = (

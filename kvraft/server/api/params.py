@@ -28,10 +28,14 @@ from kvraft.server.api.errors import (
 from kvraft.server.http.limits import PARSE_SLICE_BYTES
 from kvraft.server.http.target import IN_FORM, PERCENT, percent_decode
 
-MAX_PARAMETERS: Final = 1000  # pairs of a query or form: 15 are known; a thousand take 1 ms
-MAX_CONTENT_TYPE_BYTES: Final = 4096  # a type and its parameters: 100 bytes are usual
-MAX_SHARED_QUERIES: Final = 512  # parsed query strings kept; a client uses a handful
-MAX_SHARED_QUERY_BYTES: Final = 64  # longer queries hold values and indices that do not recur
+# This limits the pairs of a query or form. The API has 14 parameters, and parsing 1,000 takes 1 ms.
+MAX_PARAMETERS: Final = 1000
+# This limits a Content-Type with its parameters. A usual one has about 100 bytes.
+MAX_CONTENT_TYPE_BYTES: Final = 4096
+# This many parsed query strings are cached. Each client uses only a handful.
+MAX_SHARED_QUERIES: Final = 512
+# Longer queries are not cached, because they hold values and indices that do not recur.
+MAX_SHARED_QUERY_BYTES: Final = 64
 
 _AMPERSAND: Final = ord("&")
 _PLUS: Final = ord("+")
@@ -133,7 +137,8 @@ def read_params(query: bytes, form: bytes, method: bytes) -> Generator[None, Non
         if text:
             yield from _collect_fields(text, fields)
         if len(text) > PARSE_SLICE_BYTES:
-            yield  # the value has just been copied, and proposing it copies it again
+            # Pause here: the long value has just been copied, and proposing it copies it again.
+            yield
     return validate(fields, method)
 
 
@@ -184,7 +189,8 @@ def _decode_long(text: bytes) -> Generator[None, None, bytes]:
     while begin < len(text):
         end = begin + PARSE_SLICE_BYTES
         if end < len(text):
-            cut = text.rfind(b"%", end - 2, end)  # an escape that reaches into the next part
+            # If an escape would reach into the next part, end this part before the escape.
+            cut = text.rfind(b"%", end - 2, end)
             end = end if cut < 0 else cut
         parts.append(_decode(text[begin:end]))
         begin = end
@@ -298,7 +304,8 @@ def read_content_type(content_type: bytes) -> tuple[bool, bytes | None]:
     if not content_type:
         return False, None
     if len(content_type) > MAX_CONTENT_TYPE_BYTES:
-        return False, INVALID_PARAMETER  # etcd has no limit, and so no message for it
+        # etcd has no such limit, so the message of another error is used.
+        return False, INVALID_PARAMETER
     base, _, _ = content_type.partition(b";")
     media_type = base.strip(_SPACE).lower()
     problem = _media_type_error(media_type) or _media_parameter_error(content_type[len(base) :])

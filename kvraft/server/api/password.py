@@ -48,8 +48,10 @@ RESULTS_PER_TURN: Final = 32
 # The caches of right and of wrong passwords each have this size, and take less than 1 MB.
 MAX_REMEMBERED_PASSWORDS: Final = 4096
 
-BCRYPT_COST: Final = 10  # etcd uses the same, and its hashes are interchangeable with ours.
-MAX_PASSWORD_BYTES: Final = 72  # bcrypt ignores the rest, so it is cut off, as in Go.
+# etcd uses the same cost, and its hashes are interchangeable with ours.
+BCRYPT_COST: Final = 10
+# bcrypt ignores the bytes after this length, so a longer password is cut off, as in Go.
+MAX_PASSWORD_BYTES: Final = 72
 # The password of an unknown user is checked against this hash, so that it takes equally long.
 _DUMMY_HASH: Final = b"$2a$10$abcdefghijklmnopqrstuuQ1DyIXVOnBVMHMHb1PyHVDrwMi2i9C2"
 
@@ -58,7 +60,8 @@ Hashed = Callable[["str | None"], None]
 Withdraw = Callable[[], bool]
 """Drops a callback whose client has left; False if it is too late, so that it is still called."""
 
-_NEW_PASSWORDS: Final = "new passwords"  # Their queue has this key instead of an address.
+# The queue of passwords to hash has this key instead of a client address.
+_NEW_PASSWORDS: Final = "new passwords"
 
 
 class _DigestCache:
@@ -118,7 +121,8 @@ class Passwords:
         self._threads = ThreadPoolExecutor(PASSWORD_THREADS, thread_name_prefix="password")
         self._secret = os.urandom(32)
         self._verified = _DigestCache()
-        self._rejected = _DigestCache()  # It is separate, so that guesses evict no right password.
+        # Wrong passwords have their own cache, so that guesses cannot evict a right password.
+        self._rejected = _DigestCache()
         # The keys of the queues are addresses, and those of the checks are digests.
         self._queues: OrderedDict[str, OrderedDict[_Job, None]] = OrderedDict()
         self._owners: dict[tuple[str, str], _Owner] = {}
@@ -250,7 +254,9 @@ class Passwords:
             self._finish(job, None)
             return
         self._running += 1
-        for owner in job.owners:  # It counts as wrong for now, so no guess exceeds the limit.
+        # The password counts as wrong until its check ends, so that concurrent guesses cannot
+        # exceed the limit.
+        for owner in job.owners:
             owner.wrong_count = min(owner.wrong_count + 1, owner.limit)
         future.add_done_callback(partial(self._on_job_done, job))
 
@@ -280,11 +286,13 @@ def _is_password(password: bytes, password_hash: str | None) -> bool:
 
 
 def _matches(password: bytes, password_hash: bytes) -> bool:
-    import bcrypt  # The import is late because many members never see a password.
+    # The import is late because many members never check a password.
+    import bcrypt
 
     try:
         return bcrypt.checkpw(password, password_hash)
-    except ValueError:  # This is not a bcrypt hash, so no password matches.
+    except ValueError:
+        # The stored hash is not a bcrypt hash, so no password matches.
         return False
 
 

@@ -20,7 +20,8 @@ from kvraft.server.http.exchange import Exchange
 from kvraft.server.http.response import PLAIN_ERROR
 from kvraft.server.http.router import Router, respond_plain_text
 
-NO_SPACE: Final = "NOSPACE"  # in every `write_rejection_reason` that is about the quota
+# Every `write_rejection_reason` that is about the quota contains this word.
+NO_SPACE: Final = "NOSPACE"
 _AWAITS_V3: Final = "the v3 API of this new cluster is not enabled yet"
 _AWAITS_VOTE: Final = "this member is not a voter"
 _GET: Final = (b"GET",)

@@ -24,9 +24,12 @@ from kvraft.lib.quoting import without_credentials
 from kvraft.server.api.member_connection import MemberConnection
 from kvraft.server.http.router import Router, respond_plain_text
 
-PROFILED_TASKS: Final = 200  # tasks whose stacks are shown: 0.1 ms each
-PROFILED_OBJECTS: Final = 200_000  # counted by type; a server has far fewer that are not frozen
-PROFILE_SLICE_OBJECTS: Final = 20_000  # objects per event loop iteration: about 2 ms
+# The stacks of at most this many tasks are shown, because each takes 0.1 ms.
+PROFILED_TASKS: Final = 200
+# At most this many objects are counted by type. A server has far fewer that are not frozen.
+PROFILED_OBJECTS: Final = 200_000
+# This many objects are counted per event loop iteration, which takes about 2 ms.
+PROFILE_SLICE_OBJECTS: Final = 20_000
 
 PREFIX: Final = b"/debug/pprof"
 _METHODS: Final = ()
@@ -42,7 +45,8 @@ def index() -> str:
 def threads() -> str:
     """The stack of each thread."""
     names = {thread.ident: thread.name for thread in threading.enumerate()}
-    return "\n".join(  # a local variable with this function's own frame would be a cycle
+    # The frames include this function's own, so a local variable for them would form a cycle.
+    return "\n".join(
         f"thread {names.get(ident, '?')} ({ident}):\n{''.join(traceback.format_stack(frame))}"
         for ident, frame in sys._current_frames().items()
     )

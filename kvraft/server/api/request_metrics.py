@@ -20,8 +20,10 @@ if TYPE_CHECKING:
     from kvraft.server.api.service import Service
     from kvraft.server.api.v3_metrics import V3Metrics
 
-SLOW_LINES_PER_SECOND: Final = 10  # slow requests logged; when all are slow, some are enough
-MAX_EXCERPT_BYTES: Final = 200  # of a path or a name in a log line; it may have a megabyte
+# At most this many slow requests are logged per second. If all are slow, a few lines are enough.
+SLOW_LINES_PER_SECOND: Final = 10
+# A path or a name is cut to this length in a log line, because it may have a megabyte.
+MAX_EXCERPT_BYTES: Final = 200
 
 
 def excerpt(text: bytes | str) -> str:
@@ -74,7 +76,8 @@ class HttpMetrics:
         # Also of kinds that are not shown: that saves a check for each request.
         self.durations = [Histogram(DURATION_BUCKETS_S) for _ in self.received]
         self.failed: dict[tuple[int, int], int] = {}  # by kind and status
-        self.slow = 0  # requests beyond the limit, whether they were logged or not
+        # `slow` counts all slow requests, whether or not they were logged.
+        self.slow = 0
         self.health = {True: 0, False: 0}  # the responses of `/health`, by verdict
         self.v3: V3Metrics | None = None
         # Brought up to date by `/metrics`.
@@ -92,7 +95,8 @@ class HttpMetrics:
 
 log = logging.getLogger("kvraft.etcdhttp")
 
-_CLIENT_SHARE: Final = 0.5  # of a request's time; above it, the client caused the delay
+# A slow request is blamed on its client if the client did not read for this share of the time.
+_CLIENT_SHARE: Final = 0.5
 
 
 class SlowRequests:

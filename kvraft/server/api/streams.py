@@ -22,8 +22,10 @@ if TYPE_CHECKING:
     from kvraft.server.api.service import Service
     from kvraft.server.http.exchange import Exchange
 
-WAKE_COST_US: Final = 10  # of one write of events, apart from their bytes
-SHARED_WRITE_BYTES: Final = 16384  # events of a watch that leave together: a few dozen small ones
+# Each write of events is charged this much to the loop's budget, in addition to its bytes.
+WAKE_COST_US: Final = 10
+# A watch's events are written in batches of about this size, which holds a few dozen small events.
+SHARED_WRITE_BYTES: Final = 16384
 
 
 class WatchResponse:
@@ -33,9 +35,11 @@ class WatchResponse:
 
     def __init__(self, exchange: Exchange, service: Service, watcher: Watcher) -> None:
         self._exchange = exchange
-        self._service = service  # not its store: that may be replaced by a received snapshot
+        # Keep the service instead of its store, because a received snapshot may replace the store.
+        self._service = service
         self._watcher = watcher
-        self._sent_pieces = 0  # of the first event, if that is large
+        # If the first queued event is large, this many of its pieces have been sent.
+        self._sent_pieces = 0
         self._is_deferred = False
 
     @property
@@ -65,7 +69,8 @@ class WatchResponse:
         watcher = self._watcher
         events = watcher.events
         budget = exchange.port.budget
-        has_had_piece = False  # of a large event; waiting jobs go before the next one
+        # After each piece of a large event, the deferred jobs run before this watch continues.
+        has_had_piece = False
         while events:
             must_wait = budget.full or (has_had_piece and budget.is_contended())
             # A client that keeps up must not lose its watch because the member has deferred it.
@@ -153,8 +158,10 @@ class SlicedResponse:
         self._slices = slices
         self._release: Callable[[], None] | None = release
         self._scheduled = False
-        self._paused_since_s = 0.0  # when the client stopped reading; 0 while it reads
-        self._client_s = 0.0  # time spent waiting for the client to read
+        # This is the time at which the client stopped reading, or 0 while the client reads.
+        self._paused_since_s = 0.0
+        # This is the total time that the response has waited for the client to read.
+        self._client_s = 0.0
 
     def resume(self) -> None:
         """Continue in the next loop iteration."""

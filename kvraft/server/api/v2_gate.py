@@ -63,5 +63,6 @@ class V2Gate:
             port.startup.hold(partial(self.serve, serve, exchange), exchange)
         elif _is_reservation(exchange.path[len(PREFIX) :]):
             port.access.require_root(exchange, partial(serve, exchange))
-        else:  # etcd's status; `kvraftctl top` reads the indices in the headers
+        else:
+            # etcd also responds with 404. `kvraftctl top` reads the indices in the headers.
             exchange.respond(404, port.success_headers(port.service.store.index), message(CLOSED))

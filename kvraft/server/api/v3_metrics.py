@@ -25,7 +25,8 @@ HANDLING_BOUNDS_S: Final[tuple[float, ...]] = (
     10.0,
 )
 OK: Final = 0
-CANCELED: Final = 1  # the status code of a call whose client has gone
+# A call whose client has disconnected is counted with this status code.
+CANCELED: Final = 1
 STATUS_CODES: Final = 17  # gRPC defines 0 to 16
 # The values of the header `client-api-version` that are counted; any other is "unknown".
 CLIENT_VERSIONS: Final[tuple[bytes, ...]] = tuple(b"3.%d" % minor for minor in range(10))
