@@ -17,7 +17,8 @@ if TYPE_CHECKING:
 
     from kvraft.core.replica.outcomes import MemberInfo
 
-MAX_ADDRESS_HINTS: Final = 64  # members that reported their URLs before the log did
+# This limits the number of members with a hint: URLs that were reported before the log had them.
+MAX_ADDRESS_HINTS: Final = 64
 
 
 class AddressBook:

@@ -23,7 +23,8 @@ if TYPE_CHECKING:
     from kvraft.core.replica.outcomes import MemberInfo
     from kvraft.core.replica.replica import Replica
 
-MAX_ELECTIONS: Final = 8  # kept for the web UI; the log has all
+# A member keeps this many recent elections for the web UI. Its log output has all elections.
+MAX_ELECTIONS: Final = 8
 
 _log = logger("etcdserver")
 _raft_log = logger("raft")
@@ -60,9 +61,8 @@ class Announcer:
     def log_removal(self) -> None:
         """Log, once, that this member has been removed."""
         if not self._removal_logged:
-            from kvraft.server.bootstrap.running_cluster import (
-                log_removal,  # a module for members that join
-            )
+            # The import is late because the module is otherwise needed only by members that join.
+            from kvraft.server.bootstrap.running_cluster import log_removal
 
             self._removal_logged = True
             log_removal()

@@ -79,7 +79,8 @@ class OnlineBackup:
 
     def as_etcd_snapshot(self, omitted: str = "") -> EtcdSnapshot:
         """Return this state in etcd's format, instead of `parts`. `omitted` says what it lacks."""
-        from kvraft.core.storage.etcd_snapshot import EtcdSnapshot  # it loads the modules of v3
+        # The import is late because it loads the modules of v3.
+        from kvraft.core.storage.etcd_snapshot import EtcdSnapshot
 
         return EtcdSnapshot(self._info, self._view, omitted)
 
@@ -94,8 +95,10 @@ class DataDirState(NamedTuple):
     """The state that a data directory holds."""
 
     recovered: Recovered
-    replica: Replica  # everything that is certainly committed is applied
-    uncertain_entries: int  # later entries, which may or may not be committed
+    # The replica has applied every entry that is certainly committed.
+    replica: Replica
+    # This many later entries may or may not be committed.
+    uncertain_entries: int
 
 
 def open_directory(files: Files, data_dir: str, wal_dir: str | None) -> DataDirState:
@@ -126,7 +129,9 @@ def mark_incomplete(files: PosixFiles, data_dir: str) -> Iterator[None]:
         created, was_marked = missing_dirs(files, paths.data), files.exists(paths.marker)
         if created:
             make_dirs(files, parent(paths.data))
-            files.make_dir(paths.data)  # synced below: a kill during a sync would find no marker
+            # The directory is synced only after the marker exists. Otherwise a kill during the sync
+            # would leave the directory without a marker.
+            files.make_dir(paths.data)
         files.close(files.create(paths.marker))
         files.sync_dir(paths.data)
         make_dirs(files, paths.data)

@@ -30,10 +30,14 @@ if TYPE_CHECKING:
     from kvraft.server.monitoring.metrics import Metrics
     from kvraft.server.transport.hub import PeerHub
 
-DESCRIPTORS_REFRESH_S: Final = 5  # between counts of open descriptors, as in etcd 2.3
-PROBE_INTERVAL_S: Final = 30  # between probes of the other members' clocks, as in etcd 2.3
-PROBE_TIMEOUT_S: Final = 5  # a later response says nothing about the member's clock
-MAX_PROBE_ROUND_TRIP_S: Final = 0.5  # a slower response cannot reveal a difference of 1 s
+# Open descriptors are counted at this interval, as in etcd 2.3.
+DESCRIPTORS_REFRESH_S: Final = 5
+# The other members' clocks are probed at this interval, as in etcd 2.3.
+PROBE_INTERVAL_S: Final = 30
+# A probe is abandoned after this time, since a later response reveals nothing about the clock.
+PROBE_TIMEOUT_S: Final = 5
+# A slower response is ignored, because it cannot reveal a clock difference of 1 s.
+MAX_PROBE_ROUND_TRIP_S: Final = 0.5
 
 _log = logger("rafthttp")
 

@@ -24,8 +24,12 @@ from kvraft.core.raft.progress import Progress
 from kvraft.core.replica.forwarder import ForwardReply
 from kvraft.core.replica.replica import Frame
 
-HOLD_S: Final = 0.001  # the event loop's shortest timer; a nearby client's next write comes sooner
-MIN_RUN_APPENDS: Final = 8  # each within HOLD_S of a commit; fewer do not predict another
+# Frames are held this long, which is the event loop's shortest timer. A nearby client's next write
+# arrives sooner.
+HOLD_S: Final = 0.001
+# A run of writes begins after this many appends, each within `HOLD_S` of the previous commit. Fewer
+# appends do not predict another write.
+MIN_RUN_APPENDS: Final = 8
 
 
 class CommitDelay:
@@ -40,7 +44,8 @@ class CommitDelay:
         self._committed_s = 0.0  # when the last empty append was due
         self._run_appends = 0
         self._heartbeat_s = 0.0  # when the last heartbeat round began
-        self._forwarders: set[int] = set()  # their clients wait for the commit index
+        # These members have forwarded writes, and their clients wait for the commit index.
+        self._forwarders: set[int] = set()
 
     def filter(
         self, frames: list[Frame], now_s: float, voters: Sequence[Progress] = ()

@@ -46,11 +46,17 @@ if TYPE_CHECKING:
     from kvraft.core.store.store import Store
     from kvraft.server.monitoring.metrics import Metrics
 
-CHECK_PAUSE_S: Final = 0.004  # between 1 ms slices of a digest: a fifth of the loop's time
-CHECK_INLINE_BYTES: Final = 64 << 10  # hashed on the loop in 0.1 ms; larger slices go to a thread
-CHECK_TIMEOUT_S: Final = 120  # for the digests of all members: a million keys take about 10 s
-CHECK_GRACE_S: Final = 10  # for the other members, in addition to the time that the first took
-RESTART_POLL_S: Final = 5.0  # a member that a verdict has stopped serves that long after a restart
+# A digest pauses this long after each slice of 1 ms, so it takes a fifth of the loop's time.
+CHECK_PAUSE_S: Final = 0.004
+# A slice up to this size is hashed on the event loop, in 0.1 ms. Larger slices go to a thread.
+CHECK_INLINE_BYTES: Final = 64 << 10
+# The leader waits at most this long for all digests. A million keys take about 10 s.
+CHECK_TIMEOUT_S: Final = 120
+# After the first report, the leader waits as long again as that report took, plus this time.
+CHECK_GRACE_S: Final = 10
+# The leader looks for restarted members at this interval. A member that a verdict has stopped can
+# serve wrong data for this long after a restart.
+RESTART_POLL_S: Final = 5.0
 
 _log = logger("etcdserver")
 _LOGGED_DIGITS = 16
@@ -164,7 +170,9 @@ class CorruptionCheck:
     async def _compare_regularly(self, interval_s: float) -> None:
         replica = self._replica
         now_s = asyncio.get_running_loop().time
-        is_restarted = status_of(replica).term > 1  # and may not have read the members yet
+        # A term above 1 suggests that this member has restarted. The term is used because the
+        # member may not have read the member list from its log yet.
+        is_restarted = status_of(replica).term > 1
         members, due_s = replica.members, now_s() + interval_s
         while True:
             await asyncio.sleep(min(RESTART_POLL_S, due_s - now_s()))
@@ -268,14 +276,16 @@ class CorruptionCheck:
 
     def reached(self, number: int, at: int, store: Store) -> None:
         if status_of(self._replica).leader == 0:
-            return  # replayed from the log after a restart: no leader waits for it
+            # The entry is being replayed after a restart, so no leader waits for the digest.
+            return
         if self._digest_task is not None:
             self._digest_task.cancel()
         view = store.snapshot(comparable=True)
         self._digest_task = asyncio.create_task(
             self._digest(number, at, view, self._machine_digest(store)), name="corruption-digest"
         )
-        self._digest_task.add_done_callback(lambda _: view.close())  # even if it has never begun
+        # The callback closes the view even if the task is canceled before it begins.
+        self._digest_task.add_done_callback(lambda _: view.close())
         report_failure(self._digest_task, self._on_fatal)
 
     def leader_changed(self) -> None:

@@ -18,9 +18,14 @@ if TYPE_CHECKING:
 
     from kvraft.core.replica.ready_loop import DiskJob, JobDone
 
-FAST_SYNC_S: Final = 0.0005  # a sync on the loop: as long as the work for a few hundred requests
-THREAD_JOBS_PER_SLOW_S: Final = 16_000  # after a slow sync: a disk of 4 ms gets 1.5% of the loop
-MAX_CREDIT_S: Final = 0.005  # a fast disk has outliers of a few milliseconds, which delay nothing
+# A sync on the event loop may take this long, as long as serving a few hundred requests takes.
+FAST_SYNC_S: Final = 0.0005
+# After a slow sync, this many jobs per second of its duration go to the thread. A disk that takes
+# 4 ms then blocks the event loop for 1.5% of the jobs.
+THREAD_JOBS_PER_SLOW_S: Final = 16_000
+# Fast jobs earn at most this much credit. It covers a fast disk's outliers of a few milliseconds,
+# which do no harm.
+MAX_CREDIT_S: Final = 0.005
 
 
 class DiskQueue:
@@ -28,7 +33,8 @@ class DiskQueue:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
-        self.may_block_loop = True  # False: not even one job may risk a hanging disk on the loop
+        # If this is False, no job may block the event loop, because the disk could hang.
+        self.may_block_loop = True
 
     def submit(self, job: DiskJob, finished: JobDone) -> None:
         """Run `job` soon, then call `finished(result, None)` or `finished(None, error)`."""
@@ -123,8 +129,11 @@ class AdaptiveQueue(DiskQueue):
         self._thread_queue = ThreadQueue(loop, name)
         self._jobs_in_thread = 0  # unfinished jobs in the thread
         self._jobs_on_loop = 0  # jobs scheduled on the loop
-        self._jobs_to_offload = 0  # future jobs that must go to the thread
-        self._credit_s = 0.0  # by which the recent jobs on the loop stayed below FAST_SYNC_S
+        # This many of the next jobs must go to the thread.
+        self._jobs_to_offload = 0
+        # The credit is the total time by which the recent jobs on the loop stayed below
+        # `FAST_SYNC_S`.
+        self._credit_s = 0.0
 
     def submit(self, job: DiskJob, finished: JobDone) -> None:
         is_fast = not (self._jobs_in_thread or self._jobs_to_offload)
@@ -162,5 +171,6 @@ class AdaptiveQueue(DiskQueue):
 def _run_job(job: DiskJob) -> tuple[Any, BaseException | None]:
     try:
         return job(), None
-    except BaseException as caught:  # reported to the job's callback on the event loop
+    except BaseException as caught:
+        # The error is passed to the job's callback on the event loop.
         return None, caught

@@ -42,8 +42,11 @@ if TYPE_CHECKING:
     from kvraft.server.transport.hub import PeerLinks
 
 
-PATHS_CHECK_S: Final = 0.5  # between checks for moved files, which lose the writes until then
-MAX_PAUSED_BATCHES: Final = 4096  # of frames kept for a paused member: minutes of heartbeats
+# The member checks at this interval whether its files were moved or removed. The writes between
+# such a move and the next check are lost.
+PATHS_CHECK_S: Final = 0.5
+# A paused member keeps this many batches of frames, which is enough for minutes of heartbeats.
+MAX_PAUSED_BATCHES: Final = 4096
 
 _log = logger("etcdserver")
 
@@ -237,7 +240,8 @@ class Driver:
         if isinstance(error, DataLost):
             error = self._storage.with_advice(error)
         self._on_fatal(error)
-        self.pause()  # until `on_fatal` has stopped the member
+        # The driver stays paused until `on_fatal` has stopped the member.
+        self.pause()
 
     def _start_ticking(self) -> None:
         self._next_tick = self._loop.time() + self._tick_s
@@ -325,7 +329,8 @@ class Driver:
 
     def _work(self) -> None:
         if self._halted:
-            self._scheduled = True  # so that nothing schedules it before `resume`
+            # The flag keeps `wake` from scheduling another run before `resume`.
+            self._scheduled = True
             return
         self._scheduled = False
         backlog = self._ready_loop.work()
@@ -396,7 +401,9 @@ class Driver:
             return
         try:
             call(*outcome)
-            if not self._has_apply_backlog:  # else a run is scheduled, and two would block the loop
+            # With an apply backlog, a run is already scheduled. A second run in the same iteration
+            # would block the event loop for too long.
+            if not self._has_apply_backlog:
                 self._work()
         except Exception as error:
             self.fail(error)

@@ -16,7 +16,8 @@ from kvraft.lib.grpc_codes import Code
 from kvraft.server.api import limits as api_limits
 from kvraft.server.transport.codec import Frame, MalformedFrame
 
-CHECK_DIGEST_BYTES: Final = 64  # of a digest or version in a frame: two SHA-256 hashes
+# This limits a digest or a version in a frame. A digest has at most two SHA-256 hashes.
+CHECK_DIGEST_BYTES: Final = 64
 
 _FORWARD: Final = 64
 _FORWARD_REPLY: Final = 65
@@ -27,11 +28,14 @@ _CHECK_VERDICT: Final = 69
 _LEASE_REQUEST: Final = 70
 _LEASE_REPLY: Final = 71
 _REQUESTED_CHANGES = (ConfChangeKind.ADD_LEARNER, ConfChangeKind.UPDATE, ConfChangeKind.REMOVE)
-_MAX_CONTEXT_BYTES = 8 * api_limits.MAX_CHANGE_BYTES  # of a body after escaping
+# The context of a membership change holds the request's body, which escaping may enlarge.
+_MAX_CONTEXT_BYTES = 8 * api_limits.MAX_CHANGE_BYTES
 _FORWARD_VERDICTS: Final = frozenset(ForwardVerdict)
 _ERROR_CODES: Final = frozenset(Code)
 _match_index = re.compile(rb"[0-9]{1,20}").fullmatch
-_AUTH_FIELDS = 2  # the last fields, which the first release neither sends nor reads
+# This many fields at the end of a frame are for auth. The first release neither sends nor reads
+# them.
+_AUTH_FIELDS = 2
 
 FRAME_NUMBERS: dict[type[Frame], int] = {
     **{kind: number for number, kind in enumerate(MESSAGE_KINDS)},
@@ -154,7 +158,8 @@ def _validate_int64s(field: Any) -> None:
     if type(field) is not tuple or len(field) > MAX_REQUEST_LEASES:
         raise MalformedFrame("a list of leases is too long or not a list")
     for number in field:
-        if type(number) is not int or number >> 63 > 0:  # msgpack has none below the range
+        # Only the upper limit is checked, because msgpack has no integer below the range of int64.
+        if type(number) is not int or number >> 63 > 0:
             raise MalformedFrame("a number is out of range")
 
 

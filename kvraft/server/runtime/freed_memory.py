@@ -18,12 +18,18 @@ if TYPE_CHECKING:
     from kvraft.core.replica.replica import Replica
     from kvraft.core.store.store import Store
 
-MIN_FREED_BYTES: Final = 8_000_000  # less is not worth a pass over the heap
+# Less freed memory than this is not worth a pass over the heap.
+MIN_FREED_BYTES: Final = 8_000_000
 # A pass takes longer in a larger store, so it waits until this share of the size has been freed.
 RELEASE_RATIO: Final = 1 / 16
-REPACK_RATIO: Final = 1 / 4  # so at most four bytes are copied for each that was deleted
-CHECK_TICKS: Final = 5  # more than the one tick after which the store frees what was removed
-SLICE_S: Final = 0.002  # of each event loop iteration
+# Values are repacked only after this share of the size has been freed, so at most four bytes are
+# copied for each deleted byte.
+REPACK_RATIO: Final = 1 / 4
+# The checks are this many ticks apart, which is more than the one tick after which the store frees
+# removed data.
+CHECK_TICKS: Final = 5
+# A pass over the heap takes this much of each event loop iteration.
+SLICE_S: Final = 0.002
 
 
 class FreedMemory:
@@ -31,7 +37,8 @@ class FreedMemory:
 
     def __init__(self, store: Store, min_ratio: float) -> None:
         self._min_ratio = min_ratio
-        self._views = store.views  # identifies the store, without keeping it in memory
+        # The `views` object identifies the store without keeping the store in memory.
+        self._views = store.views
         self._peak_bytes = self._last_bytes = store.size_bytes
 
     def is_due(self, store: Store) -> bool:
@@ -58,7 +65,8 @@ async def release_regularly(replica: Replica) -> None:
     """Return the memory that this replica's store frees, until canceled."""
     release = FreedMemory(replica.store, RELEASE_RATIO)
     repack = FreedMemory(replica.store, REPACK_RATIO)
-    has_limit = replica.settings.memory_limit_bytes > 0  # else the gaps are not worth the copying
+    # Without a memory limit, closing the gaps between values is not worth the copying.
+    has_limit = replica.settings.memory_limit_bytes > 0
     while True:
         await asyncio.sleep(CHECK_TICKS * replica.settings.tick_ms / 1000)
         must_repack = has_limit and repack.is_due(replica.store)

@@ -72,7 +72,8 @@ if TYPE_CHECKING:
     from kvraft.server.transport.memory import MemoryNetwork
     from kvraft.server.transport.tls import Tls
 
-HEALTH_TIMEOUT_MS: Final = 1000  # /health fails if a quorum read takes longer
+# `/health` fails if a quorum read takes longer than this.
+HEALTH_TIMEOUT_MS: Final = 1000
 V3_NO_SPACE: Final = "alarm NOSPACE: v3 puts are rejected until `etcdctl alarm disarm`"
 V2_NO_SPACE: Final = f"NOSPACE: {quota.EXCEEDED}"
 
@@ -150,7 +151,8 @@ class Member:
             wake=self._driver.wake,
             on_fatal=on_fatal,
         )
-        self.max_observers = 0  # the limit of observers that follow this member
+        # At most this many observers may follow this member.
+        self.max_observers = 0
         self.report: Callable[[], bytes] | None = None  # makes the document at REPORT_PATH
         self._campaign_timers: list[asyncio.TimerHandle] = []
         self._peer_servers: list[Listener] = []
@@ -409,7 +411,8 @@ class Member:
     @property
     def write_rejection_reason(self) -> str:
         """The reason for rejecting all writes, or those that need space; otherwise empty."""
-        if self._replica.disk_full:  # first, since /readyz ignores NOSPACE
+        # A full disk is checked first, because `/readyz` ignores the NOSPACE reasons below.
+        if self._replica.disk_full:
             return DISK_FULL
         v3 = self._replica.store.v3
         if v3 is not None and v3.alarms and self._replica.settings.enable_v3:
@@ -559,7 +562,8 @@ class Member:
         rejected_members = self._replica.removals.rejected
         for connection in list(self._peer_connections):
             if connection.sender in rejected_members:
-                connection.abort()  # the handshake of its next connection reports the removal
+                # The removed member reconnects, and the handshake then reports its removal.
+                connection.abort()
         if self._network is not None:
             self._network.notify_removed(self.member_id, rejected_members)
         if self._replica.removals.own_removal_ns is not None:

@@ -22,7 +22,8 @@ if TYPE_CHECKING:
     from kvraft.core.store.store import Store
     from kvraft.core.store.view import FrozenTree
 
-MIN_RETAINED_BYTES: Final = 16 << 20  # with a tiny quota, less is not worth a failed request
+# Readers may keep this much even with a tiny quota, because less is not worth a failed request.
+MIN_RETAINED_BYTES: Final = 16 << 20
 
 _log = logger("etcdserver")
 
@@ -31,7 +32,7 @@ class _Mark(NamedTuple):
     """One key space at one moment."""
 
     size_bytes: int
-    removed_bytes: int  # so far in all
+    removed_bytes: int  # cumulative
 
 
 class _Account:
@@ -40,7 +41,9 @@ class _Account:
     def __init__(self, mark: _Mark) -> None:
         self.opened: dict[FrozenTree, _Mark] = {}  # oldest first
         self._now = mark
-        self._offset_bytes = 0  # what was removed from replaced stores, and those stores themselves
+        # The offset keeps `removed_bytes` cumulative when a snapshot replaces the store. A replaced
+        # store counts as removed entirely.
+        self._offset_bytes = 0
 
     def update(self, views: list[FrozenTree], mark: _Mark, *, is_replaced: bool) -> None:
         """Date new views back to the previous update, so that no removal is missed."""

@@ -28,12 +28,20 @@ if TYPE_CHECKING:
     from kvraft.core.storage import Storage
     from kvraft.server.runtime.disk_queue import DiskQueue
 
-MAX_MEMORY_RATIO: Final = 0.8  # of the limit; a large directory's table grows in one step
-MIN_STORE_RATIO: Final = 0.05  # of the limit; freeing a smaller store would not help
-MAX_GROWTH_RATIO: Final = 0.1  # of the memory that was free, if the use was high from the start
+# A snapshot no longer fits once this share of the memory limit is in use. The rest is a reserve,
+# because a large directory's table grows in one step.
+MAX_MEMORY_RATIO: Final = 0.8
+# A store below this share of the memory limit is kept, because freeing it would not help.
+MIN_STORE_RATIO: Final = 0.05
+# If memory use was already high when the transfer began, the snapshot may still take this share of
+# the memory that was free.
+MAX_GROWTH_RATIO: Final = 0.1
 IDLE_BYTES: Final = 50_000_000  # what a process without keys uses
-MAX_OVERHEAD: Final = 2  # tiny keys with TTLs take this multiple of what the quota counts
-ROOM_CHECK_S: Final = 5  # a store grows by a few percent of its limit in that time
+# Tiny keys with TTLs take this multiple of the memory that the quota counts for them.
+MAX_OVERHEAD: Final = 2
+# An observer checks its free memory at this interval, in which a store grows by only a few percent
+# of its limit.
+ROOM_CHECK_S: Final = 5
 
 _log = logger("etcdserver")
 

@@ -51,8 +51,9 @@ class SnapshotTransfers:
         on_fatal: Callable[[BaseException], None],
     ) -> None:
         """`on_received` gets each snapshot that is complete and durable; None is for `loader`."""
-        self.disk_full_errors = 0  # of incoming snapshots
-        self.sender_id = 0  # of the snapshot that is arriving; 0: none
+        self.disk_full_errors = 0  # while receiving snapshots
+        # This is the sender of the snapshot that is arriving, or 0 if there is no transfer.
+        self.sender_id = 0
         self._storage = storage
         self._disk = disk
         self._make_queue = make_queue
@@ -87,7 +88,9 @@ class SnapshotTransfers:
         """Read a snapshot in a queue of its own: syncing a large one blocks the other for long."""
         stored = self._storage.follow_snapshot(meta)
         try:
-            first = await self._disk.run(lambda: list(islice(stored, 1)))  # `SnapshotFile.follow`
+            # The first step opens the file, so it must run in the thread that renames the file. See
+            # `SnapshotFile.follow`.
+            first = await self._disk.run(lambda: list(islice(stored, 1)))
             if self._read_queue is None:
                 self._read_queue = self._make_queue(asyncio.get_running_loop(), "kvraft-send")
             async for chunk in read_chunks(self._read_queue.run, chain(first, stored)):
@@ -122,7 +125,8 @@ class SnapshotTransfers:
         To limit memory, a newer snapshot cancels the previous one, which its sender has abandoned.
         """
         if self._loader.is_loading:
-            await asyncio.sleep(replica_limits.SNAPSHOT_RETRY_S)  # the leader sends it again
+            # The pause delays the leader, which sends the snapshot again as soon as this returns.
+            await asyncio.sleep(replica_limits.SNAPSHOT_RETRY_S)
             return False
         previous, self._receiver = self._receiver, asyncio.current_task()
         try:
@@ -168,7 +172,8 @@ class SnapshotTransfers:
         self._loader.begin_transfer()
         # The job that creates the file also runs if this task is canceled while it waits for it.
         files: list[SnapshotWriter] = []
-        writes: list[asyncio.Future[None]] = []  # one, while the next chunk arrives and is decoded
+        # At most one write is in progress, while the next chunk arrives and is decoded.
+        writes: list[asyncio.Future[None]] = []
         try:
             await run(lambda: files.append(self._storage.snapshot_writer(meta)))
             async for chunk in parts:

@@ -23,14 +23,23 @@ if TYPE_CHECKING:
     from kvraft.core.storage import Storage
     from kvraft.server.runtime.disk_queue import DiskQueue
 
-PARTS: Final = 8  # of the period: that many more snapshots, and an eighth more log than it needs
-MAX_RECEIVED: Final = 8  # the newest: a member that keeps falling behind must not fill its disk
+# The retention period is divided into this many parts. That keeps as many extra snapshots, and an
+# eighth more log than the period needs.
+PARTS: Final = 8
+# Only this many of the newest received snapshots are kept, so that a member that keeps falling
+# behind does not fill its disk.
+MAX_RECEIVED: Final = 8
 # The manual's rule for the size of a disk. With less free space, old files may refill it.
 BASE_DISK_BYTES: Final = 320_000_000
 DISK_FACTOR: Final = 9  # times the size of the store
-AMPLE_FREE_BYTES: Final = 2 * 10**9  # for a store of any size, unless writes keep failing
-PERSISTENT_RETRIES: Final = 3  # of a write; an earlier report may be of a disk that is free again
-FORGET_FAILURE_S: Final = 600  # longer than the attempts to save a large snapshot are apart
+# This much free space is enough for a store of any size, unless writes keep failing.
+AMPLE_FREE_BYTES: Final = 2 * 10**9
+# A failure is persistent once it has lasted for this many retries of a write. An earlier report may
+# be about a disk that has space again.
+PERSISTENT_RETRIES: Final = 3
+# A failure is forgotten after this time, which is longer than the interval between attempts to save
+# a large snapshot.
+FORGET_FAILURE_S: Final = 600
 
 _log = logger("fileutil")
 
@@ -75,7 +84,8 @@ class SpaceReclaimer:
         self._disk = disk
         self._is_active = False
         self._has_warned = False
-        self._unexplained_s: tuple[float, float] | None = None  # first and last such failure
+        # These are the times of the first and last failure that the free space does not explain.
+        self._unexplained_s: tuple[float, float] | None = None
 
     async def reclaim(self, keep_after: int | None, data_bytes: int, has_failed: bool) -> list[str]:
         """Return the removed paths; the log after `keep_after` stays. Raises DiskFailed.
@@ -98,7 +108,8 @@ class SpaceReclaimer:
         purge = partial(self._storage.purge, snapshots, wals, keep_after)
         try:
             removed = await self._disk.run(purge)
-        except DiskFull:  # some file systems need space to remove a file
+        except DiskFull:
+            # Some file systems need free space even to remove a file.
             return []
         if removed and not self._has_warned:
             self._has_warned = True
