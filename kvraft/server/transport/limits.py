@@ -5,19 +5,34 @@ from __future__ import annotations
 from typing import Final
 
 # --- peers -------------------------------------------------------------------------------
-MAX_FRAME_FIELDS: Final = 1 << 20  # per array; an append of the smallest entries has fewer
-MAX_PEER_HEADER_BYTES: Final = 16 << 10  # of a request on the peer port; ours have 300 bytes
-MAX_PEER_CONNECTIONS: Final = 256  # on the peer port: members, joiners and proxies are few
-PEER_REQUEST_TIMEOUT_S: Final = 5  # idle time before each request; as in etcd 2.3
-MAX_PEER_BACKLOG_BYTES: Final = 64 << 20  # unsent bytes per peer; beyond it frames are dropped
-MAX_REPORTED_FAILURES: Final = 8  # reasons logged while a peer cannot be reached; each once
-PEER_RECONNECT_MS: Final = 100  # pause between attempts to reach a peer
-PEER_PROBE_ATTEMPTS: Final = 3  # a dying process may accept a connection before its port closes
-PEER_PROBE_MS: Final = 100  # a probe that stays open for so long has reached a live process
-PEER_CONNECT_TIMEOUT_MS: Final = 1000  # for each step of connecting, plus an election timeout
-PEER_USER_TIMEOUT_MS: Final = 5000  # unacknowledged bytes on the wire for so long: dead connection
-PEER_KEEPALIVE_S: Final = 1  # between probes of an idle link, which the next election will need
-SNAPSHOT_TRANSFER_TIMEOUT_MS: Final = 60_000  # without any progress; then it is restarted
+# This limits the items of each array in a frame. Even an append of the smallest entries has fewer.
+MAX_FRAME_FIELDS: Final = 1 << 20
+# This limits the headers of a request on the peer port. Our own requests have 300 bytes.
+MAX_PEER_HEADER_BYTES: Final = 16 << 10
+# This limits the connections on the peer port. Members, joining members and proxies are few.
+MAX_PEER_CONNECTIONS: Final = 256
+# A connection to the peer port may be idle this long before each request, as in etcd 2.3.
+PEER_REQUEST_TIMEOUT_S: Final = 5
+# Frames to a peer are dropped while its connection has more unsent bytes than this.
+MAX_PEER_BACKLOG_BYTES: Final = 64 << 20
+# While a peer is unreachable, at most this many different reasons are logged, each of them once.
+MAX_REPORTED_FAILURES: Final = 8
+# A member pauses this long between attempts to connect to a peer.
+PEER_RECONNECT_MS: Final = 100
+# A probe connects up to this many times, because a dying process may still accept a connection
+# before its port closes.
+PEER_PROBE_ATTEMPTS: Final = 3
+# A probe whose connection stays open this long has reached a live process.
+PEER_PROBE_MS: Final = 100
+# Each step of connecting to a peer may take this long, plus one election timeout.
+PEER_CONNECT_TIMEOUT_MS: Final = 1000
+# A connection is dead if sent bytes stay unacknowledged for this long.
+PEER_USER_TIMEOUT_MS: Final = 5000
+# TCP keepalive probes an idle link at this interval, because the next election needs the link.
+PEER_KEEPALIVE_S: Final = 1
+# A snapshot transfer that makes no progress for this long fails, and is then restarted.
+SNAPSHOT_TRANSFER_TIMEOUT_MS: Final = 60_000
 
 # --- TLS ---------------------------------------------------------------------------------
-CERTIFICATE_NOTICE_S: Final = 7 * 86400  # expiry is announced so long before: time to act
+# Warnings begin this long before a certificate expires, which leaves time to renew it.
+CERTIFICATE_NOTICE_S: Final = 7 * 86400

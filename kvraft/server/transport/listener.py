@@ -52,7 +52,7 @@ class Document(NamedTuple):
     content_type: str
     body: bytes
     methods: tuple[bytes, ...] = (b"GET",)
-    has_cluster_id_header: bool = False  # whether the response has the cluster ID header
+    has_cluster_id_header: bool = False
 
 
 def request_path(target: bytes) -> str | None:
@@ -87,8 +87,9 @@ class PeerConnection(asyncio.Protocol):
         self._url = b""
         self._headers: dict[bytes, bytes] = {}
         self._header_bytes = 0
-        self.sender = 0  # once the stream is accepted
-        self.is_current_stream = False  # the sender's newest; an older one may be half-open
+        self.sender = 0  # set once the stream is accepted
+        # Only the sender's newest stream is current. An older stream may be half-open.
+        self.is_current_stream = False
         self._task: asyncio.Task[None] | None = None
         self._timeout: asyncio.TimerHandle | None = None
         self._waiting_since_s = 0.0
@@ -187,7 +188,8 @@ class PeerConnection(asyncio.Protocol):
     def _parse(self, data: bytes) -> None:
         assert self._parser is not None
         if not self._header_bytes and b"\r" not in data:
-            data = data.replace(b"\n", b"\r\n")  # typed by hand
+            # A request that is typed by hand may have lone line feeds.
+            data = data.replace(b"\n", b"\r\n")
         self._header_bytes += len(data)
         if self._header_bytes > limits.MAX_PEER_HEADER_BYTES:
             self._reject(431, "request headers too large")

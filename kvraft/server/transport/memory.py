@@ -23,7 +23,8 @@ from kvraft.server.transport.handshake import HandshakeError
 if TYPE_CHECKING:
     from kvraft.server.transport.codec import Frame
 
-FRAME_BYTES = 64  # of a frame, without the data of its entries
+# A frame is counted with this size, plus the data of its entries.
+FRAME_BYTES = 64
 
 
 class MemoryPort(Protocol):

@@ -80,7 +80,8 @@ class _StreamProtocol(asyncio.Protocol):
     def _fail(self, error: HandshakeError) -> None:
         if not self.accepted.done():
             self.accepted.set_exception(error)
-            self.accepted.exception()  # mark it as retrieved: the dialler may be gone
+            # Mark the exception as retrieved, because the connecting task may no longer await it.
+            self.accepted.exception()
 
 
 class Peer:
@@ -104,7 +105,8 @@ class Peer:
         """
         self.member_id = hello.to
         self.urls = tuple(urls)
-        self.hello = hello  # may be replaced: the next connection begins with it
+        # The hub may replace `hello`. The next connection then sends the new value.
+        self.hello = hello
         self.sent_bytes = 0
         self.last_working_url = ""
         """The URL that last worked: of several, some may be unreachable from here."""
@@ -150,7 +152,8 @@ class Peer:
     async def close(self) -> None:
         """Stop reconnecting, and close the connection once all frames are sent."""
         tasks = [task for task in (self._task, self._probe_task) if task is not None]
-        self._task = self._probe_task = None  # a canceled task keeps its frames, and so this peer
+        # Drop the tasks: a canceled task keeps its stack frames, which refer to this peer.
+        self._task = self._probe_task = None
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
@@ -175,7 +178,8 @@ class Peer:
             attempt += 1
             try:
                 await self._try_url(url)
-            except Exception as error:  # this task must not end: nothing else reconnects
+            except Exception as error:
+                # This task must survive any error, because nothing else reconnects to the peer.
                 report_exhaustion(error)
                 self._report_failure(f"{url}: unexpected error: {error!r}")
             await asyncio.sleep(limits.PEER_RECONNECT_MS / 1000)

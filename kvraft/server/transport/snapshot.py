@@ -34,7 +34,9 @@ if TYPE_CHECKING:
 
 _ACK = b"\x01"
 _READ_BYTES = 256 << 10
-_WRITER_POLL_S = 0.005  # for more of a snapshot that is being written: the time of a few chunks
+# While a snapshot is still being written, its sender polls for more chunks at this interval.
+# Writing a few chunks takes about that long.
+_WRITER_POLL_S = 0.005
 _TIMEOUT_S = limits.SNAPSHOT_TRANSFER_TIMEOUT_MS / 1000
 
 

@@ -135,7 +135,8 @@ class Validity(NamedTuple):
     what: str
     begin_s: float
     end_s: float
-    usage: str  # "own", "chain" for a CA in the certificate file, or "ca"
+    # `usage` is "own", "chain" for a CA in the certificate file, or "ca" for a trusted CA.
+    usage: str
     common_name: str
     serial: str
 
@@ -321,7 +322,9 @@ def _load(files: TlsFiles, peer: bool) -> _LoadedContexts:
     client.options |= _OPTIONS
     if files.cert_file:
         server = _server_context()
-        if not peer:  # reverse proxies offer both for gRPC; without v3, h2 only explains that
+        if not peer:
+            # Reverse proxies offer both protocols for gRPC. Without v3, HTTP/1.1 is preferred, and
+            # h2 serves only to report that v3 is not enabled.
             protocols = ["h2", "http/1.1"] if files.prefers_http2 else ["http/1.1", "h2"]
             server.set_alpn_protocols(protocols)
         for context in (server, client):
@@ -336,7 +339,8 @@ def _load(files: TlsFiles, peer: bool) -> _LoadedContexts:
                 f"the certificate in {files.cert_file} is not usable: {openssl_error_text(error)}"
                 + ("; a peer certificate must allow both server and client authentication" * peer)
             )
-            for as_client in (False, True):  # one role may be enough, as for a proxy's peer side
+            # Try each role alone, because one role may be enough, as on the peer side of a proxy.
+            for as_client in (False, True):
                 with suppress(ssl.SSLError):
                     own = _decode_certificate(files, False, as_client=as_client)
         dates += _parse_validity(f"the certificate in {files.cert_file}", "own", own)
@@ -441,7 +445,8 @@ def _handshake(
 def _chain(cert_file: str) -> list[Any]:
     """Decode the CA certificates in a certificate file."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    with suppress(OSError):  # the file is being replaced, and will be loaded again
+    # An error means that the file is being replaced. The file will then be loaded again.
+    with suppress(OSError):
         context.load_verify_locations(cert_file)
     return context.get_ca_certs()
 
