@@ -16,7 +16,8 @@ from typing import Final
 from kvraft.lib.clock import Clock
 from kvraft.lib.net.urls import Address, UrlError, parse_address
 
-MIN_REFRESH_MS: Final = 100  # a refresh interval of 0 must not become a busy loop
+# The refresh interval is at least this long, so that an interval of 0 does not cause a busy loop.
+MIN_REFRESH_MS: Final = 100
 
 LONG_REFRESH_MS: Final = 30_000
 """With a refresh interval this long or longer, a proxy without endpoints retries every second."""

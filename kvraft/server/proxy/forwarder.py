@@ -31,11 +31,11 @@ from kvraft.server.proxy.director import Director
 from kvraft.server.proxy.health import HealthChecker, PendingResponse
 from kvraft.server.proxy.metrics import FAILED_GETTING, FAILED_SENDING, ProxyMetrics
 
-HOST_HEADER_CACHE_SIZE: Final = 64  # endpoints whose Host header is kept; a cluster has a few
+# The Host headers of this many endpoints are cached. A cluster has only a few endpoints.
+HOST_HEADER_CACHE_SIZE: Final = 64
 
-_PROXY_WRITTEN_HEADERS: Final = frozenset(
-    (b"host", b"content-length", b"expect")
-)  # the proxy writes these itself
+# The proxy writes these headers itself.
+_PROXY_WRITTEN_HEADERS: Final = frozenset((b"host", b"content-length", b"expect"))
 _REPLACED_HEADERS: Final = frozenset((b"Host", b"host", b"Content-Length", b"content-length"))
 _PASS_THROUGH_HEADERS: Final = frozenset(
     spelling
@@ -103,7 +103,8 @@ def is_forwarding_loop(fields: Fields, proxy_name: bytes) -> bool:
     return False
 
 
-SAFE_METHODS: Final = frozenset((b"GET", b"HEAD"))  # they change nothing, so they may be repeated
+# These methods change nothing, so their requests may be repeated.
+SAFE_METHODS: Final = frozenset((b"GET", b"HEAD"))
 
 _WAITING_V3_CALLS: Final = (b"/watch", b"/lock/lock", b"/election/campaign", b"/election/observe")
 
@@ -189,7 +190,9 @@ class ForwardedRequest:
                 (
                     method,
                     b" ",
-                    target.replace(b"#", b"%23"),  # a plain character, elsewhere the end of a URL
+                    # Here `#` is an ordinary character, but another server may take it for the end
+                    # of the URL.
+                    target.replace(b"#", b"%23"),
                     b" HTTP/1.1\r\nHost: ",
                     _encoded_host_header(endpoint),
                     b"\r\n",
@@ -233,7 +236,8 @@ class ForwardedRequest:
             return
         self._headers_relayed = True
         self._has_length = has_length
-        exchange.body = b""  # a watch may last for days
+        # Free the request's body, because a watch may last for days.
+        exchange.body = b""
         self._await_body()
 
     def on_body(self, data: bytes, complete: bool) -> None:

@@ -19,10 +19,16 @@ from kvraft.lib.program import logs
 from kvraft.lib.program.process import report_failure
 from kvraft.server.proxy.director import Director
 
-PROBE_AFTER_MS: Final = 500  # a request waits this long before its member is probed
-PROBE_STREAM_AFTER_MS: Final = 5000  # watches are usually silent, and 1,000 proxies may probe
-PROBE_TICK_S: Final = 0.25  # between checks for endpoints that are due
-MAX_FAILED_PROBES: Final = 5  # in a row: 7 s, within which a member responds if it can
+# A request waits this long for a response before its member is probed.
+PROBE_AFTER_MS: Final = 500
+# A response that has begun waits longer before a probe, because watches are usually idle and 1,000
+# proxies may probe the same member.
+PROBE_STREAM_AFTER_MS: Final = 5000
+# The proxy checks at this interval which endpoints are due for a probe.
+PROBE_TICK_S: Final = 0.25
+# A request that cannot be retried fails after this many failed probes in a row. They take 7 s,
+# within which a working member responds.
+MAX_FAILED_PROBES: Final = 5
 
 _NS_PER_MS: Final = 1_000_000
 

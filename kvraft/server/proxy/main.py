@@ -55,12 +55,18 @@ if TYPE_CHECKING:
     from kvraft.lib.program.daemon import Shutdown
     from kvraft.server.bootstrap.settings import ServerSettings
 
-MAX_BODY_BYTES: Final = 16 << 20  # buffered for a retry; members accept forms of 10 MiB
-MAX_MEMBERS_BYTES: Final = 1 << 20  # a member list; a thousand members would fit
-MEMBERS_TIMEOUT_S: Final = 10  # for a member list; what etcd 2.3 allows a peer
-FIRST_REFRESH_S: Final = 2  # startup waits this long for endpoints, then listens anyway
-PROBE_TIMEOUT_S: Final = 1  # for GET /version, which a live member serves in 1 ms
-RESPONSE_SLACK_MS: Final = 1000  # for the network, on top of a member's own request timeout
+# This limits a request's body, which is buffered for a retry. Members accept forms of 10 MiB.
+MAX_BODY_BYTES: Final = 16 << 20
+# This limits the size of a member list. A thousand members would fit.
+MAX_MEMBERS_BYTES: Final = 1 << 20
+# A peer has this long to send the member list, as in etcd 2.3.
+MEMBERS_TIMEOUT_S: Final = 10
+# A starting proxy waits this long for endpoints, and then listens even if it has none.
+FIRST_REFRESH_S: Final = 2
+# A probe fails after this time. It requests `/version`, which a live member serves in 1 ms.
+PROBE_TIMEOUT_S: Final = 1
+# The proxy adds this time for the network to a member's own request timeout.
+RESPONSE_SLACK_MS: Final = 1000
 
 DRAIN_SECONDS: Final = 0.5
 """How long requests may take to finish when the proxy stops; watches are cut after it."""
@@ -147,7 +153,8 @@ class ProxyServer(Server):
             async with asyncio.timeout(FIRST_REFRESH_S):
                 await first_refresh.wait()
         except TimeoutError:
-            pass  # members may appear later; meanwhile clients get a 503
+            # Members may appear later. Until then, clients get a 503.
+            pass
         await self._serve(self._upstream, self._health)
         self.certificates.start()
 
@@ -239,11 +246,13 @@ class ProxyServer(Server):
             build_guards(self._settings),
             proxy.serve,
             new_connection=partial(ForwardingConnection, forward=proxy.forward),
-            max_connections=max(1, connection_cap() // 2),  # each may need one to a member
+            # Each client connection may also need a connection to a member.
+            max_connections=max(1, connection_cap() // 2),
             max_body_bytes=MAX_BODY_BYTES,
         )
         if enable_v3:
-            from kvraft.server.proxy.relay import Relay  # it loads HTTP/2
+            # The imports are late because they load HTTP/2.
+            from kvraft.server.proxy.relay import Relay
             from kvraft.server.proxy.relayed_calls import WINDOW_BYTES, CallRelays
 
             port.new_relay = partial(Relay, context=proxy_context, readonly=readonly)
@@ -406,7 +415,9 @@ def build_guards(settings: ServerSettings) -> Guards:
         names |= {parse_address(url).host for url in settings.advertise_client_urls}
     names |= {socket.gethostname(), *settings.host_whitelist}
     guards = Guards(names, settings.cors, strict=bool(settings.host_whitelist))
-    guards.web_ui_read_only = settings.ui == READ  # the members cannot tell where a request began
+    # The proxy enforces a read-only web UI itself, because the members cannot determine where a
+    # forwarded request came from.
+    guards.web_ui_read_only = settings.ui == READ
     return guards
 
 
@@ -420,7 +431,8 @@ def parse_member_urls(member_list: bytes) -> MemberUrls:
 
 def collect_member_urls(members: Collection[MemberInfo]) -> MemberUrls:
     peer_urls = {url for member in members for url in member.peer_urls}
-    serving = [member for member in members if not member.awaits_promotion]  # it rejects v3 calls
+    # A member that awaits its promotion is left out, because it rejects v3 calls.
+    serving = [member for member in members if not member.awaits_promotion]
     client_urls = {url for member in serving for url in member.client_urls}
     return MemberUrls(tuple(sorted(peer_urls)), tuple(sorted(client_urls)))
 

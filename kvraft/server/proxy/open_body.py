@@ -10,7 +10,9 @@ from kvraft.server.proxy.forwarder import ForwardedRequest, ProxyContext
 if TYPE_CHECKING:
     from kvraft.server.http.exchange import Exchange
 
-DIAL_POLL_S: Final = 0.01  # while input waits for a connection; a dial takes a few milliseconds
+# Input that waits for a connection is retried at this interval. Connecting takes a few
+# milliseconds.
+DIAL_POLL_S: Final = 0.01
 
 DUPLEX_TARGETS: Final = frozenset(
     prefix + path

@@ -22,7 +22,9 @@ if TYPE_CHECKING:
     from kvraft.server.proxy.forwarder import ProxyContext
     from kvraft.server.proxy.health import PendingResponse
 
-URGENT_S: Final = 4.0  # after input, the member is probed often: a lease may depend on a response
+# For this long after client input, the member is probed often, because a lease may depend on the
+# response.
+URGENT_S: Final = 4.0
 
 _log = logs.logger("proxy")
 
@@ -41,7 +43,8 @@ class Relay(asyncio.Protocol):
         self._dial: asyncio.Task[None] | None = None
         self._member: asyncio.Transport | None = None
         self._endpoint = ""
-        self._pending: PendingResponse | None = None  # has the member probed while it is in use
+        # While this entry is registered, the health checker probes the relay's member.
+        self._pending: PendingResponse | None = None
         self._active_s = self._input_s = port.now_s
         self._has_responded = False
 

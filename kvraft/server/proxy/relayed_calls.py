@@ -29,7 +29,8 @@ if TYPE_CHECKING:
     from kvraft.server.http.port import Port
     from kvraft.server.proxy.relay import Relay
 
-WINDOW_BYTES: Final = 256 << 10  # of a call in each direction; below any window of a member
+# This is the window of a call in each direction. It is smaller than any window of a member.
+WINDOW_BYTES: Final = 256 << 10
 
 _LOST: Final = h2.grpc_status(Code.UNAVAILABLE, "proxy: the connection to a member has failed")
 _LOOP: Final = h2.grpc_status(Code.UNAVAILABLE, "proxy: an endpoint of a proxy is another proxy")
@@ -63,10 +64,13 @@ class _MemberLink:
 
     def __init__(self, port: Port, relay: Relay) -> None:
         self._port = port
-        port.max_connections += 1  # the client's slot already includes a connection to a member
+        # The relay counts as a connection of the port, but the client's slot already includes a
+        # connection to a member. So the limit is raised to compensate.
+        port.max_connections += 1
         self.accepts_calls = True
         self.calls: dict[int, _Call] = {}
-        self.member_window = 0  # the initial one of a stream, once it is known
+        # This is the member's initial stream window, or 0 until its SETTINGS have arrived.
+        self.member_window = 0
         self.is_congested = False
         self._relay: Relay | None = relay
         self._input = b""
@@ -157,8 +161,10 @@ class _Call:
         self.has_headers = False
         self._link = link
         self._stream = stream
-        self._input_credit = 0  # what the member has returned, less what the client has got
-        self._output_bytes = 0  # for which the member has got no credit yet
+        # This is the credit that the member has returned, minus the credit passed on to the client.
+        self._input_credit = 0
+        # No credit has been returned to the member yet for this many bytes of output.
+        self._output_bytes = 0
 
     def on_frame(self, kind: int, flags: int, payload: bytes) -> None:
         """A member's header blocks fit into one frame, and refer to no dynamic table."""

@@ -60,7 +60,8 @@ class ReverseProxy:
             exchange.target = V3_READ_ONLY_PREFIX + exchange.target.split(b"/", 2)[2]
             self._forward(exchange)
         elif self._readonly and exchange.method != b"GET":
-            exchange.cors = b""  # etcd rejects the method before it adds CORS headers
+            # The response has no CORS headers, because etcd rejects the method before it adds them.
+            exchange.cors = b""
             exchange.respond(501, b"", b"")
         else:
             self._router.serve(exchange)
