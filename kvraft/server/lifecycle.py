@@ -38,13 +38,26 @@ if TYPE_CHECKING:
     from kvraft.core.histogram import Histogram
     from kvraft.server.bootstrap.settings import ServerSettings
 
-GC_THRESHOLD_OBJECTS = 20_000  # young objects that trigger a collection: about 2 ms
-GC_CHECK_INTERVAL_S = 0.1  # a sudden burst of this length leaves about 10 ms of collection
-GC_BUSY_INTERVAL_S = 0.01  # while objects are created quickly: the threshold can take only 20 ms
-GC_COUNT_INTERVAL_S = 0.25  # how long garbage accumulates; each count may cost a collection
-GC_IDLE_OBJECTS = 200  # fewer young objects are left alone, so that an idle server does not collect
-GC_FREEZE_OBJECTS = 5_000  # survivors, which each collection visits again: about 0.5 ms
-GC_FREEZE_PAUSE_S = 0.003  # a few long lists take as long to visit as many objects
+# This many young objects trigger a collection, which then takes about 2 ms.
+GC_THRESHOLD_OBJECTS = 20_000
+# The collector checks at this interval. A sudden burst of that length leaves objects that take
+# about 10 ms to collect.
+GC_CHECK_INTERVAL_S = 0.1
+# The collector checks more often while objects are created quickly, because they can reach the
+# threshold in only 20 ms.
+GC_BUSY_INTERVAL_S = 0.01
+# The young objects are counted at this interval, which limits how long garbage accumulates. Each
+# count may cause a collection.
+GC_COUNT_INTERVAL_S = 0.25
+# A count of at most this many young objects causes no collection, so an idle server does not
+# collect.
+GC_IDLE_OBJECTS = 200
+# Survivors are frozen once there are more than this. Until then each collection visits them again,
+# which takes up to about 0.5 ms.
+GC_FREEZE_OBJECTS = 5_000
+# Survivors are also frozen after a collection that took longer than this, because a few long lists
+# take as long to visit as many objects.
+GC_FREEZE_PAUSE_S = 0.003
 
 _log = logs.logger("etcdserver")
 _main_log = logs.logger("etcdmain")
@@ -65,7 +78,8 @@ async def _start(settings: ServerSettings, shutdown: Shutdown) -> Server:
     settings, lines = sizing.fit_to_memory(settings, memory.available_bytes())
     if mode is ProcessKind.PROXY or (mode is ProcessKind.EMPTY and settings.proxy != "off"):
         return await _start_proxy(settings, shutdown)
-    logs.emit(lines)  # about quotas, which only members enforce
+    # These log lines are about quotas, which only members enforce.
+    logs.emit(lines)
     process.check_descriptor_limit()
     try:
         if mode is ProcessKind.MEMBER:
@@ -171,7 +185,9 @@ async def start_member(
     except TlsError as error:
         raise start_refused(str(error)) from error
     lock = process_kind.find_held_lock(PosixFiles(), settings.data_dir, settings.wal_dir)
-    if lock:  # checked first, or the error would be about its addresses
+    # The lock is checked before the addresses are bound. Otherwise a second start of the same
+    # member would report only that its addresses are in use.
+    if lock:
         raise process_kind.in_use_error(f"{lock}: another process uses this data directory")
     config = member_config(settings, certificates)
     monitoring = MonitoringPort(config.guards)
@@ -257,7 +273,9 @@ class GarbageCollector:
         self._handle: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
-        if gc.isenabled():  # else the caller has ruled out garbage
+        # `_start` disables the collector only if loading creates no garbage. Then the collection is
+        # skipped.
+        if gc.isenabled():
             gc.collect()
         gc.freeze()
         gc.disable()

@@ -44,10 +44,14 @@ if TYPE_CHECKING:
     from kvraft.server.transport.memory import MemoryNetwork
     from kvraft.server.v3.api import V3Api
 
-DRAIN_S: Final = 0.5  # requests that take longer are cut off when the member stops
-SLOW_STOP_S: Final = 2  # of waiting for the disk, before a warning; a stop takes milliseconds
-FIRST_COMPARISON_S: Final = 5  # of the members' settings; by then the members are connected
-COMPARISON_INTERVAL_S: Final = 60  # each opens a connection to every member
+# When the member stops, requests have this long to finish before they are aborted.
+DRAIN_S: Final = 0.5
+# A stop takes milliseconds, so a warning is logged if it waits this long for the disk.
+SLOW_STOP_S: Final = 2
+# The members' settings are first compared after this time, by which the members are connected.
+FIRST_COMPARISON_S: Final = 5
+# Later comparisons are this far apart, because each opens a connection to every member.
+COMPARISON_INTERVAL_S: Final = 60
 
 
 class MemberConfig(NamedTuple):
@@ -61,7 +65,9 @@ class MemberConfig(NamedTuple):
     make_queue: MakeQueue  # for snapshots and other files
     make_log_queue: MakeQueue
     max_observers: int = 0
-    wal_retention_s: int = 0  # 0: only the two counts decide; else the storage has real files
+    # If `wal_retention_s` is 0, only `max_snapshots` and `max_wals` decide which files are kept.
+    # Any other value requires a storage with real files.
+    wal_retention_s: int = 0
     slow_request_ms: int = 0  # 0: slow requests are not logged
     enable_pprof: bool = False
     corrupt_check_interval_s: float = 0  # 0: no checks
@@ -133,7 +139,8 @@ class RunningMember:
             config.machine,
             config.log_clock,
         )
-        opened.recovered.entries.clear()  # or they would stay in memory until the member stops
+        # Without this, the recovered entries would stay in memory until the member stops.
+        opened.recovered.entries.clear()
         if config.wal_retention_s:
             opened.storage.retained_snapshots = partial(retained_snapshots, config.wal_retention_s)
         self.member = Member(
@@ -157,15 +164,15 @@ class RunningMember:
         self.client_port: ClientPort = _client_port(self.member, config)
         self.v3: V3Api | None = None
         if config.replica.enable_v3:
-            from kvraft.server.v3 import api  # nothing of v3 is loaded without it
+            # The import is late, so that a member without v3 loads none of its modules.
+            from kvraft.server.v3 import api
 
             self.v3 = api.MemberV3Api(self.member, self.replica, self.client_port, config.v3)
         else:
             self.replica.on_v3_change = cache(_warn_that_v3_is_not_served)
         self._web_ui = MemberRoutes(self)
-        self.initial_member_ids = (
-            opened.initial_member_ids
-        )  # empty unless this start bootstraps the cluster
+        # The list of initial members is empty unless this start bootstraps the cluster.
+        self.initial_member_ids = opened.initial_member_ids
         self.paused = False
         self.observer_url = ""  # set by `listen_for_observers`
         self._peer_sockets = peers
@@ -232,7 +239,8 @@ class RunningMember:
         self.paused = True
         for listener in self._listeners:
             listener.pause()
-            for sock in listener.sockets:  # a pause may replace them with duplicates
+            # A pause may replace the sockets with duplicates, which must be excluded too.
+            for sock in listener.sockets:
                 forks.exclude_port(sock)
         self.client_port.pause()
         self.member.pause()
@@ -276,7 +284,8 @@ class RunningMember:
         if self.config.certificates is not None:
             await self.config.certificates.stop()
         addresses.close(self._peer_sockets, self._client_sockets)
-        for _ in range(2):  # event loops release sockets one or two iterations later
+        # Event loops release closed sockets one or two iterations later.
+        for _ in range(2):
             await asyncio.sleep(0)
 
 
