@@ -161,7 +161,8 @@ class Auth:
 
 
 def _name_list(names: Sequence[str]) -> list[str]:
-    if isinstance(names, str):  # it would be taken as a sequence of characters
+    # A string is also a sequence, and each of its characters would become a name.
+    if isinstance(names, str):
         raise TypeError(f"expected a sequence of names, not the string {names!r}")
     return list(names)
 

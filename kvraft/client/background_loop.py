@@ -38,10 +38,12 @@ class BackgroundLoop:
         self.close_callbacks: list[Callable[[], Awaitable[None]]] = []
         self.abandon_callbacks: list[Callable[[], None]] = []
         self._name = name
-        self._pid = 0  # of the process that started the thread
+        # `_pid` is the process that started the thread.
+        self._pid = 0
         # Concurrent first calls each start a thread. Only the first one listed here keeps running.
         self._loop_threads: list[tuple[asyncio.AbstractEventLoop, threading.Thread]] = []
-        self._pending: set[Future[Any]] = set()  # cancelled when the thread exits
+        # The futures in `_pending` are cancelled when the thread exits.
+        self._pending: set[Future[Any]] = set()
         self._stop = asyncio.Event()
         self._exited = False
         self._close_counter = itertools.count()
@@ -91,8 +93,9 @@ class BackgroundLoop:
 
     def close(self) -> None:
         """Run the `close_callbacks`, cancel all calls, and wait for the thread to exit."""
+        # The thread does not exist in a forked child, and no longer runs during finalization.
         if self.forked or sys.is_finalizing():
-            return  # the thread does not run here, or not any more
+            return
         self.closed = True
         if not self._loop_threads:
             return
@@ -123,7 +126,8 @@ class BackgroundLoop:
 
     def _call_soon(self, callback: Callable[[], object]) -> None:
         if self._loop_threads and not self.forked:
-            with suppress(RuntimeError):  # the loop is closed, and pending calls are cancelled
+            # If the loop is already closed, its exiting thread cancels the pending calls.
+            with suppress(RuntimeError):
                 self._loop_threads[0][0].call_soon_threadsafe(callback)
 
     def _start(self) -> None:
@@ -156,7 +160,8 @@ class BackgroundLoop:
             ready.set_exception(error)
         finally:
             if gevent := _gevent():
-                gevent.get_hub().join()  # name lookups that other clients may be waiting for
+                # Other clients may be waiting for name lookups that run in this thread's hub.
+                gevent.get_hub().join()
                 gevent.get_hub().destroy()
             if self._loop_threads and self._loop_threads[0][1] is thread:
                 _RUNNING_LOOPS.discard(self)
@@ -219,7 +224,8 @@ class _Loop(asyncio.SelectorEventLoop):
         return self.create_task(inline())
 
     async def shutdown_default_executor(self, *timeout: Any) -> None:
-        with suppress(RuntimeError):  # it needs a new thread, which Python 3.12 denies at exit
+        # The shutdown needs a new thread, which Python 3.12 cannot start at interpreter exit.
+        with suppress(RuntimeError):
             await super().shutdown_default_executor(*timeout)
 
 
@@ -246,7 +252,8 @@ def submit_and_wait(future: Future[Any], submit: Callable[[], object]) -> None:
     if gevent and gevent.getcurrent() is not hub:
         finished = import_module("gevent.event").Event()
         future.add_done_callback(lambda _: hub.loop.run_callback_threadsafe(finished.set))
-        with hub.loop.async_() as keep_alive:  # else the hub would see nothing to wait for
+        # Without an active watcher, gevent would find nothing to wait for and raise LoopExit.
+        with hub.loop.async_() as keep_alive:
             keep_alive.start(lambda: None)
             submit()
             finished.wait()

@@ -99,8 +99,10 @@ class _ClaimedKey:
         self._outranks = outranks
         self._clock = clock
         self._resume = resume
-        self._created_index = 0  # of the key that was taken
-        self._not_before_s = 0.0  # until then, a preempted holder may not know of its loss
+        # `_created_index` identifies the key that this claim has acquired.
+        self._created_index = 0
+        # Until `_not_before_s`, a preempted holder may still act as if it held the key.
+        self._not_before_s = 0.0
         self._lease = Lease(operations, ttl, clock=clock)
         self._lease.on_lost = self._report_loss
         self.lost = self._lease.lost

@@ -42,7 +42,9 @@ if TYPE_CHECKING:
 
     from kvraft.lib.http.pool import ContextSource, Dial
 
-SYNC_INTERVAL_S: Final = 60  # members change rarely, so a stale list still has a live one
+# The interval between refreshes of the member list.
+# Membership changes rarely, so a list of this age still contains a live member.
+SYNC_INTERVAL_S: Final = 60
 
 DEFAULT_ENDPOINT: Final = "http://127.0.0.1:2379"
 
@@ -69,7 +71,8 @@ class Client(KeyMethods):
     is not valid UTF-8.
     """
 
-    _not_found_hint = ""  # appended to KeyNotFound; set by test servers that also have v3 keys
+    # This text is appended to KeyNotFound errors. Test servers that also have v3 keys set it.
+    _not_found_hint = ""
 
     def __init__(
         self,
@@ -121,14 +124,17 @@ class Client(KeyMethods):
 
     async def close(self) -> None:
         """Release locks and leases, end watches, close connections. May be called repeatedly."""
+        # In a forked child, the locks, watches and connections belong to the parent process.
         if fork_error_text(self._pid):
-            return  # all of these belong to the parent process
+            return
         try:
             await self._key_owners.close()
         finally:
             self._closed = True
             watches = list(self._watches)
-            for watch in watches:  # before any of them finds the client closed, and raises
+            # Stop all watches before the next await.
+            # A running watch would find the client closed and raise an error.
+            for watch in watches:
                 watch._stop()
             await finish(self._disconnect(watches))
 
@@ -311,7 +317,8 @@ class Client(KeyMethods):
             try:
                 await self._sync(rounds=1)
             except ClientError:
-                pass  # an endpoint that cannot list the members may still serve keys
+                # An endpoint that cannot list the members may still serve keys.
+                pass
         return dispatcher
 
     async def sync(self) -> list[str]:
@@ -364,8 +371,9 @@ class Client(KeyMethods):
         """Return a custom function for opening connections, or None for plain TCP."""
         if self._connector is None:
             return None
+        # This import is deferred because it loads aiohttp, which takes 0.3 s.
         from kvraft.client.aiohttp_connector import (
-            connector_dialer,  # loads aiohttp, which takes 0.3 s
+            connector_dialer,
         )
 
         return connector_dialer(
@@ -396,14 +404,16 @@ def _tls_source(
     if tls is not None:
         if ca_file or cert_file or key_file:
             raise ValueError("pass either a TLS context or TLS files, not both")
-        return tls if callable(tls) else lambda: tls  # kvraftctl loads its files itself
+        # kvraftctl passes a function, because it loads the TLS files itself.
+        return tls if callable(tls) else lambda: tls
     if key_file and not cert_file:
         raise ValueError("cannot use key_file without cert_file")
     if not (ca_file or cert_file):
         return default_context
+    # Open each file first, because the ssl module's error does not name the missing file.
     for path in filter(None, (ca_file, cert_file, key_file)):
         with open(path, "rb"):
-            pass  # the ssl module does not say which file is missing; this does
+            pass
     try:
         return ReloadingContext(client_context, ca_file or "", cert_file or "", key_file or "")
     except TlsError as error:

@@ -210,7 +210,8 @@ def parse_error(body: bytes) -> tuple[ErrorBody, bool]:
 
 def server_error_text(endpoint: object, status: int) -> str:
     """Return the message of etcd's own client for a 5xx response."""
-    from http import HTTPStatus  # slow to load, and needed for failures only
+    # This import is deferred because `http` is slow to load and only failures need it.
+    from http import HTTPStatus
 
     if status in (500, 503):
         return f"client: etcd member {endpoint} has no leader"

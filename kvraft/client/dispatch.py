@@ -34,15 +34,21 @@ from kvraft.client.responses import ApiResponse, Disposition, classify
 from kvraft.lib import system
 from kvraft.lib.http.lanes import TICK_S, Lanes
 
-ROUNDS: Final = 3  # over all endpoints; a cluster that fails this often is reported as down
-ROUND_PAUSE_S: Final = 0.1  # before the second round; doubles for each further one
+# A call tries all endpoints up to this many times. After that, the cluster is reported as down.
+ROUNDS: Final = 3
+# The average pause before the second round. It doubles for each further round.
+ROUND_PAUSE_S: Final = 0.1
 # Requests of one kind in flight at an endpoint. Each has a connection, so a kind also gets at most
 # 1/16 of the limit of open files: the application needs the rest.
 MAX_WIDTH: Final = 256
 # An endpoint counts as hung after this long without a response. A healthy member needs far less.
 HANG_S: Final = 0.75
-HEDGES_PER_LIMIT: Final = 4  # so the third endpoint still has half of the time
-MAX_HEDGE_DELAY_S: Final = 1.0  # a longer wait would only hold up the requests behind
+# A hedged call also tries the next endpoint after its time limit divided by this number.
+# The third endpoint then still has half of the time.
+HEDGES_PER_LIMIT: Final = 4
+# The longest delay before a hedged call also tries the next endpoint.
+# A longer delay would only hold up the requests that are queued behind the call.
+MAX_HEDGE_DELAY_S: Final = 1.0
 
 _Attempt = asyncio.Task[ApiResponse | None]
 
@@ -135,9 +141,12 @@ class Dispatcher:
         self._timeouts = timeouts
         self._rng = rng
         self._now_s = asyncio.get_running_loop().time
-        self.poll_only_urls: set[str] = set()  # endpoints that cannot stream a watch without loss
-        self.on_hang: Callable[[str], None] | None = None  # gets an endpoint that begins to hang
-        self._served_s: dict[object, float] = {}  # the time of the last response to each kind
+        # Watches poll these endpoints, because their streams may lose or delay events.
+        self.poll_only_urls: set[str] = set()
+        # `on_hang` is called with the URL of an endpoint that has begun to hang.
+        self.on_hang: Callable[[str], None] | None = None
+        # `_served_s` has the time of the last final response for each kind of request.
+        self._served_s: dict[object, float] = {}
         self._width: float = min(MAX_WIDTH, math.ceil(system.descriptor_limit() / 16))
 
     async def call(
@@ -283,7 +292,9 @@ class Dispatcher:
         try:
             response = await self.http.send(url, request, limit_s)
         except asyncio.CancelledError:
-            if self._now_s() - began_s >= HANG_S:  # the caller's timeout may be shorter than ours
+            # The caller's timeout may cancel the request before `limit_s` has passed.
+            # A hang must be recorded in that case too.
+            if self._now_s() - began_s >= HANG_S:
                 self._report_hang(url)
             raise
         except AttemptFailed as failed:

@@ -39,9 +39,13 @@ from urllib.parse import urlsplit
 
 from kvraft.lib.go.url import with_scheme
 
-BACKOFF_MIN_S: Final = 0.5  # the backoff of an endpoint after its first failure
-BACKOFF_MAX_S: Final = 30  # the backoff of an endpoint that keeps failing
-MIN_ATTEMPT_BUDGET_S: Final = 0.5  # the least time per endpoint; quorum reads need this long
+# The backoff of an endpoint after its first failure. It doubles with each consecutive failure.
+BACKOFF_MIN_S: Final = 0.5
+# The backoff of an endpoint that keeps failing stops growing at this value.
+BACKOFF_MAX_S: Final = 30
+# A call's time is divided among the endpoints, but each share is at least this long.
+# A quorum read can need that much time.
+MIN_ATTEMPT_BUDGET_S: Final = 0.5
 
 
 def normalize_url(text: str) -> str:
@@ -52,8 +56,10 @@ def normalize_url(text: str) -> str:
     """
     try:
         parts = urlsplit(with_scheme(text))
-        _ = parts.port  # raises if it is not a number
-    except ValueError as error:  # its message does not name the URL
+        # Reading `port` raises ValueError if the port is not a number.
+        _ = parts.port
+    except ValueError as error:
+        # The original message does not name the URL.
         shown = text.rpartition("@")[2]
         raise ValueError(
             f"the endpoint {shown!r} is not of the form http://host:port: {error}"
@@ -82,7 +88,9 @@ class _Backoff:
     def __init__(self) -> None:
         self.failures = 0
         self.backoff_until_s = 0.0
-        self.behind: set[str] = set()  # the endpoints that have not failed since this one hung
+        # If this endpoint has hung, `behind` has the other endpoints that have not failed since
+        # then. Calls try those endpoints first.
+        self.behind: set[str] = set()
 
 
 class Endpoints:

@@ -28,7 +28,8 @@ from typing import Final
 
 from kvraft.errors import KvraftError
 
-EXCERPT_BYTES: Final = 200  # of an invalid response or value, quoted in an error message
+# An error message quotes at most this much of an invalid response or value.
+EXCERPT_BYTES: Final = 200
 
 
 class ClientError(KvraftError):

@@ -26,7 +26,9 @@ def naming_grant(operations: KeyOperations, key: str) -> Iterator[None]:
         yield
     except Unauthorized as error:
         prefix = stored_key(key)
-        while "*" in prefix:  # `auth grant` rejects it, because it would be a pattern
+        # `auth grant` rejects a prefix with `*`, which would be a pattern.
+        # Name an ancestor instead.
+        while "*" in prefix:
             prefix = parent_of(prefix)
         user = getattr(operations, "_username", None)
         command = shlex.join(("kvraftctl", "auth", "grant", user or "USER", prefix))

@@ -27,7 +27,8 @@ from kvraft.client.lock_queue import index_of
 from kvraft.client.operations import KeyOperations
 from kvraft.client.refresher import RETRY_PAUSE_S, KeyOwners, finish
 
-WARN_INTERVAL_S: Final = 60  # between warnings while a lock cannot reach the cluster
+# The interval between warnings while an attempt to acquire a lock cannot reach the cluster.
+WARN_INTERVAL_S: Final = 60
 
 CANCEL_MESSAGE: Final = "the lock was lost"  # message of the cancellation
 
@@ -83,11 +84,15 @@ class LockBase:
         self.directory = directory
         self._operations = operations
         self._contender = contender
-        self._key_owners = KeyOwners()  # the creating client replaces it with its own
-        self._local_lock = asyncio.Lock()  # held from the start of acquiring until released
+        # The client that creates this lock replaces `_key_owners` with its own registry.
+        self._key_owners = KeyOwners()
+        # A caller holds `_local_lock` from the start of its attempt until the release, so that
+        # tasks and threads that share this object take turns.
+        self._local_lock = asyncio.Lock()
         self._waiters: dict[object, asyncio.Timeout] = {}  # by task or thread
         self._holder: object = None
-        self._pid = 0  # of the process that acquired
+        # `_pid` is the process that acquired the lock.
+        self._pid = 0
         self._last_error = ""
         self._lost_by_close = asyncio.Event()
         self._guarded_task: asyncio.Task[object] | None = None
@@ -241,14 +246,16 @@ class LockBase:
         if self._held:
             self.lost.set()
             self._lost_by_close.set()
-            if self._guarded_task is not asyncio.current_task():  # the closing task has to finish
+            # If the holder itself closes the client, its task must not be interrupted.
+            if self._guarded_task is not asyncio.current_task():
                 self._interrupt()
         return self._release_and_wait()
 
     async def _release_and_wait(self) -> None:
         await self._release()
+        # The local lock is free only after the aborted waiters have deleted their keys too.
         async with self._local_lock:
-            pass  # aborted waiters have deleted their keys, too
+            pass
 
     def _loss_message(self) -> str:
         refresher = self._contender.refresher

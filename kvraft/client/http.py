@@ -38,18 +38,22 @@ from kvraft.lib.net.tls import (
     remote_alert,
 )
 
-MAX_REDIRECTS: Final = 5  # of one request; a proxy or standby needs one
+# One request follows at most this many redirects. A proxy or a standby needs only one.
+MAX_REDIRECTS: Final = 5
 # Concurrent connection attempts per endpoint. The handshakes share one CPU core, and each must
 # finish within the connect timeout.
 MAX_DIALS: Final = 8
-MAX_ORIGINS: Final = 64  # servers whose Host header is cached; a cluster has a few
+# The Host headers of this many servers are cached. A cluster has only a few servers.
+MAX_ORIGINS: Final = 64
 # The first DNS lookup of a name gets this long, before the call's timeout starts. That is enough to
 # get past one dead name server.
 LOOKUP_TIMEOUT_S: Final = 10
 
 _SEE_OTHER: Final = 303
 _COMMON_HEADERS: Final = (("User-Agent", "kvraft"), ("Accept", "*/*"))
-_PRINTABLE: Final = "!$%&'()*+,/:;=?@[]~"  # not escaped in the path of an endpoint
+# These characters are not escaped when the path of an endpoint is quoted.
+_PRINTABLE: Final = "!$%&'()*+,/:;=?@[]~"
+
 _host: Final = lru_cache(MAX_ORIGINS)(host_header)
 
 _ResponseT = TypeVar("_ResponseT", Response, Stream)
@@ -114,7 +118,8 @@ class Http:
             async with asyncio.timeout(LOOKUP_TIMEOUT_S):
                 await asyncio.gather(*map(DNS_CACHE.prepare, hosts))
         except TimeoutError:
-            return  # the hosts that were resolved can be used
+            # Continue, because the hosts that were resolved in time are usable.
+            return
 
     async def send(self, endpoint: str, request: Request, timeout_s: float) -> ApiResponse:
         """Send a request, return its complete response. Raises AttemptFailed."""

@@ -25,7 +25,8 @@ H = TypeVar("H", Lock, Claim, Election, Lease)
 class KeyMethods(KeyOperations):
     """Implements all key operations except `watch`, and creates locks and the other recipes."""
 
-    _timeout_s: float | None = None  # of one request, where there is such a limit
+    # The timeout of one call, or None if the subclass has none. Mappings use it as their default.
+    _timeout_s: float | None = None
 
     @abstractmethod
     async def _perform(self, request: Request) -> Result:

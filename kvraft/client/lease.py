@@ -42,7 +42,9 @@ from kvraft.client.refresher import (
 )
 from kvraft.client.requests import Value, stored_key, value_bytes
 
-MAX_CONCURRENT_REQUESTS: Final = 8  # per lease; its refreshes come in bursts
+# The limit on concurrent requests of one lease, whose refreshes come in bursts.
+MAX_CONCURRENT_REQUESTS: Final = 8
+
 _INTERRUPTIONS: Final = (asyncio.CancelledError, KeyboardInterrupt, SystemExit)
 
 log = logging.getLogger(__name__)
@@ -56,7 +58,9 @@ class _LeasedKey:
     def __init__(self, node: KeyNode, deadline_s: float) -> None:
         self.node = node
         self.deadline_s = deadline_s
-        self.index_unknown = False  # a refresh may have changed the modified index
+        # `index_unknown` is true if a refresh may have changed the key's modified index, so that
+        # `node` may be outdated.
+        self.index_unknown = False
         self.refresh_task: asyncio.Task[None] | None = None
 
 
@@ -77,15 +81,18 @@ class Lease:
         self.ttl = check_ttl(ttl)
         self.lost = asyncio.Event()
         self.lost_keys: dict[str, str] = {}
-        self.on_lost: Callable[[], None] | None = None  # called at once when a key is lost
+        # `on_lost` is called synchronously whenever a key is lost.
+        self.on_lost: Callable[[], None] | None = None
         self._lost_values: dict[str, str] = {}
         self._operations = operations
         self._clock = clock
         self._interval_s = ttl / REFRESHES_PER_TTL
         self._keys: dict[str, _LeasedKey] = {}
         self._request_slots = asyncio.Semaphore(MAX_CONCURRENT_REQUESTS)
-        self._key_owners = KeyOwners()  # the creating client replaces it with its own
-        self._pid = 0  # of the process that refreshes the keys
+        # The client that creates this lease replaces `_key_owners` with its own registry.
+        self._key_owners = KeyOwners()
+        # `_pid` is the process that refreshes the keys.
+        self._pid = 0
 
     def __repr__(self) -> str:
         return f"<Lease ttl={self.ttl} keys={list(self._keys)} lost={list(self.lost_keys)}>"
@@ -118,9 +125,12 @@ class Lease:
 
     async def set(self, key: str, value: Value) -> Result:
         """Set a key, whether it exists or not; from now on it is leased."""
-        value_bytes(value)  # an invalid value must not end the lease of the existing key
+        # Validate the value first.
+        # An invalid value must not stop the refreshes of the existing key.
+        value_bytes(value)
         sent_s = self._clock()
-        self._stop_refreshing(stored_key(key))  # a refresh must not race with this write
+        # A refresh of the existing key must not race with this write.
+        self._stop_refreshing(stored_key(key))
         with naming_grant(self._operations, key):
             result = await self._operations.set(key, value, ttl=self.ttl)
         return self._start_refreshing(result, sent_s)
@@ -175,7 +185,9 @@ class Lease:
         return self
 
     async def __aexit__(self, *exception: object) -> None:
-        if not fork_error_text(self._pid):  # a forked child may exit through its parent's block
+        # A forked child may leave a block that its parent entered.
+        # It must not delete the parent's keys.
+        if not fork_error_text(self._pid):
             # In an outage, trying every key would delay Ctrl-C by one timeout after another.
             tries_all = not any(isinstance(each, _INTERRUPTIONS) for each in exception)
             await finish(self._revoke_or_warn(tries_all), grace_period_s=RELEASE_TIMEOUT_S)
@@ -197,7 +209,8 @@ class Lease:
         return self._revoke_with_timeout()
 
     async def _revoke_with_timeout(self) -> None:
-        with contextlib.suppress(TimeoutError):  # the remaining keys expire
+        # After a timeout, the remaining keys are left to expire.
+        with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(self._revoke_or_warn(), RELEASE_TIMEOUT_S)
 
     # --- one key --------------------------------------------------------------------------------

@@ -41,9 +41,11 @@ from kvraft.client.refresher import RELEASE_TIMEOUT_S, RETRY_PAUSE_S, Clock, Ref
 from kvraft.client.requests import stored_key
 from kvraft.client.tree import parent_of
 
-IN_ORDER_NAME_DIGITS: Final = 20  # of the name of an in-order key
+# The name of an in-order key has this many digits.
+IN_ORDER_NAME_DIGITS: Final = 20
 
-log = logging.getLogger("kvraft.client.lockqueue")  # keeps the logger's name from earlier releases
+# The logger keeps its released name, which differs from the module's name.
+log = logging.getLogger("kvraft.client.lockqueue")
 
 
 def index_of(key: str) -> int | None:
@@ -80,7 +82,8 @@ async def remove_empty_directories(operations: KeyOperations, directory: str, pa
                 await _delete_with_retries(operations.delete_dir, directory)
             directory = parent_of(directory)
     except EtcdError:
-        pass  # it is not empty, or this user may write only inside it
+        # The directory is not empty, or this user may write only inside it.
+        pass
     except (ClientError, TimeoutError) as error:
         log.info("cannot remove the directory %s: %s", directory, str(error) or "no response")
 
@@ -97,7 +100,8 @@ async def _delete_with_retries(delete: Callable[[str], Awaitable[Result]], key: 
             await asyncio.sleep(RETRY_PAUSE_S)
 
 
-_Listing = tuple[list[KeyNode], int]  # the keys of a queue, and the store's index
+# The keys of a queue, and the store's index at the time of the read.
+_Listing = tuple[list[KeyNode], int]
 
 
 class _LocalQueue:
@@ -107,10 +111,13 @@ class _LocalQueue:
     """
 
     def __init__(self) -> None:
-        self.waiters: dict[str, asyncio.Event] = {}  # by key; set when its entry stops waiting
+        # `waiters` has an event for the key of each waiting entry.
+        # The event is set when the entry stops waiting.
+        self.waiters: dict[str, asyncio.Event] = {}
         self._reading = asyncio.Lock()
         self._reads_begun = self._last_read = 0
-        self._outcome: _Listing | str = ""  # the last read's listing, or its error text
+        # `_outcome` is the listing from the last read, or the error text if that read failed.
+        self._outcome: _Listing | str = ""
 
     @contextlib.contextmanager
     def waiting(self, key: str) -> Iterator[None]:
@@ -159,8 +166,10 @@ class QueueEntry:
         self.refresher: Refresher | None = None
         self._operations = operations
         self.directory = queue_directory(parent, name)
-        self._parent = stored_key(parent)  # the application's; it is never removed
-        self._has_directory = False  # the directory was seen to exist since the last release
+        # The parent directory belongs to the application, and is never removed.
+        self._parent = stored_key(parent)
+        # `_has_directory` is true if the queue's directory was seen since the last release.
+        self._has_directory = False
         self._local = _LOCAL_QUEUES.setdefault((id(operations), self.directory), _LocalQueue())
         self._new_mark = new_mark
         self._mark = ""
@@ -222,7 +231,8 @@ class QueueEntry:
 
     async def _enqueue(self) -> None:
         """Create our key and keep it alive, or find the one that we created."""
-        if self.refresher is not None:  # considered lost, but its key may still exist
+        # A remaining refresher has lost its key, but that key may still exist in the store.
+        if self.refresher is not None:
             await self.refresher.stop()
             self.refresher = None
             self._may_have_duplicates = True
@@ -333,7 +343,8 @@ class QueueEntry:
             except OutcomeUnknown:
                 self._may_have_duplicates = True
             except ClientError:
-                pass  # it was not created
+                # The key was not created.
+                pass
             self._create_task = None
         if self._may_have_duplicates:
             for node in await self._list_keys():

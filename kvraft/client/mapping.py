@@ -25,8 +25,11 @@ from kvraft.client.model import Resync, WatchEvent
 from kvraft.client.operations import KeyOperations, Watching
 from kvraft.client.tree import Tree
 
-WRITE_VISIBLE_TIMEOUT_S: Final = 0.5  # the longest wait for the watch to show a write
-QUEUED_CHECK_S: Final = 0.25  # between checks whether a read that had to queue has failed
+# A write waits this long for the watch to deliver it. After that, the local copy is reloaded.
+WRITE_VISIBLE_TIMEOUT_S: Final = 0.5
+# If the first read is still queued when its timeout expires, it is checked for failure at this
+# interval.
+QUEUED_CHECK_S: Final = 0.25
 
 
 class SharedMapping(Mapping[str, Any]):
@@ -44,15 +47,18 @@ class SharedMapping(Mapping[str, Any]):
         self, operations: KeyOperations, directory: str, timeout_s: float | None = None
     ) -> None:
         self._operations = operations
-        self._may_queue = False  # if True, time queued behind other calls does not count
+        # If `_may_queue` is true, time spent queued behind other calls does not cause a timeout.
+        self._may_queue = False
         self._timeout_s = timeout_s
         self._tree = Tree(directory)
         self._prefix = f"{self._tree.root.rstrip('/')}/"
-        self._texts: dict[str, str] = {}  # other threads read it, so it changes key by key
+        # Other threads read `_texts`, so it is updated key by key and never cleared.
+        self._texts: dict[str, str] = {}
         self._updated = asyncio.Condition()
         self._reload_lock = asyncio.Lock()
         self._watch_task: asyncio.Task[None] | None = None
-        self._pid = 0  # of the process that keeps the copy current
+        # `_pid` is the process that keeps the copy current.
+        self._pid = 0
 
     def __repr__(self) -> str:
         return self._describe(type(self).__name__)
@@ -220,6 +226,7 @@ class SharedMapping(Mapping[str, Any]):
             async with asyncio.timeout(WRITE_VISIBLE_TIMEOUT_S), self._updated:
                 await self._updated.wait_for(lambda: self._tree.index >= index)
         if self._tree.index < index and self._watch_task and not self._watch_task.done():
-            async with self._reload_lock:  # one reload serves all writes that are waiting
+            # One reload serves all writes that wait for this lock.
+            async with self._reload_lock:
                 if self._tree.index < index:
                     await self.refresh()

@@ -16,9 +16,14 @@ from kvraft.client.errors import CompareFailed, KeyExists, KeyNotFound
 from kvraft.client.model import Result, Resync, WatchEvent
 from kvraft.client.requests import Value
 
-REWRITE_TRIES: Final = 50  # with the pauses below, about 10 s of losing to other writers
-REWRITE_PAUSE_MIN_S: Final = 0.01  # about one read and one write; doubles with each conflict
-REWRITE_PAUSE_MAX_S: Final = 0.5  # spreads out a hundred writers of one key
+# The limit on attempts of `rewrite`.
+# With the pauses below, it gives up after about 10 s of conflicts with other writers.
+REWRITE_TRIES: Final = 50
+# The pause after a conflict grows from this value, and doubles with each conflict.
+# One read and one write take about this long.
+REWRITE_PAUSE_MIN_S: Final = 0.01
+# The longest pause after a conflict. It is enough to spread out 100 writers of one key.
+REWRITE_PAUSE_MAX_S: Final = 0.5
 
 
 class Watching(Protocol):

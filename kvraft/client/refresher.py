@@ -20,10 +20,15 @@ from kvraft.client.errors import ClientError, KeyNotFound
 from kvraft.client.operations import KeyOperations
 from kvraft.lib.system import boot_time as boot_time
 
-REFRESHES_PER_TTL: Final = 3  # two may fail before the key is lost
-REFRESH_RETRY_MIN_S: Final = 0.1  # the least pause before a retry; matters for a TTL of 1 s
-RETRY_PAUSE_S: Final = 0.2  # in an outage; waiters must not hammer the servers
-RELEASE_TIMEOUT_S: Final = 3.0  # for deleting one's own key; after that it is left to expire
+# A key is refreshed this many times per TTL.
+# That leaves two refresh intervals for retries before the key is lost.
+REFRESHES_PER_TTL: Final = 3
+# The shortest pause before a failed refresh is retried. It matters only for a TTL of 1 s.
+REFRESH_RETRY_MIN_S: Final = 0.1
+# The pause between retries during an outage. It keeps waiters from overloading the servers.
+RETRY_PAUSE_S: Final = 0.2
+# A client tries for this long to delete its own key. After that, the key is left to expire.
+RELEASE_TIMEOUT_S: Final = 3.0
 
 Clock = Callable[[], float]
 

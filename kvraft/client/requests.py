@@ -21,7 +21,9 @@ Receiver = Callable[[bytes], None]
 Value = str | bytes
 """A key's value: text is sent as UTF-8, bytes as they are."""
 
-_SAFE: Final = "/:@!$&'()*+,=-._~"  # not escaped in a path, like letters and digits
+# Like letters and digits, these characters are not escaped in the path of a key.
+_SAFE: Final = "/:@!$&'()*+,=-._~"
+
 _NO_STATUS: Final[frozenset[int]] = frozenset()
 # For each byte: the first, second and third character of its escape in a form, or NUL.
 _PADDED_ESCAPES: Final = "".join(quote_plus(bytes([byte])).ljust(3, "\0") for byte in range(256))

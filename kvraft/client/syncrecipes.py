@@ -83,7 +83,9 @@ class SyncLockBase(SyncProxy[H]):
             raise
 
     def _release_with(self, release: Callable[[], Awaitable[None]]) -> None:
-        reject_fork(self._wrapped._pid)  # the caller must not assume that the lock is free
+        # In a forked child, `call_if_open` would do nothing, and the caller would assume that the
+        # lock is free.
+        reject_fork(self._wrapped._pid)
         self._portal.call_if_open(release)
 
     def __exit__(self, kind: type[BaseException] | None, *rest: object) -> None:

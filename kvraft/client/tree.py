@@ -36,7 +36,8 @@ class Tree:
     def take(self, change: WatchEvent | Resync) -> list[str]:
         """Apply a change; return the sorted keys of the files that it created, wrote or removed."""
         if isinstance(change, Resync):
-            self.index = change.index  # lower than before if the store was replaced
+            # The index decreases here if the store was replaced.
+            self.index = change.index
             return self._replace(change.node)
         self.index = max(self.index, change.index)
         node = change.node

@@ -63,16 +63,28 @@ from kvraft.client.tree import EventFilter
 from kvraft.lib.http.message import MAX_ERROR_BODY_BYTES, MAX_RESPONSE_BYTES, ConnectionLost
 from kvraft.lib.http.pool import Stream
 
-PARSE_INLINE_BYTES: Final = 64 << 10  # takes 1 ms; longer documents are parsed in a thread
-WATCH_PAUSE_MIN_S: Final = 0.05  # before a failed watch is retried
-WATCH_PAUSE_MAX_S: Final = 5  # between retries while the cluster is unreachable
-OUTAGE_LOG_DELAY_S: Final = 5  # before an outage is logged: a single member restarts in less
-POLL_HEALTHY_S: Final = 1  # a poll that lasted this long did not fail: no pause follows
-POLL_HEADER_TIMEOUT_S: Final = 5  # of a poll; some proxies hold the headers back
-STREAM_HEADER_TIMEOUT_S: Final = 2  # kvraft sends headers at once; on a timeout, use polls
-POLL_IDLE_S: Final = 5  # silence this long after the headers proves that the history had no event
-IDLE_CHECK_MAX_S: Final = 60  # between checks of how far an idle watch lags
-RENEW_POLL_LAG: Final = 250  # events of other keys after which an idle poll is renewed
+# A response of this size takes 1 ms to parse. Larger responses are parsed in a thread.
+PARSE_INLINE_BYTES: Final = 64 << 10
+# A failed watch is first retried after this pause, which doubles with each round of endpoints.
+WATCH_PAUSE_MIN_S: Final = 0.05
+# The longest pause between retries of a watch while the cluster is unreachable.
+WATCH_PAUSE_MAX_S: Final = 5
+# An outage is logged only after this delay, because a single member restarts in less time.
+OUTAGE_LOG_DELAY_S: Final = 5
+# A poll that ends without an event counts as failed, and causes a pause, only if it was shorter
+# than this.
+POLL_HEALTHY_S: Final = 1
+# The timeout for the response headers of a poll. Some proxies hold the headers back.
+POLL_HEADER_TIMEOUT_S: Final = 5
+# The timeout for the response headers of a stream. kvraft sends them at once, so after a timeout
+# the watch falls back to polls.
+STREAM_HEADER_TIMEOUT_S: Final = 2
+# If a poll receives nothing for this long after its headers, the history had no event for it.
+POLL_IDLE_S: Final = 5
+# The longest interval between checks of how far an idle watch lags behind the store.
+IDLE_CHECK_MAX_S: Final = 60
+# An idle poll is renewed after this many events of other keys, to keep its index in the history.
+RENEW_POLL_LAG: Final = 250
 # A poll that lags further is not renewed: a server keeps only 1,000 events, so the new poll might
 # find its index cleared.
 RENEW_POLL_MAX_LAG: Final = 800
@@ -93,7 +105,8 @@ class OutageLogger:
         self._failed: dict[str, str] = {}
         self._reason = ""
         self._began_s = 0.0
-        self._timer: asyncio.TimerHandle | None = None  # set for the duration of an outage
+        # `_timer` is set for as long as an outage lasts.
+        self._timer: asyncio.TimerHandle | None = None
         self._logged = False
         self._logged_limit = False
 
@@ -171,9 +184,11 @@ class _Poll:
         self.index = responses.header_number(stream.headers, INDEX_HEADER)
         self.cluster_id = stream.headers.get(CLUSTER_HEADER, "")
         self.opened_s = self.last_data_s = now_s
-        self.idle_check_at_s = now_s  # when to check a silent poll; set by the watch
-        self.idle_timer: asyncio.Timeout | None = None  # while the watch waits for bytes
-        self.has_events = False  # at least one event has arrived
+        # The watch sets `idle_check_at_s` to the time of its next check of an idle poll.
+        self.idle_check_at_s = now_s
+        # `idle_timer` is set only while the watch waits for data.
+        self.idle_timer: asyncio.Timeout | None = None
+        self.has_events = False
         self._stream = stream
         self._buffer = bytearray()
         self._search_offset = 0
@@ -239,18 +254,21 @@ class Watch:
         self._on_close = on_close
         self._seen_index = self._resume_index = after_index or 0
         self._has_start_index = after_index is not None
-        self._resync_reason = INITIAL if initial else ""  # why the state has to be read first
+        # If `_resync_reason` is not empty, the watch must read the current state before it polls.
+        self._resync_reason = INITIAL if initial else ""
         self._cluster_id = ""
         self._poll: _Poll | None = None
         self._idle_interval_s = float(POLL_IDLE_S)
         self._failures = 0
         self._problem = ""
         self._last_success_s = 0.0  # when an endpoint last served the watch
-        self._next_item: WatchEvent | Resync | None = None  # kept if the caller is cancelled
+        # `_next_item` keeps a fetched item for the next call if the caller is cancelled.
+        self._next_item: WatchEvent | Resync | None = None
         self._task: asyncio.Task[None] | None = None  # the fetch in progress
         self._has_waiter = False
         self._closed = False
-        self._pid = 0  # of the process that fetches the events
+        # `_pid` is the process that fetches the events.
+        self._pid = 0
 
     def __repr__(self) -> str:
         return f"<Watch {self._key}{', closed' if self._closed else ''}>"
@@ -277,7 +295,8 @@ class Watch:
                 try:
                     self._next_item = self._buffered_event()
                 except InvalidResponse as error:
-                    self._close_poll()  # so that the event is requested again
+                    # Close the poll, so that the next poll requests the event again.
+                    self._close_poll()
                     self._problem = str(error)
             if self._next_item is None:
                 await self._run(self._fetch)
@@ -289,7 +308,8 @@ class Watch:
             try:
                 await self._run(self._begin)
             except BaseException:
-                await self.aclose()  # as `__aexit__` will not be called
+                # `__aexit__` is not called if `__aenter__` raises.
+                await self.aclose()
                 raise
         return self
 
@@ -298,14 +318,16 @@ class Watch:
 
     async def aclose(self) -> None:
         """End the watch; a pending `__anext__` raises StopAsyncIteration."""
+        # In a forked child, the task and the connection belong to the parent process.
         if fork_error_text(self._pid):
-            return  # the task and the connection belong to the parent process
+            return
         self._stop()
         task, self._task = self._task, None
         if task is not None:
             await asyncio.wait((task,))
             if not task.cancelled():
-                task.exception()  # otherwise asyncio logs it as never retrieved
+                # Retrieve the exception, or asyncio would log it as never retrieved.
+                task.exception()
         self._close_poll()
 
     def _stop(self) -> None:
@@ -372,7 +394,9 @@ class Watch:
             except _RETRYABLE_ERRORS as error:
                 await self._report_failure(error)
         index = response.etcd_index()
-        if not index:  # the request was rejected, not just its key
+        # Even an error about the key has an index.
+        # Without an index, the whole request was rejected.
+        if not index:
             raise error_of(response)
         self._seen_index = self._resume_index = index
         self._has_start_index = True
@@ -434,7 +458,8 @@ class Watch:
                 # etcd's proxy holds back even the headers until there is an event.
                 dispatcher.poll_only_urls.add(url)
                 if self._problem or loop.time() >= self._last_success_s + IDLE_CHECK_MAX_S:
-                    await self._index_at(url)  # a stalled endpoint also sends no headers
+                    # A stalled endpoint sends no headers either. This read detects that case.
+                    await self._index_at(url)
                     self._report_success()
                 return None
             raise _EndpointFailed(url, str(error)) from error
@@ -530,7 +555,8 @@ class Watch:
         self._idle_interval_s = idle_check_interval_s(self._idle_interval_s, behind)
         poll.idle_check_at_s = asyncio.get_running_loop().time() + self._idle_interval_s
         if RENEW_POLL_LAG <= behind < RENEW_POLL_MAX_LAG:
-            self._close_poll()  # the headers of a new poll have a later index
+            # The headers of the next poll have a later index, to which `_resume_index` can advance.
+            self._close_poll()
 
     # --- failures -----------------------------------------------------------------------
 
