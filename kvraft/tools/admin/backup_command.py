@@ -274,7 +274,8 @@ def _export(
     report: Callable[[str], None],
     omissions: Sequence[str] = (),
 ) -> None:
-    from kvraft.tools.admin import etcd_export  # it loads the modules of v3
+    # This import is deferred because it loads the modules of v3.
+    from kvraft.tools.admin import etcd_export
 
     with progress_line() as progress:
         etcd_export.export(store, info, output, progress, ", and ".join(omissions))

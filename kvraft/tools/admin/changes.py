@@ -37,11 +37,14 @@ if TYPE_CHECKING:
     from kvraft.core.storage import Files
     from kvraft.core.store.event import Event
 
-MAX_DELETION_PAUSE: Final = timedelta(minutes=1)  # within one mistake, even if it is typed by hand
-MAX_WRITTEN_KEYS: Final = (
-    100_000  # remembered during a run of deletions, like the deleted: 10 MB each
-)
-MAX_NAMED_KEYS: Final = 5  # in a warning; the listing has all
+# Deletions that are at most this far apart count as one mistake.
+# That is long enough for commands that are typed by hand.
+MAX_DELETION_PAUSE: Final = timedelta(minutes=1)
+# During a run of deletions, at most this many written keys and as many deleted keys are remembered.
+# Each of the two collections then takes about 10 MB.
+MAX_WRITTEN_KEYS: Final = 100_000
+# A warning names at most this many keys. The listing shows all of them.
+MAX_NAMED_KEYS: Final = 5
 
 _DELETIONS: Final = ("delete", "compareAndDelete")
 _ROW: Final = "%10s  %-25s  %-8s  %-3s  %-14s  %s"
@@ -74,7 +77,8 @@ class Query(NamedTuple):
 
     data_dir: str
     wal_dir: str | None = None
-    prefix: bytes | None = None  # None: also list the changes that concern no key
+    # If `prefix` is None, changes that concern no key are listed too.
+    prefix: bytes | None = None
     since: Moment | None = None
     until: Moment | None = None
     values: bool = False
@@ -84,13 +88,15 @@ class Query(NamedTuple):
 class Change(NamedTuple):
     """One line of the output; an entry that changes several keys has several."""
 
-    api: str  # "v2" or "v3"; empty for members and an application's commands
+    # `api` is "v2" or "v3". It is empty for membership changes and an application's commands.
+    api: str
     operation: str
     key: bytes | None = None
     value: bytes | None = None  # as written
     detail: str = ""  # safe to print
     user: str = ""
-    number: int = 0  # of a key's change: the etcd index in v2, the revision in v3
+    # If a key has changed, `number` is the etcd index in v2, or the revision in v3.
+    number: int = 0
 
 
 class _V3Counters(NamedTuple):
@@ -141,7 +147,8 @@ class ChangeFinder:
         self._replica = replica
         self._keys_only = prefix is not None
         self._prefix = prefix or b""
-        self._v2_prefix = b"/" + self._prefix.removeprefix(b"/")  # as clients may leave it out
+        # A v2 path begins with a slash, which users may omit.
+        self._v2_prefix = b"/" + self._prefix.removeprefix(b"/")
         self._found: list[tuple[int, Change]] = []
 
     def apply(self, entries: list[Entry]) -> list[tuple[int, Change]]:
@@ -322,10 +329,16 @@ class _Deletions:
     """
 
     def __init__(self) -> None:
-        self.first = self.last = self.count = 0  # raft indices, and the number of such entries
-        self._time: datetime | None = None  # of the last one
-        self._written: set[bytes] | None = None  # since the first one; None: the run is over
-        self._missing: dict[bytes, int] = {}  # deleted since the last pause, with the raft index
+        # `first` and `last` are the raft indices of the run's first and last deletion.
+        # `count` is the number of its entries that delete keys.
+        self.first = self.last = self.count = 0
+        # `_time` is the time of the last deletion.
+        self._time: datetime | None = None
+        # `_written` has the keys that were written since the run began. It is None outside a run.
+        self._written: set[bytes] | None = None
+        # `_missing` has the keys that were deleted since the last pause and not written again, each
+        # with the raft index of its deletion.
+        self._missing: dict[bytes, int] = {}
 
     def see(self, index: int, time: datetime | None, key: bytes, operation: str) -> None:
         written = self._written
@@ -371,7 +384,8 @@ class Listing:
     def __init__(self, files: Files, query: Query, progress: Callable[[str], None]) -> None:
         self._files, self._query, self._progress = files, query, progress
         self._position = 0  # the last entry that was examined
-        self._last_listed = 0  # the index of the last change that was printed
+        # `_last_listed` is the raft index of the last change that was printed.
+        self._last_listed = 0
         self._deletions = _Deletions()
         self._notes: list[str] = []
 
@@ -453,8 +467,10 @@ class Listing:
             if change.key is not None:
                 self._deletions.see(index, stamp.time, change.key, change.operation)
         self._last_listed = changes[-1][0]
-        self._progress("")  # both streams may be the same terminal
-        encoding = sys.stdout.encoding or "utf-8"  # it may lack a key's characters
+        # Clear the progress line, because stdout and stderr may be the same terminal.
+        self._progress("")
+        # The output's encoding may lack some characters of a key, which are then escaped.
+        encoding = sys.stdout.encoding or "utf-8"
         sys.stdout.write(
             "\n".join([*lines, ""]).encode(encoding, "backslashreplace").decode(encoding)
         )

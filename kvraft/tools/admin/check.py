@@ -70,7 +70,9 @@ if TYPE_CHECKING:
 
 
 _DAY_S: Final = 86_400
-_MIN_CLOCK_S: Final = 1_735_689_600  # 2025-01-01: a clock before that was never set
+# This is 2025-01-01. A clock that shows an earlier time was never set.
+_MIN_CLOCK_S: Final = 1_735_689_600
+
 _MIN_CLIENTS: Final = 1000
 
 
@@ -351,7 +353,8 @@ def _check_tls(
 
 def _check_new_member(settings: ServerSettings, peer_tls: Tls | None) -> Iterator[Finding]:
     if settings.join:
-        if peer_tls is not None:  # otherwise the error has been reported
+        # If `peer_tls` is None, the error in the TLS settings has already been reported.
+        if peer_tls is not None:
             check = _check_rendezvous if may_bootstrap(settings) else _check_admission
             yield check(settings, peer_tls)
         return
@@ -518,9 +521,14 @@ def _check_descriptor_limit() -> Iterator[Finding]:
 
 # --- the data directory -----------------------------------------------------------------
 
-DISK_TOO_FULL_BYTES: Final = 128 << 20  # two segments of the log: the present one and the next
-DISK_NEARLY_FULL_BYTES: Final = 2 << 30  # two snapshots of a million keys, and the log between
-CLOCK_BACKWARD_S: Final = 60  # tolerance for modification times: file servers' clocks differ
+# A member needs space for two log segments: the current segment and the next.
+DISK_TOO_FULL_BYTES: Final = 128 << 20
+# The check warns if less space than this is free.
+# This much holds two snapshots of a million keys and the log between them.
+DISK_NEARLY_FULL_BYTES: Final = 2 << 30
+# A file's modification time may be this far in the future, because a file server's clock can differ
+# from this machine's.
+CLOCK_BACKWARD_S: Final = 60
 
 _PROBE_SYNCS: Final = 50
 _PROBE_BLOCK: Final = b"\xa5" * 4096
@@ -615,7 +623,8 @@ def _check_data_dir_content(
     except StorageError as problem:
         yield error(f"Cannot use the data directory: {problem}.")
     except MemoryError as problem:
-        drop_tracebacks(problem)  # they keep what was loaded
+        # Free the loaded data, to which the tracebacks still refer.
+        drop_tracebacks(problem)
         yield error("The data does not fit in the memory limit; raise the limit.")
 
 
@@ -635,7 +644,8 @@ def _check_member_data(
         f"{recovered.hard_state.commit}; {found.segments} log segments, {found.snapshots} "
         "snapshots. The member will restart from this data and ignore the bootstrap flags."
     )
-    for text in found.problems:  # in files that a start does not need, such as old snapshots
+    # These problems are in files that a start does not need, such as old snapshots.
+    for text in found.problems:
         yield warning(f"The member can start, but a file is corrupt: {text}.")
     for text in [*found.remarks, *recovered.repaired]:
         yield warning(f"{text}.")
@@ -723,7 +733,8 @@ def _check_file_system(files: PosixFiles, path: str) -> Iterator[Finding]:
         yield warning(
             f"{path} is on {kind}, so a reboot loses all data; use a disk, except for tests."
         )
-    elif kind in _NETWORK_FILE_SYSTEMS or kind.split(".")[0] == "fuse":  # unlike `fuseblk`
+    elif kind in _NETWORK_FILE_SYSTEMS or kind.split(".")[0] == "fuse":
+        # The test for FUSE excludes `fuseblk`, which is backed by a local block device.
         yield warning(
             f"{path} is on {kind}, where locks and syncs may be unreliable; use a local disk."
         )
@@ -766,7 +777,8 @@ def _sync_times_ms(
     path = f"{directory}/{_PROBE_FILE}"
     handle = files.create(path)
     try:
-        files.remove(path)  # from now on the file is gone as soon as it is closed
+        # Unlink the open file, so that it disappears when it is closed, even after a crash.
+        files.remove(path)
         for _sync in range(_PROBE_SYNCS):
             begin_s = timer()
             files.write(handle, _PROBE_BLOCK)

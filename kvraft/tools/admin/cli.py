@@ -56,7 +56,8 @@ def _resolve_endpoints(parser: argparse.ArgumentParser, flag: options.FlagValue)
     for url in urls or [""]:
         try:
             parts = urlsplit(url)
-            _ = parts.port  # raises ValueError if it is not a number
+            # Reading `port` raises ValueError if the port is not a number.
+            _ = parts.port
         except ValueError as error:
             parser.error(f"{origin}: {url!r}: {error}")
         if parts.scheme not in ("http", "https") or not parts.hostname:
@@ -182,7 +183,8 @@ def run_reporting_errors(run: Callable[[], int]) -> int:
     finally:
         try:
             sys.stdout.flush()
-        except OSError:  # reported above; Python would report it again when it exits
+        except OSError:
+            # The error was reported above. Close stdout, or Python would report it again at exit.
             with suppress(OSError):
                 sys.stdout.close()
 

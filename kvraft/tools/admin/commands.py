@@ -43,7 +43,9 @@ if TYPE_CHECKING:
     from kvraft.core.mvcc.store import MvccStore
     from kvraft.tools.admin.etcd_import import Imported
 
-MAX_REVISION_BUMP: Final = 10**15  # revisions have 63 bits: room for thousands of restores
+# The limit on --bump-revision. Revisions have 63 bits, which leaves room for thousands of restores.
+MAX_REVISION_BUMP: Final = 10**15
+
 _VERIFY_HELP: Final = """\
 Check the integrity of a backup, a snapshot or a data directory, of kvraft or etcd, and print a
 summary. Nothing is modified, so the member may be running.
@@ -175,7 +177,8 @@ def _settings_from_environment(flags: argparse.Namespace) -> server_settings.Ser
     flags may describe another cluster, and a rehearsal uses another directory.
     """
     variables = {name: os.environ[name] for name in _MEMBER_VARIABLES if name in os.environ}
-    if "ETCD_INITIAL_ADVERTISE_PEER_URLS" not in variables:  # which ETCD_JOIN requires
+    # ETCD_JOIN is invalid without ETCD_INITIAL_ADVERTISE_PEER_URLS.
+    if "ETCD_INITIAL_ADVERTISE_PEER_URLS" not in variables:
         variables.pop("ETCD_JOIN", None)
     member = server_settings.parse([], variables)
     if not variables or isinstance(member, server_settings.Exit):
@@ -399,7 +402,8 @@ def _has_member(files: PosixFiles, paths: Paths, replace: bool) -> bool:
     """True if the target holds a member; with `replace`, also if only parts of one."""
     try:
         has_log = Storage.exists(files, paths.data, paths.wal, restoring=True)
-    except ForeignData as error:  # its advice is for a member's start
+    except ForeignData as error:
+        # Replace the error, whose advice is meant for the start of a member.
         raise ForeignData(
             f"cannot restore: {' or '.join(paths.dirs_from_flags())} contains etcd's files; nothing"
             " was changed. Give kvraft its own data directory and WAL directory"
@@ -433,7 +437,8 @@ def _restore(
     etcd, source, moved = None, flags.source, []
     previous = _replaced_members(flags) if flags.initial_cluster is None else 0
     with ExitStack() as marker, progress_line() as progress:
-        if has_member:  # it stays as it is until the source is verified
+        # An existing member's directory is not changed until the source has been verified.
+        if has_member:
             member_files.require_stopped(files, paths)
         else:
             marker.enter_context(mark_incomplete(files, flags.data_dir))
@@ -511,7 +516,8 @@ def _print_next_steps(
         print_error("note: --bump-revision has no effect, because the backup has no v3 data")
     listed, voters = len(settings.initial_cluster), len(verified.info.meta.membership.voters)
     is_variable = "initial-cluster" in configured.given & configured.from_environment
-    if (flags.env_file or is_variable) and listed < voters:  # that list predates the added members
+    # A configured initial cluster may lack members that were added after the bootstrap.
+    if (flags.env_file or is_variable) and listed < voters:
         print_error(
             f"warning: the source cluster had {voters} members, but the new one has {listed}; if"
             " that is a mistake, list all in ETCD_INITIAL_CLUSTER, and restore again with --replace"

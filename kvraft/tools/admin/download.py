@@ -31,12 +31,14 @@ from kvraft.lib.net.addresses import path_prefix
 if TYPE_CHECKING:
     from kvraft.lib.output_file import OutputFile, Write
 
-BACKUP_READ_TIMEOUT_S: Final = 60  # a member that is unresponsive for this long will not resume
+# The read timeout of a download. A member that is unresponsive for this long will not resume.
+BACKUP_READ_TIMEOUT_S: Final = 60
 
 Progress = Callable[[int, float], None]
 """Receives the bytes downloaded so far and the seconds that took."""
 
-_OMISSIONS: Final = (  # response headers, and what they say is missing
+# Each of these response headers reports an omission from the backup, which the text describes.
+_OMISSIONS: Final = (
     (
         b"x-kvraft-left-out",
         "the users' passwords and the user root; use --user root to include them",
@@ -60,9 +62,12 @@ class BackupSource(NamedTuple):
     endpoints: Sequence[str]
     user: str = ""  # name:password
     context: ssl.SSLContext | None = None
-    local: bool = False  # the state of this member, even if there is no leader
-    timeout_s: float = BACKUP_READ_TIMEOUT_S  # until a response begins
-    deadline_s: float = math.inf  # for everything, on the monotonic clock
+    # If `local` is true, the member sends its local state, even if the cluster has no leader.
+    local: bool = False
+    # `timeout_s` limits the wait for the start of a response.
+    timeout_s: float = BACKUP_READ_TIMEOUT_S
+    # `deadline_s` ends the whole download, and is on the monotonic clock.
+    deadline_s: float = math.inf
 
     def cap_timeout(self, timeout_s: float) -> float:
         """Shorten a timeout to meet the deadline. Raises DownloadFailed once that has passed."""
@@ -99,7 +104,9 @@ def download(
                     pass
         except (ConnectError, ConnectionLost, DownloadFailed) as error:
             reasons.append(f"{endpoint}: {error}")
-            if written:  # a second backup would be appended to the beginning of the first
+            # Output that is not atomic cannot be taken back.
+            # Another member's backup would be appended to the partial first backup.
+            if written:
                 break
         else:
             fields = connection.response.fields
@@ -155,7 +162,8 @@ class _TeeReader:
         self._progress = progress
         self._began_s = time.monotonic()
         self._buffer = bytearray()
-        self._offset = 0  # of the buffer
+        # `_offset` is the position of the buffer's first byte in the response body.
+        self._offset = 0
 
     def open_read(self, path: str) -> int:
         return 0

@@ -18,7 +18,9 @@ from kvraft.core.raft.entry import Entry, EntryKind
 from kvraft.core.replica.limits import WALL_STAMP_INTERVAL_MS
 from kvraft.core.store.request import Op, decode_request, op_of
 
-MAX_CLOCK_SKEW: Final = timedelta(seconds=1)  # clocks that differ by more are wrong
+# Clocks may differ by this much. A larger difference means that one of them is wrong.
+MAX_CLOCK_SKEW: Final = timedelta(seconds=1)
+
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _RFC_3339: Final = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:\d\d)")
 _STAMP_INTERVAL: Final = timedelta(milliseconds=WALL_STAMP_INTERVAL_MS)
@@ -48,10 +50,13 @@ def format_span(first: int, last: int) -> str:
 class Stamp(NamedTuple):
     """The latest time in the log, as of some entry."""
 
-    time: datetime | None = None  # None: the log has had no stamp so far
+    # `time` is None if the log has no stamp up to this point.
+    time: datetime | None = None
     entry_index: int = 0
-    term: int = 0  # whose later entries have this time too; 0 if the stamp has no wall clock
-    exact_index: int = 0  # the entries up to here were appended at this very time
+    # Later entries of `term` have this time too. `term` is 0 if the stamp has no wall clock time.
+    term: int = 0
+    # The entries from the stamp up to `exact_index` were appended at exactly this time.
+    exact_index: int = 0
 
     @staticmethod
     def of(entry: Entry) -> Stamp:
@@ -103,14 +108,22 @@ class Cutoff:
 
     def __init__(self, time: datetime, *, inclusive: bool = True) -> None:
         self.index = 0
-        self.certain_index = 0  # the entries after it may be later than their stamp shows
-        self.next_index = 0  # the first entry that is later; 0 if there is none
+        # The entries after `certain_index`, up to `index`, may have been appended after the given
+        # time, although their stamps are not later than that time.
+        self.certain_index = 0
+        # `next_index` is the first entry after the given time, or 0 if there is none.
+        self.next_index = 0
         self._time, self._inclusive = time, inclusive
-        self._reached: datetime | None = None  # the time of `index`
-        self._undated = 0  # the entries after `index` that may be earlier or later
+        # `_reached` is the time of the entry at `index`.
+        self._reached: datetime | None = None
+        # `_undated` counts the entries between `index` and `next_index` whose time is unknown.
+        self._undated = 0
         self._previous: datetime | None = None
-        self._setback = ""  # describes the first one that is near the time
-        self._last_earlier_index = 0  # beyond `index` only if a clock went back
+        # `_setback` is a warning about the first backward step of a clock near the given time.
+        self._setback = ""
+        # `_last_earlier_index` is the last entry whose time is not after the given time.
+        # It exceeds `index` only if a clock went back.
+        self._last_earlier_index = 0
 
     def see(self, batch: Batch) -> None:
         """Examine the next entries of the log."""

@@ -38,12 +38,19 @@ _OUTDATED: Final = (
     " file that kvraft wrote"
 )
 _MIB: Final = 1 << 20
-_BATCH_BYTES: Final = 4 * _MIB  # a batch takes milliseconds, and a running etcd commits every 100
+# A batch must be read between two commits of a running etcd, which commits every 100 ms.
+# A batch of this size takes a few milliseconds.
+_BATCH_BYTES: Final = 4 * _MIB
+
 _BATCH_ITEMS: Final = 4000
 _MIN_BATCH_ITEMS: Final = 100
-_MAX_ATTEMPTS: Final = 200  # at one batch, and at the whole file, while etcd keeps changing it
-_MAX_FIELDS: Final = 100_000  # of one message; a role of the largest size has 16,000
-_MAX_REVISION: Final = 1 << 62  # leaves room for any number of writes and bumps
+# While etcd keeps changing the file, each batch is tried this many times, and so is the whole file.
+_MAX_ATTEMPTS: Final = 200
+# The limit on fields in one protobuf message. A role of the maximum size has 16,000.
+_MAX_FIELDS: Final = 100_000
+# Revisions must be below this limit, which leaves room for any number of writes and revision bumps.
+_MAX_REVISION: Final = 1 << 62
+
 _HASH_BYTES: Final = 32
 _AUTH_BUCKETS: Final = frozenset((etcd.AUTH, etcd.USERS, etcd.ROLES))
 _TABLES: Final = (etcd.LEASES, etcd.ALARMS, *_AUTH_BUCKETS)
@@ -54,11 +61,15 @@ class Database:
     """The v3 state of an etcd member. Its alarms may be of any kind."""
 
     store: MvccStore = field(default_factory=MvccStore)
-    consistent_index: int = 0  # the last log entry that it includes
-    passwordless: set[str] = field(default_factory=set)  # users whose password cannot be set
+    # `consistent_index` is the last log entry that the database includes.
+    consistent_index: int = 0
+    # The users in `passwordless` were created without a password, and cannot be given one.
+    passwordless: set[str] = field(default_factory=set)
     has_checksum: bool = False
-    has_invalid_meta: bool = False  # so this may be the state before the last transaction
-    backup: CompleteBackup | None = None  # if kvraft wrote the file, and etcd has not used it
+    # If a meta page is invalid, the database may lack etcd's last transaction.
+    has_invalid_meta: bool = False
+    # `backup` is set if kvraft wrote the file and etcd has not used it since.
+    backup: CompleteBackup | None = None
     notes: list[str] = field(default_factory=list)
 
     def is_empty(self) -> bool:
@@ -100,12 +111,14 @@ def is_database(name: str) -> bool:
             magic = file.read(bbolt.PAGE_HEADER.size + 4)[bbolt.PAGE_HEADER.size :]
             return magic == bbolt.MAGIC.to_bytes(4, "little") or bool(bbolt.read_metas(file))
     except OSError:
-        return False  # the reader of kvraft's own backups explains it
+        # The caller then reads the file as a kvraft backup, and that reader reports the error.
+        return False
 
 
 def read(path: Path, progress: Progress) -> Database:
     """Read and validate a database. Raises Corrupt, ForeignData or OSError."""
-    with path.open("rb", buffering=0) as file:  # a buffer would hide a running etcd's commits
+    # The file is unbuffered, because a buffer would hide the commits of a running etcd.
+    with path.open("rb", buffering=0) as file:
         try:
             return _Loader(path, file, progress).load()
         except FormatError as error:
@@ -238,8 +251,9 @@ class _History:
             is_tombstone = name[etcd.REVISION_NAME.size :] == etcd.TOMBSTONE_MARK
             revision = _revision(offset, name[:-1] if is_tombstone else name)
             self.revision = max(self.revision, revision)
+            # `etcdutl snapshot restore --bump-revision` writes an empty record.
             if not (value or is_tombstone):
-                continue  # `etcdutl snapshot restore --bump-revision` writes such a record
+                continue
             record = _decode(KeyValue, offset, value)
             if is_tombstone:
                 is_valid = not (record.version or record.value)
@@ -301,7 +315,8 @@ def _detach_missing_leases(database: Database, records: list[KeyValue]) -> None:
 def _load_auth(database: Database, tables: dict[bytes, list[Item]]) -> None:
     auth, settings = database.store.auth, _by_key(tables[etcd.AUTH])
     for name, (offset, _, _) in settings.items():
-        if name not in (etcd.AUTH_ENABLED, etcd.AUTH_REVISION):  # a corrupt name would disable auth
+        # Ignoring a setting with a corrupt name could silently disable auth.
+        if name not in (etcd.AUTH_ENABLED, etcd.AUTH_REVISION):
             raise FormatError(offset, f"unknown auth setting {name[:40]!r}")
     auth.is_enabled = bool(_integer(settings, etcd.AUTH_ENABLED, 1))
     # A snapshot takes revision 1 to mean that auth was never used.

@@ -21,7 +21,9 @@ from kvraft.lib import protobuf
 from kvraft.lib.protobuf import DecodeError, Field, M
 
 ADVICE: Final = "nothing was changed; use the data directory of another etcd member, or a copy"
-_MAX_FIELDS: Final = 1000  # of one message; the largest of etcd has 17
+# The limit on fields in one protobuf message. etcd's largest message has 17.
+_MAX_FIELDS: Final = 1000
+
 _SECTOR_BYTES: Final = 512
 _IDENTITY, _ENTRY, _STATE, _CHECKSUM, _MARK = range(1, 6)
 # The start of a record, up to the length of its data.
@@ -87,17 +89,21 @@ class Log:
 
     start: Mark
     last_file: Path
-    snapshot: bytes = b""  # JSON; empty if the log starts at index 0
+    # `snapshot` is a JSON document. It is empty if the log starts at index 0.
+    snapshot: bytes = b""
     entries: list[Entry] = field(default_factory=list)
     commit: int = 0
     identity: Identity | None = None
     has_mark: bool = False
     is_backup: bool = False
     is_in_use: bool = False  # by a running etcd
-    end_offset: int = 0  # of the last valid record in `last_file`
-    gap: str = ""  # a warning, if the log, the snapshots and the database do not fit together
+    # `end_offset` is where the last valid record in `last_file` ends.
+    end_offset: int = 0
+    # `gap` is a warning if the log, the snapshots and the database do not fit together.
+    gap: str = ""
     notes: list[str] = field(default_factory=list)
-    problems: list[str] = field(default_factory=list)  # corruption that loses nothing
+    # `problems` describes corruption that causes no loss of data.
+    problems: list[str] = field(default_factory=list)
 
     @property
     def last(self) -> Entry | Mark:
@@ -219,7 +225,8 @@ def _records(log: Log, path: Path, checksum: int | None) -> Iterator[tuple[int, 
         log.is_in_use = True
         log.notes.append("etcd is still running; its later writes are not included")
     offset, size = 0, len(content.rstrip(b"\0"))  # etcd 3 preallocates the file
-    is_aligned = True  # as only etcd 3 writes its records
+    # Only etcd 3 aligns its records to 8 bytes, so alignment identifies its files.
+    is_aligned = True
     while offset < max(size, 1):
         start = offset + 8
         word = int.from_bytes(content[offset:start], "little")
@@ -231,7 +238,8 @@ def _records(log: Log, path: Path, checksum: int | None) -> Iterator[tuple[int, 
             record = _verified(content[start:end], checksum)
         except DecodeError as error:
             if is_in_use and offset:
-                return  # etcd wrote here while the file was read
+                # The running etcd was writing this record while the file was read.
+                return
             if path != log.last_file or not _is_torn(content, start, end, padded, checksum):
                 raise Corrupt(str(path), offset, str(error), ADVICE) from None
             log.notes.append(
@@ -262,8 +270,10 @@ def _verified(data: bytes, checksum: int | None) -> _Record:
 
 def _is_torn(content: bytes, start: int, end: int, padded: int, checksum: int | None) -> bool:
     """True if an invalid record is cut off by the end of the file, or has an unwritten sector."""
+    # etcd syncs a file's first records before it renames the file into place, so these records
+    # cannot be torn.
     if checksum is None:
-        return False  # etcd syncs the first records of a file before it gives it its name
+        return False
     # Entries are synced with the state after them. If more follow, this record was durable once.
     if re.search(b"\2\3+\2", b"".join(_FRAME_KIND.findall(content, start))):
         return False
@@ -282,9 +292,12 @@ def _is_torn(content: bytes, start: int, end: int, padded: int, checksum: int | 
 
 def _is_locked(file: BinaryIO) -> bool:
     try:
-        for lock in (fcntl.flock, fcntl.lockf):  # as etcd 2 and 3 lock their last log file
+        # etcd locks its last log file with one of these two calls, depending on its version.
+        for lock in (fcntl.flock, fcntl.lockf):
             lock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-    except OSError as error:  # other errors: the file system has no locks
+    except OSError as error:
+        # These two errors mean that etcd holds the lock.
+        # Any other error means that the file system does not support locks.
         return isinstance(error, BlockingIOError | PermissionError)
     return False
 

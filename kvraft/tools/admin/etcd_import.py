@@ -46,11 +46,15 @@ from kvraft.tools.admin.etcd_v3_replay import V3Replay, decode_request
 from kvraft.tools.admin.new_cluster import describe_origin
 
 _NS: Final = 1_000_000_000
-_PROGRESS_ENTRIES: Final = 20_000  # between two updates: a fraction of a second
+# Progress is reported after this many entries, which take a fraction of a second to replay.
+_PROGRESS_ENTRIES: Final = 20_000
+
 _WRITES: Final = (b"PUT", b"POST", b"DELETE")
 _METHODS: Final = (*_WRITES, b"SYNC", b"QGET")
 _VERSION: Final = b"/0/version"
-_REMOVE, _UPDATE = 1, 2  # kinds of member change; the others add a voter or a learner
+# These are two of etcd's kinds of membership change. The other kinds add a voter or a learner.
+_REMOVE, _UPDATE = 1, 2
+
 _ATTRIBUTES: Final = re.compile(rb"/0/members/([0-9a-f]+)/attributes")
 # A node without its children, which follow it. A JSON parser would recurse, and etcd does not limit
 # the depth. No string can contain either end of this pattern, since its quotes would be escaped.
@@ -99,8 +103,10 @@ class Imported(NamedTuple):
     info: BackupInfo
     rows: list[tuple[str, str]]
     notes: list[str]
-    problems: list[str]  # corruption that loses nothing
-    gap: str  # why the data may be outdated, or ""
+    # `problems` describes corruption that causes no loss of data.
+    problems: list[str]
+    # `gap` explains why the data may be outdated. It is empty if there is no such reason.
+    gap: str
 
 
 def read(
@@ -129,7 +135,8 @@ def read(
     state.root.children = replay.children(b"/1")
     notes += _adjust_keys(state.root, ttl, replay.synced_ns or modified_ns)
     store = Store(state)
-    if database is not None and not database.is_empty():  # else the format stays that of v2
+    # An empty database is not added, so that the store keeps the format of v2.
+    if database is not None and not database.is_empty():
         notes += _add_v3(store, database)
     elif database is not None:
         notes += database.notes
@@ -207,7 +214,8 @@ def _member_database(snap: Path, log: Log, version: str, progress: Progress) -> 
     # A member that is sent a snapshot saves it under this name, and renames it later.
     received = snap / f"{start:016x}.snap.db"
     if database.consistent_index < start and received.exists():
-        del database  # it may be as large as the other
+        # Free the first database before reading the second, because both may be large.
+        del database
         path, database = received, etcd_database.read(received, progress)
     if database.has_invalid_meta:
         log.notes.append(f"ignored a corrupt meta page of {path}; the log has the later writes")
@@ -325,7 +333,8 @@ class _Replay:
     def _apply(self, request: _V2Request) -> None:
         store, method, path = self.store, request.method, clean(request.path)
         if method == b"SYNC":
-            store.now_ns = self.synced_ns = request.time_ns  # a new leader's time may be earlier
+            # Set the time directly, because a new leader's time may be earlier than the store's.
+            store.now_ns = self.synced_ns = request.time_ns
             while store.expiry_due():
                 store.apply(Request.sync(request.time_ns))
         if method not in _WRITES:
@@ -334,7 +343,8 @@ class _Replay:
         if method == b"POST":
             op, path = Op.CREATE, self._in_order % (path, store.index + 1)
         elif path in (b"/0", b"/1"):
-            op, path = Op.SET, b"/"  # read-only, like the root
+            # These directories are read-only. A write to the root fails in the same way.
+            op, path = Op.SET, b"/"
         elif method == b"DELETE":
             op = Op.COMPARE_AND_DELETE if compares else Op.DELETE
         elif request.prev_exist == 0:

@@ -46,8 +46,12 @@ from kvraft.tools.admin.etcd_database import Database
 from kvraft.tools.admin.etcd_files import Entry, Uint64
 
 _CORRUPT: Final = 2  # the kind of alarm
-_MIN_TTL_S: Final = 2  # to which etcd raises shorter leases, with its default election timeout
-_MAX_DEPTH: Final = 400  # etcd's default limit allows 128 nested transactions, of two levels each
+# With its default election timeout, etcd raises any shorter lease TTL to this value.
+_MIN_TTL_S: Final = 2
+# The limit on the nesting of protobuf messages.
+# By default etcd allows 128 nested transactions, and each takes two levels.
+_MAX_DEPTH: Final = 400
+
 _BASE64: Final = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
 _TO_BCRYPT_BASE64: Final = bytes.maketrans(_BASE64, b"./" + _BASE64[:-2])
 _SALT_BYTES: Final = 16
@@ -56,7 +60,8 @@ _SALT_BYTES: Final = 16
 class _Header(NamedTuple):
     id: Uint64 = 0
     user: str = ""
-    auth_revision: Uint64 = 0  # as its proposer knew it
+    # `auth_revision` is the auth revision at the member that proposed the request.
+    auth_revision: Uint64 = 0
 
 
 class _UserAdd(NamedTuple):
@@ -115,7 +120,8 @@ def decode_request(entry: Entry) -> Request | None:
     """Return the request of an entry that has no v2 request, if it writes. Raises ForeignData."""
     try:
         request = protobuf.decode(Request, entry.data, len(entry.data), _MAX_DEPTH)
-    except protobuf.DecodeError as error:  # such as a user name that is not UTF-8
+    except protobuf.DecodeError as error:
+        # One possible cause is a user name that is not UTF-8.
         raise ForeignData(
             f"cannot apply entry {entry.raft_index} of etcd's log: {error}; start etcd, write a v3"
             " key as root, and stop it again, so that its database includes this entry"
@@ -152,7 +158,9 @@ class V3Replay:
             self._revoke(entry, header, request.lease_revoke.id, transaction)
         elif request.lease_grant is not None:
             self._grant(request.lease_grant)
-        elif request.compaction is not None:  # as for alarms, etcd authorizes it before logging it
+        elif request.compaction is not None:
+            # etcd authorizes compactions and alarms before it logs them, so they are not authorized
+            # again here.
             self._check_alarms(False)
             store.keyspace.compact(request.compaction.revision)
         elif request.alarm is not None:
@@ -189,7 +197,8 @@ class V3Replay:
             raise RpcError(*errors.INVALID_TOKEN)
 
     def _authorize(self, header: _Header, txn: TxnRequest) -> None:
-        if any(txn):  # etcd checks the user once for each key
+        # etcd checks the user once for each key, so an empty transaction is never checked.
+        if any(txn):
             self._require_current(header)
             self._store.rights(Caller(header.user)).require_txn(txn)
 
@@ -308,9 +317,11 @@ class V3Replay:
                 return base64.b64decode(request.hashed_password, validate=True).decode()
             except ValueError:
                 raise RpcError(*errors.AUTH_FAILED) from None
-        import bcrypt  # only the log of etcd 3.4 has plain passwords
+        # This import is deferred because only logs from before etcd 3.5 have plain passwords.
+        import bcrypt
 
-        seed = f"{header.id} {request.name}".encode()  # unique, and the same on all members
+        # The salt's seed is unique to the request, and the same on all members.
+        seed = f"{header.id} {request.name}".encode()
         salt = base64.b64encode(hashlib.sha256(seed).digest()[:_SALT_BYTES]).rstrip(b"=")
         setting = b"$2a$%02d$%b" % (BCRYPT_COST, salt.translate(_TO_BCRYPT_BASE64))
         return bcrypt.hashpw(request.password[:MAX_PASSWORD_BYTES], setting).decode()

@@ -38,12 +38,17 @@ if TYPE_CHECKING:
     from kvraft.core.mvcc.messages import KeyValue
     from kvraft.core.store.store import Store
 
-CONCURRENCY: Final = 32  # requests in flight: they share syncs, and leave room for other clients
-TIMEOUT_S: Final = 15  # for one request: longer than a member waits for a leader
+# This many requests are in flight. They share disk syncs, and leave capacity for other clients.
+CONCURRENCY: Final = 32
+# The timeout of one request. It is longer than a member waits for a leader.
+TIMEOUT_S: Final = 15
+
 _NOT_FOUND, _NOT_A_FILE, _NOT_A_DIRECTORY, _KEY_EXISTS = 100, 102, 104, 105  # error codes of v2
 # Escaping more than these bytes could triple the size of a value, beyond the limit of a form.
 _FORM_SYNTAX: Final = re.compile(rb"[%&+;]")
-_IN_ORDER_NAME: Final = re.compile(rb"/(0\d{19})\Z")  # the etcd index of the POST that created it
+# The name of an in-order key is the etcd index of the POST that created it.
+_IN_ORDER_NAME: Final = re.compile(rb"/(0\d{19})\Z")
+
 _ABSENT_NAME: Final = b"_kvraft-restore-keys"
 # Rejections that every other key would get too: no login, no such API, no space.
 _FATAL_STATUSES: Final = (401, 404)
@@ -97,7 +102,8 @@ class Reporter(NamedTuple):
     """The receivers of single lines."""
 
     change: Callable[[str], None]  # what a dry run would write
-    failure: Callable[[str], None]  # a key that was not written, or a warning
+    # `failure` receives warnings, and a line for each key that was not written.
+    failure: Callable[[str], None]
     progress: Callable[[str], None]
 
 
@@ -158,7 +164,8 @@ async def _write_all(
         if nodes:
             directories = await writer.missing(ancestors, nodes[0][0])
             directories += (found for found in nodes if type(found[1]) is not File)
-            for directory in directories:  # in order, or a child would create it without TTL
+            # Create parents first. A child would create its parent implicitly, without the TTL.
+            for directory in directories:
                 await writer.restore_v2(directory)
             await _concurrently(writer.restore_v2, files)
             await writer.check_in_order_keys(nodes)
@@ -204,9 +211,11 @@ class _Writer:
             "v3": Counter({Outcome.UNFINISHED: v3_keys}),
         }
         self._target, self._reporter = target, reporter
-        self._endpoints = target.endpoints  # the one that has served the last request comes first
+        # The endpoint that served the last request is kept at the front of this list.
+        self._endpoints = target.endpoints
         self._authorization = basic_auth(target.user) if target.user else ""
-        # Of the missing directories with a TTL. A later write below one would make it permanent.
+        # `_deadlines_s` has the expiry times of the missing directories with a TTL.
+        # A later write below an expired directory would recreate it as a permanent directory.
         self._deadlines_s: dict[bytes, float] = {}
 
     async def missing(self, ancestors: list[_V2Node], path: bytes) -> list[_V2Node]:
@@ -349,7 +358,8 @@ class _Writer:
         is_absent = {"key": key, "target": "CREATE", "create_revision": 0}
         if self._target.dry_run:
             return await self._preview_v3(record.key, lease, is_absent)
-        if self._target.overwrite:  # a transaction leaves less room for the value
+        # A plain put allows a larger value than a transaction does.
+        if self._target.overwrite:
             response = await self._post("kv/put", put)
         else:
             txn = {"compare": [is_absent], "success": [{"request_put": put}]}
@@ -392,7 +402,8 @@ class _Writer:
             except (ValueError, TypeError):
                 fields = {"message": f"{received.status} {received.body[:200].decode('latin-1')}"}
             response = _Response(received.status, fields)
-            if response.status >= 500:  # a learner, a member without a quorum, or a full disk
+            # A 5xx status comes from a learner, or from a member without a quorum or disk space.
+            if response.status >= 500:
                 reasons.append(f"{endpoint}: {response.reason()}")
                 continue
             if reasons:

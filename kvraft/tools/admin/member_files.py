@@ -25,7 +25,9 @@ if TYPE_CHECKING:
 
     from kvraft.core.storage import Identity
 
-MAX_ENV_FILE_BYTES: Final = 1 << 20  # far more than settings take; the path may be a mistake
+# Settings take far less space than this. The limit guards against a mistaken path.
+MAX_ENV_FILE_BYTES: Final = 1 << 20
+
 ENV_FILE_HELP: Final = "read the member's settings from this file of ETCD_* variables"
 _MOUNTINFO: Final = "/proc/self/mountinfo"
 
@@ -96,7 +98,8 @@ class _FilesOfUser(PosixFiles):
         self._give_away(path)
 
     def _give_away(self, path: str) -> None:
-        with suppress(PermissionError):  # as on NFS, where root has no privileges
+        # Root may lack the privilege to change an owner, for example on NFS.
+        with suppress(PermissionError):
             self.set_owner(path, *self._owner)
 
 
@@ -142,7 +145,8 @@ def check_adjacent(files: PosixFiles, paths: Paths) -> None:
     above = posixpath.dirname(files.real_path(paths.data))
     below = [f"{paths.data}/{name}" for name in names if not name.startswith(REPLACED_PREFIX)]
     for directory in (above.removesuffix("/member") or "/", *below):
-        with suppress(OSError):  # such as lost+found
+        # Skip directories that cannot be read, such as lost+found.
+        with suppress(OSError):
             if files.exists(Paths.of(directory, None).lock):
                 raise WrongDirectory(
                     f"cannot restore: {paths.data} has no member to replace, but {directory} has"

@@ -43,7 +43,8 @@ class VerifiedBackup(NamedTuple):
     summary: StoreSummary
     etcd_index: int
     v3: MvccStore | None
-    chunks: Callable[[], Generator[bytes, None, None]]  # reads it again, with `v3` as it is by then
+    # `chunks` reads the backup again. Its v3 data comes from `v3`, including any later changes.
+    chunks: Callable[[], Generator[bytes, None, None]]
     store: Store
 
 
@@ -110,7 +111,8 @@ def restored_cluster(
 ) -> NewCluster:
     info = verified.info
     origin = f"{info.cluster_id:x} {info.meta.index} {verified.summary.digest.hex()}"
-    if verified.v3 is not None:  # members that bumped it differently must not form one cluster
+    # Members that were restored with different --bump-revision values must not form one cluster.
+    if verified.v3 is not None:
         origin += f" {verified.v3.keyspace.revision}"
     return replica_builder.new_cluster(initial_cluster, f"{token}\n{origin}", name)
 
@@ -133,7 +135,8 @@ def restore(
     voters = tuple(member.id for member in cluster.members)
     meta = SnapshotMeta(verified.info.meta.index, verified.info.meta.term, Membership(voters, ()))
     if verified.v3 is not None:
-        verified.v3.auth.tokens.clear()  # they are valid only in the original cluster
+        # Auth tokens are valid only in the original cluster.
+        verified.v3.auth.tokens.clear()
     with closing(verified.chunks()) as source:
         storage = Storage.create(
             files,

@@ -34,7 +34,9 @@ from kvraft.tools.admin.entry_times import (
 if TYPE_CHECKING:
     from kvraft.core.replica.replica import Replica
 
-RECLAIM_NODES: Final = 10_000  # per step of freeing removed keys and revisions
+# Removed keys and revisions are freed in steps of this size.
+RECLAIM_NODES: Final = 10_000
+
 _UNIX_TIMES: Final = range(10**9, 10**10)  # in seconds, from 2001 to 2286
 
 
@@ -73,12 +75,16 @@ class RetainedLog:
         self._progress = progress
         progress(f"checking {data_dir}")
         self.identity, self.last = self._read_end()
-        self.remarks: list[str] = []  # about corrupt files that shorten the period
+        # `remarks` describes corrupt files that shorten the period that the log covers.
+        self.remarks: list[str] = []
         names = snapshots.snapshot_names(files.list_dir(self._paths.snap))
         self._snapshots = {name.index: name for name in names if name.index <= self.last}
-        self._stamps: dict[int, Stamp] = {}  # as of the snapshots
-        self._stretches: list[range] = []  # the indices whose state each one can produce
-        self._first_time: datetime | None = None  # the earliest one in a stretch
+        # `_stamps` has the latest stamp at the index of each snapshot.
+        self._stamps: dict[int, Stamp] = {}
+        # Each stretch is the range of raft indices whose state a replay can produce.
+        self._stretches: list[range] = []
+        # `_first_time` is the earliest known time in any stretch.
+        self._first_time: datetime | None = None
         self._last_time: datetime | None = None
 
     def survey(self, cutoffs: Iterable[Cutoff] = ()) -> None:
@@ -265,7 +271,8 @@ class RetainedLog:
         return not index or index in self._snapshots
 
     def _skip_corrupt(self, error: Corrupt) -> None:
-        if not self._files.exists(error.path):  # it was purged
+        # If the file is gone, a running member has purged it, and the caller retries.
+        if not self._files.exists(error.path):
             raise error
         self.remarks.append(f"skipped the corrupt file {error.path}: {error.reason}")
 
@@ -293,7 +300,8 @@ class RetainedLog:
             recovered = recovered._replace(hard_state=HardState(meta.term, 0, base), snapshot=meta)
         store.attach(self._machine)
         replica = replay(recovered, store, base)
-        store.attach(self._machine)  # the replica has detached it
+        # Attach the machine again, because the new replica has detached it.
+        store.attach(self._machine)
         return replica
 
     def _with_replica(self, batches: Iterable[Batch]) -> Iterator[tuple[Replica, Batch]]:

@@ -24,7 +24,8 @@ if TYPE_CHECKING:
     from kvraft.tools.admin.new_cluster import VerifiedBackup
 
 HELP: Final = "set root's password to the line in this file; - prompts, or reads standard input"
-MAX_FILE_BYTES: Final = 4096  # far more than a password takes; the path may be a mistake
+# A password takes far less space than this. The limit guards against a mistaken path.
+MAX_FILE_BYTES: Final = 4096
 
 _SALT_BYTES: Final = 16
 _TO_BCRYPT_BASE64: Final = bytes.maketrans(
@@ -114,7 +115,8 @@ def reset(backup: VerifiedBackup, password: bytes | None) -> tuple[VerifiedBacku
 
 def _hash(password: bytes, digest: bytes) -> str:
     """The digest covers the old hashes and their random salts, so no two clusters share a salt."""
-    import bcrypt  # late, as in the server
+    # This import is deferred, as it is in the server.
+    import bcrypt
 
     salt = b64encode(sha256(b"root salt" + digest).digest()[:_SALT_BYTES]).rstrip(b"=")
     settings = b"$2a$%02d$%b" % (BCRYPT_COST, salt.translate(_TO_BCRYPT_BASE64))

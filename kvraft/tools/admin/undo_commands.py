@@ -105,7 +105,8 @@ def _list_changes(flags: argparse.Namespace) -> int:
         with progress_line() as progress:
             notes = Listing(PosixFiles(), Query(**vars(flags)), progress).write()
         sys.stdout.flush()
-    except BrokenPipeError:  # as in `| head`; later flushes must not fail again
+    except BrokenPipeError:
+        # The reader has exited, as `head` does. Replace stdout, so that later flushes do not fail.
         with suppress(OSError):
             sys.stdout.close()
         sys.stdout = sys.stderr

@@ -100,7 +100,8 @@ class KeyCommands:
         watch, self._watch = self._watch, None
         if watch is not None and self._watch_task is not None:
             await watch.aclose()
-            self._watch_task.cancel()  # it may be waiting for the current command to finish
+            # Cancel the task, because it may be waiting for the current command to finish.
+            self._watch_task.cancel()
             await asyncio.wait((self._watch_task,))
 
     async def _report_events(self, watch: Watching, notify: Notify) -> None:
@@ -172,7 +173,9 @@ class Console:
             return CommandResult(f"{error} Usage: {name} {command.arguments}".rstrip())
         except (ControlError, ClientError) as error:
             return CommandResult(str(error))
-        except Exception as error:  # a member's disk, or a bug: the other members keep running
+        except Exception as error:
+            # A member's disk error or a bug fails only this command.
+            # The other members keep running.
             return CommandResult(f"{line.strip()}: {str(error) or type(error).__name__}")
 
     def complete(self, text: str) -> Sequence[str]:

@@ -18,7 +18,8 @@ if TYPE_CHECKING:
     from kvraft.testing.control import AsyncCluster
     from kvraft.tools.dev.terminal import Screen
 
-LINE_MAX_BYTES: Final = 1 << 20  # of a command from a pipe; larger values can be set over HTTP
+# The limit on the length of a command from a pipe. Larger values can be set over HTTP.
+LINE_MAX_BYTES: Final = 1 << 20
 
 POLL_S: Final = 0.1
 """The delay until a new leader is reported."""
@@ -125,7 +126,8 @@ class TerminalFrontend:
                         self._screen.line(self._screen.red(f"{name} has stopped: {failure}"))
                 for name, followed in sources.items():
                     source = cluster.source(name)
-                    if source not in (followed, None):  # None: it is between two sources
+                    # The source is None while the observer switches to another source.
+                    if source not in (followed, None):
                         sources[name] = source
                         self._screen.line(f"{name} follows {source}")
                 if cluster.leader == leader:

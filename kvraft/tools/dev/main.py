@@ -39,7 +39,9 @@ from kvraft.tools.dev.terminal import Screen
 
 TICK_MS: Final = 50
 """Elections within a second, and hardly any work while the cluster is idle."""
-MAX_DEMOTIONS: Final = 5  # a transfer can time out on a busy machine; a sole voter always leads
+# The limit on attempts to move leadership away from a member.
+# A transfer can time out on a busy machine, and a sole voter always becomes the leader again.
+MAX_DEMOTIONS: Final = 5
 
 
 def main(argv: Sequence[str]) -> None:

@@ -14,7 +14,9 @@ from kvraft.lib import system
 from kvraft.lib.net.urls import MAX_PORT
 
 MAX_NODES: Final = 9  # more members only make writes slower
-MAX_OBSERVERS: Final = 9  # more observers only slow down the shared process
+# More observers would only slow down the process that they share with the members.
+MAX_OBSERVERS: Final = 9
+
 DEFAULT_NODES: Final = 3
 DEFAULT_PORT: Final = 2379
 
@@ -167,7 +169,8 @@ def describe_listener(port: int) -> str:
             if any(str(handle.readlink()) in sockets for handle in (process / "fd").iterdir()):
                 return f"{(process / 'comm').read_text().strip()} (process {process.name})"
         except OSError:
-            continue  # it belongs to another user, or has ended
+            # The process belongs to another user, or has exited.
+            continue
     return "another process"
 
 
@@ -177,7 +180,8 @@ def _listening_inodes(port: int) -> Iterator[str]:
         try:
             lines = Path(table).read_text().splitlines()[1:]
         except OSError:
-            continue  # not Linux, or no such family
+            # The system is not Linux, or lacks this address family.
+            continue
         for fields in map(str.split, lines):
             if fields[3] == _TCP_LISTEN and int(fields[1].rpartition(":")[2], 16) == port:
                 yield fields[9]

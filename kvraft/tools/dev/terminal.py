@@ -48,7 +48,8 @@ class Editor:
         self._on_eof = on_eof
         self._pending_input = ""
         self._history: list[str] = []
-        self._history_index = 0  # the length of the history while a new line is edited
+        # While a new line is edited, `_history_index` equals the length of the history.
+        self._history_index = 0
         self._draft = ""
 
     def feed(self, typed: str) -> None:
@@ -274,12 +275,14 @@ class Screen:
             self._out.write(text)
             self._out.flush()
         except OSError:
-            self._write_failed = True  # the cluster keeps running: it may have other users
+            # Stop writing, but keep the cluster running, because it may have other users.
+            self._write_failed = True
 
 
 FOREGROUND_POLL_S: Final = 0.5
 _READ_BYTES: Final = 4096
-_LOCAL_MODES: Final = 3  # the index of lflag in the result of `tcgetattr`
+# This is the index of `lflag` in the list that `tcgetattr` returns.
+_LOCAL_MODES: Final = 3
 
 
 class Keyboard:
@@ -325,11 +328,14 @@ class Keyboard:
             self._fd = self._stdin.fileno()
         except (OSError, ValueError):  # closed
             return
-        if system.WINDOWS:  # it has no background jobs
+        # Windows has no background jobs.
+        if system.WINDOWS:
             self._on_ready()
             loops.read_console(self._stdin, self._on_line, self._on_eof)
             return
-        if self._on_keys is not None:  # a shell that resumes a job may set its own modes
+        # A shell may set its own terminal modes when it resumes a job.
+        # The handler of SIGCONT restores cbreak mode.
+        if self._on_keys is not None:
             self._loop.add_signal_handler(signal.SIGCONT, self._check_foreground)
         self._check_foreground()
 
@@ -381,7 +387,8 @@ class Keyboard:
         try:
             return os.tcgetpgrp(self._fd) == os.getpgrp()
         except OSError:
-            return False  # the terminal is gone, or is not our controlling terminal
+            # The terminal is gone, or is not the controlling terminal of this process.
+            return False
 
     def _read(self) -> None:
         if not self._in_foreground():
@@ -389,7 +396,8 @@ class Keyboard:
             return
         try:
             data = os.read(self._fd, _READ_BYTES)
-        except OSError:  # the terminal is gone; SIGHUP reports that too
+        except OSError:
+            # The terminal is gone. The process also receives SIGHUP in that case.
             self.stop()
             return
         if not data:

@@ -27,7 +27,8 @@ class Cluster:
     """What earlier runs have decided."""
 
     token: str
-    quota_bytes: int = 500_000_000  # for each API; both fit into a machine with 4 GB
+    # The quota applies to each of the two APIs. Both quotas together fit a machine with 4 GB.
+    quota_bytes: int = 500_000_000
     enable_v3: bool = False
     members: dict[str, str] = field(default_factory=dict)
     """The host of each member, by name."""

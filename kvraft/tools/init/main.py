@@ -45,8 +45,11 @@ from kvraft.tools.init.plan import (
     use_new_cas,
 )
 
-CA_DAYS: Final = 3650  # replacing a CA involves every client, so it should be rare
-_CLOCK_SKEW: Final = timedelta(hours=1)  # a machine whose clock is behind accepts new certificates
+# The lifetime of a CA is long, because replacing a CA involves every client.
+CA_DAYS: Final = 3650
+# Certificates are backdated by this much, so that a machine whose clock is behind accepts them.
+_CLOCK_SKEW: Final = timedelta(hours=1)
+
 _PASSWORD: Final = "root.password"
 _STAGING: Final = ".kvraft-init"
 _UNDO_EDIT: Final = (
@@ -108,7 +111,8 @@ def main(argv: list[str]) -> int:
 
 
 def _run(directory: Path, flags: argparse.Namespace) -> int:
-    files: dict[str, bytes] = {}  # to write, in order
+    # `files` collects the files to write, in the order of writing.
+    files: dict[str, bytes] = {}
     deleted: list[str] = []
 
     def read(path: str) -> bytes | None:
@@ -369,7 +373,8 @@ def _write(directory: Path, files: dict[str, bytes], deleted: list[str]) -> None
         stack.callback(signal.pthread_sigmask, signal.SIG_SETMASK, mask)
         stack.callback(os.umask, os.umask(0o777 & ~DIRECTORY_MODE))
         stack.callback(shutil.rmtree, staging, ignore_errors=True)
-        shutil.rmtree(staging, ignore_errors=True)  # left by a killed run
+        # A killed run may have left a staging directory behind.
+        shutil.rmtree(staging, ignore_errors=True)
         for path, data in files.items():
             (staging / path).parent.mkdir(parents=True, exist_ok=True)
             flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
@@ -380,12 +385,14 @@ def _write(directory: Path, files: dict[str, bytes], deleted: list[str]) -> None
                 system.sync_file(file.fileno())
         for staged, _, _ in os.walk(staging):
             sync_dir(staged)
-        for path in deleted:  # first, so that no later run can certify a retired key
+        # Delete retired keys first, so that a run after an interruption cannot certify them again.
+        for path in deleted:
             with suppress(FileNotFoundError):
                 (directory / path).unlink()
                 sync_dir(str((directory / path).parent))
         for path in files:
-            if (staging / path).exists():  # unless it has moved with its directory
+            # The staged file is gone if it was moved together with a new directory.
+            if (staging / path).exists():
                 parents = reversed(Path(path).parents)
                 moved = next((one for one in parents if not (directory / one).exists()), path)
                 (staging / moved).rename(directory / moved)

@@ -134,12 +134,13 @@ def retire_all(cluster: Cluster, inputs: Inputs) -> dict[str, str]:
     ends = ("/tls/peer.pem", "/tls/server.pem", "/client.pem")
     stems = [path.removesuffix(".pem") for path in cluster.digests if path.endswith(ends)]
     keys = _retire_keys(cluster, inputs, "all keys", stems)
-    cluster.new_cas = []  # the keys of the successors have leaked too
+    # The keys of any successor CAs have leaked too, so the caller must create new successors.
+    cluster.new_cas = []
     return keys
 
 
 def _retire_keys(cluster: Cluster, inputs: Inputs, what: str, stems: list[str]) -> dict[str, str]:
-    if cluster.uses_new_cas:  # the successor has certified the key
+    if cluster.uses_new_cas:
         raise CallerError(
             f"cannot retire {what} while a CA is replaced; finish with --drop-old-ca, and then "
             "repeat this command, because the new CA has certified the leaked keys"
@@ -177,7 +178,9 @@ def plan(cluster: Cluster, inputs: Inputs, *, renew: bool, added: Collection[str
         elif is_due or (found and found.hosts != set(certificate.hosts)):
             new_key = inputs.new_key() if key is None else key
             write(path, inputs.issue(certificate, new_key))
-            if key is None:  # second, so that an old certificate never remains with a new key
+            # Write the key after the certificate.
+            # An interrupted run must not leave the old certificate with a new key.
+            if key is None:
                 result.files[key_path] = new_key
     for path, data in _other_files(cluster, inputs):
         if inputs.read(path) == data or not is_edited(path):

@@ -27,8 +27,11 @@ from kvraft.tools.lab import disk, docker, programs, systemctl
 from kvraft.tools.lab.plan import BOOT_TIMEOUT_S, CLIENT_PORT, POLL_S, Host
 from kvraft.tools.lab.programs import ROOT, ProgramFailed
 
-USER_UNITS_TIMEOUT_S: Final = 20.0  # for the user's units, once those of CoreOS are ready
-LOG_LINES: Final = 10  # of a failed unit: they usually have the reason
+# The user's units get this long to start after the units of CoreOS are ready.
+USER_UNITS_TIMEOUT_S: Final = 20.0
+# An error quotes this many lines of a failed unit's journal. They usually contain the reason.
+LOG_LINES: Final = 10
+
 _CLOUD_CONFIG_PATH: Final = "/usr/share/oem/cloud-config.yml"
 # Commands that succeed once a unit's service is ready; other units only have to run.
 _READINESS_CHECKS: Final = {
@@ -82,7 +85,9 @@ def start_units() -> None:
     """Apply the cloud-config, and start enabled units. Raises ProgramFailed."""
     read = ("coreos-cloudinit", "--from-file", ROOT + _CLOUD_CONFIG_PATH)
     programs.run("systemctl", "daemon-reload")
-    if ROOT:  # with --root no commands are run, since they are meant for the real machine
+    # With --root, coreos-cloudinit runs no commands, because they would act on the real machine.
+    # Take the commands from a dry run, and run them with the lab's own programs.
+    if ROOT:
         programs.run(*read, "--root", ROOT)
         for line in programs.run(*read, "--dry-run").splitlines():
             if line.startswith("run "):
@@ -145,7 +150,8 @@ def main() -> None:
             programs.install(ROOT, environment_of(host))
         else:
             disk.enter(config["disk"])
-        if is_new:  # later changes of these files count from the next boot on
+        # Write these files only once, so that the user's later edits take effect at the next boot.
+        if is_new:
             write_first_boot_files(host)
         if not ROOT:
             set_up_network()

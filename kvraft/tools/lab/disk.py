@@ -18,7 +18,9 @@ from kvraft.layers.fleet.process.mount_namespace import mount_points
 from kvraft.tools.lab import programs
 
 _DEVICES: Final = "null zero full random urandom tty net/tun".split()
-_PRIVATE_MOUNTS: Final = ("/dev", "/proc", "/run", "/sys")  # a host has its own
+# Each host mounts these directories for itself.
+_PRIVATE_MOUNTS: Final = ("/dev", "/proc", "/run", "/sys")
+
 _UNIT_DIR: Final = "/etc/systemd/system"
 # Where users and cloud-configs write. All of /usr would be ten thousand directories.
 _WRITABLE_DIRS: Final = ("/etc", "/opt", "/srv", "/usr/bin", "/usr/local", "/usr/share/oem", "/var")
@@ -35,7 +37,8 @@ def enter(host_dir: str) -> None:
             _mount_overlay(source, host_dir)
     else:
         _overlay_subdirectories("/", host_dir, list(mount_points()))
-    os.makedirs(f"{host_dir}/units", exist_ok=True)  # the real machine's are not this host's
+    # The host gets its own unit directory, which hides the units of the real machine.
+    os.makedirs(f"{host_dir}/units", exist_ok=True)
     os.makedirs(root + _UNIT_DIR, exist_ok=True)
     programs.run("mount", "--bind", f"{host_dir}/units", root + _UNIT_DIR)
     if is_new:

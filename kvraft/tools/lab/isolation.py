@@ -19,7 +19,9 @@ from kvraft.errors import CallerError
 from kvraft.layers.fleet.process.processes import kill_by_environment
 from kvraft.tools.lab.plan import DISCOVERY_PORT, Host
 
-MAX_SHARED_LABS: Final = 100  # without namespaces, where each needs addresses of its own
+# At most this many labs run without namespaces. Each of them needs its own loopback network.
+MAX_SHARED_LABS: Final = 100
+
 _UNSHARE_HOST: Final = "unshare --mount --uts --ipc --pid --fork --kill-child".split()
 _MAP_ROOT_USER: Final = "--user --map-root-user".split()
 _UNSHARE_SUPERVISOR: Final = "unshare --mount --net --pid --fork --kill-child --mount-proc".split()
@@ -82,7 +84,8 @@ class Isolation(ABC):
 
     network: str  # the prefix of all addresses
     directory: str  # for everything that the lab writes
-    is_shared: bool  # whether hosts see each other's files and processes
+    # `is_shared` is true if the hosts see each other's files and processes.
+    is_shared: bool
 
     @abstractmethod
     def prepare(self) -> None:
@@ -104,11 +107,13 @@ class Isolation(ABC):
 class Namespaces(Isolation):
     """The usual isolation, which most systems allow to all users."""
 
-    network = "172.17.8"  # as in the guides; it exists inside the lab only
+    # The CoreOS guides use this network. It exists only inside the lab.
+    network = "172.17.8"
     is_shared = False
 
     def __init__(self) -> None:
-        self.directory = "/run"  # in the supervisor's own view: a file system in memory
+        # `prepare` mounts a tmpfs on this directory, in the supervisor's own mount namespace.
+        self.directory = "/run"
         self._bridge = Bridge("lab", f"{self.network}.1", 24)
 
     def prepare(self) -> None:

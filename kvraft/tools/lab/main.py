@@ -21,7 +21,10 @@ from kvraft.lib.http import user_gate
 from kvraft.lib.program.optional_deps import import_optional
 from kvraft.tools.lab import control, isolation, plan, programs
 
-MAX_HOSTS: Final = 50  # each takes some 150 MB, and the network has enough addresses
+# The limit on hosts in one lab.
+# Each host takes about 150 MB, and the lab's network has enough addresses for this many.
+MAX_HOSTS: Final = 50
+
 _DESCRIPTION: Final = """\
 Simulate a CoreOS cluster on this machine, with the store, fleet and flannel. Each host has its
 own network, filesystem and processes, and boots from a cloud-config.
@@ -41,7 +44,9 @@ examples:
 The URL https://discovery.etcd.io/<token> is replaced with the lab's own discovery URL.
 """
 
-_INHERITED_VARIABLES: Final = ("PATH", "HOME", "LANG", "TMPDIR")  # not the settings of servers
+# The lab inherits only these variables, so that the caller's server settings do not affect it.
+_INHERITED_VARIABLES: Final = ("PATH", "HOME", "LANG", "TMPDIR")
+
 _EXIT_INTERRUPTED: Final = 128 + signal.SIGINT
 
 
@@ -124,7 +129,8 @@ def main(argv: Sequence[str]) -> NoReturn:
 
 def up(args: argparse.Namespace) -> None:
     """Start a lab. Raises CallerError, after removing everything."""
-    import_optional("pyroute2", "a lab")  # else each host would fail by itself
+    # Check the dependency here. Otherwise each host would fail separately.
+    import_optional("pyroute2", "a lab")
     documents = [_read_cloud_config(path) for path in (args.document, args.for_workers)]
     namespaces = isolation.supervisor_command()
     network = isolation.Namespaces.network if namespaces else isolation.free_network()
@@ -132,8 +138,10 @@ def up(args: argparse.Namespace) -> None:
     try:
         listening = control.bind_socket(args.name)
     except OSError:
-        with suppress(control.NoLab):  # the other lab is still starting
-            control.request(args.name, "status")  # raises for another user's
+        # NoLab means that the other lab is still starting.
+        with suppress(control.NoLab):
+            # This request raises an error if the lab belongs to another user.
+            control.request(args.name, "status")
         raise CallerError(
             f"a lab named {args.name} is already running; stop it with `kvraft lab down`, or "
             "choose another --name"
@@ -162,12 +170,15 @@ def up(args: argparse.Namespace) -> None:
     )
     assert process.stdin is not None and process.stdout is not None and process.stderr is not None
     try:
-        with suppress(BrokenPipeError), process.stdin:  # the reason comes below
+        # If the supervisor has already exited, its error is reported below.
+        with suppress(BrokenPipeError), process.stdin:
             process.stdin.write(json.dumps(request).encode())
         last = _read_boot_result(process.stdout)
     except BaseException:
-        process.kill()  # this ends the supervisor, and so everything else
-        if directory:  # the supervisor may have had no time to remove it
+        # Killing the supervisor stops the rest of the lab too.
+        process.kill()
+        # The supervisor may have been killed before it could remove the directory.
+        if directory:
             isolation.remove_lab(directory)
         raise
     if last is None:

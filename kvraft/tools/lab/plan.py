@@ -5,11 +5,16 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
-BOOT_TIMEOUT_S: Final = 180.0  # until a host's services are ready: seconds, or minutes under load
-POLL_S: Final = 0.2  # between checks for changes that are not signaled
+# The timeout for a host's services to become ready. They take seconds, or minutes under load.
+BOOT_TIMEOUT_S: Final = 180.0
+# The interval of polling for changes that cause no notification.
+POLL_S: Final = 0.2
+
 DISCOVERY_PORT: Final = 8087
 CLIENT_PORT: Final = 2379
-CLIENT_PORTS: Final = (CLIENT_PORT, 4001)  # the first guides use the second one
+# The earliest CoreOS guides use port 4001.
+CLIENT_PORTS: Final = (CLIENT_PORT, 4001)
+
 _FIRST_HOST_OCTET: Final = 101
 _PUBLIC_DISCOVERY: Final = re.compile(r"https?://discovery\.etcd\.io/[^\s\"']*")
 

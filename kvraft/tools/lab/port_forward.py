@@ -20,12 +20,16 @@ import httptools
 
 from kvraft.lib.http.user_gate import UserGate
 
-PIPE_BYTES: Final = 64 << 10  # copied at once between a client outside and a host
+# At most this many bytes are copied at once between an outside client and a host.
+PIPE_BYTES: Final = 64 << 10
+
 _FORBIDDEN_RESPONSE: Final = (
     b"HTTP/1.1 403 Forbidden\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n"
     b"This lab belongs to another user; `kvraft lab up` starts one of your own.\n"
 )
-_MEMBER_LIST_PATHS: Final = frozenset((b"/v2/members", b"/v2/machines"))  # with URLs of members
+# The responses to these paths contain the URLs of members.
+_MEMBER_LIST_PATHS: Final = frozenset((b"/v2/members", b"/v2/machines"))
+
 _HEADERS_END: Final = b"\r\n\r\n"
 _CONTENT_LENGTH: Final = re.compile(rb"\r\ncontent-length: *(\d+)", re.IGNORECASE)
 
@@ -82,7 +86,9 @@ class _UrlRewriter:
         self._urls = urls
         self._parser = httptools.HttpRequestParser(self) if urls else None
         self._url = b""
-        self._response: bytes | None = None  # the part received so far of a response to rewrite
+        # `_response` buffers a response that must be rewritten.
+        # It is None if no such response is due.
+        self._response: bytes | None = None
 
     def on_url(self, url: bytes) -> None:
         """Called by the parser."""

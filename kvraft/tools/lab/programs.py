@@ -16,11 +16,15 @@ import kvraft
 from kvraft.errors import CallerError
 from kvraft.layers.fleet import model
 
-SSH_TIMEOUT_S: Final = 10.0  # for a connection, and for its request: both are instant in a lab
+# The timeout for an ssh connection, and for reading its request. Both are instant in a lab.
+SSH_TIMEOUT_S: Final = 10.0
+
 ROOT_VARIABLE: Final = model.LAB_VARIABLE
 ROOT: Final = os.environ.get(ROOT_VARIABLE, "")
 BIN_DIR: Final = "/usr/bin"
-LAB_RUN_DIR: Final = f"/run{model.LAB_URL_MARKER}"  # of a host with a disk of its own
+# A host with its own disk finds the lab's sockets in this directory.
+LAB_RUN_DIR: Final = f"/run{model.LAB_URL_MARKER}"
+
 PATH: Final = "/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/sbin:/usr/local/bin"
 _PROGRAMS: Final = {
     **dict.fromkeys(("etcd", "etcd2"), "kvraft"),

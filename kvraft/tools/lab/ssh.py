@@ -35,7 +35,9 @@ def parse(argv: Sequence[str]) -> tuple[str, Sequence[str]]:
 
 def run(host: str, command: Sequence[str]) -> int:
     """Run a command on a host; return its exit status. Raises OSError if it is unreachable."""
-    with suppress(ConnectionRefusedError):  # the refusal comes from the host, so there is a route
+    # Test whether the host is reachable.
+    # A refused connection also proves that, because the host itself refuses it.
+    with suppress(ConnectionRefusedError):
         socket.create_connection((host, _PORT), SSH_TIMEOUT_S).close()
     with socket.socket(socket.AF_UNIX) as supervisor:
         supervisor.connect(SUPERVISOR_SOCKET)

@@ -41,14 +41,17 @@ from kvraft.tools.lab.plan import (
 from kvraft.tools.lab.port_forward import ExternalAccess, forward
 from kvraft.tools.lab.programs import ROOT_VARIABLE, SSH_TIMEOUT_S
 
-MAX_COMMAND_BYTES: Final = 64 << 10  # for another host; arrives in one piece
+# The limit on the size of a command for another host. The command must arrive in a single read.
+MAX_COMMAND_BYTES: Final = 64 << 10
+
 _STANDARD_FD_COUNT: Final = 3
 # The terminal belongs to the caller's session, so a shell gets a new one.
 _PTY_SHELL_CODE: Final = (
     f"import os, pty, sys;sys.exit(os.waitstatus_to_exitcode(pty.spawn({programs.SHELL!r})))"
 )
 
-_HOSTS_DIR: Final = "hosts"  # in the lab's directory, with their disks
+# This subdirectory of the lab's directory holds the disks of the hosts.
+_HOSTS_DIR: Final = "hosts"
 
 
 class RunningHost(NamedTuple):
@@ -130,7 +133,8 @@ class HostProcess:
 
     def __init__(self, host: Host, url: str, isolation: Isolation) -> None:
         self.host = host
-        self.url = url  # of its store, for programs outside of the lab
+        # Clients outside the lab reach this host's store at `url`.
+        self.url = url
         self.disk = f"{isolation.directory}/{_HOSTS_DIR}/{host.name}"
         self.root = self.disk if isolation.is_shared else ""
         self._isolation = isolation
@@ -325,7 +329,8 @@ async def run(config: dict[str, Any], isolation: Isolation) -> None:
     machines = []
     for host, (descriptor, url) in zip(hosts, config["ports"], strict=True):
         document = with_discovery_url(host.document, token.strip())
-        if isolation.is_shared:  # all hosts share the ports of one machine
+        # All hosts share the ports of one machine, so each must listen only on its own address.
+        if isolation.is_shared:
             document = document.replace("0.0.0.0", host.address)
         machines.append(HostProcess(host._replace(document=document), url, isolation))
         await forward(socket.socket(fileno=descriptor), host.address, CLIENT_PORTS, outside)

@@ -26,7 +26,9 @@ from kvraft.layers.fleet.unit_file import UnitFile
 from kvraft.tools.lab.plan import POLL_S
 from kvraft.tools.lab.programs import BIN_DIR, LAB_RUN_DIR, ROOT, print_table
 
-UNIT_START_TIMEOUT_S: Final = 90.0  # for `systemctl start`, as systemd
+# The timeout of `systemctl start`, which is the same as systemd's.
+UNIT_START_TIMEOUT_S: Final = 90.0
+
 HOST_STATE_DIR: Final = f"{ROOT}/run/units"
 FLEET_STATE_DIR: Final = f"{ROOT}/run/fleet/units"
 _USAGE: Final = """\
@@ -63,7 +65,8 @@ BUILT_IN_UNITS: Final = {
     f"ExecStart=/usr/bin/confd -backend etcd -node http://127.0.0.1:2379 -watch\n"
     f"{_RESTART_OPTIONS}",
 }
-if ROOT:  # flanneld must not change the network of the real machine
+# Without namespaces, flanneld would change the real machine's network. A stub replaces it.
+if ROOT:
     BUILT_IN_UNITS["flanneld.service"] = (
         f"[Service]\nExecStart=/bin/sleep infinity\n{_RESTART_OPTIONS}"
     )
@@ -117,11 +120,13 @@ class Manager:
 
     async def start(self, name: str) -> int:
         """Start a unit, and wait until it runs or has failed."""
-        if not name.endswith(_SERVICE_SUFFIX):  # guides have other units; no lab needs them
+        # Guides also start other types of unit, but a lab needs only services.
+        if not name.endswith(_SERVICE_SUFFIX):
             self._require_unit_text(name)
             print(f"{name}: ignored: a lab runs only services", file=sys.stderr)
             return 0
-        if self._directory == HOST_STATE_DIR:  # the fleet has loaded its own
+        # fleet loads its own units, so only the host's units are loaded here.
+        if self._directory == HOST_STATE_DIR:
             await self._load(name)
         await self._backend.start(name)
         async with asyncio.timeout(UNIT_START_TIMEOUT_S):
@@ -135,7 +140,9 @@ class Manager:
         concerned = self._stopped_with(name)
         await self._backend.stop(name)
         for each in concerned:
-            await self._wait_for(each)  # within the time that the unit's own settings allow
+            # This wait needs no timeout, because the unit's own settings limit how long a stop
+            # takes.
+            await self._wait_for(each)
         return 0
 
     async def restart(self, name: str) -> int:
