@@ -45,7 +45,8 @@ class AuthApi(ABC):
     """The auth of one API. The session must have no credentials of its own."""
 
     name: str
-    change_password_command: str  # takes the user's name
+    # The user's name is appended to this command.
+    change_password_command: str
 
     def __init__(self, session: Session, report: Callable[[str], None]) -> None:
         self._session = session
@@ -61,7 +62,9 @@ class AuthApi(ABC):
         document: object = None,
         headers: Sequence[tuple[str, str]] = (),
     ) -> tuple[int, dict[str, Any]]:
-        self._session.restart_timeout()  # a command has many steps, and some hash a password
+        # Each request gets the full timeout, because a command sends many requests, and some of
+        # them hash a password.
+        self._session.restart_timeout()
         status, _, body = self._session.request(
             method,
             path,
@@ -146,13 +149,16 @@ class V2(AuthApi):
         return None
 
     def detect(self) -> bool:
-        if self._read(PROBE_KEY, "") is None:  # first, so that the member catches up
+        # Send the quorum read first, so that the member is up to date when it reports whether auth
+        # is enabled.
+        if self._read(PROBE_KEY, "") is None:
             return False
         self.is_enabled = self._call("GET", AUTH_ENABLE) == {"enabled": True}
         return True
 
     def use_administrator(self, user: str, password: str) -> bool:
-        self._login = basic_auth(f"{user}:{password}")  # also required by v3 auth alone
+        # Even while v2 auth is off, managing it requires credentials if v3 auth is enabled.
+        self._login = basic_auth(f"{user}:{password}")
         return not self.is_enabled or self._read(PROBE_KEY, self._login) is not False
 
     def _user(self, user: str) -> object:
@@ -173,7 +179,8 @@ class V2(AuthApi):
 
     def set_password(self, user: str, password: str, *, is_new: bool) -> None:
         document = {"user": user, "password": password}
-        headers = NEW_ONLY if is_new else ()  # another client may have just created the user
+        # Another client may have just created the user, whose password must not be overwritten.
+        headers = NEW_ONLY if is_new else ()
         status, response = self._send("PUT", f"{USERS}/{user}", self._login, document, headers)
         if status not in (200, 201):
             raise self._error(status, response)

@@ -22,9 +22,8 @@ if TYPE_CHECKING:
     from kvraft.lib.cli.url import Url
     from kvraft_cli.session import Session
 
-MAX_CONNECT_TIMEOUT_S: Final = (
-    30  # for one connection, unless a flag sets less; the same as etcdctl
-)
+# The timeout for opening one connection, as in etcdctl. A shorter --total-timeout overrides it.
+MAX_CONNECT_TIMEOUT_S: Final = 30
 # The flags that `options` does not resolve, with their own variable and etcdctl 3's.
 _VARIABLES: Final = {
     "no-sync": ("ETCDCTL_NO_SYNC",),
@@ -161,7 +160,9 @@ class Context:
             from kvraft.lib.cli.http import Transport
 
             if any(options.tls_files(self.flags.text, self._tls_variables)):
-                self._tls_context()  # reject bad files even if they will not be needed
+                # Load the TLS files now, so that invalid files are rejected even if no request
+                # needs them.
+                self._tls_context()
             limit = min(self.total_timeout_s, MAX_CONNECT_TIMEOUT_S)
             self._transport = Transport(self._tls_context, limit if limit > 0 else None)
         return self._transport
@@ -200,7 +201,8 @@ class Context:
         tls = None
         if any(self.tls_files()):
             tls = self._tls_context
-            tls()  # reject bad files before the prompt for a password
+            # Load the TLS files now, so that invalid files are rejected before the password prompt.
+            tls()
         name, colon, password = (self.credentials() or "").partition(":")
         try:
             return Client(

@@ -51,12 +51,16 @@ if TYPE_CHECKING:
 
 EXIT_DIFFERENT: Final = 1
 EXIT_INTERRUPTED: Final = 130
-TREE_TIMEOUT_S: Final = 120.0  # a tree of some millions of keys takes that long to be sent
+# The clients' timeout is at least this long.
+# A server can need that much time to send a tree of several million keys.
+TREE_TIMEOUT_S: Final = 120.0
+
 CONNECT_TIMEOUT_S: Final = 5.0
 NO_PROXY_NOTE: Final = (
     "\nkvraftctl connects directly, and ignores http_proxy and similar variables.\n"
 )
-MAX_DIGITS: Final = 18  # of a number on the command line, so that it fits in 64 bits
+# The limit on digits of a number on the command line. Such a number fits in 64 bits.
+MAX_DIGITS: Final = 18
 
 Settings = Namespace
 Result = TypeVar("Result")
@@ -100,8 +104,10 @@ def run(command: Command, context: Context, words: Sequence[str]) -> int:
     Python exits with 1 after an unexpected error, which for `diff` means that the servers differ.
     """
     prog = f"{PROGRAM} {command.name}"
-    is_diff = command.name == "diff"  # like diff(1), it exits only with 0, 1 or 2
-    context.prompts = context.stderr  # stdout may be a pipe that takes an export
+    # Like diff(1), the `diff` command exits only with 0, 1 or 2.
+    is_diff = command.name == "diff"
+    # Prompts go to stderr, because stdout may be a pipe that receives an export.
+    context.prompts = context.stderr
     try:
         code = _run(command, context, words)
         context.stdout.flush()
@@ -142,7 +148,8 @@ def _run(command: Command, context: Context, words: Sequence[str]) -> int:
         raise
     except (CommandFailed, ClientError, OSError) as error:
         raise Failure(f"{parser.prog}: {describe_error(error)}\n", OWN_USAGE) from None
-    except Failure as failure:  # from the global options
+    except Failure as failure:
+        # This failure comes from the global options.
         raise Failure(f"{parser.prog}: {failure.text}", OWN_USAGE, failure.reason) from None
 
 

@@ -65,11 +65,11 @@ _CONNECTION_FLAGS: Final = (
     *(name for name, _ in PRECEDENCE),
     *("discovery-srv", "ca-file", "cert-file", "key-file"),
 )
-_INSUFFICIENT_CREDENTIALS: Final = (
-    "Insufficient credentials"  # the only message that user, role and auth get
-)
+# A denied `user`, `role` or `auth` command gets only this message, without an error code.
+_INSUFFICIENT_CREDENTIALS: Final = "Insufficient credentials"
 _UNAUTHORIZED: Final = 110
-_MAX_LINE: Final = 400  # characters of a command in a hint: too many to type again
+# A command in a hint is truncated to this many characters. A user would not retype a longer one.
+_MAX_LINE: Final = 400
 # Each pattern has Go's wording, then OpenSSL's, which kvraft's own commands report.
 _TLS_HINTS: Final = (
     (
@@ -226,7 +226,8 @@ def stdin_value_hint(command: str, key: str) -> str:
 def failure_hint(failure: Failure, words: Sequence[str], environ: Mapping[str, str]) -> str:
     """Return the hint for a failure; empty if there is none."""
     reason = failure.reason
-    if "unrecognized arguments" in failure.text:  # of our own commands
+    # This message is from argparse, which only kvraft's own commands use.
+    if "unrecognized arguments" in failure.text:
         return _suggest_flag_order(words)
     if failure.text.startswith("Found a member named"):
         return f"hint: or select the member by its name: `{PROGRAM} member remove --name NAME`\n"
@@ -258,7 +259,8 @@ def failure_hint(failure: Failure, words: Sequence[str], environ: Mapping[str, s
         )
         line = _command_line([*options, "cluster-health"])
         return f"hint: `{line}` shows whether the cluster has a quorum{slow}\n"
-    if reason is None and "connection refused" in failure.text:  # of our own commands
+    # kvraft's own commands report a refused connection only as text, without a `reason`.
+    if reason is None and "connection refused" in failure.text:
         return f"{_NO_SERVER_HINT}\n"
     return ""
 

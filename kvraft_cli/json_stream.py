@@ -41,9 +41,8 @@ _COMPOUND: Final = re.compile(r'\s*,?\s*"[^"\\]*+"\s*:\s*(?=[{\[])')
 _INTEGER: Final = re.compile(r"-?\d+")
 _DECODER: Final = json.JSONDecoder()
 _STRING_FIELDS: Final = frozenset(("key", "value", "expiration"))
-_LEADING_FIELDS: Final = frozenset(
-    ("key", "expiration", "ttl")
-)  # a directory's fields before `nodes`
+# Servers write these fields of a directory before `nodes`.
+_LEADING_FIELDS: Final = frozenset(("key", "expiration", "ttl"))
 _NUMBER_FIELDS: Final = frozenset(("ttl", "modifiedIndex", "createdIndex"))
 
 NODES_START: Final = '"nodes":['
@@ -79,11 +78,12 @@ class Reader:
     def __init__(self) -> None:
         self._decoder = codecs.getincrementaldecoder("utf-8")("replace")
         self._text = ""
-        self._open_directories: list[
-            _OpenDirectory | None
-        ] = []  # directories whose content is being read
-        self._incomplete = 0  # open directories whose key or TTL is still to come
-        self._buffered: list[Part] = []  # held back since the first incomplete directory
+        # These are the directories whose children are being read.
+        self._open_directories: list[_OpenDirectory | None] = []
+        # `_incomplete` counts the open directories whose key or TTL has not arrived yet.
+        self._incomplete = 0
+        # `_buffered` holds back all parts from the first incomplete directory on.
+        self._buffered: list[Part] = []
         self._root_started = self._root_ended = False
 
     def feed(self, data: bytes) -> Iterator[Part]:
@@ -160,7 +160,8 @@ class Reader:
         if (opened is None or opened.buffer_index is None) and not _LEADING_FIELDS.isdisjoint(
             fields
         ):
-            raise NotStreamable  # the directory's part was already yielded without these fields
+            # The directory's part was already yielded without these fields.
+            raise NotStreamable
         if opened is not None:
             fields = opened.fields | {
                 name: text for name, text in fields.items() if text is not None

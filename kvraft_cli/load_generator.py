@@ -28,7 +28,8 @@ KINDS: Final = ("put", "get", "quorum", "watch")
 KIND_LABELS: Final = {"put": "PUT", "get": "GET", "quorum": "quorum GET", "watch": "watch"}
 BAR_WIDTH: Final = 40
 PERCENTILES: Final = (50, 90, 99, 99.9)
-CONNECT_TIMEOUT_S: Final = 5  # for the first response of each loop
+# The timeout for the first response of each loop, which opens its connection.
+CONNECT_TIMEOUT_S: Final = 5
 
 
 class Server(NamedTuple):
@@ -56,7 +57,8 @@ class Measurement:
     times: array[float] = field(default_factory=lambda: array("d"))
     failed: int = 0
     problem: str = ""  # the first failure
-    cpu_share: float = 0.0  # of one CPU, used by the generator itself
+    # `cpu_share` is the fraction of one CPU that the load generator itself used.
+    cpu_share: float = 0.0
 
 
 class Workload(NamedTuple):

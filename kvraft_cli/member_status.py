@@ -46,7 +46,8 @@ OPTIONAL_COLUMNS: Final = (
     *("version", "watchers", "applied", "writes/s", "lag"),
 )
 COLUMN_GAP: Final = 2  # between two columns
-MAX_INDENT_LEVEL: Final = 8  # levels of observers that are indented: no tree needs more
+# Observers are indented by at most this many levels. Real trees of observers are not deeper.
+MAX_INDENT_LEVEL: Final = 8
 
 
 @dataclass(slots=True)
@@ -60,7 +61,8 @@ class MemberSample:
     self_stats: Mapping[str, Any] | None = None
     store_stats: Mapping[str, Any] | None = None
     observer_stats: Mapping[str, Any] | None = None
-    headers: Mapping[str, str] | None = None  # of a read of the root, in lower case
+    # `headers` are from the response to a HEAD of the root key, with names in lower case.
+    headers: Mapping[str, str] | None = None
     metrics: str | None = None
     healthy: bool | None = None
 
@@ -93,16 +95,22 @@ class MemberRow:
     term: int | None = None
     commit: int | None = None
     applied: int | None = None
-    lag: int | None = None  # entries behind the member that is furthest
-    writes_per_s: float | None = None  # applied here: about the same on all members
+    # `lag` is the number of entries by which this member trails the most advanced member.
+    lag: int | None = None
+    # `writes_per_s` counts the writes that this member applies, so it is similar on all members.
+    writes_per_s: float | None = None
     watchers: int | None = None
     keys: int | None = None
     memory_bytes: int | None = None
     version: str = ""
-    leader: str = ""  # the id of the member that it follows
-    own_version: str = ""  # of kvraft; `version` is what clients may rely on
-    observers: list[Mapping[str, Any]] = field(default_factory=list)  # as the member lists them
-    more_observers: int = 0  # that it does not list
+    # `leader` is the ID of the leader that this member reports.
+    leader: str = ""
+    # `own_version` is the version of kvraft.
+    # `version` is the etcd version that clients may rely on.
+    own_version: str = ""
+    # `observers` are the observers that the member lists. `more_observers` counts the rest.
+    observers: list[Mapping[str, Any]] = field(default_factory=list)
+    more_observers: int = 0
     v3: V3Status | None = None
 
     def cells(self) -> tuple[str, ...]:

@@ -42,12 +42,14 @@ from kvraft.lib.cli.http import Transport
 from kvraft.lib.cli.url import PORTS, Url, UrlError, clean_path, encode_form, parse_url
 from kvraft.lib.http.message import Receive, Response, basic_auth
 
-MAX_REDIRECTS: Final = 10  # for one request; the same as etcdctl
+# One request follows at most this many redirects, as in etcdctl.
+MAX_REDIRECTS: Final = 10
 
 # etcdctl's error for an endpoint that knows neither members nor keys.
 NOT_ETCD_ERROR: Final = 'unsupported protocol scheme ""'
 
-Report = Callable[[str], None]  # takes one line of --debug, without its end
+# A `Report` receives one line of --debug output, without the newline.
+Report = Callable[[str], None]
 
 
 class EmptyBody(BadResponse):
@@ -96,14 +98,17 @@ class Session:
         self.transport = transport
         self.endpoints = shuffled(endpoints)
         self._given_endpoints = frozenset(endpoints)
-        self._fallback_endpoints: list[Url] = []  # given, but not what the members advertise
+        # The fallback endpoints are the given endpoints that no member advertises.
+        self._fallback_endpoints: list[Url] = []
         self._pinned_index = 0
         self._timeout_s = timeout_s if timeout_s > 0 else None
         self._total_timeout_s = total_timeout_s
         self._deadline: float | None = None
         self._credentials = credentials
         self._report = report
-        self._may_not_be_etcd = False  # whether the endpoints list neither members nor peers
+        # This is true if the endpoints list neither members nor peers.
+        # A 404 response that is not JSON then counts as a failure of its endpoint.
+        self._may_not_be_etcd = False
 
     def clone(self) -> Session:
         """Copy the session with its own connections, for another thread."""

@@ -11,7 +11,9 @@ from kvraft.lib.cli.flags import BOOL, DURATION, HELP, INT, LIST, STRING, TTL, C
 
 # Linked as etcdctl, for scripts that call it so, its texts name the command that was typed.
 PROGRAM: Final = "etcdctl" if sys.argv[0].rpartition("/")[2] == "etcdctl" else "kvraftctl"
-VERSION: Final = "2.3.8"  # the etcdctl that the commands are compatible with
+# The commands are compatible with this version of etcdctl.
+VERSION: Final = "2.3.8"
+
 SUMMARY: Final = "command-line client for the etcd v2 API"
 
 
@@ -21,7 +23,8 @@ class Group(NamedTuple):
     name: str
     summary: str
     commands: tuple[Command, ...]
-    extra: tuple[Command, ...] = ()  # not in etcdctl, so the help lists them only on a terminal
+    # etcdctl lacks the `extra` commands, so the help lists them only on a terminal.
+    extra: tuple[Command, ...] = ()
 
 
 GLOBAL_FLAGS: Final = (

@@ -21,7 +21,8 @@ def read_password(prompt: str, stdin: BinaryIO, stdout: TextIO) -> str:
 
     A terminal does not show it. Raises OSError if stdin cannot be read.
     """
-    with no_echo(stdin):  # before the prompt: the user may type fast
+    # Turn off the echo before showing the prompt, because the user may start typing at once.
+    with no_echo(stdin):
         stdout.write(prompt)
         stdout.flush()
         # Unbuffered, because the command of `lock` reads the rest from the same descriptor.

@@ -108,7 +108,8 @@ def _put_user(
 
 def _prompt_new_password(context: Context, api: Session) -> str:
     password = read_password("New password: ", context.stdin.buffer, context.stdout)
-    api.restart_timeout()  # the time that typing takes does not count
+    # The time that the user spent typing must not count against the timeout.
+    api.restart_timeout()
     return password
 
 
@@ -195,7 +196,8 @@ def add_role(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     try:
         _fetch_role(api, name)
     except RequestError:
-        pass  # any other error recurs in the attempt to add the role
+        # The role probably does not exist. Any other error recurs in the request that adds it.
+        pass
     else:
         raise Failure(f"Role {name} already exists\n", BAD_ARGUMENTS)
     _put_role(api, name)
@@ -247,7 +249,8 @@ def _set_auth_enabled(context: Context, flags: Flags, arguments: Sequence[str], 
     api = _session(context)
     hint = ""
     if on and context.stderr.isatty():
-        hint = _hint_for_guest(api, context.flags)  # later, only an administrator may read roles
+        # Read the guest role now. Once auth is enabled, only an administrator may read roles.
+        hint = _hint_for_guest(api, context.flags)
     request(api, "PUT" if on else "DELETE", AUTH_ENABLE, expected=SUCCESS_STATUSES)
     context.stdout.write(f"Authentication {'Enabled' if on else 'Disabled'}\n")
     context.stdout.flush()
@@ -261,7 +264,8 @@ def _hint_for_guest(api: Session, flags: Flags) -> str:
     try:
         _, _, write = _fetch_role(api, "guest")
     except AdminError:
-        write = ["/*"]  # no guest role yet: the server will create it with these
+        # If there is no guest role yet, the server creates it with this permission.
+        write = ["/*"]
     return guest_write_hint(write, flags)
 
 

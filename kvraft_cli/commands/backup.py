@@ -24,7 +24,9 @@ if TYPE_CHECKING:
     from kvraft.lib.cli.flags import Flags
     from kvraft_cli.context import Context
 
-_DIRECTORY_MODE: Final = 0o700  # a member rejects a directory that other users can access
+# Only the owner may access the copy, which contains all keys.
+# A member uses the same mode for its own directories.
+_DIRECTORY_MODE: Final = 0o700
 
 
 class BackupFailed(Exception):

@@ -54,9 +54,13 @@ if TYPE_CHECKING:
     from kvraft.lib.http.pool import Pool
     from kvraft_cli.context import Context
 
-MAX_CONNECTIONS: Final = 10_000  # a server accepts 16,384, and one address has 28,000 ports
-MAX_KEYS: Final = 1_000_000  # a server needs about 400 bytes for each
-MAX_VALUE_BYTES: Final = 1 << 20  # a tenth of the largest request that a server accepts
+# The limit on --connections.
+# A server accepts 16,384 connections, and one client address has about 28,000 ports.
+MAX_CONNECTIONS: Final = 10_000
+# The limit on --keys. A server needs about 400 bytes for each key.
+MAX_KEYS: Final = 1_000_000
+# The limit on --value-bytes. It is 10% of the largest request that a server accepts.
+MAX_VALUE_BYTES: Final = 1 << 20
 
 EPILOG: Final = """\
 bench writes keys to a directory of its own, and removes them at the end unless it is killed. The
@@ -72,7 +76,9 @@ examples:
 
 exit codes: 0 success; 1 some requests failed; 2 invalid arguments, or no server is reachable
 """
-BUSY_CPU_SHARE: Final = 0.9  # of a CPU: above this, the generator may have been the bottleneck
+# If the load generator uses more than this share of one CPU, it may have been the bottleneck.
+BUSY_CPU_SHARE: Final = 0.9
+
 FILL_CONNECTIONS: Final = 16
 COLUMNS: Final = (
     "",

@@ -70,7 +70,8 @@ def add_arguments(parser: Parser) -> None:
 async def run(context: Context, settings: Settings) -> int:
     with closing(Progress(context, settings.quiet)) as progress, _output_errors():
         output = OutputFile(settings.output, context.stdout)
-        if output.is_stdout and not sys.stdout:  # the context has /dev/null in its place
+        # If stdout is closed, the context writes to /dev/null, and the export would be lost.
+        if output.is_stdout and not sys.stdout:
             raise CommandFailed("standard output is closed; redirect it, or pass --output FILE")
         async with connect(context) as client:
             roots = [settings.key, *settings.hidden]
@@ -98,7 +99,8 @@ async def _read_export(
     try:
         version = str((await client.version()).get("etcdserver", ""))
     except ClientError:
-        version = ""  # a gateway may forward only the keys API
+        # A gateway may forward only the keys API.
+        version = ""
     index, taken_s = 0, 0.0
     records: dict[str, KeyRecord] = {}
     for key in roots:
@@ -143,7 +145,8 @@ async def _read_records(
     try:
         index = await client.scan(key, receiver)
         listing.end()
-    except NotStreamable:  # it has to be read as a whole
+    except NotStreamable:
+        # The response cannot be parsed incrementally, so repeat the read without streaming.
         result = await client.get(key, recursive=True, quorum=True)
         return records_of(result.node), result.etcd_index
     return found, index

@@ -35,7 +35,8 @@ if TYPE_CHECKING:
     from kvraft.lib.http.message import Response
     from kvraft_cli.context import Context
 
-HEALTH_TIMEOUT_S: Final = 30  # for one member; a hung member must not block the other checks
+# The timeout for checking one member. A hung member must not block the checks of the other members.
+HEALTH_TIMEOUT_S: Final = 30
 
 _CHECK_INTERVAL_S: Final = 10
 

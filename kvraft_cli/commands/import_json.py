@@ -47,9 +47,12 @@ from kvraft_cli.terminal import Progress
 if TYPE_CHECKING:
     from kvraft_cli.context import Context
 
-DEFAULT_CONCURRENCY: Final = 128  # concurrent writes by default: more do not share more fsyncs
-MAX_CONCURRENCY: Final = 1024  # the most that --concurrency accepts: more only queue at the leader
-CHUNK_BYTES: Final = 1 << 16  # of a file that is transcoded while it is read
+# The default of --concurrency. More concurrent writes would not share more fsyncs.
+DEFAULT_CONCURRENCY: Final = 128
+# The limit on --concurrency. More concurrent writes would only queue at the leader.
+MAX_CONCURRENCY: Final = 1024
+# A file that needs transcoding is read in chunks of this size.
+CHUNK_BYTES: Final = 1 << 16
 
 ExistingKeys: TypeAlias = dict[str, str | None]
 """What a server holds under the wanted keys: values, None for directories."""
@@ -223,7 +226,8 @@ def _listing_roots(header: ExportHeader, settings: Settings, wanted: Tree) -> li
             hidden = [each for each in (key, *parents_of(key)) if "/_" in each]
             roots.append(min(hidden or [key], key=len))
             if not is_within(key, roots[-1]) or is_hidden(key, roots[-1]):
-                roots.append(key)  # hidden below something hidden
+                # The key is hidden even within its hidden ancestor, so it needs its own listing.
+                roots.append(key)
     return roots
 
 

@@ -33,7 +33,8 @@ if TYPE_CHECKING:
     from kvraft_cli.context import Context
     from kvraft_cli.session import Session
 
-MIN_TTL_S: Final = 300  # a key must not expire before the import ends
+# Shorter TTLs are raised to this value, so that no key expires before the import ends.
+MIN_TTL_S: Final = 300
 
 Write = Callable[[Key], None]
 Show = Callable[[Directory | Key], None]
@@ -78,7 +79,8 @@ class SnapshotImport:
         self._items = self._walk()
         self._mutex = threading.Lock()
         self._error: BaseException | None = None
-        self.keys = 0  # handed to a worker
+        # `keys` counts the keys that have been passed to a worker.
+        self.keys = 0
 
     def count(self) -> int:
         """Count the keys to import. Raises LookupFailed."""

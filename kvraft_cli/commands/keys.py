@@ -23,7 +23,8 @@ from kvraft_cli.context import Context
 from kvraft_cli.output import format_response, unsupported_format_message
 from kvraft_cli.session import Session
 
-MAX_STDIN_BYTES: Final = 64 << 20  # of a value; servers accept less, and stdin may be endless
+# The limit on a value from stdin, which may be endless. Servers accept only smaller values.
+MAX_STDIN_BYTES: Final = 64 << 20
 
 
 _UINT64_MASK = (1 << 64) - 1

@@ -36,7 +36,8 @@ from kvraft_cli.extra_command import (
     print_line,
 )
 
-if not system.WINDOWS:  # there, only help and completion load this module
+# The command does not run on Windows, but help and completion still import this module there.
+if not system.WINDOWS:
     from kvraft.lib.program.supervisor import (
         DEADLINE_POLL_S,
         FATAL,
@@ -52,9 +53,14 @@ if TYPE_CHECKING:
     from kvraft.client.operations import KeyOperations
     from kvraft_cli.context import Context
 
-TERM_TTL_DIVISOR: Final = 6  # the command has TTL/6 to exit before the lock can expire
-KILL_TTL_DIVISOR: Final = 30  # SIGKILL has TTL/30 to take effect before the lock can expire
-LOCK_LOST_GRACE_S: Final = 2  # until SIGKILL if the key was deleted: the next holder may be running
+# The command gets SIGTERM TTL/6 before the lock can expire, which gives it time to exit.
+TERM_TTL_DIVISOR: Final = 6
+# The command gets SIGKILL TTL/30 before the lock can expire, so that the signal takes effect in
+# time.
+KILL_TTL_DIVISOR: Final = 30
+# The delay until SIGKILL if the lock is already lost, for example because its key was deleted.
+# It is short, because the next holder may be running.
+LOCK_LOST_GRACE_S: Final = 2
 
 EPILOG: Final = """\
 COMMAND starts once the lock is acquired. When it exits, the lock is released, and its background
@@ -145,7 +151,8 @@ class _Job:
                 return await self._run_locked()
         except asyncio.CancelledError:
             self._report("interrupted")
-            return -(self._interrupted_by or signal.SIGINT)  # asyncio handles it at first
+            # No signal is recorded if asyncio handled SIGINT before our handlers were installed.
+            return -(self._interrupted_by or signal.SIGINT)
         except Unauthorized as error:
             raise CommandFailed(f"cannot lock {self._lock.directory}: {error}") from None
 
@@ -184,7 +191,9 @@ class _Job:
                 self._supervisor.close()
                 await self._lock.release()
         finally:
-            if self._settings.once_per and not self._supervisor.pid:  # let another machine run it
+            # If the command never started, remove the mark of --once-per, so that another machine
+            # can run the command.
+            if self._settings.once_per and not self._supervisor.pid:
                 with contextlib.suppress(ClientError):
                     await self._client.compare_and_delete(
                         self._once_key, prev_value=self._once_mark
@@ -253,11 +262,14 @@ class _Job:
     def _on_signal(self, number: int, task: asyncio.Task[int]) -> None:
         if number == signal.SIGCHLD:
             with contextlib.suppress(ChildProcessError):
-                list(process_tree.reap())  # pid 1 of a container inherits all orphans
+                # As pid 1 of a container, this process inherits all orphans and must reap them.
+                list(process_tree.reap())
             self._changed.set()
         elif self._supervisor.pid:
             self._supervisor.forward(number)
-        elif not self._interrupted_by:  # a second signal must not cancel leaving the queue
+        elif not self._interrupted_by:
+            # Only the first signal cancels the task.
+            # A second would interrupt leaving the lock's queue.
             self._interrupted_by = number
             task.cancel()
 
@@ -272,5 +284,6 @@ async def claim_period(keys: KeyOperations, key: str, mark: str, ttl: int) -> bo
         try:
             # Another machine's mark is not in the mapping, so it is left unchanged.
             return await rewrite(keys, key, {None: mark, mark: mark}.get, ttl=ttl) is not None
-        except OutcomeUnknown:  # the next try finds our mark if it was made
+        except OutcomeUnknown:
+            # If the mark was written, the next attempt finds it.
             await asyncio.sleep(RETRY_PAUSE_S)

@@ -50,7 +50,8 @@ class _Listing:
         self._slash_directories = mark
         self._is_terminal = context.stdout.isatty()
         self._reader = Reader()
-        self._expects_root = True  # the root of the response is still to come
+        # `_expects_root` is true until the root node of the response has been parsed.
+        self._expects_root = True
         self._received = False
         self._printed = False
 

@@ -80,8 +80,11 @@ exit codes: 0 identical, or --dry-run succeeded; 1 not identical; 2 invalid argu
 target, or unreachable server; 130 aborted
 """
 SETTLE_ROUNDS: Final = 4
-FINISH_TIMEOUT_S: Final = 60.0  # to finish after Ctrl-C; an unreachable target is not waited for
-REFRESH_S: Final = 0.25  # of the display on a terminal
+# The time limit for finishing after Ctrl-C, so that an unreachable target cannot block the exit.
+FINISH_TIMEOUT_S: Final = 60.0
+# The interval between updates of the display on a terminal.
+REFRESH_S: Final = 0.25
+
 VERBS: Final = {
     DifferenceKind.MISSING: "create ",
     DifferenceKind.EXTRA: "remove ",
@@ -132,7 +135,8 @@ async def run(context: Context, settings: Settings) -> int:
     ):
         await _check_distinct_clusters(source, target, settings)
         for side, client in (("SOURCE", source), ("TARGET", target)):
-            with suppress(KeyNotFound, NotADirectory):  # name the side that we may not read
+            # Read each side once, so that a permission error names the side that caused it.
+            with suppress(KeyNotFound, NotADirectory):
                 await with_error_prefix(side, client.get(settings.prefix, quorum=True))
         roots = [settings.prefix, *settings.hidden]
         mirror_settings = MirrorSettings(
@@ -160,7 +164,8 @@ async def run(context: Context, settings: Settings) -> int:
             return 0
         if mirror.status.target_keys:
             _check_no_foreign_keys(settings, found)
-        del found  # there may be very many
+        # Free the list of differences, which may be very long.
+        del found
         return await _SyncRun(context, settings, mirror, source, target).run()
 
 
@@ -317,7 +322,9 @@ class _SyncRun:
                     self._source, self._target, mirror.roots, auto_hidden=auto_hidden
                 )
                 after = await mirror.source_index()
-                await mirror.wait_drained()  # a key may have expired at the source just now
+                # A key may just have expired at the source.
+                # Its pending removal must not count as a difference.
+                await mirror.wait_drained()
                 identical, lines = mirror.status.verdict(found, before, after, not omitted)
                 omitted += await undetectable_data(self._source, self._settings.prefix)
                 return identical, [*(f"not copied: {text}" for text in omitted), *lines]

@@ -65,7 +65,9 @@ _STATUS_PATHS: Final = (
 )
 _UNSTYLED_STATES: Final = ("follower", "candidate", "observer", "observers")
 _STYLES: Final = {"leader": "bold", **dict.fromkeys(_UNSTYLED_STATES, "")}
-_OTHER_LINES: Final = 5  # the summary, the table header, the quit hint, and two blank lines
+# The screen has this many lines besides the rows: the summary, the table header, the quit hint,
+# and two blank lines.
+_OTHER_LINES: Final = 5
 
 
 def add_arguments(parser: Parser) -> None:
@@ -91,7 +93,8 @@ async def run(context: Context, settings: Settings) -> int:
                 ):
                     context.stdout.write(line + "\n")
             return 0
-        rows = await poller.poll()  # outside of the full screen, where an error stays
+        # Poll once before entering full-screen mode, so that an error stays visible.
+        rows = await poller.poll()
         try:
             await poller.show(rows, settings.interval)
         except asyncio.CancelledError:  # by `q` or Ctrl-C
@@ -118,7 +121,8 @@ class _Poller:
                 members = await client.members()
             self._members = [member for member in members if member.client_urls]
         except ClientError:
-            if not self._members:  # otherwise use the last known list
+            # If an earlier poll listed the members, continue with that list.
+            if not self._members:
                 raise
         now = await asyncio.gather(*map(self._sample_with_fallback, self._members))
         rows = build_rows(now, self._previous_samples)
@@ -168,10 +172,11 @@ class _Poller:
                 head_only=method == "HEAD",
             )
         except (
+            # ValueError means that the URL is invalid.
             ConnectError,
             ConnectionLost,
             ValueError,
-        ):  # the last is for an invalid URL
+        ):
             return None
 
     async def show(self, rows: list[MemberRow], interval_s: float) -> None:

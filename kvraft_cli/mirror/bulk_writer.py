@@ -21,11 +21,13 @@ from kvraft.lib.http.message import MAX_ERROR_BODY_BYTES, ConnectError, Connecti
 from kvraft_cli import load_generator
 from kvraft_cli.mirror.tree import Entry
 
-BULK_TIMEOUT_S: Final = 15  # for the response to a write; etcd reports a timeout after 7 s
-BULK_BATCH_SIZE: Final = (
-    8  # concurrent writes of one worker: waiting for them costs as much as for one
-)
-BULK_DRAIN_S: Final = 2  # for outstanding responses when the command is interrupted
+# The timeout for the response to a write. etcd itself reports a timeout after 7 s.
+BULK_TIMEOUT_S: Final = 15
+# One worker sends this many writes at once.
+# Waiting for a batch costs no more than waiting for a single write.
+BULK_BATCH_SIZE: Final = 8
+# When the command is interrupted, it waits this long for outstanding responses.
+BULK_DRAIN_S: Final = 2
 
 Outcome: TypeAlias = OutcomeUnknown | bool
 """True if the server has written it, False if the client may do so; or the outcome is unknown."""
@@ -137,7 +139,9 @@ class BulkWriter:
     """Sends batches of writes to the server that `server` returns at the time."""
 
     def __init__(self, server: Callable[[], load_generator.Server]) -> None:
-        self.unclaimed = 0  # successful writes whose task was cancelled before the response
+        # `unclaimed` counts the successful writes whose outcome no caller received, because the
+        # calling task was cancelled.
+        self.unclaimed = 0
         self._server = server
         self._loop = asyncio.get_running_loop()
 

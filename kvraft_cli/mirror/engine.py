@@ -55,12 +55,21 @@ from kvraft_cli.mirror.tree import (
     flatten,
 )
 
-MIRROR_WORKERS: Final = 16  # concurrent requests: they share fsyncs, and leave room for clients
-MIRROR_INDIVIDUAL_TTLS: Final = 64  # with more keys that have a TTL, the whole tree is read instead
-CHECK_PAUSE_FACTOR: Final = 10  # the pause after a check, in its durations: checks take 10%
+# This many workers send requests concurrently.
+# The requests share fsyncs, and leave capacity for other clients.
+MIRROR_WORKERS: Final = 16
+# Keys with a TTL are polled one by one up to this number, or up to 5% of all keys if that is more.
+# Beyond that, the whole tree is read instead.
+MIRROR_INDIVIDUAL_TTLS: Final = 64
+# The pause after a check is at least this multiple of the check's duration, so that checks take at
+# most 10% of the time.
+CHECK_PAUSE_FACTOR: Final = 10
 
-NEVER: Final = math.inf  # as a tolerance, ignores expiry times: they are compared separately
-TTL_TOLERANCE_S: Final = 2.5  # both servers round TTLs up to seconds; the rest is for latency
+# With this tolerance, a comparison ignores expiry times, which are compared separately.
+NEVER: Final = math.inf
+# Expiry times that differ by at most this much count as equal.
+# Each of the two servers rounds TTLs up to whole seconds, and the rest allows for latency.
+TTL_TOLERANCE_S: Final = 2.5
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +80,9 @@ class MirrorSettings:
     delete_extra: bool = False
     grace_s: int = 30
     poll_s: float = 5.0  # how often TTLs are compared
-    check_s: float = 60.0  # how often both trees are compared, at the latest
+    # Both trees are compared every `check_s`, or sooner once the source is idle.
+    # Slow checks lengthen the interval.
+    check_s: float = 60.0
     workers: int = MIRROR_WORKERS
 
 
@@ -81,9 +92,12 @@ class _Root:
     def __init__(self, key: str) -> None:
         self.key = key
         self.model = Model(key)
-        self.loaded = False  # the model has been loaded from the source
-        self.index = 0  # events up to here are in the model
-        self.read_index = 0  # the source's index when this root was last read in full
+        # `loaded` becomes true once the model has the source's initial tree.
+        self.loaded = False
+        # The model includes all events up to `index`.
+        self.index = 0
+        # `read_index` is the source's index at the last complete read of this root.
+        self.read_index = 0
         self.resyncs = 0
         self.journal: list[tuple[WatchEvent, float]] | None = None
         self.watch: Watching | None = None
@@ -117,10 +131,10 @@ class Mirror:
             delete_extra=settings.delete_extra,
             grace_s=settings.grace_s,
         )
-        self._initial_target: Tree = {}  # the target's initial tree, until the first steps are made
-        self._survey_result: tuple[Tree, int, Tree] | None = (
-            None  # the source, its index, the target
-        )
+        # The target's initial tree is kept only until the first steps have been derived from it.
+        self._initial_target: Tree = {}
+        # `_survey_result` has the source's tree, the source's index, and the target's tree.
+        self._survey_result: tuple[Tree, int, Tree] | None = None
         self._tasks: list[asyncio.Task[None]] = []
         # Serializes reads of the source, so that they apply in order
         self._read_lock = asyncio.Lock()
@@ -275,7 +289,8 @@ class Mirror:
         if root.journal is not None:
             root.journal.append((event, now))
         if event.index <= root.index:
-            return  # a tree that was read meanwhile holds it already
+            # The model already includes this event, because the tree was reread after it.
+            return
         root.index = event.index
         self._add_steps(root.model.apply(event, now))
 
@@ -360,11 +375,14 @@ class Mirror:
         try:
             result = await self._source.get(key, quorum=True)
         except EtcdError:
-            return  # deleted: its event is on its way
+            # The key was deleted. A watch event or the next check updates the model.
+            return
         entry = model.entries.get(key)
         newer = entry_of(result.node, self._clock())
         if entry is None or entry.value != newer.value or newer.modified < entry.modified:
-            return  # another value: its event is on its way
+            # The read and the model show different versions of the key.
+            # A watch event or the next check updates the model.
+            return
         model.put(key, newer._replace(modified=entry.modified))
 
     def _ttl_corrections(self, target: Tree | None, touched: TouchedKeys | None) -> Iterator[Step]:

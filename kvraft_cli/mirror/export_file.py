@@ -216,7 +216,8 @@ def _read_documents(lines: Iterable[bytes]) -> Iterator[tuple[int, bytes, dict[s
             line = number + text.count("\n", end, start)
             try:
                 document, stop = _JSON.raw_decode(text, start)
-            except (ValueError, RecursionError) as error:  # the latter: nested too deeply
+            except (ValueError, RecursionError) as error:
+                # RecursionError means that the document is nested too deeply.
                 place = getattr(error, "pos", start)
                 if raw is not None and place == len(text):
                     break  # it continues in the next line
@@ -229,7 +230,9 @@ def _read_documents(lines: Iterable[bytes]) -> Iterator[tuple[int, bytes, dict[s
             number, end = line + text.count("\n", start, stop), stop
         number += text.count("\n", end, start)
         text = text[start:]
-        retry_size = 2 * len(text)  # to parse again after each line would take quadratic time
+        # Parse an incomplete document again only when its text has doubled.
+        # An attempt after each line would take quadratic time.
+        retry_size = 2 * len(text)
 
 
 def _skip(pattern: re.Pattern[str], text: str, place: int) -> int:
@@ -301,7 +304,8 @@ def _parse_record(document: dict[str, Any], number: int) -> KeyRecord:
 
 def _integer_field(document: dict[str, Any], name: str, number: int) -> int | None:
     value = document.get(name)
-    if value is None or type(value) is int:  # True would be an instance, too
+    # `isinstance` would also accept True and False.
+    if value is None or type(value) is int:
         return value
     raise BadExport(number, f"`{name}` is {value!r}, not an integer", "export again")
 

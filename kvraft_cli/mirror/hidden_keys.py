@@ -28,9 +28,13 @@ if TYPE_CHECKING:
 
 # Of fleet, elections, the discovery service, and locks (python-etcd's too).
 KNOWN_HIDDEN_KEYS: Final = ("/_coreos.com", "/_elections", "/_etcd", "/_locks")
-_DISCOVERY: Final = "/_etcd/registry"  # each token in it has a hidden `_config` with its size
+# Each discovery token in this directory has a hidden key `_config` with the cluster's size.
+_DISCOVERY: Final = "/_etcd/registry"
+
 _TOKEN_CONFIG: Final = f"{_DISCOVERY}/[^/]+/_config(?=/|$)"
-CONCURRENT_CREATES: Final = 16  # they share fsyncs, and leave room for clients
+# This many keys are created at once.
+# The requests share fsyncs, and leave capacity for other clients.
+CONCURRENT_CREATES: Final = 16
 
 
 class HiddenPlan(NamedTuple):
@@ -71,11 +75,14 @@ async def plan_hidden(wanted: Tree, target: Client, roots: Sequence[str]) -> Hid
         theirs = _select(await _read_trees(target, sorted(listings)), top, roots)
         found = [each for each in compare(ours, theirs, math.inf) if _is_significant(each)]
         if all(each.kind is DifferenceKind.MISSING for each in found):
-            plan.missing.extend(found)  # perhaps the rest of an interrupted copy
+            # The target has no keys of its own here, but may have part of an interrupted copy.
+            plan.missing.extend(found)
         elif any(each.kind is not DifferenceKind.EXTRA for each in found) or any(
             not entry.is_dir for entry in ours.values()
         ):
-            plan.skipped.append(top)  # also an earlier copy of keys that the source has deleted
+            # The target has keys of its own.
+            # Copies of keys that the source has since deleted look the same, and are skipped too.
+            plan.skipped.append(top)
     return plan
 
 
@@ -101,7 +108,8 @@ async def create_missing(target: Client, missing: Sequence[Difference]) -> None:
     files = []
     for difference in missing:
         if difference.source and difference.source.is_dir:
-            await create(difference)  # first, or its content would create it without its TTL
+            # Create directories first. A child would create its parent implicitly, without the TTL.
+            await create(difference)
         else:
             files.append(difference)
     for start in range(0, len(files), CONCURRENT_CREATES):

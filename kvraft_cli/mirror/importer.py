@@ -34,10 +34,12 @@ from kvraft_cli.mirror.tree import Entry, Tree, entry_of, parents_of
 if TYPE_CHECKING:
     from kvraft_cli.mirror.bulk_writer import BulkWriter, Outcome
 
-MAX_ATTEMPTS: Final = 12  # for one key: half a minute, in which a cluster elects a leader
-MAX_BLOCKED_KEYS: Final = (
-    4096  # keys that wait for their directory: far more than requests in flight
-)
+# The limit on attempts to write one key.
+# They span about 30 s, which is enough for a cluster to elect a leader.
+MAX_ATTEMPTS: Final = 12
+# At most this many keys wait for their directory to be written.
+# That is far more than the requests in flight.
+MAX_BLOCKED_KEYS: Final = 4096
 
 
 class MissingKey(NamedTuple):
@@ -45,7 +47,8 @@ class MissingKey(NamedTuple):
 
     key: str
     entry: Entry
-    overwrite: bool  # True if the key exists with a different value
+    # `overwrite` is true if the key exists with a different value.
+    overwrite: bool
 
 
 def entries_of(
@@ -141,8 +144,10 @@ class Importer:
         self, server: KeyOperations, bulk_writer: BulkWriter | None, clock: Callable[[], float]
     ) -> None:
         self.written = 0
-        self.existing = 0  # another client had written the same meanwhile
-        self.skipped: list[str] = []  # another client had written something else
+        # `existing` counts the keys that another client wrote meanwhile with the same value.
+        self.existing = 0
+        # `skipped` lists the keys that conflict with what another client wrote meanwhile.
+        self.skipped: list[str] = []
         self.retries = 0
         self._server = server
         self._bulk_writer = bulk_writer
@@ -204,7 +209,8 @@ class Importer:
         `problem`: why the outcome of an earlier attempt is unknown.
         """
         key, wanted = missing.key, missing.entry
-        ours = problem is not None  # an earlier write of ours may have been applied
+        # `ours` is true if an earlier attempt of this import may have written the key.
+        ours = problem is not None
         for attempt in range(MAX_ATTEMPTS):
             if attempt:
                 self.retries += 1
@@ -226,7 +232,8 @@ class Importer:
                 if isinstance(problem, KeyExists) and found is not None:
                     self.skipped.append(key)
                     return
-            except (NotAFile, NotADirectory):  # another client put something in the way meanwhile
+            except (NotAFile, NotADirectory):
+                # Another client has meanwhile created a conflicting file or directory.
                 self.skipped.append(key)
                 return
             except (DidNotHappen, ReadFailed, KeyNotFound) as error:

@@ -124,7 +124,8 @@ class Model:
             gone = self.remove(key) if self.covers(key) else ()
             return [Remove(key, gone)] if gone else []
         if not self.covers(key):
-            return []  # a server's event history includes hidden keys
+            # A server's event history includes hidden keys, which the model excludes.
+            return []
         entry = entry_of(event.node, now)._replace(modified=event.index)
         steps: list[Step] = []
         before = self.entries.get(key)
@@ -171,7 +172,9 @@ def writes_between(before: Tree, wanted: Tree, tolerance_s: float) -> Iterator[S
             yield UpdateTtl(key) if kind is DifferenceKind.TTL else Write(key)
 
 
-MAX_SCANNED: Final = 256  # waiting steps searched for runnable ones: many small directories
+# A search for runnable steps examines at most this many waiting steps.
+# That is enough to find work in many small directories, whose keys wait for their directory.
+MAX_SCANNED: Final = 256
 
 
 class PendingSteps:
@@ -204,8 +207,9 @@ class PendingSteps:
                 del self._removals[removal]
                 yield self._mark_running(Remove(removal))
         for key in list(islice(self._writes, MAX_SCANNED)):
+            # Check the running steps first, which is cheaper than checking the waiting steps.
             if key not in self._writes or not self._can_write(key):
-                continue  # checking the running steps is cheaper than the waiting ones
+                continue
             first = self._topmost_write(key)
             if first == key or (first is not None and self._can_write(first)):
                 yield self._mark_running(
@@ -269,7 +273,8 @@ class TouchedKeys:
     """The keys that had steps since `PendingSteps.follow`. Close it after use."""
 
     def __init__(self, followers: list[TouchedKeys]) -> None:
-        self.keys: dict[str, bool] = {}  # whether the key was removed, and all below it
+        # A key maps to True if it was removed. All keys below it then count as touched too.
+        self.keys: dict[str, bool] = {}
         self._followers = followers
 
     def __contains__(self, key: str) -> bool:

@@ -28,20 +28,25 @@ class MirrorStatus:
 
     pending: int = 0  # steps that wait or run
     conflicts: dict[str, str] = field(default_factory=dict)  # key -> why it cannot be written
-    extra: int = 0  # keys that only the target has, as of the last check
+    # `extra` counts the keys that only the target had at the last check.
+    extra: int = 0
     keys: int = 0  # of the source
-    source_index: int = 0  # of the last complete read of the source
+    # `source_index` is the source's index at its last complete read.
+    source_index: int = 0
     target_keys: int = 0  # as of the last check
     events: int = 0
     writes: int = 0
     removals: int = 0
-    ttl_updates: int = 0  # TTLs updated without a change of the value
-    resyncs: int = 0  # the source's history was gone, and its tree was read instead
+    # `ttl_updates` counts the TTLs that were updated without writing the value.
+    ttl_updates: int = 0
+    # `resyncs` counts how often the watch could not resume, so that the source's tree was reread.
+    resyncs: int = 0
     retries: int = 0  # steps that failed and were tried again
     unknown: int = 0  # retries of steps that may have happened
     checks: int = 0  # comparisons of both trees
     repaired: int = 0  # unexplained differences that the checks found
-    replaced: int = 0  # keys of the source with bytes that are not UTF-8
+    # `replaced` counts the source's keys whose name or value has bytes that are not UTF-8.
+    replaced: int = 0
     last_error: str = ""  # why requests currently fail
     source_error: str = ""  # why no events come from the source
 
@@ -149,7 +154,8 @@ async def _list_accounts(client: Client) -> set[str]:
 async def undetectable_data(source: Client, prefix: str) -> list[str]:
     """Describe the data that a copy of this prefix may omit, but that no request can detect."""
     found = [] if prefix == "/" else [f"any keys outside {prefix}"]
-    with suppress(ClientError):  # a gateway may forward only the keys API
+    # A gateway may forward only the keys API.
+    with suppress(ClientError):
         if str((await source.version()).get("etcdserver", "")).startswith("3."):
             found.append("any v3 keys; copy them with `etcdctl make-mirror`")
     return [*found, "any other hidden keys (`_name`), which cannot be listed; add --hidden KEY"]

@@ -89,7 +89,8 @@ async def write(server: KeyOperations, key: str, entry: Entry, ttl_s: int | None
         return
     try:
         await server.set_dir(key, ttl=ttl_s)
-    except NotAFile:  # it is a directory already, and keeps its content
+    except NotAFile:
+        # The key is already a directory. Update only its TTL, and keep its content.
         await server.update_dir(key, ttl=ttl_s)
 
 
@@ -134,7 +135,8 @@ async def scan(
         except (KeyNotFound, NotADirectory) as error:
             return error.index
         except NotStreamable:
-            pass  # it has to be read as a whole
+            # The response cannot be parsed incrementally, so repeat the read without streaming.
+            pass
     node, index = await read(server, key)
     if node is not None:
         begin()(flatten(node, clock()).items())

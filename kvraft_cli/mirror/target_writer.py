@@ -27,8 +27,11 @@ from kvraft_cli.mirror.model import PendingSteps, Remove, Step, UpdateTtl, Write
 from kvraft_cli.mirror.status import MirrorStatus
 from kvraft_cli.mirror.tree import Entry
 
-MIRROR_MAX_BACKOFF_S: Final = 5  # between retries at an unreachable target; it is found again soon
-LATE_WRITE_S: Final = 10  # a write without a response is applied within etcd's 7 s, or never
+# The longest pause between retries. It is short, so that a target that recovers is noticed soon.
+MIRROR_MAX_BACKOFF_S: Final = 5
+# A write without a response is applied within etcd's request timeout of 7 s, or never.
+# After this longer delay, its outcome is final.
+LATE_WRITE_S: Final = 10
 
 FIRST_BACKOFF_S: Final = 0.1
 
@@ -49,7 +52,8 @@ class TargetWriter:
     ) -> None:
         """`wanted` gives the source's entry of a key. Copies live `grace_s` longer than that."""
         self.pending: Final = PendingSteps()
-        self.copy_expiry: Final[dict[str, float]] = {}  # when the copies expire, as far as we know
+        # `copy_expiry` has the expected expiry time of each key with a TTL at the target.
+        self.copy_expiry: Final[dict[str, float]] = {}
         self.grace_s = grace_s
         self.changed: Final = asyncio.Event()
         self._target = target
@@ -118,7 +122,8 @@ class TargetWriter:
             self.pending.failed(step)
             self._back_off(error)
         except EtcdError as error:
-            self.pending.done(step)  # to repeat it would not help
+            # The target has rejected the step, so a retry would not help.
+            self.pending.done(step)
             self._status.conflicts[step.key] = f"rejected by the target: {error}"
         else:
             self._record_success(step)
@@ -165,7 +170,8 @@ class TargetWriter:
             return
         entry = self._source_entry(key)
         if entry is None:
-            return  # removed at the source meanwhile; that is a step of its own
+            # The key was removed at the source meanwhile. A separate step removes it at the target.
+            return
         ttl_s = self._assign_ttl(key, entry)
         if isinstance(step, UpdateTtl):
             await store_io.update_ttl(self._target, key, entry, ttl_s)
@@ -201,7 +207,8 @@ class TargetWriter:
         if wanted is not None and wanted.is_dir:
             self.add([Write(error.cause)])
         else:
-            self._back_off(error)  # the next event or check explains it
+            # The model has no such directory. The next event or check resolves the mismatch.
+            self._back_off(error)
 
     async def _wait_for_work(self) -> None:
         self._work_available.clear()

@@ -16,7 +16,8 @@ from typing import NamedTuple, TypeAlias
 
 from kvraft.client.model import KeyNode
 
-REPLACEMENT_CHAR = "\N{REPLACEMENT CHARACTER}"  # what a server shows for a byte that is not UTF-8
+# A server returns this character for each byte that is not valid UTF-8.
+REPLACEMENT_CHAR = "\N{REPLACEMENT CHARACTER}"
 
 
 class Entry(NamedTuple):
@@ -47,8 +48,10 @@ class DifferenceKind(StrEnum):
     MISSING = "missing"  # only the source has it
     EXTRA = "extra"  # only the target has it
     CHANGED = "changed"  # another value
-    TYPE = "type"  # a file here, a directory there
-    TTL = "ttl"  # the same, but it expires at another time, or only on one side
+    # TYPE means that the key is a file on one side and a directory on the other.
+    TYPE = "type"
+    # TTL means that the values are equal, but the expiry times differ or only one side has a TTL.
+    TTL = "ttl"
 
 
 class Difference(NamedTuple):
@@ -109,7 +112,8 @@ def compare(
     for key, wanted in source.items():
         found = target.get(key)
         if found is wanted:
-            continue  # trees may share what is the same
+            # The two trees may share the objects of equal entries.
+            continue
         if (kind := _difference_kind(wanted, found, tolerance_s)) is not None:
             yield Difference(key, kind, wanted, found)
     for key, found in target.items():
