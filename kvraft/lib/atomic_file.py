@@ -21,8 +21,12 @@ from kvraft.lib.files import PosixFiles
 DEFAULT_MODE: Final = 0o644
 # An unlocked temporary file of this age was abandoned: locking a new one takes microseconds.
 STALE_S: Final = 60.0
-_MAX_STEM_BYTES: Final = 200  # of a name's 255 bytes; the rest is for numbers and a suffix
-_REMOVABLE_MARK: Final = "0"  # starts the number in a temporary file's name, unless `keep`
+# A temporary file's name includes at most this much of the destination's name. The rest of the 255
+# bytes that a name may have is left for numbers and a suffix.
+_MAX_STEM_BYTES: Final = 200
+# This digit precedes the number in a temporary file's name, and allows the file's removal once it
+# is abandoned. Files created with `keep` lack the mark.
+_REMOVABLE_MARK: Final = "0"
 
 
 class FileError(CallerError):
@@ -93,7 +97,8 @@ class AtomicFile:
             # Only root may give a file to another user; as with confd, that is no error.
             with contextlib.suppress(PermissionError):
                 os.fchown(self._handle, -1 if uid is None else uid, -1 if gid is None else gid)
-            os.fchmod(self._handle, mode)  # after the owner, whose change clears setuid bits
+            # The mode is set after the owner, because a change of owner clears the setuid bits.
+            os.fchmod(self._handle, mode)
             self._filled = True
         except OSError as error:
             raise file_error("write", self.path, error) from None
@@ -116,7 +121,8 @@ class AtomicFile:
         except OSError as error:
             if error.errno != errno.EBUSY:
                 raise file_error("rename", f"{self.path} {self.dest}", error) from None
-            self._overwrite_in_place()  # the destination is a bind mount, as in containers
+            # EBUSY means that the destination is a bind mount, as is common in containers.
+            self._overwrite_in_place()
         else:
             self.replaced = True
 

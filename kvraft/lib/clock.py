@@ -25,7 +25,8 @@ class Clock(Protocol):
 class SystemClock:
     """The clocks of this machine."""
 
-    monotonic_ns = staticmethod(time.monotonic_ns)  # no wrapper: each write calls it several times
+    # Each write reads this clock several times, so the function is used without a wrapper.
+    monotonic_ns = staticmethod(time.monotonic_ns)
 
     def wall_ns(self) -> int:
         return time.time_ns()
@@ -83,5 +84,6 @@ _MONTHS: Final = "Jan Feb Mar Apr May Jun Jul Aug Sep Oct Nov Dec".split()
 def http_date(moment_s: float | None = None) -> str:
     """A time, by default now, in HTTP's date format. Importing `email.utils` would take 4 ms."""
     now = time.gmtime(moment_s)
-    day, month = _DAYS[now.tm_wday], _MONTHS[now.tm_mon - 1]  # `strftime` depends on the locale
+    # The names come from tables, because those of `strftime` depend on the locale.
+    day, month = _DAYS[now.tm_wday], _MONTHS[now.tm_mon - 1]
     return time.strftime(f"{day}, %d {month} %Y %H:%M:%S GMT", now)

@@ -29,13 +29,16 @@ from kvraft.lib import system
 from kvraft.lib.system import forks
 
 TEMPORARY_SUFFIX: Final = ".tmp"  # suffix of unfinished files, which startup removes
-BROKEN_SUFFIX: Final = ".broken"  # a corrupt file, kept for inspection and never read again
+# A corrupt file gets this suffix. The file is kept for inspection, and is never read again.
+BROKEN_SUFFIX: Final = ".broken"
 
 DIRECTORY_MODE: Final = 0o700
 FILE_MODE: Final = 0o600
 
-_WRITE_BYTES: Final = 1 << 20  # copied at once, so that a large file needs no second copy
-_MAX_ZERO_BYTES: Final = 512 << 10  # written at once; a longer extension begins with a hole
+# `write_atomically` copies this much at a time, so that a large file is not in memory twice.
+_WRITE_BYTES: Final = 1 << 20
+# `extend_to` writes at most this many zeros per call. A longer extension begins with a hole.
+_MAX_ZERO_BYTES: Final = 512 << 10
 _ZERO_PAGE: Final = bytes(4096)
 _NO_SPACE: Final = frozenset((errno.ENOSPC, errno.EDQUOT))
 # From file systems that cannot sync a directory: VM shared folders, some CIFS and FUSE mounts.

@@ -10,23 +10,35 @@ from __future__ import annotations
 from typing import Final
 
 # --- peers -------------------------------------------------------------------------------
-MAX_FRAME_BYTES: Final = 32 << 20  # one frame: an append holds at most one entry beyond 1 MiB
-MAX_ENTRY_BYTES: Final = 30 << 20  # one write: fits into a frame after 1 MiB of others
-MAX_SNAPSHOT_CHUNK_BYTES: Final = 64 << 20  # a chunk of 1000 nodes may hold large values
+# This limits one frame between peers. An append holds at most 1 MiB plus one entry.
+MAX_FRAME_BYTES: Final = 32 << 20
+# This limits one write, so that its entry fits into a frame after 1 MiB of other entries.
+MAX_ENTRY_BYTES: Final = 30 << 20
+# This limits one chunk of a snapshot. A chunk has 1,000 nodes, which may hold large values.
+MAX_SNAPSHOT_CHUNK_BYTES: Final = 64 << 20
 
 # --- TLS ---------------------------------------------------------------------------------
-MAX_PEM_BYTES: Final = 16 << 20  # read from a PEM file; a system's CA bundle has 250 KB
+# This limits the size of a PEM file. A system's CA bundle has 250 KB.
+MAX_PEM_BYTES: Final = 16 << 20
 
 # --- storage -----------------------------------------------------------------------------
-PACKER_BYTES: Final = 1 << 20  # a packer keeps its buffer, so it is replaced after this much
+# A msgpack packer keeps its buffer, so it is replaced after packing a message larger than this.
+PACKER_BYTES: Final = 1 << 20
 
 # --- consensus, bookkeeping --------------------------------------------------------------
-ENTRY_OVERHEAD_BYTES: Final = 64  # what an entry costs beside its data: tuple, ints, framing
+# Besides its data, an entry costs this much for its tuple, its integers and its framing.
+ENTRY_OVERHEAD_BYTES: Final = 64
 
 # --- clients -----------------------------------------------------------------------------
-MAX_CLIENT_CONNECTIONS: Final = 16384  # unless the limit of file descriptors is lower
-RESERVED_DESCRIPTORS: Final = 150  # kept for peers, log and snapshots; what etcd 2.3 keeps
-ACCEPT_SLACK: Final = 3072  # accepted but not yet counted: the backlog and TLS handshakes
+# A server accepts this many client connections, or fewer if its file descriptor limit is lower.
+MAX_CLIENT_CONNECTIONS: Final = 16384
+# This many file descriptors are reserved for peers, the log and snapshots, as in etcd 2.3.
+RESERVED_DESCRIPTORS: Final = 150
+# This many file descriptors are set aside for connections that are accepted but not yet counted:
+# those from the listen backlog, and those in a TLS handshake.
+ACCEPT_SLACK: Final = 3072
 
 # --- supervised commands -----------------------------------------------------------------
-GRACE_S: Final = 10.0  # to SIGKILL after a crash of a command or its owner, as `docker stop`
+# After a command or its owner has crashed, the remaining processes have this long from SIGTERM to
+# SIGKILL by default. `docker stop` waits as long.
+GRACE_S: Final = 10.0

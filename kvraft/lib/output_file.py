@@ -93,7 +93,9 @@ class OutputFile:
             def write(data: bytes) -> None:
                 try:
                     file.write(data)
-                except OSError as error:  # which the caller would attribute to its input
+                except OSError as error:
+                    # The caller would attribute a plain OSError to its input instead of this
+                    # output.
                     raise _output_error(name, error) from error
 
             yield write
@@ -111,7 +113,8 @@ class OutputFile:
                 mode = FILE_MODE if old.st_mode & stat.S_IRWXO else stat.S_IMODE(old.st_mode)
                 new.fill(b"", mode, old.st_uid, old.st_gid)
             new.replace()
-        with suppress(PermissionError):  # a drop box may be written to, but not opened
+        # A drop-box directory allows creating files, but cannot be opened for a sync.
+        with suppress(PermissionError):
             PosixFiles().sync_dir(os.path.dirname(self._path))
 
 
@@ -130,7 +133,8 @@ def _remove_and_die(path: str, number: int, _: FrameType | None) -> None:
         os.unlink(path)
     signal.signal(number, signal.SIG_DFL)
     signal.raise_signal(number)
-    os._exit(128 + number)  # process 1 of a container is immune to default actions
+    # Process 1 of a container survives the signal, since default actions do not apply to it.
+    os._exit(128 + number)
 
 
 @contextmanager

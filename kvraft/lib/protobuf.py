@@ -38,12 +38,18 @@ from typing import (
     get_type_hints,
 )
 
-MAX_DEPTH: Final = 100  # of nested messages, as in Google's parsers: each level is a stack frame
-SLICE_BYTES: Final = 16 << 10  # encoded between two pauses: at most 700 small messages, 2 ms
-SLICE_FIELDS: Final = 1000  # decoded between two pauses: 1 ms
-LIST_ITEM_BYTES: Final = 256  # assumed for each item, to give up on a long list before encoding it
-RUN_ITEMS: Final = 500  # of a list, encoded from a template between two pauses: 1 ms
-RUN_BYTES: Final = 64 << 10  # of those items; their copies still fit into the CPU's cache
+# Messages may nest this deep, as in Google's parsers. Each level costs a stack frame.
+MAX_DEPTH: Final = 100
+# The encoder pauses after this many bytes, which are at most 700 small messages and take 2 ms.
+SLICE_BYTES: Final = 16 << 10
+# The decoder pauses after this many fields, which take 1 ms.
+SLICE_FIELDS: Final = 1000
+# `encode_if_small` assumes this size per list item, to give up on a long list before encoding it.
+LIST_ITEM_BYTES: Final = 256
+# A template encodes at most this many list items between two pauses, which takes 1 ms.
+RUN_ITEMS: Final = 500
+# This limits the bytes of one run of list items, so that their copies fit into the CPU's cache.
+RUN_BYTES: Final = 64 << 10
 
 INT64: Final = 0
 UINT64: Final = 1
@@ -58,8 +64,10 @@ _FIXED64: Final = 1
 _LENGTH_DELIMITED: Final = 2
 _FIXED32: Final = 5
 _UINT64_MASK: Final = (1 << 64) - 1
-_SHORT: Final = 1 << 56  # compiled code needs no object for a smaller integer
-_UNLIMITED: Final = _SHORT  # as a number of bytes or fields
+# Compiled code handles an integer below this value without allocating an object.
+_SHORT: Final = 1 << 56
+# No number of bytes or fields reaches this value.
+_UNLIMITED: Final = _SHORT
 _BYTE: Final = [bytes([number]) for number in range(256)]
 
 Message = tuple[object, ...]
@@ -95,11 +103,14 @@ class TrailingData(DecodeError):
 class Field(NamedTuple):
     """What the name, position and type of an attribute do not say about its field."""
 
-    name: str = ""  # in the .proto file, and therefore in JSON
+    # `name` is the field's name in the .proto file, and therefore in JSON.
+    name: str = ""
     number: int = 0
     unsigned: bool = False
-    enum: tuple[str, ...] = ()  # the names of the values 0, 1, ...
-    json_number: bool = False  # a 32-bit integer, which JSON does not quote
+    # `enum` lists the names of the values 0, 1, and so on.
+    enum: tuple[str, ...] = ()
+    # `json_number` marks a 32-bit integer, which JSON writes without quotes.
+    json_number: bool = False
 
 
 class ListTemplate:
@@ -228,7 +239,9 @@ def encode_in_slices(
                 out.append(b"".join(run))
                 size += len(out[-1])
                 at += len(run)
-                run.clear()  # this copy is not counted, so it must not outlast a pause
+                # The run is a second copy that `on_slice` does not count, so it is freed before a
+                # pause.
+                run.clear()
             elif field.kind != MESSAGE or not may_be_large(value[at]):
                 item, first = value[at], len(out)
                 item_size = _put_field(out, field, item, _UNLIMITED)
@@ -325,7 +338,8 @@ def _put_field(out: list[bytes], field: FieldSchema, value: Value, room: int) ->
     return len(tag) + len(length) + size
 
 
-@lru_cache(maxsize=256)  # the same member and cluster ids are in every response
+# The cache pays off because every response has the same member ID and cluster ID.
+@lru_cache(maxsize=256)
 def _long_varint(number: int) -> bytes:
     return varint(number & _UINT64_MASK)
 

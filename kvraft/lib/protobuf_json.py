@@ -31,8 +31,10 @@ from kvraft.lib.protobuf import (
     schema_of,
 )
 
-SLICE_MESSAGES: Final = 300  # decoded between two pauses: 1 ms
-BASE64_SLICE_BYTES: Final = 3 << 16  # encoded between two pauses: 0.4 ms, and without padding
+# The decoder pauses after this many messages, which take 1 ms.
+SLICE_MESSAGES: Final = 300
+# This much is encoded between two pauses, in 0.4 ms. A multiple of 3 needs no base64 padding.
+BASE64_SLICE_BYTES: Final = 3 << 16
 
 _URL_SAFE: Final = bytes.maketrans(b"-_", b"+/")
 _NOT_PUNCTUATION: Final = bytes(range(256)).translate(None, b",{[")
@@ -155,7 +157,8 @@ def _put_at_once(out: _Output, field: FieldSchema, items: Value, at: int) -> int
     item = items[at]
     if field.kind == protobuf.MESSAGE and protobuf.may_be_large(item):
         return 0
-    is_string = field.kind == protobuf.STRING  # only names, which are short
+    # String fields hold only names, which are short enough to encode at once.
+    is_string = field.kind == protobuf.STRING
     text = _encode_scalar(field, item) if is_string else _encode(field, item, BASE64_SLICE_BYTES)
     if text is None:
         return 0
@@ -202,7 +205,8 @@ def decode_in_slices(message: type[M], data: bytes, max_fields: int) -> Generato
     for count, _ in enumerate(_decode_documents(message, data, max_fields, messages)):
         if messages:
             break
-        if count < 2 or count % SLICE_MESSAGES == 0:  # the first two steps read the whole text
+        # Each of the first two steps reads the whole text, so a pause follows each.
+        if count < 2 or count % SLICE_MESSAGES == 0:
             yield
     return messages[0] if messages else message()
 
@@ -215,7 +219,8 @@ def _decode_documents(
     text = data.decode("utf-8", "replace").removeprefix("\ufeff")
     at = _skip_blanks(text, 0)
     while at < len(text):
-        if field_count + len(messages) > max_fields:  # a document may be a bare `null`
+        # Each document counts as a field too, because a bare `null` has no punctuation to count.
+        if field_count + len(messages) > max_fields:
             raise TooManyFields("the message has too many fields")
         yield
         try:

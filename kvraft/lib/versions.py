@@ -57,9 +57,10 @@ def server_version(*, v3: bool) -> str:
 
 def version_text(*, v3: bool = False) -> str:
     """The text of `--version`; tools read its first line only."""
-    from _ssl import OPENSSL_VERSION  # `ssl` takes several times as long to import
+    # Importing `ssl` would take several times as long as importing `_ssl`.
+    from _ssl import OPENSSL_VERSION
 
-    from kvraft.lib import system  # it loads `socket`
+    from kvraft.lib import system  # imported late: it loads `socket`
 
     python = sys.implementation.name
     return (

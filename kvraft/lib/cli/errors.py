@@ -24,8 +24,10 @@ from typing import Final
 
 SUCCESS: Final = 0
 BAD_ARGUMENTS: Final = 1
-BAD_CONNECTION: Final = 2  # the cluster sync could not connect to any endpoint
-OWN_USAGE: Final = 2  # bad arguments of a command that etcdctl does not have
+# A command exits with BAD_CONNECTION if the cluster sync cannot connect to any endpoint.
+BAD_CONNECTION: Final = 2
+# Commands that etcdctl does not have exit with OWN_USAGE instead of BAD_ARGUMENTS.
+OWN_USAGE: Final = 2
 UNKNOWN_COMMAND: Final = 3
 SERVER_ERROR: Final = 4
 UNHEALTHY: Final = 5

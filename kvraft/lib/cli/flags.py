@@ -27,8 +27,9 @@ class Flag(NamedTuple):
     kind: Kind
     summary: str
     default: str = ""
-    unlisted: tuple[str, ...] = ()  # further names, which the original program's help lacks
-    hidden: bool = False  # the help omits it
+    # The `unlisted` names are accepted too, but the original program's help does not show them.
+    unlisted: tuple[str, ...] = ()
+    hidden: bool = False  # omitted from the help
 
 
 class Command(NamedTuple):
@@ -44,8 +45,9 @@ class Command(NamedTuple):
     flags: tuple[Flag, ...] = ()
     description: str = ""
     examples: tuple[str, ...] = ()
-    ours: bool = False  # the original program does not have it
-    verbatim: bool = False  # its arguments end with another command line, which is not parsed
+    ours: bool = False  # absent from the original program
+    # The arguments of a `verbatim` command end with another command line, which is not parsed.
+    verbatim: bool = False
 
     def load(self, package: str) -> Callable[..., Any]:
         """Import the function only now, so that a command does not pay for the others."""
@@ -58,8 +60,10 @@ class Command(NamedTuple):
 class Parsed(NamedTuple):
     flags: Flags
     arguments: list[str]
-    error: str | None  # an unknown or malformed flag, or one without its value
-    two_forms: str | None  # two names of one flag were used
+    # `error` describes an unknown or malformed flag, or a flag that lacks its value.
+    error: str | None
+    # `two_forms` is the error message if one flag was given under two of its names.
+    two_forms: str | None
 
     @property
     def wants_help(self) -> bool:
@@ -85,7 +89,8 @@ def parse_duration(text: str) -> float:
     try:
         total = read_duration(text[1:] if text[:1] in ("+", "-") else text)
     except ValueError:
-        total = float("inf")  # not `math.inf`: importing `math` is slower than this function
+        # This avoids `math.inf`, because importing `math` takes longer than this whole function.
+        total = float("inf")
     if total > MAX_DURATION_S:
         raise ValueError(f"not a duration: {text}")
     return -total if text[0] == "-" else total
@@ -98,7 +103,8 @@ def parse_ttl(text: str) -> int:
 
 BOOL: Final = read_boolean
 INT: Final = parse_int
-DURATION: Final = parse_duration  # for etcdctl's flags, which reject a number without a unit
+# DURATION is for etcdctl's flags, which reject a number without a unit.
+DURATION: Final = parse_duration
 SECONDS: Final = parse_seconds
 TTL: Final = parse_ttl
 STRING: Final = str

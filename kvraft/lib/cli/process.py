@@ -15,7 +15,8 @@ from typing import NoReturn, TextIO
 
 from kvraft.lib.cli.errors import BAD_ARGUMENTS
 
-_SIGINT, _SIGPIPE = 2, 13  # `signal` takes time to import, and lacks the second on Windows
+# The numbers are spelled out because `signal` is slow to import, and has no SIGPIPE on Windows.
+_SIGINT, _SIGPIPE = 2, 13
 
 Run = Callable[[Sequence[str], TextIO, TextIO, TextIO], int]
 """Takes the arguments, stdin, stdout and stderr; returns the exit code."""
@@ -23,7 +24,8 @@ Run = Callable[[Sequence[str], TextIO, TextIO, TextIO], int]
 
 def run_and_exit(program: str, run: Run, argv: Sequence[str] | None = None) -> NoReturn:
     """Call `run` with this process's arguments and standard streams, and exit with its code."""
-    gc.set_threshold(50_000)  # loaded modules are never garbage: skip scanning them
+    # Collect garbage rarely: scanning the loaded modules is wasted time, since they stay in use.
+    gc.set_threshold(50_000)
     words = [_as_utf8(word) for word in (sys.argv[1:] if argv is None else argv)]
     stdin, stdout, stderr = (
         _configure_stream(sys.stdin, 0),
@@ -38,7 +40,8 @@ def run_and_exit(program: str, run: Run, argv: Sequence[str] | None = None) -> N
         _die_by(_SIGINT)
     except BrokenPipeError:
         _die_by(_SIGPIPE)
-    except OSError as error:  # the output cannot be written: programs catch all others
+    except OSError as error:
+        # Programs catch all other OSErrors themselves, so this error comes from writing the output.
         os.write(2, f"{program}: cannot write: {os.strerror(error.errno or 0)}\n".encode())
         code = BAD_ARGUMENTS
     # Skip the interpreter's finalization, which costs milliseconds and has nothing to do.
@@ -60,7 +63,8 @@ def _configure_stream(stream: TextIO | None, number: int) -> TextIO:
 
 
 def _die_by(number: int) -> NoReturn:
-    from kvraft.lib.system import signals  # a normal exit does not need it
+    # The import is deferred because a normal exit does not need it.
+    from kvraft.lib.system import signals
 
     signals.die_by(number)
     os._exit(128 + number)

@@ -73,7 +73,8 @@ def parse_url(text: str) -> Url:
         parts = split_url(shown)
         unescape(parts.user or "")
         path = unescape(parts.raw_path)
-        shown = text  # as in Go, only an error in the fragment shows the fragment
+        # As in Go, an error message includes the fragment only if the error is in the fragment.
+        shown = text
         unescape(fragment)
     except UrlError as error:
         raise parse_error(shown, error) from None

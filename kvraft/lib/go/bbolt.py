@@ -16,12 +16,13 @@ from typing import BinaryIO, Final, NamedTuple
 
 MAGIC: Final = 0xED0CDAED
 VERSION: Final = 2
-PAGE_BYTES: Final = 4096  # the usual size; bbolt uses that of the machine's memory pages
+# This is the usual page size of a file. bbolt uses the size of the machine's memory pages.
+PAGE_BYTES: Final = 4096
 BRANCH_PAGE: Final = 1
 LEAF_PAGE: Final = 2
 META_PAGE: Final = 4
 META_PAGES: Final = 2  # the first pages of the file
-BUCKET_FLAG: Final = 1  # of a leaf element
+BUCKET_FLAG: Final = 1  # in the flags of a leaf element
 NO_FREE_LIST: Final = (1 << 64) - 1
 
 PAGE_HEADER: Final = struct.Struct("<QHHI")  # page number, kind, elements, overflow pages
@@ -30,10 +31,12 @@ META_CHECKSUM: Final = struct.Struct("<Q")
 # The offset of a key counts from its element. In a leaf, the value follows the key.
 BRANCH_ELEMENT: Final = struct.Struct("<IIQ")  # offset, key size, child page
 LEAF_ELEMENT: Final = struct.Struct("<IIII")  # flags, offset, key size, value size
-BUCKET_HEADER: Final = struct.Struct("<Q8x")  # root page; 0 if a leaf page follows inline
+# A bucket's header holds its root page number, or 0 if a leaf page follows inline.
+BUCKET_HEADER: Final = struct.Struct("<Q8x")
 
 _PAGE_SIZES: Final = tuple(1 << bits for bits in range(9, 19))  # 512 bytes to 256 KiB
-_MAX_DEPTH: Final = 64  # a branch has at least two children, and page numbers have 64 bits
+# No valid tree is deeper, since a branch has at least two children and page numbers have 64 bits.
+_MAX_DEPTH: Final = 64
 _FNV_BASIS: Final = 0xCBF29CE484222325
 _FNV_PRIME: Final = 0x100000001B3
 
@@ -65,7 +68,8 @@ class _Page(NamedTuple):
     offset: int
     kind: int
     items: list[Item]
-    children: list[int]  # of a branch: the page number for each item
+    # In a branch, `children` holds the page number for each item. In a leaf it is empty.
+    children: list[int]
 
 
 def meta_checksum(data: bytes) -> int:
@@ -100,7 +104,9 @@ class Reader:
     def __init__(self, file: BinaryIO) -> None:
         """Read the meta pages and the names of the buckets. Raises FormatError."""
         self._file = file
-        self._referrers: dict[int, int] = {}  # for each page read, the offset that points to it
+        # This maps each page that was read to the offset that points to it, to detect a page used
+        # twice.
+        self._referrers: dict[int, int] = {}
         metas = read_metas(file)
         if not metas:
             raise FormatError(0, "both meta pages are invalid")
@@ -185,7 +191,8 @@ class Reader:
 
 def _elements_end(data: bytes) -> int:
     count: int = PAGE_HEADER.unpack_from(data)[2]
-    return PAGE_HEADER.size + count * LEAF_ELEMENT.size  # both kinds have the same size
+    # Branch elements have the same size as leaf elements.
+    return PAGE_HEADER.size + count * LEAF_ELEMENT.size
 
 
 def _content_end(data: bytes) -> int:

@@ -15,10 +15,14 @@ from typing import Final, NamedTuple
 from kvraft.lib.go import bbolt
 from kvraft.lib.go.bbolt import BRANCH_ELEMENT, LEAF_ELEMENT, META_PAGES, PAGE_BYTES, PAGE_HEADER
 
-_BRANCH_CHILDREN: Final = 100  # with keys of up to 24 bytes, they fit one page
-_MIN_BRANCH_CHILDREN: Final = 2  # bbolt asserts this when it rebalances
-_MAX_UNUSED_DIVISOR: Final = 8  # a leaf gets overflow pages until at most an eighth is unused
-_PIECE_BYTES: Final = 256 << 10  # copied between two pauses; a value of 10 MB would take 10 ms
+# A branch with this many children fits into one page if its keys have at most 24 bytes.
+_BRANCH_CHILDREN: Final = 100
+# When bbolt rebalances a tree, it asserts that a branch has at least this many children.
+_MIN_BRANCH_CHILDREN: Final = 2
+# A leaf grows by overflow pages until at most 1/8 of its space is unused.
+_MAX_UNUSED_DIVISOR: Final = 8
+# At most this much is copied between two pauses. Copying a 10 MB value at once would take 10 ms.
+_PIECE_BYTES: Final = 256 << 10
 
 Items = Iterable[tuple[bytes, bytes] | None]
 """The keys and values of a bucket, sorted by key; None marks a pause in the work."""
@@ -34,9 +38,9 @@ class _Node(NamedTuple):
 
     page: int
     page_count: int
-    items: list[tuple[bytes, bytes]]  # of a leaf
-    flags: int  # of those items
-    children: list[_Child]  # of a branch
+    items: list[tuple[bytes, bytes]]  # only in a leaf
+    flags: int  # the flags of each item
+    children: list[_Child]  # only in a branch
 
 
 class Writer:
@@ -83,7 +87,8 @@ class Writer:
             self._root_page,
             bbolt.NO_FREE_LIST,
             self._page_count,
-            transaction=page,  # bbolt writes transaction n to page n mod 2
+            # bbolt writes the meta page of transaction n to page n mod 2.
+            transaction=page,
         )
         packed = bbolt.META.pack(*meta)
         checksum = bbolt.META_CHECKSUM.pack(bbolt.meta_checksum(packed))
@@ -96,7 +101,8 @@ class _Layout:
 
     def __init__(self) -> None:
         self.page_count = META_PAGES
-        self.root_page = 0  # of the tree that was completed last
+        # This is the root page of the most recently completed tree.
+        self.root_page = 0
 
     def nodes(self, buckets: Mapping[bytes, Callable[[], Items]]) -> Iterator[_Node | None]:
         """Yield the nodes of a file in the order of their pages, and the pauses of the buckets."""
@@ -107,7 +113,8 @@ class _Layout:
         yield from self._tree(sorted(roots), bbolt.BUCKET_FLAG)
 
     def _tree(self, items: Items, flags: int) -> Iterator[_Node | None]:
-        levels: list[list[_Child]] = [[]]  # by height: the nodes that have no parent yet
+        # For each height in the tree, `levels` holds the nodes that have no parent yet.
+        levels: list[list[_Child]] = [[]]
         for leaf in self._leaves(items, flags):
             yield leaf
             if leaf is not None:
@@ -135,7 +142,8 @@ class _Layout:
                 held, size = [], PAGE_HEADER.size
             held.append(item)
             size += added
-            if added > _PIECE_BYTES:  # it took long to produce, and so may the next
+            # Pause after a large item: producing it took long, and the next item may be as slow.
+            if added > _PIECE_BYTES:
                 yield None
         yield self._allocate(size, held, flags, [])
 
@@ -164,7 +172,9 @@ def _encode(node: _Node) -> list[bytes]:
     count = len(node.children or node.items)
     parts = [PAGE_HEADER.pack(node.page, kind, count, node.page_count - 1)]
     data: list[bytes] = []
-    offset = count * LEAF_ELEMENT.size  # of the next key, from its element; both kinds are as large
+    # `offset` is the distance from the next element to its key. Branch elements have the same size
+    # as leaf elements.
+    offset = count * LEAF_ELEMENT.size
     for key, page in node.children:
         parts.append(BRANCH_ELEMENT.pack(offset, len(key), page))
         data.append(key)

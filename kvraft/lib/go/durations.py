@@ -50,7 +50,8 @@ def read_duration(text: str) -> float:
     if text == "0":
         return 0.0
     if text[-1:] == "s" and text.isascii() and text[:-1].isdecimal():
-        return float(text[:-1])  # fast path: kvraftctl need not compile the pattern
+        # This fast path for whole seconds saves kvraftctl from compiling the pattern.
+        return float(text[:-1])
     parts = list(re.finditer(_PART, text))
     if not text or "".join(part[0] for part in parts) != text:
         raise ValueError(f"time: invalid duration {_quoted(text)}")

@@ -90,7 +90,9 @@ class Flags:
 
     def __init__(self, values: dict[str, object], given: Container[str] = ()) -> None:
         self._values = values
-        self.given = given  # the names on the command line, if the parser records them
+        # `given` holds the flag names that appeared on the command line, if the parser records
+        # them.
+        self.given = given
 
     def boolean(self, name: str) -> bool:
         value = self._values[name]

@@ -29,7 +29,9 @@ _STRING: Final = re.compile(r'"(?:[^"\\\x00-\x1f]|\\["\\/bfnrt]|\\u[0-9a-fA-F]{4
 _WORDS: Final = ("true", "false", "null")
 _UNEXPECTED_END: Final = "unexpected end of JSON input"
 _KINDS: Final = {str: "string", bool: "bool", int: "number", float: "number", list: "array"}
-MAX_DEPTH: Final = 1000  # the parser of Python 3.11 stops here; later ones go much deeper
+# Python 3.11's parser stops at this nesting depth. Later versions go much deeper, so `load`
+# enforces the limit itself.
+MAX_DEPTH: Final = 1000
 
 
 class JsonError(ValueError):
@@ -94,7 +96,8 @@ def _skip_space(text: str, at: int) -> int:
 
 def _skip_value(text: str, at: int) -> int:
     """Skip whitespace and one value, and return its end; iterative, since nesting may be deep."""
-    open_parts: list[str] = []  # the closing characters that are still to come
+    # This stack holds the closing character of each object or array that is still open.
+    open_parts: list[str] = []
     while True:
         at = _skip_space(text, at)
         first = text[at : at + 1]

@@ -14,10 +14,13 @@ import json
 from collections.abc import Iterator
 from typing import Final
 
-ESCAPE_SLICE_BYTES: Final = 64 << 10  # escaped at once: 0.2 ms for JSON, 3 ms for random bytes
-PLACEHOLDER: Final = b"\0"  # for a string in a template; it never occurs in JSON
+# This much text is escaped in one step, which takes 0.2 ms for JSON and 3 ms for random bytes.
+ESCAPE_SLICE_BYTES: Final = 64 << 10
+# This byte marks the place of a string in a template. It never occurs in JSON.
+PLACEHOLDER: Final = b"\0"
 
-_SHORT_BYTES: Final = 256  # up to here, the check with `_MARK_SPECIAL` is the faster one
+# Up to this length, `_MARK_SPECIAL` is the faster way to detect that a text needs no escaping.
+_SHORT_BYTES: Final = 256
 _QUOTE: Final = ord('"')
 _BACKSLASH: Final = ord("\\")
 _ESCAPES: Final[dict[bytes, bytes]] = {
@@ -110,7 +113,7 @@ def _go_float(number: float) -> bytes:
     """Format a float with the fewest exact digits; only extreme values get an exponent."""
     digits = repr(number)
     if "e" in digits and 1e-6 <= abs(number) < 1e21:
-        from decimal import Decimal  # for this rare case alone
+        from decimal import Decimal  # imported late: this case is rare
 
         digits = format(Decimal(digits), "f")
     return digits.removesuffix(".0").replace("e-0", "e-").encode()

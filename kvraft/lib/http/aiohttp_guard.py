@@ -43,7 +43,8 @@ class Connection(web.RequestHandler):
             server,
             loop=slots.loop,
             keepalive_timeout=IDLE_TIMEOUT_S,
-            access_log=None,  # type: ignore[arg-type]  # documented as the way to have none
+            # None is aiohttp's documented way to disable the access log.
+            access_log=None,  # type: ignore[arg-type]
             auto_decompress=False,
             logger=_SILENT_LOGGER,
         )
@@ -51,8 +52,10 @@ class Connection(web.RequestHandler):
         self._slots = slots
         self._client_transport: asyncio.Transport | None = None
         self._request_being_served: web.BaseRequest | None = None
-        self._request_started = True  # a request has begun; a new connection counts as one
-        self._waiting_since_s = slots.loop.time()  # when this state began, or the client last read
+        # A new connection counts as a started request, so the timeout for headers applies to it.
+        self._request_started = True
+        # Timeouts count from this time: when the current state began, or when the client last read.
+        self._waiting_since_s = slots.loop.time()
         self._unsent_bytes = 0
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -96,7 +99,9 @@ class Connection(web.RequestHandler):
             timeout_s = timeouts.stall_s
         elif self._request_being_served is not None:
             if self._request_being_served.content.is_eof():
-                return  # the delay is the server's
+                # The request is complete, so the client is waiting for the server and cannot time
+                # out.
+                return
             timeout_s = timeouts.request_s
         else:
             timeout_s = timeouts.head_s if self._request_started else timeouts.idle_s
@@ -181,7 +186,8 @@ class GuardedServer:
         try:
             return await self._handler(request)
         except (ConnectionError, web.HTTPException):
-            raise  # a disconnect, or a response as an exception: aiohttp handles both
+            # aiohttp itself handles a disconnect, and a response that is raised as an exception.
+            raise
         except Exception:
             self._log.exception("unexpected error while serving a request")
             return web.Response(status=HTTPStatus.INTERNAL_SERVER_ERROR)

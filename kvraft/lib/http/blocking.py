@@ -29,8 +29,10 @@ if TYPE_CHECKING:
 
     from aiohappyeyeballs import AddrInfoType
 
-RECEIVE_BYTES: Final = 64 << 10  # read from a socket at once: most responses fit
-LOOKUP_TIMEOUT_S: Final = 30  # for one name: a dead name server costs 5 s for each search domain
+# One read from a socket returns at most this much, which is enough for most responses.
+RECEIVE_BYTES: Final = 64 << 10
+# The lookup of one name may take this long. A dead name server costs 5 s for each search domain.
+LOOKUP_TIMEOUT_S: Final = 30
 
 
 class Connection:
@@ -57,7 +59,8 @@ class Connection:
         except OSError as error:
             if _is_our_timeout(error):
                 raise ReadTimeout("i/o timeout") from None
-            self._send_error = error  # the server may have responded without reading it all
+            # Read on, because the server may have responded without reading the whole request.
+            self._send_error = error
         while not self.response.has_head:
             self._receive(deadline_s)
         return self.response
@@ -106,7 +109,8 @@ class Connection:
             self.response.feed(data)
         except MalformedResponse as error:
             self.response.keep_alive = False
-            if not self.response.complete:  # data after a complete response belongs to no request
+            # Malformed data after a complete response belongs to no request, so it is not an error.
+            if not self.response.complete:
                 raise ConnectionLost(_describe_malformed(data)) from error
 
     def _early_eof_error(self, text: str = "") -> ConnectionLost:
@@ -116,7 +120,8 @@ class Connection:
     def _connection_lost_error(self, error: OSError) -> ConnectionLost:
         if _is_our_timeout(error):
             return ReadTimeout("i/o timeout")
-        if hasattr(error, "library"):  # an ssl.SSLError; that module is loaded for https only
+        # This detects an ssl.SSLError without importing `ssl`, which is loaded only for https.
+        if hasattr(error, "library"):
             from ssl import SSLEOFError
 
             from kvraft.lib.net.tls import describe_tls_error

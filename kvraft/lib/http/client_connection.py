@@ -30,8 +30,10 @@ from kvraft.lib.net.tls import remote_alert
 if TYPE_CHECKING:
     from kvraft.lib.http.pool import Pool
 
-SMALL_RESPONSE_BYTES: Final = 64 << 10  # buffered completely, and delivered in one call
-IDLE_CONNECTION_S: Final = 30  # less than servers and most load balancers allow
+# A response up to this size is buffered completely, and delivered in one call.
+SMALL_RESPONSE_BYTES: Final = 64 << 10
+# An idle connection is closed after this time, sooner than servers and most load balancers do.
+IDLE_CONNECTION_S: Final = 30
 
 # Fast path for small responses of the keys API, whose headers members write exactly like this. A
 # proxy forwards them in another order, as Go's does.
@@ -98,14 +100,15 @@ class Connection(asyncio.Protocol):
         self._loop = loop
         self._handler: ResponseHandler | None = None
         self._read_timeout_s: float | None = None
-        self._last_activity_s = loop.time()  # of the last send, receive or resume
+        self._last_activity_s = loop.time()  # last send, receive or resume
         self._head_only = False
         self._paused = False
         self._clean_eof = False
         self._reused = False  # it has served an earlier request
         self._headers_delivered = False  # `on_headers` has been called
         self._no_response_bytes_yet = True
-        self._request_to_resend = b""  # a safe request, until the server responds
+        # A safe request is kept for resending until the server begins to respond.
+        self._request_to_resend = b""
         self._input_poller: system.Poller | None = None
         self.loss_reason = ""  # why the connection closed, once it has
         self.on_close: Callable[[], None] | None = None  # called when the connection closes
@@ -163,7 +166,8 @@ class Connection(asyncio.Protocol):
     def check_deadline(self, now_s: float) -> None:
         """Close the connection after a read timeout or idle timeout; called twice a second."""
         if self.transport.get_write_buffer_size():
-            self._last_activity_s = now_s  # still sending; the kernel's timeout covers that
+            # The request is still being sent, and the kernel's timeout covers that phase.
+            self._last_activity_s = now_s
             return
         silent_s = now_s - self._last_activity_s
         if self._handler is None:
@@ -226,7 +230,7 @@ class Connection(asyncio.Protocol):
         """Parse the data, and pass it on to the handler."""
         handler = self._handler
         if handler is None:
-            self.abort()  # there was no request
+            self.abort()  # data without a request
             return
         self._last_activity_s = self._loop.time()
         self._request_to_resend = b""

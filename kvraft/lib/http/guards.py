@@ -13,8 +13,10 @@ from collections.abc import Iterable
 from ipaddress import ip_address
 from typing import Final, NamedTuple
 
-MAX_KNOWN_HOSTS: Final = 1024  # Host headers already checked; servers have a few names
-MAX_KNOWN_HOST_BYTES: Final = 300  # of one cached Host header: 255 bytes and a port
+# This limits the cache of accepted Host headers. A server has only a few names.
+MAX_KNOWN_HOSTS: Final = 1024
+# A longer Host header is not cached. A host name has at most 255 bytes, and a port may follow.
+MAX_KNOWN_HOST_BYTES: Final = 300
 
 
 _HOST = re.compile(rb"[A-Za-z0-9!$%&()*+,\-.:;=\['\]_~]*").fullmatch
@@ -132,7 +134,9 @@ class Guards:
             if name not in self._hosts and not is_ip_address(name):
                 return False
         if self.needs_origin:
-            return True  # not cached: the fast path for known hosts adds no headers
+            # With CORS the host is not cached, because the fast path for known hosts adds no
+            # headers.
+            return True
         if len(host) <= MAX_KNOWN_HOST_BYTES:
             if len(self.known_hosts) >= MAX_KNOWN_HOSTS:
                 self.known_hosts.clear()

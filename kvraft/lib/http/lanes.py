@@ -27,7 +27,8 @@ from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
 from typing import Final
 
-TICK_S: Final = 0.05  # between checks for progress; one timer per request would cost far more
+# The lanes are checked for progress at this interval. One timer per request would cost far more.
+TICK_S: Final = 0.05
 
 
 @dataclass
@@ -48,7 +49,9 @@ class Lanes:
         self._loop = asyncio.get_running_loop()
         self._capacity = capacity
         self._lanes: dict[Hashable, _Lane] = {}
-        self._admitted = 0  # requests that have got their turn, but whose tasks have not run yet
+        # `_admitted` counts the requests that have received their turn, but whose tasks have not
+        # run yet.
+        self._admitted = 0
         self._clock_s = 0.0  # advances only with the ticks
         self._timer: asyncio.TimerHandle | None = None
 
@@ -64,7 +67,9 @@ class Lanes:
         self._admit()
         try:
             if turn.done():
-                await asyncio.sleep(0)  # thousands of other tasks may be starting, which takes long
+                # Yield even though the turn has come. Thousands of other tasks may be starting, and
+                # that time must not count against this request's timeout.
+                await asyncio.sleep(0)
             else:
                 self._start_timer()
             has_turn = await turn
@@ -111,11 +116,15 @@ class Lanes:
 
     def _tick(self, last_s: float) -> None:
         self._timer = None
-        self._admit()  # the end of a watch frees its connection without a call of `leave`
+        # A watch that ends frees its connection without calling `leave`, so capacity may be
+        # available.
+        self._admit()
         before_s = self._clock_s
         self._clock_s += min(self._loop.time() - last_s, 2 * TICK_S)
         for lane in self._lanes.values():
-            if lane.progress_s < before_s:  # otherwise, scanning a long queue would waste time
+            # A lane that has just made progress is not stalled, and scanning its queue would waste
+            # time.
+            if lane.progress_s < before_s:
                 for turn, (since_s, stall_s) in list(lane.waiters.items()):
                     if self._clock_s >= max(since_s, lane.progress_s) + stall_s and not turn.done():
                         del lane.waiters[turn]

@@ -12,9 +12,12 @@ from typing import Final, NamedTuple
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 
-MAX_RESPONSE_BYTES: Final = 1 << 30  # of one body: a tree of several million keys fits
-MAX_RESPONSE_HEAD_BYTES: Final = 1 << 20  # the same as for the headers of a request
-MAX_ERROR_BODY_BYTES: Final = 64 << 10  # what is read of a response that only explains an error
+# This limits the body of one response. A tree of several million keys fits.
+MAX_RESPONSE_BYTES: Final = 1 << 30
+# The headers of a response have the same 1 MiB limit as those of a request.
+MAX_RESPONSE_HEAD_BYTES: Final = 1 << 20
+# The body of an error response only explains the error, so clients need no more than this.
+MAX_ERROR_BODY_BYTES: Final = 64 << 10
 
 Fields = list[tuple[bytes, bytes]]
 Receive = Callable[[bytes], object]
@@ -193,11 +196,13 @@ class ResponseParser:
         self.body: list[bytes] = []  # received, but not yet returned by `take_body`
         self.has_head = self.complete = self.keep_alive = False
         self._head_bytes = 0
-        self._line_end = b""  # held back until the next byte shows whether the line continues
+        # A trailing line end is held back here until the next byte shows whether the line is
+        # folded.
+        self._line_end = b""
 
     def close(self) -> None:
         """Release the underlying parser; the parsed headers and body stay available."""
-        if hasattr(self, "_parser"):  # else it is closed already
+        if hasattr(self, "_parser"):  # absent after an earlier `close`
             del self._parser, self._feed
 
     # --- parse results ------------------------------------------------------------------

@@ -33,9 +33,12 @@ from kvraft.lib.net.sockets import connect
 from kvraft.lib.net.tls import openssl_error_text, remote_alert
 from kvraft.lib.system import enable_keepalive
 
-MAX_UNREAD_BYTES: Final = 256 << 10  # buffered for a slow reader of a stream; then reading pauses
-POOL_SWEEP_S: Final = 0.5  # between checks of the deadlines, which are whole seconds
-MAX_DIAL_TIMEOUT_S: Final = 300  # if the user sets no timeout; the kernel's is two minutes
+# Reading from a stream pauses once more than this is buffered for a slow reader.
+MAX_UNREAD_BYTES: Final = 256 << 10
+# Deadlines are checked at this interval, which is precise enough for timeouts in whole seconds.
+POOL_SWEEP_S: Final = 0.5
+# This dial timeout applies if the user sets none. The kernel's own timeout is two minutes.
+MAX_DIAL_TIMEOUT_S: Final = 300
 
 
 P = TypeVar("P", bound=asyncio.Protocol)
@@ -82,7 +85,7 @@ class Pool:
         self._dial_counts: Counter[str] = Counter()  # by endpoint
         self._lanes: dict[str, Lanes] = {}
         self._closed = False
-        self._timer: asyncio.TimerHandle | None = None  # while there are connections
+        self._timer: asyncio.TimerHandle | None = None  # runs while there are connections
 
     def lanes(self, endpoint: str) -> Lanes:
         """Return the queue for the connections to a server."""
@@ -119,7 +122,9 @@ class Pool:
         finally:
             if not handler.finished:
                 self.cancel(handler)
-            del handler  # its future keeps the error, whose traceback has this frame
+            # Break a reference cycle: the handler's future holds the error, whose traceback holds
+            # this frame.
+            del handler
 
     async def open(
         self, endpoint: str, request: bytes, timeout_s: float, *, safe: bool = True
@@ -202,7 +207,8 @@ class Pool:
             await asyncio.wait(dials)
         for connection in list(self.connections):
             connection.abort()
-        await asyncio.sleep(0)  # sockets are closed in the next event loop iteration
+        # Aborted connections close their sockets only in the next event loop iteration.
+        await asyncio.sleep(0)
 
     # --- called by connections ---------------------------------------------------------
 
@@ -293,7 +299,8 @@ class Pool:
             if self._timer is None:
                 self._timer = self._loop.call_later(POOL_SWEEP_S, self._sweep)
             task.result().send(handler, request, head_only, timeout_s)
-        else:  # the server closed it at once, perhaps because it rejects our certificate
+        else:
+            # The server closed the connection at once, perhaps because it rejects our certificate.
             handler.on_error(ConnectError(task.result().loss_reason))
         # Last, so that the failed request can report the failure before others take their turns.
         if (lanes := self._lanes.get(endpoint)) is not None:

@@ -15,7 +15,8 @@ from kvraft.lib.net.addresses import host_header
 _UNCHANGED: Final = "!#$%&'()*+,/:;=?@[]~"
 _INVALID_ESCAPE: Final = re.compile(r"%(?![0-9A-Fa-f]{2})").search
 _VALID_HOST: Final = re.compile(r"[\w.~-]+(:\d+)?|\[[\w:.]+\](:\d+)?").fullmatch
-_LAST_SEMICOLON: Final = re.compile(r";(?=[?#]|$)")  # urljoin would drop it from a key
+# This matches a semicolon at the end of a path, which `urljoin` would drop from a key.
+_LAST_SEMICOLON: Final = re.compile(r";(?=[?#]|$)")
 
 
 def escape_location(location: str) -> str:

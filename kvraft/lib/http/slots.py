@@ -23,17 +23,27 @@ from kvraft.lib import system
 from kvraft.lib.limits import ACCEPT_SLACK, MAX_CLIENT_CONNECTIONS, RESERVED_DESCRIPTORS
 from kvraft.lib.program.memory import report_exhaustion
 
-LISTEN_BACKLOG: Final = 1024  # connections the kernel completes while the loop is busy
-HEAD_TIMEOUT_S: Final = 30  # from the first byte to complete headers: defeats slow senders
-REQUEST_TIMEOUT_S: Final = 300  # from the first byte to a complete request; etcd's 5 minutes
-IDLE_TIMEOUT_S: Final = 300  # a kept connection without a request; etcd's 5 minutes
-STALL_TIMEOUT_S: Final = 300  # a client that does not read what it was sent
-PRESSURE_HEAD_TIMEOUT_S: Final = 5  # the same four timeouts under pressure:
-PRESSURE_REQUEST_TIMEOUT_S: Final = 30  # no client may hold a scarce slot for minutes,
-PRESSURE_IDLE_TIMEOUT_S: Final = 5  # and reopening an idle connection
-PRESSURE_STALL_TIMEOUT_S: Final = 10  # costs only a millisecond
-PRESSURE_THRESHOLD: Final = 0.8  # of connections or bytes in use; where etcd 2.3 warns
-SWEEP_SLICE: Final = 2000  # connections checked per loop iteration: about 0.5 ms
+# The kernel completes at most this many connections while the event loop is busy.
+LISTEN_BACKLOG: Final = 1024
+# A client has this long from its first byte to complete the headers, which defeats slow senders.
+HEAD_TIMEOUT_S: Final = 30
+# A client has this long from its first byte to complete the request. etcd also allows 5 minutes.
+REQUEST_TIMEOUT_S: Final = 300
+# A keep-alive connection may stay open this long without a request. etcd also allows 5 minutes.
+IDLE_TIMEOUT_S: Final = 300
+# A client is disconnected if it reads nothing of its pending output for this long.
+STALL_TIMEOUT_S: Final = 300
+# These four timeouts replace those above while the server is under pressure. No client may hold a
+# scarce slot for minutes, and reopening an idle connection costs only a millisecond.
+PRESSURE_HEAD_TIMEOUT_S: Final = 5
+PRESSURE_REQUEST_TIMEOUT_S: Final = 30
+PRESSURE_IDLE_TIMEOUT_S: Final = 5
+PRESSURE_STALL_TIMEOUT_S: Final = 10
+# A server is under pressure once this share of its connections or buffer bytes is in use. etcd 2.3
+# warns at the same share.
+PRESSURE_THRESHOLD: Final = 0.8
+# A sweep checks this many connections per event loop iteration, which takes about 0.5 ms.
+SWEEP_SLICE: Final = 2000
 
 
 class Timeouts(NamedTuple):
@@ -43,7 +53,8 @@ class Timeouts(NamedTuple):
     request_s: int
     idle_s: int
     stall_s: int
-    evicts_idle: bool  # an idle connection may be closed for a new one
+    # With `evicts_idle`, an idle connection may be closed to make room for a new connection.
+    evicts_idle: bool
 
 
 NORMAL_TIMEOUTS: Final = Timeouts(
@@ -110,7 +121,9 @@ class ConnectionSlots(Generic[C]):
         self.connections: set[C] = set()
         self.max_connections = max_connections
         self.timeouts = NORMAL_TIMEOUTS
-        self.evictable: list[tuple[float, C]] = []  # idle since when, as of the last sweep
+        # `evictable` lists the connections that the last sweep found idle, each with the time when
+        # it became idle.
+        self.evictable: list[tuple[float, C]] = []
         self.now_s = loop.time()
         self._log = log
         self._timer: asyncio.TimerHandle | None = None
@@ -134,7 +147,8 @@ class ConnectionSlots(Generic[C]):
             self._timer = None
 
     def _tick(self) -> None:
-        self._timer = self.loop.call_later(1.0, self._tick)  # first, in case the rest fails
+        # The next tick is scheduled first, in case the rest of this method raises.
+        self._timer = self.loop.call_later(1.0, self._tick)
         self._refresh()
         self._choose_timeouts()
         self.sweep()
@@ -181,7 +195,8 @@ class ConnectionSlots(Generic[C]):
             except Exception as error:
                 report_exhaustion(error)
                 self._log.exception("closing a connection whose timeouts cannot be checked")
-                self.loop.call_soon(connection.abort)  # which may fail too
+                # `abort` may raise too, so it runs in a callback of its own.
+                self.loop.call_soon(connection.abort)
         if len(connections) == SWEEP_SLICE:
             self.loop.call_soon(self._sweep_slice, rest)
         else:

@@ -23,17 +23,21 @@ ONLY_USER_VARIABLE: Final = "KVRAFT_ONLY_USER"
 """
 
 _ROOT_UID: Final = 0
-NETLINK_SOCK_DIAG: Final = 4  # NETLINK_SOCK_DIAG, see sock_diag(7); `socket` has no name for it
-SOCK_DIAG_BY_FAMILY: Final = 20  # SOCK_DIAG_BY_FAMILY: the type of both request and response
-NLM_F_REQUEST: Final = 1  # NLM_F_REQUEST
+# The `socket` module has no name for this netlink protocol; see sock_diag(7).
+NETLINK_SOCK_DIAG: Final = 4
+# Both the request and its response have this message type.
+SOCK_DIAG_BY_FAMILY: Final = 20
+NLM_F_REQUEST: Final = 1
 # Length, type, flags, number and sender; family, protocol, extensions, states. Then come the
 # ports and addresses in network byte order, the interface, and a cookie that fits any socket.
 _DIAG_REQUEST: Final = struct.Struct("=IHHII BBBxI 2s2s 16s16s I8s")
 _DIAG_RESPONSE: Final = struct.Struct("=IHHII xBxx 48x 12x II")  # ends in state, user, inode
 _ANY_COOKIE: Final = b"\xff" * 8
 # States of a socket, see tcp_states.h.
-_PEER_OPEN_STATES: Final = frozenset((1, 4, 5))  # of the client's end, which may be half-closed
-_LOCAL_OPEN_STATES: Final = frozenset((1, 8))  # of our end, also after a half-close
+# The client's end counts as open in ESTABLISHED, and when half-closed (FIN_WAIT1, FIN_WAIT2).
+_PEER_OPEN_STATES: Final = frozenset((1, 4, 5))
+# Our end counts as open in ESTABLISHED, and after the client's half-close (CLOSE_WAIT).
+_LOCAL_OPEN_STATES: Final = frozenset((1, 8))
 
 
 class PeerUserUnavailable(CallerError):
@@ -116,7 +120,8 @@ class _GateProtocol(asyncio.Protocol):
         self._factory = factory
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        transport = cast("asyncio.Transport", transport)  # uvloop's do not derive from it
+        # The transports of uvloop do not derive from `asyncio.Transport`.
+        transport = cast("asyncio.Transport", transport)
         if self._gate.admits(transport.get_extra_info("socket")):
             protocol = self._factory()
             transport.set_protocol(protocol)

@@ -17,8 +17,10 @@ from kvraft.lib import system
 if TYPE_CHECKING:
     from aiohappyeyeballs import AddrInfoType
 
-DIAL_STAGGER_S: Final = 0.25  # then the next address of a host is tried in parallel; RFC 8305
-DNS_FRESH_S: Final = 10  # a lookup is reused this long; short, so a moved host is found
+# After this delay, the next address of a host is tried in parallel (RFC 8305).
+DIAL_STAGGER_S: Final = 0.25
+# The result of a lookup is reused for this long. The time is short, so that a moved host is found.
+DNS_FRESH_S: Final = 10
 
 
 class NoConnection(OSError):

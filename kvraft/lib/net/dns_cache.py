@@ -30,12 +30,20 @@ from kvraft.lib.system import loops
 if TYPE_CHECKING:
     from aiohappyeyeballs import AddrInfoType
 
-DNS_REFRESH_WAIT_S: Final = 0.25  # then the old result is used; name servers need only ms
-MAX_STALE_S: Final = 86400  # an old result bridges an outage of the name servers
-MAX_CACHED_NAMES: Final = 1024  # members and endpoints are few; each costs about 500 bytes
-MAX_LOOKUP_THREADS: Final = 16  # concurrent lookups: each may take 5 s or more, and costs a thread
-LOOKUP_INTERVAL_S: Final = 1  # for one name, in the long run; each may query every search domain
-LOOKUP_BURST: Final = 10  # lookups without that pause, so that a quick restart is noticed at once
+# A caller waits this long for a refresh, and then uses the old result. A working name server
+# responds within milliseconds.
+DNS_REFRESH_WAIT_S: Final = 0.25
+# An old result stays usable for this long, to bridge an outage of the name servers.
+MAX_STALE_S: Final = 86400
+# The cache holds this many names, at about 500 bytes each. Members and endpoints are far fewer.
+MAX_CACHED_NAMES: Final = 1024
+# This limits the concurrent lookups. Each lookup occupies a thread, possibly for 5 s or more.
+MAX_LOOKUP_THREADS: Final = 16
+# In the long run, one name is looked up at most once per interval, because each lookup may query
+# every search domain.
+LOOKUP_INTERVAL_S: Final = 1
+# A burst of this many lookups ignores the interval, so that a quick restart is noticed at once.
+LOOKUP_BURST: Final = 10
 
 Resolve = Callable[[str], "list[AddrInfoType]"]
 """Returns the addresses of a host name, with any port. Blocks; raises OSError."""
@@ -45,7 +53,8 @@ def resolve_with_system(host: str, port: int = 0) -> list[AddrInfoType]:
     """Call getaddrinfo, which uses the hosts file and search list. Blocks; raises OSError."""
     try:
         return list(socket.getaddrinfo(host or None, port, type=socket.SOCK_STREAM))
-    except UnicodeError as error:  # a label that is empty or too long
+    except UnicodeError as error:
+        # The name has a label that is empty or too long.
         raise socket.gaierror(socket.EAI_NONAME, str(error)) from None
 
 
@@ -57,7 +66,7 @@ class _CacheEntry(NamedTuple):
 
 class _LastLookup(NamedTuple):
     found: list[AddrInfoType] | OSError
-    allowed_at_s: float  # the next lookup of this name
+    allowed_at_s: float  # earliest time of the next lookup
 
 
 class DnsCache:
@@ -118,7 +127,9 @@ class DnsCache:
             await loops.wait_until_done(future, None if cached is None else DNS_REFRESH_WAIT_S)
             found = future.result() if future.done() else None
         finally:
-            future.cancel()  # this loop may end before the thread does
+            # Detach from the lookup, because this event loop may be closed before the thread
+            # finishes.
+            future.cancel()
         if isinstance(found, list):
             return found
         if cached is not None and not is_no_such_host(found):
@@ -139,10 +150,13 @@ class DnsCache:
                 return future
             last = self._last_lookups.get(host)
             if last is not None and self._now_s() < last.allowed_at_s:
-                future.set_result(copy.copy(last.found))  # raising an error adds frames to it
+                # Each caller gets a copy, because raising an error adds frames to its traceback.
+                future.set_result(copy.copy(last.found))
                 return future
             self._running[host] = future
-            future.set_running_or_notify_cancel()  # so one waiter cannot cancel it for the others
+            # A running future cannot be cancelled, so no waiter can cancel the lookup for the
+            # others.
+            future.set_running_or_notify_cancel()
             self._waiting.append(host)
             if self._threads >= MAX_LOOKUP_THREADS:
                 return future
@@ -151,7 +165,8 @@ class DnsCache:
         try:
             # A daemon thread, so that a dead name server does not delay process exit.
             threading.Thread(target=self._run_lookups, name="names", daemon=True).start()
-        except RuntimeError:  # Python 3.12 starts no threads in atexit handlers
+        except RuntimeError:
+            # Python 3.12 cannot start threads in atexit handlers, so this thread does the lookup.
             self._run_lookups()
         return future
 
@@ -176,7 +191,8 @@ class DnsCache:
         try:
             return self._resolve(host)
         except OSError as error:
-            return error.with_traceback(None)  # its frames would refer to it
+            # The traceback's frames would refer to the error, and form a reference cycle.
+            return error.with_traceback(None)
 
     def _count_lookup(self, host: str, found: list[AddrInfoType] | OSError) -> None:
         at_s = self._now_s() - (LOOKUP_BURST - 1) * LOOKUP_INTERVAL_S
@@ -190,7 +206,8 @@ class DnsCache:
         self._entries.pop(host, None)
         self._entries[host] = _CacheEntry(found, self._now_s())
         if len(self._entries) > MAX_CACHED_NAMES:
-            del self._entries[next(iter(self._entries))]  # the one that was looked up longest ago
+            # The first entry is the name that was resolved longest ago.
+            del self._entries[next(iter(self._entries))]
 
 
 DNS_CACHE: Final = DnsCache()

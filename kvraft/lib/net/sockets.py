@@ -24,7 +24,9 @@ if TYPE_CHECKING:
 
     from kvraft.lib.net.addresses import ServerAddress
 
-_SETUP_ITERATIONS = 3  # of the loop: the task starts, the transport starts, the task continues
+# Setting up a TCP transport takes three event loop iterations: the task starts, the transport
+# starts, and the task continues.
+_SETUP_ITERATIONS = 3
 
 _ProtocolT = TypeVar("_ProtocolT", bound=asyncio.BaseProtocol)
 
@@ -82,7 +84,8 @@ async def _cancel_late(
         raise
     finally:
         task.cancel()  # in case of a second cancellation
-        del task  # it keeps its error, whose traceback has this frame
+        # Break a reference cycle: the task holds its error, whose traceback holds this frame.
+        del task
 
 
 def _discard_connection(task: asyncio.Task[tuple[asyncio.Transport, _ProtocolT]]) -> None:
@@ -105,7 +108,8 @@ async def connect_streams(
 
 
 async def _connect_first(addresses: list[AddrInfoType]) -> socket.socket:
-    from aiohappyeyeballs import start_connection  # a single-member cluster never connects
+    # The import is deferred because a single-member cluster never opens a connection.
+    from aiohappyeyeballs import start_connection
 
     try:
         return await start_connection(addresses, happy_eyeballs_delay=DIAL_STAGGER_S)

@@ -20,9 +20,9 @@ import dns.query
 import dns.resolver
 from dns.rdtypes.IN.SRV import SRV
 
-SRV_LOOKUP_TIMEOUT_S: Final = (
-    30  # a dead name server costs 2 s for each domain of a long search list
-)
+# An SRV lookup may take this long. A dead name server costs 2 s for each domain of the search list,
+# which may be long.
+SRV_LOOKUP_TIMEOUT_S: Final = 30
 
 _NO_RECORDS_ERRORS: Final = (dns.resolver.NXDOMAIN, dns.resolver.NoAnswer)
 
@@ -112,7 +112,8 @@ class _NameServer(dns.nameserver.Do53Nameserver):
         one_rr_per_rrset: bool = False,
         ignore_trailing: bool = False,
     ) -> dns.message.Message:
-        if max_size:  # over TCP, which is refused at once anyway
+        # `max_size` selects TCP, where a closed port fails at once without our help.
+        if max_size:
             return super().query(
                 request, timeout, source, source_port, True, one_rr_per_rrset, ignore_trailing
             )

@@ -64,7 +64,8 @@ def command_context(ca_file: str, cert_file: str, key_file: str) -> ssl.SSLConte
     for path in filter(None, (cert_file, key_file, ca_file)):
         read_pem_file(path)
     context = bare_client_context()
-    with suppress(TlsError):  # a file without a certificate: no server is trusted, as with etcdctl
+    # As with etcdctl, a CA file without a certificate is accepted, and then no server is trusted.
+    with suppress(TlsError):
         load_trusted_cas(context, ca_file)
     if cert_file:
         load_certificate(context, cert_file, key_file)
@@ -80,7 +81,8 @@ class ReloadingContext:
 
     def __init__(self, load: Callable[[str, str, str], ssl.SSLContext], *paths: str) -> None:
         """`load` makes the first context of the CA, certificate and key files. Raises TlsError."""
-        self._paths = [path and os.path.abspath(path) for path in paths]  # survives a chdir
+        # Absolute paths stay valid if the process changes its working directory.
+        self._paths = [path and os.path.abspath(path) for path in paths]
         self._loaded_hash = self._content_hash()
         self._rejected_hash: int | None = None
         self._context = load(*paths)
@@ -107,12 +109,15 @@ class ReloadingContext:
             return hash(tuple(map(read_pem_file, paths)))
         except FileNotFoundError:
             return None
-        except (OSError, TlsError) as error:  # such as a renewed key of another user
+        except (OSError, TlsError) as error:
+            # An unreadable file, such as a renewed key that belongs to another user, counts as a
+            # change.
             return hash(str(error))
 
 
 def _log_rejected_files(error: TlsError) -> None:
-    import logging  # slow to import, and commands rarely need it
+    # The import is deferred because it is slow, and commands rarely need it.
+    import logging
 
     logging.getLogger("kvraft.client").warning(
         "cannot load the changed TLS files, keeping the previous ones: %s", error
@@ -129,7 +134,8 @@ def bare_client_context() -> ssl.SSLContext:
     """A context without CAs. Raises TlsError."""
     try:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    except ssl.SSLError as error:  # its errno is a code of OpenSSL, not of the system
+    except ssl.SSLError as error:
+        # The errno of this error is an OpenSSL code, and must not be reported as a system error.
         path = os.environ.get("OPENSSL_CONF")
         file = f"OPENSSL_CONF={path}" if path else "openssl.cnf"
         raise TlsError(
@@ -162,7 +168,7 @@ def load_trusted_cas(context: ssl.SSLContext, path: str) -> None:
     try:
         if "CERTIFICATE" in _pem_types(data):
             context.load_verify_locations(path)
-    except OSError as error:  # ssl.SSLError is one
+    except OSError as error:  # includes ssl.SSLError
         raise TlsError(f"cannot use the CA file {path}: {openssl_error_text(error)}") from error
     if not context.cert_store_stats()["x509"]:
         raise TlsError(f"cannot use the CA file {path}: it contains no certificate")

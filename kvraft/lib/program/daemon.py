@@ -27,8 +27,9 @@ from kvraft.lib.program.notify import Notifier
 from kvraft.lib.program.process import ExitStatus, StartRefused, count_descriptors
 from kvraft.lib.system import loops
 
-HANGUP_S: Final = 2  # wait after SIGHUP: the terminal or shell exits just after it
-HANGUP_POLL_S: Final = 0.05  # how often that is checked
+# After SIGHUP, a daemon watches its terminal and shell this long: either may exit just afterwards.
+HANGUP_S: Final = 2
+HANGUP_POLL_S: Final = 0.05  # interval of those checks
 
 _SIGNAL_NAMES: Final = {signal.SIGINT: "interrupt", signal.SIGTERM: "terminated"}
 SHUTDOWN_SIGNALS: Final = tuple(_SIGNAL_NAMES)
@@ -57,10 +58,12 @@ class Server(ABC):
     def status(self) -> str:
         """A one-line status for operators."""
 
-    def reload(self) -> None:  # noqa: B027 - most have nothing to read
+    # The default does nothing, because most servers have no files to reload.
+    def reload(self) -> None:  # noqa: B027
         """Reload files that may have been renewed, such as certificates."""
 
-    async def transfer_leadership(self) -> None:  # noqa: B027 - only members lead
+    # The default does nothing, because only members can be leaders.
+    async def transfer_leadership(self) -> None:  # noqa: B027
         """Called before `stop` when a signal ends the process."""
 
     @abstractmethod
@@ -127,7 +130,8 @@ async def run(
             timeout=_EXTEND_EVERY_S,
             return_when=asyncio.FIRST_COMPLETED,
         )
-    if not starting.done():  # a signal while it waits for peers
+    # A signal may arrive during startup, for example while the server waits for its peers.
+    if not starting.done():
         starting.cancel()
         await asyncio.wait((starting,))
     if starting.cancelled():

@@ -221,7 +221,7 @@ def read_time(unit: str) -> Callable[[str], int]:
             return read_unsigned(text)
         except FlagValueError:
             if not re.match(r"[0-9.]+[^0-9.]", text):
-                raise  # Go's text, which scripts match
+                raise  # keeps Go's message, which scripts match
         try:
             return parse_whole(text, unit)
         except ValueError as error:

@@ -27,7 +27,9 @@ from kvraft.lib.quoting import one_line, without_credentials
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop, TimerHandle
 
-MAX_MERGED_LINES: Final = 256  # different lines whose repetitions are counted in one second
+# Repetitions are counted for at most this many different lines in one second. Further lines are
+# logged without merging.
+MAX_MERGED_LINES: Final = 256
 
 
 ROOT: Final = "kvraft"
@@ -119,7 +121,8 @@ class Outputs:
 
     def write(self, text: str) -> None:
         for stream in filter(None, self._streams):  # a closed standard stream is None
-            with suppress(OSError):  # a full disk must not silence the other outputs
+            # An output that fails, for example on a full disk, must not silence the other outputs.
+            with suppress(OSError):
                 stream.write(text)
                 stream.flush()
 

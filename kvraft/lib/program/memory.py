@@ -22,7 +22,9 @@ from kvraft.lib.program import logs
 ADVICE: Final = "raise the limit, or store less; --quota-backend-bytes limits a member's keys"
 
 _ADDRESS_SPACE: Final = "address space limit (RLIMIT_AS)"
-_UNUSED_ADDRESS_BYTES: Final = 250_000_000  # libraries, and the stacks and arenas of threads
+# This much of an address space limit cannot hold data: it goes to libraries, and to the stacks and
+# malloc arenas of threads.
+_UNUSED_ADDRESS_BYTES: Final = 250_000_000
 _DATA_SIZE: Final = "data size limit (RLIMIT_DATA)"
 # By the controllers in /proc/self/cgroup: the mount point, the files with limits, and the fields
 # of memory.stat that count. The page cache does not, since the kernel frees it when necessary.
@@ -31,14 +33,24 @@ _CGROUPS: Final = {
     "": ("sys/fs/cgroup", ("memory.max", "memory.high"), ("anon", "shmem")),
     "memory": ("sys/fs/cgroup/memory", ("memory.limit_in_bytes",), ("total_rss", "total_shmem")),
 }
-_INHERITED_LIMIT: Final = "hierarchical_memory_limit"  # cgroup v1: also of hidden ancestors
-_UNLIMITED_BYTES: Final = 1 << 62  # cgroup v1 shows no limit as a number above this
-_RESERVE_BYTES: Final = 4 << 20  # for the last log line; Python allocates in arenas of 1 MiB
-_THREAD_STACK_BYTES: Final = 1 << 20  # as in Alpine's Python; no job of a thread recurses deeply
-_RELEASE_CHECK_STEPS: Final = 100  # a few milliseconds; a check takes as long as ten steps
-_MAX_RELEASE_RATIO: Final = 0.9  # of a resource limit; beyond it, allocations need the heap's gaps
+# In cgroup v1, this field of memory.stat also covers the limits of hidden ancestors.
+_INHERITED_LIMIT: Final = "hierarchical_memory_limit"
+# If there is no limit, cgroup v1 shows a number above this value.
+_UNLIMITED_BYTES: Final = 1 << 62
+# This much is reserved for logging the last line when memory runs out. Python allocates in arenas
+# of 1 MiB.
+_RESERVE_BYTES: Final = 4 << 20
+# Alpine's Python uses this stack size too. None of our threads recurses deeply.
+_THREAD_STACK_BYTES: Final = 1 << 20
+# `release_free_pages` checks the resource limits once in this many steps, which is every few
+# milliseconds. A check takes as long as ten steps.
+_RELEASE_CHECK_STEPS: Final = 100
+# `release_free_pages` stops at this share of a resource limit. Beyond it, other allocations need
+# the heap's gaps, which the function occupies while it runs.
+_MAX_RELEASE_RATIO: Final = 0.9
 
-_reserve: list[bytes] = []  # address space only: its pages are never touched
+# The reserve occupies only address space, because its pages are never touched.
+_reserve: list[bytes] = []
 _log = logs.logger("etcdserver")
 
 

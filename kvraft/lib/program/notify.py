@@ -18,7 +18,8 @@ from typing import Final
 
 from kvraft.lib.program.logs import logger
 
-NOTIFY_RETRY_S: Final = 0.05  # until a busy systemd has read earlier messages
+# If the socket is full, a send is retried after this delay, so that systemd can catch up.
+NOTIFY_RETRY_S: Final = 0.05
 
 _MICROSECONDS: Final = 1_000_000
 _SOCKET_FULL_ERRNOS: Final = frozenset((errno.EAGAIN, errno.ENOBUFS, errno.ENOMEM))
@@ -40,7 +41,9 @@ class Notifier:
         self.watchdog_s = _watchdog_s(environ) if self._socket is not None else None
         self._status = ""
         self._timer: asyncio.TimerHandle | None = None
-        self._unsent: dict[str, str] = {}  # the newest message of each kind, oldest first
+        # `_unsent` holds only the newest message of each kind, in the order in which they were
+        # queued.
+        self._unsent: dict[str, str] = {}
         self._retry: asyncio.TimerHandle | None = None
 
     @property

@@ -33,6 +33,7 @@ def missing_library_text(package: str, purpose: str) -> str:
     from importlib.machinery import PathFinder
 
     python, distribution = shlex.quote(sys.executable), _DISTRIBUTIONS.get(package, package)
-    has_pip = PathFinder.find_spec("pip")  # setuptools' import hook warns if it is asked for pip
+    # PathFinder bypasses the import hook of setuptools, which warns about a search for pip.
+    has_pip = PathFinder.find_spec("pip")
     pip = f"{python} -m pip install" if has_pip else f"uv pip install --python {python}"
     return f"{purpose} needs {package}, which is not installed; run {pip} {distribution}"

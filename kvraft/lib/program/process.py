@@ -127,7 +127,8 @@ def count_descriptors() -> int:
     files = PosixFiles()
     for directory in OPEN_DESCRIPTORS:
         with contextlib.suppress(OSError):
-            return len(files.list_dir(directory)) - 1  # listing opens one, too
+            # The listing includes the descriptor that is used to read the directory.
+            return len(files.list_dir(directory)) - 1
     return 0
 
 

@@ -35,10 +35,15 @@ from kvraft.lib import system
 from kvraft.lib.limits import GRACE_S
 from kvraft.lib.program import process_tree
 
-LEFTOVER_GRACE_S: Final = 2.0  # after an interrupted command, a `tee` still writes its last lines
-DEADLINE_POLL_S: Final = 1.0  # between checks of a deadline: timers pause while a machine sleeps
-GROUP_SIGNAL_S: Final = 5.0  # two processes note one signal within this time, even under load
-MAX_SUPERVISOR_MESSAGE_BYTES: Final = 4096  # a message is a word and a few numbers
+# Processes that outlive an interrupted command get SIGTERM only after this delay, so that a `tee`
+# can still write its last lines.
+LEFTOVER_GRACE_S: Final = 2.0
+# Deadlines are checked at least this often, because timers pause while a machine sleeps.
+DEADLINE_POLL_S: Final = 1.0
+# The owner and the relay both record a signal to their group within this time, even under load.
+GROUP_SIGNAL_S: Final = 5.0
+# This limits one message between the processes. A message is only a word and a few numbers.
+MAX_SUPERVISOR_MESSAGE_BYTES: Final = 4096
 
 
 _FAULT_SIGNALS: Final = {signal.SIGSEGV, signal.SIGBUS, signal.SIGFPE, signal.SIGILL}
@@ -51,7 +56,8 @@ FORWARDED: Final[Collection[int]] = (
 """All signals but those that the kernel sends about the owner's own actions."""
 FATAL: Final = {*FORWARDED} - _SUSPENDING_SIGNALS - {signal.SIGCONT, signal.SIGURG, signal.SIGWINCH}
 """The forwarded signals that terminate a process by default."""
-_INTERRUPTS: Final = {signal.SIGINT, signal.SIGQUIT}  # unlike SIGHUP, they never mean "reload"
+# Unlike SIGHUP, these signals never mean "reload".
+_INTERRUPTS: Final = {signal.SIGINT, signal.SIGQUIT}
 _SHELL: Final = b"/bin/sh"
 _CANNOT_RUN: Final = 126  # exit codes, as in shells
 _NOT_FOUND: Final = 127
@@ -72,7 +78,8 @@ class Supervisor:
         If that is infinite, GRACE_S still applies after a crash of the command or of the owner.
         """
         self.pid = 0
-        self.expired = False  # whether the command was stopped because of its deadline
+        # `expired` becomes true if the command was stopped because of its deadline.
+        self.expired = False
         self._name = name
         self._status: int | None = None
         self._channel, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
@@ -131,11 +138,15 @@ class Supervisor:
             case ["started", pid]:
                 self.pid = pid
             case ["suspended", number]:
-                if process_tree.is_stopped(self.pid):  # a shell's job control only sees the owner
+                # A shell's job control sees only the owner, so the owner suspends itself with the
+                # command.
+                if process_tree.is_stopped(self.pid):
                     handler = signal.signal(number, signal.SIG_DFL)
                     signal.raise_signal(number)
                     signal.signal(number, handler)
-            case ["leftovers"]:  # the relay knows of signals that have not been forwarded yet
+            case ["leftovers"]:
+                # The request goes through the relay, which may have received signals that have not
+                # been forwarded yet.
                 if not _send(self._relay, "leftovers"):
                     _send(self._channel, "leftovers", [])
             case ["exited", status, expired]:
@@ -154,11 +165,13 @@ def catch_signals(numbers: Collection[int]) -> None:
 def exit_as(status: int) -> NoReturn:
     """Exit with a status of `Supervisor.poll`: shells and systemd tell signals from exit codes."""
     if status < 0:
-        resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # keep the command's core file
+        # A core dump of this process must not overwrite the command's core file.
+        resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
         if -status in _CATCHABLE_SIGNALS:
             signal.signal(-status, signal.SIG_DFL)
         signal.raise_signal(-status)
-        status = _SIGNAL_BASE - status  # pid 1 cannot kill itself
+        # Pid 1 survives its own signal, and exits with the code that a shell would report.
+        status = _SIGNAL_BASE - status
     os._exit(status)
 
 
@@ -176,7 +189,8 @@ class _Command:
         """Replace this process, as execvp(3) does."""
         code, program = _CANNOT_RUN, self._words[0]
         try:
-            process_tree.die_with_parent()  # in case the owner and the supervisor are both killed
+            # The command must not keep running if both the owner and the supervisor are killed.
+            process_tree.die_with_parent()
             environ = self._environ() | {k.encode(): v.encode() for k, v in variables.items()}
             signal.set_wakeup_fd(-1)
             for number in _CATCHABLE_SIGNALS:
@@ -201,7 +215,8 @@ class _Command:
 
     def _environ(self) -> dict[bytes, bytes]:
         environ = system.child_environ()
-        if environ.get(b"LISTEN_PID") == self._owner:  # systemd's sockets are for the command
+        # Sockets that systemd has passed to the owner are meant for the command.
+        if environ.get(b"LISTEN_PID") == self._owner:
             environ[b"LISTEN_PID"] = b"%d" % os.getpid()
         return environ
 
@@ -224,7 +239,9 @@ class _Tree:
         self._expired = False
         self._killed = False
         self._terminated: set[int] = set()  # the processes that have had SIGTERM
-        self._suspended_by = 0  # the signal, until the owner is notified or the command continues
+        # `_suspended_by` is the signal that has suspended the command. It returns to 0 when the
+        # owner is notified or the command continues.
+        self._suspended_by = 0
         self._suspend_requested = False
         self._received: set[int] = set()  # the signals that the owner has received
         self._leftovers_reported = False
@@ -288,7 +305,8 @@ class _Tree:
             self._command.execute(self._name, variables)
 
         gate, gate_writer = os.pipe()
-        signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if ignored, statuses are discarded
+        # If SIGCHLD were ignored, the kernel would discard the exit statuses of children.
+        signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         self._main_pid = process_tree.fork(child_main)
         self._started_s = _now()
         os.setsid()
@@ -324,7 +342,9 @@ class _Tree:
             self._terminate(to_group)
         elif self._status is None:
             self._signal([self._main_pid], number, to_group)
-        elif self._terminated or self._leftover_term_s < math.inf:  # not those that may be detached
+        elif self._terminated or self._leftover_term_s < math.inf:
+            # Leftover processes get the signal only if they are being stopped. Processes that may
+            # still be detached must not get it.
             self._signal(self._all_pids(), number, to_group)
 
     def _reap(self) -> bool:
@@ -359,7 +379,8 @@ class _Tree:
             if self._status is None:
                 process_tree.send(self._main_pid, signal.SIGKILL)
             process_tree.kill_all(os.getpid())
-            if not self._killed:  # after the kill, since stderr may block
+            # The message follows the kill, because writing to stderr may block.
+            if not self._killed:
                 _print_message(self._name, "the command did not stop in time; sent SIGKILL")
             self._killed = True
         elif self._terminated:
@@ -419,7 +440,8 @@ def _relay(owner: socket.socket, supervisor: socket.socket) -> None:
             _send(supervisor, "leftovers", list(received_s.copy()))
             continue
         number = message[0]
-        if number in _SUSPENDING_SIGNALS and signal.SIGCONT in received_s:  # it discards stops
+        # SIGCONT discards pending stop signals, so its arrival counts for the stop signal too.
+        if number in _SUSPENDING_SIGNALS and signal.SIGCONT in received_s:
             received_s[number] = received_s[signal.SIGCONT]
         _send(supervisor, "forward", number, received_s.pop(number, -math.inf))
 
@@ -428,7 +450,8 @@ def _fork(title: bytes, work: Callable[[], None], owners_end: socket.socket) -> 
     def child_main() -> NoReturn:
         try:
             owners_end.close()
-            process_tree.set_title(title)  # `pkill -9 kvraftctl` must not match this process
+            # With its own title, this process survives `pkill -9 kvraftctl`.
+            process_tree.set_title(title)
             work()
         except BaseException:
             sys.excepthook(*sys.exc_info())
@@ -451,12 +474,14 @@ def _receive(channel: socket.socket) -> Any:
     """The next message; None if the other process is gone."""
     try:
         return json.loads(channel.recv(MAX_SUPERVISOR_MESSAGE_BYTES) or "null")
-    except ConnectionResetError:  # reported once, ahead of the messages that are still queued
+    except ConnectionResetError:
+        # The kernel reports a reset only once, ahead of the messages that are still queued.
         return _receive(channel)
 
 
 def _readable(sources: list[socket.socket], timeout_s: float) -> list[socket.socket]:
-    poll = select.poll()  # `select` fails if over 1,000 descriptors were inherited
+    # `select.select` would fail if more than about 1,000 descriptors were inherited.
+    poll = select.poll()
     for source in sources:
         poll.register(source, select.POLLIN)
     ready = dict(poll.poll(timeout_s * 1000))

@@ -17,7 +17,9 @@ if TYPE_CHECKING:
 
 # The member's WatchdogSec, so that this ends no process that systemd would let live.
 LOOP_CPU_LIMIT_S: Final = 30
-RESET_INTERVAL_S: Final = 1.0  # a small part of that limit, and no load for an idle process
+# The event loop resets the timer at this interval. That is a small part of the CPU limit, and puts
+# no load on an idle process.
+RESET_INTERVAL_S: Final = 1.0
 
 
 @contextmanager
@@ -45,7 +47,8 @@ def cpu_limit(limit_s: float, subject: str) -> Iterator[Callable[[], None]]:
 
 async def watch_loop(until: Future[Any] | None = None) -> None:
     """Abort the process if the running loop spins in one iteration; by default until canceled."""
-    import asyncio  # confd often runs without it, and then starts faster
+    # The import is deferred because confd often needs no asyncio, and starts faster without it.
+    import asyncio
 
     loop = asyncio.get_running_loop()
     timer: asyncio.TimerHandle

@@ -71,7 +71,8 @@ def boot_time() -> float:
 # --- processes ---------------------------------------------------------------------------
 
 NO_LIMIT: Final = sys.maxsize
-_MACOS_OPEN_MAX: Final = 10240  # macOS may reject a higher soft limit, whatever the hard limit is
+# macOS may reject a soft descriptor limit above this value, whatever the hard limit is.
+_MACOS_OPEN_MAX: Final = 10240
 
 
 def at_fork(*, after_in_child: Callable[[], object]) -> None:
@@ -143,7 +144,8 @@ if sys.platform == "darwin":
         except OSError as error:
             if error.errno not in (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL):
                 raise
-            os.fsync(handle)  # a network file system has no such call
+            # A network file system does not support F_FULLFSYNC.
+            os.fsync(handle)
 
 else:
 
@@ -159,7 +161,7 @@ sync_data: Final[Callable[[int], None]] = sync_file if MACOS or WINDOWS else os.
 def send_queue_bytes(descriptor: int) -> int:
     """Return how much of a socket's output its peer has not acknowledged; 0 if that is unknown."""
     if sys.platform == "linux":
-        with contextlib.suppress(OSError, ValueError):  # it is closed
+        with contextlib.suppress(OSError, ValueError):  # the socket may be closed
             size = fcntl.ioctl(descriptor, termios.TIOCOUTQ, bytes(4))
             return int.from_bytes(size, sys.byteorder)
     return 0
@@ -200,7 +202,8 @@ if sys.platform == "win32":
     @contextlib.contextmanager
     def locked(handle: int) -> Iterator[None]:
         """Wait for the exclusive lock of an open file, and hold it until the block ends."""
-        while True:  # the waiting call of Windows gives up after ten seconds
+        # This polls, because the blocking lock call of Windows gives up after ten seconds.
+        while True:
             with contextlib.suppress(BlockingIOError):
                 try_lock(handle)
                 break
@@ -245,7 +248,8 @@ else:
     @contextlib.contextmanager
     def locked(handle: int) -> Iterator[None]:
         """Wait for the exclusive lock of an open file, and hold it until the block ends."""
-        fcntl.flock(handle, fcntl.LOCK_EX)  # unlike lockf, it also excludes threads
+        # Unlike `lockf`, `flock` also excludes other threads of this process.
+        fcntl.flock(handle, fcntl.LOCK_EX)
         try:
             yield
         finally:
@@ -281,10 +285,14 @@ CAN_RESERVE_PORTS: Final = LINUX
 """Whether a server can listen on a port to which an idle socket is bound, with `reuse_address`."""
 READABLE: Final[int] = getattr(select, "POLLIN", 1)
 WRITABLE: Final[int] = getattr(select, "POLLOUT", 4)
-TCP_PROBE_S: Final = 15  # keepalive, so that a watch notices a machine that is down
-TCP_PROBES: Final = 2  # unacknowledged in a row
-_SELECT_MAX_SOCKETS: Final = 500  # `select` on Windows takes 512 at once
-_SELECT_TURN_S: Final = 0.001  # with more sockets than that, the pause between rounds over them
+# TCP keepalive probes are sent at this interval, so that a watch detects a machine that is down.
+TCP_PROBE_S: Final = 15
+# A connection is closed after this many unacknowledged probes in a row.
+TCP_PROBES: Final = 2
+# On Windows, one call of `select` accepts at most 512 sockets.
+_SELECT_MAX_SOCKETS: Final = 500
+# If the sockets need several calls of `select` and none is ready, the caller sleeps this long.
+_SELECT_TURN_S: Final = 0.001
 # The texts of Linux. macOS words some differently, and Windows calls them all "Unknown error".
 _SOCKET_ERRORS: Final = {
     errno.EADDRINUSE: "Address already in use",
@@ -354,7 +362,7 @@ def peer_has_closed(sock: socket.socket) -> bool:
     if WINDOWS:
         return False
     poller = select.poll()
-    poller.register(sock, getattr(select, "POLLRDHUP", select.POLLHUP))  # only Linux has the first
+    poller.register(sock, getattr(select, "POLLRDHUP", select.POLLHUP))  # only Linux has POLLRDHUP
     return bool(poller.poll(0))
 
 
@@ -391,7 +399,9 @@ class _SelectPoller:
         writers = [handle for handle, events in self._events.items() if events & WRITABLE]
         try:
             readable, writable = select_sockets(readers, writers, timeout_ms and timeout_ms / 1000)
-        except OSError:  # `poll` reports a closed socket as an event
+        except OSError:
+            # `select` fails on a closed socket, whereas `poll` reports it as an event. To imitate
+            # `poll`, report all sockets as ready.
             return list(self._events.items())
         return [(one, READABLE) for one in readable] + [(one, WRITABLE) for one in writable]
 

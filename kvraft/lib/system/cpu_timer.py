@@ -23,7 +23,8 @@ SUPPORTED: Final = LINUX and sys.maxsize > 1 << 32
 
 _SIGEV_THREAD: Final = 2
 _SIGEVENT: Final = struct.Struct("PiiP40x")  # argument, signal, method, function
-_ITIMERSPEC: Final = struct.Struct("4q")  # interval and timeout, each in seconds and nanoseconds
+# A `struct itimerspec` holds the interval and the timeout, each as seconds and nanoseconds.
+_ITIMERSPEC: Final = struct.Struct("4q")
 # The first call may block on a full pipe. A second call of `Py_FatalError` aborts without output.
 _REPEAT_S: Final = 1
 

@@ -75,7 +75,8 @@ def _is_same(handle: int, status: os.stat_result) -> bool:
 
 def _before_fork() -> None:
     if _locks or _open_sockets(_bound):
-        with contextlib.suppress(OSError):  # without free descriptors, the parent does not wait
+        # If no descriptors are free for the pipe, the parent does not wait for the child.
+        with contextlib.suppress(OSError):
             _pipes[get_ident()] = os.pipe()
 
 
@@ -84,7 +85,8 @@ def _wait_for_child() -> None:
     if pipe := _pipes.pop(get_ident(), None):
         os.close(pipe[1])
         try:
-            os.read(pipe[0], 1)  # it also returns if the fork has failed, or the child has died
+            # The read also returns, with EOF, if the fork has failed or the child has died.
+            os.read(pipe[0], 1)
         finally:
             os.close(pipe[0])
 
@@ -95,7 +97,8 @@ def _drop_in_child() -> None:
         handles = {sock.fileno() for sock in (*bound, *_open_sockets(_connected))}
         handles.update(handle for handle, status in _locks.items() if _is_same(handle, status))
         if bound:
-            with contextlib.suppress(OSError):  # the system may not list a process's descriptors
+            # Some systems cannot list the descriptors of a process.
+            with contextlib.suppress(OSError):
                 handles.update(_handles_at(bound))
         if handles:
             with contextlib.closing(socket.SocketType(socket.AF_UNIX)) as unconnected:
@@ -105,7 +108,9 @@ def _drop_in_child() -> None:
         for registry in (_locks, _bound, _connected):
             registry.clear()
         if pipe := _pipes.get(get_ident()):
-            os.write(pipe[1], b".")  # another thread's child may also have the pipe open
+            # Closing the pipe might not wake the parent: another thread's child may have it open
+            # too.
+            os.write(pipe[1], b".")
         while _pipes:
             for handle in _pipes.popitem()[1]:
                 os.close(handle)
@@ -115,10 +120,12 @@ def _handles_at(bound: list[socket.socket]) -> Iterator[int]:
     """Find the TCP sockets at these addresses; tracking each accept would slow a server down."""
     addresses = {sock.getsockname()[:2] for sock in bound}
     timeout_s = socket.getdefaulttimeout()
-    socket.setdefaulttimeout(None)  # with a timeout, a wrapper would make a socket non-blocking
+    # With a default timeout, wrapping a descriptor in a socket object would make it non-blocking.
+    socket.setdefaulttimeout(None)
     try:
         for handle in map(int, os.listdir("/dev/fd")):
-            with contextlib.suppress(OSError):  # the descriptor of the listing is closed by now
+            # The list includes the descriptor that `listdir` used, which is closed by now.
+            with contextlib.suppress(OSError):
                 if stat.S_ISSOCK(os.fstat(handle).st_mode) and _is_at(handle, addresses):
                     yield handle
     finally:
@@ -126,7 +133,8 @@ def _handles_at(bound: list[socket.socket]) -> Iterator[int]:
 
 
 def _is_at(handle: int, addresses: set[tuple[str, int]]) -> bool:
-    sock = socket.SocketType(fileno=handle)  # gevent's `socket.socket` would make it non-blocking
+    # Under gevent, `socket.socket` would make the descriptor non-blocking.
+    sock = socket.SocketType(fileno=handle)
     try:
         if sock.family not in _WILDCARDS or sock.type != socket.SOCK_STREAM:
             return False

@@ -21,12 +21,14 @@ from functools import cache
 from typing import Final
 
 MAX_BLOCK_PAGES: Final = 256  # discarding 1 MiB takes 0.1 ms
-_START_BRK_FIELD: Final = 44  # of /proc/self/stat, after the name of the command
+# This is the index of `start_brk` in /proc/self/stat, counted from after the command's name.
+_START_BRK_FIELD: Final = 44
 
 
 @cache
 def _libc() -> ctypes.PyDLL:
-    libc = ctypes.PyDLL(None)  # it keeps the GIL; an event loop would have to wait to get it back
+    # PyDLL keeps the GIL during calls. Otherwise the event loop would have to wait to get it back.
+    libc = ctypes.PyDLL(None)
     libc.malloc.restype = libc.sbrk.restype = ctypes.c_size_t
     libc.malloc.argtypes = libc.free.argtypes = libc.sbrk.argtypes = (ctypes.c_size_t,)
     libc.madvise.argtypes = (ctypes.c_size_t, ctypes.c_size_t, ctypes.c_int)
@@ -47,7 +49,8 @@ def discard_free_pages() -> Iterator[None]:
                 blocks.append(block)
                 libc.madvise(block + -block % page, size - page, mmap.MADV_DONTNEED)
                 yield
-            libc.free(block)  # it is not from a gap, so none of this size is left
+            # The last block did not come from a gap, so no gap of this size is left.
+            libc.free(block)
             yield
         while blocks:
             libc.free(blocks.pop())

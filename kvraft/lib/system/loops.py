@@ -20,8 +20,11 @@ from typing import Any, Final, Protocol, TextIO
 from kvraft.errors import drop_tracebacks
 from kvraft.lib.system import READABLE, WINDOWS, new_poller, select_sockets
 
-_INTERRUPT_DELAY_S: Final = 0.5  # Ctrl-C ends a read from a console before its signal arrives
-_READER_POLL_S: Final = 0.01  # on the proactor, the longest wait for a new connection's accept
+# Ctrl-C ends a read from a console before its signal arrives, so EOF is reported this much later.
+_INTERRUPT_DELAY_S: Final = 0.5
+# On the proactor, sockets are polled at this interval. A new connection waits at most this long to
+# be accepted.
+_READER_POLL_S: Final = 0.01
 _ACCEPTS_PER_POLL: Final = 64  # about a millisecond of work
 _reader_timers: Final[dict[int, asyncio.TimerHandle]] = {}  # by socket
 
@@ -133,7 +136,9 @@ class _ProactorServer:
         self.sockets = ()
 
     def _accept(self, sock: socket.socket) -> None:
-        with contextlib.suppress(OSError):  # nobody else is waiting; otherwise the next poll tries
+        # `accept` raises once no connection is waiting. After any other error, the next poll
+        # retries.
+        with contextlib.suppress(OSError):
             for _ in range(_ACCEPTS_PER_POLL):
                 task = self._loop.create_task(self._serve(sock.accept()[0]))
                 self._starting.add(task)

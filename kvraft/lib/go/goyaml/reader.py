@@ -17,8 +17,11 @@ from kvraft.errors import CallerError
 from kvraft.lib.go.goyaml.scalars import TAG, BadScalar, Value, resolve, tagged
 from kvraft.lib.quoting import quote
 
-MAX_DEPTH: Final = 100  # of nested lists and maps, aliases included; ten is usual
-CHARS_PER_VALUE: Final = 1024  # longer text counts as several values: an alias repeats it for free
+# Lists and maps may nest this deep, including through aliases. Ten levels are usual.
+MAX_DEPTH: Final = 100
+# A text counts as one more value for each 1,024 characters, because a short alias can repeat a long
+# text.
+CHARS_PER_VALUE: Final = 1024
 
 _MERGE: Final = "<<"
 _NO_BLANK: Final = "found a no-break space; use an ordinary space"
@@ -69,7 +72,8 @@ class Document(NamedTuple):
     """A parsed document; an empty document is a null."""
 
     root: Node
-    next_line: int = 0  # of a further document with content, which is not read
+    # If another document with content follows, `next_line` is its line. That document is not read.
+    next_line: int = 0
 
 
 def decode(data: bytes) -> str:
@@ -77,7 +81,8 @@ def decode(data: bytes) -> str:
     encoding = "utf-8-sig"
     if data.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
         encoding = "utf-16"
-    elif 0 in data[:2]:  # half of an ASCII character in UTF-16 is zero
+    elif 0 in data[:2]:
+        # In UTF-16, one of the two bytes of an ASCII character is zero.
         encoding = "utf-16-be" if data[0] == 0 else "utf-16-le"
     try:
         return data.decode(encoding)
@@ -123,7 +128,8 @@ def _document_error(error: Any, text: str) -> DocumentError:
     lines = text[: mark.index + 1].splitlines() or [""]
     indentation = lines[-1][: len(lines[-1]) - len(lines[-1].lstrip())]
     reason = error.problem
-    near = lines[-2:]  # a no-break space joins its line to the next one
+    # The previous line is checked too, because a no-break space joins its line to the next line.
+    near = lines[-2:]
     for number, line in enumerate(near, len(lines) - len(near) + 1):
         if _NO_BREAK.match(line):
             return DocumentError(_NO_BLANK, number)
@@ -143,10 +149,12 @@ class _OpenCollection:
         self.line = line
         self.is_mapping = is_mapping
         self.anchor = anchor
-        self.left = left  # the remaining number of values when it began
-        self.height = 1  # levels in it, its own included
-        self.items: list[Node] = []  # of a map, each key and its value
-        self.merges: set[int] = set()  # which of them are `<<`
+        # `left` is how many more values the document was allowed when this collection began.
+        self.left = left
+        self.height = 1  # nesting levels, including its own
+        # In a map, `items` alternates between keys and values.
+        self.items: list[Node] = []
+        self.merges: set[int] = set()  # positions of `<<` in `items`
 
 
 class _Anchored(NamedTuple):

@@ -28,7 +28,8 @@ _NUMERIC: Final = frozenset("+-.0123456789")  # what a number begins with
 _INTEGER: Final = re.compile(
     "([-+]?)(?:0[xX]([0-9a-fA-F]+)|0[oO]?([0-7]+)|0[bB]([01]+)|(0|[1-9][0-9]{0,19}))"
 )
-_BASES: Final = (16, 8, 2, 10)  # of the groups after the sign
+# These are the bases of the groups that follow the sign in `_INTEGER`.
+_BASES: Final = (16, 8, 2, 10)
 _FLOAT: Final = re.compile(r"[-+]?([0-9]+(\.[0-9]+)?|\.[0-9]+)([eE][-+][0-9]+)?")
 _FRACTION: Final = re.compile(r"\.[0-9]+(_[0-9]+)*([eE][-+]?[0-9]+)?")
 _INT64: Final = range(-(1 << 63), 1 << 63)

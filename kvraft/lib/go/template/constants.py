@@ -19,7 +19,8 @@ _NAMED: Final = dict(zip("abfnrtv\\", "\a\b\f\n\r\t\v\\", strict=True))
 _LEADING_ZERO: Final = re.compile("0[0-9_]+")
 _BYTE_END: Final = 0x100
 _ASCII_END: Final = 0x80
-_LONE_BYTES: Final = 0xDC00  # added to a byte that is not valid UTF-8, to store it in a `str`
+# A byte that is not valid UTF-8 is stored in a `str` as this code point plus the byte's value.
+_LONE_BYTES: Final = 0xDC00
 _SURROGATES: Final = range(0xD800, 0xE000)  # UTF-16 surrogates, which are not characters
 _CODE_END: Final = 0x110000
 _INT_END: Final = 1 << 63

@@ -30,7 +30,8 @@ from kvraft.lib.go.template.values import MISSING, is_true, to_bytes
 from kvraft.lib.go.template.verbs import text_of
 from kvraft.lib.quoting import quote
 
-MAX_TEMPLATE_DEPTH: Final = 100_000  # templates that call templates; what Go allows
+# Calls of templates may nest this deep, as in Go.
+MAX_TEMPLATE_DEPTH: Final = 100_000
 
 
 class _Frame:

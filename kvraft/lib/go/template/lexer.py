@@ -31,7 +31,7 @@ class Kind(IntEnum):
     CLOSING = auto()  # }}
     KEYWORD = auto()
     NIL = auto()
-    NAME = auto()  # of a function
+    NAME = auto()  # a function's name
     FIELD = auto()  # .Name
     VARIABLE = auto()  # $ and $name
     DOT = auto()
@@ -42,10 +42,11 @@ class Kind(IntEnum):
     DECLARE = auto()  # :=
     ASSIGN = auto()  # =
     PIPE = auto()
-    LEFT = auto()  # parenthesis
+    LEFT = auto()  # opening parenthesis
     RIGHT = auto()
-    OTHER = auto()  # any other character; only the comma is ever valid
-    END = auto()  # of the text
+    # OTHER is any remaining character. Of these characters, only the comma is ever valid.
+    OTHER = auto()
+    END = auto()  # end of the text
     ERROR = auto()  # its text is the message
 
 
@@ -235,9 +236,11 @@ class Cursor:
         self._name = name
         self._text = text
         found = tokens(text)
-        self._tokens = [*found, found[-1]]  # so that there is always one more to look at
+        # The last token is repeated, so that `peek_second` always has a token to return.
+        self._tokens = [*found, found[-1]]
         self._next = 0
-        self._seen = 0  # the furthest token that was looked at: Go reports errors there
+        # `_seen` is the index of the furthest token examined so far, where Go reports errors.
+        self._seen = 0
         self._action: int | None = None
 
     def peek(self) -> Token:

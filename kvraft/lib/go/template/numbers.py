@@ -15,7 +15,8 @@ from kvraft.lib.quoting import quote
 
 _HALF: Final = 1 << 63
 _INTEGER: Final = re.compile(r"([+-]?)([0-9]+)")
-_INTEGER_DIGITS: Final = 19  # of the largest integer with 64 bits
+# The largest 64-bit integer has this many digits.
+_INTEGER_DIGITS: Final = 19
 _TRUE: Final = frozenset(("1", "t", "T", "TRUE", "true", "True"))
 _FALSE: Final = frozenset(("0", "f", "F", "FALSE", "false", "False"))
 # Outside of these powers of ten the shortest form of a float has an exponent.

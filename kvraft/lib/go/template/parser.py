@@ -41,9 +41,12 @@ def parse(name: str, text: str, functions: Container[str]) -> dict[str, Body]:
 class _OpenStatement:
     """A statement whose `end` has not been read."""
 
-    keyword: str  # "" is the whole text
-    mark: int = 0  # of the variables declared before it
-    loops: int = 0  # the number of enclosing loops in this template
+    keyword: str  # "" for the whole text
+    # `mark` separates the variables declared before the statement from those that end with it.
+    mark: int = 0
+    # `loops` counts the loops of this template around the current body. `break` and `continue` are
+    # valid only inside a loop.
+    loops: int = 0
     pipeline: Pipeline | None = None
     body: list[Statement] = field(default_factory=list)
     arms: list[tuple[Pipeline, Body]] = field(default_factory=list)

@@ -25,7 +25,8 @@ from kvraft.lib.go.template.nodes import (
 )
 from kvraft.lib.quoting import quote
 
-MAX_PARENTHESES: Final = 50  # nesting depth; 5 is usual, and each level uses Python frames
+# Parentheses may nest this deep. Each level uses Python stack frames, and 5 levels are usual.
+MAX_PARENTHESES: Final = 50
 
 _OPERANDS: Final = frozenset(
     (

@@ -18,7 +18,8 @@ from typing import Final
 from kvraft.lib.go.template.values import MISSING, type_name
 from kvraft.lib.go.template.verbs import PLAIN, Style, format_verb, text_of
 
-MAX_PRINTF_NUMBER: Final = 1_000_000  # a width, precision or operand's number: what Go allows
+# Go allows a width, a precision or an operand's index up to this value.
+MAX_PRINTF_NUMBER: Final = 1_000_000
 
 # Most directives have neither `*` nor `[n]`, and short numbers.
 _USUAL: Final = re.compile(r"([-+# 0]*)([0-9]{0,6})(?:\.([0-9]{0,6}))?([a-zA-Z%])")
@@ -58,7 +59,7 @@ class _Printf:
         self._at = 0
         self._operand = 0
         self._reordered = False
-        self._index_is_valid = True  # of the present directive
+        self._index_is_valid = True  # for the current directive
         self._pieces: list[str] = []
 
     def result(self) -> str:
@@ -147,7 +148,8 @@ class _Printf:
         self._reordered = True
         start = self._at + 1
         end = self._template.find("]", start)
-        if end < 0 or len(self._template) < start + 2:  # `[]` at the end is one bracket to Go
+        # Go treats `[]` at the very end of the format as an unclosed bracket.
+        if end < 0 or len(self._template) < start + 2:
             self._at = start
             self._index_is_valid = False
             return False

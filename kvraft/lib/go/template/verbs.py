@@ -30,7 +30,8 @@ _NIL: Final = "<nil>"
 _BASES: Final = {"v": "d", "d": "d", "b": "b", "o": "o", "O": "o", "x": "x", "X": "X"}
 _PREFIXES: Final = {"b": "0b", "x": "0x", "X": "0X"}
 _UNICODE_DIGITS: Final = 4
-_SHARP_DIGITS: Final = 6  # that `%#g` shows at least
+# By default, `%#g` shows at least this many significant digits.
+_SHARP_DIGITS: Final = 6
 
 
 @dataclass(frozen=True, slots=True)
