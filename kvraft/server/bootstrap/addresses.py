@@ -24,7 +24,9 @@ from kvraft.lib.net.urls import MAX_PORT, Address, parse_address
 from kvraft.lib.system import forks
 from kvraft.server.http.listener import bind_error
 
-FREE_PORT_ATTEMPTS: Final = 20  # per host name; a port is rarely free on only some addresses
+# With port 0, this many ports are tried per host name. A port that is free on one address is rarely
+# taken on another.
+FREE_PORT_ATTEMPTS: Final = 20
 
 Sockets = tuple[socket.socket, ...]
 SocketsByUrl = Mapping[str, Sequence[socket.socket]]
@@ -131,7 +133,8 @@ def close(*bound_groups: SocketsByUrl) -> None:
 
 
 async def _resolve(where: Address) -> _UrlAddresses | OSError:
-    if where.port > MAX_PORT:  # the system would truncate it to 16 bits
+    # The system would silently truncate a larger port number to 16 bits.
+    if where.port > MAX_PORT:
         return OSError(errno.EINVAL, f"listen tcp: address {where.port}: invalid port")
     kind, flags = socket.SOCK_STREAM, socket.AI_PASSIVE
     host = where.host or None
@@ -155,7 +158,8 @@ async def _resolve(where: Address) -> _UrlAddresses | OSError:
 def _bind_address(family: socket.AddressFamily, sockaddr: tuple[Any, ...]) -> _BindAddress:
     host, port, *more = sockaddr
     if family == socket.AF_INET6:
-        mapped = IPv6Address(host).ipv4_mapped  # which an IPv6-only socket cannot bind
+        # An IPv6-only socket cannot bind an IPv4-mapped address, so the IPv4 address is used.
+        mapped = IPv6Address(host).ipv4_mapped
         if mapped is not None:
             return _BindAddress(socket.AF_INET, str(mapped), port)
     return _BindAddress(family, host, port, more[1] if more else 0)
@@ -170,7 +174,8 @@ def _bind_url(
     """Bind the addresses of one URL, except those that its owner has already bound."""
     free = [target for target in targets if holders.get(target) != owner]
     for target in free:
-        if any(map(target.overlaps, holders)):  # the kernel reports it only once both listen
+        # The kernel would report overlapping addresses only once both sockets listen.
+        if any(map(target.overlaps, holders)):
             return target.error(errno.EADDRINUSE)
     attempts = 1 if targets[0].port else FREE_PORT_ATTEMPTS
     for left in reversed(range(attempts)):
@@ -178,7 +183,8 @@ def _bind_url(
             sockets = _bind_existing(free, backlog, needed=free == targets)
         except OSError as error:
             if error.errno == errno.EADDRINUSE and left:
-                continue  # the port is free at one address and taken at another
+                # The chosen port is free on one address but taken on another, so try a new port.
+                continue
             return error
         holders.update({_bind_address(sock.family, sock.getsockname()): owner for sock in sockets})
         return sockets

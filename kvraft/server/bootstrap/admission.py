@@ -50,10 +50,17 @@ if TYPE_CHECKING:
     from kvraft.server.bootstrap.settings import ServerSettings
     from kvraft.server.transport.tls import ContextSource, TlsFiles
 
-ADMISSION_TIMEOUT_S: Final = 60  # to be added to a cluster, which may add other members first
-ADMISSION_ATTEMPTS: Final = 4  # of one change in a row: a balancer may have three joiners in turn
-NAME_RESERVATION_S: Final = 30  # from being added to publishing the name; below ADMISSION_S
-WITHDRAWAL_TIMEOUT_S: Final = 3  # delays a cancellation; the next attempt to join also cleans up
+# A process waits this long to be added to a cluster, which may be adding other members first.
+ADMISSION_TIMEOUT_S: Final = 60
+# One change is attempted this many times in a row. A round-robin load balancer may first pick three
+# backends that are still joining themselves.
+ADMISSION_ATTEMPTS: Final = 4
+# A name stays reserved for this long, to cover the time until the added member publishes it. The
+# value is below ADMISSION_TIMEOUT_S, so that a waiting process outlasts an abandoned reservation.
+NAME_RESERVATION_S: Final = 30
+# Undoing an unfinished join delays a cancellation, so its timeout is short. The next attempt to
+# join also cleans up.
+WITHDRAWAL_TIMEOUT_S: Final = 3
 
 _TRANSIENT_ERRORS = (DidNotHappen, OutcomeUnknown, ReadFailed, MembershipError, IdError)
 _log = logger("etcdserver")
@@ -103,7 +110,9 @@ async def check_admission(settings: ServerSettings, context: ContextSource) -> s
     try:
         async with _connect(settings, context) as client:
             await _inspect_cluster(client, settings, context)
-            await client.auth.users()  # requires the same role as a change of the members
+            # This tests the permission: listing users requires the same role as changing the
+            # members.
+            await client.auth.users()
     except _TRANSIENT_ERRORS as error:
         return str(error)
     except KvraftError as error:
@@ -150,7 +159,8 @@ async def withdraw(settings: ServerSettings, context: ContextSource, member_id: 
     """
     probes = (running_cluster.is_listening(url, limits.BOOTSTRAP_PROBE_S) for url in settings.join)
     if not any(await asyncio.gather(*probes)):
-        return False  # a client would retry until the timeout
+        # No member is listening, and a client would only retry until the timeout.
+        return False
     key, holder = _reservation(settings)
     with suppress(KvraftError, TimeoutError):
         async with asyncio.timeout(WITHDRAWAL_TIMEOUT_S), _connect(settings, context) as client:
@@ -245,7 +255,8 @@ async def _inspect_cluster(
     leader = await client.leader()
     if leader is None:
         raise DidNotHappen("the cluster has no leader")
-    try:  # a member that has just started may know only some of the others; the leader knows all
+    # Query the leader, because a member that has just started may have an incomplete member list.
+    try:
         remote = await running_cluster.fetch_members(leader.peer_urls, probe_s, context)
     except JoinError:
         raise DidNotHappen(
@@ -269,7 +280,9 @@ async def _inspect_cluster(
 async def _is_running(
     member: MemberInfo, cluster_id: int, settings: ServerSettings, context: ContextSource
 ) -> bool:
-    if member.name and not member.client_urls:  # an embedded member may have none to publish
+    # An embedded member may have no client URLs to publish, so probe its peer URLs for its
+    # identity.
+    if member.name and not member.client_urls:
         elsewhere = {*member.peer_urls} - {*settings.initial_advertise_peer_urls}
         if await running_cluster.serves_at(Identity(member.id, cluster_id), elsewhere, context):
             return True
@@ -281,12 +294,14 @@ async def _add_member(
     client: Client, settings: ServerSettings, context: ContextSource
 ) -> JoinedCluster:
     """Try once to remove the member that this one replaces, and to add it. Raises KvraftError."""
-    await _inspect_cluster(client, settings, context)  # a rejected process must change nothing
-    with suppress(QuotaExceeded):  # a full cluster must still heal; safety needs no unique names
+    # Inspect the cluster before the first write, because a rejected process must change nothing.
+    await _inspect_cluster(client, settings, context)
+    # A cluster that exceeds its quota must still be able to replace members. Safety does not depend
+    # on unique names.
+    with suppress(QuotaExceeded):
         await _reserve_name(client, settings)
-    remote, replaced = await _inspect_cluster(
-        client, settings, context
-    )  # the last holder may have joined
+    # Inspect the cluster again, because the previous holder of the name may have joined meanwhile.
+    remote, replaced = await _inspect_cluster(client, settings, context)
     for old in replaced:
         await _retry_change(partial(client.remove_member, format_id(old.id)))
         _log.info("removed %s, which this member replaces", _describe_member(old))

@@ -19,8 +19,10 @@ from kvraft.server.transport.tls import Tls, TlsFiles, Validity, prepare
 if TYPE_CHECKING:
     from kvraft.server.bootstrap.settings import ServerSettings
 
-CERTIFICATE_CHECK_S: Final = 60  # between checks of the files; a renewal has days
-MAX_EXPIRIES: Final = 20  # reported per side: a system's bundle has 150 CAs
+# The files are checked at this interval. That is often enough, since a renewal has days to spare.
+CERTIFICATE_CHECK_S: Final = 60
+# At most this many expiry dates are reported per side, because a system's bundle has 150 CAs.
+MAX_EXPIRIES: Final = 20
 
 _log = logger("etcdmain")
 

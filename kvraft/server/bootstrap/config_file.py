@@ -26,11 +26,14 @@ from kvraft.lib.quoting import quote
 from kvraft.server.bootstrap import etcd3_flags, server_flags
 from kvraft.server.bootstrap.process_kind import ProcessKind
 
-MAX_BYTES: Final = 1 << 20  # etcd's sample has 4 KB
-MAX_VALUES: Final = 10_000  # bounds the expansion of aliases; there are some 200 keys
+# This limits the size of the file. etcd's sample file has 4 KB.
+MAX_BYTES: Final = 1 << 20
+# This limits the values in the file, and thus the expansion of aliases. About 200 keys exist.
+MAX_VALUES: Final = 10_000
 
 _NOT_KEYS: Final = ("check", "config-file", "version")
-_NANOSECOND_KEYS: Final = ("corrupt-check-time", "watch-progress-notify-interval")  # Go durations
+# These keys are Go durations, so a bare number means nanoseconds.
+_NANOSECOND_KEYS: Final = ("corrupt-check-time", "watch-progress-notify-interval")
 _TLS_KEYS: Final = """
     auto-tls ca-file cert-file client-cert-auth client-cert-file client-key-file key-file
     trusted-ca-file
@@ -70,7 +73,8 @@ def replace(command_line: FlagSet, environ: Mapping[str, str]) -> FlagSet | None
     flags = server_flags.new_flag_set()
     flags.set("config-file", path)
     etcd3_flags.read_environment(flags, {"ETCD_ENABLE_V3": environ.get("ETCD_ENABLE_V3", "")})
-    flags.lines.clear()  # the variable may be empty, or overridden by the file
+    # Discard the log lines about the variable, which may be empty or overridden by the file.
+    flags.lines.clear()
     for name in command_line.given & {"check", "enable-v3"}:
         flags.set(name, str(command_line.boolean(name)))
     ignored = [f"--{name}" for name in sorted(command_line.given - flags.given)]
@@ -184,10 +188,14 @@ def _settings(
         folded = key.text.casefold()
         if folded in items:
             first = items[folded][0]
-            if first.text != key.text:  # etcd would choose by spelling, not by position
+            # If the keys differ in case, etcd would choose between them by spelling, not by
+            # position.
+            if first.text != key.text:
                 reason = f"{key.text} is already set in line {first.line}; keep only one of them"
                 raise DocumentError(reason, key.line)
-            if first.line >= node.line:  # not merged in by `<<`, whose keys may be overridden
+            # A key that is defined above this map was merged in by `<<`, and may be overridden
+            # without a warning.
+            if first.line >= node.line:
                 ignore(first.text, first.line, f"line {key.line} overrides it")
         items[folded] = key, value
     for folded, (key, value) in items.items():
@@ -211,13 +219,15 @@ def _set(flags: FlagSet, name: str, node: Node) -> None:
         if not isinstance(item, Scalar):
             raise DocumentError(f"{name} takes a value or a list of values", item.line)
         if isinstance(item.value, bool) and flags.is_boolean(name):
-            texts.append(format_scalar(item.value))  # also yes and on
+            texts.append(format_scalar(item.value))  # includes `yes` and `on`
         elif isinstance(item.value, int | float) and name.endswith(_NANOSECOND_KEYS):
             texts.append(f"{item.value:.0f}ns")
-        elif isinstance(item.value, float) and "e+" in item.text:  # as Helm writes large integers
+        elif isinstance(item.value, float) and "e+" in item.text:
+            # Helm writes large integers in this notation.
             texts.append(format_scalar(item.value))
         elif name.endswith("-bytes") and re.fullmatch(r"\d+(\.\d+)?[eE]\d\d?", item.text):
-            texts.append(format_scalar(float(item.text)))  # 8e9 is a number in etcd's newer YAML
+            # The newer YAML parser of etcd reads `8e9` as a number, although ours reads it as text.
+            texts.append(format_scalar(float(item.text)))
         elif item.value is not None:
             texts.append(item.text.strip())
     if text := ",".join(texts):

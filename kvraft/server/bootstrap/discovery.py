@@ -34,8 +34,10 @@ from kvraft.server.bootstrap.discovery_client import (
 )
 from kvraft.server.bootstrap.settings import format_cluster, parse_cluster
 
-DISCOVERY_MAX_BACKOFF_S: Final = 64  # the backoff doubles up to this; a recovery is noticed soon
-DISCOVERY_EMPTY_WAIT_PAUSE_S: Final = 0.5  # after a wait that ended without an event: no busy loop
+# The backoff doubles up to this limit, so that a recovery of the service is still noticed soon.
+DISCOVERY_MAX_BACKOFF_S: Final = 64
+# This pause follows a watch that ended without an event, to prevent a busy loop.
+DISCOVERY_EMPTY_WAIT_PAUSE_S: Final = 0.5
 
 _log = logs.logger("discovery")
 _DELETE_ACTIONS: Final = frozenset(("delete", "expire", "compareAndDelete"))

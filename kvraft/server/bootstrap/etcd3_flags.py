@@ -55,7 +55,8 @@ RENAMED: Final = {
     "log-output": "log-outputs",
 }
 
-_BCRYPT_COST: Final = 10  # that of `api/password.py`, which is slow to import
+# This repeats the cost that `api/password.py` uses, because that module is slow to import.
+_BCRYPT_COST: Final = 10
 
 # Names, the most that they may ask for, and the cause with the alternative.
 _UNSUPPORTED: Final[tuple[tuple[str, str | int, str], ...]] = (
@@ -197,7 +198,8 @@ def _protects(flags: FlagSet, name: str) -> bool:
         return _listens_with_tls(flags, prefix) and not has_certificate
     if name.endswith(("-crl-file", "-allowed-cn", "-allowed-hostname")):
         return _listens_with_tls(flags, prefix)
-    if name == "discovery-endpoints":  # each member would bootstrap a cluster of its own
+    # If `--discovery-endpoints` were ignored, each member would bootstrap a cluster of its own.
+    if name == "discovery-endpoints":
         others = {"initial-cluster", "discovery", "discovery-srv", "join"}
         return flags.boolean("enable-v3") and flags.given.isdisjoint(others)
     return False
@@ -224,7 +226,8 @@ def _why_ineffective(flags: FlagSet, name: str) -> str:
 def _listens_with_tls(flags: FlagSet, prefix: str) -> bool:
     urls = flags.items("listen-peer-urls" if prefix else "listen-client-urls")
     if flags.text(f"{prefix}cert-file"):
-        if flags.given & {f"{prefix}addr", f"{prefix}bind-addr"}:  # these have no scheme
+        # These flags have no scheme, so a certificate file alone enables TLS for them.
+        if flags.given & {f"{prefix}addr", f"{prefix}bind-addr"}:
             return True
         urls += () if prefix else flags.items("listen-metrics-urls")
     return any(url.startswith("https:") for url in urls)

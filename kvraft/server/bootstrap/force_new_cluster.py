@@ -49,8 +49,11 @@ if TYPE_CHECKING:
     from kvraft.core.store.store import Store
     from kvraft.server.transport.tls import ContextSource
 
-FORCE_PROBE_TIMEOUT_MS: Final = 2000  # a slower member cannot be a leader
-STALLED_PROBE_S: Final = 0.5  # the kernel of a stalled process accepts within a round trip
+# A probe waits this long for a response. A slower member cannot be a leader.
+FORCE_PROBE_TIMEOUT_MS: Final = 2000
+# This timeout tests whether an unresponsive member still accepts connections. The kernel of a
+# stalled process accepts within a round trip.
+STALLED_PROBE_S: Final = 0.5
 _PROBE_ERRORS: Final = (OSError, ValueError, TypeError, LookupError, OverflowError, RecursionError)
 
 _log: Final = logs.logger("etcdserver")
@@ -62,9 +65,12 @@ class ActiveMember(NamedTuple):
     member: int
     url: str
     leader: int
-    log_end: tuple[int, int] | None = None  # term and index; 0.6.0 has only the next two fields
+    # `log_end` is the term and index of the last entry. Members of release 0.6.0 report only
+    # `commit` and `leader_term`.
+    log_end: tuple[int, int] | None = None
     commit: int = 0
-    leader_term: int = 0  # of the last leader that it has followed
+    # `leader_term` is the term of the last leader that the member has followed.
+    leader_term: int = 0
 
 
 Probe = Callable[[int, Sequence["MemberInfo"]], Awaitable[list[ActiveMember]]]

@@ -76,7 +76,7 @@ async def _cluster_from_dns(settings: ServerSettings, *, proxy: bool) -> dict[st
         )
     except DiscoveryError as error:
         raise StartRefused(*error.lines) from error
-    except UrlError as error:  # a name in DNS may hold anything
+    except UrlError as error:  # DNS names may contain any character
         raise start_refused(f"error setting up initial cluster: {error}") from error
 
 

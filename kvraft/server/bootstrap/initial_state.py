@@ -44,7 +44,8 @@ if TYPE_CHECKING:
 
     FollowUp = Callable[[Service], Coroutine[None, None, None]]
 
-START_RETRY_S: Final = 5  # while the disk is full; each attempt reads the whole log
+# While the disk is full, startup is retried at this interval. Each attempt reads the whole log.
+START_RETRY_S: Final = 5
 
 _NOTHING_TO_FORCE = (
     "cannot use --force-new-cluster: %s contains no member data; set --data-dir to the directory"
@@ -237,7 +238,8 @@ async def _open_storage_with_retry(
         except DiskFull as error:
             if not waiting:
                 _log.error("%s; startup will continue once there is space", error)
-            drop_tracebacks(error)  # they refer to a segment of the log
+            # The frames of the tracebacks would keep a segment of the log in memory.
+            drop_tracebacks(error)
         if not waiting and not settings.wal_retention_s:
             _free_space(files, settings)
         waiting = True
@@ -246,7 +248,8 @@ async def _open_storage_with_retry(
 
 def _free_space(files: Files, settings: ServerSettings) -> None:
     paths = Paths.of(settings.data_dir, settings.wal_dir)
-    with suppress(DiskFull):  # some file systems need space to remove a file
+    # On some file systems, even removing a file needs free space.
+    with suppress(DiskFull):
         for path in purge_stopped(files, paths, *settings.required_files):
             _log.warning("the disk is full; removed %s, which recovery does not need", path)
 
@@ -320,7 +323,7 @@ async def _force_new_cluster(
     context: ContextSource,
 ) -> Recovered:
     """Make this the only member, unless the others still form a working cluster."""
-    from kvraft.server.bootstrap import force_new_cluster  # for emergencies
+    from kvraft.server.bootstrap import force_new_cluster  # rarely needed
 
     if force_new_cluster.is_leftover(storage, recovered, store):
         _log.warning(_LEFTOVER_FLAG)
@@ -342,7 +345,8 @@ def cluster_mismatch_warning(settings: ServerSettings, recovered: Recovered, sto
     named = {"initial-cluster", "initial-cluster-token"} & settings.given
     if not named or settings.initial_cluster_state != "new" or not settings.initial_cluster:
         return ""
-    if settings.join:  # the IDs are random
+    # With `--join`, member IDs are random and cannot be derived from the flags.
+    if settings.join:
         return ""
     own_id = recovered.identity.member_id
     if membership.was_changed(replica_builder.stored_records(recovered, store), own_id):
@@ -393,9 +397,11 @@ async def _create_cluster(
     own_id = cluster.identity.member_id
     others = [url for one in cluster.members if one.id != own_id for url in one.peer_urls]
     if settings.discovery:
-        others = []  # the service tracks earlier registrations; peers are not up yet
+        # The discovery service tracks earlier registrations, and the peers are not up yet.
+        others = []
     probe_s = limits.BOOTSTRAP_PROBE_S
-    if others:  # a single member does not need this import
+    # A single-member cluster has no peers to query, and skips the import.
+    if others:
         from kvraft.server.bootstrap import running_cluster
 
         if seen := await running_cluster.already_bootstrapped(own_id, others, probe_s, context):

@@ -5,18 +5,29 @@ from __future__ import annotations
 from typing import Final
 
 # --- discovery, a member's side ----------------------------------------------------------
-DISCOVERY_REQUEST_S: Final = 5  # for any request but a watch; as in etcd 2.3
-DISCOVERY_WAIT_S: Final = 600  # then the watch is reissued: routers drop idle connections
-DISCOVERY_MAX_RESPONSE_BYTES: Final = 8 << 20  # a listing of all registrations, 200 bytes each
-DISCOVERY_MAX_REDIRECTS: Final = 10  # what Go's client follows
-DISCOVERY_MAX_REGISTRATIONS: Final = 20_000  # under one token; clusters have less than ten members
-MAX_INDEX_DIGITS: Final = 20  # of a store's index in a header: it has 64 bits
+# This is the timeout of any discovery request except a watch, as in etcd 2.3.
+DISCOVERY_REQUEST_S: Final = 5
+# A watch is reissued after this time, because routers drop idle connections.
+DISCOVERY_WAIT_S: Final = 600
+# The largest response lists all registrations, at 200 bytes each.
+DISCOVERY_MAX_RESPONSE_BYTES: Final = 8 << 20
+# Go's HTTP client follows the same number of redirects.
+DISCOVERY_MAX_REDIRECTS: Final = 10
+# This limits the registrations under one token. A cluster has fewer than ten members.
+DISCOVERY_MAX_REGISTRATIONS: Final = 20_000
+# The store's index in a response header has 64 bits, and thus at most 20 digits.
+MAX_INDEX_DIGITS: Final = 20
 
 # --- requests to other members -----------------------------------------------------------
-PROBE_BODY_BYTES: Final = 4096  # of a response; ours has 100
+# This limits the body of a response to a probe. Our responses have 100 bytes.
+PROBE_BODY_BYTES: Final = 4096
 
 # --- membership --------------------------------------------------------------------------
-JOIN_TIMEOUT_S: Final = 10  # for one peer to send the member list; as in etcd 2.3
-BOOTSTRAP_PROBE_S: Final = 1  # for a peer to be reached by a new member; as etcd 2.3
-ADMISSION_PAUSE_S: Final = 1  # between attempts to join; a new member ID depends on the second
-MAX_MEMBERS_BYTES: Final = 1 << 20  # of a peer's member list; 1,000 members would fit
+# A joining member waits this long for one peer to send the member list, as in etcd 2.3.
+JOIN_TIMEOUT_S: Final = 10
+# A new member waits this long to reach a peer, as in etcd 2.3.
+BOOTSTRAP_PROBE_S: Final = 1
+# Attempts to join are this far apart, because a new member ID depends on the time in seconds.
+ADMISSION_PAUSE_S: Final = 1
+# This limits the member list that a peer sends. A list of 1,000 members would fit.
+MAX_MEMBERS_BYTES: Final = 1 << 20

@@ -59,7 +59,8 @@ async def without_unusable_ports(settings: ServerSettings) -> tuple[ServerSettin
 def _optional_urls(settings: ServerSettings) -> tuple[tuple[str, ...], ...]:
     """Return the optional client, peer and metrics URLs."""
     given = settings.given
-    advertised = {  # a port is needed if a flag tells others to use it
+    # A port is required if one of these flags advertises it to clients or peers.
+    advertised = {
         "advertise-client-urls": settings.advertise_client_urls,
         "initial-advertise-peer-urls": settings.initial_advertise_peer_urls,
         "initial-cluster": settings.initial_cluster.get(settings.name, ()),

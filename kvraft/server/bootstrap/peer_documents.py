@@ -21,7 +21,8 @@ from kvraft.server.transport.peer import context_for
 if TYPE_CHECKING:
     from kvraft.server.transport.tls import ContextSource
 
-MAX_HEADER_BYTES: Final = 1 << 16  # of a response; ours have 200 bytes
+# This limits the headers of a response. Our responses have 200 bytes of headers.
+MAX_HEADER_BYTES: Final = 1 << 16
 
 CALLERS_PATH: Final = "/raft/callers"
 """The members that have connected to this one since it started; not in etcd."""
@@ -29,7 +30,8 @@ LEADER_PATH: Final = "/raft/leader"
 """The leader that a member follows and, since 0.7.0, the end of its log."""
 REPORT_PATH: Final = "/raft/report"
 """A member's status and shared settings, for the others and their web UI."""
-MAX_REPORT_BYTES: Final = 256 << 10  # parsed within 3 ms; a report has about 1 KB
+# A report of this size is parsed within 3 ms. A real report has about 1 KB.
+MAX_REPORT_BYTES: Final = 256 << 10
 
 
 class NotServed(ValueError):

@@ -22,7 +22,8 @@ if TYPE_CHECKING:
     from kvraft.core.storage import Files
 
 SEED_FILE: Final = "bootstrap-seed"  # see `rendezvous.py`
-REPLACED_PREFIX: Final = "replaced-"  # of what `kvraft restore --replace` has moved aside
+# `kvraft restore --replace` moves the old data aside under a name with this prefix.
+REPLACED_PREFIX: Final = "replaced-"
 _PROBE_FILE: Final = ".touch"
 # Other names that a data directory may contain: created by mkfs, or by kvraft.
 _EXPECTED_NAMES: Final = frozenset(("lost+found", _PROBE_FILE, INCOMPLETE, SEED_FILE))
@@ -143,7 +144,8 @@ def _probe_writable(files: Files, directory: str, prefix: str) -> None:
         files.close(files.create(path))
         files.remove(path)
     except OSError as error:
-        if not isinstance(disk_error(path, error), DiskFull):  # temporary, unlike permissions
+        # A full disk is temporary, unlike missing permissions, so it does not prevent the start.
+        if not isinstance(disk_error(path, error), DiskFull):
             raise start_refused(f"{prefix}: open {path}: {_go_error_text(error)}") from None
 
 

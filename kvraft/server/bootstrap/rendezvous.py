@@ -62,8 +62,12 @@ if TYPE_CHECKING:
     PeerSockets = Sequence[tuple[Sequence[socket.socket], ContextSource | None]]
 
 PROPOSAL_PATH: Final = "/raft/proposal"
-POLL_PAUSE_S: Final = 0.25  # a first start takes three polls; each costs a connection per member
-QUIET_S: Final = 3  # without a Raft connection; a member redials within 1.1 s per peer URL
+# A first start takes three polls with this pause between them. Each poll costs one connection per
+# member.
+POLL_PAUSE_S: Final = 0.25
+# The founder bootstraps only after this long without an incoming Raft connection. A running member
+# redials within 1.1 s per peer URL.
+QUIET_S: Final = 3
 
 _ADVICE: Final = (
     "this member has no data; it joins once the cluster has a quorum, or bootstraps once all"
@@ -92,7 +96,8 @@ class _Dialer:
 
     def __init__(self) -> None:
         self._reason = ""
-        self._at_s = time.monotonic()  # silence counts only since the port is served
+        # The quiet period starts now, because connections go unnoticed until the port is served.
+        self._at_s = time.monotonic()
 
     def record(self, exchange: HttpConnection) -> None:
         if cluster := exchange.field(b"x-etcd-cluster-id"):

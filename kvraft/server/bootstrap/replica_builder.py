@@ -108,7 +108,8 @@ def replica_settings(settings: ServerSettings) -> ReplicaSettings:
         snapshot_keep_entries=SNAPSHOT_KEEP_ENTRIES,
         cluster_version=CLUSTER_VERSION,
         strict_reconfig=settings.strict_reconfig_check,
-        publishes=bool(settings.name),  # an empty name marks a member that has not started
+        # An empty name is not published, because it marks a member that has not started.
+        publishes=bool(settings.name),
         enable_v3=settings.enable_v3,
         quota_bytes=settings.quota_bytes,
         min_quota_bytes=settings.min_quota_bytes,

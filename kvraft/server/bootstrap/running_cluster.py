@@ -46,7 +46,8 @@ if TYPE_CHECKING:
     from kvraft.server.bootstrap.settings import ServerSettings
     from kvraft.server.transport.tls import ContextSource
 
-MEMBERS_RESPONSE_S: Final = 5  # for a connected peer to list the members: it may be busy
+# A peer that accepts connections may be busy, and gets at least this long to list the members.
+MEMBERS_RESPONSE_S: Final = 5
 
 _log = logger("etcdserver")
 

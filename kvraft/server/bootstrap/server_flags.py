@@ -511,7 +511,8 @@ def _wrap_help(text: str) -> str:
         _HELP_WIDTH,
         initial_indent=_HELP_INDENT,
         subsequent_indent=_HELP_INDENT,
-        break_on_hyphens=False,  # a flag must stay in one piece to be found
+        # A flag's name must stay on one line, so that a search finds it.
+        break_on_hyphens=False,
     )
     return "\n".join(lines) + "\n"
 

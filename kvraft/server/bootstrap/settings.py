@@ -46,9 +46,13 @@ if TYPE_CHECKING:
 
 MAX_ELECTION_MS: Final = 50_000
 MIN_ELECTION_HEARTBEATS: Final = 5
-MAX_V3_REQUEST_BYTES: Final = 10 << 20  # the most that etcd recommends; one event loop step
-MAX_TOKEN_TTL_S: Final = 10**9  # 31 years: a deadline in nanoseconds must fit into 63 bits
-_SHORT_RETENTION_S: Final = 300  # too short to notice a mistake; probably meant as hours
+# This caps `--max-request-bytes` at the most that etcd recommends. A request is handled in one
+# event loop step.
+MAX_V3_REQUEST_BYTES: Final = 10 << 20
+# A token's TTL is capped at 31 years, so that its deadline in nanoseconds fits into 63 bits.
+MAX_TOKEN_TTL_S: Final = 10**9
+# A shorter `--wal-retention` leaves no time to notice a mistake, and was probably meant as hours.
+_SHORT_RETENTION_S: Final = 300
 _SEE_HELP: Final = "See 'etcd --help'."
 
 
@@ -72,7 +76,8 @@ class V3Config(NamedTuple):
     keep_revisions: int = 0  # auto compaction by revision; 0: off
     progress_notify_s: float = 600
     token_ttl_s: int = 300
-    trusts_common_name: bool = False  # a client certificate names the user of a gRPC call
+    # With `trusts_common_name`, a client certificate's common name is the user of a gRPC call.
+    trusts_common_name: bool = False
 
 
 class MemoryLimits(NamedTuple):
@@ -81,7 +86,8 @@ class MemoryLimits(NamedTuple):
     request_bytes: int = MAX_BUFFERED_BODY_BYTES
     response_bytes: int = MAX_UNSENT_BYTES
     pending_bytes: int = MAX_PENDING_BYTES
-    retained_bytes: int = 0  # by slow readers; 0: as much as the quotas
+    # `retained_bytes` limits the old data that slow readers keep. 0 means the sum of the quotas.
+    retained_bytes: int = 0
     log_bytes: int = MEMORY_LOG_BYTES
     total_bytes: int = 0  # the memory limit itself; 0: none
 
@@ -135,7 +141,8 @@ class ServerSettings(NamedTuple):
     force_new_cluster: bool
     enable_pprof: bool
     debug: bool
-    log_level: int  # of all packages that are not in `log_package_levels`
+    # `log_level` applies to all packages that are not in `log_package_levels`.
+    log_level: int
     log_outputs: tuple[str, ...]
     log_format: str
     log_package_levels: tuple[tuple[str, int], ...]
@@ -146,11 +153,13 @@ class ServerSettings(NamedTuple):
     given: frozenset[str]
     lines: tuple[LogLine, ...]
     enable_v3: bool = False
-    quota_bytes: int = 0  # of the v2 keys; 0: none
+    quota_bytes: int = 0  # for the v2 keys; 0: no quota
     v3: V3Config = V3Config()
     from_environment: frozenset[str] = frozenset()
     memory: MemoryLimits = MemoryLimits()
-    min_quota_bytes: int = 0  # of each API, if they share `quota_bytes`; 0: each has its own quota
+    # If v2 and v3 share `quota_bytes`, each API gets at least `min_quota_bytes`. 0 means that each
+    # API has its own quota.
+    min_quota_bytes: int = 0
     disable_v2: bool = False  # see `api.v2_gate`
 
     @property
@@ -255,7 +264,8 @@ def describe(settings: ServerSettings, bootstrapping: bool) -> list[LogLine]:
     texts.append(f"advertise client URLs = {','.join(settings.advertise_client_urls)}")
     if bootstrapping:
         cluster: Mapping[str, Iterable[str]] = settings.initial_cluster
-        if settings.discovery or not cluster:  # the others were not known at the start
+        # If the flags did not list the other members, the log line shows only this member.
+        if settings.discovery or not cluster:
             cluster = {settings.name: settings.initial_advertise_peer_urls}
         texts += (
             f"initial advertise peer URLs = {','.join(settings.initial_advertise_peer_urls)}",
@@ -299,7 +309,9 @@ def _read_sources(flags: FlagSet, environ: Mapping[str, str]) -> FlagSet:
 def build_settings(flags: FlagSet, has_etcd3_flags: bool) -> ServerSettings:
     """Validate and combine the values of the flags. Raises StartRefused."""
     for name in ("initial-cluster", "auto-compaction-retention"):
-        if not flags.text(name):  # unlike an empty name or token, on which paths and IDs depend
+        # These flags count as unset if they are empty. An empty name or token is kept, because
+        # paths and IDs depend on it.
+        if not flags.text(name):
             flags.unset(name)
     is_etcd3 = has_etcd3_flags or flags.boolean("enable-v3") or bool(flags.text("config-file"))
     etcd3_flags.check(flags, is_etcd3)
@@ -315,7 +327,8 @@ def build_settings(flags: FlagSet, has_etcd3_flags: bool) -> ServerSettings:
     cluster = _initial_cluster(flags, name, advertise_peer)
     is_default = flags.given.isdisjoint(("initial-advertise-peer-urls", "peer-addr"))
     if is_default and len(cluster.get(name, ())) == 1:
-        advertise_peer = advertise_peer[:1]  # etcd 3 has no port 7001
+        # Drop the default URL with port 7001, which etcd 3 does not have.
+        advertise_peer = advertise_peer[:1]
     if flags.boolean("experimental-v3demo"):
         raise start_refused("flag -experimental-v3demo is not supported: use --enable-v3")
     for url in (*listen_peer, *listen_client):

@@ -20,7 +20,9 @@ if TYPE_CHECKING:
     from kvraft.core.replica.replica import ReplicaSettings
     from kvraft.server.bootstrap.settings import V3Config
 
-QUOTA_TOLERANCE: Final = 0.05  # of quotas that follow from the memory limits of similar machines
+# Quotas may differ by this share, because similar machines have slightly different memory limits,
+# from which quotas are derived.
+QUOTA_TOLERANCE: Final = 0.05
 _QUOTA: Final = "the quota in bytes (--quota-backend-bytes, or derived from the memory limit)"
 
 Peer = TypeVar("Peer")

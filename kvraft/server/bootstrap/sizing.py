@@ -17,18 +17,24 @@ from typing import Final
 from kvraft.lib.program.logs import LogLine
 from kvraft.server.bootstrap.settings import MemoryLimits, ServerSettings
 
-BASE_BYTES: Final = 100_000_000  # the program, its caches, and a few thousand connections
+# The base covers the program, its caches, and a few thousand connections.
+BASE_BYTES: Final = 100_000_000
 DATA_FACTOR: Final = 2
-MIN_DATA_DIVISOR: Final = 8  # of a small limit; an idle member needs only half of the base
+# Data gets at least 1/8 of a small memory limit, since an idle member needs only half of the base.
+MIN_DATA_DIVISOR: Final = 8
 # An API that fills the budget must not block the other, which may hold the locks of an application.
 MIN_QUOTA_DIVISOR: Final = 3
 
-PEERS_BYTES: Final = 100_000_000  # the log in memory and peers' frames, in a flood of large values
-LOG_DIVISOR: Final = 32  # of the limit, for applied entries: 1 GiB has room for the default
-MIN_LOG_BYTES: Final = 8_000_000  # leaves several appends in flight, and the largest write
+# This covers the in-memory log and the frames of peers during a flood of large values.
+PEERS_BYTES: Final = 100_000_000
+# Applied entries may use 1/32 of the memory limit, so a limit of 1 GiB allows the default size.
+LOG_DIVISOR: Final = 32
+# The in-memory log keeps at least enough for several appends in flight, or for a large write.
+MIN_LOG_BYTES: Final = 8_000_000
 # Requests and pending writes get one part each. Responses get the rest.
 BUFFER_PARTS: Final = 6
-MIN_PART_BYTES: Final = 16 << 20  # the largest request fits
+# Each part is large enough for the largest request.
+MIN_PART_BYTES: Final = 16 << 20
 
 
 def data_within(limit_bytes: int) -> int:
@@ -64,7 +70,8 @@ def _limits_within(settings: ServerSettings, limit_bytes: int) -> MemoryLimits:
         data_bytes = min(data_bytes, settings.total_quota_bytes)
     free_bytes = limit_bytes - BASE_BYTES - PEERS_BYTES
     buffer_bytes = retained_bytes = max(MIN_PART_BYTES, (free_bytes - data_bytes) // 2)
-    if settings.quota_bytes or settings.enable_v3:  # v3 builds whole responses; v2 streams them
+    # The v3 API builds whole responses in memory, whereas v2 streams them.
+    if settings.quota_bytes or settings.enable_v3:
         buffer_bytes = max(free_bytes // 3, limit_bytes // MIN_DATA_DIVISOR)
     retained_bytes = min(retained_bytes, limit_bytes - BASE_BYTES - data_bytes - buffer_bytes)
     retained_bytes = min(max(MIN_PART_BYTES, retained_bytes), data_bytes)

@@ -22,7 +22,8 @@ from kvraft.lib.program.logs import LogLine
 from kvraft.lib.quoting import quote
 from kvraft.server.bootstrap.discovery_errors import SrvFailed
 
-DNS_MAX_RECORDS: Final = 1000  # SRV records per name: each needs an address lookup
+# At most this many SRV records of one name are used, because each needs an address lookup.
+DNS_MAX_RECORDS: Final = 1000
 
 _log = logs.logger("discovery")
 _SERVICES: Final = (("etcd-server-ssl", "https"), ("etcd-server", "http"))
