@@ -184,7 +184,8 @@ class _ResultHandler:
     def _respond_streaming(
         self, headers: tuple[tuple[str, str], ...], chunks: AsyncIterator[bytes]
     ) -> None:
-        if self.response.done():  # cancelled while the member was still catching up
+        # The request may have been cancelled while the member was still catching up.
+        if self.response.done():
             self.abandon()
         else:
             self.response.set_result(BackendResponse(HTTPStatus.OK, headers, None, chunks))

@@ -4,14 +4,25 @@ from __future__ import annotations
 
 from typing import Final
 
-BACKEND_CONNECT_S: Final = 1  # to connect to the backend; what other services allow
-BACKEND_RESPONSE_S: Final = 8  # an election may be needed before a write completes
-MAX_REDIRECTS: Final = 10  # of one request to the backend
-WATCH_TIMEOUT_S: Final = 300  # of a watch; then the member retries it
-BODY_TIMEOUT_S: Final = 10  # for a request body to arrive
-MAX_LINE_BYTES: Final = 64 << 10  # kept until a request line is complete; aiohttp takes 8 KiB
-MAX_BODY_BYTES: Final = 64 << 10  # a registration has some hundred bytes
-MAX_CONNECTIONS: Final = 4096  # one per waiting member; configurable
-MAX_ADDRESSES: Final = 10_000  # clients whose rate is remembered: about 2 MB
-NEW_TOKENS_PER_MINUTE: Final = 600  # per address, which clients may share; configurable
-DRAIN_S: Final = 1  # how long requests may take to finish when the service stops
+# Connecting to the backend may take this long, which is what other services allow.
+BACKEND_CONNECT_S: Final = 1
+# The backend has this long to respond, since a write may have to wait for an election.
+BACKEND_RESPONSE_S: Final = 8
+# This limits the redirects of one request to the backend.
+MAX_REDIRECTS: Final = 10
+# A watch ends after this time, and the member then reissues it.
+WATCH_TIMEOUT_S: Final = 300
+# A request's body must arrive within this time.
+BODY_TIMEOUT_S: Final = 10
+# At most this much is buffered while a request line is incomplete. aiohttp accepts only 8 KiB.
+MAX_LINE_BYTES: Final = 64 << 10
+# This limits a request's body. A registration has a few hundred bytes.
+MAX_BODY_BYTES: Final = 64 << 10
+# This is the default limit of connections. Each waiting member needs one connection.
+MAX_CONNECTIONS: Final = 4096
+# The rate limiter tracks this many client addresses, which takes about 2 MB.
+MAX_ADDRESSES: Final = 10_000
+# This is the default rate limit per address. Several clients may share one address.
+NEW_TOKENS_PER_MINUTE: Final = 600
+# When the service stops, requests in progress have this long to finish.
+DRAIN_S: Final = 1

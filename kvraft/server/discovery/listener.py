@@ -32,7 +32,8 @@ _LOG_ESCAPES: Final = {ord('"'): '\\"', ord("\\"): "\\\\"}
 class TolerantConnection(Connection):
     """A connection that accepts the same irregular request starts as etcd."""
 
-    _start_buffer: bytes | None = b""  # of the first request; None once that is normalized
+    # This buffers the start of the first request, and becomes None once that start is normalized.
+    _start_buffer: bytes | None = b""
 
     def data_received(self, data: bytes) -> None:
         """Normalize the first request of the connection.
@@ -70,7 +71,8 @@ class DiscoveryListener(GuardedServer):
         names = {socket.gethostname(), urlsplit(service.host).hostname or ""}
         self._web_server = web.Server(
             service.handle,
-            handler_cancellation=True,  # so that the wait of a client that left ends
+            # Cancelling the handler ends the watch of a client that has disconnected.
+            handler_cancellation=True,
         )
         guards = Guards(names, texts=REJECTION_TEXTS)
         super().__init__(self._web_server, guards, _log, min(max_connections, connection_cap()))

@@ -143,9 +143,8 @@ def _outward_address() -> str:
     """Return this machine's source address on the default route, or else 127.0.0.1."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
-            probe.connect(
-                (_ROUTE_PROBE_ADDRESS, 9)
-            )  # of a datagram socket: only looks up the route
+            # Connecting a datagram socket only looks up the route, and sends nothing.
+            probe.connect((_ROUTE_PROBE_ADDRESS, 9))
         except OSError:
             return "127.0.0.1"
         return str(probe.getsockname()[0])

@@ -47,7 +47,8 @@ from kvraft.server.http.response import CONTINUE
 from kvraft.server.http.target import redirect_page
 
 _MINUTE_S = 60.0
-_IPV6_PREFIX_BITS = 64  # a customer's IPv6 network counts as one address
+# The rate limiter treats an IPv6 network of this size as one address, since it is one customer's.
+_IPV6_PREFIX_BITS = 64
 
 
 class RateLimit:
