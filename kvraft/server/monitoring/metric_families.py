@@ -454,7 +454,9 @@ def grpc_metrics(v3: V3Metrics) -> Iterator[Metric]:
         labels = (_STREAM_TYPES.get(name, "unary"), *name.split("/"))
         started.add_metric(labels, calls.started)
         for code, count in zip(_GRPC_CODES, calls.handled, strict=True):
-            if count or code == "OK":  # dashboards subtract ended streams, even before the first
+            # "OK" is exported even at 0, because dashboards subtract ended streams from started
+            # streams before any stream has ended.
+            if count or code == "OK":
                 handled.add_metric((*labels, code), count)
         if calls.started and name not in _UNTIMED_METHODS:
             durations.add_metric(labels, *_buckets(calls.durations))

@@ -24,11 +24,16 @@ if TYPE_CHECKING:
     from kvraft.core.replica.retention import SlowReceiver
     from kvraft.lib.clock import Clock
 
-DELAYS_KEPT: Final = 256  # intervals that explain slow requests: some minutes of a bad disk
-MIN_DELAY_S: Final = 0.02  # a shorter delay does not explain a slow request
-SLOW_SYNC_S: Final = 1.0  # a slower sync is logged as a warning, as in etcd 3
-PENDING_SYNC_WARNING_S: Final = 10.0  # between the warnings about one sync that hangs
-_MIN_SHARE: Final = 0.3  # of a request's duration that a cause must cover
+# This many delays are kept to explain slow requests, enough for a few minutes of a bad disk.
+DELAYS_KEPT: Final = 256
+# A shorter delay is not recorded, because it cannot explain a slow request.
+MIN_DELAY_S: Final = 0.02
+# A sync that takes at least this long is logged as a warning, as in etcd 3.
+SLOW_SYNC_S: Final = 1.0
+# While a sync hangs, the warning about it is repeated at this interval.
+PENDING_SYNC_WARNING_S: Final = 10.0
+# A cause explains a slow request only if it covers this share of the request's duration.
+_MIN_SHARE: Final = 0.3
 
 
 class DelayCause(StrEnum):
@@ -162,15 +167,16 @@ class Metrics:
         # Other members.
         self.probes: dict[int, Probe] = {}
         self.received_bytes: dict[int, int] = {}
-        self.observers = 0  # that follow this member
+        self.observers = 0  # observers that follow this member
         # Consensus.
         self.leader_changes = 0
-        self.disk_transfers = 0  # of leadership, because of this member's disk
+        # `disk_transfers` counts the leadership transfers that this member's slow disk has caused.
+        self.disk_transfers = 0
         self._leader = 0
         # The comparison of the members' data.
         self.checks = self.check_failures = 0
         self.check_index = 0
-        self.disk_full_errors = 0  # of local snapshots
+        self.disk_full_errors = 0  # while saving local snapshots
 
     def now_s(self) -> float:
         """Return the monotonic time in seconds; all times in this module use it."""

@@ -66,13 +66,16 @@ class _Follower:
     def __init__(self) -> None:
         self.success = 0
         self.fail = 0
-        self.failed_ns = -1  # when frames to it were last dropped
+        # `failed_ns` is when frames to this follower were last dropped.
+        self.failed_ns = -1
         self.current = self.average = self._squared_deviations = self.maximum = 0.0
         self.minimum = _NEVER_REACHED_MS
         self.sample: tuple[int, int] | None = None
         self.sent: dict[type[Any], SentFrames] = {}
-        self.heartbeat_ns: int | None = None  # when the heartbeat without a reply was sent
-        self.round_trip_s = 0.0  # of the last heartbeat that got a reply
+        # `heartbeat_ns` is the send time of the first heartbeat that still awaits a reply, if any.
+        self.heartbeat_ns: int | None = None
+        # `round_trip_s` belongs to the last heartbeat that got a reply.
+        self.round_trip_s = 0.0
         self.round_trips = Histogram(ROUND_TRIP_BOUNDS_S)
 
     def record_latency(self, latency_ms: float) -> None:

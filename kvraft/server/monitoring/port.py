@@ -22,7 +22,8 @@ if TYPE_CHECKING:
     from kvraft.server.bootstrap.addresses import SocketsByUrl
     from kvraft.server.transport.tls import Tls
 
-MAX_CONNECTIONS: Final = 32  # a few scrapers and probes; they use reserved descriptors
+# This is enough for a few scrapers and probes, whose connections use reserved file descriptors.
+MAX_CONNECTIONS: Final = 32
 
 
 class MonitoringPort:

@@ -22,8 +22,8 @@ class RaftStatus(NamedTuple):
     member_id: int
     role: Role
     term: int
-    vote: int  # 0: it has not voted in this term
-    leader: int  # 0: it knows no leader
+    vote: int  # 0: no vote in this term
+    leader: int  # 0: no known leader
     last_index: int
     commit_index: int
     applied_index: int
