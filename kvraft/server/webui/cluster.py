@@ -28,10 +28,13 @@ if TYPE_CHECKING:
     from kvraft.server.bootstrap.certificates import Certificates
     from kvraft.server.running_member import RunningMember
 
-REFRESH_S: Final = 0.9  # between two fetches of a report; each opens a connection
+# A member's report is fetched at most once in this time, because each fetch opens a connection.
+REFRESH_S: Final = 0.9
 FETCH_TIMEOUT_S: Final = 1.5  # a slower member is shown as unresponsive
-MAX_AGE_S: Final = 5.0  # of a report that is shown; older ones date from an earlier visit
-MAX_OBSERVERS: Final = 32  # listed per member: more do not fit into a diagram
+# An older report is not shown, because it dates from an earlier visit to the web UI.
+MAX_AGE_S: Final = 5.0
+# A report lists at most this many observers, because more do not fit into the diagram.
+MAX_OBSERVERS: Final = 32
 
 
 def report(running: RunningMember) -> dict[str, Any]:
@@ -76,7 +79,7 @@ class ClusterStatus:
     def __init__(self, running: RunningMember) -> None:
         self._running = running
         self._fetches: dict[int, asyncio.Task[None]] = {}  # in progress
-        self._outcomes: dict[int, tuple[float, dict[str, Any]]] = {}  # with their times
+        self._outcomes: dict[int, tuple[float, dict[str, Any]]] = {}  # with the time of each fetch
 
     def document(self) -> dict[str, object]:
         """Return the body of `/ui/cluster`, and start fetching the reports that are due."""
@@ -122,7 +125,7 @@ class ClusterStatus:
                 body = await fetch(member_id, REPORT_PATH, MAX_REPORT_BYTES)
             outcome = {"report": json.loads(body)}
         except NotServed:
-            outcome = {}  # an earlier release
+            outcome = {}  # earlier releases serve no report
         except (OSError, HandshakeError, ValueError, RecursionError):
             outcome = {"fault": "unresponsive"}
         finally:

@@ -11,4 +11,5 @@ MODES: Final = (OFF, READ, EDIT)
 
 # The second is where etcd 0.4 had its dashboard, and people still look.
 ENTRY_PATHS: Final = (b"/", b"/mod/dashboard", b"/mod/dashboard/")
-READ_ONLY_HEADER: Final = b"x-kvraft-ui-read-only"  # a proxy asks for the UI without editing
+# A proxy sends this header to request the web UI without editing.
+READ_ONLY_HEADER: Final = b"x-kvraft-ui-read-only"

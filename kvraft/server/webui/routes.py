@@ -29,9 +29,12 @@ if TYPE_CHECKING:
     from kvraft.server.v3.api import V3Api
     from kvraft.server.webui.cluster import ClusterStatus
 
-MAX_NAMES: Final = 200_000  # of one directory: 20 MB, which a browser sorts in half a second
-MAX_FIELDS: Final = 10  # of a query: there are seven
-MAX_TEXT_BYTES: Final = 4096  # searched for: it takes 3 ms to prepare the search
+# A listing of one directory has at most this many names: 20 MB, which a browser sorts in 0.5 s.
+MAX_NAMES: Final = 200_000
+# This limits the parameters in a query string. Only seven exist.
+MAX_FIELDS: Final = 10
+# This limits the search text. Preparing a search for a text of this length takes 3 ms.
+MAX_TEXT_BYTES: Final = 4096
 
 
 NAMES: Final = WEB_UI_PATH + b"names/"
@@ -72,7 +75,8 @@ class MemberRoutes:
     def __init__(self, running: RunningMember) -> None:
         self._running = running
         self._status: ClusterStatus | None = None
-        running.member.report = self._report  # also without a UI, for those of other members
+        # The report is served even without a web UI, because the UIs of other members fetch it.
+        running.member.report = self._report
         if running.config.ui != OFF:
             router = running.client_port.router
             router.add(CLUSTER, (b"GET",), self._serve_cluster)
@@ -163,7 +167,8 @@ class WebUiRoutes:
 
 def _parse_name_query(query: bytes) -> NameQuery:
     """Parse the query of a request for names. Raises ValueError."""
-    from urllib.parse import parse_qs  # imported late: only the web UI needs it
+    # The import is deferred because only the web UI needs it.
+    from urllib.parse import parse_qs
 
     given = {name: values[0] for name, values in parse_qs(query, max_num_fields=MAX_FIELDS).items()}
     limit = int(given.get(b"limit", MAX_NAMES))

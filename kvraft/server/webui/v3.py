@@ -26,11 +26,16 @@ from kvraft.server.webui.routes import MAX_NAMES, MAX_TEXT_BYTES
 if TYPE_CHECKING:
     from kvraft.core.mvcc.keyspace import KeySpace
 
-MAX_LISTING_BYTES: Final = 32 << 20  # reached before MAX_NAMES only if the keys are long
-MAX_CONTENDERS: Final = 2000  # for all locks together: more than people read
-MAX_LEASES: Final = MAX_REQUEST_LEASES  # in one response: more than people read
-KEYS_PER_LEASE: Final = 3  # listed, to tell whose lease it is
-SCANNED_BYTES_PER_US: Final = 256  # searched or encoded
+# A listing reaches this size before it reaches MAX_NAMES only if the keys are long.
+MAX_LISTING_BYTES: Final = 32 << 20
+# This limits the contenders listed for all locks together. No user reads more.
+MAX_CONTENDERS: Final = 2000
+# This limits the leases in one response. No user reads more.
+MAX_LEASES: Final = MAX_REQUEST_LEASES
+# This many keys are listed for each lease, to show what the lease belongs to.
+KEYS_PER_LEASE: Final = 3
+# About this many bytes are searched or encoded per microsecond.
+SCANNED_BYTES_PER_US: Final = 256
 
 _LOCK_PREFIX: Final = b"/locks/"  # of etcd3gw and python-etcd3
 # aetcd takes any key, and stores a binary version 1 UUID in it.
@@ -39,13 +44,16 @@ _is_binary_uuid: Final = re.compile(rb".{6}[\x10-\x1f].[\x80-\xbf].{7}", re.DOTA
 
 class NamesRequest(NamedTuple):
     prefix: bytes = b""
-    text: bytes = b""  # search all keys with the prefix, instead of splitting them at `/`
+    # A nonempty `text` is searched for in all keys with the prefix, which are then not split at
+    # `/`.
+    text: bytes = b""
     in_values: bool = False
     limit: int = 0
 
 
 class LeasesRequest(NamedTuple):
-    ids: Sequence[int] = ()  # none: list the leases, with their keys
+    # Without `ids`, the response lists the leases with their keys.
+    ids: Sequence[int] = ()
 
 
 class _Listing:
@@ -105,12 +113,14 @@ def _children(keyspace: KeySpace, request: NamesRequest, listing: _Listing) -> S
                 if not listing.flush(keep=1):  # the last directory is still being counted
                     return
                 yield
-        yield  # the keys of a page may all be deleted
+        # Pause after each page too: if all its keys are deleted, the inner loop never pauses.
+        yield
 
 
 def _matches(keyspace: KeySpace, request: NamesRequest, listing: _Listing) -> Steps[None]:
     prefix, revision = request.prefix, keyspace.revision
-    search = re.compile(re.escape(request.text[:MAX_TEXT_BYTES].lower())).search  # linear time
+    # A regular expression finds the literal text in linear time.
+    search = re.compile(re.escape(request.text[:MAX_TEXT_BYTES].lower())).search
     for page, low, high in keyspace.index.spans(prefix, prefix_end(prefix), PAGE_KEYS):
         for record in page.records(low, high, revision):
             value = record.value if request.in_values else b""
@@ -156,7 +166,8 @@ def _lease_rows(call: Call, ids: Sequence[int]) -> Steps[list[list[Any]]]:
     first of them. One row beyond the limit shows that the listing is incomplete.
     """
     store, meter = call.backend.store, Meter()
-    store.rights(call.caller)  # rejects a caller that is not a user
+    # The result is not needed: with auth enabled, the call rejects a caller that is not a user.
+    store.rights(call.caller)
     rows: list[list[Any]] = []
     for lease_id in ids or list(store.leases.by_id):
         if lease := store.leases.by_id.get(lease_id):
