@@ -112,20 +112,16 @@ def test_etcd_data_dir_is_rejected_and_left_unchanged(one: Member) -> None:
     assert {path: path.stat().st_mtime_ns for path in one.data_dir.rglob("*.wal")} == before
 
 
-@pytest.mark.realetcd
 @pytest.mark.linux
-def test_etcd_leaves_the_log_of_a_running_member_alone(one: Member, tmp_path: Path) -> None:
+def test_running_member_holds_the_lock_that_etcd_takes_on_a_log(one: Member) -> None:
+    """etcd 3.5 truncates a segment that it can lock but not read."""
     start(one)
-    url = f"{one.client_url}/v2/keys/a"
-    urllib.request.urlopen(urllib.request.Request(url, b"value=kept", method="PUT")).close()
-    intruder = new_member(tmp_path, "intruder")
-    intruder.command = ETCD
-    result = run_member(intruder, f"--data-dir={one.data_dir}")
-    assert "file already locked" in result.stderr
-    one.kill()
-    start(one)
-    with urllib.request.urlopen(url) as response:
-        assert b'"value":"kept"' in response.read()
+    (segment,) = one.data_dir.rglob("*.wal")
+    with segment.open("r+b") as file:
+        with pytest.raises(BlockingIOError):
+            os.lockf(file.fileno(), os.F_TLOCK, 0)
+        one.terminate()
+        os.lockf(file.fileno(), os.F_TLOCK, 0)
 
 
 def test_check_passes_for_a_new_member_and_fails_for_a_running_one(one: Member) -> None:
