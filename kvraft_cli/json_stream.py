@@ -52,8 +52,8 @@ Part: TypeAlias = tuple[str | Any, ...]
 
     (key, value, dir, expiration, ttl, nodes, modifiedIndex, createdIndex)
 
-A missing field is None. `nodes` is OPENS for a directory whose children follow, and CLOSES after
-them, in a part that has only the directory's indices.
+A missing field is None. `nodes` is NODES_START for a directory whose children follow, and NODES_END
+after them, in a part that has only the directory's indices.
 """
 _Fields: TypeAlias = dict[str, str | None]
 

@@ -357,7 +357,7 @@ def _redirect_stderr(path: str) -> None:
 
 
 def _get_with_retries(url: str) -> str:
-    """Read a URL of a service that may still be starting; retries until BOOT_S has passed."""
+    """Read a URL of a service that may still be starting; retries for BOOT_TIMEOUT_S."""
     deadline_s = time.monotonic() + BOOT_TIMEOUT_S
     while True:
         try:
