@@ -42,7 +42,8 @@ class Backlog:
     def __init__(self, log: RaftLog, position: int) -> None:
         # The receiver has the state up to the entry at `position`, or that state is being sent.
         self.position = position
-        # If the receiver's snapshot is not the snapshot on disk, this counts the bytes sent so far.
+        # For an observer, this counts the bytes of its snapshot that were sent so far. It stays 0
+        # for a member, which is sent a snapshot file.
         self.snapshot_bytes = 0
         # The next read from the disk must begin with the entry at `next_read`.
         self.next_read = 0

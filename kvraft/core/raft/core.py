@@ -222,9 +222,11 @@ class RaftCore:
         assert base_index <= applied <= self.commit, "the applied index is out of range"
         assert self.log.last_term() <= self.term, "the log has a later term than the hard state"
 
-        # `snapshot` is the newest durable snapshot. It covers at least `log.compacted`.
+        # `snapshot` is the newest durable snapshot. It covers all compacted entries, except while
+        # `installing` is set.
         self.snapshot: SnapshotMeta | None = snapshot
-        # The driver writes a new snapshot instead of sending a stale snapshot.
+        # A snapshot is stale if a long log follows it. A leader then requests a new snapshot from
+        # the driver instead of sending the stale snapshot.
         self.snapshot_is_stale = False
         self.snapshot_requested = False  # a member waits for a new snapshot
         # A snapshot that is still being written can be sent instead of a stale snapshot.
@@ -656,8 +658,8 @@ class RaftCore:
             return True
         if self._outstanding_persist is None and (
             log.last > log.persisting_index
-            # This condition also covers a granted vote and a received snapshot, whose replies wait
-            # in this list.
+            # A granted vote or a received snapshot needs no check of its own, because its reply
+            # waits in this list.
             or self.messages_after_persist
             or self._flush_commit
             or self._sync_commit

@@ -26,7 +26,7 @@ NO_QUORUM: Final = -1
 # A transfer takes this many sequential syncs: two until the successor has the log, then one each
 # for its own vote, a voter's vote, and its first entry.
 SYNCS_PER_TRANSFER: Final = 5
-# A disk counts as hung once it lags by this many times the cost of a transfer.
+# A disk counts as hung only if it lags by more than this many times the cost of a transfer.
 HUNG_FACTOR: Final = 2
 # A disk is slow if its latency exceeds the majority's by this factor. Equal disks differ by up to a
 # factor of 2, since a write waits for the previous one.
@@ -40,12 +40,14 @@ MAX_HUNG_BACKOFF: Final = 4
 # The remaining constants are in election timeouts.
 # By default, this is the longest wait that yields a successor in 3 s if only TTLs cause writes.
 HUNG_AFTER: Final = 2.3
-# This limits the estimated cost of a transfer, so that a leader waits at most 30 s by default.
+# This limits the estimated cost of a transfer, so that a leader waits at most 30 s for its hung
+# disk by default.
 MAX_COST: Final = 15
 # A slow disk causes a transfer only up to this cost, because mere slowness does not justify a
 # longer outage.
 SLOW_MAX_COST: Final = 1
-# A disk must be slow for this many periods in a row. A single slow sync affects at most two.
+# A disk must be slow for this many periods in a row, times the backoff. A period lasts at least one
+# election timeout, and a single slow sync affects at most two periods.
 SLOW_PERIODS: Final = 5
 # The backoff is reset after this time without a transfer. By default, that is an hour.
 BACKOFF_RESET_AFTER: Final = 3600

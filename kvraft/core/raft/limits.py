@@ -9,17 +9,18 @@ from typing import Final
 MAX_APPEND_BYTES: Final = 1 << 20
 # A leader has at most this many appends in flight to each follower, as in etcd 2.3.
 MAX_INFLIGHT_APPENDS: Final = 512
-# The bytes in flight to each follower are limited too, because 512 full appends are too large.
+# The bytes in flight to each follower are limited too, because 512 full appends take 512 MiB.
 MAX_INFLIGHT_BYTES: Final = 16 << 20
-# A leader rejects writes beyond this many uncommitted bytes, which limits its memory while it has
-# no quorum.
+# A leader rejects writes beyond this many uncommitted or unwritten bytes, which limits its memory
+# while it has no quorum or its disk hangs.
 MAX_UNCOMMITTED_BYTES: Final = 64 << 20
 # A Ready has at most this many committed entries, so that applying them blocks the event loop for
 # only a few ms.
 MAX_APPLY_ENTRIES: Final = 512
-# A Ready has at most this many committed bytes, which also keeps applying short.
+# A Ready has at most this many committed bytes, or one larger entry, to keep applying short.
 MAX_APPLY_BYTES: Final = 16 << 20
-# A lagging follower withholds its replies while more than this many committed bytes are unapplied.
+# Unapplied entries stay in memory, so a follower that is catching up withholds its append replies
+# while more than this many committed bytes are unapplied.
 MAX_UNAPPLIED_BYTES: int = 32 << 20
 # A follower drops appends once this many windows are unwritten, because leaders up to 0.5.0 keep
 # sending to a follower whose disk hangs.

@@ -337,7 +337,7 @@ class _QueuedChange:
         self.queued_ns = queued_ns
         self.confirming = False  # a heartbeat round is in progress
         self.confirmed = False  # that round has ended
-        # An unsafe change is held until the next tick.
+        # A change that would endanger the quorum is held, and checked again at the next tick.
         self.held = False
         self.wait_ticks = SAFETY_WAIT_TICKS
         # `transferred` is True once this leader, which the change removes, has tried a transfer.
@@ -522,7 +522,8 @@ class LeaderChanges:
             info = self._view.members.get(learner)
             if info is not None and info.awaits_promotion:
                 continue
-            # Stamp only for an active learner: an unreachable learner must not cause log writes.
+            # A time stamp dates the promotion. Skip the stamp for an unreachable learner, which
+            # would otherwise cause log writes indefinitely.
             if core.is_active(learner):
                 self._view.stamp_if_due()
             try:

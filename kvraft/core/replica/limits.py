@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Final
 
 # --- proposals, forwarding, reads --------------------------------------------------------
-# This limits the total size of a member's pending writes. A few of the largest writes fit.
+# This limits the total size of a member's pending writes. Eight writes of MAX_ENTRY_BYTES fit.
 MAX_PENDING_BYTES: Final = 256 << 20
-# A member has at most this many pending writes, which is twice the expected number of connections.
+# A member has at most this many pending writes, which is one for each of MAX_CLIENT_CONNECTIONS.
 MAX_PENDING_PROPOSALS: Final = 16384
 # At most this many quorum reads wait for a heartbeat round. Each waiting read costs little.
 MAX_PENDING_READS: Final = 65536
@@ -21,7 +21,7 @@ FORWARD_BATCH_BYTES: Final = 1 << 20
 BATCH_WAIT_ITERATIONS: Final = 8
 # While keys with a TTL exist, a write gets a new stamp once the last log time stamp is this old.
 STAMP_INTERVAL_MS: Final = 20
-# The leader appends a stamp to expire keys at most this often, as in etcd 2.3.
+# While a key is about to expire, the leader appends a log time stamp this often, as in etcd 2.3.
 SYNC_INTERVAL_MS: Final = 500
 # An idle cluster with TTLs stamps this often. A restart can extend TTLs by the time since the last
 # stamp, and only a write reveals a hung disk.
@@ -38,8 +38,8 @@ MAX_INCOMING_SNAPSHOTS: Final = 2
 DISK_FULL_RETRY_MS: Final = 1000
 
 # --- storage -----------------------------------------------------------------------------
-# By default, more than this many entries lie between two snapshots, as in etcd 2.3, unless their
-# size makes a snapshot due earlier.
+# By default, a snapshot is due after this many entries, as in etcd 2.3. Large entries make it due
+# earlier, and a large store makes it due later.
 DEFAULT_SNAPSHOT_COUNT: Final = 10_000
 # A snapshot writes at most this many keys per change since the previous one. So a restart replays
 # about one entry per ten keys.
@@ -49,14 +49,13 @@ SNAPSHOT_KEYS_PER_CHANGE: Final = 10
 V3_RECORD_WEIGHT: Final = 5
 # A small store gets a snapshot after this much log, which is one WAL segment.
 SNAPSHOT_LOG_BYTES: Final = 64_000_000
-# Applied entries may use this much memory, which is twice the bytes in flight to a follower.
+# Applied entries may use this much memory, which is about twice the bytes in flight to a follower.
 MEMORY_LOG_BYTES: Final = 32_000_000
 # The Python objects of an entry use this much memory, beyond the entry's size in the log.
 ENTRY_COST_BYTES: Final = 192
 # This much log before the last snapshot is kept for slow followers: 5,000 entries of 3 KB.
 KEPT_LOG_BYTES: Final = 16_000_000
-# A snapshot that failed on a full disk is retried after this delay, which doubles with each
-# failure.
+# A failed snapshot is retried after this delay, which doubles with each failure.
 SNAPSHOT_RETRY_S: Final = 1
 # The delay grows up to this value, because each attempt reads a store that may have gigabytes.
 SNAPSHOT_MAX_RETRY_S: Final = 60
@@ -82,8 +81,8 @@ PURGE_INTERVAL_S: float = 30
 # --- observability -----------------------------------------------------------------------
 # A member logs a warning if another member's clock differs by more than this, as in etcd 2.3.
 CLOCK_DIFFERENCE_S: Final = 1.0
-# Log time tolerates clock differences up to this value, which exceeds the usual skew of
-# synchronized clocks and the usual message delay.
+# Only a larger difference counts as a wall clock jump, or sets a member's log time back to that of
+# a new leader. The value exceeds the usual skew of synchronized clocks and the usual message delay.
 CLOCK_SKEW_S: Final = 0.25
 # The search for the last stamp reads this many entries, in 2 ms. Hardly more arrive between two
 # heartbeats.

@@ -125,7 +125,7 @@ class ProposalTable:
         self.queue: deque[PendingWrite] = deque()
         self.batching = BatchDelay()
         self.durations = Histogram(DURATION_BOUNDS_S)  # latencies of applied writes
-        # `failed` counts the writes that were completed without having appeared in the log.
+        # `failed` counts the writes whose outcome was `Unavailable`, for example after a timeout.
         self.failed = 0
         # `begin_completing` sets `_now_ns`, so that the clock is read only once per batch.
         self._now_ns = 0

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from kvraft.core.store.store import Store
     from kvraft.lib.clock import Clock
 
-# A request has at most this many leases. The leader renews them in 1 ms, or in 10 ms via the log.
+# A request has at most this many leases. The leader renews them in 1 ms, or in 15 ms via the log.
 MAX_REQUEST_LEASES: Final = 1000
 # This limits the leases in all pending requests of one member. It allows several per connection.
 MAX_PENDING_LEASES: Final = 65536

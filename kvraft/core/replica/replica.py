@@ -126,13 +126,14 @@ class ReplicaSettings(NamedTuple):
     snapshot_keep_entries: int
     cluster_version: str
     strict_reconfig: bool = True
-    # `publishes` is False if the replica must not publish its name and URLs, as in a log reader.
+    # `publishes` is False if the replica must not publish its name and URLs, as on an observer.
     publishes: bool = True
     enable_v3: bool = False
     # `quota_bytes` limits the v2 keys and their history. 0 means no quota.
     quota_bytes: int = 0
     snapshot_log_bytes: int = limits.SNAPSHOT_LOG_BYTES
-    # `memory_log_bytes` is None if there is no disk to which entries could be evicted.
+    # `memory_log_bytes` limits the applied entries in memory. It is None if there is no disk to
+    # which entries could be evicted.
     memory_log_bytes: int | None = limits.MEMORY_LOG_BYTES
     max_pending_bytes: int = limits.MAX_PENDING_BYTES
     # `max_retained_bytes` limits the old data that only slow readers keep alive. 0 means no limit.
@@ -218,8 +219,8 @@ class Replica:
         self.snapshots = Snapshots(self, core, self.retention, settings.snapshot_keep_entries)
         self._on_keys_freed: Callable[[], None] | None = None  # while `free_keys` awaits readers
         self.snapshot_checksums: dict[int, int] = {}  # observer: log checksum by snapshot index
-        # Everything that was committed before `up_to_date_ns` is applied here. Observers use this
-        # time to measure their staleness.
+        # Observers measure their staleness from `up_to_date_ns`. After the first confirmation by a
+        # leader, everything that was committed before this time is applied here.
         self.up_to_date_ns = started_ns
 
         self.readiness = Readiness(self, core, started_ns + 2 * election_ns)  # to serve clients

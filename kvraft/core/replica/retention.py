@@ -26,7 +26,7 @@ from kvraft.core.raft.entry import Entry, SnapshotMeta
 from kvraft.core.replica import limits
 from kvraft.errors import StorageError
 
-# Each eviction frees 1/16 of the applied entries in memory, which takes about 1 ms.
+# Each eviction frees at least 1/16 of the applied entries in memory; 1/16 takes about 1 ms.
 _EVICTION_STEPS: Final = 16
 
 
@@ -203,8 +203,7 @@ class LogRetention:
                 " intact at the start; check the disk, then run kvraft verify"
             )
         if backlog not in self.backlogs():
-            # The log is not at fault: the backlog was dropped during the read, and its entries were
-            # purged.
+            # The backlog was dropped during the read, so its entries may just have been purged.
             return True
         self._unreadable_index = core.log.first - 1
         self.compact()

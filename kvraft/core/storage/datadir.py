@@ -673,7 +673,7 @@ def _repair(files: Files, paths: Paths, plan: recover.RecoveryPlan, segment_byte
         files.rename(path, path + BROKEN_SUFFIX)
     for name in plan.orphans:
         files.remove(f"{paths.snap}/{name.file_name()}")
-    # The data is complete, so a marker means that the restore was killed after its last write.
+    # The data is complete, so an INCOMPLETE marker is from a restore killed after its last write.
     if files.exists(paths.marker):
         files.remove(paths.marker)
     files.sync_dir(paths.snap)

@@ -11,7 +11,8 @@ from typing import Final, NamedTuple
 
 from kvraft.core.mvcc.messages import Permission
 
-# `KEYS` maps a revision name to a KeyValue. An empty value only raises the revision.
+# `KEYS` maps a revision name (see REVISION_NAME) to a KeyValue. An item with an empty value is not
+# a key, and only records the store's current revision.
 KEYS: Final = b"key"
 META: Final = b"meta"
 LEASES: Final = b"lease"  # ID: StoredLease

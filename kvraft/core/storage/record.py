@@ -56,7 +56,7 @@ HEADER_BYTES: Final = _HEADER.size
 OVERHEAD_BYTES: Final = HEADER_BYTES + len(_END_MARK)
 # A block is the smallest unit in which a disk loses or keeps a write.
 BLOCK_BYTES: Final = 512
-# A payload shorter than this is copied, because the copy takes less memory than a memoryview.
+# A payload shorter than this is copied, because a memoryview itself takes about 200 bytes.
 _VIEW_BYTES: Final = 256
 
 Payload = bytes | memoryview

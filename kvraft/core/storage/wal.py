@@ -56,8 +56,8 @@ WAL_PREALLOCATE_BYTES: Final = 256 << 10
 # After a larger record, only one page is preallocated: writing zeros would halve the disk's
 # bandwidth.
 LARGE_RECORD_BYTES: Final = 64 << 10
-# If a sync fails on a full disk, a segment up to this size is replaced by a copy. A larger segment
-# is followed by a new segment.
+# If a sync fails on a full disk, a segment up to this size is replaced by a copy, so that retries
+# do not add a segment each. A larger segment is followed by a new segment.
 SMALL_SEGMENT_BYTES: Final = 64 << 10
 # At least this many snapshots are kept, because the newest may turn out to be unreadable.
 SNAPSHOTS_KEPT: Final = 2
@@ -309,7 +309,7 @@ class Wal:
         segment had been purged.
         """
         head = SegmentHead(identity, 0, 0, 0, 0, HardState(0, 0, 0), ())
-        # etcd names its first segment with index 0, although the first entry has index 1.
+        # As in etcd, the first segment's name has index 0, although the first entry has index 1.
         name = SegmentName(0, 0)
         if snapshot is not None:
             index, term = snapshot.index, snapshot.term
