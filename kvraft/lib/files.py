@@ -29,7 +29,8 @@ from kvraft.lib import system
 from kvraft.lib.system import forks
 
 TEMPORARY_SUFFIX: Final = ".tmp"  # suffix of unfinished files, which startup removes
-# A corrupt file gets this suffix. The file is kept for inspection, and is never read again.
+# A corrupt file is kept for inspection under this suffix. etcd also gives the suffix to intact
+# files of ours, which recovery then uses.
 BROKEN_SUFFIX: Final = ".broken"
 
 DIRECTORY_MODE: Final = 0o700
@@ -37,7 +38,8 @@ FILE_MODE: Final = 0o600
 
 # `write_atomically` copies this much at a time, so that a large file is not in memory twice.
 _WRITE_BYTES: Final = 1 << 20
-# `extend_to` writes at most this many zeros per call. A longer extension begins with a hole.
+# `extend_to` writes at most this many zeros, at the new end of the file. Any gap before them stays
+# a sparse hole, so that the call is quick.
 _MAX_ZERO_BYTES: Final = 512 << 10
 _ZERO_PAGE: Final = bytes(4096)
 _NO_SPACE: Final = frozenset((errno.ENOSPC, errno.EDQUOT))

@@ -10,15 +10,16 @@ from __future__ import annotations
 from typing import Final
 
 # --- peers -------------------------------------------------------------------------------
-# This limits one frame between peers. An append holds at most 1 MiB plus one entry.
+# This limits one frame between peers. An append holds up to 1 MiB of entries, or one larger entry.
 MAX_FRAME_BYTES: Final = 32 << 20
-# This limits one write, so that its entry fits into a frame after 1 MiB of other entries.
+# This limits one write, so that its entry fits into a frame, even with 1 MiB of other entries.
 MAX_ENTRY_BYTES: Final = 30 << 20
-# This limits one chunk of a snapshot. A chunk has 1,000 nodes, which may hold large values.
+# This limits one chunk of a snapshot. A chunk ends at about 1 MiB, but its last value may be as
+# large as a write.
 MAX_SNAPSHOT_CHUNK_BYTES: Final = 64 << 20
 
 # --- TLS ---------------------------------------------------------------------------------
-# This limits the size of a PEM file. A system's CA bundle has 250 KB.
+# At most this much of a PEM file is read. A system's CA bundle has about 250 KB.
 MAX_PEM_BYTES: Final = 16 << 20
 
 # --- storage -----------------------------------------------------------------------------
@@ -34,8 +35,8 @@ ENTRY_OVERHEAD_BYTES: Final = 64
 MAX_CLIENT_CONNECTIONS: Final = 16384
 # This many file descriptors are reserved for peers, the log and snapshots, as in etcd 2.3.
 RESERVED_DESCRIPTORS: Final = 150
-# This many file descriptors are set aside for connections that are accepted but not yet counted:
-# those from the listen backlog, and those in a TLS handshake.
+# Up to this many file descriptors are set aside for connections that are accepted but not yet
+# counted: those from the listen backlog, and those in a TLS handshake.
 ACCEPT_SLACK: Final = 3072
 
 # --- supervised commands -----------------------------------------------------------------

@@ -113,7 +113,7 @@ class OutputFile:
                 mode = FILE_MODE if old.st_mode & stat.S_IRWXO else stat.S_IMODE(old.st_mode)
                 new.fill(b"", mode, old.st_uid, old.st_gid)
             new.replace()
-        # A drop-box directory allows creating files, but cannot be opened for a sync.
+        # A directory without read permission accepts new files, but cannot be opened for a sync.
         with suppress(PermissionError):
             PosixFiles().sync_dir(os.path.dirname(self._path))
 

@@ -40,7 +40,7 @@ from typing import (
 
 # Messages may nest this deep, as in Google's parsers. Each level costs a stack frame.
 MAX_DEPTH: Final = 100
-# The encoder pauses after this many bytes, which are at most 700 small messages and take 2 ms.
+# The encoder pauses after this many bytes. For about 700 small messages, they take 2 ms.
 SLICE_BYTES: Final = 16 << 10
 # The decoder pauses after this many fields, which take 1 ms.
 SLICE_FIELDS: Final = 1000
@@ -64,7 +64,7 @@ _FIXED64: Final = 1
 _LENGTH_DELIMITED: Final = 2
 _FIXED32: Final = 5
 _UINT64_MASK: Final = (1 << 64) - 1
-# Compiled code handles an integer below this value without allocating an object.
+# In the mypyc build, an integer below this value needs no allocated object.
 _SHORT: Final = 1 << 56
 # No number of bytes or fields reaches this value.
 _UNLIMITED: Final = _SHORT

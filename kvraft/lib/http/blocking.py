@@ -59,7 +59,7 @@ class Connection:
         except OSError as error:
             if _is_our_timeout(error):
                 raise ReadTimeout("i/o timeout") from None
-            # Read on, because the server may have responded without reading the whole request.
+            # Try to receive anyway: the server may have responded before reading the whole request.
             self._send_error = error
         while not self.response.has_head:
             self._receive(deadline_s)

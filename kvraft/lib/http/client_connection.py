@@ -30,7 +30,7 @@ from kvraft.lib.net.tls import remote_alert
 if TYPE_CHECKING:
     from kvraft.lib.http.pool import Pool
 
-# A response up to this size is buffered completely, and delivered in one call.
+# A response with a Content-Length up to this size is buffered, and delivered in one call.
 SMALL_RESPONSE_BYTES: Final = 64 << 10
 # An idle connection is closed after this time, sooner than servers and most load balancers do.
 IDLE_CONNECTION_S: Final = 30
@@ -107,7 +107,7 @@ class Connection(asyncio.Protocol):
         self._reused = False  # it has served an earlier request
         self._headers_delivered = False  # `on_headers` has been called
         self._no_response_bytes_yet = True
-        # A safe request is kept for resending until the server begins to respond.
+        # A repeatable request is kept for resending until the server begins to respond.
         self._request_to_resend = b""
         self._input_poller: system.Poller | None = None
         self.loss_reason = ""  # why the connection closed, once it has

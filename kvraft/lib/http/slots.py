@@ -33,8 +33,8 @@ REQUEST_TIMEOUT_S: Final = 300
 IDLE_TIMEOUT_S: Final = 300
 # A client is disconnected if it reads nothing of its pending output for this long.
 STALL_TIMEOUT_S: Final = 300
-# These four timeouts replace those above while the server is under pressure. No client may hold a
-# scarce slot for minutes, and reopening an idle connection costs only a millisecond.
+# Under pressure, these timeouts replace those above (the idle timeout only if connections are
+# scarce). No client may hold a scarce slot for minutes, and reconnecting costs only a millisecond.
 PRESSURE_HEAD_TIMEOUT_S: Final = 5
 PRESSURE_REQUEST_TIMEOUT_S: Final = 30
 PRESSURE_IDLE_TIMEOUT_S: Final = 5
@@ -121,8 +121,8 @@ class ConnectionSlots(Generic[C]):
         self.connections: set[C] = set()
         self.max_connections = max_connections
         self.timeouts = NORMAL_TIMEOUTS
-        # `evictable` lists the connections that the last sweep found idle, each with the time when
-        # it became idle.
+        # `evictable` lists the connections that the last sweep found idle or slow to send a
+        # request, each with the time since when the server has been waiting.
         self.evictable: list[tuple[float, C]] = []
         self.now_s = loop.time()
         self._log = log

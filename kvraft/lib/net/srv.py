@@ -112,7 +112,7 @@ class _NameServer(dns.nameserver.Do53Nameserver):
         one_rr_per_rrset: bool = False,
         ignore_trailing: bool = False,
     ) -> dns.message.Message:
-        # `max_size` selects TCP, where a closed port fails at once without our help.
+        # `max_size` selects TCP, which reports a closed port at once. Only UDP needs our socket.
         if max_size:
             return super().query(
                 request, timeout, source, source_port, True, one_rr_per_rrset, ignore_trailing

@@ -27,7 +27,8 @@ from kvraft.lib.program.notify import Notifier
 from kvraft.lib.program.process import ExitStatus, StartRefused, count_descriptors
 from kvraft.lib.system import loops
 
-# After SIGHUP, a daemon watches its terminal and shell this long: either may exit just afterwards.
+# A daemon that was started from a terminal exits if the terminal or the shell disappears within
+# this time after SIGHUP. Either may still exist when the signal arrives.
 HANGUP_S: Final = 2
 HANGUP_POLL_S: Final = 0.05  # interval of those checks
 

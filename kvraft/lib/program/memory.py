@@ -33,7 +33,8 @@ _CGROUPS: Final = {
     "": ("sys/fs/cgroup", ("memory.max", "memory.high"), ("anon", "shmem")),
     "memory": ("sys/fs/cgroup/memory", ("memory.limit_in_bytes",), ("total_rss", "total_shmem")),
 }
-# In cgroup v1, this field of memory.stat also covers the limits of hidden ancestors.
+# In cgroup v1, this field of memory.stat includes the limits of parent cgroups, which a container
+# cannot see.
 _INHERITED_LIMIT: Final = "hierarchical_memory_limit"
 # If there is no limit, cgroup v1 shows a number above this value.
 _UNLIMITED_BYTES: Final = 1 << 62

@@ -35,12 +35,13 @@ from kvraft.lib import system
 from kvraft.lib.limits import GRACE_S
 from kvraft.lib.program import process_tree
 
-# Processes that outlive an interrupted command get SIGTERM only after this delay, so that a `tee`
-# can still write its last lines.
+# Processes that outlive an interrupted or crashed command get SIGTERM only after this delay, so
+# that a `tee` can still write its last lines.
 LEFTOVER_GRACE_S: Final = 2.0
 # Deadlines are checked at least this often, because timers pause while a machine sleeps.
 DEADLINE_POLL_S: Final = 1.0
-# The owner and the relay both record a signal to their group within this time, even under load.
+# A signal counts as sent to the whole process group if the relay also received it within this time.
+# That is long enough even under load.
 GROUP_SIGNAL_S: Final = 5.0
 # This limits one message between the processes. A message is only a word and a few numbers.
 MAX_SUPERVISOR_MESSAGE_BYTES: Final = 4096
@@ -145,8 +146,8 @@ class Supervisor:
                     signal.raise_signal(number)
                     signal.signal(number, handler)
             case ["leftovers"]:
-                # The request goes through the relay, which may have received signals that have not
-                # been forwarded yet.
+                # Whether leftover processes are stopped depends on the signals received. The relay
+                # replies with those that have not been forwarded yet.
                 if not _send(self._relay, "leftovers"):
                     _send(self._channel, "leftovers", [])
             case ["exited", status, expired]:

@@ -50,10 +50,11 @@ if TYPE_CHECKING:
     from kvraft.server.bootstrap.settings import ServerSettings
     from kvraft.server.transport.tls import ContextSource, TlsFiles
 
-# A process waits this long to be added to a cluster, which may be adding other members first.
+# A process waits this long to be added to a cluster, which may be adding other members first. With
+# `--initial-cluster`, it waits indefinitely.
 ADMISSION_TIMEOUT_S: Final = 60
-# One change is attempted this many times in a row. A round-robin load balancer may first pick three
-# backends that are still joining themselves.
+# A change whose outcome is unknown is attempted up to this many times in a row. A round-robin load
+# balancer may first pick three backends that are still joining themselves.
 ADMISSION_ATTEMPTS: Final = 4
 # A name stays reserved for this long, to cover the time until the added member publishes it. The
 # value is below ADMISSION_TIMEOUT_S, so that a waiting process outlasts an abandoned reservation.

@@ -21,7 +21,8 @@ if TYPE_CHECKING:
 
 # The files are checked at this interval. That is often enough, since a renewal has days to spare.
 CERTIFICATE_CHECK_S: Final = 60
-# At most this many expiry dates are reported per side, because a system's bundle has 150 CAs.
+# The client side and the peer side each report at most this many expiry dates, because a system's
+# bundle has about 150 CAs.
 MAX_EXPIRIES: Final = 20
 
 _log = logger("etcdmain")

@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from kvraft.core.store.store import Store
     from kvraft.server.transport.tls import ContextSource
 
-# A probe waits this long for a response. A slower member cannot be a leader.
+# A probe waits this long for a response. A slower member counts as unreachable.
 FORCE_PROBE_TIMEOUT_MS: Final = 2000
 # This timeout tests whether an unresponsive member still accepts connections. The kernel of a
 # stalled process accepts within a round trip.

@@ -9,11 +9,11 @@ from typing import Final
 DISCOVERY_REQUEST_S: Final = 5
 # A watch is reissued after this time, because routers drop idle connections.
 DISCOVERY_WAIT_S: Final = 600
-# The largest response lists all registrations, at 200 bytes each.
+# This limits one response. A listing of 20,000 registrations, at 200 bytes each, needs half of it.
 DISCOVERY_MAX_RESPONSE_BYTES: Final = 8 << 20
 # Go's HTTP client follows the same number of redirects.
 DISCOVERY_MAX_REDIRECTS: Final = 10
-# This limits the registrations under one token. A cluster has fewer than ten members.
+# This limits the registrations under one token. A cluster usually has fewer than ten members.
 DISCOVERY_MAX_REGISTRATIONS: Final = 20_000
 # The store's index in a response header has 64 bits, and thus at most 20 digits.
 MAX_INDEX_DIGITS: Final = 20

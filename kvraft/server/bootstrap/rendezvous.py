@@ -62,11 +62,11 @@ if TYPE_CHECKING:
     PeerSockets = Sequence[tuple[Sequence[socket.socket], ContextSource | None]]
 
 PROPOSAL_PATH: Final = "/raft/proposal"
-# A first start takes three polls with this pause between them. Each poll costs one connection per
-# member.
+# This is the pause between polls of the initial members. A first start needs several polls, and
+# each poll opens one connection per member.
 POLL_PAUSE_S: Final = 0.25
-# The founder bootstraps only after this long without an incoming Raft connection. A running member
-# redials within 1.1 s per peer URL.
+# A cluster is bootstrapped only after this long without an incoming Raft connection. With the
+# default timeouts, a running member redials within about 2 s per peer URL.
 QUIET_S: Final = 3
 
 _ADVICE: Final = (

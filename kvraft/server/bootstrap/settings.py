@@ -51,7 +51,8 @@ MIN_ELECTION_HEARTBEATS: Final = 5
 MAX_V3_REQUEST_BYTES: Final = 10 << 20
 # A token's TTL is capped at 31 years, so that its deadline in nanoseconds fits into 63 bits.
 MAX_TOKEN_TTL_S: Final = 10**9
-# A shorter `--wal-retention` leaves no time to notice a mistake, and was probably meant as hours.
+# A shorter `--wal-retention` causes a warning: it leaves no time to notice a mistake, and the
+# number was probably meant as hours.
 _SHORT_RETENTION_S: Final = 300
 _SEE_HELP: Final = "See 'etcd --help'."
 
@@ -76,7 +77,8 @@ class V3Config(NamedTuple):
     keep_revisions: int = 0  # auto compaction by revision; 0: off
     progress_notify_s: float = 600
     token_ttl_s: int = 300
-    # With `trusts_common_name`, a client certificate's common name is the user of a gRPC call.
+    # With `trusts_common_name`, a gRPC call without a token runs as the user that the client
+    # certificate's common name specifies.
     trusts_common_name: bool = False
 
 
@@ -327,7 +329,8 @@ def build_settings(flags: FlagSet, has_etcd3_flags: bool) -> ServerSettings:
     cluster = _initial_cluster(flags, name, advertise_peer)
     is_default = flags.given.isdisjoint(("initial-advertise-peer-urls", "peer-addr"))
     if is_default and len(cluster.get(name, ())) == 1:
-        # Drop the default URL with port 7001, which etcd 3 does not have.
+        # `--initial-cluster` lists one URL for this member, as is usual with etcd 3. To match it,
+        # drop the second default URL, which has port 7001.
         advertise_peer = advertise_peer[:1]
     if flags.boolean("experimental-v3demo"):
         raise start_refused("flag -experimental-v3demo is not supported: use --enable-v3")

@@ -29,7 +29,7 @@ MIN_QUOTA_DIVISOR: Final = 3
 PEERS_BYTES: Final = 100_000_000
 # Applied entries may use 1/32 of the memory limit, so a limit of 1 GiB allows the default size.
 LOG_DIVISOR: Final = 32
-# The in-memory log keeps at least enough for several appends in flight, or for a large write.
+# Even under a small memory limit, the in-memory log has room for several appends of 1 MiB.
 MIN_LOG_BYTES: Final = 8_000_000
 # Requests and pending writes get one part each. Responses get the rest.
 BUFFER_PARTS: Final = 6
@@ -70,7 +70,8 @@ def _limits_within(settings: ServerSettings, limit_bytes: int) -> MemoryLimits:
         data_bytes = min(data_bytes, settings.total_quota_bytes)
     free_bytes = limit_bytes - BASE_BYTES - PEERS_BYTES
     buffer_bytes = retained_bytes = max(MIN_PART_BYTES, (free_bytes - data_bytes) // 2)
-    # The v3 API builds whole responses in memory, whereas v2 streams them.
+    # A v3 response is built whole in memory (v2 streams it), so with v3 or an explicit quota the
+    # buffers get a share that does not depend on the data.
     if settings.quota_bytes or settings.enable_v3:
         buffer_bytes = max(free_bytes // 3, limit_bytes // MIN_DATA_DIVISOR)
     retained_bytes = min(retained_bytes, limit_bytes - BASE_BYTES - data_bytes - buffer_bytes)

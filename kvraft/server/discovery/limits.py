@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from typing import Final
 
-# Connecting to the backend may take this long, which is what other services allow.
+# Connecting to the backend may take this long. A reachable backend needs only one round trip.
 BACKEND_CONNECT_S: Final = 1
 # The backend has this long to respond, since a write may have to wait for an election.
 BACKEND_RESPONSE_S: Final = 8
-# This limits the redirects of one request to the backend.
+# This limits the redirects of one request to the backend, so that a redirect loop ends.
 MAX_REDIRECTS: Final = 10
-# A watch ends after this time, and the member then reissues it.
+# A watch ends after this time, which frees an abandoned connection. A waiting member reissues it.
 WATCH_TIMEOUT_S: Final = 300
-# A request's body must arrive within this time.
+# A request's body must arrive within this time, so that a slow sender cannot hold a connection.
 BODY_TIMEOUT_S: Final = 10
 # At most this much is buffered while a request line is incomplete. aiohttp accepts only 8 KiB.
 MAX_LINE_BYTES: Final = 64 << 10
@@ -22,7 +22,8 @@ MAX_BODY_BYTES: Final = 64 << 10
 MAX_CONNECTIONS: Final = 4096
 # The rate limiter tracks this many client addresses, which takes about 2 MB.
 MAX_ADDRESSES: Final = 10_000
-# This is the default rate limit per address. Several clients may share one address.
+# By default, one address may create this many tokens per minute. The limit is high because many
+# clients may share an address.
 NEW_TOKENS_PER_MINUTE: Final = 600
 # When the service stops, requests in progress have this long to finish.
 DRAIN_S: Final = 1

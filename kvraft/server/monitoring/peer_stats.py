@@ -74,7 +74,7 @@ class _Follower:
         self.sent: dict[type[Any], SentFrames] = {}
         # `heartbeat_ns` is the send time of the first heartbeat that still awaits a reply, if any.
         self.heartbeat_ns: int | None = None
-        # `round_trip_s` belongs to the last heartbeat that got a reply.
+        # `round_trip_s` is the round-trip time of the last heartbeat that got a reply.
         self.round_trip_s = 0.0
         self.round_trips = Histogram(ROUND_TRIP_BOUNDS_S)
 

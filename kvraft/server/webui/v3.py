@@ -32,7 +32,7 @@ MAX_LISTING_BYTES: Final = 32 << 20
 MAX_CONTENDERS: Final = 2000
 # This limits the leases in one response. No user reads more.
 MAX_LEASES: Final = MAX_REQUEST_LEASES
-# This many keys are listed for each lease, to show what the lease belongs to.
+# Up to this many keys are listed for each lease, to show what the lease belongs to.
 KEYS_PER_LEASE: Final = 3
 # About this many bytes are searched or encoded per microsecond.
 SCANNED_BYTES_PER_US: Final = 256

@@ -19,8 +19,8 @@ from kvraft.lib.quoting import quote
 
 # Lists and maps may nest this deep, including through aliases. Ten levels are usual.
 MAX_DEPTH: Final = 100
-# A text counts as one more value for each 1,024 characters, because a short alias can repeat a long
-# text.
+# Toward the limit on a document's values, a scalar counts once more for each 1,024 characters,
+# because a short alias can repeat a long text.
 CHARS_PER_VALUE: Final = 1024
 
 _MERGE: Final = "<<"

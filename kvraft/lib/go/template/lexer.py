@@ -44,7 +44,7 @@ class Kind(IntEnum):
     PIPE = auto()
     LEFT = auto()  # opening parenthesis
     RIGHT = auto()
-    # OTHER is any remaining character. Of these characters, only the comma is ever valid.
+    # OTHER is any other printable ASCII character. Of these, only the comma is ever valid.
     OTHER = auto()
     END = auto()  # end of the text
     ERROR = auto()  # its text is the message

@@ -15,7 +15,7 @@ from kvraft.lib.quoting import quote
 
 _HALF: Final = 1 << 63
 _INTEGER: Final = re.compile(r"([+-]?)([0-9]+)")
-# The largest 64-bit integer has this many digits.
+# The largest signed 64-bit integer has this many digits.
 _INTEGER_DIGITS: Final = 19
 _TRUE: Final = frozenset(("1", "t", "T", "TRUE", "true", "True"))
 _FALSE: Final = frozenset(("0", "f", "F", "FALSE", "false", "False"))
