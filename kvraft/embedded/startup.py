@@ -246,7 +246,7 @@ class NodeStarter:
                     await monitoring.start(sockets.metrics, certificates.client)
             opened = await self._open(server, sockets, certificates)
             # With existing data, create the state machine only now that the directory is locked.
-            # Its factory may reset files that another node is using.
+            # Otherwise the factory could reset the files of another node that uses the directory.
             if had_data:
                 config = config._replace(machine=make_machine())
             running = RunningMember(
@@ -355,8 +355,8 @@ class NodeStarter:
                 url for info in members_from_records(records).values() for url in info.peer_urls
             ]
             self.has_placeholder = len(urls) == 1 and is_placeholder(urls[0])
-            # A member with a placeholder URL has not moved. Treat its peer URL flag as unset, so
-            # that `reconcile` does not probe the old address.
+            # A placeholder is not a previous address of this member. Treat the peer URL flag as
+            # unset, so that `reconcile` does not probe the placeholder.
             if self.has_placeholder:
                 server = server._replace(given=server.given - {"initial-advertise-peer-urls"})
             return await reconcile(server, opened, tls.client_context)

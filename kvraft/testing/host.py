@@ -24,7 +24,8 @@ from kvraft.lib.system import loops
 from kvraft.testing.control import AsyncCluster, ControlError
 from kvraft.testing.remote import CANCEL, CLOSE, GREETING, START, Request, Response
 
-# Log records queue up while the test process is stopped or busy. This limit keeps them to a few MB.
+# Log records queue up while the test process is stopped or busy. Records beyond this limit are
+# dropped, which keeps the queue to a few MB.
 MAX_QUEUED_RECORDS: Final = 10_000
 # The host exits by force if closing its clusters takes this long. Closing takes milliseconds,
 # unless the event loop is stuck.

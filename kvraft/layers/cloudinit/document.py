@@ -82,7 +82,7 @@ EMPTY: Final = Item("", 0, MAP)
 
 def parse(text: str) -> Item:
     """Read a document; an empty one is an empty mapping. Raises DocumentError."""
-    # PyYAML is slow to import, and a script does not need it.
+    # PyYAML is slow to import, and is not needed if the user data is a shell script.
     import yaml
 
     root, second_document_line = reader.read(text, yaml, MAX_VALUES)

@@ -19,7 +19,7 @@ from kvraft.errors import CallerError
 from kvraft.layers.cloudinit.plan import DEFAULT_MODE, Mask, RunCommand, Step, Unmask, Write, encode
 from kvraft.lib.atomic_file import AtomicFile, file_error
 
-# The limit on a file that is read from the host. The largest such file is /etc/passwd.
+# A file from the host is read into memory. The limit is ample even for a large /etc/passwd.
 MAX_HOST_FILE_BYTES: Final = 64 << 20
 # All common file systems limit a file name to this length.
 MAX_NAME_BYTES: Final = 255

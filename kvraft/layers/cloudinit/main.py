@@ -90,7 +90,7 @@ def parse_flags(argv: Sequence[str]) -> CloudinitSettings | Exit:
     return settings._replace(root=settings.root or "/")
 
 
-# This limit is generous: clouds typically allow 16 KiB, and handwritten documents are smaller.
+# This limit is generous: clouds allow much less user data, for example 16 KiB on EC2.
 MAX_DOCUMENT_BYTES: Final = 16 << 20
 
 _HEADER: Final = "#cloud-config"

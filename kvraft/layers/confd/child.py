@@ -19,7 +19,8 @@ from typing import Final
 from kvraft.layers.confd.commands import SHELL, Commands
 from kvraft.layers.confd.logger import log
 
-# How long a starting program may take to install its signal handler. Most programs are quick.
+# How long `notify` waits for a starting program to install its signal handler. Most programs are
+# quick. After the timeout, the signal is sent anyway.
 HANDLER_TIMEOUT_S: Final = 10.0
 # The interval between checks for that handler. A check takes microseconds.
 HANDLER_POLL_S: Final = 0.05

@@ -33,8 +33,8 @@ if TYPE_CHECKING:
 
     from kvraft.client.client import Client
 
-# The limit of open files is raised to this value, because each watch and each staged file takes a
-# descriptor. That allows more watches than the members can serve.
+# The limit of open files is raised to this generous value, because each watch and each staged file
+# takes a descriptor.
 MAX_DESCRIPTORS: Final = 1 << 16
 
 _EXIT_WOULD_CHANGE: Final = 2
@@ -124,7 +124,8 @@ def _run(options: ConfdSettings, pause: _Pause, child: Child | None) -> int:
     log.info("Starting confd")
     backend, lock = open_backend(options, os.environ)
     commands = Commands()
-    # `child` and `commands` must exist already: they keep the original limit for their processes.
+    # Raise the limit only after `child` and `commands` have recorded the original limit, which they
+    # restore for the processes that they start.
     system.raise_descriptor_limit(MAX_DESCRIPTORS)
     try:
         if options.explain:

@@ -52,7 +52,8 @@ from kvraft.layers.flannel.settings import FlannelSettings
 from kvraft.layers.flannel.subnet_file import SubnetFile, read_subnet_file, write_subnet_file
 from kvraft.lib.program.logs import DedupLogger, logger
 
-# Repairs run at this interval, as in flanneld. It limits how long a deleted route stays missing.
+# Without lease changes, the kernel's state is repaired at this interval, as in flanneld. The
+# interval limits how long a deleted route stays missing.
 REPAIR_INTERVAL_S: Final = 10.0
 # This minimum pause between repairs batches changes, so that a few passes handle 100 new hosts.
 SETTLE_S: Final = 0.05
@@ -61,7 +62,8 @@ RETRY_S: Final = 1.0
 # A failed renewal is retried after this delay, as in flanneld. There is time for that, because
 # renewals start an hour before the lease expires by default.
 RENEW_RETRY_S: Final = 60.0
-# The routes of a lost lease are kept this long, so that its host has time to recreate the lease.
+# With `-keep-subnet`, the routes of a lost lease are kept this long, so that its host has time to
+# recreate the lease.
 LOST_LEASE_HOLD_S: Final = 10.0
 # The longest sleep between checks for a due renewal. It limits how late a renewal is after the
 # machine was suspended.

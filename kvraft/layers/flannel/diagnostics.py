@@ -331,7 +331,7 @@ async def _read_state(
     settings: FlannelSettings, store: KeyOperations, kernel: Kernel
 ) -> NetworkState:
     file = None
-    # Some units overwrite the subnet file with Docker's options.
+    # Some systemd units overwrite the subnet file with Docker's options.
     with suppress(_NotASubnetFile):
         file = _require_subnet_file(settings)
     network = await _read_config(settings, store)

@@ -21,8 +21,8 @@ from kvraft.layers.flannel.interface import Interface
 from kvraft.layers.flannel.routes import Attachment, Entry, FdbEntry, Neighbour, Route, Tunnel
 from kvraft.lib.program.optional_deps import missing_library_text
 
-# A container that starts or stops interrupts a dump. Many attempts are cheap, because each takes
-# only a few milliseconds.
+# A container that starts or stops can interrupt the netlink dump of a kernel table. Many attempts
+# are cheap, because each takes only a few milliseconds.
 MAX_DUMP_ATTEMPTS: Final = 100
 
 # Linux constants, named as in the kernel's headers.

@@ -29,7 +29,7 @@ OVERHEAD_BYTES: Final = {UDP: 28, VXLAN: 50, HOST_GW: 0, ALLOC: 0}
 _DEFAULT_SUBNET_LEN: Final = 24
 # A /30 is the smallest subnet with addresses for both the host's bridge and a container.
 _MAX_SUBNET_LEN: Final = 30
-# A network must have room for four subnets, of which the first is never used.
+# A network must have room for four subnets. By default, the first subnet is not used.
 _SPARE_BITS: Final = 2
 _MAX_PORT: Final = 0xFFFF
 _MAX_VNI: Final = 0xFFFFFF

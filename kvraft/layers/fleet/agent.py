@@ -44,7 +44,7 @@ MAX_CONCURRENT_TASKS: Final = 16
 STOP_EFFECT_TIMEOUT_S: Final = 5.0
 # The longest interval between polls of a unit that stops slowly.
 STOP_POLL_INTERVAL_S: Final = 1.0
-# How long a shutdown waits for units to stop. systemd allows 90 s for the whole shutdown.
+# How long a shutdown waits for units to stop. By default, systemd kills fleetd after 90 s.
 LEAVE_TIMEOUT_S: Final = 80.0
 
 _FILE_ACTIONS: Final = frozenset((Action.UNLOAD, Action.LOAD))
@@ -171,7 +171,8 @@ class Agent:
         self._is_acknowledged = is_acknowledged  # see `handover.infer`
         self._starting: dict[str, float] = {}  # see `Handover.starting`
         self._trusted_registry = trusted_registry or TrustedRegistry()
-        # Orphans are units that the agent keeps although the registry has lost them.
+        # The agent leaves these units alone, because their records in the registry are lost or
+        # corrupt.
         self._orphans: Set[str] = frozenset()
         self._earlier_jobs: Set[tuple[str, int]] = frozenset()  # name and `Unit.once`
         self._clock = clock

@@ -21,7 +21,7 @@ from kvraft.lib.go.globs import literal_start
 
 # A machine that has this metadata key, with any value, is being drained.
 DRAIN: Final = "drain"
-# This metadata key sets a machine's share of the units. With weight=2, it takes twice as many.
+# With `-weighted`, this metadata key sets a machine's share of the units: weight=2 doubles it.
 WEIGHT: Final = "weight"
 
 

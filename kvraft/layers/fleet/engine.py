@@ -41,14 +41,16 @@ from kvraft.layers.fleet.scheduler import (
 )
 from kvraft.lib.program.logs import logger
 
-# A drain waits this long for starting units before it moves the next unit. The value is systemd's
-# default start timeout.
+# A drain waits up to this long for a starting unit before it moves the next unit. The value is
+# systemd's default start timeout.
 START_GRACE_S: Final = 90.0
 # Unused content is kept this long, because a client writes a unit's content before the unit itself.
 CONTENT_GRACE_S: Final = 5.0
-# The lease lasts this many reconcile intervals (8 s by default). Then another engine may lead.
+# The leader's lease lasts this many reconcile intervals (8 s by default). If the leader does not
+# renew the lease in that time, another engine may take over.
 LEASE_INTERVALS: Final = 4
-# Up to this many units are planned on the event loop, which blocks it for a few milliseconds.
+# Planning this many units blocks the event loop for a few milliseconds. A larger fleet is planned
+# in a thread.
 MAX_UNITS_PLANNED_INLINE: Final = 100
 
 _log = logger("fleet")

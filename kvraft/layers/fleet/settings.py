@@ -33,7 +33,7 @@ from kvraft.lib.program.flags import (
 from kvraft.lib.program.logs import LogLine
 from kvraft.lib.quoting import quote
 
-# The TTL must be long enough for two heartbeats.
+# A shorter TTL would leave too little time to retry a failed refresh of the machine's key.
 MIN_AGENT_TTL_S: Final = 2
 # A longer TTL is pointless: a machine that has been unreachable for a day can be considered gone.
 MAX_AGENT_TTL_S: Final = 86_400

@@ -30,7 +30,7 @@ from kvraft.lib.go.goyaml import reader
 from kvraft.lib.go.goyaml.reader import DocumentError, Scalar
 from kvraft.lib.go.goyaml.scalars import format_scalar
 
-# The files are polled for changes at this interval, because container mounts deliver no events.
+# Files are polled for changes at this interval, because some container mounts deliver no events.
 FILE_POLL_S: Final = 1.0
 # The limit on the nodes of a YAML file, aliases included. It allows a million key-value pairs.
 MAX_FILE_VALUES: Final = 2_000_000

@@ -48,13 +48,14 @@ if TYPE_CHECKING:
     from kvraft.client.client import Client
     from kvraft.client.syncrecipes import SyncLock
 
-# The first, plain read has this short timeout. If that read fails, the client tries all members
-# with a longer timeout.
+# Requests without the client library (`get_once`) have this short timeout. If such a request fails,
+# the client library tries all members with a longer timeout.
 PLAIN_READ_TIMEOUT_S: Final = 3.0
 # A group's keys are reread at most this many times to get a consistent snapshot. If that is not
 # enough, the keys change constantly.
 SNAPSHOT_PASSES: Final = 5
-# Each watch takes a connection, and a member may accept fewer than 1,000 connections.
+# Above this number, keys share the watches of their parent directories. Each watch takes a
+# connection, and a member may accept fewer than 1,000 connections.
 MAX_KEY_WATCHES: Final = 500
 # The watches must leave this many descriptors for reads, staged files and commands.
 SPARE_DESCRIPTORS: Final = 100
@@ -225,8 +226,8 @@ class Store:
         most = min(MAX_KEY_WATCHES, limit // 2)
         if sum(len(outermost_keys(wanted)) for wanted in groups) <= most:
             return
-        # Switch to the client, which limits its connections. Plain reads from many threads have no
-        # such limit.
+        # Switch to the client library, which limits its connections. `get_once` would open a
+        # connection for every thread that reads.
         self._ensure_client()
         keys = outermost_keys([key for wanted in groups for key in wanted])
         for depth in range(max(key.count("/") for key in keys), 0, -1):

@@ -46,7 +46,7 @@ from kvraft.lib.versions import FLEET_VERSION
 # The number of clients that follow a journal is limited, because each holds a connection and, with
 # systemd, a process.
 MAX_FOLLOWERS: Final = 64
-# A request may fetch this many journal lines, about a megabyte. The rest stay on the machine.
+# A request may fetch at most this many past journal lines, which is about a megabyte.
 MAX_JOURNAL_LINES: Final = 10_000
 EXIT_STATUS_HEADER: Final = "X-Exit-Status"
 """The header with the exit status of `systemctl status`: 0 for a unit that is active."""
@@ -56,7 +56,7 @@ MACHINE_ID_HEADER: Final = "X-Machine-Id"
 
 _NUMBER: Final = re.compile("[0-9]{1,9}")
 
-# A request body is limited to the largest value that the store accepts. Unit files have a few KB.
+# The limit on a request body is generous: unit files have a few KB.
 MAX_BODY_BYTES: Final = 1 << 20
 # How long a request waits for the local view to show a write. fleetctl times out after 3 s.
 SYNC_TIMEOUT_S: Final = 2.0

@@ -23,7 +23,7 @@ from kvraft.lib.quoting import quote
 if TYPE_CHECKING:
     from kvraft.layers.fleet.ctl.context import Context
 
-# A unit file is stored as one value, and no store accepts a value above 1 MiB.
+# The limit is generous: real unit files have a few KB.
 MAX_BYTES: Final = 1 << 20
 _MAX_SHOWN_CHARS: Final = 80  # characters of a bad line
 

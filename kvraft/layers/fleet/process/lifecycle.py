@@ -44,7 +44,8 @@ class Event(StrEnum):
     """The events of a unit."""
 
     DONE = "done"  # the state's action has succeeded
-    BROKEN = "broken"  # the state's action has failed (not ignored)
+    # BROKEN means that the state's action has failed, and the unit does not ignore the failure.
+    BROKEN = "broken"
     ENDED = "ended"  # the main process has exited successfully
     KEPT = "kept"  # like ENDED, but with RemainAfterExit=
     EMPTY = "empty"  # all awaited processes have exited

@@ -88,7 +88,7 @@ class Mount(NamedTuple):
     path: str
     source: str = ""
     options: str = ""
-    # An optional mount is skipped if its path or its source is missing.
+    # An optional mount is skipped if its path (for a bind mount, its source) is missing.
     optional: bool = False
 
 

@@ -40,7 +40,8 @@ TRIGGER_PREFIX: Final = "MONITOR_"
 LIBC: Final = ctypes.CDLL(None, use_errno=True)
 _SYS_PIDFD_OPEN: Final = 434  # on all architectures except Alpha and MIPS
 _KILL_INTERVAL_S: Final = 0.005
-# How long to wait for execve(2). It takes a millisecond, or seconds from a slow disk.
+# How long to wait for another process to finish execve(2) before reading its environment. That
+# takes a millisecond, or seconds from a slow disk.
 _EXEC_TIMEOUT_S: Final = 5.0
 
 _OUTPUT_DESCRIPTORS: Final = (1, 2)  # the descriptors of stdout and stderr

@@ -43,7 +43,8 @@ STATES: Final = frozenset(
 STATE_REPORT_DELAY_S: Final = 3.0
 # How long `run` waits for the state of an earlier run to disappear. That usually takes a moment.
 UNLOAD_TIMEOUT_S: Final = 10.0
-# A unit must stay active this long. A service with bad settings or a port in use exits sooner.
+# A started unit counts as steady after it has stayed active this long. A service with bad settings
+# or a port in use usually exits sooner.
 STEADY_S: Final = 5.0
 SIGNALS: Final = {number.name.removeprefix("SIG"): number for number in signal.Signals}
 _MAIN_PID: Final = re.compile(r"Main PID: ([0-9]+)")
