@@ -24,7 +24,7 @@ RESPONSE_BYTES: int = 512 << 10
 READ_REVISIONS: int = 1 << 16
 # The encoding of a record adds at most this many bytes to its key and value.
 EVENT_OVERHEAD_BYTES: Final = 64
-# At most this many events are cached for the next watcher. That is enough for one full Txn.
+# At most this many events are cached for the next watcher: a full Txn at the default --max-txn-ops.
 SHARED_EVENTS: Final = 128
 # This limits the size of the cached events. It has a margin, because a full response exceeds
 # `RESPONSE_BYTES`.

@@ -285,7 +285,7 @@ class KeyIndex:
         modified = max(map(MOD_REVISION, records))
         fingerprints = "".join([_fingerprint(key) for key in keys])
         self._pages.append(Page(keys, list(records), fingerprints, modified))
-        # The bound is a copy of the key, because copies lie closer together in memory.
+        # Copy the key, so that the bounds, which each search reads, lie close together in memory.
         self._bounds.append(bytes(memoryview(keys[0])))
         self._absent = None
         return True

@@ -138,7 +138,7 @@ class KeySpace:
         if sum(record.version == 1 for record in records) <= SORTED_SHARE * len(records):
             self.extend(records)
             return
-        # Count the records before sorting them, while the list still has their order in memory.
+        # Add up the sizes in the unsorted order, which visits memory sequentially.
         self._count_written(records)
         by_key = sorted(records, key=attrgetter("key"))
         # The reversed list is consumed from its end, so it shrinks while the index grows.

@@ -30,8 +30,8 @@ from kvraft.core.mvcc.validation import all_operations
 from kvraft.lib import protobuf
 from kvraft.lib.limits import MAX_ENTRY_BYTES
 
-# With more new keys on a lease, the caller's permissions count as unknown. Checking this many keys
-# takes 0.5 ms per renewal.
+# If the commands attach more keys to a lease, only root's renewals of it get a forecast. Checking
+# the permissions for this many keys takes 0.5 ms per renewal.
 MAX_NEW_KEYS: Final = 256
 
 

@@ -26,8 +26,8 @@ from kvraft.core.mvcc.messages import KeysOnly, KeyValue
 SLICE_US: int = 600
 # A loop handles this many records between two checks of its `Meter`.
 BATCH: int = 128
-# A Txn with more fields is decoded in slices. This many take 4 ms, and a Txn without nesting has at
-# most 2,500.
+# A Txn with more protobuf fields is decoded in slices. This many take 4 ms. A Txn of 128 compares
+# and 256 puts has fewer than 2,500.
 LONG_TXN_FIELDS: Final = 4000
 
 T = TypeVar("T")

@@ -274,7 +274,7 @@ class MvccStore:
         a user, or asks for keys that it may not read.
         """
         keys: list[bytes] = []
-        # The result is unused: the call raises RpcError if the caller is not a user.
+        # If auth is enabled, this raises RpcError for a caller that is not a user.
         self.rights(caller)
         while request.keys and request.id in self.keyspace.lease_keys:
             self.rights(caller).require_lease(messages.READ, request.id)
@@ -318,7 +318,7 @@ class MvccStore:
     def take_over(self, old: MvccStore) -> None:
         """Adopt the memory of the store that this one replaces; `reclaim` frees it when unused."""
         # The generator of an unfinished command refers to `old`. Break that reference cycle,
-        # because the server does not collect cycles.
+        # because the server's garbage collector may never free it.
         old._unfinished = None
         self._replaced += [*old._replaced, old.keyspace]
         self.views += old.views

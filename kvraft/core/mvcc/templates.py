@@ -22,7 +22,8 @@ from kvraft.lib.protobuf import new_message, varint
 
 # A positive lease ID takes at most this many bytes as a varint.
 _MAX_ID_BYTES: Final = 9
-# The template for puts skips longer values, because its extra copy would cost more than it saves.
+# A put whose key and value reach this size is left to the generic encoder, because the template's
+# extra copy would cost more than the template saves.
 _COPY_BYTES: Final = 16 << 10
 # Compiled code looks up an imported name on each call. This alias avoids the lookup.
 _base64: Final = b2a_base64

@@ -41,7 +41,7 @@ from kvraft.core.mvcc.messages import (
 from kvraft.core.mvcc.slices import BATCH, Meter, Steps
 
 MAX_WATCHERS: Final = 100_000  # per member; each takes about 0.7 KB
-# This limit on the keys of all watchers allows about 600 bytes for each of `MAX_WATCHERS`.
+# This limit on the keys of all watchers allows about 670 bytes for each of `MAX_WATCHERS`.
 MAX_WATCH_KEY_BYTES: Final = 64 << 20
 # A stream with fewer watchers may exceed the two limits above by the factor below, so that a flood
 # on another stream does not lock it out.

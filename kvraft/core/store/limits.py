@@ -10,7 +10,7 @@ HISTORY_EVENTS: Final = 1000
 # A key has at most this many components. That is ample, and deeper keys slow down lookups.
 MAX_PATH_DEPTH: Final = 128
 WATCH_QUEUE: Final = 100  # undelivered events per watcher; as etcd 2.3
-# Watchers are woken after this many applied entries, so that the events fit their queues.
+# Watchers are woken at least once per this many applied entries, so that their queues have room.
 WATCH_BURST: Final = WATCH_QUEUE // 2
 # A response with more nodes is streamed in slices. This many nodes take 3 ms of event loop time.
 GET_INLINE_NODES: Final = 2000
@@ -29,7 +29,7 @@ SNAPSHOT_CHUNK_NODES: Final = 1000
 # --- key space: slices of long work ------------------------------------------------------
 # One SYNC expires at most this many keys, which takes about 10 ms. The next SYNC continues.
 EXPIRE_BATCH: Final = 2000
-# A slice of a listing also ends at this size, because a few large values can fill it.
+# A slice of a listing ends early at this size, so that large values do not stall the event loop.
 VIEW_CHUNK_BYTES: Final = 256 << 10
 # This many names are sorted at once, which takes about 2 ms. The sorted runs are merged lazily.
 SORT_RUN_NODES: Final = 4096

@@ -33,7 +33,7 @@ from weakref import ref
 from kvraft.errors import ForeignData, KvraftError, StorageError
 
 _BYTES_LIKE: Final = (bytes, bytearray, memoryview)
-# Detaching snapshots pauses after this time, so that other work can run.
+# `MachineSnapshots.detach` pauses after this time, so that other work can run.
 _SLICE_NS: Final = 1_000_000
 
 
@@ -201,8 +201,7 @@ class SnapshotParts:
             part = next(self._unread)
             if isinstance(part, _BYTES_LIKE):
                 self._parts.append(bytes(part))
-                # A generator takes its copy only when the first part is read, so the snapshot was
-                # live until now.
+                # If the machine declares a copy, only the first part reads its current state.
                 self.is_live = not self._is_copy
                 return
             self._problem = (

@@ -52,7 +52,7 @@ class Directory:
         self.expiration_ns = expiration_ns
         # Views up to this epoch need no copy of the directory before it changes.
         self.epoch = epoch
-        # The total `size_of` the children is kept here, so that a delete need not visit them.
+        # `below_bytes` sums `size_of` over the children, so that a delete need not visit them.
         self.below_bytes = 0
 
 

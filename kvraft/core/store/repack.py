@@ -26,7 +26,7 @@ MIN_VALUE_BYTES: Final = 480
 # Larger values are not copied, because the gaps that they leave fit most values.
 MAX_VALUE_BYTES: Final = 128 << 10
 STEP_RECORDS: Final = 32  # at most 4 MiB of values
-# The originals are freed in batches of this size, which hold thousands of values.
+# The originals are freed in batches of this size, which hold up to about 4,400 values.
 BATCH_BYTES: Final = 2 << 20
 
 

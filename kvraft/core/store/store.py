@@ -108,7 +108,7 @@ class Store:
         self.on_event: Callable[[Event, Node | None], None] | None = None
         self.machine: Machine | None = None
         self.machine_snapshots = MachineSnapshots()
-        # An import raises `max_depth` to replay the log of etcd, which has no depth limit.
+        # The import of etcd's data lifts this limit to replay etcd's log, which has no such limit.
         self.max_depth = MAX_PATH_DEPTH
         # The v3 key space is separate from the tree. It is None until the cluster enables v3.
         self.v3: MvccStore | None = state.v3

@@ -61,7 +61,7 @@ class OpenViews:
         self.garbage: list[list[Any]] = []
         # `index` is the store's index at the time when the store last opened a view.
         self.index = 0
-        # This is the total size of the nodes that were removed while a view may have shown them.
+        # This is the total size of the nodes removed or replaced while a view may have shown them.
         self.removed_bytes = 0
         self._open: dict[FrozenTree, None] = {}
 
@@ -234,7 +234,7 @@ class DirectoryView(FrozenTree):
         """
         self._budget = max_nodes
         piece = next(self._pieces)
-        # A piece that ends in a newline is the whole document, which has no other bare newline.
+        # A document's only bare newline is its last byte, so this tests whether it is complete.
         if piece.endswith(b"\n"):
             self.close()
             return piece

@@ -31,7 +31,8 @@ MAX_VERSION_CHARS: Final = 16  # more than any release has
 MAX_URLS: Final = 3  # client URLs of one observer
 # This size fits the longest report that the limits above allow, with every character escaped.
 MAX_REPORT_BYTES: Final = 1 << 20
-# Observers before this release compute the TTLs of leases from the log.
+# Observers before this release compute the TTLs of leases from the log. While such an observer is
+# connected, the leader must write renewals to the log.
 LESSOR_RELEASE: Final = (0, 7)
 
 # This is the largest integer that all JSON parsers read exactly.
@@ -46,11 +47,11 @@ class Observer(NamedTuple):
     level: int
     name: str
     client_urls: Sequence[str]
-    # `behind` counts the entries that the source has applied and this observer has not.
+    # `behind` counts the entries that the root of the tree has applied and this observer has not.
     behind: int
     watchers: int
     clients: int  # connections
-    # The version is empty if this observer, or a source above it, runs an earlier release.
+    # The version is empty if this observer, or a source above it, is too old to report versions.
     version: str = ""
 
 
@@ -140,8 +141,8 @@ class Branch:
         self.requests_read = False  # until the source takes the request
         self.has_old_observers = False  # see LESSOR_RELEASE
         self._records = RecordDecoder(MAX_REPORT_BYTES)
-        # Until its first report, the observer is only counted. An observer of an earlier release
-        # never reports.
+        # Until its first report, the observer is only counted. Observers of releases that predate
+        # reports stay that way.
         self._tree = Tree((), more=1)
         self._applied = self._source_applied = 0
         self._report_deadline_s = -math.inf  # when another report should have come

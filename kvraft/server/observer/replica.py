@@ -41,13 +41,13 @@ if TYPE_CHECKING:
 
 # An observer is at most this many hops from the members. A real tree has about four levels.
 MAX_DISTANCE: Final = 64
-# The log is trimmed once it has grown by twice this many entries. Downstream observers are fed from
-# the entries that it keeps.
+# The log is trimmed once it has grown by twice this many entries, or by `KEPT_LOG_BYTES`. A trim
+# keeps up to `snapshot_keep_entries` entries for downstream observers.
 KEPT_ENTRIES: Final = 5000
 # An observer sends its clock reading to the source at this interval, so that no drift accumulates.
 CLOCK_INTERVAL_S: Final = 1
-# A snapshot that replaces an unverified log is compared with this many of the latest v3 revisions.
-# That takes less than 1 ms.
+# To detect a replaced history, this many of the observer's latest v3 revisions are compared with a
+# received snapshot. That takes less than 1 ms.
 COMPARED_REVISIONS: Final = 16
 
 
@@ -113,7 +113,7 @@ class ObserverState:
         self._apply_waiters: dict[Callable[[], None], _Progress] = {}
         self.reads = SourceReads()
         self.feeds: Feeds | None = None  # of observers that follow this one
-        # `is_applying` is set if `work` has stopped within an entry, and must be called again.
+        # If `is_applying` is set, `work` has left committed entries and must be called again.
         self.is_applying = False
         # `confirmed` is set once the copy has been current for the first time.
         self.confirmed = False

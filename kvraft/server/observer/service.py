@@ -41,7 +41,7 @@ class ObserverMetrics(ProxyMetrics):
     ) -> None:
         self._state = state
         self._follower = follower
-        # `http` has the metrics of the client port. It is set later, once that port exists.
+        # `http` has the metrics of the client port. Each request for the metrics sets it.
         self.http: HttpMetrics | None = None
         super().__init__(certificates)
 

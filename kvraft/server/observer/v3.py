@@ -59,7 +59,7 @@ if TYPE_CHECKING:
 MAX_FORWARDED_CALLS: Final = 128
 # Lock and Campaign have their own limit, because they hold their connections indefinitely.
 MAX_BLOCKED_CALLS: Final = 1024
-# At most this many connections for renewals are opened to a member at once. A burst of TLS
+# At most this many connection attempts for renewals run at once per member. A burst of TLS
 # handshakes would exceed the dial timeout.
 MAX_RENEWAL_DIALS: Final = 8
 # After this time without a response, a renewal is also sent to the next member. The time is 25% of

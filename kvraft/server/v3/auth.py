@@ -34,7 +34,8 @@ TOKEN_BYTES: Final = 16  # of randomness
 # The log of failed logins is throttled per interval of this length. A repeated failure skips
 # bcrypt, so nothing else limits its rate.
 FAILED_LOGIN_LOG_S: Final = 1
-# Each interval logs this many failures before a summary, so that every user's typo is logged.
+# This many failures in one interval are logged individually, so that ordinary typos all appear.
+# After that, each interval logs only a summary until the failures stop.
 FAILED_LOGIN_LINES: Final = 10
 
 _HASHED_PASSWORD_ERROR: Final = (

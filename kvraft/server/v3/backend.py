@@ -47,14 +47,14 @@ if TYPE_CHECKING:
 
 # As in etcd, a message may exceed the size limit of a write by this much.
 MESSAGE_OVERHEAD_BYTES: Final = 512 << 10
-# A request may always have this many fields, which take 15 ms to decode. A transaction without
-# nesting has up to 2,500.
+# A request may always have this many protobuf fields, which take 15 ms to decode. A Txn of 128
+# compares and 256 puts has fewer than 2,500.
 MIN_MESSAGE_FIELDS: Final = 8000
 # A Txn may always have this many fields. With 64 nested transactions of 64 puts in both branches,
 # it has 33,000.
 MIN_TXN_FIELDS: Final = 40_000
-# If --max-txn-ops is raised, the field limit grows by this much per operation. That covers one
-# compare and one operation in each branch.
+# The field limit is at least --max-txn-ops times this number, which covers one compare and a put in
+# each branch.
 FIELDS_PER_TXN_OP: Final = 20
 # At most this many jobs of several slices run at once, because each holds its response in memory.
 # Bulk work and other work are limited separately.
@@ -65,8 +65,8 @@ MEASURED_WEIGHT: Final = 2.5
 CACHED_TOKENS: Final = 1024
 # A longer token is not cached. kvraft's tokens are shorter, but a client may send anything.
 MAX_CACHED_TOKEN_BYTES: Final = 64
-# A call waits this long for members that have not started. Its error must arrive before etcdctl
-# gives up, after 5 s.
+# A call waits at most this long for other members to start with --enable-v3. Its error must arrive
+# before etcdctl gives up, after 5 s.
 MAX_ENABLE_WAIT_S: Final = 4.0
 # A call that waits for the start polls at this interval or slower, for at most the request timeout.
 START_POLL_S: Final = 0.002
@@ -266,7 +266,7 @@ class Backend:
         is_due = left_ns < share * self.config.token_ttl_s * 1e9
         is_due = is_due or self.store.auth.take_eviction_warning(record.digest)
         if is_due and token not in self._renewing:
-            # If the token's user has changed, skip the renewal. The call fails anyway.
+            # Skip the renewal if the user was deleted or has a new password: the call fails anyway.
             with suppress(RpcError):
                 self.store.rights(record.caller)
                 renewal = self._start_token_renewal(token, record.caller)

@@ -159,7 +159,7 @@ def untyped(handler: Handler[R]) -> Handler[object]:
 class Call:
     """The state of a call, from its headers to its status; the base class of the transports."""
 
-    # `share` belongs to the call's connection, and is None unless that has concurrent calls.
+    # The gRPC calls of one connection have the same `share`. A gateway call has none.
     share: Share | None = None
 
     def __init__(
@@ -547,7 +547,7 @@ class Call:
                 if len(pieces) > 1:
                     self._count_encoding(sum(map(len, pieces)))
             else:
-                # A computed response queues as bulk work only if one slice is not enough.
+                # If the response only needs encoding, its first slice does not queue as bulk work.
                 if isinstance(result, tuple):
                     await self.backend.wait_for_turn(self.share)
                 steps = self._compute_and_encode(result)

@@ -35,10 +35,10 @@ MAX_CHUNK_BYTES: Final = 4 << 20
 MAX_JOINED_BYTES: Final = 256 << 10
 # In addition to its base64 data, a JSON body may have this many bytes of names and punctuation.
 JSON_OVERHEAD_BYTES: Final = 64 << 10
-# A Txn with more JSON objects is decoded in slices. This many take 4 ms, and a Txn without nesting
-# has up to 640.
+# A Txn with more JSON objects is decoded in slices. This many take 4 ms. Without nesting, a Txn has
+# about 640 at the default --max-txn-ops.
 LONG_TXN_OBJECTS: Final = 1000
-# A larger body is decoded in slices. A body of this size takes 4 ms if it is full of escapes.
+# A unary call's larger body is decoded in slices. This size takes 4 ms if it is full of escapes.
 LONG_BODY_BYTES: Final = 512 << 10
 
 BINARY_REQUEST: Final = b"application/x-kvraft-protobuf"  # in Content-Type: one plain message

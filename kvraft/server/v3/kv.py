@@ -44,10 +44,11 @@ from kvraft.server.v3.member_backend import MemberBackend
 # At most this many renewals of one stream share a request to the leader.
 MAX_PIPELINED_RENEWALS: Final = 256
 RENEWAL_COST_US: Final = 2  # of forwarding one renewal
-# A stream that pauses this long counts as a periodic background renewal. On a busy member, its
-# renewals may wait for the next tick.
+# A renewal that comes this long after the stream's last response counts as periodic. On a busy
+# member, it may wait for the next tick, and share a heartbeat round with other renewals.
 PERIODIC_RENEWAL_S: Final = 0.5
-# A range of up to this many keys is read without a task. A longer range never has a small response.
+# A range of up to this many keys is read without a task. A response with more records is encoded in
+# slices, which needs a task anyway.
 SHORT_RANGE_KEYS: Final = 64
 # A physical compaction polls for the freed memory at this interval, 20% of the default tick.
 TRIM_POLL_S: Final = 0.02
