@@ -273,8 +273,8 @@ class GarbageCollector:
         self._handle: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
-        # `_start` disables the collector only if loading creates no garbage. Then the collection is
-        # skipped.
+        # If `_start` has disabled automatic collection to load a member's data, there is no garbage
+        # to collect.
         if gc.isenabled():
             gc.collect()
         gc.freeze()

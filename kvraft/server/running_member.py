@@ -239,7 +239,8 @@ class RunningMember:
         self.paused = True
         for listener in self._listeners:
             listener.pause()
-            # A pause may replace the sockets with duplicates, which must be excluded too.
+            # A pause may replace the sockets with duplicates. Keep those out of forked children
+            # too.
             for sock in listener.sockets:
                 forks.exclude_port(sock)
         self.client_port.pause()

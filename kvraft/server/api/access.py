@@ -296,7 +296,7 @@ class AccessControl:
 
         `recursive` is the client's parameter, whether or not it affects this write.
         """
-        # The needed permission depends on the keys, so the member must catch up first.
+        # The permission depends on whether the key is a directory, so catch up first.
         if not self._service.accepting():
             self._startup.hold(
                 lambda: self.admit_change(exchange, request, recursive, run), exchange
@@ -335,7 +335,7 @@ class AccessControl:
         A trailing slash in the request means a directory, which `/a/*` allows reading. A file is
         not a directory however it is spelled, nor is a missing key that a watch waits for.
         """
-        # The needed permission depends on the keys, so the member must catch up first.
+        # The permission depends on whether the key is a directory, so catch up first.
         if not self._service.accepting():
             self._startup.hold(lambda: self.admit_read(exchange, path, params, run), exchange)
             return

@@ -30,7 +30,8 @@ if TYPE_CHECKING:
 _log: Final = logging.getLogger("kvraft.auth")
 # The number of users and roles is limited, because they all go into one chunk of a snapshot.
 MAX_AUTH_RECORDS: Final = 10_000
-# A change that conflicts with other changes is attempted this often. One change wins each conflict.
+# A change is attempted at most this many times if it conflicts with other changes. One change wins
+# each conflict.
 MAX_RECORD_ATTEMPTS: Final = 200
 # This is the server's log level between INFO and WARNING.
 _NOTICE: Final = 25

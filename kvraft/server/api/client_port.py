@@ -98,7 +98,7 @@ class ClientPort(Port):
         add_backup_route(router, service, self.backup_slots, loop)
 
     def _serve_or_forward(self, exchange: Any) -> None:
-        # The exchange may also come from a monitoring port.
+        # The type is `Any` because the exchange may also come from a monitoring port.
         assert self._upstream is not None
         if not self._upstream.try_forward(exchange):
             self.router.serve(exchange)

@@ -37,8 +37,8 @@ MAX_WAITING_FOR_START: Final = 10_000
 START_WAIT_S: Final = 7
 # While requests wait, the queue checks at this interval whether the member has caught up.
 START_POLL_MS: Final = 10
-# Reading a node that is larger than this in the store is bulk work. A smaller read takes under a
-# millisecond.
+# While other jobs wait, a read of a larger key or directory goes to the budget's bulk queue. A
+# smaller read takes under a millisecond.
 BULK_READ_BYTES: Final = 64 << 10
 
 TIMED_OUT: Final = b"etcdserver: request timed out"
@@ -61,8 +61,8 @@ class StartupQueue:
         self._loop = loop
         self._waiting: deque[tuple[float, Callable[[], None], ErrorHandler]] = deque()
         self._timer: TimerHandle | None = None
-        # This returns the total time that the member has waited for an application's state machine.
-        # That time does not count toward the timeout.
+        # This returns the total time that the member has waited for snapshots of an application's
+        # state machine. That time does not count toward `START_WAIT_S`.
         self.excluded_ns: Callable[[], int] = lambda: 0
 
     def _now_s(self) -> float:

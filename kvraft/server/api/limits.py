@@ -6,7 +6,8 @@ from typing import Final
 
 # Each slice of a listing is charged at least this much to the loop's budget.
 LISTING_COST_US: Final = 1000
-# A v2 document is charged to the budget at this rate, about that of escaping binary values.
+# Encoding a v2 response is charged to the loop's budget at this rate, which is about the speed of
+# escaping binary values.
 JSON_BYTES_PER_US: Final = 80
 # A streamed listing encodes this many nodes per event loop iteration, which takes under 1 ms.
 VIEW_SLICE_NODES: Final = 500

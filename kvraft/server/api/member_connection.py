@@ -90,7 +90,8 @@ _PUT_PREFIX: Final = b"PUT "
 _TARGET_BYTES: Final = bytes(range(0x21, 0x7F))  # the bytes allowed in a target
 # A longer path takes the general path, which checks that it does not have too many segments.
 _MAX_PLAIN_PATH_BYTES: Final = 256
-# These probes involve other members. Any other slow GET that is not about keys is treated as local.
+# These paths need a quorum. For any other GET that is not about keys, the log of slow requests
+# assumes that no other member was involved.
 _QUORUM_PROBES: Final = (b"/health", b"/readyz")
 # Sent to clients that request it: unlike etcd's, our streams have all events from waitIndex on, and
 # end when they cannot continue (etcd-2.3.8.md, section 15).

@@ -30,7 +30,7 @@ from kvraft.server.http.target import IN_FORM, PERCENT, percent_decode
 
 # This limits the pairs of a query or form. The API has 14 parameters, and parsing 1,000 takes 1 ms.
 MAX_PARAMETERS: Final = 1000
-# This limits a Content-Type with its parameters. A usual one has about 100 bytes.
+# This limits a Content-Type with its parameters. A usual one is shorter than 100 bytes.
 MAX_CONTENT_TYPE_BYTES: Final = 4096
 # This many parsed query strings are cached. Each client uses only a handful.
 MAX_SHARED_QUERIES: Final = 512

@@ -254,7 +254,7 @@ class Passwords:
             self._finish(job, None)
             return
         self._running += 1
-        # The password counts as wrong until its check ends, so that concurrent guesses cannot
+        # The password counts as wrong until its check succeeds, so that concurrent guesses cannot
         # exceed the limit.
         for owner in job.owners:
             owner.wrong_count = min(owner.wrong_count + 1, owner.limit)

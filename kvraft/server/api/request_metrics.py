@@ -95,7 +95,8 @@ class HttpMetrics:
 
 log = logging.getLogger("kvraft.etcdhttp")
 
-# A slow request is blamed on its client if the client did not read for this share of the time.
+# A slow request is blamed on its client if the client did not read for at least this share of the
+# request's duration.
 _CLIENT_SHARE: Final = 0.5
 
 

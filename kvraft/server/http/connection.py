@@ -58,11 +58,12 @@ MAX_HEADER_FIELDS: Final = 1000
 MAX_DISCARD_BYTES: Final = 256 << 10
 # A client that sends more chunk framing than this without any body data is treated as an attacker.
 MAX_SILENT_FRAMING_BYTES: Final = 1 << 20
-# The parser gets at most this much input at once, which holds at most 600 pipelined requests.
+# The parser gets at most this much input at once, which is about 600 minimal pipelined requests.
 INPUT_SLICE_BYTES: Final = 16 << 10
 # Reading stops when this many parsed requests wait in a connection's queue.
 MAX_PIPELINED: Final = 64
-# Reading also stops when the queued requests exceed this size, which they may do by one body.
+# Reading also stops when the queued requests exceed this size. The last request is queued whole,
+# however large its body is.
 MAX_PIPELINED_BYTES: Final = 1 << 20
 # The headers of a queued request are estimated at this size.
 REQUEST_OVERHEAD_BYTES: Final = 2000
@@ -192,7 +193,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._owes_continue = False
         # This error response is sent as soon as the request's headers are complete.
         self._rejection: bytes | None = None
-        # This counts the bytes that have been received since the last data of the body.
+        # This estimates the bytes received since the last body data, such as chunk framing.
         self._framing_bytes = 0
         # The request's input counts toward the port's limit until the request is complete.
         self._partial_memory = Reservation(port.request_buffers)
@@ -263,8 +264,8 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._outbox.flush()  # the caller may close the connection
         open_ended = self._stream is not None and self._stream.is_open_ended
         if open_ended or not (self._active or self._waiting):
-            # This also closes a connection that has sent its last response, since its queue is
-            # empty.
+            # Returning False closes the connection. A lingering connection gets here too, because
+            # its queue is empty.
             return False
         self._stage = Stage.DRAINING
         self._input_ended = True
@@ -504,7 +505,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         """
         method = self._get_method()
         if method == b"CONNECT":
-            # A CONNECT request has already been served unchanged.
+            # The parser treats every CONNECT as an upgrade, so feeding it again would loop.
             return b""
         head = [b"%b %b HTTP/1.1\r\n" % (method, self._target)]
         for name, value in self._fields:

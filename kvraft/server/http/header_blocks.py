@@ -35,7 +35,8 @@ from typing import Any, Final
 from hpack import Decoder, HPACKError
 from hpack.huffman_constants import REQUEST_CODES, REQUEST_CODES_LENGTH
 
-# This limits a header block, both encoded and decoded. gRPC's own limit is 8 KiB.
+# This limits a header block, both encoded and decoded, on a port that serves only gRPC over HTTP/2.
+# gRPC's own limit is 8 KiB.
 MAX_HEADER_BYTES: Final = 16 << 10
 # Each connection caches this many fields. A client uses about ten, plus one per method.
 CACHED_FIELDS: Final = 64
@@ -54,7 +55,7 @@ EMPTY_TABLE: Final = b"\x20"
 _FIELD_OVERHEAD_BYTES: Final = 32  # RFC 7541, section 4.1
 # The first bits of a field say what it is (section 6); the other bits begin an integer.
 _INDEXED: Final = 0x80  # name and value are in a table
-_ADDED_TO_TABLE: Final = 0x40  # a literal to be indexed
+_ADDED_TO_TABLE: Final = 0x40  # a literal that the dynamic table would store
 # This bit precedes the length in the first byte of a string, and marks a Huffman-coded string.
 _HUFFMAN: Final = 0x80
 _LENGTH_MASK: Final = 0x7F
@@ -97,7 +98,7 @@ class BlockDecoder:
 
     def decode(self, block: bytes) -> dict[bytes, bytes]:
         """Return the last value of each field. Raises BlockError."""
-        # A client declares the empty table at the start of its first block.
+        # A client accepts our dynamic table size of 0 by starting a block with a size update.
         if block.startswith(EMPTY_TABLE):
             self._decode(EMPTY_TABLE)
             self._is_stateless, block = True, block[len(EMPTY_TABLE) :]

@@ -10,12 +10,13 @@ MAX_BUFFERED_BODY_BYTES: Final = 512 << 20
 MAX_UNSENT_BYTES: Final = 512 << 20
 # This limits a port's HTTP/2 streams, including streams that only wait for the client to read.
 MAX_PORT_STREAMS: Final = 65536
-# A connection that buffers more than this is heavy, and must leave the port's reserve to other
-# connections. The size holds a few of the largest requests.
+# A connection that buffers more than this is heavy: it may not use the last fifth of the port's
+# limits. The size holds one request of 10 MiB, or ten v3 requests at the default size limit.
 HEAVY_BYTES: Final = 16 << 20
-# Long input is handled in pieces of this size. Copying one piece takes 0.1 ms.
+# Long input is handled in pieces of this size, so that one step takes at most about 1 ms.
 PARSE_SLICE_BYTES: Final = 64 << 10
-# Input up to this size is not charged to the loop's budget.
+# Input up to this size costs little time and memory, so several limits ignore it. For example, an
+# HTTP/1.x connection does not charge it to the loop's budget.
 SMALL_INPUT_BYTES: Final = 2048
 # Go sends a body up to this size with a Content-Length, and a larger body in chunks.
 SMALL_RESPONSE_BYTES: Final = 2048

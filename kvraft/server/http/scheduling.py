@@ -24,15 +24,17 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from kvraft.server.http.exchange import Exchange
 
-# The budget of one event loop iteration is half of the longest permitted stall.
+# The budget of one event loop iteration is half of the 20 ms for which the loop may be blocked.
 TURN_US: Final = 10_000
 # Each deferred job is charged this much, in addition to what the job itself spends.
 JOB_COST_US: Final = 2
-# Waking a task is charged this much, which allows about 50 wakeups per iteration.
+# Waking a task is charged this much. Deferred jobs get half of the budget, so about 50 tasks are
+# woken per iteration.
 WAKEUP_COST_US: Final = 100
 # Large values are parsed or encoded at this rate, which allows 2 MiB per iteration.
 BYTES_PER_US: Final = 210
-# At most this many calls of one connection wait in a queue. They are one iteration's work.
+# At most this many calls of one connection wait in each of the budget's queues, so that the calls
+# of other connections do not wait long.
 SHARE_TURNS: Final = 16
 # One connection may run half of the long jobs that a member runs at once.
 SHARE_LONG_JOBS: Final = 4

@@ -19,7 +19,7 @@ MAX_PATH_SEGMENTS: Final = 4096
 # This limits the path and query of a redirect to a cleaned path. Escaping that much takes 2 ms.
 MAX_REDIRECT_BYTES: Final = 64 << 10
 
-# This is an int, because `in` with a bytes operand raises and catches an error internally.
+# This is an int for speed: `in` with a bytes operand raises and catches an error internally.
 PERCENT: Final = ord("%")
 IN_PATH: Final = bytes.maketrans(b"%", b"=")
 IN_FORM: Final = bytes.maketrans(b"%+", b"= ")

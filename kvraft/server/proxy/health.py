@@ -26,8 +26,8 @@ PROBE_AFTER_MS: Final = 500
 PROBE_STREAM_AFTER_MS: Final = 5000
 # The proxy checks at this interval which endpoints are due for a probe.
 PROBE_TICK_S: Final = 0.25
-# A request that cannot be retried fails after this many failed probes in a row. They take 7 s,
-# within which a working member responds.
+# A request that cannot be retried fails after this many failed probes in a row. If the probes time
+# out, they take about 7 s, which is a member's default request timeout.
 MAX_FAILED_PROBES: Final = 5
 
 _NS_PER_MS: Final = 1_000_000

@@ -63,7 +63,7 @@ MAX_MEMBERS_BYTES: Final = 1 << 20
 MEMBERS_TIMEOUT_S: Final = 10
 # A starting proxy waits this long for endpoints, and then listens even if it has none.
 FIRST_REFRESH_S: Final = 2
-# A probe fails after this time. It requests `/version`, which a live member serves in 1 ms.
+# Each request of a health probe fails after this time. A live member serves `/version` in 1 ms.
 PROBE_TIMEOUT_S: Final = 1
 # The proxy adds this time for the network to a member's own request timeout.
 RESPONSE_SLACK_MS: Final = 1000
@@ -415,8 +415,8 @@ def build_guards(settings: ServerSettings) -> Guards:
         names |= {parse_address(url).host for url in settings.advertise_client_urls}
     names |= {socket.gethostname(), *settings.host_whitelist}
     guards = Guards(names, settings.cors, strict=bool(settings.host_whitelist))
-    # The proxy enforces a read-only web UI itself, because the members cannot determine where a
-    # forwarded request came from.
+    # The proxy enforces a read-only web UI itself. A member checks only requests with an Origin
+    # header, which the proxy removes.
     guards.web_ui_read_only = settings.ui == READ
     return guards
 

@@ -29,7 +29,8 @@ if TYPE_CHECKING:
     from kvraft.server.http.port import Port
     from kvraft.server.proxy.relay import Relay
 
-# This is the window of a call in each direction. It is smaller than any window of a member.
+# This is the flow control window of a call's responses. The window of its requests is 64 KiB
+# larger, and still smaller than a member's own stream window.
 WINDOW_BYTES: Final = 256 << 10
 
 _LOST: Final = h2.grpc_status(Code.UNAVAILABLE, "proxy: the connection to a member has failed")

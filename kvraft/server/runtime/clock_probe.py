@@ -36,7 +36,7 @@ DESCRIPTORS_REFRESH_S: Final = 5
 PROBE_INTERVAL_S: Final = 30
 # A probe is abandoned after this time, since a later response reveals nothing about the clock.
 PROBE_TIMEOUT_S: Final = 5
-# A slower response is ignored, because it cannot reveal a clock difference of 1 s.
+# A slower response is ignored, because it is too imprecise to detect a clock difference of 1 s.
 MAX_PROBE_ROUND_TRIP_S: Final = 0.5
 
 _log = logger("rafthttp")

@@ -27,8 +27,8 @@ from kvraft.core.replica.replica import Frame
 # Frames are held this long, which is the event loop's shortest timer. A nearby client's next write
 # arrives sooner.
 HOLD_S: Final = 0.001
-# A run of writes begins after this many appends, each within `HOLD_S` of the previous commit. Fewer
-# appends do not predict another write.
+# Empty appends are held only after this many appends with entries in a row, each within `HOLD_S` of
+# the previous commit. A shorter run does not predict another write.
 MIN_RUN_APPENDS: Final = 8
 
 

@@ -54,8 +54,8 @@ CHECK_INLINE_BYTES: Final = 64 << 10
 CHECK_TIMEOUT_S: Final = 120
 # After the first report, the leader waits as long again as that report took, plus this time.
 CHECK_GRACE_S: Final = 10
-# The leader looks for restarted members at this interval. A member that a verdict has stopped can
-# serve wrong data for this long after a restart.
+# The leader looks for restarted members at this interval, and then starts a check. A corrupt member
+# that was stopped and restarted serves wrong data until that check ends.
 RESTART_POLL_S: Final = 5.0
 
 _log = logger("etcdserver")
@@ -276,7 +276,7 @@ class CorruptionCheck:
 
     def reached(self, number: int, at: int, store: Store) -> None:
         if status_of(self._replica).leader == 0:
-            # The entry is being replayed after a restart, so no leader waits for the digest.
+            # No leader is known to send the digest to, as when the log is replayed after a restart.
             return
         if self._digest_task is not None:
             self._digest_task.cancel()

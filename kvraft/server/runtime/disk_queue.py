@@ -18,10 +18,11 @@ if TYPE_CHECKING:
 
     from kvraft.core.replica.ready_loop import DiskJob, JobDone
 
-# A sync on the event loop may take this long, as long as serving a few hundred requests takes.
+# A sync up to this long counts as fast. It blocks the event loop only as long as a few dozen
+# requests do.
 FAST_SYNC_S: Final = 0.0005
-# After a slow sync, this many jobs per second of its duration go to the thread. A disk that takes
-# 4 ms then blocks the event loop for 1.5% of the jobs.
+# After a slow sync, its duration in seconds times this factor is the number of jobs that go to the
+# thread. At 4 ms per sync that is 64 jobs, so only 1.5% of the jobs block the event loop.
 THREAD_JOBS_PER_SLOW_S: Final = 16_000
 # Fast jobs earn at most this much credit. It covers a fast disk's outliers of a few milliseconds,
 # which do no harm.

@@ -42,8 +42,8 @@ if TYPE_CHECKING:
     from kvraft.server.transport.hub import PeerLinks
 
 
-# The member checks at this interval whether its files were moved or removed. The writes between
-# such a move and the next check are lost.
+# The member checks at this interval whether its files were moved or removed. The interval is short
+# because the member acknowledges writes to those files until the check.
 PATHS_CHECK_S: Final = 0.5
 # A paused member keeps this many batches of frames, which is enough for minutes of heartbeats.
 MAX_PAUSED_BATCHES: Final = 4096

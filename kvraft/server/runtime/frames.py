@@ -33,8 +33,8 @@ _MAX_CONTEXT_BYTES = 8 * api_limits.MAX_CHANGE_BYTES
 _FORWARD_VERDICTS: Final = frozenset(ForwardVerdict)
 _ERROR_CODES: Final = frozenset(Code)
 _match_index = re.compile(rb"[0-9]{1,20}").fullmatch
-# This many fields at the end of a frame are for auth. The first release neither sends nor reads
-# them.
+# `Forward` and `ChangeRequest` end with this many fields for auth. The first release neither sends
+# nor reads them.
 _AUTH_FIELDS = 2
 
 FRAME_NUMBERS: dict[type[Frame], int] = {

@@ -28,10 +28,11 @@ if TYPE_CHECKING:
     from kvraft.core.storage import Storage
     from kvraft.server.runtime.disk_queue import DiskQueue
 
-# A snapshot no longer fits once this share of the memory limit is in use. The rest is a reserve,
-# because a large directory's table grows in one step.
+# An incoming snapshot no longer fits beside the current store once this share of the memory limit
+# is in use. The rest is a reserve, because a large directory's hash table grows in one step.
 MAX_MEMORY_RATIO: Final = 0.8
-# A store below this share of the memory limit is kept, because freeing it would not help.
+# The current store is freed to make room for an incoming snapshot only if it exceeds this share of
+# the memory limit. Freeing a smaller store would gain too little memory.
 MIN_STORE_RATIO: Final = 0.05
 # If memory use was already high when the transfer began, the snapshot may still take this share of
 # the memory that was free.
