@@ -51,7 +51,7 @@ if TYPE_CHECKING:
 
 EXIT_DIFFERENT: Final = 1
 EXIT_INTERRUPTED: Final = 130
-# The clients' timeout is at least this long.
+# The timeout of a client call is at least this long, even with a shorter --total-timeout.
 # A server can need that much time to send a tree of several million keys.
 TREE_TIMEOUT_S: Final = 120.0
 
@@ -149,7 +149,7 @@ def _run(command: Command, context: Context, words: Sequence[str]) -> int:
     except (CommandFailed, ClientError, OSError) as error:
         raise Failure(f"{parser.prog}: {describe_error(error)}\n", OWN_USAGE) from None
     except Failure as failure:
-        # This failure comes from the global options.
+        # A `Failure` reports a problem with the global options, such as an invalid TLS file.
         raise Failure(f"{parser.prog}: {failure.text}", OWN_USAGE, failure.reason) from None
 
 

@@ -28,7 +28,7 @@ KINDS: Final = ("put", "get", "quorum", "watch")
 KIND_LABELS: Final = {"put": "PUT", "get": "GET", "quorum": "quorum GET", "watch": "watch"}
 BAR_WIDTH: Final = 40
 PERCENTILES: Final = (50, 90, 99, 99.9)
-# The timeout for the first response of each loop, which opens its connection.
+# The timeout of the version request that opens a connection before the measured requests.
 CONNECT_TIMEOUT_S: Final = 5
 
 

@@ -46,7 +46,7 @@ OPTIONAL_COLUMNS: Final = (
     *("version", "watchers", "applied", "writes/s", "lag"),
 )
 COLUMN_GAP: Final = 2  # between two columns
-# Observers are indented by at most this many levels. Real trees of observers are not deeper.
+# Observers are indented by at most this many levels, which limits the width of the first column.
 MAX_INDENT_LEVEL: Final = 8
 
 

@@ -99,7 +99,7 @@ class _ClaimedKey:
         self._outranks = outranks
         self._clock = clock
         self._resume = resume
-        # `_created_index` identifies the key that this claim has acquired.
+        # `_created_index` distinguishes the acquired key from a later key with the same value.
         self._created_index = 0
         # Until `_not_before_s`, a preempted holder may still act as if it held the key.
         self._not_before_s = 0.0

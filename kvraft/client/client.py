@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from kvraft.lib.http.pool import ContextSource, Dial
 
 # The interval between refreshes of the member list.
-# Membership changes rarely, so a list of this age still contains a live member.
+# Membership changes rarely, so a list of this age almost always contains a live member.
 SYNC_INTERVAL_S: Final = 60
 
 DEFAULT_ENDPOINT: Final = "http://127.0.0.1:2379"

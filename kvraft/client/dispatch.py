@@ -43,8 +43,8 @@ ROUND_PAUSE_S: Final = 0.1
 MAX_WIDTH: Final = 256
 # An endpoint counts as hung after this long without a response. A healthy member needs far less.
 HANG_S: Final = 0.75
-# A hedged call also tries the next endpoint after its time limit divided by this number.
-# The third endpoint then still has half of the time.
+# In a `hedging` block, a call without a response is also sent to the next endpoint after the
+# block's time limit divided by this number. The third endpoint then still has half of the time.
 HEDGES_PER_LIMIT: Final = 4
 # The longest delay before a hedged call also tries the next endpoint.
 # A longer delay would only hold up the requests that are queued behind the call.
@@ -145,7 +145,7 @@ class Dispatcher:
         self.poll_only_urls: set[str] = set()
         # `on_hang` is called with the URL of an endpoint that has begun to hang.
         self.on_hang: Callable[[str], None] | None = None
-        # `_served_s` has the time of the last final response for each kind of request.
+        # For each kind of request, this is the time of the last response that needed no retry.
         self._served_s: dict[object, float] = {}
         self._width: float = min(MAX_WIDTH, math.ceil(system.descriptor_limit() / 16))
 

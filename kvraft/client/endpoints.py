@@ -40,10 +40,11 @@ from urllib.parse import urlsplit
 from kvraft.lib.go.url import with_scheme
 
 # The backoff of an endpoint after its first failure. It doubles with each consecutive failure.
+# Jitter shortens each backoff by up to 50%.
 BACKOFF_MIN_S: Final = 0.5
 # The backoff of an endpoint that keeps failing stops growing at this value.
 BACKOFF_MAX_S: Final = 30
-# A call's time is divided among the endpoints, but each share is at least this long.
+# A read's time is divided among the endpoints, but each gets at least this long if enough remains.
 # A quorum read can need that much time.
 MIN_ATTEMPT_BUDGET_S: Final = 0.5
 

@@ -231,7 +231,7 @@ class QueueEntry:
 
     async def _enqueue(self) -> None:
         """Create our key and keep it alive, or find the one that we created."""
-        # A remaining refresher has lost its key, but that key may still exist in the store.
+        # A refresher from an earlier attempt has reported its key as lost, but the key may exist.
         if self.refresher is not None:
             await self.refresher.stop()
             self.refresher = None

@@ -27,8 +27,8 @@ from kvraft.client.tree import Tree
 
 # A write waits this long for the watch to deliver it. After that, the local copy is reloaded.
 WRITE_VISIBLE_TIMEOUT_S: Final = 0.5
-# If the first read is still queued when its timeout expires, it is checked for failure at this
-# interval.
+# With `_may_queue`, a load continues past its timeout until a request fails.
+# The load checks for such a failure at this interval.
 QUEUED_CHECK_S: Final = 0.25
 
 

@@ -19,7 +19,7 @@ from kvraft.client.requests import Value
 # The limit on attempts of `rewrite`.
 # With the pauses below, it gives up after about 10 s of conflicts with other writers.
 REWRITE_TRIES: Final = 50
-# The pause after a conflict grows from this value, and doubles with each conflict.
+# The average pause after the first conflict. It doubles with each further conflict.
 # One read and one write take about this long.
 REWRITE_PAUSE_MIN_S: Final = 0.01
 # The longest pause after a conflict. It is enough to spread out 100 writers of one key.

@@ -65,11 +65,11 @@ from kvraft.lib.http.pool import Stream
 
 # A response of this size takes 1 ms to parse. Larger responses are parsed in a thread.
 PARSE_INLINE_BYTES: Final = 64 << 10
-# A failed watch is first retried after this pause, which doubles with each round of endpoints.
+# A failed watch first pauses for up to this long. The pause doubles with each round of endpoints.
 WATCH_PAUSE_MIN_S: Final = 0.05
 # The longest pause between retries of a watch while the cluster is unreachable.
 WATCH_PAUSE_MAX_S: Final = 5
-# An outage is logged only after this delay, because a single member restarts in less time.
+# An outage is logged only after this delay, so that a quick restart of a member is not logged.
 OUTAGE_LOG_DELAY_S: Final = 5
 # A poll that ends without an event counts as failed, and causes a pause, only if it was shorter
 # than this.
@@ -79,11 +79,13 @@ POLL_HEADER_TIMEOUT_S: Final = 5
 # The timeout for the response headers of a stream. kvraft sends them at once, so after a timeout
 # the watch falls back to polls.
 STREAM_HEADER_TIMEOUT_S: Final = 2
-# If a poll receives nothing for this long after its headers, the history had no event for it.
+# A server sends matching past events at once. So if a poll receives nothing for this long after
+# its headers, the watch has missed no event up to the index in those headers.
 POLL_IDLE_S: Final = 5
 # The longest interval between checks of how far an idle watch lags behind the store.
 IDLE_CHECK_MAX_S: Final = 60
-# An idle poll is renewed after this many events of other keys, to keep its index in the history.
+# An idle poll is reopened when it lags by this many events of other keys, so that the index from
+# which the watch would resume stays within the server's event history.
 RENEW_POLL_LAG: Final = 250
 # A poll that lags further is not renewed: a server keeps only 1,000 events, so the new poll might
 # find its index cleared.

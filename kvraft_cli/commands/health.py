@@ -35,7 +35,8 @@ if TYPE_CHECKING:
     from kvraft.lib.http.message import Response
     from kvraft_cli.context import Context
 
-# The timeout for checking one member. A hung member must not block the checks of the other members.
+# The timeout for the response headers of each request. Members are checked one at a time, so a hung
+# member would otherwise block the remaining checks.
 HEALTH_TIMEOUT_S: Final = 30
 
 _CHECK_INTERVAL_S: Final = 10

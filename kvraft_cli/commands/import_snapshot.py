@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from kvraft_cli.context import Context
     from kvraft_cli.session import Session
 
-# Shorter TTLs are raised to this value, so that no key expires before the import ends.
+# Shorter TTLs are raised to this value, so that keys are unlikely to expire during the import.
 MIN_TTL_S: Final = 300
 
 Write = Callable[[Key], None]

@@ -262,14 +262,14 @@ class _Job:
     def _on_signal(self, number: int, task: asyncio.Task[int]) -> None:
         if number == signal.SIGCHLD:
             with contextlib.suppress(ChildProcessError):
-                # As pid 1 of a container, this process inherits all orphans and must reap them.
+                # If this process is pid 1 of a container, it inherits orphans and must reap them.
                 list(process_tree.reap())
             self._changed.set()
         elif self._supervisor.pid:
             self._supervisor.forward(number)
         elif not self._interrupted_by:
             # Only the first signal cancels the task.
-            # A second would interrupt leaving the lock's queue.
+            # A second cancellation would interrupt the removal of our key from the lock's queue.
             self._interrupted_by = number
             task.cancel()
 

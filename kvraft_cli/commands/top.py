@@ -171,12 +171,8 @@ class _Poller:
                 max_bytes=MAX_RESPONSE_BYTES,
                 head_only=method == "HEAD",
             )
-        except (
+        except (ConnectError, ConnectionLost, ValueError):
             # ValueError means that the URL is invalid.
-            ConnectError,
-            ConnectionLost,
-            ValueError,
-        ):
             return None
 
     async def show(self, rows: list[MemberRow], interval_s: float) -> None:

@@ -24,7 +24,7 @@ from kvraft_cli.mirror.tree import Entry
 # The timeout for the response to a write. etcd itself reports a timeout after 7 s.
 BULK_TIMEOUT_S: Final = 15
 # One worker sends this many writes at once.
-# Waiting for a batch costs no more than waiting for a single write.
+# A batch shares one future and one timer, which saves CPU time.
 BULK_BATCH_SIZE: Final = 8
 # When the command is interrupted, it waits this long for outstanding responses.
 BULK_DRAIN_S: Final = 2

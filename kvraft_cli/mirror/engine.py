@@ -375,7 +375,7 @@ class Mirror:
         try:
             result = await self._source.get(key, quorum=True)
         except EtcdError:
-            # The key was deleted. A watch event or the next check updates the model.
+            # The key was probably deleted. A watch event or the next check updates the model.
             return
         entry = model.entries.get(key)
         newer = entry_of(result.node, self._clock())

@@ -35,10 +35,10 @@ if TYPE_CHECKING:
     from kvraft_cli.mirror.bulk_writer import BulkWriter, Outcome
 
 # The limit on attempts to write one key.
-# They span about 30 s, which is enough for a cluster to elect a leader.
+# The pauses between attempts total 36 s, which is enough for a cluster to elect a leader.
 MAX_ATTEMPTS: Final = 12
 # At most this many keys wait for their directory to be written.
-# That is far more than the requests in flight.
+# That is 4 times the highest --concurrency, so the limit rarely leaves a worker idle.
 MAX_BLOCKED_KEYS: Final = 4096
 
 

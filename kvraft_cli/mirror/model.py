@@ -172,8 +172,8 @@ def writes_between(before: Tree, wanted: Tree, tolerance_s: float) -> Iterator[S
             yield UpdateTtl(key) if kind is DifferenceKind.TTL else Write(key)
 
 
-# A search for runnable steps examines at most this many waiting steps.
-# That is enough to find work in many small directories, whose keys wait for their directory.
+# A search for runnable steps examines at most this many removals, and as many writes.
+# Keys wait while their directory is written, so the search must span many small directories.
 MAX_SCANNED: Final = 256
 
 
@@ -207,7 +207,7 @@ class PendingSteps:
                 del self._removals[removal]
                 yield self._mark_running(Remove(removal))
         for key in list(islice(self._writes, MAX_SCANNED)):
-            # Check the running steps first, which is cheaper than checking the waiting steps.
+            # `_can_write` comes first because it is cheaper than `_topmost_write`.
             if key not in self._writes or not self._can_write(key):
                 continue
             first = self._topmost_write(key)

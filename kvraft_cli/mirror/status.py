@@ -45,7 +45,8 @@ class MirrorStatus:
     unknown: int = 0  # retries of steps that may have happened
     checks: int = 0  # comparisons of both trees
     repaired: int = 0  # unexplained differences that the checks found
-    # `replaced` counts the source's keys whose name or value has bytes that are not UTF-8.
+    # `replaced` counts the source's keys whose name or value contains U+FFFD, which servers return
+    # for bytes that are not UTF-8.
     replaced: int = 0
     last_error: str = ""  # why requests currently fail
     source_error: str = ""  # why no events come from the source

@@ -29,8 +29,8 @@ from kvraft_cli.mirror.tree import Entry
 
 # The longest pause between retries. It is short, so that a target that recovers is noticed soon.
 MIRROR_MAX_BACKOFF_S: Final = 5
-# A write without a response is applied within etcd's request timeout of 7 s, or never.
-# After this longer delay, its outcome is final.
+# A write with an unknown outcome is assumed to be applied within this time, or never.
+# The time exceeds etcd's default request timeout of 7 s.
 LATE_WRITE_S: Final = 10
 
 FIRST_BACKOFF_S: Final = 0.1

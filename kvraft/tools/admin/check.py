@@ -521,7 +521,8 @@ def _check_descriptor_limit() -> Iterator[Finding]:
 
 # --- the data directory -----------------------------------------------------------------
 
-# A member needs space for two log segments: the current segment and the next.
+# The check fails if less space than this is free.
+# This much holds two log segments of 64 MB: the current segment and the next.
 DISK_TOO_FULL_BYTES: Final = 128 << 20
 # The check warns if less space than this is free.
 # This much holds two snapshots of a million keys and the log between them.

@@ -31,7 +31,7 @@ from kvraft.lib.net.addresses import path_prefix
 if TYPE_CHECKING:
     from kvraft.lib.output_file import OutputFile, Write
 
-# The read timeout of a download. A member that is unresponsive for this long will not resume.
+# The read timeout of a download. A member that sends nothing for this long is unlikely to resume.
 BACKUP_READ_TIMEOUT_S: Final = 60
 
 Progress = Callable[[int, float], None]
@@ -104,7 +104,7 @@ def download(
                     pass
         except (ConnectError, ConnectionLost, DownloadFailed) as error:
             reasons.append(f"{endpoint}: {error}")
-            # Output that is not atomic cannot be taken back.
+            # Output that is not atomic, such as a pipe, cannot be rewritten.
             # Another member's backup would be appended to the partial first backup.
             if written:
                 break

@@ -53,7 +53,8 @@ class Stamp(NamedTuple):
     # `time` is None if the log has no stamp up to this point.
     time: datetime | None = None
     entry_index: int = 0
-    # Later entries of `term` have this time too. `term` is 0 if the stamp has no wall clock time.
+    # `term` is the raft term of the stamp's entry, or 0 if the stamp has no wall clock time.
+    # Later entries of that term are dated with `time`, but may be up to a stamp interval newer.
     term: int = 0
     # The entries from the stamp up to `exact_index` were appended at exactly this time.
     exact_index: int = 0

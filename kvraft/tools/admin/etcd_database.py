@@ -63,7 +63,7 @@ class Database:
     store: MvccStore = field(default_factory=MvccStore)
     # `consistent_index` is the last log entry that the database includes.
     consistent_index: int = 0
-    # The users in `passwordless` were created without a password, and cannot be given one.
+    # These users were created without a password, so the replay sets none for them.
     passwordless: set[str] = field(default_factory=set)
     has_checksum: bool = False
     # If a meta page is invalid, the database may lack etcd's last transaction.

@@ -135,7 +135,7 @@ def read(
     state.root.children = replay.children(b"/1")
     notes += _adjust_keys(state.root, ttl, replay.synced_ns or modified_ns)
     store = Store(state)
-    # An empty database is not added, so that the store keeps the format of v2.
+    # Skip an empty v3 database, so that the restored data keeps the v2-only format.
     if database is not None and not database.is_empty():
         notes += _add_v3(store, database)
     elif database is not None:

@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
 # This many requests are in flight. They share disk syncs, and leave capacity for other clients.
 CONCURRENCY: Final = 32
-# The timeout of one request. It is longer than a member waits for a leader.
+# The timeout of one request. It exceeds a member's own request timeout, which is 7 s by default.
 TIMEOUT_S: Final = 15
 
 _NOT_FOUND, _NOT_A_FILE, _NOT_A_DIRECTORY, _KEY_EXISTS = 100, 102, 104, 105  # error codes of v2
@@ -402,7 +402,7 @@ class _Writer:
             except (ValueError, TypeError):
                 fields = {"message": f"{received.status} {received.body[:200].decode('latin-1')}"}
             response = _Response(received.status, fields)
-            # A 5xx status comes from a learner, or from a member without a quorum or disk space.
+            # Try the next endpoint. This one may be a learner, or lack a quorum or disk space.
             if response.status >= 500:
                 reasons.append(f"{endpoint}: {response.reason()}")
                 continue

@@ -43,7 +43,7 @@ class VerifiedBackup(NamedTuple):
     summary: StoreSummary
     etcd_index: int
     v3: MvccStore | None
-    # `chunks` reads the backup again. Its v3 data comes from `v3`, including any later changes.
+    # `chunks` reads the backup again, but takes the v3 data from `v3`, which a restore may modify.
     chunks: Callable[[], Generator[bytes, None, None]]
     store: Store
 

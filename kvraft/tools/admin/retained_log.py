@@ -81,7 +81,7 @@ class RetainedLog:
         self._snapshots = {name.index: name for name in names if name.index <= self.last}
         # `_stamps` has the latest stamp at the index of each snapshot.
         self._stamps: dict[int, Stamp] = {}
-        # Each stretch is the range of raft indices whose state a replay can produce.
+        # A stretch is a range of consecutive raft indices whose state a replay can produce.
         self._stretches: list[range] = []
         # `_first_time` is the earliest known time in any stretch.
         self._first_time: datetime | None = None
@@ -300,7 +300,7 @@ class RetainedLog:
             recovered = recovered._replace(hard_state=HardState(meta.term, 0, base), snapshot=meta)
         store.attach(self._machine)
         replica = replay(recovered, store, base)
-        # Attach the machine again, because the new replica has detached it.
+        # Creating the replica has detached the state machine from the store, so attach it again.
         store.attach(self._machine)
         return replica
 

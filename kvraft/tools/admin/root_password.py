@@ -115,7 +115,7 @@ def reset(backup: VerifiedBackup, password: bytes | None) -> tuple[VerifiedBacku
 
 def _hash(password: bytes, digest: bytes) -> str:
     """The digest covers the old hashes and their random salts, so no two clusters share a salt."""
-    # This import is deferred, as it is in the server.
+    # This import is deferred because most restores set no password.
     import bcrypt
 
     salt = b64encode(sha256(b"root salt" + digest).digest()[:_SALT_BYTES]).rstrip(b"=")

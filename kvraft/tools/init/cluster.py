@@ -27,7 +27,7 @@ class Cluster:
     """What earlier runs have decided."""
 
     token: str
-    # The quota applies to each of the two APIs. Both quotas together fit a machine with 4 GB.
+    # The quota applies to v2 and v3 separately. With both full, a member fits in 4 GB of memory.
     quota_bytes: int = 500_000_000
     enable_v3: bool = False
     members: dict[str, str] = field(default_factory=dict)

@@ -134,7 +134,8 @@ def retire_all(cluster: Cluster, inputs: Inputs) -> dict[str, str]:
     ends = ("/tls/peer.pem", "/tls/server.pem", "/client.pem")
     stems = [path.removesuffix(".pem") for path in cluster.digests if path.endswith(ends)]
     keys = _retire_keys(cluster, inputs, "all keys", stems)
-    # The keys of any successor CAs have leaked too, so the caller must create new successors.
+    # Retiring all keys assumes that the whole directory has leaked, including the keys of any
+    # successor CAs. Forget those CAs, so that the caller creates new successors.
     cluster.new_cas = []
     return keys
 

@@ -85,7 +85,7 @@ def start_units() -> None:
     """Apply the cloud-config, and start enabled units. Raises ProgramFailed."""
     read = ("coreos-cloudinit", "--from-file", ROOT + _CLOUD_CONFIG_PATH)
     programs.run("systemctl", "daemon-reload")
-    # With --root, coreos-cloudinit runs no commands, because they would act on the real machine.
+    # A host without namespaces needs --root, with which coreos-cloudinit runs no commands.
     # Take the commands from a dry run, and run them with the lab's own programs.
     if ROOT:
         programs.run(*read, "--root", ROOT)

@@ -329,7 +329,7 @@ async def run(config: dict[str, Any], isolation: Isolation) -> None:
     machines = []
     for host, (descriptor, url) in zip(hosts, config["ports"], strict=True):
         document = with_discovery_url(host.document, token.strip())
-        # All hosts share the ports of one machine, so each must listen only on its own address.
+        # Without namespaces, the hosts share all ports, so each must bind only its own address.
         if isolation.is_shared:
             document = document.replace("0.0.0.0", host.address)
         machines.append(HostProcess(host._replace(document=document), url, isolation))
