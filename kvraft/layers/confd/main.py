@@ -124,8 +124,8 @@ def _run(options: ConfdSettings, pause: _Pause, child: Child | None) -> int:
     log.info("Starting confd")
     backend, lock = open_backend(options, os.environ)
     commands = Commands()
-    # Raise the limit only after `child` and `commands` have recorded the original limit, which they
-    # restore for the processes that they start.
+    # Raise the limit only after creating `child` and `commands`, so that the processes that they
+    # start keep the original limit.
     system.raise_descriptor_limit(MAX_DESCRIPTORS)
     try:
         if options.explain:
