@@ -64,7 +64,7 @@ def main(argv: list[str] | None = None) -> None:
 
 def _serve(words: list[str]) -> NoReturn:
     """Run a server, or check its settings; exits the process."""
-    # Imports create no garbage, and collections during them would take 10% of the startup time.
+    # Imports create little garbage, and collections during them would take 10% of the startup.
     gc.disable()
     from kvraft.lib.program import logs, process
     from kvraft.server.bootstrap import settings as server_settings

@@ -42,8 +42,8 @@ class Backlog:
     def __init__(self, log: RaftLog, position: int) -> None:
         # The receiver has the state up to the entry at `position`, or that state is being sent.
         self.position = position
-        # For an observer, this counts the bytes of its snapshot that were sent so far. It stays 0
-        # for a member, which is sent a snapshot file.
+        # This counts the snapshot bytes sent to an observer, because a larger snapshot allows a
+        # longer backlog. It stays 0 for a member, whose snapshot is a file of known size.
         self.snapshot_bytes = 0
         # The next read from the disk must begin with the entry at `next_read`.
         self.next_read = 0

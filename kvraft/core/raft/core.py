@@ -196,10 +196,10 @@ class RaftCore:
 
         # The term never decreases, and no entry in the log has a later term.
         self.term = hard_state.term
-        # `vote` is the member's choice in the current term, or 0. It is set at most once per term.
+        # `vote` is the ID that this member voted for in this term, or 0. It is set once per term.
         self.vote = hard_state.vote
         self.role: Role = FOLLOWER  # in `term`
-        # `leader` leads the current term. It is 0 if the leader is unknown, and on every candidate.
+        # `leader` is the ID of this term's leader. It is 0 if that is unknown, as on a candidate.
         self.leader = 0
         self.election = ElectionState()
         self.leadership = LeaderState()

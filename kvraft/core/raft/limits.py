@@ -7,9 +7,9 @@ from typing import Final
 # --- consensus ---------------------------------------------------------------------------
 # An append of this size amortizes the cost of its frame, but does not delay heartbeats.
 MAX_APPEND_BYTES: Final = 1 << 20
-# A leader has at most this many appends in flight to each follower, as in etcd 2.3.
+# A follower's window holds this many unacknowledged appends, as in etcd 2.3.
 MAX_INFLIGHT_APPENDS: Final = 512
-# The bytes in flight to each follower are limited too, because 512 full appends take 512 MiB.
+# The window is limited in bytes too, because 512 full appends take 512 MiB.
 MAX_INFLIGHT_BYTES: Final = 16 << 20
 # A leader rejects writes beyond this many uncommitted or unwritten bytes, which limits its memory
 # while it has no quorum or its disk hangs.
@@ -25,16 +25,16 @@ MAX_UNAPPLIED_BYTES: int = 32 << 20
 # A follower drops appends once this many windows are unwritten, because leaders up to 0.5.0 keep
 # sending to a follower whose disk hangs.
 MAX_UNWRITTEN_WINDOWS: Final = 2
-# If more messages than this wait for a sync, only the newest of each kind and peer are kept. The
-# value is twice the number of replies to a full window.
+# If more messages than this wait for a follower's sync, its next tick keeps only the newest of each
+# kind and peer. The value is twice the number of replies to a full window.
 MAX_HELD_MESSAGES: int = 1024
 # After a slow sync, a member allows the voters at most this many extra election timeouts. More
 # would delay the recovery from a hung disk.
 MAX_VOTE_WAIT_TIMEOUTS: Final = 5
 
 # --- consensus, bookkeeping --------------------------------------------------------------
-# A learner may be promoted if it lacks at most this many entries. It then catches up within one or
-# two heartbeats.
+# A learner is promoted only if it lacks at most this many entries, so that it can catch up within
+# one or two heartbeats.
 PROMOTE_LAG_ENTRIES: Final = 1000
 # The learner's lag is also limited in bytes, because 1,000 large values would take longer.
 PROMOTE_LAG_BYTES: Final = 4 << 20

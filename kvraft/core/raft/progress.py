@@ -71,7 +71,7 @@ class Progress:
         self.snapshot_index = 0  # SNAPSHOT: which one was sent
         # The member has a backlog while it catches up from a snapshot or from the leader's disk.
         self.backlog: Backlog | None = None
-        # `commit_sent` is the highest commit index that was sent to the member in an append.
+        # `commit_sent` is the commit index that `send_append` last sent to the member, or 0.
         self.commit_sent = 0
         self.read_round = 0  # the last read round confirmed
         # `active_tick` is the tick of the member's last reply, or of the creation of this record.

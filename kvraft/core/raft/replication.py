@@ -201,7 +201,7 @@ def handle_append_reply(core: RaftCore, message: AppendReply) -> None:
         _handle_rejection(core, progress, message)
         return
     if index > core.log.last:
-        # Ignore the reply: no member of this version acknowledges entries that were never sent.
+        # This leader has never sent that entry, so the reply must not advance `match`.
         return
     progress.acknowledged(index)
     if progress.backlog is not None:

@@ -34,7 +34,7 @@ class Forward(NamedTuple):
     term: int
     session: int
     number: int
-    # `timed` is True if any of the proposals has a TTL.
+    # `timed` is True if a proposal has a TTL. The leader then stamps log time before the batch.
     timed: bool
     payloads: Sequence[bytes]
     auth_index: int = 0

@@ -9,7 +9,8 @@ from typing import Final
 MAX_PENDING_BYTES: Final = 256 << 20
 # A member has at most this many pending writes, which is one for each of MAX_CLIENT_CONNECTIONS.
 MAX_PENDING_PROPOSALS: Final = 16384
-# At most this many quorum reads wait for a heartbeat round. Each waiting read costs little.
+# New quorum reads are rejected while this many wait for the next heartbeat round. The limit is high
+# because a waiting read costs little.
 MAX_PENDING_READS: Final = 65536
 # At most this many proposals are appended to the log at once, which takes a few ms.
 PROPOSAL_BATCH_ENTRIES: Final = 1024
@@ -21,13 +22,14 @@ FORWARD_BATCH_BYTES: Final = 1 << 20
 BATCH_WAIT_ITERATIONS: Final = 8
 # While keys with a TTL exist, a write gets a new stamp once the last log time stamp is this old.
 STAMP_INTERVAL_MS: Final = 20
-# While a key is about to expire, the leader appends a log time stamp this often, as in etcd 2.3.
+# The leader stamps log time this often while a key is about to expire, or while v3 leases exist.
+# etcd 2.3 expires keys at the same interval.
 SYNC_INTERVAL_MS: Final = 500
 # An idle cluster with TTLs stamps this often. A restart can extend TTLs by the time since the last
 # stamp, and only a write reveals a hung disk.
 IDLE_STAMP_INTERVAL_MS: Final = 5000
-# Every entry follows a wall clock stamp younger than this, so this is the largest error of an
-# entry's time in `kvraft log`.
+# A write gets a new wall clock stamp once the last stamp is this old. `kvraft log` dates writes by
+# these stamps, so its times may be too early by this much.
 WALL_STAMP_INTERVAL_MS: Final = 500
 
 # --- peers -------------------------------------------------------------------------------
@@ -47,7 +49,8 @@ SNAPSHOT_KEYS_PER_CHANGE: Final = 10
 # A v3 record counts as this many keys. Each v3 write adds a record, so a snapshot writes at most
 # two records per change.
 V3_RECORD_WEIGHT: Final = 5
-# A small store gets a snapshot after this much log, which is one WAL segment.
+# This much log makes a snapshot due even if it has few entries, unless the last snapshot is larger.
+# The value is the size of a WAL segment.
 SNAPSHOT_LOG_BYTES: Final = 64_000_000
 # Applied entries may use this much memory, which is about twice the bytes in flight to a follower.
 MEMORY_LOG_BYTES: Final = 32_000_000
@@ -81,8 +84,8 @@ PURGE_INTERVAL_S: float = 30
 # --- observability -----------------------------------------------------------------------
 # A member logs a warning if another member's clock differs by more than this, as in etcd 2.3.
 CLOCK_DIFFERENCE_S: Final = 1.0
-# Only a larger difference counts as a wall clock jump, or sets a member's log time back to that of
-# a new leader. The value exceeds the usual skew of synchronized clocks and the usual message delay.
+# A wall clock step above this counts as a jump. A member whose log time is ahead of a new leader's
+# by more than this goes back. The value exceeds the usual clock skew and message delay.
 CLOCK_SKEW_S: Final = 0.25
 # The search for the last stamp reads this many entries, in 2 ms. Hardly more arrive between two
 # heartbeats.

@@ -36,7 +36,7 @@ _MAX_AHEAD_NS = int(limits.CLOCK_DIFFERENCE_S * 1_000_000_000)
 _SKEW_NS = int(limits.CLOCK_SKEW_S * 1_000_000_000)
 _MIN_LAG_NS = int(limits.LOG_TIME_MIN_LAG_S * 1_000_000_000)
 _MAX_LAG_NS = int(limits.LOG_TIME_LAG_S * 1_000_000_000)
-# Log time runs at most 2% slower or faster than the clock, so the error of a TTL stays below 3%.
+# A gradual correction runs log time up to 2% slower or faster, which changes a TTL by under 3%.
 _SLEW_DIVISOR = 50
 
 

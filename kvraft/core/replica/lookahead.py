@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from kvraft.core.store.store import Store
     from kvraft.lib.clock import Clock
 
-# One slice reads up to this many bytes of entries. That is about 100 small entries, or 1 ms.
+# One slice reads about this many bytes of entries. That is about 100 small entries, or 1 ms.
 SLICE_BYTES: Final = 8 << 10
 
 

@@ -112,7 +112,7 @@ class Renewals:
         # The driver sets `has_old_observers` if this member has observers older than 0.7.0.
         self.has_old_observers = False
         # `needs_log` is True if the cluster has a member or observer older than 0.7.0. Those
-        # releases read lease deadlines from the log.
+        # releases read lease deadlines from the log, so the leader must append each renewal.
         self.needs_log = False
         self._old_members: frozenset[int] = frozenset()
         self._published_old_observers = False
@@ -126,7 +126,7 @@ class Renewals:
         self._is_due = False
         # These count the requests in the current tick and in the previous tick.
         self._requests = self._earlier_requests = 0
-        # The pending requests were sent to this leader, in this term.
+        # Requests go to this leader of this term. If either changes, pending requests are resent.
         self._term = self._leader = 0
         self._lessor: LeaseServer | None = None
         self.read_members()

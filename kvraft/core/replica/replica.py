@@ -136,13 +136,13 @@ class ReplicaSettings(NamedTuple):
     # which entries could be evicted.
     memory_log_bytes: int | None = limits.MEMORY_LOG_BYTES
     max_pending_bytes: int = limits.MAX_PENDING_BYTES
-    # `max_retained_bytes` limits the old data that only slow readers keep alive. 0 means no limit.
+    # Slow readers may keep this much old data alive, plus the unused quota. 0 means no limit.
     max_retained_bytes: int = 0
     # If v2 and v3 share `quota_bytes`, each API gets at least `min_quota_bytes`. 0 means that each
     # API has its own quota.
     min_quota_bytes: int = 0
     # `memory_limit_bytes` is the memory limit of the process. It is 0 if there is no limit, or if
-    # an application owns the process.
+    # the member is embedded in an application.
     memory_limit_bytes: int = 0
 
 
@@ -265,7 +265,7 @@ class Replica:
 
     def receive(self, frame: Frame) -> None:
         if type(frame) is Append or type(frame) is AppendReply:
-            # Nearly all frames have these types, and the checks below would double their cost.
+            # Under load, most frames have these types. The checks below would double their cost.
             pass
         elif isinstance(frame, (LeaseRequest, LeaseReply)):
             self.renewals.receive(frame)

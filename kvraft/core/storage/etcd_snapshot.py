@@ -41,7 +41,7 @@ from kvraft.lib.go.bbolt_writer import Items, Writer
 from kvraft.lib.protobuf import encode
 
 FORMAT: Final = 1
-# One message of the Snapshot call carries this many bytes, as in etcd.
+# One message of the Snapshot call carries up to this many bytes, as in etcd.
 BLOB_BYTES: Final = 32 << 10
 
 EXTRA_BUCKET: Final = b"kvraft"

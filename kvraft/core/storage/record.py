@@ -80,7 +80,7 @@ class Record(NamedTuple):
     kind: int
     position: int
     offset: int
-    # If the payload is a memoryview, it keeps the whole file in memory.
+    # A memoryview keeps the whole buffer that was read in memory, which may be the whole file.
     payload: Payload
 
 
@@ -104,7 +104,7 @@ class Scan(NamedTuple):
     tail: Tail
     # `reason` describes why the frame at `end` is invalid. It is empty if the tail is CLEAN.
     reason: str
-    # `torn_position` is the position field of the frame at `end`, if its header is intact.
+    # `torn_position` is the position field of the invalid frame at `end`, or None if unknown.
     torn_position: int | None
 
 

@@ -19,8 +19,8 @@ from kvraft.core.storage.recover import first_needed_segment, read_block
 from kvraft.errors import Corrupt
 from kvraft.lib.files import Files, unreadable_error
 
-# One read takes this many bytes, or a single larger record. That is more than clients write in one
-# event loop iteration.
+# One read takes up to this many bytes, or a single larger record. That is more than clients usually
+# write in one event loop iteration, so the reader can catch up.
 READ_BYTES: Final = 4 << 20
 # One read decodes at most this many records, because decoding many small records holds the GIL.
 READ_RECORDS: Final = 2048
