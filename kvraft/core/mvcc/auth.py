@@ -19,12 +19,12 @@ from kvraft.core.mvcc.messages import AuthChange, Caller, Permission, TokenUse
 
 ROOT: Final = "root"
 
-# The six limits below are part of the log's format: members with other values would diverge.
+# The next six constants are part of the log's format: members with other values would diverge.
 
 # All users and roles together may have this size, which allows 10,000 of each. The quota does not
 # include them.
 MAX_AUTH_BYTES: Final = 8 << 20
-# Merging the permissions of a role takes 3 ms at this size, the limit for one user or role.
+# This limits the size of one user or role. Merging the permissions of such a role takes 3 ms.
 MAX_RECORD_BYTES: Final = 256 << 10
 RECORD_OVERHEAD_BYTES: Final = 256
 # This overhead is added for each permission of a role, and for each role of a user.
@@ -44,7 +44,7 @@ class User(NamedTuple):
 
     name: str
     password_hash: str  # empty if the user cannot log in
-    # `password_revision` is the auth revision that set the password. The user's tokens carry it.
+    # This is the auth revision that set the password. Tokens with another revision are invalid.
     password_revision: int
     roles: tuple[str, ...]
 

@@ -18,11 +18,11 @@ from kvraft.core.mvcc.slices import BATCH, Meter, Steps
 from kvraft.lib.protobuf import new_message
 
 RESPONSE_REVISIONS: int = 1000  # of one response, as in etcd
-# Once a response has this size, it takes no further revision. Clients accept up to 4 MiB.
+# Once a response has this size, it takes no further revision. gRPC's default limit is 4 MiB.
 RESPONSE_BYTES: int = 512 << 10
 # One response searches at most this many revisions, since the stream's other watchers wait.
 READ_REVISIONS: int = 1 << 16
-# The encoding of a record adds at most this many bytes to its key and value.
+# The protobuf encoding of a record adds at most this many bytes to its key and value.
 EVENT_OVERHEAD_BYTES: Final = 64
 # At most this many events are cached for the next watcher: a full Txn at the default --max-txn-ops.
 SHARED_EVENTS: Final = 128

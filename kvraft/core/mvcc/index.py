@@ -39,7 +39,7 @@ from typing import Final
 
 from kvraft.core.mvcc.messages import KeyValue
 
-# A page with more keys is split, so that an insertion moves at most 8 KB.
+# A page with more keys is split, so that an insertion moves at most 8 KB in each list of the page.
 PAGE_KEYS: int = 1024
 
 MOD_REVISION: Final = itemgetter(KeyValue._fields.index("mod_revision"))
@@ -167,9 +167,9 @@ class KeyIndex:
         self._bounds = [b""]
         self._page_number = 0  # where the last `_find` ended
         self._position = 0
-        # `_is_scanning` is true if the last search ended in the same page as the search before it.
+        # If the last two searches ended in the same page, `_find` assumes a scan in key order.
         self._is_scanning = False
-        # `_absent` is the key that the last `_find` did not find. An insertion resets it.
+        # `_find` caches the key that it last did not find, because a put looks its key up twice.
         self._absent: bytes | None = None
 
     def _find(self, key: bytes) -> int:

@@ -32,14 +32,15 @@ from kvraft.core.mvcc.index import MOD_REVISION, PAGE_KEYS, KeyIndex, KeySet
 from kvraft.core.mvcc.messages import KeyValue
 from kvraft.core.mvcc.slices import BATCH, SLICE_US
 
-# A record takes this much memory in addition to its key and value. The number is part of format 2.
+# A record takes about this much memory in addition to its key and value. It counts toward the
+# quota, so all members must use the same number. Changing it needs a new data format.
 RECORD_OVERHEAD_BYTES: Final = 256
-# One call of `reclaim` trims at most this many records, which takes about 1.5 ms.
+# One call of `reclaim` visits at most this many records of the history, which takes about 1.5 ms.
 RECLAIM_RECORDS: int = 500
-# The history is sorted in blocks of this many records. Sorting one block takes about 1 ms.
+# `changes_in` sorts the history by key in blocks of this many records. One block takes about 1 ms.
 BLOCK_RECORDS: int = 2048
-# `extend_history` sorts by key only if more than this share of the records are new keys. Sorting
-# slows down the other records.
+# `extend_history` sorts by key only if more than this share of the records are new keys. For
+# updates of existing keys, sorting costs more than it saves.
 SORTED_SHARE: Final = 0.75
 
 _TRIMMED: Final = KeyValue()

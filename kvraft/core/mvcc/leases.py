@@ -28,14 +28,15 @@ from typing import Final, NamedTuple
 from kvraft.lib.protobuf import new_message
 
 MAX_TTL_S: Final = 9_000_000_000  # as etcd
-# A TTL that restarts after a leader change is extended by the default election timeout.
+# When a leader change restarts a TTL, it adds this grace period: the default election timeout.
 RECONNECT_GRACE_NS: Final = 1_000_000_000
 
 _NS: Final = 1_000_000_000
 # TTLs of 2,048 s or more share one deadline index: a delay by a burst of expiries does not matter
 # to them.
 _TTL_BITS: Final = 12
-# A lease has this epoch if a leader change has extended it since its last renewal.
+# A lease gets this epoch once its deadline includes the restart by a leader change. Further leader
+# changes do not restart the lease until it has been renewed.
 _RESTARTED: Final = -1
 
 

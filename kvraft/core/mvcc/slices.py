@@ -22,12 +22,12 @@ from typing import Any, Final, TypeVar
 from kvraft.core.mvcc.messages import KeysOnly, KeyValue
 
 # A slice ends after this much work, estimated at 1 us per item in plain Python. It is short because
-# 8 slices may run in a row.
+# a member may apply 8 slices in a row (`MAX_READY_PER_ITERATION`).
 SLICE_US: int = 600
-# A loop handles this many records between two checks of its `Meter`.
+# A loop that works in batches takes this many records at a time, which is a fraction of a slice.
 BATCH: int = 128
-# A Txn with more protobuf fields is decoded in slices. This many take 4 ms. A Txn of 128 compares
-# and 256 puts has fewer than 2,500.
+# A Txn request with more protobuf fields is decoded in slices. This many take 4 ms. A typical Txn
+# of 128 compares and 256 puts has fewer than 2,500.
 LONG_TXN_FIELDS: Final = 4000
 
 T = TypeVar("T")

@@ -46,10 +46,11 @@ if TYPE_CHECKING:
 
 # An empty store reports this size, because tools interpret a size of 0 as "unknown".
 EMPTY_BYTES: Final = 4096
-# A lease and its set of keys take this much memory. The number is part of format 2.
+# A lease and its set of keys take about this much memory. It counts toward the quota, so all
+# members must use the same number. Changing it needs a new data format.
 LEASE_BYTES: Final = 512
 # A client can raise an alarm for any member ID, so the number of alarms needs a limit. This limit
-# exceeds the number of members in a cluster.
+# allows one alarm for each member of a very large cluster.
 MAX_ALARMS: Final = 64
 # The leader proposes at most this many expiries per tick, which takes about 10 ms. The next tick
 # continues with the rest.

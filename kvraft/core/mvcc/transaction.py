@@ -56,7 +56,7 @@ class Transaction:
         self, keyspace: KeySpace, leases: Container[int], meter: Meter, *, responds: bool = True
     ) -> None:
         """Without `responds` no client waits on this member, so reads are skipped."""
-        # Reads see this revision. The transaction's first change advances it by one.
+        # Reads see this revision by default. The transaction's first change advances it by one.
         self.revision = keyspace.revision
         # Typed as Any so that compiled code keeps one int object, which all records share.
         self._write_revision: Any = keyspace.revision + 1

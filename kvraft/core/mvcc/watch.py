@@ -41,7 +41,7 @@ from kvraft.core.mvcc.messages import (
 from kvraft.core.mvcc.slices import BATCH, Meter, Steps
 
 MAX_WATCHERS: Final = 100_000  # per member; each takes about 0.7 KB
-# This limit on the keys of all watchers allows about 670 bytes for each of `MAX_WATCHERS`.
+# This limits the total size of the watched keys. It allows 670 bytes for each of `MAX_WATCHERS`.
 MAX_WATCH_KEY_BYTES: Final = 64 << 20
 # A stream with fewer watchers may exceed the two limits above by the factor below, so that a flood
 # on another stream does not lock it out.
@@ -135,7 +135,8 @@ class WatchHub:
         # While `is_marking` is set, some watchers that are behind may not be marked yet.
         self.is_marking = False
         self.watcher_count = 0
-        # The records that were dispatched from the revision `short_from` on fit into one batch.
+        # The records dispatched from the revision `short_from` on fit into one batch, so a watcher
+        # can read them within one slice.
         self.short_from = 0
         # The last read is cached, because the watchers of an interval read one after another.
         self.last_read: _Read | None = None
@@ -210,7 +211,7 @@ class WatchHub:
         self._late, self.short_from = late, last + 1
         try:
             if first < keyspace.oldest:
-                # The new revisions are partly trimmed, so any watcher may have missed an event.
+                # Some new revisions have already left the history, so treat all watchers as behind.
                 matches = dict.fromkeys(self._watchers, (first, last))
             else:
                 matches = yield from self._match(keyspace, first, last, meter)

@@ -108,8 +108,8 @@ class Event:
         self.action = action
         self.path = path
         self.node = node  # after the change; None: removed
-        # `prev` is the node before the change. It is None if the key did not exist, or if the
-        # action does not report the previous node.
+        # `prev` is the node before the change. It is None if the key did not exist, and for a
+        # write of one of the server's own records.
         self.prev = prev
         self.index = index  # the store index of this change
         # A refresh only renews the TTL, and watchers are not notified of it.

@@ -14,13 +14,13 @@ from kvraft.core.store.event import expiration_json, node_json, ttl_json
 from kvraft.core.store.node import File, Node, size_of
 from kvraft.lib.go.json_encoding import escape
 
-# The cache holds 8,000 values of 300 bytes. The rule for sizing a member's memory includes it.
+# About 8,000 values of 300 bytes fit. The documented memory needs of a member include this cache.
 MAX_CACHE_BYTES: Final = 8 << 20
 # This overhead is counted for each cached file, and for each name in a cached order.
 ENTRY_BYTES: Final = 100
 # Fewer nodes are sorted directly, which is as fast as looking up their order.
 MIN_ORDER_NODES: Final = 32
-# A larger order is not cached, so that very long names cannot displace all cached files.
+# A larger order is not cached, so that one directory with very long names does not fill the cache.
 MAX_ORDER_BYTES: Final = MAX_CACHE_BYTES // 8
 
 NAME: Final = attrgetter("name")

@@ -35,7 +35,7 @@ VIEW_CHUNK_BYTES: Final = 256 << 10
 SORT_RUN_NODES: Final = 4096
 # A snapshot chunk with large values ends early at this size, which takes 1 ms to copy.
 SNAPSHOT_CHUNK_BYTES: Final = 1 << 20
-# One event loop iteration frees this many removed nodes, which takes about 1 ms.
+# One event loop iteration frees up to this many removed nodes, which takes about 1 ms.
 RECLAIM_SLICE_NODES: Final = 2000
 # If more removed directories than this wait to be freed, a further delete frees some nodes itself.
 RECLAIM_BACKLOG: Final = 1000

@@ -33,7 +33,7 @@ from weakref import ref
 from kvraft.errors import ForeignData, KvraftError, StorageError
 
 _BYTES_LIKE: Final = (bytes, bytearray, memoryview)
-# `MachineSnapshots.detach` pauses after this time, so that other work can run.
+# Given a clock, `MachineSnapshots.detach` pauses after this time, so that other work can run.
 _SLICE_NS: Final = 1_000_000
 
 
@@ -113,7 +113,7 @@ def apply_command(machine: Machine, command: bytes, index: int) -> Applied:
             " application and start this member again with the same data"
         ) from error
     except Exception as error:
-        # Any other exception is the command's outcome, and is the same on every member.
+        # Any other exception is the command's outcome, which must be the same on all members.
         return Applied(None, error, index)
     _reject_coroutine(result, machine, "apply")
     return Applied(result, None, index)
@@ -201,7 +201,7 @@ class SnapshotParts:
             part = next(self._unread)
             if isinstance(part, _BYTES_LIKE):
                 self._parts.append(bytes(part))
-                # If the machine declares a copy, only the first part reads its current state.
+                # With `kvraft_snapshot_is_copy`, only the first part reads the machine's state.
                 self.is_live = not self._is_copy
                 return
             self._problem = (

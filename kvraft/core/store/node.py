@@ -50,7 +50,7 @@ class Directory:
         self.modified = modified
         self.created = created
         self.expiration_ns = expiration_ns
-        # Views up to this epoch need no copy of the directory before it changes.
+        # Views up to this epoch (see `OpenViews`) need no copy of the directory before it changes.
         self.epoch = epoch
         # `below_bytes` sums `size_of` over the children, so that a delete need not visit them.
         self.below_bytes = 0

@@ -711,7 +711,7 @@ class Store:
         event = Event(action, path, None, before, self.index + 1, False, self.now_ns)
         self._commit_event(event, node)
         if type(node) is Directory and node.children:
-            # This must come last, because the reclaimer may free the children at once.
+            # This must follow `_commit_event`, which reads the children: `add` may free them.
             self._reclaimer.add(path, node)
         return event
 

@@ -39,7 +39,8 @@ if TYPE_CHECKING:
     from kvraft.lib.clock import Clock
     from kvraft.server.feed.feeds import Feeds
 
-# An observer is at most this many hops from the members. A real tree has about four levels.
+# A chain of observers with more hops to the members is taken for a cycle, and is disconnected. A
+# real tree has about four levels.
 MAX_DISTANCE: Final = 64
 # The log is trimmed once it has grown by twice this many entries, or by `KEPT_LOG_BYTES`. A trim
 # keeps up to `snapshot_keep_entries` entries for downstream observers.
@@ -117,7 +118,8 @@ class ObserverState:
         self.is_applying = False
         # `confirmed` is set once the copy has been current for the first time.
         self.confirmed = False
-        # `serves_unconfirmed` is false if --max-behind limits the staleness of reads.
+        # If `serves_unconfirmed` is true, clients may read a stale copy when no source is current
+        # at the start. It is false with --max-behind.
         self.serves_unconfirmed = True
 
     def staleness_s(self) -> float:
@@ -193,7 +195,7 @@ class ObserverState:
         if meta.index == replica.applied_index:
             replica.reload(meta, store)
             if self.feeds is not None:
-                # The downstream observers were verified against the previous state.
+                # Disconnect the downstream observers: they were verified against the old state.
                 self.feeds.close()
         else:
             replica.receive_snapshot(message, store)
@@ -325,8 +327,8 @@ class SourceFrames:
                     f"the source is stale: its Raft term {frame.term} is below this "
                     f"observer's term {term}"
                 )
-            # The source has verified this observer's log, so the later term's leader left no entry
-            # in this history. Raise the frame's term, so that the Raft core accepts it.
+            # The frame's term is older than this observer's, but the source has verified that their
+            # logs agree. Raise the frame's term, so that the Raft core accepts the frame.
             frame = frame._replace(term=term)
         if type(frame) is InstallSnapshot:
             self._message, self._restorer = frame, Restorer()

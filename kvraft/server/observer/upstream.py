@@ -27,8 +27,8 @@ if TYPE_CHECKING:
 # A write waits this long to be applied here: a stale source is replaced after 3 s, which takes a
 # moment, and clients time out after 5 s.
 OWN_WRITE_TIMEOUT_S: Final = 3.5
-# A write waits only this long if the observer has no source. That is enough to find a source, and
-# less than the 1 s that etcdctl waits.
+# A write waits at least this long to be applied here, and no longer if there is no source. That is
+# enough to find a source, and less than the 1 s that etcdctl waits.
 OWN_WRITE_MIN_TIMEOUT_S: Final = 0.5
 # If the copy is staler than this, responses report its staleness in a header.
 REPORTED_STALENESS_S: Final = 1

@@ -172,7 +172,7 @@ class CallForwarder:
         self._timeout_s = timeout_s + RESPONSE_SLACK_MS / 1000
         self._on_fatal = on_fatal
         self._slots = asyncio.Semaphore(MAX_FORWARDED_CALLS)
-        # Renewals have slots of their own, so that no write delays a renewal.
+        # Renewals have slots of their own, so that they do not queue behind forwarded writes.
         self._renewal_slots = asyncio.Semaphore(MAX_FORWARDED_CALLS)
         self._renewals: dict[BatchKey, Batch] = {}  # each has a task that sends them
         self._tasks: set[asyncio.Task[None]] = set()

@@ -44,7 +44,7 @@ class ObserverBackend(Backend):
     ) -> None:
         """`renew_at_member` has a member renew a token."""
         super().__init__(state.replica, port, config)
-        # An observer cannot forward the name in a client's certificate to a member.
+        # An observer cannot forward a client's certificate, so it identifies users only by tokens.
         self.trusts_common_name = False
         # `is_replaced` is set once the cluster no longer has the history of this copy.
         self.is_replaced = False

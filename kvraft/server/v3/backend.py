@@ -45,13 +45,13 @@ if TYPE_CHECKING:
     from kvraft.server.bootstrap.settings import V3Config
     from kvraft.server.http.port import Port
 
-# As in etcd, a message may exceed the size limit of a write by this much.
+# As in etcd, a gRPC message may exceed --max-request-bytes by this much.
 MESSAGE_OVERHEAD_BYTES: Final = 512 << 10
-# A request may always have this many protobuf fields, which take 15 ms to decode. A Txn of 128
-# compares and 256 puts has fewer than 2,500.
+# The limit on the protobuf fields of a request is at least this number, which takes 15 ms to
+# decode. A typical Txn of 128 compares and 256 puts has fewer than 2,500 fields.
 MIN_MESSAGE_FIELDS: Final = 8000
-# A Txn may always have this many fields. With 64 nested transactions of 64 puts in both branches,
-# it has 33,000.
+# For a Txn, the field limit is at least this number. A Txn of 64 nested transactions, each with 64
+# puts in both branches, has 33,000 fields.
 MIN_TXN_FIELDS: Final = 40_000
 # The field limit is at least --max-txn-ops times this number, which covers one compare and a put in
 # each branch.
@@ -68,10 +68,10 @@ MAX_CACHED_TOKEN_BYTES: Final = 64
 # A call waits at most this long for other members to start with --enable-v3. Its error must arrive
 # before etcdctl gives up, after 5 s.
 MAX_ENABLE_WAIT_S: Final = 4.0
-# A call that waits for the start polls at this interval or slower, for at most the request timeout.
+# `wait_until_started` sleeps at least this long between two checks, and longer as it backs off.
 START_POLL_S: Final = 0.002
 
-# No user matches this caller, so its permission checks fail.
+# This is the caller for an unknown or expired token. With auth enabled, its permission checks fail.
 _UNKNOWN_TOKEN: Final = Caller("", password_revision=-1)
 
 _SHORT_PREFIXES: Final = [size.to_bytes(5, "big") for size in range(256)]

@@ -38,7 +38,7 @@ JSON_OVERHEAD_BYTES: Final = 64 << 10
 # A Txn with more JSON objects is decoded in slices. This many take 4 ms. Without nesting, a Txn has
 # about 640 at the default --max-txn-ops.
 LONG_TXN_OBJECTS: Final = 1000
-# A unary call's larger body is decoded in slices. This size takes 4 ms if it is full of escapes.
+# A larger JSON body of a unary call is decoded in slices. This size takes 4 ms if full of escapes.
 LONG_BODY_BYTES: Final = 512 << 10
 
 BINARY_REQUEST: Final = b"application/x-kvraft-protobuf"  # in Content-Type: one plain message

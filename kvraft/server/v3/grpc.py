@@ -17,7 +17,7 @@ from kvraft.server.v3.backend import Backend, message_prefix
 from kvraft.server.v3.call import Call, LongRequest, Method, memory_of
 from kvraft.server.v3.compression import decompress
 
-# A method has to wait while more than this many bytes of its stream's responses are queued.
+# A stream's next response waits while more than this many bytes of earlier responses are queued.
 MAX_QUEUED_BYTES: Final = 16 << 10
 
 _PREFIX_BYTES: Final = 5  # a compression flag and a length

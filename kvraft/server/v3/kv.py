@@ -47,8 +47,8 @@ RENEWAL_COST_US: Final = 2  # of forwarding one renewal
 # A renewal that comes this long after the stream's last response counts as periodic. On a busy
 # member, it may wait for the next tick, and share a heartbeat round with other renewals.
 PERIODIC_RENEWAL_S: Final = 0.5
-# A range of up to this many keys is read without a task. A response with more records is encoded in
-# slices, which needs a task anyway.
+# A range of up to this many keys can be read at once, without a task. A response with more records
+# is encoded in slices, which needs a task anyway.
 SHORT_RANGE_KEYS: Final = 64
 # A physical compaction polls for the freed memory at this interval, 20% of the default tick.
 TRIM_POLL_S: Final = 0.02

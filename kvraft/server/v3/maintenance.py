@@ -43,8 +43,8 @@ if TYPE_CHECKING:
 SERVER_VERSION: Final = V3_SERVER_VERSION
 CLUSTER_VERSION: Final = "3.5.0"
 
-# A warning is logged if a history that was never compacted has this many more revisions than keys.
-# That is more than a trial run needs.
+# Without automatic compaction, a warning is logged once a history that was never compacted has this
+# many more revisions than keys. A user who only tries out kvraft rarely writes that many.
 UNCOMPACTED_REVISIONS: Final = 10_000
 QUOTA_WARNING_SHARE: Final = 0.8  # leaves time to compact before writes fail
 # Compaction in revision mode also keeps all revisions that are younger than this, so that a
