@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 # A write waits this long to be applied here: a stale source is replaced after 3 s, which takes a
 # moment, and clients time out after 5 s.
 OWN_WRITE_TIMEOUT_S: Final = 3.5
-# A write waits at least this long to be applied here, and no longer if there is no source. That is
+# This is the lower limit of the timeout above, and the timeout while there is no source. It is
 # enough to find a source, and less than the 1 s that etcdctl waits.
 OWN_WRITE_MIN_TIMEOUT_S: Final = 0.5
 # If the copy is staler than this, responses report its staleness in a header.
