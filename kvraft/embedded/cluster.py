@@ -225,8 +225,8 @@ class Cluster(Generic[M]):
         """Let the first member lead a new cluster; the others wait, so there is no contest."""
         running = [node for node in self.nodes if node.running]
         initial_members = [node for node in running if node.running_member.initial_member_ids]
-        # On an in-memory network, only the first initial member campaigns. Over sockets, every
-        # member does, because the first member may not reach its peers yet.
+        # In memory, the first initial member campaigns alone. Over sockets, the initial members
+        # take turns, because the first member may not reach its peers yet.
         in_memory = self._network is not None
         for node in running:
             if not in_memory or node not in initial_members[1:]:

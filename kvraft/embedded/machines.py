@@ -13,7 +13,7 @@ from kvraft.core.replica.machine_wait import MachineWait
 from kvraft.core.store.machine import Applied, Machine
 from kvraft.lib.program.logs import logger
 
-# Each exception class is logged at most once in this interval, because an application may reject
+# A node logs each exception class at most once in this interval, because an application may reject
 # thousands of commands a second.
 ERROR_LOG_INTERVAL_S: Final = 10
 _PARAMETERS: Final = {"apply": ("command", "index"), "snapshot": (), "restore": ("parts",)}
@@ -51,8 +51,8 @@ def _validate_methods(owner: object) -> None:
     for name, parameters in _PARAMETERS.items():
         method = getattr(owner, name, None)
         if not inspect.isfunction(method) and not inspect.ismethod(method):
-            # A missing method is accepted, because an instance may get it later. Also, `snapshot`
-            # is optional: without it, the whole log is kept.
+            # Accept a missing method: an instance may set it later, and `snapshot` is optional
+            # (without it, the whole log is kept).
             continue
         subject = f"state_machine: {class_name}.{name}()"
         if inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method):

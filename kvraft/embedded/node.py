@@ -204,8 +204,8 @@ class Node(DirectKeys, Generic[M]):
         if has_placeholder or (self._starter.settings.network is None and self.peer_url is None):
             try:
                 await self.wait_ready()
-                # Replace the placeholder with the real peer URLs, so that other members can reach
-                # this member.
+                # A member that was created without a peer URL has a placeholder URL in its record.
+                # Replace it, so that other members can reach this member.
                 if has_placeholder:
                     urls = self._starter.settings.server.initial_advertise_peer_urls
                     await self.change_members(
@@ -260,7 +260,7 @@ class Node(DirectKeys, Generic[M]):
             if self._running_member is None:
                 self._sockets.close()
                 self._sockets = None
-        # The member may have failed during the start.
+        # If the member failed during the start, `_fail` could not abort it yet. Do that now.
         if self.failed is not None:
             self._fail(self.failed)
 

@@ -89,7 +89,7 @@ class NodeWatch:
 
     @yields_before_retry
     async def __anext__(self) -> WatchEvent | Resync:
-        # In a forked child, no event would ever arrive.
+        # Raise an error in a forked child, where no event would ever arrive.
         self._node._reject_fork()
         while not self._closed:
             if self._resync_reason:

@@ -45,7 +45,8 @@ LEADER_WAIT_S: Final = 10.0
 OBSERVERS_WAIT_S: Final = 10.0
 # A cluster may have as many observers as one member serves by default.
 MAX_OBSERVERS: Final = 64
-# One `advance` is limited to about 30 years, because the log's clock counts nanoseconds in 64 bits.
+# One `advance` is limited to about 30 years, because the members' time is in nanoseconds, and must
+# fit in 64 bits.
 ADVANCE_MAX_S: Final = 10**9
 
 TICK_MS: Final = 10

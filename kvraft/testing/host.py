@@ -92,8 +92,8 @@ class _Clusters:
 
     def _respond(self, task: asyncio.Task[object]) -> None:
         call_id = self._calls.pop(task).call_id
-        # A task is cancelled if its cluster was closed, or if the caller cancelled the call. Such a
-        # caller ignores the response, so the error names only the closed cluster.
+        # The task was cancelled because its cluster was closed, or by the caller. A caller that
+        # cancels ignores the response, so the error names only the first cause.
         if task.cancelled():
             response = Response(call_id, None, RuntimeError("this test cluster was closed"))
         elif (error := task.exception()) is not None:

@@ -160,7 +160,7 @@ def kvraft_once(
 
     worker = getattr(pytestconfig, "workerinput", {})
     directory = tmp_path_factory.getbasetemp()
-    # Under xdist, each local worker has its own directory inside the session's shared directory.
+    # Under xdist, use the directory that the local workers share: the parent of their own.
     if worker:
         directory = directory.parent
 

@@ -95,7 +95,7 @@ def _file_steps(root: Item, host: Host) -> Iterator[Write]:
             mode = None if append and not file.text_of("permissions") else parse_mode(file)
             step = Write(path, decode_content(file), mode, file.text_of("owner"), append)
             if append and path in (_HOSTS_FILE, _UPDATE_FILE, ENVIRONMENT_FILE):
-                # Append to this file last, because the generated file would replace the addition.
+                # Append last: this file may be generated below, which would erase the addition.
                 additions.append(step)
                 continue
             paths.add(path)

@@ -21,7 +21,7 @@ from kvraft.lib.atomic_file import AtomicFile, file_error
 
 # A file from the host is read into memory. The limit is ample even for a large /etc/passwd.
 MAX_HOST_FILE_BYTES: Final = 64 << 20
-# All common file systems limit a file name to this length.
+# Linux's limit on the length of a file name (NAME_MAX).
 MAX_NAME_BYTES: Final = 255
 # Resolving a path follows at most this many symbolic links, as in Linux.
 MAX_LINKS: Final = 40
@@ -142,7 +142,7 @@ def _check_destination(step: Write, tree: RootDirectory, all_paths: set[str]) ->
     if os.path.isdir(path) and not os.path.islink(path):
         raise ApplyError(f"write {step.path}: is a directory")
     if step.append and os.path.exists(path) and not tree.read_file(step.path):
-        # Staging would replace the special file with a regular file.
+        # This is a special file, such as a device. Appending would replace it with a regular file.
         raise ApplyError(f"append to {step.path}: not a regular file")
     while not os.path.isdir(parent := os.path.dirname(parent)):
         if parent in all_paths or os.path.lexists(parent):
@@ -192,8 +192,8 @@ def _stage(
         content = base.content + content
         with suppress(OSError):  # there may be no file yet
             shutil.copystat(source, staged.path)  # for its ACL and other extended attributes
-            # `copystat` also copied the modification time. Reset that time, because an old
-            # temporary file without a lock counts as abandoned.
+            # `copystat` also copied the old modification time. Reset it, or `AtomicFile` could
+            # delete the staged file as abandoned once it is closed.
             os.utime(staged.path)
     uid, gid = _resolve_owner(step, tree)
     file = _File(

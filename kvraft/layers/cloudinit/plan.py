@@ -13,7 +13,7 @@ from kvraft.errors import CallerError
 from kvraft.layers.cloudinit.document import Item
 from kvraft.lib.quoting import quote
 
-# One decompressed file is limited, because a small input can decompress to gigabytes.
+# A file's decompressed size is limited, because a small input can decompress to gigabytes.
 MAX_FILE_BYTES: Final = 64 << 20
 # The total size of all files is limited, because their contents are held in memory.
 MAX_CONTENT_BYTES: Final = 256 << 20
@@ -79,7 +79,7 @@ class Write(NamedTuple):
     mode: int | None = DEFAULT_MODE
     owner: str = ""
     append: bool = False
-    # The content of an edit is derived from the existing file, and so includes earlier additions.
+    # True if `content` is derived from the existing file, and so has what earlier runs appended.
     is_edit: bool = False
 
     def __str__(self) -> str:

@@ -17,7 +17,7 @@ class Field(NamedTuple):
 
     kind: str = TEXT
     pattern: re.Pattern[str] | None = None
-    # The name of the setting's variable. The default is the section's prefix plus the key.
+    # The setting's environment variable. By default, the section's prefix plus the upper-case key.
     variable: str = ""
 
 

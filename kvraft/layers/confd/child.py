@@ -94,7 +94,8 @@ def to_argv(command: str) -> list[str]:
     command = command.strip()
     masked = re.sub(f"{_LITERAL}|{_COMMENT}", lambda found: "-" * len(found[0]), command)
     start = len(re.findall(_ASSIGNMENTS, masked)[0])
-    # A `${` that is left after masking is a nested expansion. It hides where the assignments end.
+    # A `${` that is left after masking is a nested expansion. The end of the assignments is then
+    # unknown, so `exec` cannot be inserted after them.
     nested = "${" in masked[:start]
     if nested or re.search(_OPERATOR, masked) or re.match(_BUILTIN, masked[start:]):
         return [SHELL, "-c", command]

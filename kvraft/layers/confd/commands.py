@@ -31,7 +31,7 @@ from kvraft.lib.quoting import quote
 if TYPE_CHECKING:
     import subprocess
 
-# A log line has at most this much of a command's output. The end is kept, because it has the error.
+# At most this much of a command's output is logged: the end, which usually has the error.
 MAX_OUTPUT_BYTES: Final = 16 << 10
 
 SHELL: Final = "/bin/sh"
@@ -171,8 +171,8 @@ class Commands:
             with self._lock:
                 del self._running[process]
             if self._is_init:
-                # `collect_orphans` stops at a command that has exited, so this command may have
-                # hidden orphans until now.
+                # `collect_orphans` stops at an exited command that is still in `_running`. Call it
+                # again for the orphans that it could not reach.
                 self.collect_orphans()
 
 

@@ -33,8 +33,8 @@ if TYPE_CHECKING:
 
     from kvraft.client.client import Client
 
-# The limit of open files is raised to this generous value, because each watch and each staged file
-# takes a descriptor.
+# The limit of open files is raised to this value if the hard limit allows, because each watch and
+# each staged file takes a descriptor.
 MAX_DESCRIPTORS: Final = 1 << 16
 
 _EXIT_WOULD_CHANGE: Final = 2

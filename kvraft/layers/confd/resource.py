@@ -31,7 +31,7 @@ from kvraft.lib.quoting import quote
 
 # The number of files per resource is limited, so that a runaway client cannot use up all inodes.
 MAX_EACH_FILES: Final = 100_000
-# All common file systems limit a file name to this length.
+# Linux's limit on the length of a file name (NAME_MAX).
 MAX_NAME_BYTES: Final = 255
 
 NAME_FIELD: Final = re.compile(r"\{\{\s*\.name\s*\}\}")

@@ -142,7 +142,7 @@ class Updater:
             if noop:
                 self._log_noop(group, batch.changes)
                 if batch.changes and check_lock is None and self._lock is None:
-                    # The backend has no locks, so fail as a real run would.
+                    # `reload_lock` is set, but the backend has no locks. Fail as a real run would.
                     return False
             elif check_lock is None:
                 if batch.changes or pending:

@@ -55,7 +55,7 @@ from kvraft.lib.program.logs import DedupLogger, logger
 # Without lease changes, the kernel's state is repaired at this interval, as in flanneld. The
 # interval limits how long a deleted route stays missing.
 REPAIR_INTERVAL_S: Final = 10.0
-# This minimum pause between repairs batches changes, so that a few passes handle 100 new hosts.
+# The minimum pause between repairs. It batches lease changes when many hosts join at once.
 SETTLE_S: Final = 0.05
 # The retry interval while the configuration is missing or the store is down, as in flanneld.
 RETRY_S: Final = 1.0
@@ -346,8 +346,8 @@ class Daemon:
             except (KeyNotFound, CompareFailed, KeyExists):
                 self._own_lease_changed.set()
             except ClientError as error:
-                # A failed check is retried sooner than a failed renewal, because other hosts keep
-                # the routes of a lost lease for only a few seconds.
+                # A failed check is retried sooner than a failed renewal: the lease may be lost, and
+                # other hosts then remove its routes soon.
                 if changed:
                     failed_checks.update(f"cannot read this host's lease (retrying): {error}")
                     await asyncio.sleep(RETRY_S)

@@ -81,7 +81,7 @@ def _rewrites_source(rule: str, rules: RuleSet) -> bool:
         words = shlex.split(rule)
         return not _SOURCE_NAT.isdisjoint(words) and not _is_outside(words, rules.network)
     except ValueError:
-        # The rule cannot be parsed, for example because its netmask is not contiguous.
+        # Assume the worst if the rule cannot be parsed, as with a non-contiguous netmask.
         return True
 
 

@@ -110,8 +110,8 @@ class KernelSync:
         elif self._tunnel is not None:
             device = self._tunnel.name
         else:
-            # This claim only blocks `-cleanup`. Daemons without a device may run at the same time,
-            # so a failed claim is not an error.
+            # The claim makes `-cleanup` fail while this daemon runs. If another daemon has the
+            # claim, continue: without a device, the two do not conflict.
             with suppress(KernelError):
                 self._kernel.claim(str(subnet))
         self._attachment = Attachment(

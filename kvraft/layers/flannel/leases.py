@@ -24,7 +24,7 @@ from kvraft.layers.flannel.network_config import ALLOC, UDP, NetworkConfig, lowe
 
 # The subnet of a host that is gone becomes free after a day, as with flanneld.
 LEASE_TTL_S: Final = 86_400
-# A host picks at random among this many free subnets, which makes collisions rare.
+# A host picks at random among up to this many free subnets, which makes collisions rare.
 MAX_CANDIDATES: Final = 100
 # The start fails after this many lost races for a subnet, as in flanneld.
 MAX_ATTEMPTS: Final = 10

@@ -118,8 +118,7 @@ def _checksum(data: bytes) -> bytes:
     return (~total & 0xFFFF).to_bytes(2, "big")
 
 
-# At most this many packets are forwarded in one direction before the other direction is served. A
-# batch takes less than a millisecond.
+# At most this many packets are forwarded in a row, so that one direction cannot starve the other.
 PACKETS_PER_BATCH: Final = 64
 
 _TUN_PATH: Final = "/dev/net/tun"

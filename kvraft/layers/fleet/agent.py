@@ -34,9 +34,10 @@ from kvraft.lib.program.logs import logger
 
 # The interval between periodic passes, and the delay before a failed task is retried, as in fleet.
 RECONCILE_INTERVAL_S: Final = 5.0
-# After a load, starts wait up to this long for all loaded units to appear in the registry.
+# For up to this long after the last load, starts wait until the loaded units appear in the
+# registry. Units that were loaded together then start together, in dependency order.
 LOAD_BATCH_S: Final = 1.0
-# One slow unit may delay the other units of a pass by this long.
+# How long a pass waits for a batch of tasks. Slower tasks continue in the background.
 TASK_WAIT_S: Final = 2.0
 # Concurrent tasks are limited, because more of them would only wait for the disk.
 MAX_CONCURRENT_TASKS: Final = 16
@@ -422,7 +423,7 @@ class Agent:
             await self._bound_units.before_stop(name, self.assigned, self.launched)
             self._save_handover()
         elif name in self.launched:
-            # This is a restart of a unit that has stopped with another unit, or is about to stop.
+            # This is a restart: the unit stops along with another unit. Let that stop finish first.
             await self._wait_for_exit(task)
         async with self._semaphore:
             if task.action is Action.START:
@@ -445,8 +446,8 @@ class Agent:
         try:
             await self._backend.start(name)
         except Exception:
-            # A cancellation is not caught here, because the unit may still start. The unit must
-            # then stay in `_starting`.
+            # After a cancellation, which is not caught here, the unit may still start. It stays in
+            # `_starting` then, so that the next daemon checks whether it ran.
             del self._starting[name]
             raise
         del self._starting[name]

@@ -7,11 +7,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from kvraft.errors import KvraftError
 
-# Runners import this module, but do not need the parser of unit files.
+# Each unit's supervising process (`process/runner.py`) imports this module, and should not load the
+# parser of unit files.
 if TYPE_CHECKING:
     from kvraft.layers.fleet.unit_file import UnitFile
 
-# Unit states are sampled at this interval, as in fleet. It limits the age of a published state.
+# Unit states are sampled at this interval, as in fleet, and any changes are published.
 SAMPLE_INTERVAL_S: Final = 1.0
 _STOPPED_STATES: Final = frozenset(("inactive", "failed"))
 

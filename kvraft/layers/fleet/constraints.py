@@ -118,7 +118,7 @@ class Placement:
                 return f"does not have {peer}, which MachineOf requires"
         if rival := self._conflicting_unit(unit, machine):
             return f"conflicts with {rival}"
-        # A global unit runs on every machine where it fits (see `place_global_units`).
+        # The remaining reasons do not apply to global units (see `place_global_units`).
         if unit.needs.is_global:
             return ""
         if successor := self._replacing_unit(unit, machine):

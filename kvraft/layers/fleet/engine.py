@@ -44,7 +44,8 @@ from kvraft.lib.program.logs import logger
 # A drain waits up to this long for a starting unit before it moves the next unit. The value is
 # systemd's default start timeout.
 START_GRACE_S: Final = 90.0
-# Unused content is kept this long, because a client writes a unit's content before the unit itself.
+# Unit file content that no unit refers to is kept this long, because a client writes the content
+# before the unit.
 CONTENT_GRACE_S: Final = 5.0
 # The leader's lease lasts this many reconcile intervals (8 s by default). If the leader does not
 # renew the lease in that time, another engine may take over.
@@ -105,8 +106,8 @@ class Engine:
             clock=clock,
         )
         self._semaphore = asyncio.Semaphore(MAX_CONCURRENT_WRITES)
-        # `_homes` maps each running unit that the registry has lost to its machine. If the unit is
-        # resubmitted, the plan prefers that machine.
+        # `_homes` maps each unit that still runs, but is missing from the registry, to its machine.
+        # If the unit is resubmitted, the plan prefers that machine.
         self._homes: Mapping[str, str] = {}
         self._logged_absent: Set[str] = frozenset()  # absent machines that were logged
         self._logged_errors: dict[str, type[ClientError]] = {}

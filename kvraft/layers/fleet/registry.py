@@ -38,7 +38,8 @@ from kvraft.layers.fleet.unit_file import UnitFile
 # The limit on attempts to write one unit under contention. Each failed attempt means that another
 # client's write succeeded.
 MAX_WRITE_ATTEMPTS: Final = 20
-# Each machine limits its concurrent writes to a small part of the store's capacity.
+# The engine and the heartbeats each limit their concurrent writes to this number, so that one
+# machine takes only a small part of the store's capacity.
 MAX_CONCURRENT_WRITES: Final = 16
 
 

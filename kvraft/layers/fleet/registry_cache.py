@@ -27,7 +27,7 @@ from kvraft.lib.program.logs import DedupLogger, logger
 # Each machine probes the store after this long without an event.
 IDLE_PROBE_S: Final = 10.0
 RETRY_S: Final = 1.0  # while the store is unreachable
-# This pause after a change batches events, so that a few passes handle 100 new units.
+# The agent and the engine pause this long between passes, so that one pass handles many changes.
 DEBOUNCE_S: Final = 0.05
 
 _log = logger("fleet")

@@ -44,8 +44,8 @@ class RegistryView:
         self._metadata: dict[str, dict[str, str]] = defaultdict(dict)
         self.departed: set[str] = set()
         """Machines that deleted their own key, as opposed to letting it expire."""
-        # The index at which the registry was last emptied or rolled back. A registry ID that was
-        # written up to this index is invalid.
+        # The index at which the registry was last emptied or rolled back. A registry ID written up
+        # to this index is ignored, so that agents detect the data loss (see `TrustedRegistry`).
         self._reset_index = 0
         self.skipped: dict[str, str] = {}
         """Keys with malformed records, with the reason."""

@@ -297,7 +297,7 @@ class _Planner:
         """Move units together to another machine whose load stays `below`; True on success."""
         start = self._placement.machine_of[group[0]]
         if not self._units.keys() >= set(group):
-            # The group includes a unit that the planner must not move.
+            # The group includes a unit with an unknown desired state, which must not move.
             return False
         for name in group:
             self._placement.remove(name)

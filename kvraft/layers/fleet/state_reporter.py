@@ -32,7 +32,7 @@ from kvraft.layers.fleet.records import KeyLayout
 from kvraft.layers.fleet.registry_cache import RegistryCache
 from kvraft.lib.program.logs import DedupLogger, logger
 
-# A stored log tail is cut to its newest characters, because the store is not a log archive.
+# A stored log tail keeps only its last characters, because the store is not a log archive.
 MAX_TAIL_CHARS: Final = 64 << 10
 # The log tail of a failed unit is kept long enough to investigate the failure.
 TAIL_TTL_S: Final = 3600

@@ -48,11 +48,11 @@ if TYPE_CHECKING:
     from kvraft.client.client import Client
     from kvraft.client.syncrecipes import SyncLock
 
-# Requests without the client library (`get_once`) have this short timeout. If such a request fails,
-# the client library tries all members with a longer timeout.
+# The timeout of `get_once`. It is short, because a failed read is repeated with the client library,
+# which can try the other members.
 PLAIN_READ_TIMEOUT_S: Final = 3.0
-# A group's keys are reread at most this many times to get a consistent snapshot. If that is not
-# enough, the keys change constantly.
+# `_read_consistently` gives up after rereading the keys this many times, because keys that change
+# constantly never yield a consistent snapshot.
 SNAPSHOT_PASSES: Final = 5
 # Above this number, keys share the watches of their parent directories. Each watch takes a
 # connection, and a member may accept fewer than 1,000 connections.
@@ -103,8 +103,8 @@ class _Feed:
         """Report the changes after this index to a follower."""
         with self._lock:
             self._followers.add(follower)
-            # If the indexes differ, the follower may have missed changes, or the store's index may
-            # have been reset.
+            # If the indexes differ, make the follower reread its keys: it may have missed changes,
+            # or the store's index may have been reset.
             if index != self._index:
                 follower.put(Change(self._index, is_resync=True))
             if self.error:

@@ -46,7 +46,7 @@ from kvraft.lib.versions import FLEET_VERSION
 # The number of clients that follow a journal is limited, because each holds a connection and, with
 # systemd, a process.
 MAX_FOLLOWERS: Final = 64
-# A request may fetch at most this many past journal lines, which is about a megabyte.
+# A request may fetch at most this many past journal lines, typically about a megabyte.
 MAX_JOURNAL_LINES: Final = 10_000
 EXIT_STATUS_HEADER: Final = "X-Exit-Status"
 """The header with the exit status of `systemctl status`: 0 for a unit that is active."""
@@ -58,7 +58,7 @@ _NUMBER: Final = re.compile("[0-9]{1,9}")
 
 # The limit on a request body is generous: unit files have a few KB.
 MAX_BODY_BYTES: Final = 1 << 20
-# How long a request waits for the local view to show a write. fleetctl times out after 3 s.
+# How long a request waits for the local view to show a write. fleetctl's default timeout is 3 s.
 SYNC_TIMEOUT_S: Final = 2.0
 SERVER: Final = f"fleetd/{FLEET_VERSION}"
 STORE_UNREACHABLE: Final = "fleet server unable to communicate with etcd"
@@ -262,7 +262,7 @@ async def _error_middleware(request: web.Request, handler: Handler) -> web.Strea
     """Send all errors in one format."""
     try:
         if (unit := request.match_info.get("name")) is not None:
-            # Validate the name here, for every route, because it becomes part of keys and paths.
+            # Validate the route's `{name}`, because it becomes part of keys and paths.
             names.check(unit)
         return await handler(request)
     except web.HTTPRequestEntityTooLarge:

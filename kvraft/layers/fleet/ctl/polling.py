@@ -33,7 +33,7 @@ FIRST_PAUSE_S: Final = 0.05
 PAUSE_S: Final = 0.25
 # The interval between progress reports. Units that are up before the first report need none.
 PROGRESS_INTERVAL_S: Final = 1.5
-# Polling fails after fleetd has been unreachable this long. A restart of fleetd takes less time.
+# Polling fails after fleetd has been unreachable this long, which allows for a restart of fleetd.
 UNREACHABLE_TIMEOUT_S: Final = 10.0
 MAX_SHOWN_REASONS: Final = 4
 _CLEAR_LINE: Final = "\r\x1b[K"

@@ -32,7 +32,7 @@ def read_ssh_options(options: Flags) -> ssh.SshOptions:
     """Read the global ssh options; create the known-hosts directory, which ssh does not."""
     strict = options.boolean("strict-host-key-checking")
     known_hosts = os.path.expanduser(options.text("known-hosts-file"))
-    # If the user has no home directory, `expanduser` leaves the `~` in place.
+    # If the user has no home directory, `expanduser` leaves the `~`. Create no directory then.
     if strict and known_hosts and not known_hosts.startswith("~"):
         try:
             os.makedirs(os.path.dirname(known_hosts) or ".", mode=0o700, exist_ok=True)

@@ -18,8 +18,8 @@ from typing import BinaryIO, Final, NamedTuple
 
 from kvraft.lib.files import PosixFiles
 
-# A journal is rotated at this size, about 10,000 lines. One older file is kept, so the total is at
-# most twice as much.
+# A journal is rotated at this size, about 10,000 lines. One older file is kept, so a unit's journal
+# takes up to about twice as much disk space.
 MAX_JOURNAL_BYTES: Final = 1 << 20
 MAX_LINE_BYTES: Final = 48 << 10  # longer lines are split, as by journald
 READ_BYTES: Final = 64 << 10  # the capacity of a pipe

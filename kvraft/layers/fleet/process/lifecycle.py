@@ -68,7 +68,7 @@ class Result(StrEnum):
     ASSERT = "assert"
     EXEC_CONDITION = "exec-condition"  # ExecCondition= skipped the start
     RESOURCES = "resources"  # something that a command needs is missing
-    # LOST means that the runner was killed, so the outcome of the unit is unknown.
+    # LOST means that the runner was killed, so the unit's exit status is unknown.
     LOST = "lost"
 
 

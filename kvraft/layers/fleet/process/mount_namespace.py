@@ -151,7 +151,7 @@ def _remount(path: str, flags: int) -> None:
     try:
         _mount("", path, flags=MS_REMOUNT | MS_BIND | flags)
     except OSError as error:
-        # These two errors mean that another mount hides this mount.
+        # Ignore these two errors, which mean that another mount hides this mount.
         if error.errno not in (errno.EINVAL, errno.ENOENT):
             raise
 

@@ -38,7 +38,7 @@ class Condition(NamedTuple):
     test: str
     value: str
     negated: bool = False
-    # Of all conditions with `triggers`, only one has to hold.
+    # Of the conditions with `triggers` (the prefix `|`), at least one must hold.
     triggers: bool = False
     asserts: bool = False  # if unmet, the start counts as failed
 
@@ -108,7 +108,8 @@ class Relations(NamedTuple):
     on_success: tuple[str, ...] = ()
     required_by: tuple[str, ...] = ()
     wanted_by: tuple[str, ...] = ()
-    # `present` lists the required units that count as present although they are not loaded.
+    # `present` lists the required units that are assumed to exist outside the fleet, such as
+    # docker.service. They need not be loaded.
     present: tuple[str, ...] = ()
 
 
@@ -167,7 +168,7 @@ class Plan(NamedTuple):
     # `has_kernel_in_root` is MountAPIVFS=, which mounts /proc, /sys, /dev and /run in `root`.
     has_kernel_in_root: bool = True
     mounts: tuple[Mount, ...] = ()
-    # `own_mounts` is PrivateMounts=, which hides the unit's mounts from all other programs.
+    # `own_mounts` is PrivateMounts=: mounts that the unit makes are invisible to the host.
     own_mounts: bool = False
     umask: int = 0o022
     capabilities: tuple[int, ...] | None = None  # None for all

@@ -40,7 +40,7 @@ TRIGGER_PREFIX: Final = "MONITOR_"
 LIBC: Final = ctypes.CDLL(None, use_errno=True)
 _SYS_PIDFD_OPEN: Final = 434  # on all architectures except Alpha and MIPS
 _KILL_INTERVAL_S: Final = 0.005
-# How long to wait for another process to finish execve(2) before reading its environment. That
+# How long to wait for another process to finish execve(2) before reading its environment. An execve
 # takes a millisecond, or seconds from a slow disk.
 _EXEC_TIMEOUT_S: Final = 5.0
 

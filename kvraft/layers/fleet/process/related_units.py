@@ -128,6 +128,6 @@ class RelatedUnits:
         if descriptor is None:
             return False
         among[descriptor] = other.name
-        # The event mask is empty, because poll always reports the error that signals the exit.
+        # The event mask can be empty: the runner's exit causes POLLERR, which poll always reports.
         self._poll.register(descriptor, 0)
         return True

@@ -102,8 +102,8 @@ class Run:
         """Start the run; `before` is the last status of a previous runner."""
         starts_s = () if before.state in AT_REST else before.starts_s
         self._status = self._status._replace(state=State.WAITING, starts_s=starts_s)
-        # Save the status before any command runs, so that the next runner finds a record of this
-        # run.
+        # Save the status before any command runs. If this runner is killed, the next runner then
+        # detects the unfinished run.
         self._save_status()
         self._handle(self._enter(State.WAITING))
         self._save_status()

@@ -163,7 +163,7 @@ class UnitDirectory:
             try:
                 descriptor = files.open_dir(self.path)
             except FileNotFoundError:
-                # With `create`, another process has removed the directory since `makedirs`.
+                # Retry with `create`: another process removed the directory after `makedirs`.
                 if create:
                     continue
                 raise

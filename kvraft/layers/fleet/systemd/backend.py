@@ -27,7 +27,7 @@ from kvraft.lib.program.logs import logger
 
 _FILE_MODE: Final = 0o644
 
-# The interval between polls of stopping units. A stop may take long, but a poll is only one call.
+# The interval between polls of stopping units. It can be short, because polls are cheap.
 STOPPING_INTERVAL_S: Final = 0.5
 # In this mode, a new job replaces a conflicting job that is queued for the unit.
 _JOB_MODE_REPLACE: Final = "replace"

@@ -111,7 +111,7 @@ def _wait_until_empty(context: Context, machine: Machine, poller: Poller) -> int
         for name in sorted(left - here):
             unit = fleet.units.get(name)
             if unit and not unit.target and unit.desired is not DesiredState.INACTIVE:
-                # The unit has left this machine, but is not yet assigned to the next machine.
+                # Keep waiting: the unit has left this machine, but has no new machine yet.
                 continue
             left.remove(name)
             poller.restart_timeout()
