@@ -12,7 +12,7 @@ from typing import Final
 # --- peers -------------------------------------------------------------------------------
 # This limits one frame between peers. An append holds up to 1 MiB of entries, or one larger entry.
 MAX_FRAME_BYTES: Final = 32 << 20
-# This limits one write, so that its entry fits into a frame, even with 1 MiB of other entries.
+# This limits one write, so that its entry fits into a frame with room to spare.
 MAX_ENTRY_BYTES: Final = 30 << 20
 # This limits one chunk of a snapshot. A chunk ends at about 1 MiB, but its last value may be as
 # large as a write.
@@ -27,11 +27,11 @@ MAX_PEM_BYTES: Final = 16 << 20
 PACKER_BYTES: Final = 1 << 20
 
 # --- consensus, bookkeeping --------------------------------------------------------------
-# Besides its data, an entry costs this much for its tuple, its integers and its framing.
+# Size limits add this much to the data of each log entry, for its tuple, integers and framing.
 ENTRY_OVERHEAD_BYTES: Final = 64
 
 # --- clients -----------------------------------------------------------------------------
-# A server accepts this many client connections, or fewer if its file descriptor limit is lower.
+# A server accepts at most this many client connections. A low file descriptor limit reduces that.
 MAX_CLIENT_CONNECTIONS: Final = 16384
 # This many file descriptors are reserved for peers, the log and snapshots, as in etcd 2.3.
 RESERVED_DESCRIPTORS: Final = 150
@@ -40,6 +40,6 @@ RESERVED_DESCRIPTORS: Final = 150
 ACCEPT_SLACK: Final = 3072
 
 # --- supervised commands -----------------------------------------------------------------
-# After a command or its owner has crashed, the remaining processes have this long from SIGTERM to
-# SIGKILL by default. `docker stop` waits as long.
+# If a supervised command or the process that started it crashes, the remaining processes get this
+# long from SIGTERM to SIGKILL, unless the user has set a time. `docker stop` waits as long.
 GRACE_S: Final = 10.0

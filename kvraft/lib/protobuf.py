@@ -40,7 +40,7 @@ from typing import (
 
 # Messages may nest this deep, as in Google's parsers. Each level costs a stack frame.
 MAX_DEPTH: Final = 100
-# The encoder pauses after this many bytes. For about 700 small messages, they take 2 ms.
+# The encoder pauses once a slice reaches this size: about 700 small messages, which take 2 ms.
 SLICE_BYTES: Final = 16 << 10
 # The decoder pauses after this many fields, which take 1 ms.
 SLICE_FIELDS: Final = 1000
@@ -338,7 +338,7 @@ def _put_field(out: list[bytes], field: FieldSchema, value: Value, room: int) ->
     return len(tag) + len(length) + size
 
 
-# The cache pays off because every response has the same member ID and cluster ID.
+# The cache pays off because a member's responses repeat its member ID and cluster ID.
 @lru_cache(maxsize=256)
 def _long_varint(number: int) -> bytes:
     return varint(number & _UINT64_MASK)

@@ -157,7 +157,7 @@ def _put_at_once(out: _Output, field: FieldSchema, items: Value, at: int) -> int
     item = items[at]
     if field.kind == protobuf.MESSAGE and protobuf.may_be_large(item):
         return 0
-    # String fields hold only names, which are short enough to encode at once.
+    # A string is encoded at once, because string fields hold names and similar short texts.
     is_string = field.kind == protobuf.STRING
     text = _encode_scalar(field, item) if is_string else _encode(field, item, BASE64_SLICE_BYTES)
     if text is None:

@@ -27,7 +27,7 @@ class Flag(NamedTuple):
     kind: Kind
     summary: str
     default: str = ""
-    # The `unlisted` names are accepted too, but the original program's help does not show them.
+    # The `unlisted` names are accepted too, but the help does not show them.
     unlisted: tuple[str, ...] = ()
     hidden: bool = False  # omitted from the help
 

@@ -41,7 +41,7 @@ def run_and_exit(program: str, run: Run, argv: Sequence[str] | None = None) -> N
     except BrokenPipeError:
         _die_by(_SIGPIPE)
     except OSError as error:
-        # Programs catch all other OSErrors themselves, so this error comes from writing the output.
+        # `run` is expected to handle its other OSErrors, so this error is from writing the output.
         os.write(2, f"{program}: cannot write: {os.strerror(error.errno or 0)}\n".encode())
         code = BAD_ARGUMENTS
     # Skip the interpreter's finalization, which costs milliseconds and has nothing to do.

@@ -14,7 +14,7 @@ import json
 from collections.abc import Iterator
 from typing import Final
 
-# This much text is escaped in one step, which takes 0.2 ms for JSON and 3 ms for random bytes.
+# This much is escaped in one step, which takes 0.2 ms for JSON text and 3 ms for random bytes.
 ESCAPE_SLICE_BYTES: Final = 64 << 10
 # This byte marks the place of a string in a template. It never occurs in JSON.
 PLACEHOLDER: Final = b"\0"

@@ -99,8 +99,7 @@ class Connection(web.RequestHandler):
             timeout_s = timeouts.stall_s
         elif self._request_being_served is not None:
             if self._request_being_served.content.is_eof():
-                # The request is complete, so the client is waiting for the server and cannot time
-                # out.
+                # The request is complete and the client is waiting for us, so no timeout applies.
                 return
             timeout_s = timeouts.request_s
         else:

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 # A response with a Content-Length up to this size is buffered, and delivered in one call.
 SMALL_RESPONSE_BYTES: Final = 64 << 10
-# An idle connection is closed after this time, sooner than servers and most load balancers do.
+# An idle connection is closed after this time, usually before a server or load balancer closes it.
 IDLE_CONNECTION_S: Final = 30
 
 # Fast path for small responses of the keys API, whose headers members write exactly like this. A

@@ -14,7 +14,7 @@ from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 
 # This limits the body of one response. A tree of several million keys fits.
 MAX_RESPONSE_BYTES: Final = 1 << 30
-# The headers of a response have the same 1 MiB limit as those of a request.
+# This limits the headers of a response. Our servers allow about as much for a request.
 MAX_RESPONSE_HEAD_BYTES: Final = 1 << 20
 # The body of an error response only explains the error, so clients need no more than this.
 MAX_ERROR_BODY_BYTES: Final = 64 << 10

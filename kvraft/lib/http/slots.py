@@ -25,9 +25,9 @@ from kvraft.lib.program.memory import report_exhaustion
 
 # The kernel completes at most this many connections while the event loop is busy.
 LISTEN_BACKLOG: Final = 1024
-# A client has this long from its first byte to complete the headers, which defeats slow senders.
+# The headers must be complete this long after a request's first byte, which defeats slow senders.
 HEAD_TIMEOUT_S: Final = 30
-# A client has this long from its first byte to complete the request. etcd also allows 5 minutes.
+# A request must be complete this long after its first byte. etcd also allows 5 minutes.
 REQUEST_TIMEOUT_S: Final = 300
 # A keep-alive connection may stay open this long without a request. etcd also allows 5 minutes.
 IDLE_TIMEOUT_S: Final = 300
@@ -39,8 +39,8 @@ PRESSURE_HEAD_TIMEOUT_S: Final = 5
 PRESSURE_REQUEST_TIMEOUT_S: Final = 30
 PRESSURE_IDLE_TIMEOUT_S: Final = 5
 PRESSURE_STALL_TIMEOUT_S: Final = 10
-# A server is under pressure once this share of its connections or buffer bytes is in use. etcd 2.3
-# warns at the same share.
+# A server is under pressure above this share of its connection limit or of a buffer limit. etcd 2.3
+# warns at the same share of its file descriptors.
 PRESSURE_THRESHOLD: Final = 0.8
 # A sweep checks this many connections per event loop iteration, which takes about 0.5 ms.
 SWEEP_SLICE: Final = 2000

@@ -42,7 +42,8 @@ MAX_LOOKUP_THREADS: Final = 16
 # In the long run, one name is looked up at most once per interval, because each lookup may query
 # every search domain.
 LOOKUP_INTERVAL_S: Final = 1
-# A burst of this many lookups ignores the interval, so that a quick restart is noticed at once.
+# A burst of this many lookups ignores the interval, so that a restarted host's new address is found
+# quickly.
 LOOKUP_BURST: Final = 10
 
 Resolve = Callable[[str], "list[AddrInfoType]"]

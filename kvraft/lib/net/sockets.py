@@ -108,7 +108,7 @@ async def connect_streams(
 
 
 async def _connect_first(addresses: list[AddrInfoType]) -> socket.socket:
-    # The import is deferred because a single-member cluster never opens a connection.
+    # The import is deferred because a single-member cluster usually opens no connection.
     from aiohappyeyeballs import start_connection
 
     try:

@@ -112,7 +112,8 @@ class _NameServer(dns.nameserver.Do53Nameserver):
         one_rr_per_rrset: bool = False,
         ignore_trailing: bool = False,
     ) -> dns.message.Message:
-        # `max_size` selects TCP, which reports a closed port at once. Only UDP needs our socket.
+        # `max_size` selects TCP, which reports a closed port at once. UDP does so only on a
+        # connected socket.
         if max_size:
             return super().query(
                 request, timeout, source, source_port, True, one_rr_per_rrset, ignore_trailing

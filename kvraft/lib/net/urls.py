@@ -49,7 +49,7 @@ def normalize_url(text: str, allow_path: bool = False) -> str:
         split_host_port(host)
     except UrlError:
         raise UrlError(f'URL address does not have the form "host:port": {text}') from None
-    # An "@" in the path means that a slash in a password was taken for the start of the path.
+    # An "@" in the path suggests that a slash in a password was taken for the start of the path.
     if path and (not allow_path or "@" in path):
         raise UrlError(f"URL must not contain a path: {text}")
     return scheme + text[len(scheme) :]

@@ -38,8 +38,8 @@ _CGROUPS: Final = {
 _INHERITED_LIMIT: Final = "hierarchical_memory_limit"
 # If there is no limit, cgroup v1 shows a number above this value.
 _UNLIMITED_BYTES: Final = 1 << 62
-# This much is reserved for logging the last line when memory runs out. Python allocates in arenas
-# of 1 MiB.
+# This much is reserved for logging the last line when memory runs out. It covers a few of the 1 MiB
+# arenas in which Python allocates.
 _RESERVE_BYTES: Final = 4 << 20
 # Alpine's Python uses this stack size too. None of our threads recurses deeply.
 _THREAD_STACK_BYTES: Final = 1 << 20

@@ -57,7 +57,8 @@ FORWARDED: Final[Collection[int]] = (
 """All signals but those that the kernel sends about the owner's own actions."""
 FATAL: Final = {*FORWARDED} - _SUSPENDING_SIGNALS - {signal.SIGCONT, signal.SIGURG, signal.SIGWINCH}
 """The forwarded signals that terminate a process by default."""
-# Unlike SIGHUP, these signals never mean "reload".
+# After these signals, leftover processes are stopped even if the command exits with 0. SIGHUP is
+# not among them, because it may mean "reload".
 _INTERRUPTS: Final = {signal.SIGINT, signal.SIGQUIT}
 _SHELL: Final = b"/bin/sh"
 _CANNOT_RUN: Final = 126  # exit codes, as in shells
@@ -146,8 +147,8 @@ class Supervisor:
                     signal.raise_signal(number)
                     signal.signal(number, handler)
             case ["leftovers"]:
-                # Whether leftover processes are stopped depends on the signals received. The relay
-                # replies with those that have not been forwarded yet.
+                # Whether leftover processes are stopped depends on the signals received, so the
+                # relay sends the supervisor the signals that have not been forwarded yet.
                 if not _send(self._relay, "leftovers"):
                     _send(self._channel, "leftovers", [])
             case ["exited", status, expired]:
@@ -441,7 +442,8 @@ def _relay(owner: socket.socket, supervisor: socket.socket) -> None:
             _send(supervisor, "leftovers", list(received_s.copy()))
             continue
         number = message[0]
-        # SIGCONT discards pending stop signals, so its arrival counts for the stop signal too.
+        # SIGCONT discards pending stop signals, so this process may have missed the stop signal.
+        # Use the time of SIGCONT instead.
         if number in _SUSPENDING_SIGNALS and signal.SIGCONT in received_s:
             received_s[number] = received_s[signal.SIGCONT]
         _send(supervisor, "forward", number, received_s.pop(number, -math.inf))

@@ -285,13 +285,15 @@ CAN_RESERVE_PORTS: Final = LINUX
 """Whether a server can listen on a port to which an idle socket is bound, with `reuse_address`."""
 READABLE: Final[int] = getattr(select, "POLLIN", 1)
 WRITABLE: Final[int] = getattr(select, "POLLOUT", 4)
-# TCP keepalive probes are sent at this interval, so that a watch detects a machine that is down.
+# This is the default interval of TCP keepalive probes, by which a watch detects a dead machine.
 TCP_PROBE_S: Final = 15
-# A connection is closed after this many unacknowledged probes in a row.
+# By default, a connection is closed after this many unacknowledged probes in a row.
 TCP_PROBES: Final = 2
-# On Windows, one call of `select` accepts at most 512 sockets.
+# One call of `select` gets at most this many sockets per list, safely below the limit of 512 on
+# Windows.
 _SELECT_MAX_SOCKETS: Final = 500
-# If the sockets need several calls of `select` and none is ready, the caller sleeps this long.
+# `select_sockets` cannot block if it needs several calls of `select`. If no socket is ready, it
+# sleeps this long to avoid a busy loop.
 _SELECT_TURN_S: Final = 0.001
 # The texts of Linux. macOS words some differently, and Windows calls them all "Unknown error".
 _SOCKET_ERRORS: Final = {

@@ -20,10 +20,11 @@ from typing import Any, Final, Protocol, TextIO
 from kvraft.errors import drop_tracebacks
 from kvraft.lib.system import READABLE, WINDOWS, new_poller, select_sockets
 
-# Ctrl-C ends a read from a console before its signal arrives, so EOF is reported this much later.
+# On a console, Ctrl-C looks like EOF until its signal arrives. EOF is reported this much later, so
+# that the signal is handled first.
 _INTERRUPT_DELAY_S: Final = 0.5
-# On the proactor, sockets are polled at this interval. A new connection waits at most this long to
-# be accepted.
+# Windows' proactor event loop has no `add_reader`, so sockets are polled at this interval. It is
+# short because a new connection waits for the next poll.
 _READER_POLL_S: Final = 0.01
 _ACCEPTS_PER_POLL: Final = 64  # about a millisecond of work
 _reader_timers: Final[dict[int, asyncio.TimerHandle]] = {}  # by socket

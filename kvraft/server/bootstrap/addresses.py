@@ -24,8 +24,8 @@ from kvraft.lib.net.urls import MAX_PORT, Address, parse_address
 from kvraft.lib.system import forks
 from kvraft.server.http.listener import bind_error
 
-# With port 0, this many ports are tried per host name. A port that is free on one address is rarely
-# taken on another.
+# With port 0, up to this many ports are tried to find a port that is free on all addresses of a
+# host name. The first attempt rarely fails.
 FREE_PORT_ATTEMPTS: Final = 20
 
 Sockets = tuple[socket.socket, ...]

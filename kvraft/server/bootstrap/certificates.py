@@ -19,7 +19,7 @@ from kvraft.server.transport.tls import Tls, TlsFiles, Validity, prepare
 if TYPE_CHECKING:
     from kvraft.server.bootstrap.settings import ServerSettings
 
-# The files are checked at this interval. That is often enough, since a renewal has days to spare.
+# The files are checked at this interval. Certificates are usually renewed days before they expire.
 CERTIFICATE_CHECK_S: Final = 60
 # The client side and the peer side each report at most this many expiry dates, because a system's
 # bundle has about 150 CAs.

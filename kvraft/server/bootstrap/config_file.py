@@ -28,7 +28,8 @@ from kvraft.server.bootstrap.process_kind import ProcessKind
 
 # This limits the size of the file. etcd's sample file has 4 KB.
 MAX_BYTES: Final = 1 << 20
-# This limits the values in the file, and thus the expansion of aliases. About 200 keys exist.
+# This limits the number of values, and thus the expansion of YAML aliases. There are only about 200
+# settings.
 MAX_VALUES: Final = 10_000
 
 _NOT_KEYS: Final = ("check", "config-file", "version")
@@ -188,8 +189,8 @@ def _settings(
         folded = key.text.casefold()
         if folded in items:
             first = items[folded][0]
-            # If the keys differ in case, etcd would choose between them by spelling, not by
-            # position.
+            # Keys that differ only in case are rejected: we would use the last key, but etcd might
+            # use the other.
             if first.text != key.text:
                 reason = f"{key.text} is already set in line {first.line}; keep only one of them"
                 raise DocumentError(reason, key.line)

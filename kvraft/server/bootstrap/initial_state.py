@@ -397,7 +397,7 @@ async def _create_cluster(
     own_id = cluster.identity.member_id
     others = [url for one in cluster.members if one.id != own_id for url in one.peer_urls]
     if settings.discovery:
-        # The discovery service tracks earlier registrations, and the peers are not up yet.
+        # Skip the check: the service tracks earlier registrations, and peers may not be up yet.
         others = []
     probe_s = limits.BOOTSTRAP_PROBE_S
     # A single-member cluster has no peers to query, and skips the import.

@@ -19,7 +19,7 @@ DISCOVERY_MAX_REGISTRATIONS: Final = 20_000
 MAX_INDEX_DIGITS: Final = 20
 
 # --- requests to other members -----------------------------------------------------------
-# This limits the body of a response to a probe. Our responses have 100 bytes.
+# This limits the body of a response to a probe. Our responses have about 100 bytes.
 PROBE_BODY_BYTES: Final = 4096
 
 # --- membership --------------------------------------------------------------------------
@@ -27,7 +27,8 @@ PROBE_BODY_BYTES: Final = 4096
 JOIN_TIMEOUT_S: Final = 10
 # A new member waits this long to reach a peer, as in etcd 2.3.
 BOOTSTRAP_PROBE_S: Final = 1
-# Attempts to join are this far apart, because a new member ID depends on the time in seconds.
+# This is the pause between attempts to join. A new member's ID is derived from the time in seconds,
+# so a faster retry could get the same ID again.
 ADMISSION_PAUSE_S: Final = 1
 # This limits the member list that a peer sends. A list of 1,000 members would fit.
 MAX_MEMBERS_BYTES: Final = 1 << 20

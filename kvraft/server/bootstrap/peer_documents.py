@@ -21,7 +21,7 @@ from kvraft.server.transport.peer import context_for
 if TYPE_CHECKING:
     from kvraft.server.transport.tls import ContextSource
 
-# This limits the headers of a response. Our responses have 200 bytes of headers.
+# This limits the headers of a response. Our responses have about 200 bytes of headers.
 MAX_HEADER_BYTES: Final = 1 << 16
 
 CALLERS_PATH: Final = "/raft/callers"
@@ -30,7 +30,7 @@ LEADER_PATH: Final = "/raft/leader"
 """The leader that a member follows and, since 0.7.0, the end of its log."""
 REPORT_PATH: Final = "/raft/report"
 """A member's status and shared settings, for the others and their web UI."""
-# A report of this size is parsed within 3 ms. A real report has about 1 KB.
+# This limits a member's report, so that parsing takes about 3 ms. A real report has about 1 KB.
 MAX_REPORT_BYTES: Final = 256 << 10
 
 

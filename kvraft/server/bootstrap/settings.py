@@ -46,13 +46,13 @@ if TYPE_CHECKING:
 
 MAX_ELECTION_MS: Final = 50_000
 MIN_ELECTION_HEARTBEATS: Final = 5
-# This caps `--max-request-bytes` at the most that etcd recommends. A request is handled in one
-# event loop step.
+# This caps `--max-request-bytes` at the most that etcd recommends. Larger requests would block the
+# event loop for longer.
 MAX_V3_REQUEST_BYTES: Final = 10 << 20
 # A token's TTL is capped at 31 years, so that its deadline in nanoseconds fits into 63 bits.
 MAX_TOKEN_TTL_S: Final = 10**9
-# A shorter `--wal-retention` causes a warning: it leaves no time to notice a mistake, and the
-# number was probably meant as hours.
+# A shorter `--wal-retention`, other than 0, causes a warning: it leaves no time to notice a
+# mistake, and the number was probably meant as hours.
 _SHORT_RETENTION_S: Final = 300
 _SEE_HELP: Final = "See 'etcd --help'."
 
@@ -77,8 +77,8 @@ class V3Config(NamedTuple):
     keep_revisions: int = 0  # auto compaction by revision; 0: off
     progress_notify_s: float = 600
     token_ttl_s: int = 300
-    # With `trusts_common_name`, a gRPC call without a token runs as the user that the client
-    # certificate's common name specifies.
+    # With `trusts_common_name`, a gRPC call without a token runs as the user in the client
+    # certificate's common name, unless a proxy has relayed the call.
     trusts_common_name: bool = False
 
 
@@ -311,8 +311,8 @@ def _read_sources(flags: FlagSet, environ: Mapping[str, str]) -> FlagSet:
 def build_settings(flags: FlagSet, has_etcd3_flags: bool) -> ServerSettings:
     """Validate and combine the values of the flags. Raises StartRefused."""
     for name in ("initial-cluster", "auto-compaction-retention"):
-        # These flags count as unset if they are empty. An empty name or token is kept, because
-        # paths and IDs depend on it.
+        # These flags count as unset if they are empty. An empty `--name` or
+        # `--initial-cluster-token` is kept, because paths and IDs depend on it.
         if not flags.text(name):
             flags.unset(name)
     is_etcd3 = has_etcd3_flags or flags.boolean("enable-v3") or bool(flags.text("config-file"))

@@ -20,14 +20,16 @@ from kvraft.server.bootstrap.settings import MemoryLimits, ServerSettings
 # The base covers the program, its caches, and a few thousand connections.
 BASE_BYTES: Final = 100_000_000
 DATA_FACTOR: Final = 2
-# Data gets at least 1/8 of a small memory limit, since an idle member needs only half of the base.
+# Data gets at least 1/8 of the memory limit, even if less remains after BASE_BYTES: an idle member
+# needs only half of BASE_BYTES.
 MIN_DATA_DIVISOR: Final = 8
 # An API that fills the budget must not block the other, which may hold the locks of an application.
 MIN_QUOTA_DIVISOR: Final = 3
 
 # This covers the in-memory log and the frames of peers during a flood of large values.
 PEERS_BYTES: Final = 100_000_000
-# Applied entries may use 1/32 of the memory limit, so a limit of 1 GiB allows the default size.
+# Applied log entries may use 1/32 of the memory limit, up to their default of 32 MB, which a limit
+# of 1 GiB allows.
 LOG_DIVISOR: Final = 32
 # Even under a small memory limit, the in-memory log has room for several appends of 1 MiB.
 MIN_LOG_BYTES: Final = 8_000_000

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-# Connecting to the backend may take this long. A reachable backend needs only one round trip.
+# Connecting to the backend may take this long. A reachable backend needs only a few round trips.
 BACKEND_CONNECT_S: Final = 1
 # The backend has this long to respond, since a write may have to wait for an election.
 BACKEND_RESPONSE_S: Final = 8
@@ -14,7 +14,8 @@ MAX_REDIRECTS: Final = 10
 WATCH_TIMEOUT_S: Final = 300
 # A request's body must arrive within this time, so that a slow sender cannot hold a connection.
 BODY_TIMEOUT_S: Final = 10
-# At most this much is buffered while a request line is incomplete. aiohttp accepts only 8 KiB.
+# The start of a connection's first request is buffered up to this size, to normalize it. aiohttp
+# accepts only 8 KiB per line.
 MAX_LINE_BYTES: Final = 64 << 10
 # This limits a request's body. A registration has a few hundred bytes.
 MAX_BODY_BYTES: Final = 64 << 10

@@ -32,7 +32,7 @@ MIN_DELAY_S: Final = 0.02
 SLOW_SYNC_S: Final = 1.0
 # While a sync hangs, the warning about it is repeated at this interval.
 PENDING_SYNC_WARNING_S: Final = 10.0
-# A cause explains a slow request only if it covers this share of the request's duration.
+# A cause explains a slow request only if it covers at least this share of the request's duration.
 _MIN_SHARE: Final = 0.3
 
 

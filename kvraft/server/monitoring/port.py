@@ -22,7 +22,8 @@ if TYPE_CHECKING:
     from kvraft.server.bootstrap.addresses import SocketsByUrl
     from kvraft.server.transport.tls import Tls
 
-# This is enough for a few scrapers and probes, whose connections use reserved file descriptors.
+# This is enough for a few scrapers and probes. It is low because these connections count against
+# RESERVED_DESCRIPTORS.
 MAX_CONNECTIONS: Final = 32
 
 

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 # A listing of one directory has at most this many names: 20 MB, which a browser sorts in 0.5 s.
 MAX_NAMES: Final = 200_000
-# This limits the parameters in a query string. Only seven exist.
+# This limits the number of parameters in a query string. `_parse_name_query` uses seven.
 MAX_FIELDS: Final = 10
 # This limits the search text. Preparing a search for a text of this length takes 3 ms.
 MAX_TEXT_BYTES: Final = 4096

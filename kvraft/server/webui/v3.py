@@ -26,11 +26,11 @@ from kvraft.server.webui.routes import MAX_NAMES, MAX_TEXT_BYTES
 if TYPE_CHECKING:
     from kvraft.core.mvcc.keyspace import KeySpace
 
-# A listing reaches this size before it reaches MAX_NAMES only if the keys are long.
+# This limits the size of a listing. It leaves room for MAX_NAMES rows of about 160 bytes each.
 MAX_LISTING_BYTES: Final = 32 << 20
-# This limits the contenders listed for all locks together. No user reads more.
+# This limits the holders and waiters listed for all locks together. More would be too many to read.
 MAX_CONTENDERS: Final = 2000
-# This limits the leases in one response. No user reads more.
+# This limits the leases in one response, so that one request to the leader can fetch their TTLs.
 MAX_LEASES: Final = MAX_REQUEST_LEASES
 # Up to this many keys are listed for each lease, to show what the lease belongs to.
 KEYS_PER_LEASE: Final = 3
