@@ -40,8 +40,8 @@ if TYPE_CHECKING:
 
 # This many young objects trigger a collection, which then takes about 2 ms.
 GC_THRESHOLD_OBJECTS = 20_000
-# The collector checks at this interval. A sudden burst of that length leaves objects that take
-# about 10 ms to collect.
+# The collector checks at this interval whether a collection is due. If the load jumps right after a
+# check, collecting the objects created until the next check takes about 10 ms.
 GC_CHECK_INTERVAL_S = 0.1
 # The collector checks more often while objects are created quickly, because they can reach the
 # threshold in only 20 ms.

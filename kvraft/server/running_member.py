@@ -44,13 +44,14 @@ if TYPE_CHECKING:
     from kvraft.server.transport.memory import MemoryNetwork
     from kvraft.server.v3.api import V3Api
 
-# When the member stops, requests have this long to finish before they are aborted.
+# When the member stops, requests have this long to finish before they are aborted. Open HTTP/2
+# streams extend the wait by `http.port.LAST_CALLS_S`.
 DRAIN_S: Final = 0.5
 # A stop takes milliseconds, so a warning is logged if it waits this long for the disk.
 SLOW_STOP_S: Final = 2
-# The members' settings are first compared after this time, by which the members are connected.
+# The members' settings are first compared after this time, when the members are usually connected.
 FIRST_COMPARISON_S: Final = 5
-# Later comparisons are this far apart, because each opens a connection to every member.
+# Later comparisons are this far apart, because each opens a connection to each reachable member.
 COMPARISON_INTERVAL_S: Final = 60
 
 

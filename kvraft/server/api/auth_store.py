@@ -28,10 +28,11 @@ if TYPE_CHECKING:
     from kvraft.server.api.password import Passwords
 
 _log: Final = logging.getLogger("kvraft.auth")
-# The number of users and roles is limited, because they all go into one chunk of a snapshot.
+# The number of users and roles is limited, because a snapshot copies all their records at once, on
+# the event loop.
 MAX_AUTH_RECORDS: Final = 10_000
-# A change is attempted at most this many times if it conflicts with other changes. One change wins
-# each conflict.
+# A change that conflicts with others is attempted at most this many times. One change wins each
+# conflict, so this many concurrent changes of a record can all succeed.
 MAX_RECORD_ATTEMPTS: Final = 200
 # This is the server's log level between INFO and WARNING.
 _NOTICE: Final = 25

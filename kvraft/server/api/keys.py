@@ -31,7 +31,8 @@ if TYPE_CHECKING:
     from kvraft.core.store.view import DirectoryView
     from kvraft.core.store.watch import Watcher
 
-# At most this many requests wait for the member to catch up. Further requests fail at once.
+# At most this many requests wait for the member to catch up, which limits their memory. Further
+# requests fail at once.
 MAX_WAITING_FOR_START: Final = 10_000
 # A request that has waited this long fails with error 300, like any request that times out.
 START_WAIT_S: Final = 7

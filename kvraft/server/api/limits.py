@@ -9,7 +9,8 @@ LISTING_COST_US: Final = 1000
 # Encoding a v2 response is charged to the loop's budget at this rate, which is about the speed of
 # escaping binary values.
 JSON_BYTES_PER_US: Final = 80
-# A streamed listing encodes this many nodes per event loop iteration, which takes under 1 ms.
+# A streamed listing encodes up to this many nodes per slice, which takes under 1 ms.
 VIEW_SLICE_NODES: Final = 500
-# This limits the body of a membership change. Any real list of URLs is far smaller.
+# This limits the body of a request that changes the membership or the log level. A real list of
+# URLs is far smaller.
 MAX_CHANGE_BYTES: Final = 64 << 10

@@ -74,7 +74,8 @@ if TYPE_CHECKING:
 MAX_CACHED_HEADERS: Final = 256
 # A larger set of headers is not cached. Usual clients send less.
 MAX_CACHED_HEADER_BYTES: Final = 1024
-# An event's values bypass the cache up to this size, because escaping them costs less than caching.
+# The response to a write bypasses the store's cache of encoded values (`file_cache`) if its values
+# have at most this size. Escaping them costs less than caching them.
 UNCACHED_VALUE_BYTES: Final = 512
 # A body up to this size is encoded and copied in well under a millisecond.
 SHORT_BODY_BYTES: Final = 16 << 10

@@ -34,7 +34,7 @@ MAX_PARAMETERS: Final = 1000
 MAX_CONTENT_TYPE_BYTES: Final = 4096
 # This many parsed query strings are cached. Each client uses only a handful.
 MAX_SHARED_QUERIES: Final = 512
-# Longer queries are not cached, because they hold values and indices that do not recur.
+# Longer queries are not cached, because they usually hold values or indices that do not recur.
 MAX_SHARED_QUERY_BYTES: Final = 64
 
 _AMPERSAND: Final = ord("&")

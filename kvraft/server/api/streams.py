@@ -69,7 +69,7 @@ class WatchResponse:
         watcher = self._watcher
         events = watcher.events
         budget = exchange.port.budget
-        # After each piece of a large event, the deferred jobs run before this watch continues.
+        # Once this call has handled a piece of a large event, it lets the deferred jobs go first.
         has_had_piece = False
         while events:
             must_wait = budget.full or (has_had_piece and budget.is_contended())

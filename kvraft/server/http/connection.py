@@ -67,9 +67,10 @@ MAX_PIPELINED: Final = 64
 MAX_PIPELINED_BYTES: Final = 1 << 20
 # The headers of a queued request are estimated at this size.
 REQUEST_OVERHEAD_BYTES: Final = 2000
-# Each pipelined request is charged this much to the loop's budget.
+# In input larger than `SMALL_INPUT_BYTES`, each request is charged this much to the loop's budget.
 REQUEST_COST_US: Final = 25
-# This many connections beyond the port's limit get a 503 response. Further connections are aborted.
+# If a full port has no idle connection to evict, this many excess connections get a 503 response.
+# Further connections are aborted.
 MAX_REJECTED_CONNECTIONS: Final = 64
 
 log = logging.getLogger("kvraft.etcdhttp")

@@ -38,11 +38,12 @@ from hpack.huffman_constants import REQUEST_CODES, REQUEST_CODES_LENGTH
 # This limits a header block, both encoded and decoded, on a port that serves only gRPC over HTTP/2.
 # gRPC's own limit is 8 KiB.
 MAX_HEADER_BYTES: Final = 16 << 10
-# Each connection caches this many fields. A client uses about ten, plus one per method.
+# Each connection caches this many fields. A client uses about ten, plus one per gRPC method.
 CACHED_FIELDS: Final = 64
 # Longer fields are not cached: they are rare, and would make the cache large.
 CACHED_FIELD_BYTES: Final = 256
-# The cache that all connections share holds the methods, and a few fields per client library.
+# The cache that the connections share has this many fields: enough for the path of each gRPC
+# method, and a few fields per client library.
 SHARED_FIELDS: Final = 256
 # Each connection caches this many blocks. A client needs one per method that it calls often.
 CACHED_BLOCKS: Final = 16

@@ -131,8 +131,8 @@ MAX_IDLE_FRAMES: Final = 1000
 MAX_PLAIN_HEADER_BYTES: Final = 64 << 10
 # While the port exceeds its limit of unsent bytes, a stalled stream ends after two sweeps.
 FULL_STALL_TIMEOUT_S: Final = 2
-# While other connections wait, a connection parses at most this many frames in a row, which takes
-# about a millisecond.
+# While deferred jobs wait for the loop's budget, a connection parses at most this many frames in a
+# row, which takes about a millisecond.
 TURN_FRAMES: Final = 32
 # The most responses per write. The client handles one batch and sends its next requests while the
 # server works on the rest. Smaller batches would cost more in writes than they gain.
@@ -638,8 +638,9 @@ class Http2Connection(asyncio.Protocol):
         if not data and not ended:
             self._count_idle_frame()
         elif not data and stream is None:
-            # The client has half-closed a stream that is already closed. That may happen once per
-            # stream, so it counts toward the larger limit of resets.
+            # The client has ended its input on a stream that is already closed. That may happen
+            # once per stream, so it counts toward `MAX_RESETS` instead of the smaller
+            # `MAX_IDLE_FRAMES`.
             self._count_reset()
         self.flow.count_received(frame.size)
         if stream is not None:

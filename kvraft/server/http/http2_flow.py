@@ -39,7 +39,7 @@ DEFAULT_WINDOW_BYTES: Final = 65535  # the protocol's initial size of every wind
 CONNECTION_WINDOW_BYTES: Final = 16 << 20
 # A stream's credit is returned in one WINDOW_UPDATE once this much input has been consumed.
 CREDIT_BYTES: Final = 32 << 10
-# A connection frames and writes this much per event loop iteration, which takes 0.5 ms with TLS.
+# A connection sends up to about this much data per flush, which takes 0.5 ms with TLS.
 WRITE_SLICE_BYTES: Final = 256 << 10
 # Each frame is charged this much extra to the write slice, so that tiny frames count too.
 FRAME_OVERHEAD_BYTES: Final = 250

@@ -4,16 +4,17 @@ from __future__ import annotations
 
 from typing import Final
 
-# This limits the total size of a port's requests that are incomplete or wait to be served.
+# This limits the total size of a port's requests that are incomplete or wait to be served. With a
+# memory limit, `bootstrap.sizing` may lower this limit and the next.
 MAX_BUFFERED_BODY_BYTES: Final = 512 << 20
 # This limits the total size of a port's responses to clients that read too slowly.
 MAX_UNSENT_BYTES: Final = 512 << 20
 # This limits a port's HTTP/2 streams, including streams that only wait for the client to read.
 MAX_PORT_STREAMS: Final = 65536
-# A connection that buffers more than this is heavy: it may not use the last fifth of the port's
-# limits. The size holds one request of 10 MiB, or ten v3 requests at the default size limit.
+# An HTTP/2 connection or a v3 response that buffers more than this is heavy: it may not use the
+# last fifth of the port's limits. This is enough for one request of 10 MiB.
 HEAVY_BYTES: Final = 16 << 20
-# Long input is handled in pieces of this size, so that one step takes at most about 1 ms.
+# Long input, such as a form, is handled in pieces of this size, each in about 1 ms or less.
 PARSE_SLICE_BYTES: Final = 64 << 10
 # Input up to this size costs little time and memory, so several limits ignore it. For example, an
 # HTTP/1.x connection does not charge it to the loop's budget.

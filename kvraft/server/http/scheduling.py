@@ -31,14 +31,15 @@ JOB_COST_US: Final = 2
 # Waking a task is charged this much. Deferred jobs get half of the budget, so about 50 tasks are
 # woken per iteration.
 WAKEUP_COST_US: Final = 100
-# Large values are parsed or encoded at this rate, which allows 2 MiB per iteration.
+# `spend_on_bytes` assumes this speed of parsing or encoding, which allows 2 MiB per iteration.
 BYTES_PER_US: Final = 210
-# At most this many calls of one connection wait in each of the budget's queues, so that the calls
-# of other connections do not wait long.
+# At most this many gRPC calls of one connection wait in each of the budget's queues, so that the
+# calls of other connections do not wait long.
 SHARE_TURNS: Final = 16
-# One connection may run half of the long jobs that a member runs at once.
+# A long job is v3 work that takes several slices. One connection may use half of the member's slots
+# for such jobs (`v3.backend.MAX_LONG_JOBS`).
 SHARE_LONG_JOBS: Final = 4
-# At most this many responses are sent together. Their requests take about a millisecond.
+# The outbox is flushed at this many responses, so that the first waits only about a millisecond.
 MAX_OUTBOX: Final = 64
 
 
@@ -65,7 +66,7 @@ class LoopBudget:
         self._has_woken_tasks = False
         self._spent_us = 0
         self._scheduled = False
-        # Callers check `full` before they begin any work, and defer the work if it is set.
+        # Callers check `full` before they begin expensive work, and defer the work if it is set.
         self.full = False
 
     def spend(self, cost_us: int) -> None:

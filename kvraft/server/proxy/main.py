@@ -61,7 +61,7 @@ MAX_BODY_BYTES: Final = 16 << 20
 MAX_MEMBERS_BYTES: Final = 1 << 20
 # A peer has this long to send the member list, as in etcd 2.3.
 MEMBERS_TIMEOUT_S: Final = 10
-# A starting proxy waits this long for endpoints, and then listens even if it has none.
+# A starting proxy waits at most this long for endpoints, and then listens even if it has none.
 FIRST_REFRESH_S: Final = 2
 # Each request of a health probe fails after this time. A live member serves `/version` in 1 ms.
 PROBE_TIMEOUT_S: Final = 1
@@ -431,7 +431,8 @@ def parse_member_urls(member_list: bytes) -> MemberUrls:
 
 def collect_member_urls(members: Collection[MemberInfo]) -> MemberUrls:
     peer_urls = {url for member in members for url in member.peer_urls}
-    # A member that awaits its promotion is left out, because it rejects v3 calls.
+    # A member added with `--learner` gets no requests until its promotion, because it rejects most
+    # v3 calls.
     serving = [member for member in members if not member.awaits_promotion]
     client_urls = {url for member in serving for url in member.client_urls}
     return MemberUrls(tuple(sorted(peer_urls)), tuple(sorted(client_urls)))

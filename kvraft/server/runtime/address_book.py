@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from kvraft.core.replica.outcomes import MemberInfo
 
-# This limits the number of members with a hint: URLs that were reported before the log had them.
+# Hints are kept for at most this many members, which is far more than a real cluster has.
 MAX_ADDRESS_HINTS: Final = 64
 
 

@@ -61,7 +61,7 @@ class Announcer:
     def log_removal(self) -> None:
         """Log, once, that this member has been removed."""
         if not self._removal_logged:
-            # The import is late because the module is otherwise needed only by members that join.
+            # The import is late because few members are ever removed.
             from kvraft.server.bootstrap.running_cluster import log_removal
 
             self._removal_logged = True

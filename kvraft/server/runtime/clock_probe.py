@@ -34,9 +34,10 @@ if TYPE_CHECKING:
 DESCRIPTORS_REFRESH_S: Final = 5
 # The other members' clocks are probed at this interval, as in etcd 2.3.
 PROBE_INTERVAL_S: Final = 30
-# A probe is abandoned after this time, since a later response reveals nothing about the clock.
+# A probe is abandoned after this time, so that an unresponsive member does not block later probes.
 PROBE_TIMEOUT_S: Final = 5
-# A slower response is ignored, because it is too imprecise to detect a clock difference of 1 s.
+# A response that takes longer than this is ignored, because it is too imprecise to detect a clock
+# difference of 1 s.
 MAX_PROBE_ROUND_TRIP_S: Final = 0.5
 
 _log = logger("rafthttp")

@@ -34,7 +34,8 @@ class DiskQueue:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
-        # If this is False, no job may block the event loop, because the disk could hang.
+        # If this is False, `AdaptiveQueue` switches to its thread even on a fast disk, because a
+        # disk that hangs would block the event loop.
         self.may_block_loop = True
 
     def submit(self, job: DiskJob, finished: JobDone) -> None:

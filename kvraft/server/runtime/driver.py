@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 
 
 # The member checks at this interval whether its files were moved or removed. The interval is short
-# because the member acknowledges writes to those files until the check.
+# because a restart would not find the writes that the member acknowledges until the check.
 PATHS_CHECK_S: Final = 0.5
 # A paused member keeps this many batches of frames, which is enough for minutes of heartbeats.
 MAX_PAUSED_BATCHES: Final = 4096

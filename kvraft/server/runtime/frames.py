@@ -28,7 +28,7 @@ _CHECK_VERDICT: Final = 69
 _LEASE_REQUEST: Final = 70
 _LEASE_REPLY: Final = 71
 _REQUESTED_CHANGES = (ConfChangeKind.ADD_LEARNER, ConfChangeKind.UPDATE, ConfChangeKind.REMOVE)
-# The context of a membership change holds the request's body, which escaping may enlarge.
+# The context of a membership change holds the requested URLs, which JSON escaping may enlarge.
 _MAX_CONTEXT_BYTES = 8 * api_limits.MAX_CHANGE_BYTES
 _FORWARD_VERDICTS: Final = frozenset(ForwardVerdict)
 _ERROR_CODES: Final = frozenset(Code)

@@ -22,11 +22,11 @@ if TYPE_CHECKING:
 MIN_FREED_BYTES: Final = 8_000_000
 # A pass takes longer in a larger store, so it waits until this share of the size has been freed.
 RELEASE_RATIO: Final = 1 / 16
-# Values are repacked only after this share of the size has been freed, so at most four bytes are
-# copied for each deleted byte.
+# Values are repacked only once the freed memory reaches this share of the remaining store's size.
+# So about four bytes or fewer are copied for each deleted byte.
 REPACK_RATIO: Final = 1 / 4
-# The checks are this many ticks apart, which is more than the one tick after which the store frees
-# removed data.
+# The checks are this many ticks apart. The store begins to free removed data at the next tick, so
+# it has begun by the following check.
 CHECK_TICKS: Final = 5
 # A pass over the heap takes this much of each event loop iteration.
 SLICE_S: Final = 0.002

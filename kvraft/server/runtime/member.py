@@ -72,7 +72,7 @@ if TYPE_CHECKING:
     from kvraft.server.transport.memory import MemoryNetwork
     from kvraft.server.transport.tls import Tls
 
-# `/health` fails if a quorum read takes longer than this.
+# `/health` and `/readyz` fail if a quorum read takes longer than this.
 HEALTH_TIMEOUT_MS: Final = 1000
 V3_NO_SPACE: Final = "alarm NOSPACE: v3 puts are rejected until `etcdctl alarm disarm`"
 V2_NO_SPACE: Final = f"NOSPACE: {quota.EXCEEDED}"

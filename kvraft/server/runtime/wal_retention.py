@@ -32,10 +32,10 @@ MAX_RECEIVED: Final = 8
 # The manual's rule for the size of a disk. With less free space, old files may refill it.
 BASE_DISK_BYTES: Final = 320_000_000
 DISK_FACTOR: Final = 9  # times the size of the store
-# This much free space is enough for a store of any size, unless writes keep failing.
+# With this much free space, the disk does not count as short of space, however large the store is.
 AMPLE_FREE_BYTES: Final = 2 * 10**9
-# A failure is persistent once it has lasted for this many retries of a write. An earlier report may
-# be about a disk that has space again.
+# If writes fail on a disk with ample space, old files are removed only after this many retry
+# intervals. A shorter failure may mean that the disk was full only briefly.
 PERSISTENT_RETRIES: Final = 3
 # A failure is forgotten after this time, which is longer than the interval between attempts to save
 # a large snapshot.

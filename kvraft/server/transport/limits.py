@@ -13,14 +13,15 @@ MAX_PEER_HEADER_BYTES: Final = 16 << 10
 MAX_PEER_CONNECTIONS: Final = 256
 # A connection to the peer port may be idle this long before each request, as in etcd 2.3.
 PEER_REQUEST_TIMEOUT_S: Final = 5
-# Frames to a peer are dropped while its connection has more unsent bytes than this.
+# Frames to a peer are dropped while its connection has more unsent bytes than this, so that a slow
+# peer cannot exhaust the memory.
 MAX_PEER_BACKLOG_BYTES: Final = 64 << 20
 # While a peer is unreachable, at most this many different reasons are logged, each of them once.
 MAX_REPORTED_FAILURES: Final = 8
 # A member pauses this long between attempts to connect to a peer.
 PEER_RECONNECT_MS: Final = 100
-# A probe connects up to this many times, because a dying process may still accept a connection
-# before its port closes.
+# A probe tests whether a peer's process has exited. It connects up to this many times, because a
+# dying process may still accept a connection before its port closes.
 PEER_PROBE_ATTEMPTS: Final = 3
 # A probe whose connection stays open this long has reached a live process.
 PEER_PROBE_MS: Final = 100
@@ -28,7 +29,8 @@ PEER_PROBE_MS: Final = 100
 PEER_CONNECT_TIMEOUT_MS: Final = 1000
 # A connection is dead if sent bytes stay unacknowledged for this long.
 PEER_USER_TIMEOUT_MS: Final = 5000
-# TCP keepalive probes an idle link at this interval, because the next election needs the link.
+# TCP keepalive probes an idle link at this interval, so that a dead link is replaced before an
+# election needs it.
 PEER_KEEPALIVE_S: Final = 1
 # A snapshot transfer that makes no progress for this long fails, and is then restarted.
 SNAPSHOT_TRANSFER_TIMEOUT_MS: Final = 60_000

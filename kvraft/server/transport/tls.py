@@ -323,8 +323,8 @@ def _load(files: TlsFiles, peer: bool) -> _LoadedContexts:
     if files.cert_file:
         server = _server_context()
         if not peer:
-            # Reverse proxies offer both protocols for gRPC. Without v3, HTTP/1.1 is preferred, and
-            # h2 serves only to report that v3 is not enabled.
+            # A reverse proxy may offer both protocols when it forwards gRPC, so v3 needs h2 first.
+            # Without v3, h2 is offered so that gRPC clients get an error that explains the cause.
             protocols = ["h2", "http/1.1"] if files.prefers_http2 else ["http/1.1", "h2"]
             server.set_alpn_protocols(protocols)
         for context in (server, client):
@@ -339,7 +339,8 @@ def _load(files: TlsFiles, peer: bool) -> _LoadedContexts:
                 f"the certificate in {files.cert_file} is not usable: {openssl_error_text(error)}"
                 + ("; a peer certificate must allow both server and client authentication" * peer)
             )
-            # Try each role alone, because one role may be enough, as on the peer side of a proxy.
+            # Decode it as a server's or a client's certificate alone, to get its dates. One role
+            # may be enough, as on the peer side of a proxy.
             for as_client in (False, True):
                 with suppress(ssl.SSLError):
                     own = _decode_certificate(files, False, as_client=as_client)
