@@ -95,7 +95,7 @@ class MemberRow:
     term: int | None = None
     commit: int | None = None
     applied: int | None = None
-    # `lag` is the number of entries by which this member trails the most advanced member.
+    # `lag` is the highest commit index of any member minus the applied index of this member.
     lag: int | None = None
     # `writes_per_s` counts the writes that this member applies, so it is similar on all members.
     writes_per_s: float | None = None

@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 
     from kvraft.lib.http.pool import ContextSource, Dial
 
-# The interval between refreshes of the member list.
+# With `sync_endpoints`, the member list is refreshed at this interval.
 # Membership changes rarely, so a list of this age almost always contains a live member.
 SYNC_INTERVAL_S: Final = 60
 

@@ -34,7 +34,7 @@ from kvraft.client.responses import ApiResponse, Disposition, classify
 from kvraft.lib import system
 from kvraft.lib.http.lanes import TICK_S, Lanes
 
-# A call tries all endpoints up to this many times. After that, the cluster is reported as down.
+# By default, a call tries all endpoints up to this many times before it raises an error.
 ROUNDS: Final = 3
 # The average pause before the second round. It doubles for each further round.
 ROUND_PAUSE_S: Final = 0.1

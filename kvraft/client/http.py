@@ -38,7 +38,7 @@ from kvraft.lib.net.tls import (
     remote_alert,
 )
 
-# One request follows at most this many redirects. A proxy or a standby needs only one.
+# One request follows at most this many redirects, which ends a loop. A request rarely needs two.
 MAX_REDIRECTS: Final = 5
 # Concurrent connection attempts per endpoint. The handshakes share one CPU core, and each must
 # finish within the connect timeout.
@@ -51,7 +51,7 @@ LOOKUP_TIMEOUT_S: Final = 10
 
 _SEE_OTHER: Final = 303
 _COMMON_HEADERS: Final = (("User-Agent", "kvraft"), ("Accept", "*/*"))
-# These characters are not escaped when the path of an endpoint is quoted.
+# `_split_url` does not escape these characters. They include `%`, because keys are already quoted.
 _PRINTABLE: Final = "!$%&'()*+,/:;=?@[]~"
 
 _host: Final = lru_cache(MAX_ORIGINS)(host_header)

@@ -42,7 +42,7 @@ from kvraft.client.refresher import (
 )
 from kvraft.client.requests import Value, stored_key, value_bytes
 
-# The limit on concurrent requests of one lease, whose refreshes come in bursts.
+# The limit on concurrent refreshes and deletes of one lease. Both come in bursts.
 MAX_CONCURRENT_REQUESTS: Final = 8
 
 _INTERRUPTIONS: Final = (asyncio.CancelledError, KeyboardInterrupt, SystemExit)
@@ -81,7 +81,7 @@ class Lease:
         self.ttl = check_ttl(ttl)
         self.lost = asyncio.Event()
         self.lost_keys: dict[str, str] = {}
-        # `on_lost` is called synchronously whenever a key is lost.
+        # `on_lost` is called synchronously when a key is lost, but not when the client closes.
         self.on_lost: Callable[[], None] | None = None
         self._lost_values: dict[str, str] = {}
         self._operations = operations

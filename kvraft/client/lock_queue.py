@@ -166,7 +166,7 @@ class QueueEntry:
         self.refresher: Refresher | None = None
         self._operations = operations
         self.directory = queue_directory(parent, name)
-        # The parent directory belongs to the application, and is never removed.
+        # `release` removes empty directories below `_parent`, but not `_parent` itself.
         self._parent = stored_key(parent)
         # `_has_directory` is true if the queue's directory was seen since the last release.
         self._has_directory = False

@@ -226,7 +226,7 @@ class SharedMapping(Mapping[str, Any]):
             async with asyncio.timeout(WRITE_VISIBLE_TIMEOUT_S), self._updated:
                 await self._updated.wait_for(lambda: self._tree.index >= index)
         if self._tree.index < index and self._watch_task and not self._watch_task.done():
-            # One reload serves all writes that wait for this lock.
+            # With the lock, one reload can serve several writes that are waiting.
             async with self._reload_lock:
                 if self._tree.index < index:
                     await self.refresh()

@@ -74,7 +74,8 @@ OUTAGE_LOG_DELAY_S: Final = 5
 # A poll that ends without an event counts as failed, and causes a pause, only if it was shorter
 # than this.
 POLL_HEALTHY_S: Final = 1
-# The timeout for the response headers of a poll. Some proxies hold the headers back.
+# The timeout for the response headers of a poll. Some proxies hold the headers back until there is
+# an event, so a timeout alone does not mean an outage.
 POLL_HEADER_TIMEOUT_S: Final = 5
 # The timeout for the response headers of a stream. kvraft sends them at once, so after a timeout
 # the watch falls back to polls.

@@ -55,11 +55,11 @@ if TYPE_CHECKING:
     from kvraft_cli.context import Context
 
 # The limit on --connections.
-# A server accepts 16,384 connections, and one client address has about 28,000 ports.
+# A server accepts up to 16,384 connections, and one client address has about 28,000 ports.
 MAX_CONNECTIONS: Final = 10_000
-# The limit on --keys. A server needs about 400 bytes for each key.
+# The limit on --keys. With the default --value-bytes, a server needs about 400 bytes per key.
 MAX_KEYS: Final = 1_000_000
-# The limit on --value-bytes. It is 10% of the largest request that a server accepts.
+# The limit on --value-bytes. It is 10% of the largest form that the v2 API accepts.
 MAX_VALUE_BYTES: Final = 1 << 20
 
 EPILOG: Final = """\

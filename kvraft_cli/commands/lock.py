@@ -36,7 +36,7 @@ from kvraft_cli.extra_command import (
     print_line,
 )
 
-# The command does not run on Windows, but help and completion still import this module there.
+# `kvraftctl lock` does not run on Windows, but help and completion still import this module there.
 if not system.WINDOWS:
     from kvraft.lib.program.supervisor import (
         DEADLINE_POLL_S,
@@ -269,7 +269,7 @@ class _Job:
             self._supervisor.forward(number)
         elif not self._interrupted_by:
             # Only the first signal cancels the task.
-            # A second cancellation would interrupt the removal of our key from the lock's queue.
+            # A second cancellation could interrupt the cleanup, such as that of --once-per.
             self._interrupted_by = number
             task.cancel()
 

@@ -61,8 +61,8 @@ MIRROR_WORKERS: Final = 16
 # Keys with a TTL are polled one by one up to this number, or up to 5% of all keys if that is more.
 # Beyond that, the whole tree is read instead.
 MIRROR_INDIVIDUAL_TTLS: Final = 64
-# The pause after a check is at least this multiple of the check's duration, so that checks take at
-# most 10% of the time.
+# The pause after a periodic check is at least this multiple of the check's duration, so that these
+# checks take less than 10% of the time.
 CHECK_PAUSE_FACTOR: Final = 10
 
 # With this tolerance, a comparison ignores expiry times, which are compared separately.

@@ -32,7 +32,7 @@ KNOWN_HIDDEN_KEYS: Final = ("/_coreos.com", "/_elections", "/_etcd", "/_locks")
 _DISCOVERY: Final = "/_etcd/registry"
 
 _TOKEN_CONFIG: Final = f"{_DISCOVERY}/[^/]+/_config(?=/|$)"
-# This many keys are created at once.
+# Up to this many keys are created at once.
 # The requests share fsyncs, and leave capacity for other clients.
 CONCURRENT_CREATES: Final = 16
 
@@ -80,8 +80,8 @@ async def plan_hidden(wanted: Tree, target: Client, roots: Sequence[str]) -> Hid
         elif any(each.kind is not DifferenceKind.EXTRA for each in found) or any(
             not entry.is_dir for entry in ours.values()
         ):
-            # The target has keys of its own.
-            # Copies of keys that the source has since deleted look the same, and are skipped too.
+            # The target has keys of its own, so skip this directory. Earlier copies of keys that
+            # the source has since changed or deleted also count as its own.
             plan.skipped.append(top)
     return plan
 

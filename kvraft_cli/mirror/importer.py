@@ -146,7 +146,7 @@ class Importer:
         self.written = 0
         # `existing` counts the keys that another client wrote meanwhile with the same value.
         self.existing = 0
-        # `skipped` lists the keys that conflict with what another client wrote meanwhile.
+        # `skipped` lists the keys that conflict with another client's value, file or directory.
         self.skipped: list[str] = []
         self.retries = 0
         self._server = server
@@ -233,7 +233,7 @@ class Importer:
                     self.skipped.append(key)
                     return
             except (NotAFile, NotADirectory):
-                # Another client has meanwhile created a conflicting file or directory.
+                # The server has a directory at this key, or a file above it.
                 self.skipped.append(key)
                 return
             except (DidNotHappen, ReadFailed, KeyNotFound) as error:

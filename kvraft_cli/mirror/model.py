@@ -124,7 +124,7 @@ class Model:
             gone = self.remove(key) if self.covers(key) else ()
             return [Remove(key, gone)] if gone else []
         if not self.covers(key):
-            # A server's event history includes hidden keys, which the model excludes.
+            # The model excludes hidden keys, whose events some servers return from their history.
             return []
         entry = entry_of(event.node, now)._replace(modified=event.index)
         steps: list[Step] = []

@@ -37,8 +37,8 @@ if TYPE_CHECKING:
     from kvraft.core.storage import Files
     from kvraft.core.store.event import Event
 
-# Deletions that are at most this far apart count as one mistake.
-# That is long enough for commands that are typed by hand.
+# A longer pause between two deletions starts a new run; see `_Deletions`.
+# The limit is long enough that commands typed by hand stay in one run.
 MAX_DELETION_PAUSE: Final = timedelta(minutes=1)
 # During a run of deletions, at most this many written keys and as many deleted keys are remembered.
 # Each of the two collections then takes about 10 MB.
@@ -336,8 +336,8 @@ class _Deletions:
         self._time: datetime | None = None
         # `_written` has the keys that were written since the run began. It is None outside a run.
         self._written: set[bytes] | None = None
-        # `_missing` has the keys that were deleted since the last pause and not written again, each
-        # with the raft index of its deletion.
+        # `_missing` maps deleted keys that were not written again to the raft index of their
+        # deletion. A pause longer than `MAX_DELETION_PAUSE` clears it.
         self._missing: dict[bytes, int] = {}
 
     def see(self, index: int, time: datetime | None, key: bytes, operation: str) -> None:

@@ -46,9 +46,9 @@ _BATCH_ITEMS: Final = 4000
 _MIN_BATCH_ITEMS: Final = 100
 # While etcd keeps changing the file, each batch is tried this many times, and so is the whole file.
 _MAX_ATTEMPTS: Final = 200
-# The limit on fields in one protobuf message. A role of the maximum size has 16,000.
+# The limit on fields in one protobuf message. A role at kvraft's size limit has about 16,000.
 _MAX_FIELDS: Final = 100_000
-# Revisions must be below this limit, which leaves room for any number of writes and revision bumps.
+# Revisions must be below this limit, which leaves half of the int64 range for later writes.
 _MAX_REVISION: Final = 1 << 62
 
 _HASH_BYTES: Final = 32

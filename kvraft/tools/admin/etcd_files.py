@@ -21,7 +21,7 @@ from kvraft.lib import protobuf
 from kvraft.lib.protobuf import DecodeError, Field, M
 
 ADVICE: Final = "nothing was changed; use the data directory of another etcd member, or a copy"
-# The limit on fields in one protobuf message. etcd's largest message has 17.
+# The limit on fields in one protobuf message. The largest valid message, a v2 request, has 17.
 _MAX_FIELDS: Final = 1000
 
 _SECTOR_BYTES: Final = 512
@@ -270,8 +270,8 @@ def _verified(data: bytes, checksum: int | None) -> _Record:
 
 def _is_torn(content: bytes, start: int, end: int, padded: int, checksum: int | None) -> bool:
     """True if an invalid record is cut off by the end of the file, or has an unwritten sector."""
-    # etcd syncs a file's first records before it renames the file into place, so these records
-    # cannot be torn.
+    # Without a previous checksum, this is the first record of a file. It cannot be torn, because
+    # etcd syncs it before it renames the file into place.
     if checksum is None:
         return False
     # Entries are synced with the state after them. If more follow, this record was durable once.
@@ -296,8 +296,8 @@ def _is_locked(file: BinaryIO) -> bool:
         for lock in (fcntl.flock, fcntl.lockf):
             lock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
     except OSError as error:
-        # These two errors mean that etcd holds the lock.
-        # Any other error means that the file system does not support locks.
+        # These two errors mean that etcd holds the lock. Other errors, for example from a file
+        # system without locks, count as not locked.
         return isinstance(error, BlockingIOError | PermissionError)
     return False
 

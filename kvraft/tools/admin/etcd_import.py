@@ -343,7 +343,7 @@ class _Replay:
         if method == b"POST":
             op, path = Op.CREATE, self._in_order % (path, store.index + 1)
         elif path in (b"/0", b"/1"):
-            # These directories are read-only. A write to the root fails in the same way.
+            # etcd rejects writes to these directories. Write to the root instead, which fails too.
             op, path = Op.SET, b"/"
         elif method == b"DELETE":
             op = Op.COMPARE_AND_DELETE if compares else Op.DELETE

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from kvraft.core.mvcc.messages import KeyValue
     from kvraft.core.store.store import Store
 
-# This many requests are in flight. They share disk syncs, and leave capacity for other clients.
+# The limit on concurrent requests. They share disk syncs, and leave capacity for other clients.
 CONCURRENCY: Final = 32
 # The timeout of one request. It exceeds a member's own request timeout, which is 7 s by default.
 TIMEOUT_S: Final = 15
@@ -102,7 +102,7 @@ class Reporter(NamedTuple):
     """The receivers of single lines."""
 
     change: Callable[[str], None]  # what a dry run would write
-    # `failure` receives warnings, and a line for each key that was not written.
+    # `failure` receives warnings, and a line for each key that is blocked or rejected.
     failure: Callable[[str], None]
     progress: Callable[[str], None]
 
@@ -214,8 +214,8 @@ class _Writer:
         # The endpoint that served the last request is kept at the front of this list.
         self._endpoints = target.endpoints
         self._authorization = basic_auth(target.user) if target.user else ""
-        # `_deadlines_s` has the expiry times of the missing directories with a TTL.
-        # A later write below an expired directory would recreate it as a permanent directory.
+        # `_deadlines_s` has the expiry times of the directories with a TTL that the cluster lacked.
+        # Keys below an expired one are skipped, because a write would recreate it without a TTL.
         self._deadlines_s: dict[bytes, float] = {}
 
     async def missing(self, ancestors: list[_V2Node], path: bytes) -> list[_V2Node]:

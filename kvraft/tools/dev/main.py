@@ -40,7 +40,7 @@ from kvraft.tools.dev.terminal import Screen
 TICK_MS: Final = 50
 """Elections within a second, and hardly any work while the cluster is idle."""
 # The limit on attempts to move leadership away from a member.
-# A transfer can time out on a busy machine, and a sole voter always becomes the leader again.
+# A transfer can time out on a busy machine, and fails each time if no other member can lead.
 MAX_DEMOTIONS: Final = 5
 
 
