@@ -55,8 +55,8 @@ GC_IDLE_OBJECTS = 200
 # Survivors are frozen once there are more than this. Until then each collection visits them again,
 # which takes up to about 0.5 ms.
 GC_FREEZE_OBJECTS = 5_000
-# Survivors are also frozen after a collection that took longer than this, because a few long lists
-# take as long to visit as many objects.
+# Survivors are also frozen after a collection that took longer than this. Their count alone is not
+# enough, because a long list is one object, but is slow to visit.
 GC_FREEZE_PAUSE_S = 0.003
 
 _log = logs.logger("etcdserver")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-# Each slice of a listing is charged at least this much to the loop's budget.
+# Each slice of a listing or of a long form is charged at least this much to the loop's budget.
 LISTING_COST_US: Final = 1000
 # Encoding a v2 response is charged to the loop's budget at this rate, which is about the speed of
 # escaping binary values.

@@ -77,7 +77,8 @@ MAX_CACHED_HEADER_BYTES: Final = 1024
 # The response to a write bypasses the store's cache of encoded values (`file_cache`) if its values
 # have at most this size. Escaping them costs less than caching them.
 UNCACHED_VALUE_BYTES: Final = 512
-# A body up to this size is encoded and copied in well under a millisecond.
+# A response body up to this size is built and sent in one step, even if the loop's budget is spent.
+# That takes well under a millisecond.
 SHORT_BODY_BYTES: Final = 16 << 10
 
 log = logging.getLogger("kvraft.etcdhttp")
@@ -91,8 +92,8 @@ _PUT_PREFIX: Final = b"PUT "
 _TARGET_BYTES: Final = bytes(range(0x21, 0x7F))  # the bytes allowed in a target
 # A longer path takes the general path, which checks that it does not have too many segments.
 _MAX_PLAIN_PATH_BYTES: Final = 256
-# These paths need a quorum. For any other GET that is not about keys, the log of slow requests
-# assumes that no other member was involved.
+# The log of slow requests may blame other members for a delay on these paths, which need a quorum.
+# It treats any other GET that is not about keys as local.
 _QUORUM_PROBES: Final = (b"/health", b"/readyz")
 # Sent to clients that request it: unlike etcd's, our streams have all events from waitIndex on, and
 # end when they cannot continue (etcd-2.3.8.md, section 15).

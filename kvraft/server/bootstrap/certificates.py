@@ -21,8 +21,8 @@ if TYPE_CHECKING:
 
 # The files are checked at this interval. Certificates are usually renewed days before they expire.
 CERTIFICATE_CHECK_S: Final = 60
-# The client side and the peer side each report at most this many expiry dates, because a system's
-# bundle has about 150 CAs.
+# At most this many expiry dates are reported for client TLS, and as many for peer TLS, because a
+# system's CA bundle has about 150 certificates.
 MAX_EXPIRIES: Final = 20
 
 _log = logger("etcdmain")

@@ -5,9 +5,10 @@ from __future__ import annotations
 from typing import Final
 
 # --- discovery, a member's side ----------------------------------------------------------
-# This is the timeout of any discovery request except a watch, as in etcd 2.3.
+# As in etcd 2.3, this is the timeout for connecting, and for every request except the watch for
+# other members.
 DISCOVERY_REQUEST_S: Final = 5
-# A watch is reissued after this time, because routers drop idle connections.
+# The watch for other members is reissued after this time, because routers drop idle connections.
 DISCOVERY_WAIT_S: Final = 600
 # This limits one response. A listing of 20,000 registrations, at 200 bytes each, needs half of it.
 DISCOVERY_MAX_RESPONSE_BYTES: Final = 8 << 20
@@ -23,12 +24,15 @@ MAX_INDEX_DIGITS: Final = 20
 PROBE_BODY_BYTES: Final = 4096
 
 # --- membership --------------------------------------------------------------------------
-# A joining member waits this long for one peer to send the member list, as in etcd 2.3.
+# A joining member waits this long for one peer to send the member list, as in etcd 2.3. The same
+# timeout applies to connecting for any document, and to the handshake of a test stream.
 JOIN_TIMEOUT_S: Final = 10
-# A new member waits this long to reach a peer, as in etcd 2.3.
+# A probe waits this long to connect to a peer, as in etcd 2.3. The comparison of settings allows
+# the same time for fetching a peer's whole report.
 BOOTSTRAP_PROBE_S: Final = 1
-# This is the pause between attempts to join. A new member's ID is derived from the time in seconds,
-# so a faster retry could get the same ID again.
+# This is the pause between attempts to join, or to change the peer URLs. A new member's ID is
+# derived from the time in seconds, so a faster retry of a join could get the same ID again.
 ADMISSION_PAUSE_S: Final = 1
-# This limits the member list that a peer sends. A list of 1,000 members would fit.
+# This limits a peer's member list, and smaller documents such as its version. A list of 1,000
+# members would fit.
 MAX_MEMBERS_BYTES: Final = 1 << 20

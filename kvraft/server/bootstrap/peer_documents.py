@@ -21,7 +21,8 @@ from kvraft.server.transport.peer import context_for
 if TYPE_CHECKING:
     from kvraft.server.transport.tls import ContextSource
 
-# This limits the headers of a response. Our responses have about 200 bytes of headers.
+# A response may exceed the limit of its body by this much, to allow for headers. Our responses have
+# about 200 bytes of headers.
 MAX_HEADER_BYTES: Final = 1 << 16
 
 CALLERS_PATH: Final = "/raft/callers"

@@ -35,7 +35,8 @@ LOG_DIVISOR: Final = 32
 MIN_LOG_BYTES: Final = 8_000_000
 # Requests and pending writes get one part each. Responses get the rest.
 BUFFER_PARTS: Final = 6
-# Each part is large enough for the largest request.
+# Each part has at least this size, so that the largest request fits. The budgets for all buffers
+# and for the old data that slow readers keep use the same minimum.
 MIN_PART_BYTES: Final = 16 << 20
 
 

@@ -10,7 +10,8 @@ BACKEND_CONNECT_S: Final = 1
 BACKEND_RESPONSE_S: Final = 8
 # This limits the redirects of one request to the backend, so that a redirect loop ends.
 MAX_REDIRECTS: Final = 10
-# A watch ends after this time, which frees an abandoned connection. A waiting member reissues it.
+# A watch, or any other forwarded response, ends after this time, which frees an abandoned
+# connection. A waiting member then reissues its watch.
 WATCH_TIMEOUT_S: Final = 300
 # A request's body must arrive within this time, so that a slow sender cannot hold a connection.
 BODY_TIMEOUT_S: Final = 10

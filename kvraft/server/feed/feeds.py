@@ -41,8 +41,9 @@ if TYPE_CHECKING:
     from kvraft.core.replica.replica import Replica
     from kvraft.server.feed.reads import SourceReads
 
-# An observer that is ahead of its source is rejected only once the source has proved current at
-# least this long after admitting the observer. The margin allows for clock drift.
+# If an observer is ahead of its source, the source may only be lagging. So the observer is rejected
+# only if the source was up to date at least this long after admitting the observer. The margin
+# allows for clock drift.
 AHEAD_MARGIN_S: Final = 1
 
 # All observers get the same bytes, as if from one leader to one member.

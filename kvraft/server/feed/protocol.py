@@ -28,8 +28,8 @@ if TYPE_CHECKING:
     from kvraft.core.raft.entry import Entry
     from kvraft.core.replica.replica import Replica
 
-# An observer leaves a source that is silent or stale for this long. With the default timeouts, an
-# election usually takes less time.
+# An observer leaves a source that is unresponsive or stale for this long, and is unhealthy while
+# its own copy is that stale. With the default timeouts, an election usually takes less time.
 SOURCE_SILENCE_S: Final = 3
 
 _NOTICE_FRAME_NUMBER: Final = 128  # the frames between members have lower numbers

@@ -36,7 +36,7 @@ from hpack import Decoder, HPACKError
 from hpack.huffman_constants import REQUEST_CODES, REQUEST_CODES_LENGTH
 
 # This limits a header block, both encoded and decoded, on a port that serves only gRPC over HTTP/2.
-# gRPC's own limit is 8 KiB.
+# Other ports apply it to encoded blocks while their buffers are full. gRPC's own limit is 8 KiB.
 MAX_HEADER_BYTES: Final = 16 << 10
 # Each connection caches this many fields. A client uses about ten, plus one per gRPC method.
 CACHED_FIELDS: Final = 64

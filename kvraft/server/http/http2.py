@@ -140,7 +140,8 @@ WRITE_BATCH_RESPONSES: Final = 16
 # Each received frame is charged this much to the loop's budget (see `scheduling`). Its payload is
 # charged separately.
 FRAME_COST_US: Final = 5
-# A whole small call is charged this much to the budget.
+# Receiving a usual header block is charged this much, which covers a whole small call. Ending a
+# stream in `_in_slices` is charged the same.
 STREAM_COST_US: Final = 75
 # Checking the deadlines of one stream costs this much.
 SWEEP_COST_US: Final = 2

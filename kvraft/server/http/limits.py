@@ -21,5 +21,6 @@ PARSE_SLICE_BYTES: Final = 64 << 10
 SMALL_INPUT_BYTES: Final = 2048
 # Go sends a body up to this size with a Content-Length, and a larger body in chunks.
 SMALL_RESPONSE_BYTES: Final = 2048
-# A rejected client has this long to read the response before its connection is closed.
+# When the server ends a connection, as after a rejection, the client has this long to read the last
+# output before the socket is closed.
 LINGER_TIMEOUT_S: Final = 1

@@ -19,10 +19,11 @@ from kvraft.lib.program import logs
 from kvraft.lib.program.process import report_failure
 from kvraft.server.proxy.director import Director
 
-# A request waits this long for a response before its member is probed.
+# While a request waits for response headers, or after a failed probe, the member is probed at this
+# interval. Most responses arrive sooner, and so cause no probe.
 PROBE_AFTER_MS: Final = 500
-# A response that has begun waits longer before a probe, because watches are usually idle and 1,000
-# proxies may probe the same member.
+# This longer interval applies while all pending responses have begun, because watches are usually
+# idle and 1,000 proxies may probe the same member.
 PROBE_STREAM_AFTER_MS: Final = 5000
 # The proxy checks at this interval which endpoints are due for a probe.
 PROBE_TICK_S: Final = 0.25

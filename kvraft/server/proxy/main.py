@@ -57,13 +57,14 @@ if TYPE_CHECKING:
 
 # This limits a request's body, which is buffered for a retry. Members accept forms of 10 MiB.
 MAX_BODY_BYTES: Final = 16 << 20
-# This limits the size of a member list. A thousand members would fit.
+# This limits the response to any of the proxy's own requests. A list of 1,000 members would fit.
 MAX_MEMBERS_BYTES: Final = 1 << 20
 # A peer has this long to send the member list, as in etcd 2.3.
 MEMBERS_TIMEOUT_S: Final = 10
 # A starting proxy waits at most this long for endpoints, and then listens even if it has none.
 FIRST_REFRESH_S: Final = 2
-# Each request of a health probe fails after this time. A live member serves `/version` in 1 ms.
+# Each request of a health probe fails after this time; a live member serves `/version` in 1 ms. If
+# a peer has not sent the member list within this time, the next peer is queried too.
 PROBE_TIMEOUT_S: Final = 1
 # The proxy adds this time for the network to a member's own request timeout.
 RESPONSE_SLACK_MS: Final = 1000

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from kvraft.core.replica.outcomes import MemberInfo
 
-# Hints are kept for at most this many members, which is far more than a real cluster has.
+# URLs from outside the log are kept for at most this many members, far more than a cluster has.
 MAX_ADDRESS_HINTS: Final = 64
 
 

@@ -54,8 +54,8 @@ CHECK_INLINE_BYTES: Final = 64 << 10
 CHECK_TIMEOUT_S: Final = 120
 # After the first report, the leader waits as long again as that report took, plus this time.
 CHECK_GRACE_S: Final = 10
-# At this interval, the leader starts a check if a member has restarted. A corrupt member that is
-# restarted serves wrong data until that check stops it again.
+# At this interval, the leader starts a check if a member has restarted. The interval is short
+# because a corrupt member that was restarted serves wrong data until the check stops it.
 RESTART_POLL_S: Final = 5.0
 
 _log = logger("etcdserver")

@@ -25,8 +25,8 @@ RELEASE_RATIO: Final = 1 / 16
 # Values are repacked only once the freed memory reaches this share of the remaining store's size.
 # So about four bytes or fewer are copied for each deleted byte.
 REPACK_RATIO: Final = 1 / 4
-# The checks are this many ticks apart. The store begins to free removed data at the next tick, so
-# it has begun by the following check.
+# The store's size is checked every this many ticks. The store begins to free removed data one tick
+# after the removal, so the interval must be longer than that.
 CHECK_TICKS: Final = 5
 # A pass over the heap takes this much of each event loop iteration.
 SLICE_S: Final = 0.002

@@ -23,8 +23,8 @@ if TYPE_CHECKING:
     from kvraft.core.storage import Storage
     from kvraft.server.runtime.disk_queue import DiskQueue
 
-# The retention period is divided into this many parts, and the first snapshot of each is kept. So
-# the log covers about an eighth more than the period.
+# The retention period is divided into this many parts, and the first snapshot of each is kept. The
+# log is kept from one of those snapshots on, so it covers up to about 1/8 more than the period.
 PARTS: Final = 8
 # Only this many of the newest received snapshots are kept, so that a member that keeps falling
 # behind does not fill its disk.

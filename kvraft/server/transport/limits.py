@@ -25,7 +25,8 @@ PEER_RECONNECT_MS: Final = 100
 PEER_PROBE_ATTEMPTS: Final = 3
 # A probe whose connection stays open this long has reached a live process.
 PEER_PROBE_MS: Final = 100
-# Each step of connecting to a peer may take this long, plus one election timeout.
+# Each step of connecting to a peer may take this long, plus one election timeout. A probe's
+# connection attempt gets only this time.
 PEER_CONNECT_TIMEOUT_MS: Final = 1000
 # A connection is dead if sent bytes stay unacknowledged for this long.
 PEER_USER_TIMEOUT_MS: Final = 5000

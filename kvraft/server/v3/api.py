@@ -35,7 +35,8 @@ if TYPE_CHECKING:
 
 # Polling for readiness at this interval barely delays a start, and costs little without a quorum.
 READY_POLL_S: Final = 0.02
-# The periodic checks run as often as the port sweeps its connections.
+# Gateway deadlines, changed permissions and `Upkeep` are checked at this interval, at which the
+# port also checks its connections.
 UPKEEP_INTERVAL_S: Final = 1.0
 
 _log = logger("etcdserver")

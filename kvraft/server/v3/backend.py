@@ -47,8 +47,8 @@ if TYPE_CHECKING:
 
 # As in etcd, a gRPC message may exceed --max-request-bytes by this much.
 MESSAGE_OVERHEAD_BYTES: Final = 512 << 10
-# The limit on the protobuf fields of a request is at least this number, which takes 15 ms to
-# decode. A typical Txn of 128 compares and 256 puts has fewer than 2,500 fields.
+# A request may always have this many protobuf fields, which take 15 ms to decode. A typical Txn of
+# 128 compares and 256 puts has fewer than 2,500 fields.
 MIN_MESSAGE_FIELDS: Final = 8000
 # For a Txn, the field limit is at least this number. A Txn of 64 nested transactions, each with 64
 # puts in both branches, has 33,000 fields.
@@ -56,10 +56,10 @@ MIN_TXN_FIELDS: Final = 40_000
 # The field limit is at least --max-txn-ops times this number, which covers one compare and a put in
 # each branch.
 FIELDS_PER_TXN_OP: Final = 20
-# At most this many jobs of several slices run at once, because each holds its response in memory.
-# Bulk work and other work are limited separately.
+# A long job takes more than one slice. At most this many run at once, because each holds its
+# response in memory. Bulk work and other work are limited separately.
 MAX_LONG_JOBS: Final = 8
-# Measured time is multiplied by this safety margin, so 4 ms of work use up an iteration's budget.
+# `charge` multiplies measured time by this safety factor, so 4 ms of work use up the loop's budget.
 MEASURED_WEIGHT: Final = 2.5
 # The digests of this many tokens are cached, in 300 KB. Hashing a token costs 5% of a small read.
 CACHED_TOKENS: Final = 1024
@@ -71,7 +71,8 @@ MAX_ENABLE_WAIT_S: Final = 4.0
 # `wait_until_started` sleeps at least this long between two checks, and longer as it backs off.
 START_POLL_S: Final = 0.002
 
-# This is the caller for an unknown or expired token. With auth enabled, its permission checks fail.
+# A call with an unknown or expired token gets this identity. With auth enabled, it fails every
+# permission check.
 _UNKNOWN_TOKEN: Final = Caller("", password_revision=-1)
 
 _SHORT_PREFIXES: Final = [size.to_bytes(5, "big") for size in range(256)]

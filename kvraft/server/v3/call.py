@@ -65,14 +65,15 @@ from kvraft.server.v3.backend import Backend, complete, is_shared, unavailable
 from kvraft.server.v3.member_backend import MemberBackend, Outcome, response_of
 from kvraft.server.v3.messages import HealthResponse
 
-# A member has at most this many calls in progress. Each call takes about 5 KB.
+# A member or observer has at most this many calls in progress, because each takes about 5 KB.
 MAX_CALLS: Final = 65536
 MAX_RESPONSE_BYTES: Final = (1 << 31) - 1  # no gRPC client accepts more
-# A request up to this size is not counted, because the 5 KB of a call include it.
+# `memory_of` ignores a request up to this size, because the 5 KB of its call include it.
 UNCOUNTED_REQUEST_BYTES: Final = 256
 # A list of small messages takes this many times its encoded size once it is decoded.
 DECODED_FACTOR: Final = 16
-# The estimate by `DECODED_FACTOR` is capped, because the number of fields is limited.
+# `memory_of` adds at most this much for decoded objects, because a large request is usually large
+# values, which do not grow. A Txn with very many fields can take more than this estimate.
 MAX_DECODED_BYTES: Final = 256 << 10
 # An event that waits to be encoded takes this much memory. Its records belong to the store.
 EVENT_BYTES: Final = 80

@@ -31,7 +31,8 @@ if TYPE_CHECKING:
 
 # Some clients need each response in one chunk, so only a response beyond this size is split.
 MAX_CHUNK_BYTES: Final = 4 << 20
-# A larger response is not joined into one piece, because its copies would miss the CPU's cache.
+# The pieces of a response up to this size are joined before they are written. Copying a larger
+# response would miss the CPU's cache.
 MAX_JOINED_BYTES: Final = 256 << 10
 # In addition to its base64 data, a JSON body may have this many bytes of names and punctuation.
 JSON_OVERHEAD_BYTES: Final = 64 << 10

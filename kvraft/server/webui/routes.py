@@ -33,7 +33,8 @@ if TYPE_CHECKING:
 MAX_NAMES: Final = 200_000
 # This limits the number of parameters in a query string. `_parse_name_query` uses seven.
 MAX_FIELDS: Final = 10
-# This limits the search text. Preparing a search for a text of this length takes 3 ms.
+# This limits the search text; preparing a search for that much takes 3 ms. The v3 list of leases
+# also cuts keys to this length.
 MAX_TEXT_BYTES: Final = 4096
 
 
