@@ -11,7 +11,7 @@ TlsMode = bool | Literal["mutual"]
 
 ROOT: Final = "root"
 DEFAULT_PASSWORD: Final = "secret"
-# This is bcrypt's minimum cost. With it, a reset and a login take 1 ms instead of 50 ms.
+# This is bcrypt's minimum cost. Hashing or checking a password then takes 1 ms instead of 50 ms.
 _BCRYPT_COST: Final = 4
 
 

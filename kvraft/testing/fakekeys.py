@@ -43,7 +43,7 @@ from kvraft.testing.virtual import now
 LATENCY_S = 0.01
 # A caller that gets no response receives an error after this long.
 CALLER_TIMEOUT_S = 1.0
-# A request with `Fault.LATE` is applied after this delay.
+# A write with `Fault.LATE` is applied after this delay.
 LATE_S = 2.5
 
 

@@ -29,7 +29,7 @@ from kvraft.layers.cloudinit.plan import (
 from kvraft.lib.quoting import quote
 
 VERSION: Final = "2.0.0"
-# This is the only file system that a configuration may use without defining it.
+# Ignition predefines this file system. Files on any other file system are not written.
 _ROOT_FILESYSTEM: Final = "root"
 # Ignition 2.0.0 supports no other hash function.
 _HASH_PREFIX: Final = "sha512-"

@@ -6,7 +6,7 @@ from typing import Final
 
 from kvraft.errors import CallerError, KvraftError
 
-# The default delay before a retry with `-watch` or `-exec`. confd waits equally long.
+# The default delay before a retry with `-watch` or `-exec`, as in the original confd.
 RETRY_S: Final = 2.0
 
 

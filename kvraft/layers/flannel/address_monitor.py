@@ -25,8 +25,8 @@ from kvraft.lib.program.logs import DedupLogger, logger
 # Before a fallback in another network is used, to which other hosts may have no route. A DHCP
 # client retries about once a minute.
 FALLBACK_GRACE_S: Final = 300.0
-# The monitor remembers this many addresses, so that it can return to an earlier address. A host
-# rarely uses more than a few.
+# The monitor remembers this many of the addresses that it has used, and prefers the earlier ones. A
+# host rarely uses more than a few.
 MAX_USED_ADDRESSES: Final = 100
 
 _log = logger("flannel")

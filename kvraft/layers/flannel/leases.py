@@ -26,7 +26,8 @@ from kvraft.layers.flannel.network_config import ALLOC, UDP, NetworkConfig, lowe
 LEASE_TTL_S: Final = 86_400
 # A host picks at random among up to this many free subnets, which makes collisions rare.
 MAX_CANDIDATES: Final = 100
-# The start fails after this many lost races for a subnet, as in flanneld.
+# Acquiring a lease fails after this many attempts, as in flanneld. An attempt is repeated if, for
+# example, another host took the subnet first.
 MAX_ATTEMPTS: Final = 10
 
 _KEY_NAME: Final = re.compile(r"([0-9]{1,3}(?:\.[0-9]{1,3}){3})-([0-9]{1,2})")

@@ -29,7 +29,8 @@ OVERHEAD_BYTES: Final = {UDP: 28, VXLAN: 50, HOST_GW: 0, ALLOC: 0}
 _DEFAULT_SUBNET_LEN: Final = 24
 # A /30 is the smallest subnet with addresses for both the host's bridge and a container.
 _MAX_SUBNET_LEN: Final = 30
-# A network must have room for four subnets. By default, the first subnet is not used.
+# A subnet's prefix must be at least this many bits longer than the network's, so that the network
+# has room for four subnets. By default, the first subnet is not used.
 _SPARE_BITS: Final = 2
 _MAX_PORT: Final = 0xFFFF
 _MAX_VNI: Final = 0xFFFFFF

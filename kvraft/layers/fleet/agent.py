@@ -34,14 +34,16 @@ from kvraft.lib.program.logs import logger
 
 # The interval between periodic passes, and the delay before a failed task is retried, as in fleet.
 RECONCILE_INTERVAL_S: Final = 5.0
-# For up to this long after the last load, starts wait until the loaded units appear in the
-# registry. Units that were loaded together then start together, in dependency order.
+# For up to this long after the last load, no unit starts until the states of all units to start are
+# in the registry. Units that were loaded together then start together, in dependency order.
 LOAD_BATCH_S: Final = 1.0
-# How long a pass waits for a batch of tasks. Slower tasks continue in the background.
+# How long to wait for running tasks. After that, a pass leaves them running in the background, and
+# `close` cancels them.
 TASK_WAIT_S: Final = 2.0
 # Concurrent tasks are limited, because more of them would only wait for the disk.
 MAX_CONCURRENT_TASKS: Final = 16
-# How long a stop may take to show in the unit's state. It normally takes milliseconds.
+# A unit that is neither stopped nor stopping this long after a stop is assumed to have been started
+# again. A stop normally takes effect in milliseconds.
 STOP_EFFECT_TIMEOUT_S: Final = 5.0
 # The longest interval between polls of a unit that stops slowly.
 STOP_POLL_INTERVAL_S: Final = 1.0

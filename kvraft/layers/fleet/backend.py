@@ -12,7 +12,7 @@ from kvraft.errors import KvraftError
 if TYPE_CHECKING:
     from kvraft.layers.fleet.unit_file import UnitFile
 
-# Unit states are sampled at this interval, as in fleet, and any changes are published.
+# Unit states are sampled at this interval, as in fleet, and after each successful agent task.
 SAMPLE_INTERVAL_S: Final = 1.0
 _STOPPED_STATES: Final = frozenset(("inactive", "failed"))
 

@@ -17,8 +17,8 @@ from kvraft.layers.fleet.backend import NOT_FOUND, SAMPLE_INTERVAL_S, RunState, 
 from kvraft.layers.fleet.constraints import reachable
 from kvraft.layers.fleet.model import Unit
 
-# If a bound unit stopped while no daemon ran, the unit that it is bound to counts as the cause only
-# if it restarted within this time. The limit is longer than a typical RestartSec=.
+# If unit A is bound to unit B and stopped while no daemon ran, B counts as the cause only if B
+# restarted within this time after A stopped. The limit is longer than a typical RestartSec=.
 MAX_RESTART_DELAY_S: Final = 60.0
 CLOCK_ERROR_S: Final = 0.001  # tolerated difference between two clocks
 

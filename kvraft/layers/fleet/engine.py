@@ -47,8 +47,8 @@ START_GRACE_S: Final = 90.0
 # Unit file content that no unit refers to is kept this long, because a client writes the content
 # before the unit.
 CONTENT_GRACE_S: Final = 5.0
-# The leader's lease lasts this many reconcile intervals (8 s by default). If the leader does not
-# renew the lease in that time, another engine may take over.
+# The leader's lease lasts this many reconcile intervals (8 s by default); unless it is renewed,
+# another engine may then take over. A pass waits at most as long for its writes to become visible.
 LEASE_INTERVALS: Final = 4
 # Planning this many units blocks the event loop for a few milliseconds. A larger fleet is planned
 # in a thread.

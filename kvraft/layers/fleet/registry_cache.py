@@ -27,7 +27,8 @@ from kvraft.lib.program.logs import DedupLogger, logger
 # Each machine probes the store after this long without an event.
 IDLE_PROBE_S: Final = 10.0
 RETRY_S: Final = 1.0  # while the store is unreachable
-# The agent and the engine pause this long between passes, so that one pass handles many changes.
+# The agent and the engine pause at least this long between passes, so that one pass handles many
+# changes. It is also the shortest interval between polls of a stopping unit.
 DEBOUNCE_S: Final = 0.05
 
 _log = logger("fleet")

@@ -32,7 +32,8 @@ from kvraft.lib.go.goyaml.scalars import format_scalar
 
 # Files are polled for changes at this interval, because some container mounts deliver no events.
 FILE_POLL_S: Final = 1.0
-# The limit on the nodes of a YAML file, aliases included: about a million key-value pairs.
+# The keys and values of a YAML file are limited, because aliases can expand a small file
+# enormously. The limit allows about a million key-value pairs.
 MAX_FILE_VALUES: Final = 2_000_000
 # The total length of a YAML file's keys is limited, because each key repeats its parents' names.
 MAX_KEYS_CHARS: Final = 256 << 20

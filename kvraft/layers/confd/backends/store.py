@@ -51,11 +51,11 @@ if TYPE_CHECKING:
 # The timeout of `get_once`. It is short, because a failed read is repeated with the client library,
 # which can try the other members.
 PLAIN_READ_TIMEOUT_S: Final = 3.0
-# `_read_consistently` gives up after rereading the keys this many times, because keys that change
-# constantly never yield a consistent snapshot.
+# `_read_consistently` gives up after rereading the trees this many times, because several trees
+# that keep changing may never yield a consistent snapshot.
 SNAPSHOT_PASSES: Final = 5
-# Above this number, keys share the watches of their parent directories. Each watch takes a
-# connection, and a member may accept fewer than 1,000 connections.
+# If more keys than this are watched, they share watches of their parent directories. Each watch
+# takes a connection, and a member may accept fewer than 1,000 connections.
 MAX_KEY_WATCHES: Final = 500
 # The watches must leave this many descriptors for reads, staged files and commands.
 SPARE_DESCRIPTORS: Final = 100

@@ -58,7 +58,8 @@ _NUMBER: Final = re.compile("[0-9]{1,9}")
 
 # The limit on a request body is generous: unit files have a few KB.
 MAX_BODY_BYTES: Final = 1 << 20
-# How long a request waits for the local view to show a write. fleetctl's default timeout is 3 s.
+# How long a request waits for the registry cache to load, or to show the request's write. This is
+# less than fleetctl's default timeout of 3 s.
 SYNC_TIMEOUT_S: Final = 2.0
 SERVER: Final = f"fleetd/{FLEET_VERSION}"
 STORE_UNREACHABLE: Final = "fleet server unable to communicate with etcd"

@@ -20,7 +20,7 @@ from kvraft.lib.net import urls
 from kvraft.lib.program.logs import logger
 
 SHUTDOWN_TIMEOUT_S: Final = 1.0  # for open requests to finish at shutdown
-# Connections are limited, so that descriptors remain for the machine's units.
+# Connections are limited, so that fleetd has file descriptors left to manage its units.
 MAX_CONNECTIONS: Final = 256
 UNIX_SCHEME: Final = "unix://"
 LISTEN_FDS_START: Final = 3  # the first inherited descriptor, see sd_listen_fds(3)

@@ -23,7 +23,7 @@ from kvraft.lib.quoting import escape_controls
 if TYPE_CHECKING:
     from kvraft.layers.fleet.ctl.context import Context
 
-# fleetctl exits with this status if the awaited state was not reached.
+# fleetctl exits with this status if a unit is not in the state that the command awaits or needs.
 EXIT_NOT_REACHED: Final = 1
 # Each attempt of --block-attempts adds this much to the timeout.
 ATTEMPT_S: Final = 2.0

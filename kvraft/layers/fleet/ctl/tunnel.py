@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from kvraft.lib.cli.flags import Flags
 
 CHUNK_BYTES: Final = 64 << 10
-# How long to wait for a response to start after EOF on stdin. fleetd may need 2 s.
+# How long to wait for a response to start after EOF on stdin. fleetd may take seconds to respond.
 RESPONSE_TIMEOUT_S: Final = 10.0
 STDIN: Final = 0
 STDOUT: Final = 1

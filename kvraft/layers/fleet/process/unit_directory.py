@@ -35,9 +35,9 @@ from kvraft.layers.fleet.process.plan import Plan, Relations
 from kvraft.lib.files import PosixFiles
 
 START: Final = "start"
-# The arguments of STOP are the units that must stop first.
+# The arguments of this runner command are the units that must stop first.
 STOP: Final = "stop"
-# The argument of BOUND_UNIT_STOPPED is a unit that has stopped and will restart.
+# The argument of this command is a unit in BindsTo= that has stopped and will restart.
 BOUND_UNIT_STOPPED: Final = "left"
 UNIT: Final = "unit"
 PLAN: Final = "plan.json"
