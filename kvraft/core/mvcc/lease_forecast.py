@@ -30,8 +30,8 @@ from kvraft.core.mvcc.validation import all_operations
 from kvraft.lib import protobuf
 from kvraft.lib.limits import MAX_ENTRY_BYTES
 
-# If the commands attach more keys to a lease, only root's renewals of it get a forecast. Checking
-# the permissions for this many keys takes 0.5 ms per renewal.
+# If unapplied commands attach more than this many keys to a lease, its renewals get a forecast only
+# if the caller has root's rights. Checking the permissions for so many keys takes 0.5 ms.
 MAX_NEW_KEYS: Final = 256
 
 

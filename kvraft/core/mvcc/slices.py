@@ -21,10 +21,12 @@ from typing import Any, Final, TypeVar
 
 from kvraft.core.mvcc.messages import KeysOnly, KeyValue
 
-# A slice ends after this much work, estimated at 1 us per item in plain Python. It is short because
-# a member may apply 8 slices in a row (`MAX_READY_PER_ITERATION`).
+# A slice ends after this much work. One item takes about 1 us in plain Python, so this also serves
+# as a count of items. A slice is short because a member may apply 8 slices in a row
+# (`MAX_READY_PER_ITERATION`).
 SLICE_US: int = 600
-# A loop that works in batches takes this many records at a time, which is a fraction of a slice.
+# A loop that works in batches takes this many items at a time, which is a fraction of a slice. Some
+# loops take a multiple.
 BATCH: int = 128
 # A Txn request with more protobuf fields is decoded in slices. This many take 4 ms. A typical Txn
 # of 128 compares and 256 puts has fewer than 2,500.

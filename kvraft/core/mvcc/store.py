@@ -52,8 +52,8 @@ LEASE_BYTES: Final = 512
 # A client can raise an alarm for any member ID, so the number of alarms needs a limit. This limit
 # allows one alarm for each member of a very large cluster.
 MAX_ALARMS: Final = 64
-# The leader proposes at most this many expiries per tick, which takes about 10 ms. The next tick
-# continues with the rest.
+# Per tick, the leader proposes at most this many expiries, which takes about 10 ms, and at most as
+# many updates of stale deadlines. A later tick continues with the rest.
 EXPIRE_LEASES: Final = 1000
 # This is the estimated time to decode a small command (see `slices`).
 COMMAND_COST_US: Final = 15

@@ -44,7 +44,7 @@ MAX_WATCHERS: Final = 100_000  # per member; each takes about 0.7 KB
 # This limits the total size of the watched keys. It allows 670 bytes for each of `MAX_WATCHERS`.
 MAX_WATCH_KEY_BYTES: Final = 64 << 20
 # A stream with fewer watchers may exceed the two limits above by the factor below, so that a flood
-# on another stream does not lock it out.
+# on another stream does not lock it out. `abandon` also removes this many watchers at once.
 FEW_WATCHERS: Final = 64
 FEW_WATCHERS_FACTOR: Final = 1.2
 REMOVE_COST_US: Final = 4  # of one watcher

@@ -33,7 +33,7 @@ HUNG_FACTOR: Final = 2
 SLOW_FACTOR: Final = 4
 # A disk is slow only if its mean latency exceeds this. Less may just be due to a busy CPU.
 SLOW_MIN_TICKS: Final = 0.3
-# The backoff multiplies HUNG_AFTER by at most this, which keeps it below 10 election timeouts.
+# The backoff multiplies HUNG_AFTER by at most this, so the product is below 10 election timeouts.
 MAX_HUNG_BACKOFF: Final = 4
 
 # The remaining constants are in election timeouts.

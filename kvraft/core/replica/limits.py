@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 # --- proposals, forwarding, reads --------------------------------------------------------
-# This limits the total size of a member's pending writes. Eight writes of MAX_ENTRY_BYTES fit.
+# A member rejects writes once its pending writes reach this size; a low memory limit reduces it.
+# Eight writes of MAX_ENTRY_BYTES fit.
 MAX_PENDING_BYTES: Final = 256 << 20
 # A member has at most this many pending writes, which is one for each of MAX_CLIENT_CONNECTIONS.
 MAX_PENDING_PROPOSALS: Final = 16384
@@ -53,12 +54,14 @@ V3_RECORD_WEIGHT: Final = 5
 # The value is the size of a WAL segment.
 SNAPSHOT_LOG_BYTES: Final = 64_000_000
 # Applied entries may use this much memory, which is about twice the bytes in flight to a follower.
+# A low memory limit reduces it, and MAX_INFLIGHT_BYTES and MAX_UNCOMMITTED_BYTES in proportion.
 MEMORY_LOG_BYTES: Final = 32_000_000
 # The Python objects of an entry use this much memory, beyond the entry's size in the log.
 ENTRY_COST_BYTES: Final = 192
 # This much log before the last snapshot is kept for slow followers: 5,000 entries of 3 KB.
 KEPT_LOG_BYTES: Final = 16_000_000
-# A failed snapshot is retried after this delay, which doubles with each failure.
+# Saving a snapshot is retried after this delay, which doubles with each failure. A follower that is
+# busy or has a full disk also waits this long before it rejects the leader's snapshot.
 SNAPSHOT_RETRY_S: Final = 1
 # The delay grows up to this value, because each attempt reads a store that may have gigabytes.
 SNAPSHOT_MAX_RETRY_S: Final = 60
@@ -82,10 +85,11 @@ LAG_GROWTH_BYTES: int = 16_000_000
 PURGE_INTERVAL_S: float = 30
 
 # --- observability -----------------------------------------------------------------------
-# A member logs a warning if another member's clock differs by more than this, as in etcd 2.3.
+# A member logs a warning if its clock differs by more than this from another member's clock (as in
+# etcd 2.3) or from log time. Log time runs slower while it is ahead by more than this.
 CLOCK_DIFFERENCE_S: Final = 1.0
-# A wall clock step above this counts as a jump. A member whose log time is ahead of a new leader's
-# by more than this goes back. The value exceeds the usual clock skew and message delay.
+# A wall clock step above this counts as a jump. If a member's log time is ahead of a new leader's
+# by more than this, the member sets it back. The value exceeds the usual skew and message delay.
 CLOCK_SKEW_S: Final = 0.25
 # The search for the last stamp reads this many entries, in 2 ms. Hardly more arrive between two
 # heartbeats.
@@ -93,7 +97,8 @@ STAMP_SEARCH_ENTRIES: Final = 8192
 # If log time lags behind the wall clock by less than this, a restart ignores the lag, so that
 # jitter does not add up.
 LOG_TIME_MIN_LAG_S: Final = 0.05
-# A lag above this value exceeds any message delay, so it means that the wall clock was wrong.
+# If log time lags behind the wall clock by more than this, the lag is ignored. No message delay is
+# that long, so the wall clock was wrong.
 LOG_TIME_LAG_S: Final = 30.0
 
 # --- membership --------------------------------------------------------------------------

@@ -27,7 +27,7 @@ EXCEEDED: Final = "the v2 keys fill their quota; delete keys, or raise --quota-b
 TOO_LARGE: Final = "the write would exceed the quota; delete keys, or raise --quota-backend-bytes"
 # Watchers have read an event of this age, so it may be evicted. This also spaces the evictions.
 EVICTION_AGE_NS: Final = 5 * 10**9
-# If the history exceeds its room by more than this, events are evicted regardless of their age.
+# If the history exceeds its part of the quota by more than this, even young events are evicted.
 HISTORY_SLACK_BYTES: Final = 16 << 20
 # A write of up to this size is exempt from the quota if its condition fails on this member. It may
 # still succeed in a race, so the size is limited; locks have small values.

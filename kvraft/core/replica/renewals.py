@@ -28,7 +28,8 @@ if TYPE_CHECKING:
 
 # A request has at most this many leases. The leader renews them in 1 ms, or in 15 ms via the log.
 MAX_REQUEST_LEASES: Final = 1000
-# This limits the leases in all pending requests of one member. It allows several per connection.
+# This limits the leases in a member's pending requests, and allows several per client connection.
+# It also limits the number of requests that the leader holds for all members.
 MAX_PENDING_LEASES: Final = 65536
 # One slice sends about this many leases, which takes 2 ms if they are proposed as entries.
 SLICE_LEASES: Final = 128

@@ -26,8 +26,8 @@ SUCCESS: Final = 0
 BAD_ARGUMENTS: Final = 1
 # A command exits with BAD_CONNECTION if the cluster sync cannot connect to any endpoint.
 BAD_CONNECTION: Final = 2
-# The kvraftctl commands that etcdctl lacks exit with OWN_USAGE for bad arguments. fleetctl uses it
-# for some usage errors too.
+# The kvraftctl commands that etcdctl lacks exit with OWN_USAGE for bad arguments, and for errors
+# such as a failed request. fleetctl uses it for some usage errors.
 OWN_USAGE: Final = 2
 UNKNOWN_COMMAND: Final = 3
 SERVER_ERROR: Final = 4

@@ -30,7 +30,8 @@ from kvraft.lib.net.tls import remote_alert
 if TYPE_CHECKING:
     from kvraft.lib.http.pool import Pool
 
-# A response with a Content-Length up to this size is buffered, and delivered in one call.
+# A client buffers a response with a Content-Length up to this size, and delivers it in one call.
+# Our servers send a larger body without a Content-Length.
 SMALL_RESPONSE_BYTES: Final = 64 << 10
 # An idle connection is closed after this time, usually before a server or load balancer closes it.
 IDLE_CONNECTION_S: Final = 30

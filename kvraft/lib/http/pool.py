@@ -37,7 +37,8 @@ from kvraft.lib.system import enable_keepalive
 MAX_UNREAD_BYTES: Final = 256 << 10
 # Deadlines are checked at this interval, which is precise enough for timeouts in whole seconds.
 POOL_SWEEP_S: Final = 0.5
-# This dial timeout applies if the user sets none. The kernel's own timeout is two minutes.
+# This dial timeout applies if the user sets none. It covers the DNS lookup and the TLS handshake,
+# and exceeds the kernel's timeout of two minutes for the TCP connection.
 MAX_DIAL_TIMEOUT_S: Final = 300
 
 

@@ -39,8 +39,8 @@ PRESSURE_HEAD_TIMEOUT_S: Final = 5
 PRESSURE_REQUEST_TIMEOUT_S: Final = 30
 PRESSURE_IDLE_TIMEOUT_S: Final = 5
 PRESSURE_STALL_TIMEOUT_S: Final = 10
-# A server is under pressure above this share of its connection limit or of a buffer limit. etcd 2.3
-# warns at the same share of its file descriptors.
+# A server is under pressure above this share of a limit on its connections, streams or buffers.
+# etcd 2.3 warns at the same share of its file descriptors.
 PRESSURE_THRESHOLD: Final = 0.8
 # A sweep checks this many connections per event loop iteration, which takes about 0.5 ms.
 SWEEP_SLICE: Final = 2000

@@ -43,7 +43,8 @@ DEADLINE_POLL_S: Final = 1.0
 # A signal counts as sent to the whole process group if the relay also received it within this time.
 # That is long enough even under load.
 GROUP_SIGNAL_S: Final = 5.0
-# This limits one message between the processes. A message is only a word and a few numbers.
+# A longer message between the processes is truncated and cannot be parsed. Most messages are a word
+# and a few numbers, but `start` carries environment variables, which must fit.
 MAX_SUPERVISOR_MESSAGE_BYTES: Final = 4096
 
 
@@ -346,7 +347,7 @@ class _Tree:
             self._signal([self._main_pid], number, to_group)
         elif self._terminated or self._leftover_term_s < math.inf:
             # Leftover processes get the signal only if they are being stopped. Processes that may
-            # still be detached must not get it.
+            # be left running must not get it.
             self._signal(self._all_pids(), number, to_group)
 
     def _reap(self) -> bool:

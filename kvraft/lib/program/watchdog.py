@@ -17,8 +17,8 @@ if TYPE_CHECKING:
 
 # The member's WatchdogSec, so that this ends no process that systemd would let live.
 LOOP_CPU_LIMIT_S: Final = 30
-# The event loop resets the timer at this interval. That is a small part of the CPU limit, and puts
-# no load on an idle process.
+# The event loop resets the CPU timer at this interval. That is a small part of the CPU limit, and
+# adds little load to an idle process.
 RESET_INTERVAL_S: Final = 1.0
 
 
