@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from kvraft.lib.http.pool import Pool
 
 # A client buffers a response with a Content-Length up to this size, and delivers it in one call.
-# Our servers send a larger body without a Content-Length.
+# On the server side, `Exchange.respond` sends a larger body without a Content-Length.
 SMALL_RESPONSE_BYTES: Final = 64 << 10
 # An idle connection is closed after this time, usually before a server or load balancer closes it.
 IDLE_CONNECTION_S: Final = 30
