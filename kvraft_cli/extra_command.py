@@ -59,7 +59,7 @@ CONNECT_TIMEOUT_S: Final = 5.0
 NO_PROXY_NOTE: Final = (
     "\nkvraftctl connects directly, and ignores http_proxy and similar variables.\n"
 )
-# The limit on digits of a number on the command line. Such a number fits in 64 bits.
+# `integer_parser` accepts at most this many digits, so that the number fits in 64 bits.
 MAX_DIGITS: Final = 18
 
 Settings = Namespace

@@ -34,7 +34,7 @@ from kvraft.client.responses import ApiResponse, Disposition, classify
 from kvraft.lib import system
 from kvraft.lib.http.lanes import TICK_S, Lanes
 
-# By default, a call tries all endpoints up to this many times before it raises an error.
+# By default, a call tries all endpoints up to this many times, to outlast a brief failure.
 ROUNDS: Final = 3
 # The average pause before the second round. It doubles for each further round.
 ROUND_PAUSE_S: Final = 0.1
@@ -43,8 +43,8 @@ ROUND_PAUSE_S: Final = 0.1
 MAX_WIDTH: Final = 256
 # An endpoint counts as hung after this long without a response. A healthy member needs far less.
 HANG_S: Final = 0.75
-# In a `hedging` block, a call without a response is also sent to the next endpoint after the
-# block's time limit divided by this number. The third endpoint then still has half of the time.
+# In a `hedging` block, a call without a response is also sent to the next endpoint. The delay is at
+# most the block's time limit divided by this number, so the third endpoint gets half of the time.
 HEDGES_PER_LIMIT: Final = 4
 # The longest delay before a hedged call also tries the next endpoint.
 # A longer delay would only hold up the requests that are queued behind the call.

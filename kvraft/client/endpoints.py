@@ -44,8 +44,8 @@ from kvraft.lib.go.url import with_scheme
 BACKOFF_MIN_S: Final = 0.5
 # The backoff of an endpoint that keeps failing stops growing at this value.
 BACKOFF_MAX_S: Final = 30
-# A read's time is divided among the endpoints, but each gets at least this long if enough remains.
-# A quorum read can need that much time.
+# Without `attempt_timeout_s`, a read's time is divided among the endpoints. Each gets at least this
+# long if enough time remains, because a quorum read can need that much.
 MIN_ATTEMPT_BUDGET_S: Final = 0.5
 
 

@@ -38,7 +38,7 @@ from kvraft.lib.net.tls import (
     remote_alert,
 )
 
-# One request follows at most this many redirects, which ends a loop. A request rarely needs two.
+# One request follows at most this many redirects, so that a redirect loop ends.
 MAX_REDIRECTS: Final = 5
 # Concurrent connection attempts per endpoint. The handshakes share one CPU core, and each must
 # finish within the connect timeout.

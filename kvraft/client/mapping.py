@@ -27,8 +27,8 @@ from kvraft.client.tree import Tree
 
 # A write waits this long for the watch to deliver it. After that, the local copy is reloaded.
 WRITE_VISIBLE_TIMEOUT_S: Final = 0.5
-# With `_may_queue`, a load continues past its timeout until a request fails.
-# The load checks for such a failure at this interval.
+# With `_may_queue`, loading a mapping can exceed its timeout as long as no request has failed.
+# After the timeout, the load checks for a failed request at this interval.
 QUEUED_CHECK_S: Final = 0.25
 
 

@@ -25,9 +25,11 @@ from kvraft.lib.system import boot_time as boot_time
 REFRESHES_PER_TTL: Final = 3
 # The shortest pause before a failed refresh is retried. It matters only for a TTL of 1 s.
 REFRESH_RETRY_MIN_S: Final = 0.1
-# The pause between retries during an outage. It keeps waiters from overloading the servers.
+# The pause before a lock or a claim retries a failed request, so as not to overload the servers.
 RETRY_PAUSE_S: Final = 0.2
-# A client tries for this long to delete its own key. After that, the key is left to expire.
+# The time limit for cleanup, such as deleting a lock's key or its empty directory, so that an
+# outage cannot block the caller. A key that was not deleted in time is left to expire.
+# At the end of a lease's block, the limit starts only if the caller is cancelled.
 RELEASE_TIMEOUT_S: Final = 3.0
 
 Clock = Callable[[], float]

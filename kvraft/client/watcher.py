@@ -74,14 +74,15 @@ OUTAGE_LOG_DELAY_S: Final = 5
 # A poll that ends without an event counts as failed, and causes a pause, only if it was shorter
 # than this.
 POLL_HEALTHY_S: Final = 1
-# The timeout for the response headers of a poll. Some proxies hold the headers back until there is
-# an event, so a timeout alone does not mean an outage.
+# The timeout for the response headers of a poll, and for the body of an error response.
+# Some proxies hold the headers back until an event, so a timeout alone does not mean an outage.
 POLL_HEADER_TIMEOUT_S: Final = 5
 # The timeout for the response headers of a stream. kvraft sends them at once, so after a timeout
 # the watch falls back to polls.
 STREAM_HEADER_TIMEOUT_S: Final = 2
-# A server sends matching past events at once. So if a poll receives nothing for this long after
-# its headers, the watch has missed no event up to the index in those headers.
+# A server sends matching past events at once. So if a poll receives nothing for this long after its
+# headers, the watch has missed no event up to the index in those headers.
+# This is also the shortest interval between regular checks of an idle watch.
 POLL_IDLE_S: Final = 5
 # The longest interval between checks of how far an idle watch lags behind the store.
 IDLE_CHECK_MAX_S: Final = 60

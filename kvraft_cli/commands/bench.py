@@ -59,7 +59,7 @@ if TYPE_CHECKING:
 MAX_CONNECTIONS: Final = 10_000
 # The limit on --keys. With the default --value-bytes, a server needs about 400 bytes per key.
 MAX_KEYS: Final = 1_000_000
-# The limit on --value-bytes. It is 10% of the largest form that the v2 API accepts.
+# The limit on --value-bytes. It is well below the v2 API's limit of 10 MiB on a request body.
 MAX_VALUE_BYTES: Final = 1 << 20
 
 EPILOG: Final = """\

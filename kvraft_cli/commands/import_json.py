@@ -47,7 +47,7 @@ from kvraft_cli.terminal import Progress
 if TYPE_CHECKING:
     from kvraft_cli.context import Context
 
-# The default of --concurrency. More concurrent writes would not share more fsyncs.
+# The default of --concurrency. It is high, because concurrent writes share fsyncs.
 DEFAULT_CONCURRENCY: Final = 128
 # The limit on --concurrency. More concurrent writes would only queue at the leader.
 MAX_CONCURRENCY: Final = 1024

@@ -65,8 +65,8 @@ _STATUS_PATHS: Final = (
 )
 _UNSTYLED_STATES: Final = ("follower", "candidate", "observer", "observers")
 _STYLES: Final = {"leader": "bold", **dict.fromkeys(_UNSTYLED_STATES, "")}
-# The screen has this many lines besides the rows: the summary, the table header, the quit hint,
-# and two blank lines.
+# The screen has this many lines besides the member and observer rows and the v3 table: the summary,
+# the table header, the quit hint, and two blank lines.
 _OTHER_LINES: Final = 5
 
 

@@ -21,7 +21,7 @@ from kvraft.lib.http.message import MAX_ERROR_BODY_BYTES, ConnectError, Connecti
 from kvraft_cli import load_generator
 from kvraft_cli.mirror.tree import Entry
 
-# The timeout for the response to a write. By default, etcd itself reports a timeout after 7 s.
+# The timeout for all responses to one batch. By default, etcd itself reports a timeout after 7 s.
 BULK_TIMEOUT_S: Final = 15
 # One worker sends up to this many writes at once.
 # A batch shares one future and one timer, which saves CPU time.

@@ -55,17 +55,18 @@ from kvraft_cli.mirror.tree import (
     flatten,
 )
 
-# This many workers send requests concurrently.
-# The requests share fsyncs, and leave capacity for other clients.
+# The default number of workers that write to the target, and the limit on concurrent TTL polls.
+# Concurrent writes share fsyncs, and the limit leaves capacity for other clients.
 MIRROR_WORKERS: Final = 16
-# Keys with a TTL are polled one by one up to this number, or up to 5% of all keys if that is more.
-# Beyond that, the whole tree is read instead.
+# A root's keys with a TTL are polled individually up to this number, or up to 5% of its keys if
+# that is more. Beyond that, the root's whole tree is read instead.
 MIRROR_INDIVIDUAL_TTLS: Final = 64
 # The pause after a periodic check is at least this multiple of the check's duration, so that these
 # checks take less than 10% of the time.
 CHECK_PAUSE_FACTOR: Final = 10
 
-# With this tolerance, a comparison ignores expiry times, which are compared separately.
+# As the tolerance of a comparison, this ignores expiry times, which are compared separately.
+# As a time, `-NEVER` means that something has not happened yet.
 NEVER: Final = math.inf
 # Expiry times that differ by at most this much count as equal.
 # Each of the two servers rounds TTLs up to whole seconds, and the rest allows for latency.

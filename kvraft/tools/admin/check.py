@@ -527,8 +527,8 @@ DISK_TOO_FULL_BYTES: Final = 128 << 20
 # The check warns if less space than this is free.
 # This much holds two snapshots of a million keys and the log between them.
 DISK_NEARLY_FULL_BYTES: Final = 2 << 30
-# A file's modification time may be this far in the future, because a file server's clock can differ
-# from this machine's.
+# The check warns if a WAL file's modification time is more than this far in the future.
+# The margin allows for a file server whose clock differs from this machine's.
 CLOCK_BACKWARD_S: Final = 60
 
 _PROBE_SYNCS: Final = 50

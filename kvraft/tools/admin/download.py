@@ -31,7 +31,8 @@ from kvraft.lib.net.addresses import path_prefix
 if TYPE_CHECKING:
     from kvraft.lib.output_file import OutputFile, Write
 
-# The read timeout of a download. A member that sends nothing for this long is unlikely to resume.
+# The timeout for each read of a response body, and the default of --timeout.
+# A member that sends nothing for this long is unlikely to resume.
 BACKUP_READ_TIMEOUT_S: Final = 60
 
 Progress = Callable[[int, float], None]

@@ -38,8 +38,8 @@ _OUTDATED: Final = (
     " file that kvraft wrote"
 )
 _MIB: Final = 1 << 20
-# A batch must be read between two commits of a running etcd, which commits every 100 ms.
-# A batch of this size takes a few milliseconds.
+# A batch of keys ends at this size, because it must be read between two commits of a running etcd,
+# which are 100 ms apart. The file is also hashed in chunks of this size.
 _BATCH_BYTES: Final = 4 * _MIB
 
 _BATCH_ITEMS: Final = 4000
@@ -48,7 +48,8 @@ _MIN_BATCH_ITEMS: Final = 100
 _MAX_ATTEMPTS: Final = 200
 # The limit on fields in one protobuf message. A role at kvraft's size limit has about 16,000.
 _MAX_FIELDS: Final = 100_000
-# Revisions must be below this limit, which leaves half of the int64 range for later writes.
+# Revisions and the other stored counters must be below this limit.
+# That leaves half of the positive int64 range for later writes.
 _MAX_REVISION: Final = 1 << 62
 
 _HASH_BYTES: Final = 32

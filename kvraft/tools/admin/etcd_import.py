@@ -46,7 +46,7 @@ from kvraft.tools.admin.etcd_v3_replay import V3Replay, decode_request
 from kvraft.tools.admin.new_cluster import describe_origin
 
 _NS: Final = 1_000_000_000
-# Progress is reported after this many entries, which take a fraction of a second to replay.
+# The number of entries between two progress reports. They take a fraction of a second to replay.
 _PROGRESS_ENTRIES: Final = 20_000
 
 _WRITES: Final = (b"PUT", b"POST", b"DELETE")

@@ -45,9 +45,11 @@ from kvraft.tools.init.plan import (
     use_new_cas,
 )
 
-# The lifetime of a CA is long, because replacing a CA involves every client.
+# The lifetime of a CA, and the limit on --days.
+# It is long, because replacing a CA involves every client.
 CA_DAYS: Final = 3650
 # Certificates are backdated by this much, so that a machine whose clock is behind accepts them.
+# A certificate may also expire this much later than its CA.
 _CLOCK_SKEW: Final = timedelta(hours=1)
 
 _PASSWORD: Final = "root.password"

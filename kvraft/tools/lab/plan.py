@@ -5,9 +5,10 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
-# The timeout for a host's services to become ready. They take seconds, or minutes under load.
+# The timeout for a host's services, or the discovery service, to become ready.
+# They take seconds, or minutes under load.
 BOOT_TIMEOUT_S: Final = 180.0
-# The interval of polling for changes that cause no notification.
+# The base interval for polling, and the interval of the supervisor's keepalives during the boot.
 POLL_S: Final = 0.2
 
 DISCOVERY_PORT: Final = 8087

@@ -41,7 +41,8 @@ from kvraft.tools.lab.plan import (
 from kvraft.tools.lab.port_forward import ExternalAccess, forward
 from kvraft.tools.lab.programs import ROOT_VARIABLE, SSH_TIMEOUT_S
 
-# The limit on the size of a command for another host. The command must arrive in a single read.
+# The limit on the size of an ssh request, which is JSON with the host, the command and $TERM.
+# The request must arrive in a single read.
 MAX_COMMAND_BYTES: Final = 64 << 10
 
 _STANDARD_FD_COUNT: Final = 3
