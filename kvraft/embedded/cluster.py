@@ -379,8 +379,8 @@ class Cluster(Generic[M]):
             await node.wait_ready()
         except BaseException:
             await node.kill()
-            # If the new member's state machine failed, remove the member, because it would block
-            # the next addition.
+            # If the new member's state machine failed, the member can never catch up. Remove it, or
+            # it would block the next addition.
             if isinstance(node.failed, MachineFailed):
                 await leader.change_members(MemberChange(ChangeKind.REMOVE, int(node.id, 16)))
             raise

@@ -51,8 +51,8 @@ def _validate_methods(owner: object) -> None:
     for name, parameters in _PARAMETERS.items():
         method = getattr(owner, name, None)
         if not inspect.isfunction(method) and not inspect.ismethod(method):
-            # Accept a missing method: an instance may set it later, and `snapshot` is optional
-            # (without it, the whole log is kept).
+            # Check only Python functions and methods. A missing method is accepted: an instance may
+            # set it later, and without `snapshot` the node runs but keeps its whole log.
             continue
         subject = f"state_machine: {class_name}.{name}()"
         if inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method):

@@ -173,7 +173,8 @@ class Node(DirectKeys, Generic[M]):
         self._failed: BaseException | None = None
         self._sockets: Sockets | None = None
         self._member_id = 0
-        # The PID of the process that last bound this node's addresses.
+        # This is the PID of the process that last bound the node's addresses. After a fork, it
+        # becomes the child's `_parent_pid`.
         self._pid = 0
         self._inherited_member: RunningMember | None = None
 

@@ -355,8 +355,8 @@ class NodeStarter:
                 url for info in members_from_records(records).values() for url in info.peer_urls
             ]
             self.has_placeholder = len(urls) == 1 and is_placeholder(urls[0])
-            # The stored placeholder URL is not a previous address. Treat the peer URL flag as
-            # unset, or `reconcile` would assume a move and probe the placeholder.
+            # Treat the peer URL flag as unset. Otherwise `reconcile` would conclude that the member
+            # has changed its address, and would probe the placeholder URL.
             if self.has_placeholder:
                 server = server._replace(given=server.given - {"initial-advertise-peer-urls"})
             return await reconcile(server, opened, tls.client_context)

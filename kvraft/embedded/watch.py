@@ -154,7 +154,7 @@ class NodeWatch:
         assert self._running_member is not None
         if not self._member_stopped():
             if watcher.closed:
-                # The watcher's queue overflowed. The next watcher reads the rest from the history.
+                # The watcher has missed events. The next watcher looks for them in the history.
                 self._unregister()
             return None
         # Everything that the stopped member applied has been seen: no other event matched.

@@ -36,7 +36,7 @@ _MAX_AHEAD_NS = int(limits.CLOCK_DIFFERENCE_S * 1_000_000_000)
 _SKEW_NS = int(limits.CLOCK_SKEW_S * 1_000_000_000)
 _MIN_LAG_NS = int(limits.LOG_TIME_MIN_LAG_S * 1_000_000_000)
 _MAX_LAG_NS = int(limits.LOG_TIME_LAG_S * 1_000_000_000)
-# A gradual correction runs log time up to 2% slower or faster, which changes a TTL by under 3%.
+# A correction runs log time at most 1/50 (2%) slower or faster, so that TTLs change little.
 _SLEW_DIVISOR = 50
 
 
@@ -55,11 +55,13 @@ class LogTime:
         self._slow = False
         # What log time has gained on the monotonic clock under this leader; at most _SKEW_NS.
         self.gained_ns = 0
-        # `_behind_ns` is the most that a follower was ahead of this leader since the last tick.
+        # On a leader, this is the most that a follower's time was ahead since the last tick. The
+        # next tick advances log time to reduce that gap.
         self._behind_ns = 0
         self._last_tick_ns = self._monotonic_ns
         self._wall_offset_ns = clock.wall_ns() - self._monotonic_ns
-        # `_wall_jumps_ns` is the sum of the wall clock's jumps since this member started.
+        # This is the sum of the wall clock's jumps since the start. `lag_ns` uses it to compute the
+        # lag as if the clock had not jumped.
         self._wall_jumps_ns = 0
 
     def now_ns(self) -> int:

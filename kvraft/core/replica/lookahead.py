@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from kvraft.core.store.store import Store
     from kvraft.lib.clock import Clock
 
-# One slice reads about this many bytes of entries. That is about 100 small entries, or 1 ms.
+# One call of `work` reads about this many bytes: about 100 small entries, which take 1 ms.
 SLICE_BYTES: Final = 8 << 10
 
 
@@ -51,8 +51,8 @@ class RenewalLookahead:
         lags = core.applied < self._last_commit or core.applied == core.log.durable < core.commit
         self._last_commit = core.commit
         if core.applied >= self._first_commit:
-            # Drop the forecast, which loses track of more leases the longer it runs. If applying
-            # still lags, a new forecast starts below.
+            # Drop the forecast once applying reaches `_first_commit`, because it loses track of
+            # more leases the longer it runs. If applying still lags, a new one starts below.
             self._forecast = None
         if self._forecast is not None or store.v3 is None or not lags:
             return

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from kvraft.core.store.machine import MachineSnapshots
     from kvraft.lib.clock import Clock
 
-# A wait longer than this is reported, because clients notice the delay and /health fails.
+# A wait longer than this is reported, because clients notice the delay and /health may time out.
 LONG_WAIT_NS: Final = 1_000_000_000
 
 

@@ -127,7 +127,8 @@ class ProposalTable:
         self.durations = Histogram(DURATION_BOUNDS_S)  # latencies of applied writes
         # `failed` counts the writes whose outcome was `Unavailable`, for example after a timeout.
         self.failed = 0
-        # `begin_completing` sets `_now_ns`, so that the clock is read only once per batch.
+        # `complete` measures latencies up to `_now_ns`. `begin_completing` sets it, so that the
+        # clock is read only once per batch.
         self._now_ns = 0
 
     def __len__(self) -> int:

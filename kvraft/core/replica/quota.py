@@ -21,13 +21,15 @@ from kvraft.core.store.store import Store
 # One eighth of the quota is reserved for the history. With a quota of 256 MB, that is enough for
 # 1,000 changes of 4 KB values.
 RESERVE_DIVISOR: Final = 8
-# If v2 and v3 share a quota, the reserve for the history takes at most this much of it.
+# If v2 and v3 share a quota, at most this much is reserved for the history, so that the keys can
+# use nearly all of a large quota.
 MAX_SHARED_RESERVE_BYTES: Final = 100_000_000
 EXCEEDED: Final = "the v2 keys fill their quota; delete keys, or raise --quota-backend-bytes"
 TOO_LARGE: Final = "the write would exceed the quota; delete keys, or raise --quota-backend-bytes"
-# Watchers have read an event of this age, so it may be evicted. This also spaces the evictions.
+# Eviction normally waits this long, to give watchers time to read the events.
 EVICTION_AGE_NS: Final = 5 * 10**9
-# If the history exceeds its part of the quota by more than this, even young events are evicted.
+# If the history exceeds its part of the quota by more than this, events are evicted without waiting
+# for EVICTION_AGE_NS.
 HISTORY_SLACK_BYTES: Final = 16 << 20
 # A write of up to this size is exempt from the quota if its condition fails on this member. It may
 # still succeed in a race, so the size is limited; locks have small values.
@@ -112,8 +114,8 @@ class HistoryEvictor:
     """Decides when the leader shrinks the history. A round costs up to 1000 entries."""
 
     def __init__(self) -> None:
-        # These are the store's index and the time at which the history was found too large. The
-        # index is 0 if no excess is recorded.
+        # These are the store's index and the time when the history was found too large. The wait of
+        # EVICTION_AGE_NS starts then. The index is 0 while no wait is running.
         self._excess_index = 0
         self._excess_ns = 0
 

@@ -189,8 +189,8 @@ class ReadyLoop:
             if work.committed:
                 replica.apply(work.committed)
             if replica.is_waiting_for_machine():
-                # The parts of a state machine's snapshot may be slow to read, and several slices in
-                # a row would delay heartbeats.
+                # Each pass would read more of the state machine's snapshot, which may be slow.
+                # Return to the event loop, so that heartbeats are not delayed.
                 break
         if self._snapshots.is_due():
             self.take_snapshot()
@@ -294,8 +294,8 @@ class ReadyLoop:
             self._defer_snapshot(error)
         else:
             SnapshotTask(self._runtime, job, self._on_snapshot_done).begin(self._storage)
-            # After a failed snapshot, do not send this snapshot while it is being written. It will
-            # probably fail too, and its transfer would fail with it.
+            # Let followers receive this snapshot while it is being written, unless the previous
+            # attempt failed. This attempt would then probably fail too, and abort the transfer.
             if not self._snapshot_backoff_s:
                 self._snapshots.offer(job.meta)
 

@@ -28,10 +28,10 @@ if TYPE_CHECKING:
 
 # A request has at most this many leases. The leader renews them in 1 ms, or in 15 ms via the log.
 MAX_REQUEST_LEASES: Final = 1000
-# This limits the leases in a member's pending requests, and allows several per client connection.
-# It also limits the number of requests that the leader holds for all members.
+# A member rejects new requests while this many leases are pending, which is enough for several per
+# client connection. The leader also holds at most this many requests from all members.
 MAX_PENDING_LEASES: Final = 65536
-# One slice sends about this many leases, which takes 2 ms if they are proposed as entries.
+# One call of `work` sends about this many leases, which takes 2 ms if they are proposed as entries.
 SLICE_LEASES: Final = 128
 RESEND_TICKS: Final = 3  # as for forwarded writes
 # A member is busy above this many requests per tick. Fewer requests would save little by sharing a
@@ -101,7 +101,8 @@ class _Pending:
         self.request = request
         self.done = done
         self.created_ns = created_ns
-        # `resend_tick` is 0 while the request is queued, or is proposed as entries.
+        # Without a reply, the request is sent again at `resend_tick`. That is 0 while the request
+        # is queued, and if it was proposed as log entries.
         self.resend_tick = 0
 
 
@@ -110,7 +111,8 @@ class Renewals:
 
     def __init__(self, replica: LeaseHost, core: RaftCore, first_number: int) -> None:
         """`first_number`: differs after a restart, so that a late reply matches no request."""
-        # The driver sets `has_old_observers` if this member has observers older than 0.7.0.
+        # The observer feeds set this if an observer older than 0.7.0 follows this member, directly
+        # or through other observers.
         self.has_old_observers = False
         # `needs_log` is True if the cluster has a member or observer older than 0.7.0. Those
         # releases read lease deadlines from the log, so the leader must append each renewal.
@@ -125,7 +127,8 @@ class Renewals:
         self._queue: deque[_Pending] = deque()
         # If `_is_due` is True, the next call of `work` sends the queue without waiting for a tick.
         self._is_due = False
-        # These count the requests in the current tick and in the previous tick.
+        # These count the requests in the current and the previous tick, to compare them with
+        # BUSY_REQUESTS.
         self._requests = self._earlier_requests = 0
         # Requests go to this leader of this term. If either changes, pending requests are resent.
         self._term = self._leader = 0

@@ -129,14 +129,16 @@ class ReplicaSettings(NamedTuple):
     # `publishes` is False if the replica must not publish its name and URLs, as on an observer.
     publishes: bool = True
     enable_v3: bool = False
-    # `quota_bytes` limits the v2 keys and their history. 0 means no quota.
+    # `quota_bytes` limits the v2 keys and their history, and also the v3 data if `min_quota_bytes`
+    # is set. 0 means no quota.
     quota_bytes: int = 0
     snapshot_log_bytes: int = limits.SNAPSHOT_LOG_BYTES
-    # `memory_log_bytes` limits the applied entries in memory. It is None if there is no disk to
-    # which entries could be evicted.
+    # `memory_log_bytes` limits the applied entries in memory. It is None on an observer, which has
+    # no disk from which evicted entries could be read back.
     memory_log_bytes: int | None = limits.MEMORY_LOG_BYTES
     max_pending_bytes: int = limits.MAX_PENDING_BYTES
-    # Slow readers may keep this much old data alive, plus the unused quota. 0 means no limit.
+    # Slow backups, listings and observers may keep this much replaced data in memory, plus the
+    # unused part of the quota. Beyond that they are disconnected. 0 means no limit.
     max_retained_bytes: int = 0
     # If v2 and v3 share `quota_bytes`, each API gets at least `min_quota_bytes`. 0 means that each
     # API has its own quota.
@@ -186,8 +188,8 @@ class Replica:
         # The members by id. Replaced on each change, so that drivers can compare by identity.
         self.members = membership.members_from_records(store.records(), core.membership.learners)
         self.skipped_command: tuple[int, str] | None = None  # last MalformedCommand: index, cause
-        # `_empty_stamps` is the first and last index of the latest run of stamps that expired
-        # nothing.
+        # These are the first and last index of the latest run of SYNC entries that expired no v2
+        # key. The commit index need not be saved for such entries; see `is_unchanged_since`.
         self._empty_stamps = 0, 0
         self.log_time = LogTime(time, store.now_ns, lag_at_last_stamp(core, store, time.wall_ns()))
 
@@ -219,8 +221,8 @@ class Replica:
         self.snapshots = Snapshots(self, core, self.retention, settings.snapshot_keep_entries)
         self._on_keys_freed: Callable[[], None] | None = None  # while `free_keys` awaits readers
         self.snapshot_checksums: dict[int, int] = {}  # observer: log checksum by snapshot index
-        # Observers measure their staleness from `up_to_date_ns`. After the first confirmation by a
-        # leader, everything that was committed before this time is applied here.
+        # Everything that was committed before `up_to_date_ns` is applied here, except that the
+        # initial value is just the start time. Only observers and their sources update it.
         self.up_to_date_ns = started_ns
 
         self.readiness = Readiness(self, core, started_ns + 2 * election_ns)  # to serve clients
@@ -265,7 +267,8 @@ class Replica:
 
     def receive(self, frame: Frame) -> None:
         if type(frame) is Append or type(frame) is AppendReply:
-            # Under load, most frames have these types. The checks below would double their cost.
+            # Under load, most frames have these types. Skip the checks below, which would double
+            # the cost of such a frame.
             pass
         elif isinstance(frame, (LeaseRequest, LeaseReply)):
             self.renewals.receive(frame)
@@ -338,7 +341,7 @@ class Replica:
         """Propose a command for the v3 store, which must exist; `done` is called exactly once."""
         request_id = self._next_request_id = (self._next_request_id + 1) & _MAX_UINT64
         payload, now_ns = encode_v3(request_id, command, timed), self.clock.monotonic_ns()
-        # Only leases and tokens have a TTL, so a timed command changes no user or role.
+        # A timed command starts or renews the TTL of a lease or token, and changes no user or role.
         changes_auth = not timed and may_change_auth(payload)
         pending = PendingWrite(payload, timed, done, now_ns, changes_auth)
         self._enqueue(request_id, pending)

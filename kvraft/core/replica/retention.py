@@ -26,7 +26,8 @@ from kvraft.core.raft.entry import Entry, SnapshotMeta
 from kvraft.core.replica import limits
 from kvraft.errors import StorageError
 
-# Each eviction frees at least 1/16 of the applied entries in memory; 1/16 takes about 1 ms.
+# Each eviction frees at least 1/16 of the applied entries in memory, so that evictions are
+# infrequent. Freeing that share takes about 1 ms.
 _EVICTION_STEPS: Final = 16
 
 
@@ -53,17 +54,20 @@ class LogRetention:
         """The arguments are those of `ReplicaSettings`."""
         self.observer_backlogs: list[Backlog] = []  # their feeds add and remove them
         self.on_slow_receiver: Callable[[SlowReceiver], None] = _ignore
-        # These are the newest snapshot's last index, its size, and the log's offset at that index.
+        # These are the newest snapshot's last index, its size, and the log's byte offset at that
+        # index.
         self.snapshot_index = 0
         self._snapshot_bytes = 0
         self._snapshot_offset = 0
         self._counted_bytes = 0  # of the snapshot that is being written
-        # Up to `_fresh_until_tick`, the snapshot never counts as stale, however long the log is.
+        # Up to this tick, the leader may send its snapshot however long the log after it is.
+        # Otherwise a member could wait for one new snapshot after another.
         self._fresh_until_tick = 0
         # Compaction keeps the entries after `_tail_index` for followers that lag a little, unless
         # those entries were evicted.
         self._tail_index = 0
-        # Evicted entries up to `_unreadable_index` could not be read back from the disk.
+        # After a failed read from the disk, the entries up to this index count as unreadable, and a
+        # new snapshot must cover them.
         self._unreadable_index = 0
         self._core = core
         self._snapshot_count = snapshot_count
@@ -203,7 +207,8 @@ class LogRetention:
                 " intact at the start; check the disk, then run kvraft verify"
             )
         if backlog not in self.backlogs():
-            # The backlog was dropped during the read, so its entries may just have been purged.
+            # The backlog was dropped during the read, so a purge may have removed its entries. The
+            # failure does not show that the log is unreadable.
             return True
         self._unreadable_index = core.log.first - 1
         self.compact()

@@ -60,7 +60,8 @@ class Snapshots:
         # start on a log that it cannot read.
         self._lacks_v3 = False
         self._received: dict[SnapshotMeta, Store] = {}  # not installed yet
-        # `held` is the write that adopts a received snapshot, until that snapshot can be installed.
+        # `held` is the log write that adopts a received snapshot. It waits here until that snapshot
+        # can be installed; see `_may_install`.
         self.held: Persist | None = None
         self.count_v3_calls: Callable[[], int] | None = None  # counts the store's v3 readers
 

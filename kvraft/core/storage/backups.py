@@ -64,7 +64,8 @@ class BackupFrameKind(IntEnum):
 
 class BackupInfo(NamedTuple):
     cluster_id: int
-    # `member_id` identifies the member that made the backup. It is 0 for a snapshot file.
+    # `member_id` identifies the member that made the backup. It is 0 if that is unknown, as in a
+    # snapshot file.
     member_id: int
     meta: SnapshotMeta
     etcd_index: int | None  # None in a snapshot file

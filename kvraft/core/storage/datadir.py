@@ -231,7 +231,7 @@ class Storage:
         log_dir, found = paths.wal, segments
         if not segments:
             log_dir = f"{paths.data}/wal"  # etcd 2.0.0 and 2.0.1 have no member/
-            # If this path cannot be listed, it is some unrelated file or directory, and is ignored.
+            # Ignore this path if it cannot be listed, because it may be an unrelated file.
             with suppress(StorageError):
                 found = wal.segment_names(_list_dir(files, log_dir))
         reject_etcd_files(files, paths, [f"{log_dir}/{name.file_name()}" for name in found])
@@ -673,7 +673,8 @@ def _repair(files: Files, paths: Paths, plan: recover.RecoveryPlan, segment_byte
         files.rename(path, path + BROKEN_SUFFIX)
     for name in plan.orphans:
         files.remove(f"{paths.snap}/{name.file_name()}")
-    # The data is complete, so an INCOMPLETE marker is from a restore killed after its last write.
+    # The data is complete, so a remaining marker is from a restore or copy that was interrupted
+    # after its last write.
     if files.exists(paths.marker):
         files.remove(paths.marker)
     files.sync_dir(paths.snap)

@@ -41,7 +41,7 @@ from kvraft.lib.go.bbolt_writer import Items, Writer
 from kvraft.lib.protobuf import encode
 
 FORMAT: Final = 1
-# One message of the Snapshot call carries up to this many bytes, as in etcd.
+# One message of the gRPC call `Snapshot` carries up to this many bytes, as in etcd.
 BLOB_BYTES: Final = 32 << 10
 
 EXTRA_BUCKET: Final = b"kvraft"
@@ -128,7 +128,7 @@ class _V3Buckets:
         self._revision = self._compacted = 0
         self._is_auth_enabled, self._auth_revision = False, 1
         self._header: Section = []
-        # `_tables` holds the sections between the header and the records.
+        # `_tables` holds all sections except the header, the records and the end, for `details`.
         self._tables: list[Section] = []
 
     def collect(self, view: MvccView) -> Steps[None]:

@@ -54,7 +54,8 @@ _U32: Final = 0xFFFF_FFFF
 HEAD_BYTES: Final = _HEAD.size
 HEADER_BYTES: Final = _HEADER.size
 OVERHEAD_BYTES: Final = HEADER_BYTES + len(_END_MARK)
-# A block is the smallest unit in which a disk loses or keeps a write.
+# Recovery assumes that after a crash, each disk block of this size is either written or lost as a
+# whole.
 BLOCK_BYTES: Final = 512
 # A payload shorter than this is copied, because a memoryview itself takes about 200 bytes.
 _VIEW_BYTES: Final = 256
@@ -80,7 +81,7 @@ class Record(NamedTuple):
     kind: int
     position: int
     offset: int
-    # A memoryview keeps the whole buffer that was read in memory, which may be the whole file.
+    # If `payload` is a memoryview, it keeps the read buffer in memory, which may be the whole file.
     payload: Payload
 
 

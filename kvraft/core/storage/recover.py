@@ -65,10 +65,11 @@ from kvraft.core.storage.wal import (
 from kvraft.errors import Corrupt, DiskFailed, ForeignData
 from kvraft.lib.files import BROKEN_SUFFIX, Files, unreadable_error
 
-# Recovery reads an older segment in blocks of this size. The memory of a block is reused, which
-# avoids page faults.
+# Recovery reads all segments but the last in blocks of this size. The allocator can reuse the
+# memory of such blocks, which avoids page faults.
 EVICTION_BYTES: Final = 1 << 20
-# A replayed batch covers about this much log, so that its entries stay in the CPU cache.
+# `committed_entries` yields a batch after about this much log, so that the entries stay in the CPU
+# cache.
 _BATCH_BYTES: Final = 64 << 10
 _CORRUPT: Final = "corrupted snapshot file"
 # etcd 3 keeps a file of this name beside its snapshots.

@@ -302,7 +302,8 @@ class SnapshotFile:
 class SnapshotHeader(NamedTuple):
     cluster_id: int
     meta: SnapshotMeta
-    # `log_end` is the last index of the writing member's log when the snapshot file was created.
+    # `log_end` is the last index of the writing member's log when the file was created.
+    # `is_local_snapshot` uses it to tell local snapshots from received ones.
     log_end: int
 
 

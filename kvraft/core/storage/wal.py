@@ -49,7 +49,8 @@ from kvraft.lib.limits import ENTRY_OVERHEAD_BYTES, MAX_FRAME_BYTES, PACKER_BYTE
 
 # A new segment begins once the current segment reaches this size, as in etcd 2.3.
 WAL_SEGMENT_BYTES: Final = 64_000_000
-# A record has at most this size, which is twice the limit of a leader's uncommitted entries.
+# A record's payload has at most this size, and a larger batch is split. That is rare, because this
+# is twice the default limit of a leader's uncommitted entries.
 WAL_RECORD_BYTES: Final = 128 << 20
 # Preallocation writes up to this many zeros at once, which takes about 0.3 ms on a fast disk.
 WAL_PREALLOCATE_BYTES: Final = 256 << 10
@@ -559,7 +560,7 @@ class Wal:
 
     def _switch_to(self, name: SegmentName, content: bytes) -> None:
         """Open a new file; its name is durable after the next `_run_pending_steps`."""
-        # Check the old file now, because checks after the switch see only the new file.
+        # Check now whether the old file was removed, because later checks see only the new file.
         if self._files.is_gone(self.path, self._handle):
             raise self.reject_writes(file_gone(self.path))
         try:

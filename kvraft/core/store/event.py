@@ -108,8 +108,8 @@ class Event:
         self.action = action
         self.path = path
         self.node = node  # after the change; None: removed
-        # `prev` is the node before the change. It is None if the key did not exist, and for a
-        # write of one of the server's own records.
+        # `prev` is the node before the change. It is None if the key did not exist, and for every
+        # put of one of the server's own records.
         self.prev = prev
         self.index = index  # the store index of this change
         # A refresh only renews the TTL, and watchers are not notified of it.

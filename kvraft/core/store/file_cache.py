@@ -18,9 +18,9 @@ from kvraft.lib.go.json_encoding import escape
 MAX_CACHE_BYTES: Final = 8 << 20
 # This overhead is counted for each cached file, and for each name in a cached order.
 ENTRY_BYTES: Final = 100
-# Fewer nodes are sorted directly, which is as fast as looking up their order.
+# A list with fewer nodes than this is sorted directly, which is as fast as using the cache.
 MIN_ORDER_NODES: Final = 32
-# A larger order is not cached, so that one directory with very long names does not fill the cache.
+# A sort order larger than this is not cached, so that one directory cannot fill the cache.
 MAX_ORDER_BYTES: Final = MAX_CACHE_BYTES // 8
 
 NAME: Final = attrgetter("name")

@@ -5,14 +5,15 @@ from __future__ import annotations
 from typing import Final
 
 # --- key space ---------------------------------------------------------------------------
-# The history keeps as many events as in etcd 2.3. Clients rely on error 401 for older indices.
+# The history keeps as many events as in etcd 2.3. Clients rely on a watch from an older index
+# failing with etcd's error code 401.
 HISTORY_EVENTS: Final = 1000
 # A key has at most this many components. That is ample, and deeper keys slow down lookups.
 MAX_PATH_DEPTH: Final = 128
 WATCH_QUEUE: Final = 100  # undelivered events per watcher; as etcd 2.3
 # Watchers are woken at least once per this many applied entries, so that their queues have room.
 WATCH_BURST: Final = WATCH_QUEUE // 2
-# A response with more nodes is streamed in slices. This many nodes take 3 ms of event loop time.
+# A read of more nodes than this is done in slices. This many take 3 ms of event loop time.
 GET_INLINE_NODES: Final = 2000
 
 # --- the memory of objects without their names and values, as the quota counts it --------
@@ -27,13 +28,14 @@ EVENT_BYTES: Final = 500  # with its cached document
 SNAPSHOT_CHUNK_NODES: Final = 1000
 
 # --- key space: slices of long work ------------------------------------------------------
-# One SYNC expires at most this many keys, which takes about 10 ms. The next SYNC continues.
+# One SYNC entry expires at most this many keys, which takes about 10 ms. The next one continues.
 EXPIRE_BATCH: Final = 2000
 # A slice of a listing ends early at this size, so that large values do not stall the event loop.
 VIEW_CHUNK_BYTES: Final = 256 << 10
 # This many names are sorted at once, which takes about 2 ms. The sorted runs are merged lazily.
 SORT_RUN_NODES: Final = 4096
-# A snapshot chunk with large values ends early at this size, which takes 1 ms to copy.
+# A snapshot chunk ends early once it reaches this size, which takes 1 ms to copy. The state of an
+# application's state machine is also split into chunks of this size.
 SNAPSHOT_CHUNK_BYTES: Final = 1 << 20
 # One event loop iteration frees up to this many removed nodes, which takes about 1 ms.
 RECLAIM_SLICE_NODES: Final = 2000

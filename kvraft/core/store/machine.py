@@ -211,8 +211,8 @@ class SnapshotParts:
         except StopIteration:
             pass
         except Exception as error:
-            # Save the error for the snapshot's readers. It must not be raised in a command that
-            # waits for the snapshot to be detached.
+            # Save the error for the snapshot's readers. The caller may be `detach`, which runs
+            # before a command and must not fail.
             self._problem = self._failure(error)
         self._unread = None
         self.is_live = False

@@ -50,7 +50,8 @@ class Directory:
         self.modified = modified
         self.created = created
         self.expiration_ns = expiration_ns
-        # Views up to this epoch (see `OpenViews`) need no copy of the directory before it changes.
+        # Views are numbered by their epoch (see `OpenViews`). Views up to `epoch` already have a
+        # copy of this directory or do not show it, so a change need not save it for them.
         self.epoch = epoch
         # `below_bytes` sums `size_of` over the children, so that a delete need not visit them.
         self.below_bytes = 0

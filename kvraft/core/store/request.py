@@ -263,7 +263,7 @@ def op_of(data: bytes) -> int:
 
 def encode_v3(request_id: int, command: bytes, timed: bool) -> bytes:
     """Return the payload of the entry for a v3 command of any size."""
-    # msgpack encodes a longer command or a smaller ID with other types than the template has.
+    # The fast path below hard-codes msgpack's layout for a one-byte length and a 64-bit id.
     if len(command) > 0xFF or request_id <= 0xFFFF_FFFF:
         return encode_request(request_id, Request.v3(command, timed=timed))
     head = _pack_head(_START, request_id, _AFTER_ID, len(command))

@@ -163,7 +163,7 @@ class SnapshotView(FrozenTree):
         for rows in _group_rows(self._node_rows(), max_nodes):
             count += len(rows)
             yield _pack([NODES_CHUNK, rows])
-        # Reuse one packer, because growing a new buffer for each chunk would cost 40% more.
+        # Reuse one packer, because growing a new buffer for each chunk would take 40% longer.
         pack = Packer().pack
         for section in v3_sections:
             yield self._pause_chunk if section is None else pack([_V3_CHUNK, section])

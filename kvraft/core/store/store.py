@@ -99,8 +99,8 @@ class Store:
         # `restored_bytes` is the size of the snapshot that this store was restored from.
         self.restored_bytes = state.restored_bytes
         self.stats = state.stats
-        # `node_count` includes the nodes below removed directories. `count_nodes` subtracts the
-        # nodes that have been freed.
+        # `node_count` is not reduced for the nodes below a removed directory. `count_nodes`
+        # subtracts those nodes once they are freed.
         self.node_count = state.node_count
         self.expiry_delays = Histogram(EXPIRY_DELAY_BOUNDS_S)  # delay of expirations, in log time
         self.hub = WatcherHub()
@@ -478,7 +478,8 @@ class Store:
         value = request.value
         refresh = False
         if old is not None:
-            # Reuse the name object that is already the key in the directory's dict.
+            # Save memory by reusing the name object that is already the key in the directory's
+            # dict.
             name = old.name
             if action is not actions.SET:
                 raise StoreError(ErrorKind.KEY_EXISTS, path, self.index)

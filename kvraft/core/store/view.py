@@ -26,13 +26,13 @@ from kvraft.core.store.path import is_below
 from kvraft.core.store.ttl import Expirations
 from kvraft.lib.go.json_encoding import ESCAPE_SLICE_BYTES, escape, fill_in_slices
 
-# A reader copies this many nodes from a directory at once. The number only limits memory.
+# `entries` copies this many nodes from a directory at once, so that its copy stays small.
 _BATCH_NODES = 256
 _REFERENCE_BYTES = 8  # of a node in a list
 # A saved directory takes this many bytes in addition to its references to nodes.
 _SAVED_BYTES = 200
 GET_DOCUMENT = b'{"action":"get","node":%b}\n'
-# A listing of names shows this much of each value, which fills one line of a table.
+# A `NameListing` includes this much of each value, which fills one line of the web UI's table.
 PREVIEW_BYTES = 80
 
 
@@ -57,11 +57,14 @@ class OpenViews:
         # no open view shows it.
         self.epoch = 0
         self.file_cache = FileCache()
-        # `garbage` holds the lists of closed views, which may be too long to be freed at once.
+        # `garbage` holds the node lists of closed views. They may be long, so `Reclaimer` frees
+        # them in steps.
         self.garbage: list[list[Any]] = []
-        # `index` is the store's index at the time when the store last opened a view.
+        # `index` is the store's index when it last opened a view. `count_removal` ignores newer
+        # nodes, because those views do not show them.
         self.index = 0
-        # This is the total size of the nodes removed or replaced while a view may have shown them.
+        # This is the total size of the nodes that were removed or replaced while a view may have
+        # shown them. It is used to limit the memory that slow readers keep.
         self.removed_bytes = 0
         self._open: dict[FrozenTree, None] = {}
 
@@ -116,7 +119,8 @@ class FrozenTree:
         self.is_open = False
         self.path = path
         self.saved: dict[Directory, SavedDirectory] = {}
-        # `list_bytes` is this view's share of the saved and sorted lists, without their nodes.
+        # `list_bytes` is the memory of this view's saved and sorted node lists, without the nodes.
+        # A list that several views share is divided among them.
         self.list_bytes = 0
         self.on_evict: Callable[[], None] | None = None
         """Set by a reader that a client can slow down: ends that reader, and closes the view."""
@@ -234,7 +238,7 @@ class DirectoryView(FrozenTree):
         """
         self._budget = max_nodes
         piece = next(self._pieces)
-        # A document's only bare newline is its last byte, so this tests whether it is complete.
+        # Newlines in keys and values are escaped, so only a complete document ends with one.
         if piece.endswith(b"\n"):
             self.close()
             return piece
@@ -348,7 +352,8 @@ class Reclaimer:
     __slots__ = ("_epoch", "_expirations", "_views", "_removed", "_replaced", "_stack", "freed")
 
     def __init__(self, views: OpenViews, expirations: Expirations) -> None:
-        # `freed` counts the nodes freed so far, but not the directories that were passed to `add`.
+        # `freed` counts the nodes that were freed below removed directories, for
+        # `Store.count_nodes`.
         self.freed = 0
         self._views = views
         self._expirations = expirations

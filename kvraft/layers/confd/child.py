@@ -34,7 +34,8 @@ _OPERATOR: Final = r"[;&|(\n]"
 _ASSIGNMENTS: Final = r"^(?:[A-Za-z_]\w*=\S*\s+)*"
 # `exec` cannot run these shell builtins and keywords.
 _BUILTIN: Final = r"(?:exec|eval|command|exit|[.!])\s"
-# This matches /proc/PID/cmdline of a shell whose `-c` command has no `exec`.
+# This matches /proc/PID/cmdline of a shell whose `-c` command has no `exec`. Signals for changed
+# files then go to a descendant of that shell.
 _SHELL_WITHOUT_EXEC: Final = rb"(?s)[^\0]*sh\0-\w*c\0(?!.*\bexec\s)"
 
 

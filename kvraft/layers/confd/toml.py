@@ -162,7 +162,7 @@ def _quoting_hint(line: str) -> str:
         return ""
     name, value = found.groups()
     if value.startswith("[") != value.endswith("]"):
-        # The value is part of a list that spans several lines.
+        # The brackets are unbalanced, so the value may be part of a list that spans several lines.
         return ""
     try:
         tomllib.loads(f"value = {value}")

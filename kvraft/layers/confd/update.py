@@ -142,7 +142,8 @@ class Updater:
             if noop:
                 self._log_noop(group, batch.changes)
                 if batch.changes and check_lock is None and self._lock is None:
-                    # `reload_lock` is set, but the backend has no locks. Fail as a real run would.
+                    # `reload_lock` is set, but the backend has no locks. Let `make` raise the same
+                    # error as in a real run.
                     return False
             elif check_lock is None:
                 if batch.changes or pending:
@@ -195,7 +196,7 @@ class Updater:
     def _reload(self, resource: Resource, marker: ReloadMarker) -> None:
         child = self._settings.child
         if child and not child.notify():
-            # The program has not started yet, and will read the new files when it does.
+            # The `-exec` command has not started yet, and will read the new files when it does.
             return
         if resource.reload_cmd and not self._settings.sync_only:
             on_start = None if resource.reload_retry_s else marker.clear

@@ -32,7 +32,7 @@ from kvraft.lib.go.goyaml.scalars import format_scalar
 
 # Files are polled for changes at this interval, because some container mounts deliver no events.
 FILE_POLL_S: Final = 1.0
-# The keys and values of a YAML file are limited, because aliases can expand a small file
+# The number of keys and values in a YAML file is limited, because aliases can expand a small file
 # enormously. The limit allows about a million key-value pairs.
 MAX_FILE_VALUES: Final = 2_000_000
 # The total length of a YAML file's keys is limited, because each key repeats its parents' names.
