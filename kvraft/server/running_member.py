@@ -45,9 +45,10 @@ if TYPE_CHECKING:
     from kvraft.server.v3.api import V3Api
 
 # When the member stops, requests have this long to finish before they are aborted. Open HTTP/2
-# streams extend the wait by `http.port.LAST_CALLS_S`.
+# streams extend the wait by up to `http.port.LAST_CALLS_S`.
 DRAIN_S: Final = 0.5
-# A stop takes milliseconds, so a warning is logged if it waits this long for the disk.
+# A warning is logged if `Member.stop` takes this long. It takes milliseconds unless the disk is
+# slow.
 SLOW_STOP_S: Final = 2
 # The members' settings are first compared after this time, when the members are usually connected.
 FIRST_COMPARISON_S: Final = 5
@@ -66,8 +67,8 @@ class MemberConfig(NamedTuple):
     make_queue: MakeQueue  # for snapshots and other files
     make_log_queue: MakeQueue
     max_observers: int = 0
-    # If `wal_retention_s` is 0, only `max_snapshots` and `max_wals` decide which files are kept.
-    # Any other value requires a storage with real files.
+    # The log is kept for this long, for `kvraft log`. If this is 0, only `max_snapshots` and
+    # `max_wals` decide which files are kept. Any other value requires real files.
     wal_retention_s: int = 0
     slow_request_ms: int = 0  # 0: slow requests are not logged
     enable_pprof: bool = False
@@ -240,8 +241,8 @@ class RunningMember:
         self.paused = True
         for listener in self._listeners:
             listener.pause()
-            # A pause may replace the sockets with duplicates. Keep those out of forked children
-            # too.
+            # A pause may replace the sockets with duplicates, which forked children must not keep
+            # open either.
             for sock in listener.sockets:
                 forks.exclude_port(sock)
         self.client_port.pause()
@@ -286,7 +287,8 @@ class RunningMember:
         if self.config.certificates is not None:
             await self.config.certificates.stop()
         addresses.close(self._peer_sockets, self._client_sockets)
-        # Event loops release closed sockets one or two iterations later.
+        # Wait until the ports are free: an event loop releases a closed socket one or two
+        # iterations later.
         for _ in range(2):
             await asyncio.sleep(0)
 

@@ -43,7 +43,7 @@ LEADER_WAIT_S: Final = 10.0
 # How long observers may take to catch up. An observer needs 3 s to detect that its source is
 # paused.
 OBSERVERS_WAIT_S: Final = 10.0
-# A cluster may have as many observers as one member serves by default.
+# A test cluster may have this many observers, which is the default of --max-observers.
 MAX_OBSERVERS: Final = 64
 # One `advance` is limited to about 30 years, because the members' time is in nanoseconds, and must
 # fit in 64 bits.

@@ -92,8 +92,8 @@ class _Clusters:
 
     def _respond(self, task: asyncio.Task[object]) -> None:
         call_id = self._calls.pop(task).call_id
-        # The task was cancelled because its cluster was closed, or by the caller. A caller that
-        # cancels ignores the response, so the error names only the first cause.
+        # Either the cluster was closed, or the caller cancelled the call. Such a caller ignores the
+        # response, so the error mentions only the closed cluster.
         if task.cancelled():
             response = Response(call_id, None, RuntimeError("this test cluster was closed"))
         elif (error := task.exception()) is not None:
@@ -161,7 +161,7 @@ def main() -> None:
     responses.write(GREETING)
     # Leave the test's directory, because Windows cannot delete a process's working directory.
     os.chdir(sys.prefix)
-    # The default limit on macOS is only 256 open files.
+    # The clusters need many sockets, and the default limit on macOS is only 256 open files.
     raise_descriptor_limit()
     outbox: Outbox = SimpleQueue()
     logging.getLogger().addHandler(_LogForwarder(outbox))

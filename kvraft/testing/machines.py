@@ -134,7 +134,8 @@ class _Run:
         """Test a declared copy: no change after its first part may alter the snapshot."""
         if not self._declares_copy:
             return ""
-        # Wrap around, so that the last state also has commands to apply after its snapshot.
+        # Wrap around, so that there are commands to apply even if the snapshot is taken after the
+        # last command.
         later = self._commands[count:] + self._commands[:count]
         schedules: dict[str, Iterator[list[bytes] | None]] = {
             "a command after each part": ([command] for command in cycle(later)),
@@ -248,7 +249,7 @@ class _Run:
                 apply_command(other, command, index)
             return before == again != list(state_of(idle))
         except MachineNotSaved:
-            # Creating the second machine has closed or deleted state that the two machines share.
+            # Assume that one machine has closed or deleted state that the two machines share.
             return True
 
     def _name(self, count: int) -> str:

@@ -54,13 +54,14 @@ if TYPE_CHECKING:
     from kvraft.server.proxy.forwarder import ProxyContext
     from kvraft.server.v3.call import Call
 
-# Each forwarded call takes a connection, and calls beyond this limit wait. More concurrent calls
-# would not make the members' batches larger.
+# At most this many calls are forwarded at once, because each takes a connection; others wait.
+# Batches of lease renewals have a separate limit of the same size.
 MAX_FORWARDED_CALLS: Final = 128
-# Lock and Campaign have their own limit, because they hold their connections indefinitely.
+# Lock and Campaign may hold a connection indefinitely, so they have their own limit. Calls beyond
+# it are rejected.
 MAX_BLOCKED_CALLS: Final = 1024
-# At most this many connection attempts for renewals run at once per member. A burst of TLS
-# handshakes would exceed the dial timeout.
+# At most this many connection attempts for lease renewals run at once per member. In a larger
+# burst, TLS handshakes could exceed the dial timeout.
 MAX_RENEWAL_DIALS: Final = 8
 # After this time without a response, a renewal is also sent to the next member. The time is 25% of
 # the default minimum TTL.
@@ -68,7 +69,8 @@ RENEWAL_FAILOVER_S: Final = 0.5
 
 _RENEWAL_PATH: Final = "lease/keepalive"
 _NO_RESPONSE: Final = Status(Code.UNAVAILABLE, causes.CONNECTION_LOST)
-# These writes need no read barrier afterwards, because only linearizable reads show their effect.
+# An observer responds to these writes without catching up first. They change no key, and only
+# linearizable reads show their effect.
 _KEYLESS_WRITES: Final = ("/LeaseGrant", "/LeaseKeepAlive")
 _REPEATABLE_PATHS: Final = (
     _RENEWAL_PATH,
@@ -213,7 +215,7 @@ class CallForwarder:
 
     async def _send_renewals(self, key: BatchKey) -> None:
         """Send all waiting renewals, and then those that have arrived meanwhile."""
-        # Limit each batch, because a member would serve a longer request in several rounds.
+        # A member handles at most this many renewals at once, so a larger batch would take longer.
         size = MAX_PIPELINED_RENEWALS
         while items := [item for item in self._renewals.pop(key).items() if not item[0].done()]:
             self._renewals[key] = {}
@@ -251,7 +253,8 @@ class CallForwarder:
             body = b"".join(await self._try_members(call, self._timeout_s, endpoints))
             outcomes = _split(body, call.is_binary) or [_NO_RESPONSE]
         except RpcError as error:
-            # These errors concern only the first renewal's lease or token, not the whole batch.
+            # An auth error may concern only the first renewal's lease or token, so only that
+            # renewal fails. The others are then sent again.
             is_own = error.code in (Code.PERMISSION_DENIED, Code.UNAUTHENTICATED)
             outcomes = [Status(error.code, error.message)] * (1 if is_own else len(batch))
         for renewal, outcome in zip(batch, outcomes, strict=False):
@@ -340,7 +343,7 @@ class CallForwarder:
                     endpoint,
                     partial(deadline.reschedule, 0),
                     retryable=retryable,
-                    # During a blocking call, the member is probed as rarely as during a watch.
+                    # Treat a blocking call like a watch, during which the member is rarely probed.
                     has_headers=timeout_s == math.inf,
                 )
                 try:

@@ -34,7 +34,8 @@ from kvraft.server.proxy.metrics import FAILED_GETTING, FAILED_SENDING, ProxyMet
 # The Host headers of this many endpoints are cached. A cluster has only a few endpoints.
 HOST_HEADER_CACHE_SIZE: Final = 64
 
-# The proxy writes these headers itself.
+# The client's values of these headers are dropped. The proxy writes its own Host and
+# Content-Length, and handles Expect itself.
 _PROXY_WRITTEN_HEADERS: Final = frozenset((b"host", b"content-length", b"expect"))
 _REPLACED_HEADERS: Final = frozenset((b"Host", b"host", b"Content-Length", b"content-length"))
 _PASS_THROUGH_HEADERS: Final = frozenset(
@@ -190,8 +191,8 @@ class ForwardedRequest:
                 (
                     method,
                     b" ",
-                    # Here `#` is an ordinary character, but another server may take it for the end
-                    # of the URL.
+                    # The proxy treats `#` as an ordinary character. Escape it, because another
+                    # server may take it for the end of the URL.
                     target.replace(b"#", b"%23"),
                     b" HTTP/1.1\r\nHost: ",
                     _encoded_host_header(endpoint),

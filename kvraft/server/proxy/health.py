@@ -22,13 +22,13 @@ from kvraft.server.proxy.director import Director
 # While a request waits for response headers, or after a failed probe, the member is probed at this
 # interval. Most responses arrive sooner, and so cause no probe.
 PROBE_AFTER_MS: Final = 500
-# This longer interval applies while all pending responses have begun, because watches are usually
-# idle and 1,000 proxies may probe the same member.
+# This longer interval applies once all pending responses have their headers. Those are mostly idle
+# watches, and 1,000 proxies may probe the same member.
 PROBE_STREAM_AFTER_MS: Final = 5000
 # The proxy checks at this interval which endpoints are due for a probe.
 PROBE_TICK_S: Final = 0.25
-# A request that cannot be retried fails after this many failed probes in a row. If the probes time
-# out, they take about 7 s, which is a member's default request timeout.
+# A request that cannot be retried fails after this many failed probes in a row. Probes that time
+# out take about 7.5 s in total, just over a member's default request timeout.
 MAX_FAILED_PROBES: Final = 5
 
 _NS_PER_MS: Final = 1_000_000

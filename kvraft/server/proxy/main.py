@@ -55,7 +55,8 @@ if TYPE_CHECKING:
     from kvraft.lib.program.daemon import Shutdown
     from kvraft.server.bootstrap.settings import ServerSettings
 
-# This limits a request's body, which is buffered for a retry. Members accept forms of 10 MiB.
+# This limits a request's body, which is buffered for a retry. It exceeds the 10 MiB that a member
+# accepts for a v2 form.
 MAX_BODY_BYTES: Final = 16 << 20
 # This limits the response to any of the proxy's own requests. A list of 1,000 members would fit.
 MAX_MEMBERS_BYTES: Final = 1 << 20
@@ -154,7 +155,7 @@ class ProxyServer(Server):
             async with asyncio.timeout(FIRST_REFRESH_S):
                 await first_refresh.wait()
         except TimeoutError:
-            # Members may appear later. Until then, clients get a 503.
+            # Listen anyway, because members may appear later. Without endpoints, clients get a 503.
             pass
         await self._serve(self._upstream, self._health)
         self.certificates.start()
@@ -252,7 +253,7 @@ class ProxyServer(Server):
             max_body_bytes=MAX_BODY_BYTES,
         )
         if enable_v3:
-            # The imports are late because they load HTTP/2.
+            # The imports are late, so that a proxy without v3 does not load the HTTP/2 modules.
             from kvraft.server.proxy.relay import Relay
             from kvraft.server.proxy.relayed_calls import WINDOW_BYTES, CallRelays
 
@@ -416,8 +417,8 @@ def build_guards(settings: ServerSettings) -> Guards:
         names |= {parse_address(url).host for url in settings.advertise_client_urls}
     names |= {socket.gethostname(), *settings.host_whitelist}
     guards = Guards(names, settings.cors, strict=bool(settings.host_whitelist))
-    # The proxy enforces a read-only web UI itself. A member checks only requests with an Origin
-    # header, which the proxy removes.
+    # The proxy must reject the writes of a read-only web UI itself. A member detects them only in
+    # requests with an Origin header, which the proxy removes.
     guards.web_ui_read_only = settings.ui == READ
     return guards
 

@@ -10,8 +10,8 @@ from kvraft.server.proxy.forwarder import ForwardedRequest, ProxyContext
 if TYPE_CHECKING:
     from kvraft.server.http.exchange import Exchange
 
-# Input that waits for a connection is retried at this interval. Connecting takes a few
-# milliseconds.
+# While there is no connection to a member yet, the proxy tries at this interval to send the rest of
+# the body. Connecting usually takes a few milliseconds.
 DIAL_POLL_S: Final = 0.01
 
 DUPLEX_TARGETS: Final = frozenset(

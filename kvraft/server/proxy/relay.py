@@ -22,8 +22,8 @@ if TYPE_CHECKING:
     from kvraft.server.proxy.forwarder import ProxyContext
     from kvraft.server.proxy.health import PendingResponse
 
-# For this long after client input, the member is probed often if another endpoint is available. The
-# client may need the response in time to keep a lease alive.
+# For this long after client input, the member is probed often, and one failed probe closes the
+# relay. This lets a client renew its lease at another endpoint in time, if there is one.
 URGENT_S: Final = 4.0
 
 _log = logs.logger("proxy")

@@ -29,8 +29,8 @@ if TYPE_CHECKING:
     from kvraft.server.http.port import Port
     from kvraft.server.proxy.relay import Relay
 
-# This is the flow control window of a call's responses. The window of its requests is 64 KiB
-# larger, and still smaller than a member's own stream window.
+# This is the flow control window for a call's responses. The window for its requests is 64 KiB
+# larger, which must not exceed a member's own stream window.
 WINDOW_BYTES: Final = 256 << 10
 
 _LOST: Final = h2.grpc_status(Code.UNAVAILABLE, "proxy: the connection to a member has failed")
@@ -65,8 +65,8 @@ class _MemberLink:
 
     def __init__(self, port: Port, relay: Relay) -> None:
         self._port = port
-        # The relay counts as a connection of the port, but the client's slot already includes a
-        # connection to a member. So the limit is raised to compensate.
+        # The port counts the relay as a connection. Raise the limit to compensate, because it
+        # already allows for one connection to a member per client.
         port.max_connections += 1
         self.accepts_calls = True
         self.calls: dict[int, _Call] = {}
@@ -162,9 +162,10 @@ class _Call:
         self.has_headers = False
         self._link = link
         self._stream = stream
-        # This is the credit that the member has returned, minus the credit passed on to the client.
+        # This is the flow control credit for requests that the member has returned, minus the
+        # credit passed on to the client.
         self._input_credit = 0
-        # No credit has been returned to the member yet for this many bytes of output.
+        # The member has not yet got flow control credit back for this many bytes of responses.
         self._output_bytes = 0
 
     def on_frame(self, kind: int, flags: int, payload: bytes) -> None:

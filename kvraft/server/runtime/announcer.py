@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from kvraft.core.replica.outcomes import MemberInfo
     from kvraft.core.replica.replica import Replica
 
-# A member keeps this many recent elections for the web UI. Its log output has all elections.
+# A member keeps this many recent elections for the web UI. Older ones remain in its log output.
 MAX_ELECTIONS: Final = 8
 
 _log = logger("etcdserver")

@@ -97,7 +97,7 @@ class DataDirState(NamedTuple):
     recovered: Recovered
     # The replica has applied every entry that is certainly committed.
     replica: Replica
-    # This many later entries may or may not be committed.
+    # This many entries follow the last applied entry. They may or may not be committed.
     uncertain_entries: int
 
 
@@ -129,8 +129,8 @@ def mark_incomplete(files: PosixFiles, data_dir: str) -> Iterator[None]:
         created, was_marked = missing_dirs(files, paths.data), files.exists(paths.marker)
         if created:
             make_dirs(files, parent(paths.data))
-            # The directory is synced only after the marker exists. Otherwise a kill during the sync
-            # would leave the directory without a marker.
+            # Unlike `make_dirs`, this does not sync, so the marker is created right afterwards. A
+            # kill during a sync would leave the directory without a marker.
             files.make_dir(paths.data)
         files.close(files.create(paths.marker))
         files.sync_dir(paths.data)

@@ -24,8 +24,8 @@ from kvraft.core.raft.progress import Progress
 from kvraft.core.replica.forwarder import ForwardReply
 from kvraft.core.replica.replica import Frame
 
-# Frames are held this long, which is the event loop's shortest timer. A nearby client's next write
-# arrives sooner.
+# Frames are held for about this long, which is the event loop's shortest timer. A nearby client
+# that writes in a loop usually sends its next write sooner.
 HOLD_S: Final = 0.001
 # Empty appends are held only after this many appends with entries in a row, each within `HOLD_S` of
 # the previous commit. A shorter run does not predict another write.
@@ -44,7 +44,8 @@ class CommitDelay:
         self._committed_s = 0.0  # when the last empty append was due
         self._run_appends = 0
         self._heartbeat_s = 0.0  # when the last heartbeat round began
-        # These members have forwarded writes, and their clients wait for the commit index.
+        # These members have recently forwarded writes. Their clients wait for the commit index, so
+        # appends to them are never held.
         self._forwarders: set[int] = set()
 
     def filter(

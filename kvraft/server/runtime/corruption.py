@@ -46,16 +46,19 @@ if TYPE_CHECKING:
     from kvraft.core.store.store import Store
     from kvraft.server.monitoring.metrics import Metrics
 
-# A digest pauses this long after each slice of 1 ms, so it takes a fifth of the loop's time.
+# Computing a digest pauses this long after each snapshot chunk. A chunk takes about 1 ms, so the
+# digest uses about a fifth of the event loop's time.
 CHECK_PAUSE_S: Final = 0.004
-# A slice up to this size is hashed on the event loop, in 0.1 ms. Larger slices go to a thread.
+# A snapshot chunk up to this size is hashed on the event loop, which takes about 0.1 ms. A larger
+# chunk is hashed in a thread.
 CHECK_INLINE_BYTES: Final = 64 << 10
 # The leader waits at most this long for all digests. A million keys take about 10 s.
 CHECK_TIMEOUT_S: Final = 120
-# After the first report, the leader waits as long again as that report took, plus this time.
+# Once the first digest has arrived, the leader waits for the others as long as the first took, plus
+# this time. So a member that has stopped does not delay the check for long.
 CHECK_GRACE_S: Final = 10
-# At this interval, the leader starts a check if a member has restarted. The interval is short
-# because a corrupt member that was restarted serves wrong data until the check stops it.
+# The leader looks for restarted members at this interval, and then starts a check. The interval is
+# short because a restarted member with corrupt data serves it until a check stops the member.
 RESTART_POLL_S: Final = 5.0
 
 _log = logger("etcdserver")
@@ -170,8 +173,8 @@ class CorruptionCheck:
     async def _compare_regularly(self, interval_s: float) -> None:
         replica = self._replica
         now_s = asyncio.get_running_loop().time
-        # A term above 1 suggests that this member has restarted. The term is used because the
-        # member may not have read the member list from its log yet.
+        # A term above 1 suggests that this member has restarted. The loop below could miss that
+        # restart, because the member may not have read the member list from its log yet.
         is_restarted = status_of(replica).term > 1
         members, due_s = replica.members, now_s() + interval_s
         while True:

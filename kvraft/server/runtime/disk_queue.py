@@ -24,8 +24,8 @@ FAST_SYNC_S: Final = 0.0005
 # After a slow sync, its duration in seconds times this factor is the number of jobs that go to the
 # thread. At 4 ms per sync that is 64 jobs, so only 1.5% of the jobs block the event loop.
 THREAD_JOBS_PER_SLOW_S: Final = 16_000
-# Fast jobs earn at most this much credit. It covers a fast disk's outliers of a few milliseconds,
-# which do no harm.
+# `AdaptiveQueue` saves up at most this much time from fast jobs to offset slower ones. So an
+# occasional sync of a few milliseconds does not move the jobs to the thread.
 MAX_CREDIT_S: Final = 0.005
 
 
@@ -133,8 +133,8 @@ class AdaptiveQueue(DiskQueue):
         self._jobs_on_loop = 0  # jobs scheduled on the loop
         # This many of the next jobs must go to the thread.
         self._jobs_to_offload = 0
-        # The credit is the total time by which the recent jobs on the loop stayed below
-        # `FAST_SYNC_S`.
+        # Each job on the loop adds `FAST_SYNC_S` to this credit, minus its own duration. When the
+        # credit runs out, the next jobs go to the thread.
         self._credit_s = 0.0
 
     def submit(self, job: DiskJob, finished: JobDone) -> None:

@@ -43,9 +43,10 @@ if TYPE_CHECKING:
 
 
 # The member checks at this interval whether its files were moved or removed. The interval is short
-# because a restart would not find the writes that the member acknowledges until the check.
+# because writes that are acknowledged after a move would be missing after a restart.
 PATHS_CHECK_S: Final = 0.5
-# A paused member keeps this many batches of frames, which is enough for minutes of heartbeats.
+# A paused member queues this many batches of incoming frames, and drops later ones. That is enough
+# for minutes of heartbeats at the default interval.
 MAX_PAUSED_BATCHES: Final = 4096
 
 _log = logger("etcdserver")
@@ -401,8 +402,8 @@ class Driver:
             return
         try:
             call(*outcome)
-            # With an apply backlog, a run is already scheduled. A second run in the same iteration
-            # would block the event loop for too long.
+            # While committed entries wait to be applied, `_work` is already scheduled. Running it
+            # twice in one iteration would block the event loop for too long.
             if not self._has_apply_backlog:
                 self._work()
         except Exception as error:

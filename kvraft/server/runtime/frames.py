@@ -16,7 +16,8 @@ from kvraft.lib.grpc_codes import Code
 from kvraft.server.api import limits as api_limits
 from kvraft.server.transport.codec import Frame, MalformedFrame
 
-# This limits a digest or a version in a frame. A digest has at most two SHA-256 hashes.
+# This limits the digest and the version string in a frame of the corruption check. A digest
+# consists of at most two SHA-256 hashes.
 CHECK_DIGEST_BYTES: Final = 64
 
 _FORWARD: Final = 64
@@ -33,8 +34,8 @@ _MAX_CONTEXT_BYTES = 8 * api_limits.MAX_CHANGE_BYTES
 _FORWARD_VERDICTS: Final = frozenset(ForwardVerdict)
 _ERROR_CODES: Final = frozenset(Code)
 _match_index = re.compile(rb"[0-9]{1,20}").fullmatch
-# `Forward` and `ChangeRequest` end with this many fields for auth. The first release neither sends
-# nor reads them.
+# `Forward` and `ChangeRequest` end with this many fields for auth. Members that run kvraft's first
+# release neither send nor read them.
 _AUTH_FIELDS = 2
 
 FRAME_NUMBERS: dict[type[Frame], int] = {

@@ -18,17 +18,17 @@ if TYPE_CHECKING:
     from kvraft.core.replica.replica import Replica
     from kvraft.core.store.store import Store
 
-# Less freed memory than this is not worth a pass over the heap.
+# Memory is returned only once this much was freed. Less is not worth a pass over the heap.
 MIN_FREED_BYTES: Final = 8_000_000
 # A pass takes longer in a larger store, so it waits until this share of the size has been freed.
 RELEASE_RATIO: Final = 1 / 16
-# Values are repacked only once the freed memory reaches this share of the remaining store's size.
-# So about four bytes or fewer are copied for each deleted byte.
+# Values are copied to close the gaps between them only once the freed memory reaches this share of
+# the remaining store's size. So at most about four bytes are copied for each deleted byte.
 REPACK_RATIO: Final = 1 / 4
-# The store's size is checked every this many ticks. The store begins to free removed data one tick
-# after the removal, so the interval must be longer than that.
+# The store's size is checked once in this many ticks. The store may take a tick to begin freeing
+# removed data, so the interval must be longer than that.
 CHECK_TICKS: Final = 5
-# A pass over the heap takes this much of each event loop iteration.
+# A pass over the heap yields to the event loop after this much time.
 SLICE_S: Final = 0.002
 
 

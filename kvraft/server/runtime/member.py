@@ -411,7 +411,8 @@ class Member:
     @property
     def write_rejection_reason(self) -> str:
         """The reason for rejecting all writes, or those that need space; otherwise empty."""
-        # A full disk is checked first, because `/readyz` ignores the NOSPACE reasons below.
+        # Report a full disk first. Otherwise a NOSPACE reason, which `/readyz` ignores, would hide
+        # it.
         if self._replica.disk_full:
             return DISK_FULL
         v3 = self._replica.store.v3

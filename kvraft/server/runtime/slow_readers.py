@@ -22,7 +22,8 @@ if TYPE_CHECKING:
     from kvraft.core.store.store import Store
     from kvraft.core.store.view import FrozenTree
 
-# Readers may keep this much even with a tiny quota, because less is not worth a failed request.
+# Readers may keep this much old data even with a tiny quota. Freeing less would not justify
+# disconnecting a reader.
 MIN_RETAINED_BYTES: Final = 16 << 20
 
 _log = logger("etcdserver")

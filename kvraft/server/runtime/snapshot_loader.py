@@ -28,8 +28,8 @@ if TYPE_CHECKING:
     from kvraft.core.storage import Storage
     from kvraft.server.runtime.disk_queue import DiskQueue
 
-# An incoming snapshot no longer fits beside the current store once this share of the memory limit
-# is in use. The rest is a reserve, because a large directory's hash table grows in one step.
+# An incoming snapshot is assumed not to fit beside the store once this share of the memory limit is
+# in use. The rest is a reserve, because a large directory's hash table grows in one step.
 MAX_MEMORY_RATIO: Final = 0.8
 # The current store is freed to make room for an incoming snapshot only if it exceeds this share of
 # the memory limit. Freeing a smaller store would gain too little memory.
@@ -38,10 +38,11 @@ MIN_STORE_RATIO: Final = 0.05
 # the memory that was free.
 MAX_GROWTH_RATIO: Final = 0.1
 IDLE_BYTES: Final = 50_000_000  # what a process without keys uses
-# Tiny keys with TTLs take this multiple of the memory that the quota counts for them.
+# A store is assumed to take at most this multiple of its `size_bytes` in memory. Tiny keys with
+# TTLs reach that.
 MAX_OVERHEAD: Final = 2
-# An observer checks its free memory at this interval, in which a store grows by only a few percent
-# of its limit.
+# An observer checks at this interval whether a snapshot would fit in memory. In this time, a store
+# grows by only a few percent of the memory limit.
 ROOM_CHECK_S: Final = 5
 
 _log = logger("etcdserver")

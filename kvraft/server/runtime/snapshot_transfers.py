@@ -88,8 +88,8 @@ class SnapshotTransfers:
         """Read a snapshot in a queue of its own: syncing a large one blocks the other for long."""
         stored = self._storage.follow_snapshot(meta)
         try:
-            # The first step opens the file, so it must run in the thread that renames the file. See
-            # `SnapshotFile.follow`.
+            # Reading the first chunk opens the file, so it must run in the thread that renames the
+            # file. See `SnapshotFile.follow`.
             first = await self._disk.run(lambda: list(islice(stored, 1)))
             if self._read_queue is None:
                 self._read_queue = self._make_queue(asyncio.get_running_loop(), "kvraft-send")
@@ -125,7 +125,8 @@ class SnapshotTransfers:
         To limit memory, a newer snapshot cancels the previous one, which its sender has abandoned.
         """
         if self._loader.is_loading:
-            # The pause delays the leader, which sends the snapshot again as soon as this returns.
+            # An earlier snapshot is still being loaded. Wait before rejecting this one, because the
+            # leader then sends it again at once.
             await asyncio.sleep(replica_limits.SNAPSHOT_RETRY_S)
             return False
         previous, self._receiver = self._receiver, asyncio.current_task()

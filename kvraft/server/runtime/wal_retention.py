@@ -34,11 +34,11 @@ BASE_DISK_BYTES: Final = 320_000_000
 DISK_FACTOR: Final = 9  # times the size of the store
 # With this much free space, the disk does not count as short of space, however large the store is.
 AMPLE_FREE_BYTES: Final = 2 * 10**9
-# If writes fail on a disk with ample space, old files are removed only after this many retry
-# intervals. A shorter failure may mean that the disk was full only briefly.
+# If writes fail on a disk with ample space, old files are removed only after this many times
+# `DISK_FULL_RETRY_MS`. A shorter failure may mean that the disk was full only briefly.
 PERSISTENT_RETRIES: Final = 3
-# A failure is forgotten after this time, which is longer than the interval between attempts to save
-# a large snapshot.
+# Failed writes that are further apart than this count as unrelated. The time is longer than the
+# interval between attempts to save a large snapshot.
 FORGET_FAILURE_S: Final = 600
 
 _log = logger("fileutil")
@@ -84,7 +84,7 @@ class SpaceReclaimer:
         self._disk = disk
         self._is_active = False
         self._has_warned = False
-        # These are the times of the first and last failure that the free space does not explain.
+        # These are the times of the first and last write that failed despite ample free space.
         self._unexplained_s: tuple[float, float] | None = None
 
     async def reclaim(self, keep_after: int | None, data_bytes: int, has_failed: bool) -> list[str]:

@@ -7,11 +7,13 @@ from typing import Final
 # --- peers -------------------------------------------------------------------------------
 # This limits the items of each array in a frame. Even an append of the smallest entries has fewer.
 MAX_FRAME_FIELDS: Final = 1 << 20
-# This limits the headers of a request on the peer port. Our own requests have 300 bytes.
+# This limits the headers of a request on the peer port. Our own requests have about 300 bytes.
 MAX_PEER_HEADER_BYTES: Final = 16 << 10
-# This limits the connections on the peer port. Members, joining members and proxies are few.
+# This limits the connections on the peer port, apart from observers' feeds. Members, joining
+# members and proxies need only a few.
 MAX_PEER_CONNECTIONS: Final = 256
-# A connection to the peer port may be idle this long before each request, as in etcd 2.3.
+# A connection to the peer port is closed if its next request does not arrive within this time, as
+# in etcd 2.3. This does not apply once it carries frames, a snapshot or a feed.
 PEER_REQUEST_TIMEOUT_S: Final = 5
 # Frames to a peer are dropped while its connection has more unsent bytes than this, so that a slow
 # peer cannot exhaust the memory.
@@ -23,12 +25,13 @@ PEER_RECONNECT_MS: Final = 100
 # A probe tests whether a peer's process has exited. It connects up to this many times, because a
 # dying process may still accept a connection before its port closes.
 PEER_PROBE_ATTEMPTS: Final = 3
-# A probe whose connection stays open this long has reached a live process.
+# If a probe's connection stays open this long, the peer's process is assumed to be alive.
 PEER_PROBE_MS: Final = 100
 # Each step of connecting to a peer may take this long, plus one election timeout. A probe's
 # connection attempt gets only this time.
 PEER_CONNECT_TIMEOUT_MS: Final = 1000
-# A connection is dead if sent bytes stay unacknowledged for this long.
+# The kernel closes a stream to a peer or an observer if sent bytes or keepalive probes stay
+# unacknowledged for this long.
 PEER_USER_TIMEOUT_MS: Final = 5000
 # TCP keepalive probes an idle link at this interval, so that a dead link is replaced before an
 # election needs it.

@@ -88,7 +88,8 @@ class PeerConnection(asyncio.Protocol):
         self._headers: dict[bytes, bytes] = {}
         self._header_bytes = 0
         self.sender = 0  # set once the stream is accepted
-        # Only the sender's newest stream is current. An older stream may be half-open.
+        # This is True for the sender's newest stream of frames. An older stream may still look open
+        # although the sender has left it.
         self.is_current_stream = False
         self._task: asyncio.Task[None] | None = None
         self._timeout: asyncio.TimerHandle | None = None

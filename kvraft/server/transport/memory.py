@@ -23,7 +23,7 @@ from kvraft.server.transport.handshake import HandshakeError
 if TYPE_CHECKING:
     from kvraft.server.transport.codec import Frame
 
-# For the backlog limit and the metrics, a frame has this size, plus the data of its entries.
+# The backlog limit and the metrics count this many bytes per frame, plus the data of its entries.
 FRAME_BYTES = 64
 
 

@@ -323,8 +323,8 @@ def _load(files: TlsFiles, peer: bool) -> _LoadedContexts:
     if files.cert_file:
         server = _server_context()
         if not peer:
-            # A reverse proxy may offer both protocols when it forwards gRPC, so v3 needs h2 first.
-            # Without v3, h2 is offered so that gRPC clients get an error that explains the cause.
+            # With v3, h2 comes first: a reverse proxy that forwards gRPC may offer both protocols.
+            # Without v3, h2 is still offered, so that gRPC clients get a clear error.
             protocols = ["h2", "http/1.1"] if files.prefers_http2 else ["http/1.1", "h2"]
             server.set_alpn_protocols(protocols)
         for context in (server, client):
@@ -339,8 +339,8 @@ def _load(files: TlsFiles, peer: bool) -> _LoadedContexts:
                 f"the certificate in {files.cert_file} is not usable: {openssl_error_text(error)}"
                 + ("; a peer certificate must allow both server and client authentication" * peer)
             )
-            # Decode it as a server's or a client's certificate alone, to get its dates. One role
-            # may be enough, as on the peer side of a proxy.
+            # To get its dates, decode it as a server certificate only, and as a client certificate
+            # only. One of these roles may be enough, as on the peer side of a proxy.
             for as_client in (False, True):
                 with suppress(ssl.SSLError):
                     own = _decode_certificate(files, False, as_client=as_client)
@@ -446,7 +446,8 @@ def _handshake(
 def _chain(cert_file: str) -> list[Any]:
     """Decode the CA certificates in a certificate file."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    # An error means that the file is being replaced. The file will then be loaded again.
+    # The caller has just loaded this file, so an error most likely means that it is being replaced.
+    # That change causes another load.
     with suppress(OSError):
         context.load_verify_locations(cert_file)
     return context.get_ca_certs()

@@ -35,8 +35,8 @@ if TYPE_CHECKING:
 
 # Polling for readiness at this interval barely delays a start, and costs little without a quorum.
 READY_POLL_S: Final = 0.02
-# Gateway deadlines, changed permissions and `Upkeep` are checked at this interval, at which the
-# port also checks its connections.
+# At this interval, gateway calls are checked for expired deadlines, watches for changed
+# permissions, and `Upkeep` runs. The port checks the deadlines of gRPC calls equally often.
 UPKEEP_INTERVAL_S: Final = 1.0
 
 _log = logger("etcdserver")
@@ -90,7 +90,8 @@ class V3Api:
             self._log_readiness(),
         ]
         self._tasks = [asyncio.create_task(job, name="v3") for job in jobs]
-        # A failed task is fatal, because watchers would otherwise wait for events indefinitely.
+        # A failed task is fatal. Without the watch tasks, for example, watchers would get no
+        # events.
         for task in self._tasks:
             report_failure(task, self._on_fatal)
 

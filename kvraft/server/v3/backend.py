@@ -47,8 +47,8 @@ if TYPE_CHECKING:
 
 # As in etcd, a gRPC message may exceed --max-request-bytes by this much.
 MESSAGE_OVERHEAD_BYTES: Final = 512 << 10
-# A request may always have this many protobuf fields, which take 15 ms to decode. A typical Txn of
-# 128 compares and 256 puts has fewer than 2,500 fields.
+# The limit on the protobuf fields of a request is at least this number, which takes 15 ms to
+# decode. A typical Txn of 128 compares and 256 puts has fewer than 2,500 fields.
 MIN_MESSAGE_FIELDS: Final = 8000
 # For a Txn, the field limit is at least this number. A Txn of 64 nested transactions, each with 64
 # puts in both branches, has 33,000 fields.
@@ -56,17 +56,18 @@ MIN_TXN_FIELDS: Final = 40_000
 # The field limit is at least --max-txn-ops times this number, which covers one compare and a put in
 # each branch.
 FIELDS_PER_TXN_OP: Final = 20
-# A long job takes more than one slice. At most this many run at once, because each holds its
-# response in memory. Bulk work and other work are limited separately.
+# At most this many jobs of several slices run at once, because each holds its response in memory.
+# The limit applies separately to bulk jobs and to other jobs; see `Backend.run`.
 MAX_LONG_JOBS: Final = 8
-# `charge` multiplies measured time by this safety factor, so 4 ms of work use up the loop's budget.
+# `charge` multiplies measured time by this safety factor. So 4 ms of work use up the 10 ms budget
+# of an event loop iteration.
 MEASURED_WEIGHT: Final = 2.5
 # The digests of this many tokens are cached, in 300 KB. Hashing a token costs 5% of a small read.
 CACHED_TOKENS: Final = 1024
 # A longer token is not cached. kvraft's tokens are shorter, but a client may send anything.
 MAX_CACHED_TOKEN_BYTES: Final = 64
-# A call waits at most this long for other members to start with --enable-v3. Its error must arrive
-# before etcdctl gives up, after 5 s.
+# A call waits at most this long for other members to start with --enable-v3. The error that names
+# them must arrive before etcdctl gives up, which it does after 5 s.
 MAX_ENABLE_WAIT_S: Final = 4.0
 # `wait_until_started` sleeps at least this long between two checks, and longer as it backs off.
 START_POLL_S: Final = 0.002

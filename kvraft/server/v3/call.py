@@ -68,25 +68,27 @@ from kvraft.server.v3.messages import HealthResponse
 # A member or observer has at most this many calls in progress, because each takes about 5 KB.
 MAX_CALLS: Final = 65536
 MAX_RESPONSE_BYTES: Final = (1 << 31) - 1  # no gRPC client accepts more
-# `memory_of` ignores a request up to this size, because the 5 KB of its call include it.
+# `memory_of` ignores a request up to this size, because the estimate of 5 KB per call covers it.
 UNCOUNTED_REQUEST_BYTES: Final = 256
-# A list of small messages takes this many times its encoded size once it is decoded.
+# Once decoded, a list of small messages takes about this many times its encoded size.
 DECODED_FACTOR: Final = 16
-# `memory_of` adds at most this much for decoded objects, because a large request is usually large
-# values, which do not grow. A Txn with very many fields can take more than this estimate.
+# `memory_of` adds at most this much for decoded objects. A large request consists mostly of values,
+# which decoding does not enlarge. A Txn with very many fields can exceed this estimate.
 MAX_DECODED_BYTES: Final = 256 << 10
-# An event that waits to be encoded takes this much memory. Its records belong to the store.
+# A watch event that waits to be encoded takes this much memory, apart from its key-value records,
+# which belong to the store.
 EVENT_BYTES: Final = 80
 UNCOUNTED_EVENTS: Final = 50  # 4 KB
-# A record that waits to be encoded takes only a reference into the store.
+# A key-value record that waits to be encoded takes this much memory: one reference into the store.
 RECORD_BYTES: Final = 8
 UNCOUNTED_RECORDS: Final = 500  # 4 KB
 # A response within both of these limits does not queue behind long jobs.
 SHORT_RESPONSE_SLICES: Final = 3  # at most 6 ms
 SHORT_RESPONSE_BYTES: Final = 128 << 10  # larger than nearly all single values
-# A response with more pieces is freed in slices. A smaller response is freed within 1 ms.
+# A response that was encoded in more pieces than this is freed in slices. Freeing a smaller one
+# takes at most about 1 ms.
 LARGE_RESPONSE_PIECES: Final = 32
-# An open call renews its token once less than this share of the token's TTL is left.
+# A call in progress renews its auth token once less than this share of the token's TTL is left.
 OPEN_CALL_TOKEN_SHARE: Final = 0.3
 # A call that requires a leader fails after this many election timeouts without a leader.
 LEADERLESS_ELECTIONS: Final = 3
@@ -145,7 +147,7 @@ class Method(NamedTuple):
     request: type[Message]
     handler: Handler[object]
     is_streaming: bool = False
-    # With `may_block`, a call can wait indefinitely although the method is unary.
+    # `may_block` marks a unary method whose calls can wait indefinitely, such as Lock.
     may_block: bool = False
     # A public method needs no user, and ignores a token.
     is_public: bool = False
@@ -160,7 +162,8 @@ def untyped(handler: Handler[R]) -> Handler[object]:
 class Call:
     """The state of a call, from its headers to its status; the base class of the transports."""
 
-    # The gRPC calls of one connection have the same `share`. A gateway call has none.
+    # The gRPC calls of one connection queue for turns through one `Share`, so that they do not
+    # crowd out other connections. A gateway call has none.
     share: Share | None = None
 
     def __init__(
@@ -188,7 +191,7 @@ class Call:
         self._encoding_memory = Reservation(backend.port.response_buffers)  # until `_write`
         self._uncounted_records = 0
         self._has_outcome = False  # the outcome of its `Write` has arrived
-        # The call has begun once the member has started and the caller is identified.
+        # `_begin` sets this, once the backend is ready and the caller is identified.
         self._has_begun = False
         self._awaits_request = False  # of a unary method
         self._read: Read | None = None  # a read that waits for its barrier
@@ -548,7 +551,8 @@ class Call:
                 if len(pieces) > 1:
                     self._count_encoding(sum(map(len, pieces)))
             else:
-                # If the response only needs encoding, its first slice does not queue as bulk work.
+                # A finished `Message` only needs encoding, which is often quick. So it waits for
+                # its first turn in the ordinary queue, not behind bulk work such as large reads.
                 if isinstance(result, tuple):
                     await self.backend.wait_for_turn(self.share)
                 steps = self._compute_and_encode(result)
@@ -620,7 +624,8 @@ class Call:
         pieces = self._encode_if_short(response) if must_queue else []
         if not pieces:
             if must_queue:
-                # `Backend.run` queues a job only after its first slice, so end that slice now.
+                # Yield, so that the job waits for its slot before it encodes anything.
+                # `Backend.run` makes a job wait only after its first slice.
                 yield
             pieces = yield from self._encode(response)
         self.method.metrics.sent_bytes += sum(map(len, pieces))

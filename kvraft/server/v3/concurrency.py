@@ -63,8 +63,8 @@ if TYPE_CHECKING:
 # As in etcd, a call that names no lease gets a new lease with this TTL.
 DEFAULT_TTL_S: Final = 60
 
-# No transaction in this module has a longer list of operations. The flag --max-txn-ops limits only
-# the transactions of clients.
+# The transactions of this module have at most this many operations per branch. They are validated
+# against this limit, because --max-txn-ops applies only to clients' transactions.
 _RECIPE_OPS: Final = 2
 _NO_LEADER: Final = Code.UNKNOWN, "election: no leader"
 _NOT_LEADER: Final = Code.UNKNOWN, "election: not leader"
@@ -179,7 +179,7 @@ class Contenders:
             raise
         own = _own_key(joined)
         # If the key already existed, an earlier call may hold the lock with it. A failure must then
-        # not delete the key, unless the key turns out to have a predecessor.
+        # not delete the key, unless an older key shows that this one is still waiting.
         may_withdraw = joined.succeeded
         try:
             while True:

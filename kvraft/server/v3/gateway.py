@@ -29,17 +29,18 @@ if TYPE_CHECKING:
     from kvraft.server.http.exchange import Exchange
     from kvraft.server.v3.backend import Backend
 
-# Some clients need each response in one chunk, so only a response beyond this size is split.
+# Some clients need each response in one HTTP chunk, so only a response beyond this size is split.
 MAX_CHUNK_BYTES: Final = 4 << 20
-# The pieces of a response up to this size are joined before they are written. Copying a larger
-# response would miss the CPU's cache.
+# The pieces of a response up to this size are joined before they are written. A larger response
+# does not fit in the CPU's cache, so copying it would be slow.
 MAX_JOINED_BYTES: Final = 256 << 10
 # In addition to its base64 data, a JSON body may have this many bytes of names and punctuation.
 JSON_OVERHEAD_BYTES: Final = 64 << 10
-# A Txn with more JSON objects is decoded in slices. This many take 4 ms. Without nesting, a Txn has
-# about 640 at the default --max-txn-ops.
+# A Txn with more JSON objects than this is decoded in slices, because this many take 4 ms. At the
+# default --max-txn-ops, a Txn without nesting has at most about 640.
 LONG_TXN_OBJECTS: Final = 1000
-# A larger JSON body of a unary call is decoded in slices. This size takes 4 ms if full of escapes.
+# A unary call's JSON body is decoded in slices if it is larger than this. A body of this size takes
+# 4 ms if it is full of escape sequences.
 LONG_BODY_BYTES: Final = 512 << 10
 
 BINARY_REQUEST: Final = b"application/x-kvraft-protobuf"  # in Content-Type: one plain message
@@ -95,7 +96,7 @@ class GatewayCall(Call):
         self._has_sent_headers = False
         self._is_complete = False  # the response ends after the queue
         self._paused_since_s = 0.0  # 0 while the client reads
-        # `_client_s` is the total time in which the client did not read, for the slow request log.
+        # This is the total time spent waiting for the client to read, for the slow request log.
         self._client_s = 0.0
         calls.add(self)
         exchange.defer_response(self)
@@ -104,7 +105,7 @@ class GatewayCall(Call):
         """As `Call.start`, but drop a call that could wait forever for a client that has left."""
         if self.is_open_ended:
             if self._exchange.is_half_closed():
-                # The client closed its side of the connection while this request was queued.
+                # The client has already closed its side, so a later disconnect would go unnoticed.
                 self.abandon()
                 self._exchange.abort_response()
                 return
@@ -176,7 +177,7 @@ class GatewayCall(Call):
             return protobuf_json.decode_all(request, body, 2 * max_fields), b""
         except protobuf.TrailingData as trailing:
             if self.input_ended:
-                # As in etcd, trailing data at the end of the body is ignored.
+                # As in etcd, invalid data after the last complete request is ignored.
                 return trailing.messages, b""
             self._has_new_input = True
             return trailing.messages, trailing.rest

@@ -68,7 +68,8 @@ class GrpcCall(Call):
         self.share = stream.connection.share
         self._stream = stream
         self._encoding = headers.get(b"grpc-encoding", b"")
-        # The decoded request reserves `_request_bytes` until the method polls for the next request.
+        # This much memory is reserved for the decoded request, until the method polls for the next
+        # one or the call ends.
         self._request_bytes = 0
         self._input = b""
         self._at = 0  # where its next message begins

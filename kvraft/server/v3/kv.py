@@ -41,19 +41,21 @@ from kvraft.server.v3.backend import Backend, unavailable
 from kvraft.server.v3.call import Call, Read, RequestStream, Write
 from kvraft.server.v3.member_backend import MemberBackend
 
-# At most this many renewals of one stream share a request to the leader.
+# At most this many lease renewals of one stream are sent to the leader in one request. An observer
+# uses the same limit for the renewals that it forwards.
 MAX_PIPELINED_RENEWALS: Final = 256
 RENEWAL_COST_US: Final = 2  # of forwarding one renewal
-# A renewal that comes this long after the stream's last response counts as periodic. On a busy
-# member, it may wait for the next tick, and share a heartbeat round with other renewals.
+# A renewal that arrives at least this long after the stream's last response counts as periodic, and
+# so as not urgent. A busy member may delay it until the next tick, to batch it with others.
 PERIODIC_RENEWAL_S: Final = 0.5
 # A range of up to this many keys can be read at once, without a task. A response with more records
 # is encoded in slices, which needs a task anyway.
 SHORT_RANGE_KEYS: Final = 64
-# A physical compaction polls for the freed memory at this interval, 20% of the default tick.
+# A compaction with `physical` set checks at this interval whether the old revisions have been
+# freed. The interval is 20% of the default tick.
 TRIM_POLL_S: Final = 0.02
-# As in etcd, a TTL is at least this many election timeouts. A shorter lease could not be renewed
-# across an election.
+# As in etcd, a lease's TTL is at least this many election timeouts. A shorter lease could expire
+# during an election.
 MIN_TTL_ELECTIONS: Final = 1.5
 
 
@@ -207,7 +209,8 @@ class KvWrites:
             if lease_ids:
                 caller, renewal = call.caller, _Renewal(call)
                 if backend.store.auth.is_enabled:
-                    # Reject a caller that is not a user here, before it causes work at the leader.
+                    # Reject an unknown user on this member, before the renewal causes work at the
+                    # leader.
                     backend.store.auth.user_of(caller)
                 may_wait = backend.port.loop.time() - responded_s >= PERIODIC_RENEWAL_S
                 backend.member.renew_leases(

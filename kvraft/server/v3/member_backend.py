@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from kvraft.server.http.port import Port
     from kvraft.server.runtime.member import Member
 
-# A token lives longer than its TTL by this share. A token in use therefore needs a renewal only
-# once per this share of its TTL.
+# A token stays valid for its TTL plus this share of it. So a token in constant use is renewed
+# through the log only once per this share of its TTL, not on every call.
 TOKEN_SLACK: Final = 0.1
 
 Outcome = Applied | Unavailable

@@ -120,7 +120,7 @@ class WatchService:
             self._changed.clear()
             while self._hub is not None and self._has_work(self._hub):
                 if self._backend.port.budget.full:
-                    # Wait only for a turn, not behind long jobs: all watchers need the dispatch.
+                    # Do not use `Backend.run`, which could make all watchers wait behind long jobs.
                     await self._backend.wait_for_turn()
                 else:
                     self._dispatch_slice(self._hub)

@@ -31,7 +31,8 @@ if TYPE_CHECKING:
 # A member's report is fetched at most once in this time, because each fetch opens a connection.
 REFRESH_S: Final = 0.9
 FETCH_TIMEOUT_S: Final = 1.5  # a slower member is shown as unresponsive
-# An older report is not shown, because it dates from an earlier visit to the web UI.
+# A report older than this is not shown. Reports are fetched only while the web UI is open, so the
+# last one may date from an earlier visit.
 MAX_AGE_S: Final = 5.0
 # A report lists at most this many observers, because more do not fit into the diagram.
 MAX_OBSERVERS: Final = 32

@@ -29,7 +29,8 @@ if TYPE_CHECKING:
     from kvraft.server.v3.api import V3Api
     from kvraft.server.webui.cluster import ClusterStatus
 
-# A listing of one directory has at most this many names: 20 MB, which a browser sorts in 0.5 s.
+# A listing or a search returns at most this many names. They take about 20 MB, and a browser sorts
+# them in 0.5 s.
 MAX_NAMES: Final = 200_000
 # This limits the number of parameters in a query string. `_parse_name_query` uses seven.
 MAX_FIELDS: Final = 10
@@ -76,7 +77,8 @@ class MemberRoutes:
     def __init__(self, running: RunningMember) -> None:
         self._running = running
         self._status: ClusterStatus | None = None
-        # The report is served even without a web UI, because the UIs of other members fetch it.
+        # This member's status report is served even without a web UI, because other members fetch
+        # it for their UIs and to compare settings.
         running.member.report = self._report
         if running.config.ui != OFF:
             router = running.client_port.router

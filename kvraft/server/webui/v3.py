@@ -26,7 +26,7 @@ from kvraft.server.webui.routes import MAX_NAMES, MAX_TEXT_BYTES
 if TYPE_CHECKING:
     from kvraft.core.mvcc.keyspace import KeySpace
 
-# This limits the size of a listing. It leaves room for MAX_NAMES rows of about 160 bytes each.
+# A listing ends once it exceeds this size, which leaves room for MAX_NAMES rows of 160 bytes.
 MAX_LISTING_BYTES: Final = 32 << 20
 # This limits the holders and waiters listed for all locks together. More would be too many to read.
 MAX_CONTENDERS: Final = 2000
@@ -44,15 +44,16 @@ _is_binary_uuid: Final = re.compile(rb".{6}[\x10-\x1f].[\x80-\xbf].{7}", re.DOTA
 
 class NamesRequest(NamedTuple):
     prefix: bytes = b""
-    # A nonempty `text` is searched for in all keys with the prefix, which are then not split at
-    # `/`.
+    # If `text` is given, the response lists the matching keys at any depth below the prefix.
+    # Otherwise it lists one level, with `/` as the separator.
     text: bytes = b""
     in_values: bool = False
     limit: int = 0
 
 
 class LeasesRequest(NamedTuple):
-    # Without `ids`, the response lists the leases with their keys.
+    # Without `ids`, the response lists all readable leases with their first keys. With `ids`, it
+    # has only the TTLs of those leases.
     ids: Sequence[int] = ()
 
 
@@ -113,13 +114,13 @@ def _children(keyspace: KeySpace, request: NamesRequest, listing: _Listing) -> S
                 if not listing.flush(keep=1):  # the last directory is still being counted
                     return
                 yield
-        # Pause after each page too: if all its keys are deleted, the inner loop never pauses.
+        # Yield after each page too: if all its keys are deleted, the inner loop never yields.
         yield
 
 
 def _matches(keyspace: KeySpace, request: NamesRequest, listing: _Listing) -> Steps[None]:
     prefix, revision = request.prefix, keyspace.revision
-    # A regular expression finds the literal text in linear time.
+    # Unlike `in`, a regular expression finds literal text in linear time for every input.
     search = re.compile(re.escape(request.text[:MAX_TEXT_BYTES].lower())).search
     for page, low, high in keyspace.index.spans(prefix, prefix_end(prefix), PAGE_KEYS):
         for record in page.records(low, high, revision):
@@ -166,7 +167,7 @@ def _lease_rows(call: Call, ids: Sequence[int]) -> Steps[list[list[Any]]]:
     first of them. One row beyond the limit shows that the listing is incomplete.
     """
     store, meter = call.backend.store, Meter()
-    # The result is not needed: with auth enabled, the call rejects a caller that is not a user.
+    # With auth enabled, this raises RpcError for a caller that is not a user.
     store.rights(call.caller)
     rows: list[list[Any]] = []
     for lease_id in ids or list(store.leases.by_id):

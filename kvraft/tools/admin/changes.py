@@ -37,8 +37,8 @@ if TYPE_CHECKING:
     from kvraft.core.storage import Files
     from kvraft.core.store.event import Event
 
-# A longer pause between two deletions starts a new run; see `_Deletions`.
-# The limit is long enough that commands typed by hand stay in one run.
+# Deletions that are further apart than this count as separate runs; see `_Deletions`. The limit is
+# long enough that commands typed by hand stay in one run.
 MAX_DELETION_PAUSE: Final = timedelta(minutes=1)
 # During a run of deletions, at most this many written keys and as many deleted keys are remembered.
 # Each of the two collections then takes about 10 MB.

@@ -70,7 +70,7 @@ if TYPE_CHECKING:
 
 
 _DAY_S: Final = 86_400
-# This is 2025-01-01. A clock that shows an earlier time was never set.
+# This is 2025-01-01. A clock that shows an earlier time is wrong, and probably was never set.
 _MIN_CLOCK_S: Final = 1_735_689_600
 
 _MIN_CLIENTS: Final = 1000
@@ -735,7 +735,7 @@ def _check_file_system(files: PosixFiles, path: str) -> Iterator[Finding]:
             f"{path} is on {kind}, so a reboot loses all data; use a disk, except for tests."
         )
     elif kind in _NETWORK_FILE_SYSTEMS or kind.split(".")[0] == "fuse":
-        # The test for FUSE excludes `fuseblk`, which is backed by a local block device.
+        # `fuseblk` does not match, on purpose: it is FUSE on a local block device.
         yield warning(
             f"{path} is on {kind}, where locks and syncs may be unreliable; use a local disk."
         )
