@@ -45,7 +45,7 @@ class AuthApi(ABC):
     """The auth of one API. The session must have no credentials of its own."""
 
     name: str
-    # The user's name is appended to this command.
+    # Messages suggest this command, followed by a user name, for changing a password.
     change_password_command: str
 
     def __init__(self, session: Session, report: Callable[[str], None]) -> None:
@@ -179,7 +179,8 @@ class V2(AuthApi):
 
     def set_password(self, user: str, password: str, *, is_new: bool) -> None:
         document = {"user": user, "password": password}
-        # Another client may have just created the user, whose password must not be overwritten.
+        # NEW_ONLY makes the request fail if another client has just created the user.
+        # That user's password must not be overwritten.
         headers = NEW_ONLY if is_new else ()
         status, response = self._send("PUT", f"{USERS}/{user}", self._login, document, headers)
         if status not in (200, 201):

@@ -51,8 +51,8 @@ if TYPE_CHECKING:
 
 EXIT_DIFFERENT: Final = 1
 EXIT_INTERRUPTED: Final = 130
-# The timeout of a client call is at least this long, even with a shorter --total-timeout.
-# A server can need that much time to send a tree of several million keys.
+# Clients from `connect` and `connect_side` have at least this timeout, even with a shorter
+# --total-timeout. A server can need that much time to send a tree of several million keys.
 TREE_TIMEOUT_S: Final = 120.0
 
 CONNECT_TIMEOUT_S: Final = 5.0

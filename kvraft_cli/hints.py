@@ -226,7 +226,7 @@ def stdin_value_hint(command: str, key: str) -> str:
 def failure_hint(failure: Failure, words: Sequence[str], environ: Mapping[str, str]) -> str:
     """Return the hint for a failure; empty if there is none."""
     reason = failure.reason
-    # This message is from argparse, which only kvraft's own commands use.
+    # This message is from argparse, which parses only the commands that etcdctl lacks.
     if "unrecognized arguments" in failure.text:
         return _suggest_flag_order(words)
     if failure.text.startswith("Found a member named"):
@@ -259,7 +259,8 @@ def failure_hint(failure: Failure, words: Sequence[str], environ: Mapping[str, s
         )
         line = _command_line([*options, "cluster-health"])
         return f"hint: `{line}` shows whether the cluster has a quorum{slow}\n"
-    # kvraft's own commands report a refused connection only as text, without a `reason`.
+    # The commands that etcdctl lacks do not set `failure.reason` for a refused connection, so
+    # search the message instead.
     if reason is None and "connection refused" in failure.text:
         return f"{_NO_SERVER_HINT}\n"
     return ""

@@ -42,6 +42,7 @@ _INTEGER: Final = re.compile(r"-?\d+")
 _DECODER: Final = json.JSONDecoder()
 _STRING_FIELDS: Final = frozenset(("key", "value", "expiration"))
 # Servers write these fields of a directory before `nodes`.
+# If one comes later, it is usable only if the directory's part is still buffered.
 _LEADING_FIELDS: Final = frozenset(("key", "expiration", "ttl"))
 _NUMBER_FIELDS: Final = frozenset(("ttl", "modifiedIndex", "createdIndex"))
 
@@ -78,11 +79,12 @@ class Reader:
     def __init__(self) -> None:
         self._decoder = codecs.getincrementaldecoder("utf-8")("replace")
         self._text = ""
-        # These are the directories whose children are being read.
+        # These are the directories whose children are being read, outermost first.
+        # A directory that the fast path has parsed is represented by None.
         self._open_directories: list[_OpenDirectory | None] = []
         # `_incomplete` counts the open directories whose key or TTL has not arrived yet.
         self._incomplete = 0
-        # `_buffered` holds back all parts from the first incomplete directory on.
+        # While a directory is incomplete, `_buffered` holds its part and all later parts.
         self._buffered: list[Part] = []
         self._root_started = self._root_ended = False
 

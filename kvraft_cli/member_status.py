@@ -62,6 +62,7 @@ class MemberSample:
     store_stats: Mapping[str, Any] | None = None
     observer_stats: Mapping[str, Any] | None = None
     # `headers` are from the response to a HEAD of the root key, with names in lower case.
+    # They provide the raft term and index if the metrics lack them.
     headers: Mapping[str, str] | None = None
     metrics: str | None = None
     healthy: bool | None = None
@@ -108,7 +109,7 @@ class MemberRow:
     # `own_version` is the version of kvraft.
     # `version` is the etcd version that clients may rely on.
     own_version: str = ""
-    # `observers` are the observers that the member lists. `more_observers` counts the rest.
+    # A member may list only some of its observers. `more_observers` counts the others.
     observers: list[Mapping[str, Any]] = field(default_factory=list)
     more_observers: int = 0
     v3: V3Status | None = None

@@ -99,6 +99,7 @@ class Session:
         self.endpoints = shuffled(endpoints)
         self._given_endpoints = frozenset(endpoints)
         # The fallback endpoints are the given endpoints that no member advertises.
+        # They are tried if an advertised endpoint is unreachable.
         self._fallback_endpoints: list[Url] = []
         self._pinned_index = 0
         self._timeout_s = timeout_s if timeout_s > 0 else None
@@ -106,7 +107,7 @@ class Session:
         self._deadline: float | None = None
         self._credentials = credentials
         self._report = report
-        # This is true if the endpoints list neither members nor peers.
+        # This is true if no endpoint could list the members, at `/v2/members` or `/v2/peers`.
         # A 404 response that is not JSON then counts as a failure of its endpoint.
         self._may_not_be_etcd = False
 

@@ -23,7 +23,8 @@ class Group(NamedTuple):
     name: str
     summary: str
     commands: tuple[Command, ...]
-    # etcdctl lacks the `extra` commands, so the help lists them only on a terminal.
+    # etcdctl lacks the `extra` commands. The help that scripts read must list the same commands as
+    # etcdctl's, so these are listed only on a terminal.
     extra: tuple[Command, ...] = ()
 
 

@@ -264,7 +264,7 @@ def _hint_for_guest(api: Session, flags: Flags) -> str:
     try:
         _, _, write = _fetch_role(api, "guest")
     except AdminError:
-        # If there is no guest role yet, the server creates it with this permission.
+        # Assume that the guest role is missing. Enabling auth creates it with this permission.
         write = ["/*"]
     return guest_write_hint(write, flags)
 

@@ -70,7 +70,7 @@ def add_arguments(parser: Parser) -> None:
 async def run(context: Context, settings: Settings) -> int:
     with closing(Progress(context, settings.quiet)) as progress, _output_errors():
         output = OutputFile(settings.output, context.stdout)
-        # If stdout is closed, the context writes to /dev/null, and the export would be lost.
+        # If stdout is closed, `context.stdout` writes to /dev/null, and the export would be lost.
         if output.is_stdout and not sys.stdout:
             raise CommandFailed("standard output is closed; redirect it, or pass --output FILE")
         async with connect(context) as client:
@@ -99,7 +99,7 @@ async def _read_export(
     try:
         version = str((await client.version()).get("etcdserver", ""))
     except ClientError:
-        # A gateway may forward only the keys API.
+        # The version is optional, because a gateway may forward only the keys API.
         version = ""
     index, taken_s = 0, 0.0
     records: dict[str, KeyRecord] = {}

@@ -51,7 +51,8 @@ if TYPE_CHECKING:
 DEFAULT_CONCURRENCY: Final = 128
 # The limit on --concurrency. More concurrent writes would only queue at the leader.
 MAX_CONCURRENCY: Final = 1024
-# A file that needs transcoding is read in chunks of this size.
+# At most this many bytes are read to detect UTF-16 or lone CRs, since such a file may have no LF.
+# Such a file is then converted in chunks of this size.
 CHUNK_BYTES: Final = 1 << 16
 
 ExistingKeys: TypeAlias = dict[str, str | None]
@@ -226,7 +227,7 @@ def _listing_roots(header: ExportHeader, settings: Settings, wanted: Tree) -> li
             hidden = [each for each in (key, *parents_of(key)) if "/_" in each]
             roots.append(min(hidden or [key], key=len))
             if not is_within(key, roots[-1]) or is_hidden(key, roots[-1]):
-                # The key is hidden even within its hidden ancestor, so it needs its own listing.
+                # That listing omits the key too, because a deeper component also begins with `_`.
                 roots.append(key)
     return roots
 

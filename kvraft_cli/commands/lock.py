@@ -53,10 +53,9 @@ if TYPE_CHECKING:
     from kvraft.client.operations import KeyOperations
     from kvraft_cli.context import Context
 
-# The command gets SIGTERM TTL/6 before the lock can expire, which gives it time to exit.
+# The command gets SIGTERM when only 1/6 of the lock's TTL is left, which gives it time to exit.
 TERM_TTL_DIVISOR: Final = 6
-# The command gets SIGKILL TTL/30 before the lock can expire, so that the signal takes effect in
-# time.
+# The command gets SIGKILL when only 1/30 of the TTL is left, so that it is gone before the expiry.
 KILL_TTL_DIVISOR: Final = 30
 # The delay until SIGKILL if the lock is already lost, for example because its key was deleted.
 # It is short, because the next holder may be running.
@@ -151,7 +150,7 @@ class _Job:
                 return await self._run_locked()
         except asyncio.CancelledError:
             self._report("interrupted")
-            # No signal is recorded if asyncio handled SIGINT before our handlers were installed.
+            # `_interrupted_by` is 0 if asyncio handled SIGINT before our handlers were installed.
             return -(self._interrupted_by or signal.SIGINT)
         except Unauthorized as error:
             raise CommandFailed(f"cannot lock {self._lock.directory}: {error}") from None

@@ -21,12 +21,12 @@ from kvraft.lib.http.message import MAX_ERROR_BODY_BYTES, ConnectError, Connecti
 from kvraft_cli import load_generator
 from kvraft_cli.mirror.tree import Entry
 
-# The timeout for all responses to one batch. By default, etcd itself reports a timeout after 7 s.
+# The timeout for all responses to one batch. It exceeds etcd's default request timeout of 7 s.
 BULK_TIMEOUT_S: Final = 15
 # One worker sends up to this many writes at once.
 # A batch shares one future and one timer, which saves CPU time.
 BULK_BATCH_SIZE: Final = 8
-# When the command is interrupted, it waits this long for outstanding responses.
+# An interrupted command waits this long for outstanding responses, in order to count their writes.
 BULK_DRAIN_S: Final = 2
 
 Outcome: TypeAlias = OutcomeUnknown | bool

@@ -58,14 +58,14 @@ from kvraft_cli.mirror.tree import (
 # The default number of workers that write to the target, and the limit on concurrent TTL polls.
 # Concurrent writes share fsyncs, and the limit leaves capacity for other clients.
 MIRROR_WORKERS: Final = 16
-# A root's keys with a TTL are polled individually up to this number, or up to 5% of its keys if
-# that is more. Beyond that, the root's whole tree is read instead.
+# The TTLs below one root are polled with one request per key for up to this many keys, or for up to
+# 5% of the root's keys if that is more. For more keys, one read of the whole tree is cheaper.
 MIRROR_INDIVIDUAL_TTLS: Final = 64
-# The pause after a periodic check is at least this multiple of the check's duration, so that these
-# checks take less than 10% of the time.
+# After a periodic comparison of both trees, the mirror pauses at least this many times as long as
+# the comparison took. So these comparisons take less than 10% of the time.
 CHECK_PAUSE_FACTOR: Final = 10
 
-# As the tolerance of a comparison, this ignores expiry times, which are compared separately.
+# With a tolerance of `NEVER`, a comparison of two trees treats any two expiry times as equal.
 # As a time, `-NEVER` means that something has not happened yet.
 NEVER: Final = math.inf
 # Expiry times that differ by at most this much count as equal.
@@ -97,7 +97,7 @@ class _Root:
         self.loaded = False
         # The model includes all events up to `index`.
         self.index = 0
-        # `read_index` is the source's index at the last complete read of this root.
+        # `read_index` is the source's index when `_reread` last brought the model up to date.
         self.read_index = 0
         self.resyncs = 0
         self.journal: list[tuple[WatchEvent, float]] | None = None
@@ -132,7 +132,7 @@ class Mirror:
             delete_extra=settings.delete_extra,
             grace_s=settings.grace_s,
         )
-        # The target's initial tree is kept only until the first steps have been derived from it.
+        # The target's initial tree is kept only until the first writes and removals are queued.
         self._initial_target: Tree = {}
         # `_survey_result` has the source's tree, the source's index, and the target's tree.
         self._survey_result: tuple[Tree, int, Tree] | None = None
@@ -376,13 +376,13 @@ class Mirror:
         try:
             result = await self._source.get(key, quorum=True)
         except EtcdError:
-            # The key was probably deleted. A watch event or the next check updates the model.
+            # The key was probably deleted. A watch event or the next reread updates the model.
             return
         entry = model.entries.get(key)
         newer = entry_of(result.node, self._clock())
         if entry is None or entry.value != newer.value or newer.modified < entry.modified:
             # The read and the model show different versions of the key.
-            # A watch event or the next check updates the model.
+            # A watch event or the next reread updates the model.
             return
         model.put(key, newer._replace(modified=entry.modified))
 

@@ -124,7 +124,7 @@ class Model:
             gone = self.remove(key) if self.covers(key) else ()
             return [Remove(key, gone)] if gone else []
         if not self.covers(key):
-            # The model excludes hidden keys, whose events some servers return from their history.
+            # Ignore hidden keys. Some servers return their events from the watch history.
             return []
         entry = entry_of(event.node, now)._replace(modified=event.index)
         steps: list[Step] = []
@@ -172,8 +172,8 @@ def writes_between(before: Tree, wanted: Tree, tolerance_s: float) -> Iterator[S
             yield UpdateTtl(key) if kind is DifferenceKind.TTL else Write(key)
 
 
-# A search for runnable steps examines at most this many removals, and as many writes.
-# Keys wait while their directory is written, so the search must span many small directories.
+# One search for steps that can run examines at most this many pending removals, and as many writes.
+# It is large enough to look past keys that are waiting for their directory to be written.
 MAX_SCANNED: Final = 256
 
 

@@ -28,16 +28,16 @@ class MirrorStatus:
 
     pending: int = 0  # steps that wait or run
     conflicts: dict[str, str] = field(default_factory=dict)  # key -> why it cannot be written
-    # `extra` counts the keys that only the target had at the last check.
+    # `extra` counts the keys that only the target had at the last comparison of both trees.
     extra: int = 0
     keys: int = 0  # of the source
-    # `source_index` is the source's index at its last complete read.
+    # `source_index` is the source's index at the last comparison of both trees.
     source_index: int = 0
     target_keys: int = 0  # as of the last check
     events: int = 0
     writes: int = 0
     removals: int = 0
-    # `ttl_updates` counts the TTLs that were updated without writing the value.
+    # `ttl_updates` counts the keys that were updated only to correct their TTL at the target.
     ttl_updates: int = 0
     # `resyncs` counts how often the watch could not resume, so that the source's tree was reread.
     resyncs: int = 0
@@ -155,7 +155,7 @@ async def _list_accounts(client: Client) -> set[str]:
 async def undetectable_data(source: Client, prefix: str) -> list[str]:
     """Describe the data that a copy of this prefix may omit, but that no request can detect."""
     found = [] if prefix == "/" else [f"any keys outside {prefix}"]
-    # A gateway may forward only the keys API.
+    # The version request may fail, because a gateway may forward only the keys API.
     with suppress(ClientError):
         if str((await source.version()).get("etcdserver", "")).startswith("3."):
             found.append("any v3 keys; copy them with `etcdctl make-mirror`")

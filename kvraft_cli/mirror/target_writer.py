@@ -207,7 +207,8 @@ class TargetWriter:
         if wanted is not None and wanted.is_dir:
             self.add([Write(error.cause)])
         else:
-            # The model has no such directory. The next event or check resolves the mismatch.
+            # Our view of the source has no such directory, so it may be out of date.
+            # Retry later, when a watch event or a reread of the source may have updated it.
             self._back_off(error)
 
     async def _wait_for_work(self) -> None:

@@ -112,7 +112,7 @@ def compare(
     for key, wanted in source.items():
         found = target.get(key)
         if found is wanted:
-            # The two trees may share the objects of equal entries.
+            # The trees may share one object for equal entries, which needs no comparison.
             continue
         if (kind := _difference_kind(wanted, found, tolerance_s)) is not None:
             yield Difference(key, kind, wanted, found)

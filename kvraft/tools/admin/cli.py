@@ -56,7 +56,7 @@ def _resolve_endpoints(parser: argparse.ArgumentParser, flag: options.FlagValue)
     for url in urls or [""]:
         try:
             parts = urlsplit(url)
-            # Reading `port` raises ValueError if the port is not a number.
+            # Reading `port` raises ValueError if the port is not a number, or is out of range.
             _ = parts.port
         except ValueError as error:
             parser.error(f"{origin}: {url!r}: {error}")
@@ -184,7 +184,7 @@ def run_reporting_errors(run: Callable[[], int]) -> int:
         try:
             sys.stdout.flush()
         except OSError:
-            # The error was reported above. Close stdout, or Python would report it again at exit.
+            # An error was already reported. Close stdout, or its flush would fail again at exit.
             with suppress(OSError):
                 sys.stdout.close()
 

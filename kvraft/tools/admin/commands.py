@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from kvraft.core.mvcc.store import MvccStore
     from kvraft.tools.admin.etcd_import import Imported
 
-# The limit on --bump-revision. Revisions have 63 bits, which leaves room for thousands of restores.
+# The limit on --bump-revision. It allows thousands of restores before a 63-bit revision overflows.
 MAX_REVISION_BUMP: Final = 10**15
 
 _VERIFY_HELP: Final = """\
@@ -177,7 +177,7 @@ def _settings_from_environment(flags: argparse.Namespace) -> server_settings.Ser
     flags may describe another cluster, and a rehearsal uses another directory.
     """
     variables = {name: os.environ[name] for name in _MEMBER_VARIABLES if name in os.environ}
-    # ETCD_JOIN is invalid without ETCD_INITIAL_ADVERTISE_PEER_URLS.
+    # The parser would reject ETCD_JOIN without ETCD_INITIAL_ADVERTISE_PEER_URLS, so drop it.
     if "ETCD_INITIAL_ADVERTISE_PEER_URLS" not in variables:
         variables.pop("ETCD_JOIN", None)
     member = server_settings.parse([], variables)
@@ -403,7 +403,7 @@ def _has_member(files: PosixFiles, paths: Paths, replace: bool) -> bool:
     try:
         has_log = Storage.exists(files, paths.data, paths.wal, restoring=True)
     except ForeignData as error:
-        # Replace the error, whose advice is meant for the start of a member.
+        # The original error has advice on starting a member, so raise one about the restore.
         raise ForeignData(
             f"cannot restore: {' or '.join(paths.dirs_from_flags())} contains etcd's files; nothing"
             " was changed. Give kvraft its own data directory and WAL directory"

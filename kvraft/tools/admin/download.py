@@ -38,7 +38,8 @@ BACKUP_READ_TIMEOUT_S: Final = 60
 Progress = Callable[[int, float], None]
 """Receives the bytes downloaded so far and the seconds that took."""
 
-# Each of these response headers reports an omission from the backup, which the text describes.
+# A member sets these response headers if it has left something out of the backup.
+# Each text tells the user what is missing.
 _OMISSIONS: Final = (
     (
         b"x-kvraft-left-out",
@@ -67,7 +68,7 @@ class BackupSource(NamedTuple):
     local: bool = False
     # `timeout_s` limits the wait for the start of a response.
     timeout_s: float = BACKUP_READ_TIMEOUT_S
-    # `deadline_s` ends the whole download, and is on the monotonic clock.
+    # `deadline_s` is the time on the monotonic clock at which the whole download is aborted.
     deadline_s: float = math.inf
 
     def cap_timeout(self, timeout_s: float) -> float:

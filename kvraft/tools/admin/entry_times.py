@@ -18,7 +18,7 @@ from kvraft.core.raft.entry import Entry, EntryKind
 from kvraft.core.replica.limits import WALL_STAMP_INTERVAL_MS
 from kvraft.core.store.request import Op, decode_request, op_of
 
-# Clocks may differ by this much. A larger difference means that one of them is wrong.
+# The clocks of two machines may differ by this much. A larger difference counts as an error.
 MAX_CLOCK_SKEW: Final = timedelta(seconds=1)
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
@@ -117,7 +117,8 @@ class Cutoff:
         self._time, self._inclusive = time, inclusive
         # `_reached` is the time of the entry at `index`.
         self._reached: datetime | None = None
-        # `_undated` counts the entries between `index` and `next_index` whose time is unknown.
+        # `_undated` counts the non-empty entries between `index` and `next_index` that have no
+        # known time.
         self._undated = 0
         self._previous: datetime | None = None
         # `_setback` is a warning about the first backward step of a clock near the given time.

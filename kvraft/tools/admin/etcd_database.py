@@ -44,7 +44,8 @@ _BATCH_BYTES: Final = 4 * _MIB
 
 _BATCH_ITEMS: Final = 4000
 _MIN_BATCH_ITEMS: Final = 100
-# While etcd keeps changing the file, each batch is tried this many times, and so is the whole file.
+# A running etcd can change the file during a read. This limits the attempts to read one batch, and
+# the attempts to read the whole file, which start over after a compaction.
 _MAX_ATTEMPTS: Final = 200
 # The limit on fields in one protobuf message. A role at kvraft's size limit has about 16,000.
 _MAX_FIELDS: Final = 100_000
@@ -64,10 +65,11 @@ class Database:
     store: MvccStore = field(default_factory=MvccStore)
     # `consistent_index` is the last log entry that the database includes.
     consistent_index: int = 0
-    # These users were created without a password, so the replay sets none for them.
+    # These users were created without a password. Password changes in etcd's log give them none.
     passwordless: set[str] = field(default_factory=set)
     has_checksum: bool = False
-    # If a meta page is invalid, the database may lack etcd's last transaction.
+    # bbolt records its last two transactions in two meta pages.
+    # If one of them is invalid, the database may lack etcd's last transaction.
     has_invalid_meta: bool = False
     # `backup` is set if kvraft wrote the file and etcd has not used it since.
     backup: CompleteBackup | None = None

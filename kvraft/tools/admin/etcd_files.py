@@ -102,7 +102,7 @@ class Log:
     # `gap` is a warning if the log, the snapshots and the database do not fit together.
     gap: str = ""
     notes: list[str] = field(default_factory=list)
-    # `problems` describes corruption that causes no loss of data.
+    # `problems` describes the corrupt snapshot files that were skipped.
     problems: list[str] = field(default_factory=list)
 
     @property
@@ -225,7 +225,7 @@ def _records(log: Log, path: Path, checksum: int | None) -> Iterator[tuple[int, 
         log.is_in_use = True
         log.notes.append("etcd is still running; its later writes are not included")
     offset, size = 0, len(content.rstrip(b"\0"))  # etcd 3 preallocates the file
-    # Only etcd 3 aligns its records to 8 bytes, so alignment identifies its files.
+    # Only etcd 3 aligns its records to 8 bytes, so an aligned file should be preallocated.
     is_aligned = True
     while offset < max(size, 1):
         start = offset + 8
@@ -238,7 +238,8 @@ def _records(log: Log, path: Path, checksum: int | None) -> Iterator[tuple[int, 
             record = _verified(content[start:end], checksum)
         except DecodeError as error:
             if is_in_use and offset:
-                # The running etcd was writing this record while the file was read.
+                # Assume that the running etcd was still writing this record, and end the log here.
+                # This does not distinguish an unfinished record from a corrupt one.
                 return
             if path != log.last_file or not _is_torn(content, start, end, padded, checksum):
                 raise Corrupt(str(path), offset, str(error), ADVICE) from None

@@ -52,7 +52,7 @@ _PROGRESS_ENTRIES: Final = 20_000
 _WRITES: Final = (b"PUT", b"POST", b"DELETE")
 _METHODS: Final = (*_WRITES, b"SYNC", b"QGET")
 _VERSION: Final = b"/0/version"
-# These are two of etcd's kinds of membership change. The other kinds add a voter or a learner.
+# These are etcd's codes for the removal and the update of a member. Its other codes add a member.
 _REMOVE, _UPDATE = 1, 2
 
 _ATTRIBUTES: Final = re.compile(rb"/0/members/([0-9a-f]+)/attributes")
@@ -103,7 +103,7 @@ class Imported(NamedTuple):
     info: BackupInfo
     rows: list[tuple[str, str]]
     notes: list[str]
-    # `problems` describes corruption that causes no loss of data.
+    # `problems` describes the corrupt snapshot files that were skipped.
     problems: list[str]
     # `gap` explains why the data may be outdated. It is empty if there is no such reason.
     gap: str
@@ -333,7 +333,7 @@ class _Replay:
     def _apply(self, request: _V2Request) -> None:
         store, method, path = self.store, request.method, clean(request.path)
         if method == b"SYNC":
-            # Set the time directly, because a new leader's time may be earlier than the store's.
+            # Set the time directly, because it may have to go back, and `apply` only advances it.
             store.now_ns = self.synced_ns = request.time_ns
             while store.expiry_due():
                 store.apply(Request.sync(request.time_ns))

@@ -49,7 +49,7 @@ _CORRUPT: Final = 2  # the kind of alarm
 # With its default election timeout, etcd raises any shorter lease TTL to this value.
 _MIN_TTL_S: Final = 2
 # The limit on the nesting of protobuf messages.
-# By default etcd allows 128 nested transactions, and each takes two levels.
+# It exceeds the 256 levels of the 128 nested transactions that etcd allows by default.
 _MAX_DEPTH: Final = 400
 
 _BASE64: Final = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
@@ -121,7 +121,7 @@ def decode_request(entry: Entry) -> Request | None:
     try:
         request = protobuf.decode(Request, entry.data, len(entry.data), _MAX_DEPTH)
     except protobuf.DecodeError as error:
-        # One possible cause is a user name that is not UTF-8.
+        # This also happens with an intact entry whose user name is not UTF-8.
         raise ForeignData(
             f"cannot apply entry {entry.raft_index} of etcd's log: {error}; start etcd, write a v3"
             " key as root, and stop it again, so that its database includes this entry"
@@ -320,7 +320,7 @@ class V3Replay:
         # This import is deferred because only logs from before etcd 3.5 have plain passwords.
         import bcrypt
 
-        # The salt's seed is unique to the request, and the same on all members.
+        # Derive the salt from the request, because all members must restore the same hash.
         seed = f"{header.id} {request.name}".encode()
         salt = base64.b64encode(hashlib.sha256(seed).digest()[:_SALT_BYTES]).rstrip(b"=")
         setting = b"$2a$%02d$%b" % (BCRYPT_COST, salt.translate(_TO_BCRYPT_BASE64))

@@ -111,7 +111,8 @@ def restored_cluster(
 ) -> NewCluster:
     info = verified.info
     origin = f"{info.cluster_id:x} {info.meta.index} {verified.summary.digest.hex()}"
-    # Members that were restored with different --bump-revision values must not form one cluster.
+    # The IDs also depend on the v3 revision, so that members that were restored with different
+    # --bump-revision values cannot form one cluster.
     if verified.v3 is not None:
         origin += f" {verified.v3.keyspace.revision}"
     return replica_builder.new_cluster(initial_cluster, f"{token}\n{origin}", name)
@@ -135,7 +136,7 @@ def restore(
     voters = tuple(member.id for member in cluster.members)
     meta = SnapshotMeta(verified.info.meta.index, verified.info.meta.term, Membership(voters, ()))
     if verified.v3 is not None:
-        # Auth tokens are valid only in the original cluster.
+        # The new cluster must not accept the auth tokens of the original cluster.
         verified.v3.auth.tokens.clear()
     with closing(verified.chunks()) as source:
         storage = Storage.create(

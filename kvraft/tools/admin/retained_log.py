@@ -34,7 +34,8 @@ from kvraft.tools.admin.entry_times import (
 if TYPE_CHECKING:
     from kvraft.core.replica.replica import Replica
 
-# Removed keys and revisions are freed in steps of this size.
+# One call of `Store.reclaim` frees at most this many removed v2 nodes.
+# The value matters little, because the call is repeated until nothing is left.
 RECLAIM_NODES: Final = 10_000
 
 _UNIX_TIMES: Final = range(10**9, 10**10)  # in seconds, from 2001 to 2286
@@ -79,11 +80,11 @@ class RetainedLog:
         self.remarks: list[str] = []
         names = snapshots.snapshot_names(files.list_dir(self._paths.snap))
         self._snapshots = {name.index: name for name in names if name.index <= self.last}
-        # `_stamps` has the latest stamp at the index of each snapshot.
+        # `_stamps` maps the index of each snapshot to the log's latest time stamp at that index.
         self._stamps: dict[int, Stamp] = {}
         # A stretch is a range of consecutive raft indices whose state a replay can produce.
         self._stretches: list[range] = []
-        # `_first_time` is the earliest known time in any stretch.
+        # `_first_time` is the time of the first entry in the stretches that has a known time.
         self._first_time: datetime | None = None
         self._last_time: datetime | None = None
 

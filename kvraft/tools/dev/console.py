@@ -100,7 +100,8 @@ class KeyCommands:
         watch, self._watch = self._watch, None
         if watch is not None and self._watch_task is not None:
             await watch.aclose()
-            # Cancel the task, because it may be waiting for the current command to finish.
+            # Cancel the task, because it may be waiting to print an event.
+            # It cannot print until the current command has finished.
             self._watch_task.cancel()
             await asyncio.wait((self._watch_task,))
 

@@ -126,7 +126,7 @@ class TerminalFrontend:
                         self._screen.line(self._screen.red(f"{name} has stopped: {failure}"))
                 for name, followed in sources.items():
                     source = cluster.source(name)
-                    # The source is None while the observer switches to another source.
+                    # Report only a new source. It is None while the observer follows no member.
                     if source not in (followed, None):
                         sources[name] = source
                         self._screen.line(f"{name} follows {source}")

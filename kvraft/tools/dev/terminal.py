@@ -397,7 +397,7 @@ class Keyboard:
         try:
             data = os.read(self._fd, _READ_BYTES)
         except OSError:
-            # The terminal is gone. The process also receives SIGHUP in that case.
+            # The terminal is probably gone, so stop reading from it.
             self.stop()
             return
         if not data:

@@ -138,7 +138,7 @@ def up(args: argparse.Namespace) -> None:
     try:
         listening = control.bind_socket(args.name)
     except OSError:
-        # NoLab means that the other lab is still starting.
+        # NoLab means that the other lab is still starting, or has just exited.
         with suppress(control.NoLab):
             # This request raises an error if the lab belongs to another user.
             control.request(args.name, "status")

@@ -27,7 +27,7 @@ _FORBIDDEN_RESPONSE: Final = (
     b"HTTP/1.1 403 Forbidden\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n"
     b"This lab belongs to another user; `kvraft lab up` starts one of your own.\n"
 )
-# The responses to these paths contain the URLs of members.
+# The responses to these paths contain the URLs of members, which are rewritten for outside clients.
 _MEMBER_LIST_PATHS: Final = frozenset((b"/v2/members", b"/v2/machines"))
 
 _HEADERS_END: Final = b"\r\n\r\n"

@@ -26,7 +26,7 @@ from kvraft.layers.fleet.unit_file import UnitFile
 from kvraft.tools.lab.plan import POLL_S
 from kvraft.tools.lab.programs import BIN_DIR, LAB_RUN_DIR, ROOT, print_table
 
-# The timeout of `systemctl start`, which is the same as systemd's.
+# The timeout of `systemctl start`. It equals systemd's default.
 UNIT_START_TIMEOUT_S: Final = 90.0
 
 HOST_STATE_DIR: Final = f"{ROOT}/run/units"
@@ -140,8 +140,7 @@ class Manager:
         concerned = self._stopped_with(name)
         await self._backend.stop(name)
         for each in concerned:
-            # This wait needs no timeout, because the unit's own settings limit how long a stop
-            # takes.
+            # This wait has no timeout. The unit's TimeoutStopSec decides how long a stop may take.
             await self._wait_for(each)
         return 0
 
