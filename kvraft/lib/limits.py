@@ -10,7 +10,8 @@ from __future__ import annotations
 from typing import Final
 
 # --- peers -------------------------------------------------------------------------------
-# This limits one frame between peers. An append holds up to 1 MiB of entries, or one larger entry.
+# This limits one frame between peers. A Raft append holds up to 1 MiB of entries, or one larger
+# entry. The write-ahead log also starts a new record once a batch of entries reaches this size.
 MAX_FRAME_BYTES: Final = 32 << 20
 # This limits one write, so that its entry fits into a frame with room to spare.
 MAX_ENTRY_BYTES: Final = 30 << 20
@@ -33,7 +34,8 @@ ENTRY_OVERHEAD_BYTES: Final = 64
 # --- clients -----------------------------------------------------------------------------
 # A server accepts at most this many client connections. A low file descriptor limit reduces that.
 MAX_CLIENT_CONNECTIONS: Final = 16384
-# This many file descriptors are reserved for peers, the log and snapshots, as in etcd 2.3.
+# This many file descriptors are reserved for peers, the log, snapshots and the monitoring port.
+# etcd 2.3 reserves as many.
 RESERVED_DESCRIPTORS: Final = 150
 # Up to this many file descriptors are set aside for connections that are accepted but not yet
 # counted: those from the listen backlog, and those in a TLS handshake.

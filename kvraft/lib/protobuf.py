@@ -38,17 +38,19 @@ from typing import (
     get_type_hints,
 )
 
-# Messages may nest this deep, as in Google's parsers. Each level costs a stack frame.
+# Decoded messages may nest this deep, as in Google's parsers. The encoders and the JSON decoder
+# recurse for each level.
 MAX_DEPTH: Final = 100
-# The encoder pauses once a slice reaches this size: about 700 small messages, which take 2 ms.
+# The encoder pauses after this much output, and `encode_if_small` gives up at this size. That is
+# about 700 small messages, which take 2 ms.
 SLICE_BYTES: Final = 16 << 10
 # The decoder pauses after this many fields, which take 1 ms.
 SLICE_FIELDS: Final = 1000
 # `encode_if_small` assumes this size per list item, to give up on a long list before encoding it.
 LIST_ITEM_BYTES: Final = 256
-# A template encodes at most this many list items between two pauses, which takes 1 ms.
+# A `ListTemplate` encodes at most this many list items in one call, which takes 1 ms.
 RUN_ITEMS: Final = 500
-# This limits the bytes of one run of list items, so that their copies fit into the CPU's cache.
+# A `ListTemplate` encodes about this many bytes in one call, so that they fit into the CPU's cache.
 RUN_BYTES: Final = 64 << 10
 
 INT64: Final = 0
@@ -64,7 +66,7 @@ _FIXED64: Final = 1
 _LENGTH_DELIMITED: Final = 2
 _FIXED32: Final = 5
 _UINT64_MASK: Final = (1 << 64) - 1
-# In the mypyc build, an integer below this value needs no allocated object.
+# Integers below this value take a fast path: in the mypyc build, they need no allocated object.
 _SHORT: Final = 1 << 56
 # No number of bytes or fields reaches this value.
 _UNLIMITED: Final = _SHORT
@@ -239,8 +241,7 @@ def encode_in_slices(
                 out.append(b"".join(run))
                 size += len(out[-1])
                 at += len(run)
-                # The run is a second copy that `on_slice` does not count, so it is freed before a
-                # pause.
+                # Free the items before a pause: `out` has a copy, and `on_slice` counts only that.
                 run.clear()
             elif field.kind != MESSAGE or not may_be_large(value[at]):
                 item, first = value[at], len(out)

@@ -33,7 +33,8 @@ from kvraft.lib.protobuf import (
 
 # The decoder pauses after this many messages, which take 1 ms.
 SLICE_MESSAGES: Final = 300
-# This much is encoded between two pauses, in 0.4 ms. A multiple of 3 needs no base64 padding.
+# A long bytes value is encoded in slices of this size, which take 0.4 ms each. The size is a
+# multiple of 3, so that only the last slice gets base64 padding.
 BASE64_SLICE_BYTES: Final = 3 << 16
 
 _URL_SAFE: Final = bytes.maketrans(b"-_", b"+/")
@@ -205,7 +206,7 @@ def decode_in_slices(message: type[M], data: bytes, max_fields: int) -> Generato
     for count, _ in enumerate(_decode_documents(message, data, max_fields, messages)):
         if messages:
             break
-        # Each of the first two steps reads the whole text, so a pause follows each.
+        # The first step scans the whole text and the second parses it, so a pause follows each.
         if count < 2 or count % SLICE_MESSAGES == 0:
             yield
     return messages[0] if messages else message()

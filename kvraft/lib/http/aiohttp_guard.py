@@ -54,7 +54,7 @@ class Connection(web.RequestHandler):
         self._request_being_served: web.BaseRequest | None = None
         # A new connection counts as a started request, so the timeout for headers applies to it.
         self._request_started = True
-        # Timeouts count from this time: when the current state began, or when the client last read.
+        # Timeouts count from this time: when the wait began, or when `_unsent_bytes` last changed.
         self._waiting_since_s = slots.loop.time()
         self._unsent_bytes = 0
 

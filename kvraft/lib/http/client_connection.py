@@ -30,8 +30,7 @@ from kvraft.lib.net.tls import remote_alert
 if TYPE_CHECKING:
     from kvraft.lib.http.pool import Pool
 
-# A client buffers a response with a Content-Length up to this size, and delivers it in one call.
-# On the server side, `Exchange.respond` sends a larger body without a Content-Length.
+# A response with a Content-Length up to this size is buffered, and delivered in one call.
 SMALL_RESPONSE_BYTES: Final = 64 << 10
 # An idle connection is closed after this time, usually before a server or load balancer closes it.
 IDLE_CONNECTION_S: Final = 30
@@ -167,7 +166,7 @@ class Connection(asyncio.Protocol):
     def check_deadline(self, now_s: float) -> None:
         """Close the connection after a read timeout or idle timeout; called twice a second."""
         if self.transport.get_write_buffer_size():
-            # The request is still being sent, and the kernel's timeout covers that phase.
+            # The request is still being sent. The kernel enforces the pool's write timeout, if any.
             self._last_activity_s = now_s
             return
         silent_s = now_s - self._last_activity_s

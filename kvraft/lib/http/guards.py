@@ -134,8 +134,8 @@ class Guards:
             if name not in self._hosts and not is_ip_address(name):
                 return False
         if self.needs_origin:
-            # With CORS the host is not cached, because the fast path for known hosts adds no
-            # headers.
+            # With CORS the host is not cached: requests to known hosts take the server's fast path,
+            # which adds no CORS headers.
             return True
         if len(host) <= MAX_KNOWN_HOST_BYTES:
             if len(self.known_hosts) >= MAX_KNOWN_HOSTS:

@@ -12,7 +12,8 @@ from typing import Final, NamedTuple
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 
-# This limits the body of one response. A tree of several million keys fits.
+# This limits the body of a buffered response, and one event of a watch. A tree of several million
+# keys fits.
 MAX_RESPONSE_BYTES: Final = 1 << 30
 # This limits the headers of a response. Our servers allow about as much for a request.
 MAX_RESPONSE_HEAD_BYTES: Final = 1 << 20
@@ -196,8 +197,7 @@ class ResponseParser:
         self.body: list[bytes] = []  # received, but not yet returned by `take_body`
         self.has_head = self.complete = self.keep_alive = False
         self._head_bytes = 0
-        # A trailing line end is held back here until the next byte shows whether the line is
-        # folded.
+        # A trailing line end is held back here, because a header may continue on the next line.
         self._line_end = b""
 
     def close(self) -> None:

@@ -33,8 +33,8 @@ REQUEST_TIMEOUT_S: Final = 300
 IDLE_TIMEOUT_S: Final = 300
 # A client is disconnected if it reads nothing of its pending output for this long.
 STALL_TIMEOUT_S: Final = 300
-# Under pressure, these timeouts replace those above (the idle timeout only if connections are
-# scarce). No client may hold a scarce slot for minutes, and reconnecting costs only a millisecond.
+# Under pressure (see PRESSURE_THRESHOLD), these timeouts replace those above, so that no client
+# holds a scarce resource for minutes. The idle timeout changes only if connections are scarce.
 PRESSURE_HEAD_TIMEOUT_S: Final = 5
 PRESSURE_REQUEST_TIMEOUT_S: Final = 30
 PRESSURE_IDLE_TIMEOUT_S: Final = 5
@@ -42,7 +42,8 @@ PRESSURE_STALL_TIMEOUT_S: Final = 10
 # A server is under pressure above this share of a limit on its connections, streams or buffers.
 # etcd 2.3 warns at the same share of its file descriptors.
 PRESSURE_THRESHOLD: Final = 0.8
-# A sweep checks this many connections per event loop iteration, which takes about 0.5 ms.
+# The search for expired deadlines checks this many connections per event loop iteration, which
+# takes about 0.5 ms.
 SWEEP_SLICE: Final = 2000
 
 
@@ -53,7 +54,8 @@ class Timeouts(NamedTuple):
     request_s: int
     idle_s: int
     stall_s: int
-    # With `evicts_idle`, an idle connection may be closed to make room for a new connection.
+    # This is true under pressure. A connection that is idle or slow to send its request may then be
+    # closed to make room for a new one.
     evicts_idle: bool
 
 
@@ -122,7 +124,7 @@ class ConnectionSlots(Generic[C]):
         self.max_connections = max_connections
         self.timeouts = NORMAL_TIMEOUTS
         # `evictable` lists the connections that the last sweep found idle or slow to send a
-        # request, each with the time since when the server has been waiting.
+        # request, each with the time at which the server began to wait for it.
         self.evictable: list[tuple[float, C]] = []
         self.now_s = loop.time()
         self._log = log

@@ -167,7 +167,7 @@ class DnsCache:
             # A daemon thread, so that a dead name server does not delay process exit.
             threading.Thread(target=self._run_lookups, name="names", daemon=True).start()
         except RuntimeError:
-            # Python 3.12 cannot start threads in atexit handlers, so this thread does the lookup.
+            # No thread can be started, as in Python 3.12's atexit handlers, so do the lookup here.
             self._run_lookups()
         return future
 

@@ -64,7 +64,7 @@ def command_context(ca_file: str, cert_file: str, key_file: str) -> ssl.SSLConte
     for path in filter(None, (cert_file, key_file, ca_file)):
         read_pem_file(path)
     context = bare_client_context()
-    # As with etcdctl, a CA file without a certificate is accepted, and then no server is trusted.
+    # As with etcdctl, a CA file without a valid certificate is accepted. No server is then trusted.
     with suppress(TlsError):
         load_trusted_cas(context, ca_file)
     if cert_file:
@@ -111,7 +111,7 @@ class ReloadingContext:
             return None
         except (OSError, TlsError) as error:
             # An unreadable file, such as a renewed key that belongs to another user, counts as a
-            # change.
+            # change. The reload then fails and logs the reason.
             return hash(str(error))
 
 

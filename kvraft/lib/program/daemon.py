@@ -59,7 +59,7 @@ class Server(ABC):
     def status(self) -> str:
         """A one-line status for operators."""
 
-    # The default does nothing, because most servers have no files to reload.
+    # The default does nothing, because some servers have no files to reload.
     def reload(self) -> None:  # noqa: B027
         """Reload files that may have been renewed, such as certificates."""
 

@@ -27,8 +27,8 @@ from kvraft.lib.quoting import one_line, without_credentials
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop, TimerHandle
 
-# Repetitions are counted for at most this many different lines in one second. Further lines are
-# logged without merging.
+# `RepeatFilter` tracks at most this many different lines at a time, which limits its memory.
+# Further lines are logged without merging.
 MAX_MERGED_LINES: Final = 256
 
 

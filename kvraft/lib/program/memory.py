@@ -22,8 +22,8 @@ from kvraft.lib.program import logs
 ADVICE: Final = "raise the limit, or store less; --quota-backend-bytes limits a member's keys"
 
 _ADDRESS_SPACE: Final = "address space limit (RLIMIT_AS)"
-# This much of an address space limit cannot hold data: it goes to libraries, and to the stacks and
-# malloc arenas of threads.
+# About this much of an address space limit goes to libraries, and to the stacks and malloc arenas
+# of threads. It is therefore not counted as available for data.
 _UNUSED_ADDRESS_BYTES: Final = 250_000_000
 _DATA_SIZE: Final = "data size limit (RLIMIT_DATA)"
 # By the controllers in /proc/self/cgroup: the mount point, the files with limits, and the fields
@@ -41,7 +41,8 @@ _UNLIMITED_BYTES: Final = 1 << 62
 # This much is reserved for logging the last line when memory runs out. It covers a few of the 1 MiB
 # arenas in which Python allocates.
 _RESERVE_BYTES: Final = 4 << 20
-# Alpine's Python uses this stack size too. None of our threads recurses deeply.
+# Threads get a stack of this size under a resource limit, as in Alpine's Python. None of our
+# threads recurses deeply.
 _THREAD_STACK_BYTES: Final = 1 << 20
 # `release_free_pages` checks the resource limits once in this many steps, which is every few
 # milliseconds. A check takes as long as ten steps.

@@ -58,8 +58,8 @@ FORWARDED: Final[Collection[int]] = (
 """All signals but those that the kernel sends about the owner's own actions."""
 FATAL: Final = {*FORWARDED} - _SUSPENDING_SIGNALS - {signal.SIGCONT, signal.SIGURG, signal.SIGWINCH}
 """The forwarded signals that terminate a process by default."""
-# After these signals, leftover processes are stopped even if the command exits with 0. SIGHUP is
-# not among them, because it may mean "reload".
+# After these signals, as after SIGTERM, leftover processes are stopped even if the command exits
+# with 0. SIGHUP is not among them, because it may mean "reload".
 _INTERRUPTS: Final = {signal.SIGINT, signal.SIGQUIT}
 _SHELL: Final = b"/bin/sh"
 _CANNOT_RUN: Final = 126  # exit codes, as in shells
@@ -148,8 +148,8 @@ class Supervisor:
                     signal.raise_signal(number)
                     signal.signal(number, handler)
             case ["leftovers"]:
-                # Whether leftover processes are stopped depends on the signals received, so the
-                # relay sends the supervisor the signals that have not been forwarded yet.
+                # The command has exited and left processes behind. Whether they are stopped depends
+                # on the signals received, so the relay reports those not yet forwarded.
                 if not _send(self._relay, "leftovers"):
                     _send(self._channel, "leftovers", [])
             case ["exited", status, expired]:

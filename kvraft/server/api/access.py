@@ -52,7 +52,7 @@ if TYPE_CHECKING:
 
 # Anonymous requests are logged at most once per interval, because there may be thousands.
 GUEST_LOG_INTERVAL_S: Final = 1
-# The objects of one parsed header take this much memory, in addition to its text.
+# The objects of one parsed header take about this much memory, in addition to its text.
 FIELD_OVERHEAD_BYTES: Final = 130
 
 INSUFFICIENT_CREDENTIALS: Final = "Insufficient credentials"
@@ -270,7 +270,7 @@ class AccessControl:
 
         def authorize(user: User) -> None:
             if not self._service.accepting():
-                # A snapshot began to load during the password check.
+                # The member began to load a snapshot during the password check, so start again.
                 self.admit(exchange, needed, run)
                 return
             verdict = self._decide_user(user, needed)
@@ -296,7 +296,7 @@ class AccessControl:
 
         `recursive` is the client's parameter, whether or not it affects this write.
         """
-        # The permission depends on whether the key is a directory, so catch up first.
+        # The permission depends on whether the key is a directory, so wait for an up-to-date store.
         if not self._service.accepting():
             self._startup.hold(
                 lambda: self.admit_change(exchange, request, recursive, run), exchange
@@ -310,7 +310,7 @@ class AccessControl:
     def _names_directory(self, request: Request) -> bool:
         """Whether a trailing slash means a directory, as in `admit_read`; never for a file."""
         if request.op == Op.CREATE_IN_ORDER:
-            # An in-order create changes only what is below the path.
+            # A POST creates a key below the path, so the path always names a directory.
             return True
         kind = self._node_type(request.path)
         if request.op == Op.UPDATE:
@@ -335,7 +335,7 @@ class AccessControl:
         A trailing slash in the request means a directory, which `/a/*` allows reading. A file is
         not a directory however it is spelled, nor is a missing key that a watch waits for.
         """
-        # The permission depends on whether the key is a directory, so catch up first.
+        # The permission depends on whether the key is a directory, so wait for an up-to-date store.
         if not self._service.accepting():
             self._startup.hold(lambda: self.admit_read(exchange, path, params, run), exchange)
             return

@@ -210,7 +210,7 @@ class BackupRoute:
 
     def _start_backup(self, exchange: MemberConnection, passwords: bool, v3_users: bool) -> None:
         if not self._service.accepting():
-            # The member is loading a snapshot, so it has no complete store to back up.
+            # The member is loading a snapshot or has not caught up, so its store may be incomplete.
             self._reject(exchange, LOADING)
             return
         if not self._slots.acquire():

@@ -29,7 +29,7 @@ from kvraft.server.http.port import Port
 from kvraft.server.http.response import JSON, LAST_CHUNK, METRICS, status_line
 from kvraft.server.http.router import Router
 
-# A form body may be as large as Go 1.19 allows.
+# A member accepts request bodies up to Go 1.19's limit for a form. gRPC calls have their own limit.
 MAX_FORM_BYTES: Final = 10 << 20
 
 

@@ -34,12 +34,12 @@ if TYPE_CHECKING:
 # At most this many requests wait for the member to catch up, which limits their memory. Further
 # requests fail at once.
 MAX_WAITING_FOR_START: Final = 10_000
-# A request that has waited this long fails with error 300, like any request that times out.
+# A request that has waited this long for the member to catch up fails with a timeout error.
 START_WAIT_S: Final = 7
 # While requests wait, the queue checks at this interval whether the member has caught up.
 START_POLL_MS: Final = 10
-# While other jobs wait, a read of a larger key or directory goes to the budget's bulk queue. A
-# smaller read takes under a millisecond.
+# While other jobs wait for the event loop, a read of a larger key or directory is deferred as bulk
+# work (see `LoopBudget`). A smaller read takes under a millisecond.
 BULK_READ_BYTES: Final = 64 << 10
 
 TIMED_OUT: Final = b"etcdserver: request timed out"
@@ -62,8 +62,8 @@ class StartupQueue:
         self._loop = loop
         self._waiting: deque[tuple[float, Callable[[], None], ErrorHandler]] = deque()
         self._timer: TimerHandle | None = None
-        # This returns the total time that the member has waited for snapshots of an application's
-        # state machine. That time does not count toward `START_WAIT_S`.
+        # This returns the total time that does not count toward `START_WAIT_S`. An embedded member
+        # excludes its waits for snapshots of the application's state machine.
         self.excluded_ns: Callable[[], int] = lambda: 0
 
     def _now_s(self) -> float:
@@ -256,7 +256,7 @@ class Keys:
     def _read_after_barrier(
         self, path: bytes, params: Params, handler: ResultHandler, problem: Unavailable | None
     ) -> None:
-        # One heartbeat round releases many reads at once, which may exhaust the budget.
+        # One heartbeat round completes many read barriers at once, which may exhaust the budget.
         if self._budget.full:
             self._budget.later(partial(self._read_after_barrier, path, params, handler, problem))
         elif problem is not None:

@@ -126,6 +126,6 @@ class _LongForm:
         except BadParameters as bad:
             exchange.on_error(bad.code, bad.cause, 0)
         else:
-            # A slice of a form takes as long as a slice of a listing.
+            # A slice of a form takes about as long as a slice of a directory listing.
             budget.spend(LISTING_COST_US)
             budget.later(self.read, is_bulk=True)

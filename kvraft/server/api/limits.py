@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from typing import Final
 
-# Each slice of a listing or of a long form is charged at least this much to the loop's budget.
+# Each slice of a long response, such as a directory listing, or of a long form is charged at least
+# this much to the loop's budget.
 LISTING_COST_US: Final = 1000
 # Encoding a v2 response is charged to the loop's budget at this rate, which is about the speed of
 # escaping binary values.
 JSON_BYTES_PER_US: Final = 80
-# A streamed listing encodes up to this many nodes per slice, which takes under 1 ms.
+# A large directory is read in slices of up to this many nodes, which take under 1 ms each.
 VIEW_SLICE_NODES: Final = 500
 # This limits the body of a request that changes the membership or the log level. A real list of
 # URLs is far smaller.

@@ -30,7 +30,7 @@ PATH: Final = b"/v2/members"
 METHODS: Final = (b"GET", b"POST", b"DELETE", b"PUT")
 _JSON_CONTENT_TYPE: Final = b"application/json"
 _PEER_URLS_FIELD: Final = "peerurls"
-# An ID may have leading zeros. This limit on its digits keeps parsing cheap.
+# An ID has up to 16 hex digits, after any leading zeros. This limit keeps parsing cheap.
 _MAX_ID_DIGITS: Final = 1000
 _HEX_DIGITS: Final = frozenset("0123456789abcdefABCDEF")
 

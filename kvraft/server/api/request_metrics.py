@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 # At most this many slow requests are logged per second. If all are slow, a few lines are enough.
 SLOW_LINES_PER_SECOND: Final = 10
-# A path or a name is cut to this length in a log line, because it may have a megabyte.
+# A path or a name is cut to this length in a log line, because it may be a megabyte long.
 MAX_EXCERPT_BYTES: Final = 200
 
 

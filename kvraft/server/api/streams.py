@@ -24,7 +24,8 @@ if TYPE_CHECKING:
 
 # Each write of events is charged this much to the loop's budget, in addition to its bytes.
 WAKE_COST_US: Final = 10
-# A watch's events are written in batches of about this size, which holds a few dozen small events.
+# While a client keeps up, its events are written in batches of about this size, which holds a few
+# dozen small events.
 SHARED_WRITE_BYTES: Final = 16384
 
 
@@ -69,7 +70,7 @@ class WatchResponse:
         watcher = self._watcher
         events = watcher.events
         budget = exchange.port.budget
-        # Once this call has handled a piece of a large event, it lets the deferred jobs go first.
+        # A large event is handled in pieces. After one piece, other waiting jobs get to run first.
         has_had_piece = False
         while events:
             must_wait = budget.full or (has_had_piece and budget.is_contended())

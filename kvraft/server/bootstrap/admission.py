@@ -59,8 +59,8 @@ ADMISSION_ATTEMPTS: Final = 4
 # A name stays reserved for this long, to cover the time until the added member publishes it. The
 # value is below ADMISSION_TIMEOUT_S, so that a waiting process outlasts an abandoned reservation.
 NAME_RESERVATION_S: Final = 30
-# Undoing an unfinished join delays a cancellation, so its timeout is short. The next attempt to
-# join also cleans up.
+# Undoing an unfinished join delays the end of a canceled start, so its timeout is short. If it
+# times out, the next attempt to join cleans up.
 WITHDRAWAL_TIMEOUT_S: Final = 3
 
 _TRANSIENT_ERRORS = (DidNotHappen, OutcomeUnknown, ReadFailed, MembershipError, IdError)
@@ -281,8 +281,8 @@ async def _inspect_cluster(
 async def _is_running(
     member: MemberInfo, cluster_id: int, settings: ServerSettings, context: ContextSource
 ) -> bool:
-    # An embedded member may have no client URLs to publish, so probe its peer URLs for its
-    # identity.
+    # `already_bootstrapped` may miss a member without client URLs, such as an embedded one. So
+    # check whether a member with this identity responds at its peer URLs.
     if member.name and not member.client_urls:
         elsewhere = {*member.peer_urls} - {*settings.initial_advertise_peer_urls}
         if await running_cluster.serves_at(Identity(member.id, cluster_id), elsewhere, context):
@@ -297,8 +297,8 @@ async def _add_member(
     """Try once to remove the member that this one replaces, and to add it. Raises KvraftError."""
     # Inspect the cluster before the first write, because a rejected process must change nothing.
     await _inspect_cluster(client, settings, context)
-    # A cluster that exceeds its quota must still be able to replace members. Safety does not depend
-    # on unique names.
+    # A cluster that exceeds its quota must still be able to replace members, so the reservation is
+    # then skipped. Safety does not depend on unique names.
     with suppress(QuotaExceeded):
         await _reserve_name(client, settings)
     # Inspect the cluster again, because the previous holder of the name may have joined meanwhile.
