@@ -38,22 +38,23 @@ if TYPE_CHECKING:
     from kvraft.core.histogram import Histogram
     from kvraft.server.bootstrap.settings import ServerSettings
 
-# This many young objects trigger a collection, which then takes about 2 ms.
+# This many young objects (those created since the last collection) trigger a garbage collection,
+# which then takes about 2 ms.
 GC_THRESHOLD_OBJECTS = 20_000
 # The collector checks at this interval whether a collection is due. If the load jumps right after a
 # check, collecting the objects created until the next check takes about 10 ms.
 GC_CHECK_INTERVAL_S = 0.1
-# The collector checks more often while objects are created quickly, because they can reach the
-# threshold in only 20 ms.
+# The collector checks at this interval while objects are created quickly, because they can then
+# reach `GC_THRESHOLD_OBJECTS` in only 20 ms.
 GC_BUSY_INTERVAL_S = 0.01
-# The young objects are counted at this interval, which limits how long garbage accumulates. Each
-# count may cause a collection.
+# Python's own counter can miss young objects, so they are also counted directly at this interval.
+# That limits how long garbage accumulates.
 GC_COUNT_INTERVAL_S = 0.25
-# A count of at most this many young objects causes no collection, so an idle server does not
+# A direct count triggers a collection only above this number, so that an idle server does not
 # collect.
 GC_IDLE_OBJECTS = 200
-# Survivors are frozen once there are more than this. Until then each collection visits them again,
-# which takes up to about 0.5 ms.
+# Objects that survive a collection are excluded from later ones (`gc.freeze`) once there are more
+# than this. Until then each collection visits them again, which takes up to about 0.5 ms.
 GC_FREEZE_OBJECTS = 5_000
 # Survivors are also frozen after a collection that took longer than this. Their count alone is not
 # enough, because a long list is one object, but is slow to visit.

@@ -74,7 +74,7 @@ def replace(command_line: FlagSet, environ: Mapping[str, str]) -> FlagSet | None
     flags = server_flags.new_flag_set()
     flags.set("config-file", path)
     etcd3_flags.read_environment(flags, {"ETCD_ENABLE_V3": environ.get("ETCD_ENABLE_V3", "")})
-    # Discard the log lines about the variable, which may be empty or overridden by the file.
+    # Discard the log lines about ETCD_ENABLE_V3, which may be empty or overridden by the file.
     flags.lines.clear()
     for name in command_line.given & {"check", "enable-v3"}:
         flags.set(name, str(command_line.boolean(name)))
@@ -224,10 +224,10 @@ def _set(flags: FlagSet, name: str, node: Node) -> None:
         elif isinstance(item.value, int | float) and name.endswith(_NANOSECOND_KEYS):
             texts.append(f"{item.value:.0f}ns")
         elif isinstance(item.value, float) and "e+" in item.text:
-            # Helm writes large integers in this notation.
+            # Helm writes large integers like `8e+09`. Convert them to plain digits.
             texts.append(format_scalar(item.value))
         elif name.endswith("-bytes") and re.fullmatch(r"\d+(\.\d+)?[eE]\d\d?", item.text):
-            # The newer YAML parser of etcd reads `8e9` as a number, although ours reads it as text.
+            # etcd's YAML parser reads `8e9` as a number, but ours reads it as text.
             texts.append(format_scalar(float(item.text)))
         elif item.value is not None:
             texts.append(item.text.strip())

@@ -34,7 +34,8 @@ from kvraft.server.bootstrap.discovery_client import (
 )
 from kvraft.server.bootstrap.settings import format_cluster, parse_cluster
 
-# The backoff doubles up to this limit, so that a recovery of the service is still noticed soon.
+# The pause between retries doubles up to this limit, so that a member soon notices when the
+# discovery service is back.
 DISCOVERY_MAX_BACKOFF_S: Final = 64
 # This pause follows a watch that ended without an event, to prevent a busy loop.
 DISCOVERY_EMPTY_WAIT_PAUSE_S: Final = 0.5

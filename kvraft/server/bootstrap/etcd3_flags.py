@@ -55,7 +55,7 @@ RENAMED: Final = {
     "log-output": "log-outputs",
 }
 
-# This repeats the cost that `api/password.py` uses, because that module is slow to import.
+# This is a copy of `BCRYPT_COST` in `api/password.py`, because that module is slow to import.
 _BCRYPT_COST: Final = 10
 
 # Names, the most that they may ask for, and the cause with the alternative.

@@ -51,8 +51,8 @@ if TYPE_CHECKING:
 
 # A probe waits this long for a response. A slower member counts as unreachable.
 FORCE_PROBE_TIMEOUT_MS: Final = 2000
-# This timeout tests whether an unresponsive member still accepts connections. The kernel of a
-# stalled process accepts within a round trip.
+# After a probe times out, this is the timeout for checking whether the member still accepts
+# connections. It is short because the kernel accepts them even for a stalled process.
 STALLED_PROBE_S: Final = 0.5
 _PROBE_ERRORS: Final = (OSError, ValueError, TypeError, LookupError, OverflowError, RecursionError)
 

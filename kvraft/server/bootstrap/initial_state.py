@@ -44,7 +44,8 @@ if TYPE_CHECKING:
 
     FollowUp = Callable[[Service], Coroutine[None, None, None]]
 
-# While the disk is full, startup is retried at this interval. Each attempt reads the whole log.
+# While the disk is full, startup is retried at this interval. The interval is long because each
+# attempt reads the whole log.
 START_RETRY_S: Final = 5
 
 _NOTHING_TO_FORCE = (
@@ -248,7 +249,7 @@ async def _open_storage_with_retry(
 
 def _free_space(files: Files, settings: ServerSettings) -> None:
     paths = Paths.of(settings.data_dir, settings.wal_dir)
-    # On some file systems, even removing a file needs free space.
+    # On some file systems, even removing a file needs free space, so this may fail too.
     with suppress(DiskFull):
         for path in purge_stopped(files, paths, *settings.required_files):
             _log.warning("the disk is full; removed %s, which recovery does not need", path)
@@ -397,10 +398,11 @@ async def _create_cluster(
     own_id = cluster.identity.member_id
     others = [url for one in cluster.members if one.id != own_id for url in one.peer_urls]
     if settings.discovery:
-        # Skip the check: the service tracks earlier registrations, and peers may not be up yet.
+        # Do not ask the peers whether this member has run before: the discovery service rejects a
+        # repeated registration, and the peers may not be up yet.
         others = []
     probe_s = limits.BOOTSTRAP_PROBE_S
-    # A single-member cluster has no peers to query, and skips the import.
+    # The import is late so that a member without peers to query starts faster.
     if others:
         from kvraft.server.bootstrap import running_cluster
 

@@ -10,11 +10,12 @@ from typing import Final
 DISCOVERY_REQUEST_S: Final = 5
 # The watch for other members is reissued after this time, because routers drop idle connections.
 DISCOVERY_WAIT_S: Final = 600
-# This limits one response. A listing of 20,000 registrations, at 200 bytes each, needs half of it.
+# This limits a response from the discovery service, or from that service's backend. A listing of
+# 20,000 registrations, at 200 bytes each, needs half of it.
 DISCOVERY_MAX_RESPONSE_BYTES: Final = 8 << 20
 # Go's HTTP client follows the same number of redirects.
 DISCOVERY_MAX_REDIRECTS: Final = 10
-# This limits the registrations under one token. A cluster usually has fewer than ten members.
+# A member rejects a token with more registrations than this. A real cluster has far fewer.
 DISCOVERY_MAX_REGISTRATIONS: Final = 20_000
 # The store's index in a response header has 64 bits, and thus at most 20 digits.
 MAX_INDEX_DIGITS: Final = 20
@@ -24,11 +25,11 @@ MAX_INDEX_DIGITS: Final = 20
 PROBE_BODY_BYTES: Final = 4096
 
 # --- membership --------------------------------------------------------------------------
-# A joining member waits this long for one peer to send the member list, as in etcd 2.3. The same
-# timeout applies to connecting for any document, and to the handshake of a test stream.
+# A joining member waits this long for one peer to send the member list, as in etcd 2.3. This is
+# also the timeout for connecting in `peer_documents.fetch`, and for testing a Raft handshake.
 JOIN_TIMEOUT_S: Final = 10
-# A probe waits this long to connect to a peer, as in etcd 2.3. The comparison of settings allows
-# the same time for fetching a peer's whole report.
+# A probe waits this long to connect to a peer, as in etcd 2.3. `shared_settings` allows the same
+# time for fetching a peer's settings.
 BOOTSTRAP_PROBE_S: Final = 1
 # This is the pause between attempts to join, or to change the peer URLs. A new member's ID is
 # derived from the time in seconds, so a faster retry of a join could get the same ID again.

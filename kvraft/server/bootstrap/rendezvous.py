@@ -62,11 +62,11 @@ if TYPE_CHECKING:
     PeerSockets = Sequence[tuple[Sequence[socket.socket], ContextSource | None]]
 
 PROPOSAL_PATH: Final = "/raft/proposal"
-# This is the pause between polls of the initial members. A first start needs several polls, and
-# each poll opens one connection per member.
+# The pause between polls of the initial members is short, because a first start needs several
+# polls. It is not shorter, because each poll opens a connection to every member.
 POLL_PAUSE_S: Final = 0.25
-# A cluster is bootstrapped only after this long without an incoming Raft connection. With the
-# default timeouts, a running member redials within about 2 s per peer URL.
+# A cluster is bootstrapped only after this long without an incoming Raft connection, which would
+# show that one exists. By default, a running member redials within about 2 s per peer URL.
 QUIET_S: Final = 3
 
 _ADVICE: Final = (
@@ -96,7 +96,8 @@ class _Dialer:
 
     def __init__(self) -> None:
         self._reason = ""
-        # The quiet period starts now, because connections go unnoticed until the port is served.
+        # This is the time of the last Raft connection. It starts as the current time, because
+        # earlier connection attempts would have gone unnoticed.
         self._at_s = time.monotonic()
 
     def record(self, exchange: HttpConnection) -> None:

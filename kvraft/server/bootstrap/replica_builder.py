@@ -108,7 +108,7 @@ def replica_settings(settings: ServerSettings) -> ReplicaSettings:
         snapshot_keep_entries=SNAPSHOT_KEEP_ENTRIES,
         cluster_version=CLUSTER_VERSION,
         strict_reconfig=settings.strict_reconfig_check,
-        # An empty name is not published, because it marks a member that has not started.
+        # Do not write an empty name to the member list: it marks a member that has not started.
         publishes=bool(settings.name),
         enable_v3=settings.enable_v3,
         quota_bytes=settings.quota_bytes,

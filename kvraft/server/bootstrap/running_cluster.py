@@ -46,7 +46,8 @@ if TYPE_CHECKING:
     from kvraft.server.bootstrap.settings import ServerSettings
     from kvraft.server.transport.tls import ContextSource
 
-# A peer that accepts connections may be busy, and gets at least this long to list the members.
+# A peer that accepts connections may be busy, so it gets at least this long to send its member list
+# or its `rendezvous.Proposal`.
 MEMBERS_RESPONSE_S: Final = 5
 
 _log = logger("etcdserver")

@@ -49,7 +49,7 @@ MIN_ELECTION_HEARTBEATS: Final = 5
 # This caps `--max-request-bytes` at the most that etcd recommends. Larger requests would block the
 # event loop for longer.
 MAX_V3_REQUEST_BYTES: Final = 10 << 20
-# A token's TTL is capped at 31 years, so that its deadline in nanoseconds fits into 63 bits.
+# `--auth-token-ttl` is capped at 31 years, so that a deadline in nanoseconds fits into 63 bits.
 MAX_TOKEN_TTL_S: Final = 10**9
 # A shorter `--wal-retention`, other than 0, causes a warning: it leaves no time to notice a
 # mistake, and the number was probably meant as hours.
@@ -77,8 +77,8 @@ class V3Config(NamedTuple):
     keep_revisions: int = 0  # auto compaction by revision; 0: off
     progress_notify_s: float = 600
     token_ttl_s: int = 300
-    # With `trusts_common_name`, a gRPC call without a token runs as the user in the client
-    # certificate's common name, unless a proxy has relayed the call.
+    # With `trusts_common_name`, the common name in a client's certificate identifies a v3 user.
+    # This applies only to requests that have no other credentials and did not pass through a proxy.
     trusts_common_name: bool = False
 
 
@@ -88,7 +88,8 @@ class MemoryLimits(NamedTuple):
     request_bytes: int = MAX_BUFFERED_BODY_BYTES
     response_bytes: int = MAX_UNSENT_BYTES
     pending_bytes: int = MAX_PENDING_BYTES
-    # `retained_bytes` limits the old data that slow readers keep. 0 means the sum of the quotas.
+    # Slow readers may keep `retained_bytes` of old data in memory, plus the unused quota. 0 stands
+    # for the sum of the quotas.
     retained_bytes: int = 0
     log_bytes: int = MEMORY_LOG_BYTES
     total_bytes: int = 0  # the memory limit itself; 0: none

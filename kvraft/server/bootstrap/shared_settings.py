@@ -20,8 +20,8 @@ if TYPE_CHECKING:
     from kvraft.core.replica.replica import ReplicaSettings
     from kvraft.server.bootstrap.settings import V3Config
 
-# Quotas may differ by this share, because similar machines have slightly different memory limits,
-# from which quotas are derived.
+# The members' quotas may differ by this fraction without a warning. Default quotas are derived from
+# memory limits, which differ slightly even between similar machines.
 QUOTA_TOLERANCE: Final = 0.05
 _QUOTA: Final = "the quota in bytes (--quota-backend-bytes, or derived from the memory limit)"
 

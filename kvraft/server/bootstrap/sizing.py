@@ -21,22 +21,22 @@ from kvraft.server.bootstrap.settings import MemoryLimits, ServerSettings
 BASE_BYTES: Final = 100_000_000
 DATA_FACTOR: Final = 2
 # Data gets at least 1/8 of the memory limit, even if less remains after BASE_BYTES: an idle member
-# needs only half of BASE_BYTES.
+# needs only half of BASE_BYTES. The minimum sizes of quotas and buffers also use this divisor.
 MIN_DATA_DIVISOR: Final = 8
 # An API that fills the budget must not block the other, which may hold the locks of an application.
 MIN_QUOTA_DIVISOR: Final = 3
 
-# This covers the in-memory log and the frames of peers during a flood of large values.
+# This much is set aside for the in-memory log and for messages between members, which grow when
+# clients write many large values.
 PEERS_BYTES: Final = 100_000_000
-# Applied log entries may use 1/32 of the memory limit, up to their default of 32 MB, which a limit
-# of 1 GiB allows.
+# Applied log entries may use 1/32 of the memory limit, but at most their default of 32 MB.
 LOG_DIVISOR: Final = 32
 # Even under a small memory limit, the in-memory log has room for several appends of 1 MiB.
 MIN_LOG_BYTES: Final = 8_000_000
 # Requests and pending writes get one part each. Responses get the rest.
 BUFFER_PARTS: Final = 6
-# Each part has at least this size, so that the largest request fits. The budgets for all buffers
-# and for the old data that slow readers keep use the same minimum.
+# Each of the `BUFFER_PARTS` has at least this size, so that the largest request fits. The limit on
+# the old data that slow readers keep has the same minimum, unless the data budget is smaller.
 MIN_PART_BYTES: Final = 16 << 20
 
 
@@ -73,8 +73,8 @@ def _limits_within(settings: ServerSettings, limit_bytes: int) -> MemoryLimits:
         data_bytes = min(data_bytes, settings.total_quota_bytes)
     free_bytes = limit_bytes - BASE_BYTES - PEERS_BYTES
     buffer_bytes = retained_bytes = max(MIN_PART_BYTES, (free_bytes - data_bytes) // 2)
-    # A v3 response is built whole in memory (v2 streams it), so with v3 or an explicit quota the
-    # buffers get a share that does not depend on the data.
+    # With v3 or an explicit quota, the size of the buffers does not depend on the data. v3 needs
+    # the room because it builds each response whole in memory, whereas v2 streams it.
     if settings.quota_bytes or settings.enable_v3:
         buffer_bytes = max(free_bytes // 3, limit_bytes // MIN_DATA_DIVISOR)
     retained_bytes = min(retained_bytes, limit_bytes - BASE_BYTES - data_bytes - buffer_bytes)

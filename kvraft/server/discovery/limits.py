@@ -15,10 +15,10 @@ MAX_REDIRECTS: Final = 10
 WATCH_TIMEOUT_S: Final = 300
 # A request's body must arrive within this time, so that a slow sender cannot hold a connection.
 BODY_TIMEOUT_S: Final = 10
-# The start of a connection's first request is buffered up to this size, to normalize it. aiohttp
-# accepts only 8 KiB per line.
+# At most this much of a connection's first request is buffered for `normalize_start`. That is
+# ample, because aiohttp accepts only 8 KiB per line.
 MAX_LINE_BYTES: Final = 64 << 10
-# This limits a request's body. A registration has a few hundred bytes.
+# This limits a request's body, except for a multipart form. A registration has a few hundred bytes.
 MAX_BODY_BYTES: Final = 64 << 10
 # This is the default limit of connections. Each waiting member needs one connection.
 MAX_CONNECTIONS: Final = 4096

@@ -47,7 +47,8 @@ from kvraft.server.http.response import CONTINUE
 from kvraft.server.http.target import redirect_page
 
 _MINUTE_S = 60.0
-# The rate limiter treats an IPv6 network of this size as one address, since it is one customer's.
+# IPv6 addresses that share a prefix of this length share one rate limit, because one customer
+# usually has the whole network.
 _IPV6_PREFIX_BITS = 64
 
 

@@ -29,7 +29,7 @@ class ObserverConnection(asyncio.Protocol):
         # uvloop's transports do not derive from asyncio's, they only behave like them.
         link = cast("asyncio.Transport", transport)
         link.set_write_buffer_limits(FEED_UNSENT_BYTES)
-        # An observer that has vanished without closing its connection must not keep its slot.
+        # Without this, an observer that has vanished would still count toward the observer limit.
         detect_dead_link(link)
         self._feeds.begin(self._feed, link)
 

@@ -41,9 +41,9 @@ if TYPE_CHECKING:
     from kvraft.core.replica.replica import Replica
     from kvraft.server.feed.reads import SourceReads
 
-# If an observer is ahead of its source, the source may only be lagging. So the observer is rejected
-# only if the source was up to date at least this long after admitting the observer. The margin
-# allows for clock drift.
+# An observer that is ahead of its source may have a replaced history, or the source may be lagging.
+# The observer is rejected only if the source was up to date at least this long after admitting it.
+# The margin allows for clock drift.
 AHEAD_MARGIN_S: Final = 1
 
 # All observers get the same bytes, as if from one leader to one member.
@@ -81,16 +81,18 @@ class Feed:
         self.urls = urls
         self.paused = False  # the observer reads slowly
         self.snapshot: Generator[bytes] | None = None  # the pieces that were not sent yet
-        # The feed has a backlog while the observer catches up from a snapshot or from the disk.
+        # While the observer catches up, the backlog keeps the entries that it still needs in the
+        # log, and reads them from the disk if necessary.
         self.backlog: Backlog | None = None
-        # `piece_scheduled` is set while the next piece of the snapshot is about to be sent.
+        # `piece_scheduled` is set while a call of `_send_piece` is pending, to prevent a second
+        # one.
         self.piece_scheduled = False
         self.branch = Branch()
         self.admitted_ns = admitted_ns
         # The checksum of the observer's log stays here until the source has verified it.
         self.unverified_checksum: int | None = None
-        # `clock_offset_ns` is the observer's clock minus the source's. It is None for an observer
-        # of release 0.3.0, which sends no clock readings.
+        # `clock_offset_ns` estimates the observer's clock minus the source's. It is None for an
+        # observer of release 0.3.0, which sends no clock readings.
         self.clock_offset_ns: int | None = None
         self.read_confirmed = False  # a `READ` notice follows the applied entries
 
@@ -117,8 +119,8 @@ class Feeds:
         # `distance` counts the hops to the members: 0 on a member, and on an observer one more than
         # on its source.
         self.distance = 0
-        # If `proven` is false, this source is only assumed to be current. It may be stale, so an
-        # observer may rightly be ahead of it.
+        # `proven` is false on an observer that only assumes it is up to date, because its source is
+        # of release 0.3.0. A downstream observer may then rightly be ahead of this one.
         self.proven = True
         self._replica = replica
         self._max_feeds = max_feeds
@@ -195,7 +197,7 @@ class Feeds:
             feed.read_confirmed = True
             self._call_soon(self.advance)
         elif feed in self._feeds:
-            # After the disconnection, the observer repeats its read request at another source.
+            # The read has failed. The observer repeats its request once it has a source again.
             self._disconnect(feed)
 
     def tree(self, now_s: float) -> Tree:
@@ -375,7 +377,8 @@ class Feeds:
         replica, core = self._replica, self._replica.core
         if replica.readiness.is_loading:
             feed.paused = True
-            # A loading store lacks its keys, so disconnect: the observer tries other sources.
+            # The store is still loading and has no snapshot to offer. The observer tries other
+            # sources.
             feed.link.abort()
             return
         meta = SnapshotMeta(replica.applied_index, replica.applied_term, core.membership)

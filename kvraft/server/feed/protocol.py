@@ -29,7 +29,8 @@ if TYPE_CHECKING:
     from kvraft.core.replica.replica import Replica
 
 # An observer leaves a source that is unresponsive or stale for this long, and is unhealthy while
-# its own copy is that stale. With the default timeouts, an election usually takes less time.
+# its own copy is that stale. At startup, it waits this long before it serves a stale copy. With the
+# default timeouts, an election usually takes less time.
 SOURCE_SILENCE_S: Final = 3
 
 _NOTICE_FRAME_NUMBER: Final = 128  # the frames between members have lower numbers

@@ -21,7 +21,8 @@ class SourceReads:
     """The pending reads. They outlast a change of the source; callers enforce their timeouts."""
 
     def __init__(self) -> None:
-        # `send` writes to the source. It is None unless the current source has verified the log.
+        # `send` writes to the source. It is None until the current source has confirmed that this
+        # observer is up to date.
         self.send: Callable[[bytes], None] | None = None
         self._waiting: dict[ReadDone, None] = {}
         self._round: dict[ReadDone, None] | None = None  # while a request is in flight

@@ -23,16 +23,16 @@ from kvraft.server.transport.codec import RecordDecoder, record_header
 REPORT_INTERVAL_S: Final = 1
 # Longer reports are sent less often, to stay within this rate and limit the source's work.
 REPORT_BYTES_PER_S: Final = 8 << 10
-# A report lists at most this many observers, more than people read. The rest are only counted.
+# A report lists at most this many observers, to limit its size. The rest are only counted.
 MAX_REPORTED_OBSERVERS: Final = 256
-# A name or URL in a report is limited to this size, because people do not read longer texts.
+# To limit the size of a report, a longer name is truncated and a longer URL is omitted.
 MAX_TEXT_BYTES: Final = 128
 MAX_VERSION_CHARS: Final = 16  # more than any release has
 MAX_URLS: Final = 3  # client URLs of one observer
 # This size fits the longest report that the limits above allow, with every character escaped.
 MAX_REPORT_BYTES: Final = 1 << 20
-# Observers before this release compute the TTLs of leases from the log. While such an observer is
-# connected, the leader must write renewals to the log.
+# Observers older than this release compute the TTLs of leases from the log. While such an observer
+# is connected, the leader must write lease renewals to the log.
 LESSOR_RELEASE: Final = (0, 7)
 
 # This is the largest integer that all JSON parsers read exactly.

@@ -52,11 +52,14 @@ if TYPE_CHECKING:
 
 # The request line and the headers together may be as large as Go 1.19 allows.
 MAX_HEAD_BYTES: Final = (1 << 20) + 4096
-# The number of header fields is limited too, because each takes about 150 bytes of overhead.
+# Incomplete headers are also limited to this many fields, because each field takes about 150 bytes
+# of memory beyond its text.
 MAX_HEADER_FIELDS: Final = 1000
-# The server discards this much of a body beyond the size limit before it closes the connection.
+# A body may exceed the size limit by this much and still be read to its end, so that the connection
+# stays usable. If it is larger, the server responds early and closes the connection.
 MAX_DISCARD_BYTES: Final = 256 << 10
-# A client that sends more chunk framing than this without any body data is treated as an attacker.
+# A request is rejected after this much chunk framing without any body data. The limit on the body's
+# size would never stop such input.
 MAX_SILENT_FRAMING_BYTES: Final = 1 << 20
 # The parser gets at most this much input at once, which is about 600 minimal pipelined requests.
 INPUT_SLICE_BYTES: Final = 16 << 10
@@ -65,9 +68,10 @@ MAX_PIPELINED: Final = 64
 # Reading also stops when the queued requests exceed this size. The last request is queued whole,
 # however large its body is.
 MAX_PIPELINED_BYTES: Final = 1 << 20
-# The headers of a queued request are estimated at this size.
+# This is added to the size of each queued request, as an estimate for its headers.
 REQUEST_OVERHEAD_BYTES: Final = 2000
-# In input larger than `SMALL_INPUT_BYTES`, each request is charged this much to the loop's budget.
+# Parsing and serving a pipelined request takes about this long. It is charged to the event loop's
+# budget (see `scheduling`), except for input of at most `SMALL_INPUT_BYTES`.
 REQUEST_COST_US: Final = 25
 # If a full port has no idle connection to evict, this many excess connections get a 503 response.
 # Further connections are aborted.
@@ -194,9 +198,10 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._owes_continue = False
         # This error response is sent as soon as the request's headers are complete.
         self._rejection: bytes | None = None
-        # This estimates the bytes received since the last body data, such as chunk framing.
+        # This estimates the non-body bytes, such as chunk framing, that have arrived since the last
+        # body data. `MAX_SILENT_FRAMING_BYTES` limits it.
         self._framing_bytes = 0
-        # The request's input counts toward the port's limit until the request is complete.
+        # An incomplete request counts toward the port's limit on buffered requests.
         self._partial_memory = Reservation(port.request_buffers)
         self._request_bytes = 0  # received so far
         self._partial_start = b""  # input that `_normalize_start` cannot rewrite yet
@@ -211,8 +216,8 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._reading_paused = False
         self._input_pending = False  # the client may still be sending
         self._unsent_memory = Reservation(port.response_buffers)  # output that is not sent yet
-        # This much output had not reached the client at the last sweep, including the bytes in the
-        # socket's send queue.
+        # This much output, including the socket's send queue, had not reached the client at the
+        # last `check_deadline`. A decrease shows that the client is reading.
         self._undelivered_bytes = 0
 
     def _set_parser(self, parser: HttpRequestParser) -> None:
@@ -265,8 +270,8 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._outbox.flush()  # the caller may close the connection
         open_ended = self._stream is not None and self._stream.is_open_ended
         if open_ended or not (self._active or self._waiting):
-            # Returning False closes the connection. A lingering connection gets here too, because
-            # its queue is empty.
+            # Returning False closes the connection. This includes `Stage.LINGERING`, in which no
+            # request is active or queued.
             return False
         self._stage = Stage.DRAINING
         self._input_ended = True
@@ -468,7 +473,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         if not self._request_bytes:
             self._request_started_s = port.now_s
         self._request_bytes += received
-        # An open body is not counted here, because its handler counts the input that it keeps.
+        # If the request is already being served, its handler counts the input that it keeps.
         if not self.body_is_open:
             self._partial_memory.add(received)
         if port.request_buffers.is_full():
@@ -590,7 +595,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
     def on_body(self, data: bytes) -> None:
         self._framing_bytes = -len(data)
         if self.body_is_open:
-            # There is no callback once the response has ended.
+            # `on_more_body` is None once the response has ended. The rest of the body is dropped.
             if self.on_more_body is not None:
                 self.on_more_body(data)
             return
@@ -813,7 +818,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self.respond(403, PLAIN_ERROR, rejection)
             return False
         changes = origin is not None and request.method in UNSAFE_METHODS
-        # The v3 API uses POST even for reads, and this prefix serves only reads.
+        # The v3 API uses POST even for reads. Under this prefix it rejects writes.
         changes = changes and not self.path.startswith(V3_READ_ONLY_PREFIX)
         if changes and not guards.accepts_referer(self.field(b"referer")):
             self.respond(403, PLAIN_ERROR, WEB_UI_READ_ONLY_TEXT)

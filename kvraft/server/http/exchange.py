@@ -21,8 +21,8 @@ from kvraft.server.http.response import JSON, LAST_CHUNK, message, status_line
 if TYPE_CHECKING:
     from kvraft.server.http.port import Port
 
-# The first `_probe` of a half-closed connection waits this long, because most responses are
-# complete by then. The delay doubles after each probe, up to 1.3 s.
+# After a client ends its input, `_probe` tests whether it is still there. The first test waits this
+# long, because most responses are complete by then. The delay then doubles, up to 1.3 s.
 FIRST_PROBE_DELAY_S: Final = 0.02
 
 _RESPONSE_START: Final = b"HTTP/1."
@@ -34,7 +34,7 @@ class Stage(IntEnum):
     OPEN = 0
     # While draining, the connection serves its pending requests and discards later input.
     DRAINING = 1
-    # While lingering, the connection sends its last response.
+    # While lingering, the connection serves nothing more, and lets the client read the last output.
     LINGERING = 2
     GONE = 3
 

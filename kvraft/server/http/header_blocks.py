@@ -35,17 +35,17 @@ from typing import Any, Final
 from hpack import Decoder, HPACKError
 from hpack.huffman_constants import REQUEST_CODES, REQUEST_CODES_LENGTH
 
-# This limits a header block, both encoded and decoded, on a port that serves only gRPC over HTTP/2.
-# Other ports apply it to encoded blocks while their buffers are full. gRPC's own limit is 8 KiB.
+# This limits a header block, both encoded and decoded, unless `Port.open_request` is set. It limits
+# encoded blocks on any port whose request buffers are full. gRPC's own limit is 8 KiB.
 MAX_HEADER_BYTES: Final = 16 << 10
-# Each connection caches this many fields. A client uses about ten, plus one per gRPC method.
+# Each connection caches up to this many fields. A client uses about ten, plus one per gRPC method.
 CACHED_FIELDS: Final = 64
 # Longer fields are not cached: they are rare, and would make the cache large.
 CACHED_FIELD_BYTES: Final = 256
-# The cache that the connections share has this many fields: enough for the path of each gRPC
-# method, and a few fields per client library.
+# The cache that all connections share holds up to this many fields: enough for the path of each
+# gRPC method, and a few fields per client library.
 SHARED_FIELDS: Final = 256
-# Each connection caches this many blocks. A client needs one per method that it calls often.
+# Each connection caches up to this many blocks. A client needs one per method that it calls often.
 CACHED_BLOCKS: Final = 16
 # A block with a larger decoded size is not cached. A usual block has a quarter of this size.
 CACHED_BLOCK_BYTES: Final = 2048
@@ -93,13 +93,13 @@ class BlockDecoder:
         self._decoder = Decoder(max_bytes)
         self._is_stateless = False
         self._cache: dict[bytes, tuple[bytes, bytes]] = {}
-        # The key of a cached block is its encoding without the value of the timeout.
+        # The key of a cached block is its encoding without the value of `grpc-timeout`.
         self._blocks: dict[bytes, dict[bytes, bytes]] = {}
         self._timeout_name = b""  # how this client's timeout field begins
 
     def decode(self, block: bytes) -> dict[bytes, bytes]:
         """Return the last value of each field. Raises BlockError."""
-        # A client accepts our dynamic table size of 0 by starting a block with a size update.
+        # The client confirms that it uses no dynamic table by starting a block with `EMPTY_TABLE`.
         if block.startswith(EMPTY_TABLE):
             self._decode(EMPTY_TABLE)
             self._is_stateless, block = True, block[len(EMPTY_TABLE) :]
@@ -158,7 +158,8 @@ class BlockDecoder:
             field = self._decode(encoded)[0]
             _share(encoded, field)
         if field[0] == _TIMEOUT:
-            # `grpc-timeout` is not in the static table, so the field's name is a literal.
+            # Remember how this client encodes the name `grpc-timeout`, to find it in later blocks.
+            # The name is a literal, because it is not in the static table.
             length, at = _read_integer(encoded, 1, _LENGTH_MASK)
             if self._timeout_name != encoded[: at + length]:
                 self._timeout_name = encoded[: at + length]

@@ -117,22 +117,24 @@ __all__ = [
 
 # The limit of streams per connection is generous, because each watch may hold a stream for days.
 MAX_STREAMS: Final = 8192
-# A connection with more streams than this is heavy (see `is_heavy`). Most clients have fewer.
+# A connection with more streams than this may not use the last fifth of the port's limits (see
+# `is_heavy`). Most clients have fewer.
 HEAVY_STREAMS: Final = 64
-# More stream resets than this end the connection. A client may cancel all its calls, but may not do
-# so in a loop.
+# The connection ends when its count of reset or refused streams exceeds this. That lets a client
+# cancel all its calls at once, but not over and over.
 MAX_RESETS: Final = MAX_STREAMS + 1000
-# A connection's count of resets drops by this much per second, a rate that is easy to handle.
+# A connection's count of resets drops by this much per second, so a client may keep up this rate.
+# The server handles it easily.
 RESETS_PER_S: Final = 1000
-# A client may send this many pings, settings and empty frames per second. Each response restarts
-# the count.
+# More pings, settings and empty frames than this in one second end the connection, to stop a flood.
+# The count restarts whenever the server sends headers or data.
 MAX_IDLE_FRAMES: Final = 1000
 # The header limit if v2 is served, because its URLs may contain values. curl has the same limit.
 MAX_PLAIN_HEADER_BYTES: Final = 64 << 10
 # While the port exceeds its limit of unsent bytes, a stalled stream ends after two sweeps.
 FULL_STALL_TIMEOUT_S: Final = 2
-# While deferred jobs wait for the loop's budget, a connection parses at most this many frames in a
-# row, which takes about a millisecond.
+# While other work waits for the event loop (see `scheduling`), a connection parses at most this
+# many frames in a row, which takes about a millisecond.
 TURN_FRAMES: Final = 32
 # The most responses per write. The client handles one batch and sends its next requests while the
 # server works on the rest. Smaller batches would cost more in writes than they gain.
@@ -140,8 +142,8 @@ WRITE_BATCH_RESPONSES: Final = 16
 # Each received frame is charged this much to the loop's budget (see `scheduling`). Its payload is
 # charged separately.
 FRAME_COST_US: Final = 5
-# Receiving a usual header block is charged this much, which covers a whole small call. Ending a
-# stream in `_in_slices` is charged the same.
+# A usual header block is charged this much to the loop's budget, which covers a whole small call.
+# Closing a stream in `_in_slices` is charged the same.
 STREAM_COST_US: Final = 75
 # Checking the deadlines of one stream costs this much.
 SWEEP_COST_US: Final = 2
@@ -213,7 +215,8 @@ class Stream(StreamFlow):
         self.is_open = True
         self.input_memory = Reservation(connection.port.request_buffers)  # not yet consumed
         self.queue_memory = Reservation(connection.port.response_buffers)
-        # This is the time at which the stream's queue was created, or last sent data.
+        # This is when the queue was created or last sent data. It is used to detect a stalled
+        # stream.
         self.progress_s = 0.0
         self.is_grpc = True
         self.is_ending = False  # `end` has been called
@@ -305,7 +308,8 @@ class Http2Connection(asyncio.Protocol):
         self.reads = True
         self.held_bytes = 0  # the input and output of its streams
         self.share = Share()
-        # This counts the requests in progress that are not gRPC calls.
+        # This counts the requests in progress that are not gRPC calls. Each one after the first
+        # counts toward the port's connection limit.
         self.request_count = 0
         self.on_lost: Callable[[Http2Connection], None] | None = None
         only_grpc = port.open_request is None
@@ -314,13 +318,13 @@ class Http2Connection(asyncio.Protocol):
         self._decoder = BlockDecoder(self._max_header_bytes)
         self._streams: dict[int, Stream] = {}
         self._last_stream = 0
-        # The final GOAWAY sets this to the id of the last stream that is served.
+        # This is the ID of the last stream that is served, or -1 until the final GOAWAY is sent.
         self._final_stream = -1
         self._output_responses = 0  # see `write_if_batch_is_full`
         self._parse_scheduled = False
         self._transport_memory = Reservation(port.response_buffers)  # output that is not sent yet
-        # This much output had not reached the client at the last sweep, including the bytes in the
-        # socket's send queue.
+        # This much output, including the socket's send queue, had not reached the client at the
+        # last `check_deadline`. A decrease shows that the client is reading.
         self._undelivered_bytes = 0
         self._idle_frames = self._resets = 0
         self._active_s = port.now_s
@@ -597,7 +601,8 @@ class Http2Connection(asyncio.Protocol):
             self._last_stream = frame.stream_id
             self._open_stream(Stream(self, frame.stream_id, headers), ended)
             return
-        # Further headers on a stream are trailers, which gRPC clients do not send.
+        # Further headers on a stream are trailers. They end the request, and their fields are
+        # ignored.
         stream = self._streams.get(frame.stream_id)
         if stream is None:
             self._count_idle_frame()

@@ -35,13 +35,16 @@ from kvraft.server.http.http2_frames import (
 )
 
 DEFAULT_WINDOW_BYTES: Final = 65535  # the protocol's initial size of every window
-# This window limits only the bytes in flight, because its credit is returned when data arrives.
+# The connection's receive window is refilled as data arrives. So it limits only the bytes in
+# flight, and not the buffered input.
 CONNECTION_WINDOW_BYTES: Final = 16 << 20
-# A stream's credit is returned in one WINDOW_UPDATE once this much input has been consumed.
+# A stream's receive window is refilled once this much input has been consumed, so that few
+# WINDOW_UPDATE frames are needed.
 CREDIT_BYTES: Final = 32 << 10
 # A connection sends up to about this much data per flush, which takes 0.5 ms with TLS.
 WRITE_SLICE_BYTES: Final = 256 << 10
-# Each frame is charged this much extra to the write slice, so that tiny frames count too.
+# Each DATA frame counts this much extra toward `WRITE_SLICE_BYTES`, because even a tiny frame takes
+# time to send.
 FRAME_OVERHEAD_BYTES: Final = 250
 
 

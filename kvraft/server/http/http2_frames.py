@@ -209,7 +209,7 @@ class FrameWriter:
 
     def __init__(self, loop: AbstractEventLoop, flush: Callable[[], None]) -> None:
         """`flush` is scheduled for new output; it must clear `is_flush_due` and call `take`."""
-        # A flush is due while it is scheduled or about to run. No second flush is scheduled then.
+        # `is_flush_due` is set while a flush is scheduled or about to run, to prevent a second one.
         self.is_flush_due = False
         self.is_paused = False  # the client is behind in reading
         self.is_closed = False

@@ -7,12 +7,13 @@ from typing import Final
 # This limits the total size of a port's requests that are incomplete or wait to be served. With a
 # memory limit, `bootstrap.sizing` may lower this limit and the next.
 MAX_BUFFERED_BODY_BYTES: Final = 512 << 20
-# This limits the total size of a port's responses to clients that read too slowly.
+# This limits the memory of a port's responses: output that slow clients have not read yet, and
+# large responses that are still being encoded.
 MAX_UNSENT_BYTES: Final = 512 << 20
 # This limits a port's HTTP/2 streams, including streams that only wait for the client to read.
 MAX_PORT_STREAMS: Final = 65536
-# An HTTP/2 connection or a v3 response that buffers more than this is heavy: it may not use the
-# last fifth of the port's limits. This is enough for one request of 10 MiB.
+# An HTTP/2 connection or a v3 response that buffers more than this may not use the last fifth of
+# the port's limits, which is kept for other clients. One request of 10 MiB stays below this.
 HEAVY_BYTES: Final = 16 << 20
 # Long input, such as a form, is handled in pieces of this size, each in about 1 ms or less.
 PARSE_SLICE_BYTES: Final = 64 << 10
@@ -21,6 +22,6 @@ PARSE_SLICE_BYTES: Final = 64 << 10
 SMALL_INPUT_BYTES: Final = 2048
 # Go sends a body up to this size with a Content-Length, and a larger body in chunks.
 SMALL_RESPONSE_BYTES: Final = 2048
-# When the server ends a connection, as after a rejection, the client has this long to read the last
-# output before the socket is closed.
+# When the server ends a connection, a client that may still be sending gets this long to read the
+# last output. Closing the socket with unread input could make the client lose that output.
 LINGER_TIMEOUT_S: Final = 1

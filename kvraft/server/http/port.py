@@ -31,7 +31,8 @@ from kvraft.server.http.limits import MAX_BUFFERED_BODY_BYTES, MAX_PORT_STREAMS,
 from kvraft.server.http.paused import PausedConnection
 from kvraft.server.http.scheduling import LoopBudget, Outbox
 
-# When a port begins to drain, busy clients have this grace period to send a last request.
+# When a port begins to drain, it keeps idle connections open for this long, because a request may
+# already be on its way.
 LAST_REQUEST_S: Final = 0.05
 # If HTTP/2 streams are still open after the drain timeout, the port waits this much longer, because
 # clients do not retry unary gRPC calls.
@@ -78,10 +79,11 @@ class Port(ConnectionSlots[PortConnection]):
         self.max_body_bytes = max_body_bytes
         self.open_call: Callable[[Any], Any] | None = None
         """Returns the handler of a new HTTP/2 stream (see `http2`); None rejects all gRPC calls."""
-        # `open_request` returns the handler of a new HTTP/2 stream that is not a gRPC call.
+        # `open_request` returns the handler of a new HTTP/2 stream that is not a gRPC call. If it
+        # is None, such streams are rejected.
         self.open_request: Callable[[Any], Any] | None = None
-        # On a proxy, `new_relay` creates the protocol that takes over a cleartext HTTP/2
-        # connection.
+        # On a proxy, `new_relay` creates the protocol that forwards an unencrypted HTTP/2
+        # connection to a member.
         self.new_relay: Callable[[Port], Any] | None = None
         # Requests to these targets are served while their chunked body is still arriving.
         self.duplex_targets: set[bytes] = set()
@@ -123,14 +125,14 @@ class Port(ConnectionSlots[PortConnection]):
 
     def serve_routes_over_http2(self) -> None:
         """Serve all routes over HTTP/2, not only gRPC. Required if the TLS context prefers it."""
-        # The import is late because it loads HPACK.
+        # The import is late because it loads the `hpack` package, which only HTTP/2 needs.
         from kvraft.server.http.http2_request import open_request
 
         self.open_request = open_request
 
     def switch_to_http2(self, connection: HttpConnection, data: bytes) -> None:
         """Replace an idle connection whose input begins with the preface of HTTP/2."""
-        # The import is late because it loads HPACK, and only HTTP/2 clients need it.
+        # The import is late because it loads the `hpack` package, which only HTTP/2 needs.
         from kvraft.server.http import http2
 
         transport = connection.transport

@@ -24,7 +24,7 @@ STATUS_TEXT: Final = {status.value: status.phrase.encode() for status in HTTPSta
 STATUS_TEXT[413] = b"Request Entity Too Large"  # Go's phrase; Python's versions differ
 
 V3_PREFIXES: Final = (b"/v3/", b"/v3beta/")  # of the JSON gateway
-# Under this prefix the JSON gateway serves only reads. Read-only proxies and the web UI use it.
+# Under this prefix the JSON gateway rejects writes. Read-only proxies and the web UI use it.
 V3_READ_ONLY_PREFIX: Final = b"/v3readonly/"
 NO_GRPC: Final = (
     "kvraft: the v3 API is not enabled here; start all members, proxies and observers with "

@@ -24,22 +24,24 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from kvraft.server.http.exchange import Exchange
 
-# The budget of one event loop iteration is half of the 20 ms for which the loop may be blocked.
+# One event loop iteration may spend this long on expensive work. That is half of the 20 ms for
+# which the loop may be blocked.
 TURN_US: Final = 10_000
-# Each deferred job is charged this much, in addition to what the job itself spends.
+# Each deferred job is charged at least this much, so that many cheap jobs also use up the budget.
 JOB_COST_US: Final = 2
-# Waking a task is charged this much. Deferred jobs get half of the budget, so about 50 tasks are
-# woken per iteration.
+# Waking a task that waits in `LoopBudget.turn` is charged this much. Deferred jobs get half of the
+# budget, so about 50 tasks are woken at a time.
 WAKEUP_COST_US: Final = 100
 # `spend_on_bytes` assumes this speed of parsing or encoding, which allows 2 MiB per iteration.
 BYTES_PER_US: Final = 210
 # At most this many gRPC calls of one connection wait in each of the budget's queues, so that the
 # calls of other connections do not wait long.
 SHARE_TURNS: Final = 16
-# A long job is v3 work that takes several slices. One connection may use half of the member's slots
-# for such jobs (`v3.backend.MAX_LONG_JOBS`).
+# One connection may run this many long jobs, which are v3 requests that take several steps. That is
+# half of `v3.backend.MAX_LONG_JOBS`, which leaves room for other connections.
 SHARE_LONG_JOBS: Final = 4
-# The outbox is flushed at this many responses, so that the first waits only about a millisecond.
+# The `Outbox` is flushed once it has this many responses, so that the first one waits only about a
+# millisecond.
 MAX_OUTBOX: Final = 64
 
 

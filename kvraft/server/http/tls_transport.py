@@ -29,10 +29,11 @@ from kvraft.lib import system
 RECORD_BYTES: Final = 16 << 10  # the largest plaintext of a record
 # The input slices are large, because each slice that splits a record costs an exception.
 INPUT_SLICE_BYTES: Final = 32 << 10
-# At most this many records are decrypted per event loop iteration, which takes under 1 ms. One read
-# may contain 10,000 tiny records.
+# A connection decrypts at most this many records at once, which takes under 1 ms. One read may
+# contain 10,000 tiny records; the rest waits for a later event loop iteration.
 TURN_RECORDS: Final = 256
-# Once the client has received all output, it has this long to confirm a close.
+# After `close`, the client has this long to send its own close_notify. The timeout restarts if
+# output is still undelivered.
 CLOSE_NOTIFY_TIMEOUT_S: Final = 2
 
 _NO_PROTOCOL: Final = asyncio.Protocol()
@@ -73,7 +74,8 @@ class TlsTransport(asyncio.Protocol):
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
-        # The real protocol is attached from the end of the handshake until `connection_lost`.
+        # The protocol from `factory` is attached from the end of the handshake until
+        # `connection_lost`.
         self._protocol: Any = _NO_PROTOCOL
         # The client's certificate is cached, because decoding it takes longer than a request.
         self._certificate: object = None

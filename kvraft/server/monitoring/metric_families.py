@@ -454,8 +454,8 @@ def grpc_metrics(v3: V3Metrics) -> Iterator[Metric]:
         labels = (_STREAM_TYPES.get(name, "unary"), *name.split("/"))
         started.add_metric(labels, calls.started)
         for code, count in zip(_GRPC_CODES, calls.handled, strict=True):
-            # "OK" is exported even at 0, because dashboards subtract ended streams from started
-            # streams before any stream has ended.
+            # "OK" is exported even at 0. Dashboards compute open streams as started minus handled,
+            # which has no result while the second series is missing.
             if count or code == "OK":
                 handled.add_metric((*labels, code), count)
         if calls.started and name not in _UNTIMED_METHODS:

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 # This many delays are kept to explain slow requests, enough for a few minutes of a bad disk.
 DELAYS_KEPT: Final = 256
-# A shorter delay is not recorded, because it cannot explain a slow request.
+# A shorter delay is not recorded, because it adds little to a slow request.
 MIN_DELAY_S: Final = 0.02
 # A sync that takes at least this long is logged as a warning, as in etcd 3.
 SLOW_SYNC_S: Final = 1.0
@@ -170,7 +170,8 @@ class Metrics:
         self.observers = 0  # observers that follow this member
         # Consensus.
         self.leader_changes = 0
-        # `disk_transfers` counts the leadership transfers that this member's slow disk has caused.
+        # This is a copy of the Raft core's count of leadership transfers due to a slow disk. It is
+        # exported as a metric, and each increase is logged.
         self.disk_transfers = 0
         self._leader = 0
         # The comparison of the members' data.

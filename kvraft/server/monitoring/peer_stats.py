@@ -66,7 +66,8 @@ class _Follower:
     def __init__(self) -> None:
         self.success = 0
         self.fail = 0
-        # `failed_ns` is when frames to this follower were last dropped.
+        # `failed_ns` is when frames to this follower were last dropped. `record_sent` uses it to
+        # tell whether a send has failed.
         self.failed_ns = -1
         self.current = self.average = self._squared_deviations = self.maximum = 0.0
         self.minimum = _NEVER_REACHED_MS

@@ -22,8 +22,8 @@ if TYPE_CHECKING:
     from kvraft.server.bootstrap.addresses import SocketsByUrl
     from kvraft.server.transport.tls import Tls
 
-# This is enough for a few scrapers and probes. It is low because these connections count against
-# RESERVED_DESCRIPTORS.
+# This is enough for a few scrapers and probes. It is low because these connections use file
+# descriptors that are reserved for peers and files (`RESERVED_DESCRIPTORS`).
 MAX_CONNECTIONS: Final = 32
 
 

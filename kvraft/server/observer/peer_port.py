@@ -10,7 +10,7 @@ from kvraft.core.replica import membership
 from kvraft.lib.go.json_encoding import go_json
 from kvraft.lib.program.logs import logger
 
-# `ObserverConnection` is re-exported because it was released under this module's name.
+# `ObserverConnection` is re-exported because earlier releases provided it in this module.
 from kvraft.server.feed.connection import ObserverConnection as ObserverConnection
 from kvraft.server.feed.connection import admit
 from kvraft.server.feed.feeds import Feeds

@@ -42,10 +42,11 @@ if TYPE_CHECKING:
 # A chain of observers with more hops to the members is taken for a cycle, and is disconnected. A
 # real tree has about four levels.
 MAX_DISTANCE: Final = 64
-# The log is trimmed once it has grown by twice this many entries, or by `KEPT_LOG_BYTES`. A trim
-# keeps up to `snapshot_keep_entries` entries for downstream observers.
+# To save memory, the log is trimmed once it has grown by twice this many entries, or by
+# `KEPT_LOG_BYTES`. A trim keeps up to `snapshot_keep_entries` entries for downstream observers.
 KEPT_ENTRIES: Final = 5000
-# An observer sends its clock reading to the source at this interval, so that no drift accumulates.
+# An observer sends its clock reading at this interval, so that the source's estimate of that clock
+# does not drift.
 CLOCK_INTERVAL_S: Final = 1
 # To detect a replaced history, this many of the observer's latest v3 revisions are compared with a
 # received snapshot. That takes less than 1 ms.
@@ -114,9 +115,11 @@ class ObserverState:
         self._apply_waiters: dict[Callable[[], None], _Progress] = {}
         self.reads = SourceReads()
         self.feeds: Feeds | None = None  # of observers that follow this one
-        # If `is_applying` is set, `work` has left committed entries and must be called again.
+        # If `is_applying` is set, `work` has left committed entries unapplied and must be called
+        # again.
         self.is_applying = False
-        # `confirmed` is set once the copy has been current for the first time.
+        # `confirmed` is set once a source has confirmed for the first time that the copy is up to
+        # date.
         self.confirmed = False
         # If `serves_unconfirmed` is true, clients may read a stale copy when no source is current
         # at the start. It is false with --max-behind.

@@ -8,7 +8,8 @@ from typing import Final
 
 MAX_SUGGESTED: Final = 16  # alternatives that a full source may suggest
 RETRY_S: Final = 0.2  # between rounds; doubles while no source responds
-# The pause between rounds is capped, so that a cluster is still tried regularly in a long outage.
+# After trying all sources, the observer pauses at most this long, so that it soon notices the end
+# of a long outage.
 MAX_RETRY_S: Final = 5
 
 

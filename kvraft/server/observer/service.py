@@ -41,7 +41,8 @@ class ObserverMetrics(ProxyMetrics):
     ) -> None:
         self._state = state
         self._follower = follower
-        # `http` has the metrics of the client port. Each request for the metrics sets it.
+        # `http` has the metrics of the client port. `ObserverService.metrics` sets it before a
+        # scrape.
         self.http: HttpMetrics | None = None
         super().__init__(certificates)
 
