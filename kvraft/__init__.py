@@ -113,8 +113,8 @@ __all__ = [  # noqa: PLE0604
 def __getattr__(name: str) -> object:
     from importlib import import_module
 
-    # Callers may use an old subpackage as an attribute without importing it, because earlier
-    # releases imported the subpackage as a side effect.
+    # Earlier releases imported some subpackages as a side effect, so callers may still use them as
+    # attributes of `kvraft`, under their old names.
     if f"kvraft.{name}" in _moved.MOVED:
         return import_module(f"kvraft.{name}")
     if name not in _LAZY:

@@ -38,7 +38,7 @@ class BackgroundLoop:
         self.close_callbacks: list[Callable[[], Awaitable[None]]] = []
         self.abandon_callbacks: list[Callable[[], None]] = []
         self._name = name
-        # `_pid` is the process that started the thread.
+        # `_pid` is the process that started the thread. It is used to detect a fork.
         self._pid = 0
         # Concurrent first calls each start a thread. Only the first one listed here keeps running.
         self._loop_threads: list[tuple[asyncio.AbstractEventLoop, threading.Thread]] = []
@@ -160,7 +160,8 @@ class BackgroundLoop:
             ready.set_exception(error)
         finally:
             if gevent := _gevent():
-                # Other clients may be waiting for name lookups that run in this thread's hub.
+                # Let gevent's event loop (the hub) of this thread finish before it is destroyed.
+                # Other clients may be waiting for name lookups that run in it.
                 gevent.get_hub().join()
                 gevent.get_hub().destroy()
             if self._loop_threads and self._loop_threads[0][1] is thread:
@@ -252,7 +253,7 @@ def submit_and_wait(future: Future[Any], submit: Callable[[], object]) -> None:
     if gevent and gevent.getcurrent() is not hub:
         finished = import_module("gevent.event").Event()
         future.add_done_callback(lambda _: hub.loop.run_callback_threadsafe(finished.set))
-        # Without an active watcher, gevent would find nothing to wait for and raise LoopExit.
+        # gevent raises LoopExit if it has nothing to wait for, so give it a dummy event source.
         with hub.loop.async_() as keep_alive:
             keep_alive.start(lambda: None)
             submit()

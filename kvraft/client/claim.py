@@ -101,7 +101,7 @@ class _ClaimedKey:
         self._resume = resume
         # `_created_index` distinguishes the acquired key from a later key with the same value.
         self._created_index = 0
-        # Until `_not_before_s`, a preempted holder may still act as if it held the key.
+        # After preempting a holder, `acquire` waits until this time, when that holder's TTL ends.
         self._not_before_s = 0.0
         self._lease = Lease(operations, ttl, clock=clock)
         self._lease.on_lost = self._report_loss

@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 
     from kvraft.lib.http.pool import ContextSource, Dial
 
-# With `sync_endpoints`, the member list is refreshed at this interval.
+# With `sync_endpoints`, a call first refreshes the member list if the last attempt is this old.
 # Membership changes rarely, so a list of this age almost always contains a live member.
 SYNC_INTERVAL_S: Final = 60
 
@@ -71,7 +71,8 @@ class Client(KeyMethods):
     is not valid UTF-8.
     """
 
-    # This text is appended to KeyNotFound errors. Test servers that also have v3 keys set it.
+    # This text is appended to KeyNotFound errors. `kvraft.testing` sets it to explain that this
+    # client cannot see v3 keys.
     _not_found_hint = ""
 
     def __init__(
@@ -404,7 +405,7 @@ def _tls_source(
     if tls is not None:
         if ca_file or cert_file or key_file:
             raise ValueError("pass either a TLS context or TLS files, not both")
-        # kvraftctl passes a function, because it loads the TLS files itself.
+        # `tls` may also be a function that returns a context. kvraftctl passes one.
         return tls if callable(tls) else lambda: tls
     if key_file and not cert_file:
         raise ValueError("cannot use key_file without cert_file")

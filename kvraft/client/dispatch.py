@@ -43,8 +43,8 @@ ROUND_PAUSE_S: Final = 0.1
 MAX_WIDTH: Final = 256
 # An endpoint counts as hung after this long without a response. A healthy member needs far less.
 HANG_S: Final = 0.75
-# In a `hedging` block, a call without a response is also sent to the next endpoint. The delay is at
-# most the block's time limit divided by this number, so the third endpoint gets half of the time.
+# In a `hedging` block, an unanswered call is also sent to the next endpoint after a delay of at
+# most the block's time limit divided by this number. With 4, a third endpoint gets half the time.
 HEDGES_PER_LIMIT: Final = 4
 # The longest delay before a hedged call also tries the next endpoint.
 # A longer delay would only hold up the requests that are queued behind the call.
@@ -141,11 +141,13 @@ class Dispatcher:
         self._timeouts = timeouts
         self._rng = rng
         self._now_s = asyncio.get_running_loop().time
-        # Watches poll these endpoints, because their streams may lose or delay events.
+        # Watches send one request per event to these endpoints, instead of opening a stream,
+        # because their streams may lose or delay events.
         self.poll_only_urls: set[str] = set()
         # `on_hang` is called with the URL of an endpoint that has begun to hang.
         self.on_hang: Callable[[str], None] | None = None
-        # For each kind of request, this is the time of the last response that needed no retry.
+        # For each `_Call.kind`, this is the time of the last response that needed no retry. Such a
+        # response restarts the timeout of the queued calls of that kind.
         self._served_s: dict[object, float] = {}
         self._width: float = min(MAX_WIDTH, math.ceil(system.descriptor_limit() / 16))
 

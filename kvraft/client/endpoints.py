@@ -39,8 +39,8 @@ from urllib.parse import urlsplit
 
 from kvraft.lib.go.url import with_scheme
 
-# The backoff of an endpoint after its first failure. It doubles with each consecutive failure.
-# Jitter shortens each backoff by up to 50%.
+# After its first failure, an endpoint is tried after the others for this long (its backoff). The
+# time doubles with each consecutive failure, and is randomly shortened by up to 50%.
 BACKOFF_MIN_S: Final = 0.5
 # The backoff of an endpoint that keeps failing stops growing at this value.
 BACKOFF_MAX_S: Final = 30
@@ -57,10 +57,10 @@ def normalize_url(text: str) -> str:
     """
     try:
         parts = urlsplit(with_scheme(text))
-        # Reading `port` raises ValueError if the port is not a number.
+        # Reading `port` raises ValueError if the port is invalid.
         _ = parts.port
     except ValueError as error:
-        # The original message does not name the URL.
+        # The original message does not name the URL. Add it, without any credentials.
         shown = text.rpartition("@")[2]
         raise ValueError(
             f"the endpoint {shown!r} is not of the form http://host:port: {error}"

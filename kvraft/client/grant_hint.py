@@ -26,8 +26,8 @@ def naming_grant(operations: KeyOperations, key: str) -> Iterator[None]:
         yield
     except Unauthorized as error:
         prefix = stored_key(key)
-        # `auth grant` rejects a prefix with `*`, which would be a pattern.
-        # Name an ancestor instead.
+        # `kvraftctl auth grant` rejects a prefix that contains `*`, so suggest the nearest parent
+        # directory without one.
         while "*" in prefix:
             prefix = parent_of(prefix)
         user = getattr(operations, "_username", None)

@@ -84,14 +84,14 @@ class LockBase:
         self.directory = directory
         self._operations = operations
         self._contender = contender
-        # The client that creates this lock replaces `_key_owners` with its own registry.
+        # The client replaces `_key_owners` with its own, so that closing it releases this lock.
         self._key_owners = KeyOwners()
         # A caller holds `_local_lock` from the start of its attempt until the release, so that
         # tasks and threads that share this object take turns.
         self._local_lock = asyncio.Lock()
         self._waiters: dict[object, asyncio.Timeout] = {}  # by task or thread
         self._holder: object = None
-        # `_pid` is the process that acquired the lock.
+        # `_pid` is the process that acquired the lock. It is used to detect a fork.
         self._pid = 0
         self._last_error = ""
         self._lost_by_close = asyncio.Event()
@@ -253,7 +253,7 @@ class LockBase:
 
     async def _release_and_wait(self) -> None:
         await self._release()
-        # The local lock is free only after the aborted waiters have deleted their keys too.
+        # Wait for the aborted waiters too. Each holds `_local_lock` while it deletes its key.
         async with self._local_lock:
             pass
 

@@ -42,7 +42,8 @@ from kvraft.client.refresher import (
 )
 from kvraft.client.requests import Value, stored_key, value_bytes
 
-# The limit on concurrent refreshes and deletes of one lease. Both come in bursts.
+# A lease sends at most this many refreshes and deletes at a time, so that a lease with many keys
+# does not flood the servers.
 MAX_CONCURRENT_REQUESTS: Final = 8
 
 _INTERRUPTIONS: Final = (asyncio.CancelledError, KeyboardInterrupt, SystemExit)
@@ -58,8 +59,8 @@ class _LeasedKey:
     def __init__(self, node: KeyNode, deadline_s: float) -> None:
         self.node = node
         self.deadline_s = deadline_s
-        # `index_unknown` is true if a refresh may have changed the key's modified index, so that
-        # `node` may be outdated.
+        # `index_unknown` is true if `node.modified_index` may be outdated, for example after a
+        # refresh without a response. The key is then read before the next refresh or delete.
         self.index_unknown = False
         self.refresh_task: asyncio.Task[None] | None = None
 
@@ -89,9 +90,9 @@ class Lease:
         self._interval_s = ttl / REFRESHES_PER_TTL
         self._keys: dict[str, _LeasedKey] = {}
         self._request_slots = asyncio.Semaphore(MAX_CONCURRENT_REQUESTS)
-        # The client that creates this lease replaces `_key_owners` with its own registry.
+        # The client replaces `_key_owners` with its own, so that closing it revokes this lease.
         self._key_owners = KeyOwners()
-        # `_pid` is the process that refreshes the keys.
+        # `_pid` is the process that refreshes the keys. It is used to detect a fork.
         self._pid = 0
 
     def __repr__(self) -> str:

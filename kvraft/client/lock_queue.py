@@ -41,10 +41,10 @@ from kvraft.client.refresher import RELEASE_TIMEOUT_S, RETRY_PAUSE_S, Clock, Ref
 from kvraft.client.requests import stored_key
 from kvraft.client.tree import parent_of
 
-# The name of an in-order key has this many digits.
+# `create_in_order` names a key after the store's index, padded with zeros to this many digits.
 IN_ORDER_NAME_DIGITS: Final = 20
 
-# The logger keeps its released name, which differs from the module's name.
+# Applications may configure this logger by name, so it keeps the name from earlier releases.
 log = logging.getLogger("kvraft.client.lockqueue")
 
 
@@ -82,7 +82,7 @@ async def remove_empty_directories(operations: KeyOperations, directory: str, pa
                 await _delete_with_retries(operations.delete_dir, directory)
             directory = parent_of(directory)
     except EtcdError:
-        # The directory is not empty, or this user may write only inside it.
+        # Typically the directory is not empty, or this user may write only inside it.
         pass
     except (ClientError, TimeoutError) as error:
         log.info("cannot remove the directory %s: %s", directory, str(error) or "no response")
@@ -168,7 +168,8 @@ class QueueEntry:
         self.directory = queue_directory(parent, name)
         # `release` removes empty directories below `_parent`, but not `_parent` itself.
         self._parent = stored_key(parent)
-        # `_has_directory` is true if the queue's directory was seen since the last release.
+        # `release` removes the directory only if it has been seen since the last release. Otherwise
+        # the name might belong to a file, which the same request would delete.
         self._has_directory = False
         self._local = _LOCAL_QUEUES.setdefault((id(operations), self.directory), _LocalQueue())
         self._new_mark = new_mark
@@ -231,7 +232,7 @@ class QueueEntry:
 
     async def _enqueue(self) -> None:
         """Create our key and keep it alive, or find the one that we created."""
-        # A refresher from an earlier attempt has reported its key as lost, but the key may exist.
+        # A refresher remains here only if its key was reported as lost. That key may still exist.
         if self.refresher is not None:
             await self.refresher.stop()
             self.refresher = None
@@ -343,7 +344,7 @@ class QueueEntry:
             except OutcomeUnknown:
                 self._may_have_duplicates = True
             except ClientError:
-                # The key was not created.
+                # The key was not created, or it cannot be deleted and is left to expire.
                 pass
             self._create_task = None
         if self._may_have_duplicates:

@@ -25,10 +25,11 @@ from kvraft.client.model import Resync, WatchEvent
 from kvraft.client.operations import KeyOperations, Watching
 from kvraft.client.tree import Tree
 
-# A write waits this long for the watch to deliver it. After that, the local copy is reloaded.
+# A write waits this long for the watch to bring it into the local copy. After that, the watched
+# member is probably stuck, and the copy is reloaded.
 WRITE_VISIBLE_TIMEOUT_S: Final = 0.5
-# With `_may_queue`, loading a mapping can exceed its timeout as long as no request has failed.
-# After the timeout, the load checks for a failed request at this interval.
+# A load that may exceed its timeout (see `_may_queue`) then checks at this interval whether a
+# request has failed.
 QUEUED_CHECK_S: Final = 0.25
 
 
@@ -47,7 +48,8 @@ class SharedMapping(Mapping[str, Any]):
         self, operations: KeyOperations, directory: str, timeout_s: float | None = None
     ) -> None:
         self._operations = operations
-        # If `_may_queue` is true, time spent queued behind other calls does not cause a timeout.
+        # If `_may_queue` is true, a load may exceed its timeout as long as no request has failed,
+        # because it may just be queued behind the client's other calls.
         self._may_queue = False
         self._timeout_s = timeout_s
         self._tree = Tree(directory)
@@ -57,7 +59,7 @@ class SharedMapping(Mapping[str, Any]):
         self._updated = asyncio.Condition()
         self._reload_lock = asyncio.Lock()
         self._watch_task: asyncio.Task[None] | None = None
-        # `_pid` is the process that keeps the copy current.
+        # `_pid` is the process that keeps the copy current. It is used to detect a fork.
         self._pid = 0
 
     def __repr__(self) -> str:

@@ -23,13 +23,14 @@ from kvraft.lib.system import boot_time as boot_time
 # A key is refreshed this many times per TTL.
 # That leaves two refresh intervals for retries before the key is lost.
 REFRESHES_PER_TTL: Final = 3
-# The shortest pause before a failed refresh is retried. It matters only for a TTL of 1 s.
+# A failed refresh is retried after a quarter of the refresh interval, but no sooner than this, so
+# as not to overload the servers.
 REFRESH_RETRY_MIN_S: Final = 0.1
 # The pause before a lock or a claim retries a failed request, so as not to overload the servers.
 RETRY_PAUSE_S: Final = 0.2
-# The time limit for cleanup, such as deleting a lock's key or its empty directory, so that an
-# outage cannot block the caller. A key that was not deleted in time is left to expire.
-# At the end of a lease's block, the limit starts only if the caller is cancelled.
+# The time limit for cleanup, such as deleting a lock's key, so that an outage cannot block the
+# caller. A key that is not deleted in time is left to expire.
+# When `async with lease` exits, this limit applies only if the task is cancelled during cleanup.
 RELEASE_TIMEOUT_S: Final = 3.0
 
 Clock = Callable[[], float]

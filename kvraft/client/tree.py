@@ -36,7 +36,7 @@ class Tree:
     def take(self, change: WatchEvent | Resync) -> list[str]:
         """Apply a change; return the sorted keys of the files that it created, wrote or removed."""
         if isinstance(change, Resync):
-            # The index decreases here if the store was replaced.
+            # The index may decrease here, for example if the server restarted with an empty store.
             self.index = change.index
             return self._replace(change.node)
         self.index = max(self.index, change.index)

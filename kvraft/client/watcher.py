@@ -65,14 +65,15 @@ from kvraft.lib.http.pool import Stream
 
 # A response of this size takes 1 ms to parse. Larger responses are parsed in a thread.
 PARSE_INLINE_BYTES: Final = 64 << 10
-# A failed watch first pauses for up to this long. The pause doubles with each round of endpoints.
+# After a failure, a watch pauses for up to this long. The pause doubles each time the watch has
+# failed as often as there are endpoints.
 WATCH_PAUSE_MIN_S: Final = 0.05
 # The longest pause between retries of a watch while the cluster is unreachable.
 WATCH_PAUSE_MAX_S: Final = 5
 # An outage is logged only after this delay, so that a quick restart of a member is not logged.
 OUTAGE_LOG_DELAY_S: Final = 5
-# A poll that ends without an event counts as failed, and causes a pause, only if it was shorter
-# than this.
+# If a poll ends sooner than this and without an event, the watch pauses before the next poll.
+# Otherwise a server that ends every poll at once would cause a busy loop.
 POLL_HEALTHY_S: Final = 1
 # The timeout for the response headers of a poll, and for the body of an error response.
 # Some proxies hold the headers back until an event, so a timeout alone does not mean an outage.
@@ -84,10 +85,11 @@ STREAM_HEADER_TIMEOUT_S: Final = 2
 # headers, the watch has missed no event up to the index in those headers.
 # This is also the shortest interval between regular checks of an idle watch.
 POLL_IDLE_S: Final = 5
-# The longest interval between checks of how far an idle watch lags behind the store.
+# The longest interval between the reads by which an idle watch checks that its endpoint works, and
+# how far the store's index has advanced.
 IDLE_CHECK_MAX_S: Final = 60
-# An idle poll is reopened when it lags by this many events of other keys, so that the index from
-# which the watch would resume stays within the server's event history.
+# An idle poll is reopened once the store is this many events ahead of the watch's resume index.
+# That advances the resume index, so that it stays within the server's event history.
 RENEW_POLL_LAG: Final = 250
 # A poll that lags further is not renewed: a server keeps only 1,000 events, so the new poll might
 # find its index cleared.
@@ -109,7 +111,7 @@ class OutageLogger:
         self._failed: dict[str, str] = {}
         self._reason = ""
         self._began_s = 0.0
-        # `_timer` is set for as long as an outage lasts.
+        # `_timer` logs the outage after a delay. It stays set until the outage ends.
         self._timer: asyncio.TimerHandle | None = None
         self._logged = False
         self._logged_limit = False
@@ -190,7 +192,7 @@ class _Poll:
         self.opened_s = self.last_data_s = now_s
         # The watch sets `idle_check_at_s` to the time of its next check of an idle poll.
         self.idle_check_at_s = now_s
-        # `idle_timer` is set only while the watch waits for data.
+        # While the watch waits for data, `idle_timer` ends that wait at `idle_check_at_s`.
         self.idle_timer: asyncio.Timeout | None = None
         self.has_events = False
         self._stream = stream
@@ -271,7 +273,7 @@ class Watch:
         self._task: asyncio.Task[None] | None = None  # the fetch in progress
         self._has_waiter = False
         self._closed = False
-        # `_pid` is the process that fetches the events.
+        # `_pid` is the process that fetches the events. It is used to detect a fork.
         self._pid = 0
 
     def __repr__(self) -> str:
@@ -398,8 +400,8 @@ class Watch:
             except _RETRYABLE_ERRORS as error:
                 await self._report_failure(error)
         index = response.etcd_index()
-        # Even an error about the key has an index.
-        # Without an index, the whole request was rejected.
+        # Even an error such as KeyNotFound carries the store's index. A response without an index
+        # means that the request itself was rejected.
         if not index:
             raise error_of(response)
         self._seen_index = self._resume_index = index
@@ -462,7 +464,7 @@ class Watch:
                 # etcd's proxy holds back even the headers until there is an event.
                 dispatcher.poll_only_urls.add(url)
                 if self._problem or loop.time() >= self._last_success_s + IDLE_CHECK_MAX_S:
-                    # A stalled endpoint sends no headers either. This read detects that case.
+                    # A hung endpoint sends no headers either. This read fails in that case.
                     await self._index_at(url)
                     self._report_success()
                 return None
@@ -559,7 +561,7 @@ class Watch:
         self._idle_interval_s = idle_check_interval_s(self._idle_interval_s, behind)
         poll.idle_check_at_s = asyncio.get_running_loop().time() + self._idle_interval_s
         if RENEW_POLL_LAG <= behind < RENEW_POLL_MAX_LAG:
-            # The headers of the next poll have a later index, to which `_resume_index` can advance.
+            # Reopen the poll. `_resume_index` can then advance to the index in the new headers.
             self._close_poll()
 
     # --- failures -----------------------------------------------------------------------

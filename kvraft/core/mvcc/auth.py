@@ -19,23 +19,25 @@ from kvraft.core.mvcc.messages import AuthChange, Caller, Permission, TokenUse
 
 ROOT: Final = "root"
 
-# The next six constants are part of the log's format: members with other values would diverge.
+# The next six constants affect the result of applying the log, so all members must use the same
+# values. Changing one needs a new data format.
 
-# All users and roles together may have this size, which allows 10,000 of each. The quota does not
-# include them.
+# The limit on the total size of all users and roles, which do not count toward the storage quota.
+# It allows about 10,000 of each.
 MAX_AUTH_BYTES: Final = 8 << 20
 # This limits the size of one user or role. Merging the permissions of such a role takes 3 ms.
 MAX_RECORD_BYTES: Final = 256 << 10
 RECORD_OVERHEAD_BYTES: Final = 256
 # This overhead is added for each permission of a role, and for each role of a user.
 ITEM_OVERHEAD_BYTES: Final = 64
-# Each token takes 300 bytes. At this limit, a login drops the least recently renewed token.
+# At this limit, a login drops the least recently renewed token. Each token takes 300 bytes.
 MAX_TOKENS: Final = 65536
-# A login or renewal drops at most this many tokens. That suffices, because it adds at most one.
+# A login or renewal drops at most this many expired tokens, so that it stays short. That is enough
+# to keep up, because it adds at most one token.
 EXPIRE_TOKENS: Final = 100
 
-# The store scans this many times per `MAX_TOKENS` logins for tokens that are near eviction. Each
-# scan takes 5 ms.
+# The store looks for tokens that `MAX_TOKENS` may soon evict, so that those in use can be renewed.
+# It does so this many times per `MAX_TOKENS` logins. Each scan takes 5 ms.
 EVICTION_SCANS: Final = 8
 
 
@@ -44,7 +46,8 @@ class User(NamedTuple):
 
     name: str
     password_hash: str  # empty if the user cannot log in
-    # This is the auth revision that set the password. Tokens with another revision are invalid.
+    # The value of `AuthStore.revision` when the password was set. A token records it too, and
+    # becomes invalid when the two differ.
     password_revision: int
     roles: tuple[str, ...]
 

@@ -18,16 +18,18 @@ from kvraft.core.mvcc.slices import BATCH, Meter, Steps
 from kvraft.lib.protobuf import new_message
 
 RESPONSE_REVISIONS: int = 1000  # of one response, as in etcd
-# Once a response has this size, it takes no further revision. gRPC's default limit is 4 MiB.
+# Once a response has this size, the next revision goes into a new response. That normally keeps
+# responses well below gRPC's default message limit of 4 MiB.
 RESPONSE_BYTES: int = 512 << 10
 # One response searches at most this many revisions, since the stream's other watchers wait.
 READ_REVISIONS: int = 1 << 16
 # The protobuf encoding of a record adds at most this many bytes to its key and value.
 EVENT_OVERHEAD_BYTES: Final = 64
-# At most this many events are cached for the next watcher: a full Txn at the default --max-txn-ops.
+# A batch of events is cached for other watchers only if it has at most this many. That covers the
+# puts of one Txn at the default --max-txn-ops.
 SHARED_EVENTS: Final = 128
-# This limits the size of the cached events. It has a margin, because a full response exceeds
-# `RESPONSE_BYTES`.
+# The size limit of a cached batch. It has a margin, because the last revision of a full response
+# takes it beyond `RESPONSE_BYTES`.
 SHARED_BYTES: Final = 2 * RESPONSE_BYTES
 EVENT_COST_US: Final = 2  # building one event
 

@@ -44,7 +44,7 @@ PAGE_KEYS: int = 1024
 
 MOD_REVISION: Final = itemgetter(KeyValue._fields.index("mod_revision"))
 _FIRST: Final = itemgetter(0)
-# Compiled code looks up a built-in name on each call. This alias avoids the lookup.
+# Code compiled by mypyc looks up a built-in name on each call. This alias avoids the lookup.
 _chr: Final = chr
 
 Versions = KeyValue | list[KeyValue]
@@ -167,7 +167,8 @@ class KeyIndex:
         self._bounds = [b""]
         self._page_number = 0  # where the last `_find` ended
         self._position = 0
-        # If the last two searches ended in the same page, `_find` assumes a scan in key order.
+        # True if the last two searches ended in the same page. `_find` then tries the next key
+        # first, because the caller is probably visiting keys in order.
         self._is_scanning = False
         # `_find` caches the key that it last did not find, because a put looks its key up twice.
         self._absent: bytes | None = None
@@ -309,7 +310,7 @@ class KeyIndex:
         if not isinstance(versions, list):
             versions = [versions]
         elif (newest := versions[-1]).version and newest.mod_revision <= revision:
-            # Usually only the newest record remains, so the older records need not be read.
+            # In the usual case only the newest record is needed, so skip the search.
             page.versions[at] = newest
             return len(versions) - 1
         first = _position_at(versions, revision)

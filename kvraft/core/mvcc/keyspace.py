@@ -85,7 +85,8 @@ class KeySpace:
         self.puts = self.deletes = self.ranges = self.txns = 0  # local counts, only for metrics
         self._history: list[KeyValue] = []
         self._head = 0  # records before this position are trimmed
-        # `_dropped` counts the trimmed records that have been removed from `_history`.
+        # `_dropped` counts the records that have been removed from the front of `_history`. Adding
+        # it to a list index gives a position that stays valid after later removals.
         self._dropped = 0
         self._blocks: dict[int, _SortedBlock] = {}  # searched blocks, by their first position
         # For each history position: the total bytes that a compaction up to that record frees.
@@ -114,7 +115,8 @@ class KeySpace:
         """Add the newest version of a key, or its tombstone. Readers see it after `commit`."""
         self._written_bytes += size_of(record.key, record.value)
         self._garbage_bytes += self._add(record)
-        # A record from before the compacted revision comes from a snapshot, and is only indexed.
+        # A record older than the compacted revision can only come from a snapshot. It goes into the
+        # index, but not into the history.
         if record.mod_revision >= self.compacted:
             self._history.append(record)
             self._garbage.append(self._garbage_bytes)
@@ -139,7 +141,7 @@ class KeySpace:
         if sum(record.version == 1 for record in records) <= SORTED_SHARE * len(records):
             self.extend(records)
             return
-        # Add up the sizes in the unsorted order, which visits memory sequentially.
+        # Add up the sizes before sorting, because the original order reads memory sequentially.
         self._count_written(records)
         by_key = sorted(records, key=attrgetter("key"))
         # The reversed list is consumed from its end, so it shrinks while the index grows.

@@ -31,7 +31,7 @@ from kvraft.lib import protobuf
 from kvraft.lib.limits import MAX_ENTRY_BYTES
 
 # If unapplied commands attach more than this many keys to a lease, its renewals get a forecast only
-# if the caller has root's rights. Checking the permissions for so many keys takes 0.5 ms.
+# if the caller has the root role. Others need a check per key, and this many take 0.5 ms.
 MAX_NEW_KEYS: Final = 256
 
 
@@ -44,14 +44,16 @@ class LeaseForecast:
     def __init__(self, store: MvccStore) -> None:
         self.leases = Leases(store.leases.clock)  # the caller applies stamps and leader changes
         self._store = store
-        # A lease is copied from the store on first use. `_copied` has the IDs that were looked up.
+        # A lease is copied from the store into `leases` on first use. `_copied` has the IDs that
+        # were looked up, so that a removed lease is not copied again.
         self._copied: set[int] = set()
         self._unknown: set[int] = set()
         # For each lease, `_new_keys` has the keys that the commands so far may have attached.
         self._new_keys: dict[int, set[bytes]] = {}
         self._rights_are_unknown = False
         self._may_have_alarm = bool(store.alarms)
-        # This estimate of the store's size assumes that all puts succeed, and omits new tombstones.
+        # This estimate of the store's size tells whether the quota may be exceeded. It assumes that
+        # all puts succeed. `_grow` allows for deletions separately.
         self._size_bytes = store.size_bytes
 
     def follow(self, payload: bytes) -> LeaseResponse | None:

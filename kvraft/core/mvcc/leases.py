@@ -28,15 +28,16 @@ from typing import Final, NamedTuple
 from kvraft.lib.protobuf import new_message
 
 MAX_TTL_S: Final = 9_000_000_000  # as etcd
-# When a leader change restarts a TTL, it adds this grace period: the default election timeout.
+# When a leader change restarts a TTL, it adds this time for the client to reconnect. The value is
+# the default election timeout.
 RECONNECT_GRACE_NS: Final = 1_000_000_000
 
 _NS: Final = 1_000_000_000
 # TTLs of 2,048 s or more share one deadline index: a delay by a burst of expiries does not matter
 # to them.
 _TTL_BITS: Final = 12
-# A lease gets this epoch once its deadline includes the restart by a leader change. Further leader
-# changes do not restart the lease until it has been renewed.
+# `Lease.epoch` has this value once a leader change has restarted the TTL and the new deadline is
+# stored. Further leader changes do not restart the TTL until the lease has been renewed.
 _RESTARTED: Final = -1
 
 
@@ -107,7 +108,8 @@ class Leases:
         self.clock = clock
         self.by_id: dict[int, Lease] = {}
         self._extensions: dict[int, int] = {}  # deadlines beyond the stored ones, by lease
-        # `_outdated` keeps the extensions of earlier terms until their leases are reindexed.
+        # A leader change moves `_extensions` here. They no longer count, but `_by_deadline` still
+        # lists their leases under these deadlines until the leases are reindexed.
         self._outdated: dict[int, int] = {}
         # By the magnitude of the TTL, so that many long leases do not delay a short one's expiry.
         self._by_deadline = [_DeadlineIndex() for _ in range(_TTL_BITS + 1)]  # includes extensions

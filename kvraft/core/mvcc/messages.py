@@ -326,7 +326,7 @@ class Caller(NamedTuple):
     """The user that a token or a client certificate names."""
 
     name: str = ""
-    # This is the auth revision that set the password used for the token, or 0 without a token.
+    # The user's `password_revision` when the token was issued, or 0 for a caller without a token.
     password_revision: int = 0
 
 

@@ -21,15 +21,14 @@ from typing import Any, Final, TypeVar
 
 from kvraft.core.mvcc.messages import KeysOnly, KeyValue
 
-# A slice ends after this much work. One item takes about 1 us in plain Python, so this also serves
-# as a count of items. A slice is short because a member may apply 8 slices in a row
-# (`MAX_READY_PER_ITERATION`).
+# A slice ends after this much estimated work. It is short because a member may run 8 slices in a
+# row (`MAX_READY_PER_ITERATION`). Some loops use it as a number of items, at about 1 us per item.
 SLICE_US: int = 600
-# A loop that works in batches takes this many items at a time, which is a fraction of a slice. Some
-# loops take a multiple.
+# Loops handle this many items, or a multiple, between two chances to yield. One batch takes a
+# fraction of a slice.
 BATCH: int = 128
-# A Txn request with more protobuf fields is decoded in slices. This many take 4 ms. A typical Txn
-# of 128 compares and 256 puts has fewer than 2,500.
+# A Txn with more protobuf fields than this is not decoded in one step, because this many take 4 ms.
+# A typical Txn of 128 compares and 256 puts has fewer than 2,500.
 LONG_TXN_FIELDS: Final = 4000
 
 T = TypeVar("T")

@@ -44,7 +44,7 @@ from kvraft.lib.protobuf import Message
 if TYPE_CHECKING:
     from kvraft.core.mvcc.snapshot import MvccView
 
-# An empty store reports this size, because tools interpret a size of 0 as "unknown".
+# This is added to the store's size, because tools interpret a size of 0 as "unknown".
 EMPTY_BYTES: Final = 4096
 # A lease and its set of keys take about this much memory. It counts toward the quota, so all
 # members must use the same number. Changing it needs a new data format.
@@ -52,18 +52,18 @@ LEASE_BYTES: Final = 512
 # A client can raise an alarm for any member ID, so the number of alarms needs a limit. This limit
 # allows one alarm for each member of a very large cluster.
 MAX_ALARMS: Final = 64
-# Per tick, the leader proposes at most this many expiries, which takes about 10 ms, and at most as
-# many updates of stale deadlines. A later tick continues with the rest.
+# The leader proposes at most this many lease expiries at a time, which takes about 10 ms. The same
+# limit applies to reindexing leases, and to writing their extended deadlines to the log.
 EXPIRE_LEASES: Final = 1000
-# This is the estimated time to decode a small command (see `slices`).
+# The estimated time to decode a small command. It counts toward the current slice of work.
 COMMAND_COST_US: Final = 15
-# A command with many small fields is decoded at this rate.
+# The estimate grows with the command's size at this rate, which assumes many small fields.
 DECODED_BYTES_PER_US: Final = 16
-# The estimate of the decoding time is capped, because a longer command either consists of large
-# values or is decoded in slices.
+# The estimate is capped, because a larger command either has large values, which decode quickly, or
+# is decoded in slices anyway.
 MAX_DECODING_US: Final = 500
 
-# The field count is not limited on applying, because the proposer has checked the request.
+# Applying a command needs no limit on protobuf fields, because its proposer has checked that.
 _ANY_FIELD_COUNT: Final = 1 << 30
 
 

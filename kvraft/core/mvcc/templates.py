@@ -25,7 +25,7 @@ _MAX_ID_BYTES: Final = 9
 # A put whose key and value reach this size is left to the generic encoder, because the template's
 # extra copy would cost more than the template saves.
 _COPY_BYTES: Final = 16 << 10
-# Compiled code looks up an imported name on each call. This alias avoids the lookup.
+# Code compiled by mypyc looks up an imported name on each call. This alias avoids the lookup.
 _base64: Final = b2a_base64
 
 

@@ -41,10 +41,11 @@ from kvraft.core.mvcc.messages import (
 from kvraft.core.mvcc.slices import BATCH, Meter, Steps
 
 MAX_WATCHERS: Final = 100_000  # per member; each takes about 0.7 KB
-# This limits the total size of the watched keys. It allows 670 bytes for each of `MAX_WATCHERS`.
+# The limit on the total size of a member's watched keys: 670 bytes for each of `MAX_WATCHERS`.
 MAX_WATCH_KEY_BYTES: Final = 64 << 20
-# A stream with fewer watchers may exceed the two limits above by the factor below, so that a flood
-# on another stream does not lock it out. `abandon` also removes this many watchers at once.
+# A stream with fewer watchers than this may exceed the two limits above by `FEW_WATCHERS_FACTOR`,
+# so that one greedy stream cannot lock out the others. It is also the number of watchers that a
+# closing stream removes immediately; `dispatch` removes the rest.
 FEW_WATCHERS: Final = 64
 FEW_WATCHERS_FACTOR: Final = 1.2
 REMOVE_COST_US: Final = 4  # of one watcher
@@ -87,7 +88,7 @@ class Watcher:
         self.allows_fragments = request.fragment
         self.next_revision = request.start_revision or keyspace.revision + 1
         self.is_behind = False
-        # The dispatched revisions after `behind_until` have no event for this watcher.
+        # The last dispatched revision that may have an event for this watcher.
         self.behind_until = 0
         # The watcher is idle if it has had no event since the last round of progress notifications.
         self.is_idle = True
@@ -132,13 +133,14 @@ class WatchHub:
         """`keyspace` returns the current key space, which a snapshot may replace."""
         self.keyspace = keyspace
         self.revision = keyspace().revision  # the last one that was dispatched
-        # While `is_marking` is set, some watchers that are behind may not be marked yet.
+        # `is_marking` is true while `dispatch` marks watchers as behind. Until it is done, a
+        # watcher may have unread events even though its `is_behind` is false.
         self.is_marking = False
         self.watcher_count = 0
-        # The records dispatched from the revision `short_from` on fit into one batch, so a watcher
+        # The revisions from `short_from` to `revision` have at most `BATCH` records, so a watcher
         # can read them within one slice.
         self.short_from = 0
-        # The last read is cached, because the watchers of an interval read one after another.
+        # The last read is cached, because watchers of the same keys usually need the same events.
         self.last_read: _Read | None = None
         self._key_bytes = 0
         self._watchers: dict[Interval, dict[Watcher, None]] = {}
@@ -200,7 +202,7 @@ class WatchHub:
     def dispatch(self) -> Steps[None]:
         """Mark the watchers of the new revisions as behind, and wake their sessions."""
         meter = Meter()
-        # Limit the removals per dispatch, because they delay the events.
+        # Remove only some abandoned watchers per dispatch, because the new events wait meanwhile.
         for _ in range(min(len(self._abandoned), 8 * BATCH)):
             self.remove(self._abandoned.pop())
             if meter.spend(REMOVE_COST_US):
@@ -285,7 +287,7 @@ class WatchSession:
         # Served in turn. A plain dict finds its first item by skipping all the deleted ones.
         self._behind: OrderedDict[Watcher, None] = OrderedDict()
         self._next_id = 0
-        # A progress request waits until this revision has been delivered. It is 0 if none waits.
+        # A progress request is answered once the events up to this revision are sent; 0 if none.
         self._progress_revision = 0
 
     def close(self) -> None:

@@ -40,10 +40,11 @@ class Backlog:
     """The position of one receiver that is catching up, and the entries read back for it."""
 
     def __init__(self, log: RaftLog, position: int) -> None:
-        # The receiver has the state up to the entry at `position`, or that state is being sent.
+        # The receiver no longer needs the entries up to `position`. It has them, or is being sent a
+        # snapshot that covers them.
         self.position = position
-        # This counts the snapshot bytes sent to an observer, because a larger snapshot allows a
-        # longer backlog. It stays 0 for a member, whose snapshot is a file of known size.
+        # The size of the snapshot sent to an observer so far. A receiver may lag further behind if
+        # its snapshot is large. For a member this stays 0, because its snapshot's size is known.
         self.snapshot_bytes = 0
         # The next read from the disk must begin with the entry at `next_read`.
         self.next_read = 0

@@ -203,7 +203,7 @@ class RaftCore:
         self.leader = 0
         self.election = ElectionState()
         self.leadership = LeaderState()
-        # `disk_lag` is not part of `leadership`, because its backoff outlasts a leadership.
+        # `disk_lag` is not part of `leadership`, because it remembers earlier terms' transfers.
         self.disk_lag = DiskLag(settings.election_ticks)
         # `disk_transfers` counts the leadership transfers that a slow or hung disk has triggered.
         self.disk_transfers = 0
@@ -225,8 +225,8 @@ class RaftCore:
         # `snapshot` is the newest durable snapshot. It covers all compacted entries, except while
         # `installing` is set.
         self.snapshot: SnapshotMeta | None = snapshot
-        # A snapshot is stale if a long log follows it. A leader then requests a new snapshot from
-        # the driver instead of sending the stale snapshot.
+        # The driver marks `snapshot` as stale if a long log follows it. A leader then requests a
+        # new snapshot instead of sending that one.
         self.snapshot_is_stale = False
         self.snapshot_requested = False  # a member waits for a new snapshot
         # A snapshot that is still being written can be sent instead of a stale snapshot.
@@ -237,9 +237,9 @@ class RaftCore:
         self.install_pending = False
 
         self.forwarded = ForwardedReads(rng.randrange(0, 1 << 48))  # empty without another leader
-        # `leader_commit` is the commit index in the last append that this member received.
+        # `leader_commit` is the commit index in the last append received. It may exceed `log.last`.
         self.leader_commit = 0
-        # `acknowledged_round` is the current leader's last read round that this member confirmed.
+        # The number of the last heartbeat round for reads that this follower has answered.
         self.acknowledged_round = 0
         # This reply is held back until the member has applied more entries.
         self.withheld_reply: AppendReply | None = None
@@ -258,9 +258,11 @@ class RaftCore:
         self._persisting = hard_state
         self._durable_term = self.term  # on the disk; at most `term`
         self._durable_vote = self.vote  # on the disk, for `_durable_term`
-        # `_flush_commit` requests a write of the commit index even without entries, but no sync.
+        # `_flush_commit` makes the next Persist write the commit index even if nothing else has
+        # changed. That write needs no sync.
         self._flush_commit = False
-        # `_sync_commit` requests a synced write of the commit index, after a removal was applied.
+        # `_sync_commit` makes the next Persist write and sync the commit index. It is set when a
+        # member's removal is applied.
         self._sync_commit = False
         election.restart_timer(self)
         self.commit_previous_change()
@@ -550,7 +552,7 @@ class RaftCore:
         self.snapshot = meta
         if self.installing == meta:
             self.installing = None
-        # Only a follower restores a snapshot, so the new membership cannot change the role.
+        # Only a follower restores a snapshot, so `_adopt_membership` would have nothing to do.
         self.membership = meta.membership
 
     def applied_to(self, index: int) -> None:
@@ -658,8 +660,8 @@ class RaftCore:
             return True
         if self._outstanding_persist is None and (
             log.last > log.persisting_index
-            # A granted vote or a received snapshot needs no check of its own, because its reply
-            # waits in this list.
+            # A granted vote or a received snapshot also needs a write. Its reply waits in this
+            # list, so this condition covers both.
             or self.messages_after_persist
             or self._flush_commit
             or self._sync_commit

@@ -26,29 +26,31 @@ NO_QUORUM: Final = -1
 # A transfer takes this many sequential syncs: two until the successor has the log, then one each
 # for its own vote, a voter's vote, and its first entry.
 SYNCS_PER_TRANSFER: Final = 5
-# A disk counts as hung only if it lags by more than this many times the cost of a transfer.
+# A disk counts as hung only if it has been stuck for over this many times as long as a leadership
+# transfer would stop all writes.
 HUNG_FACTOR: Final = 2
 # A disk is slow if its latency exceeds the majority's by this factor. Equal disks differ by up to a
 # factor of 2, since a write waits for the previous one.
 SLOW_FACTOR: Final = 4
-# A disk is slow only if its mean latency exceeds this. Less may just be due to a busy CPU.
+# A disk counts as slow only if its mean latency exceeds this. A busy CPU can cause smaller delays.
 SLOW_MIN_TICKS: Final = 0.3
-# The backoff multiplies HUNG_AFTER by at most this, so the product is below 10 election timeouts.
+# Each transfer doubles a backoff factor. HUNG_AFTER is multiplied by that factor, but by at most
+# this, which keeps the product below 10 election timeouts.
 MAX_HUNG_BACKOFF: Final = 4
 
 # The remaining constants are in election timeouts.
 # By default, this is the longest wait that yields a successor in 3 s if only TTLs cause writes.
 HUNG_AFTER: Final = 2.3
-# This limits the estimated cost of a transfer, so that a leader waits at most 30 s for its hung
-# disk by default.
+# The cap on the estimated time for which a transfer stops all writes. With HUNG_FACTOR, it makes a
+# leader wait at most 30 s for its hung disk by default.
 MAX_COST: Final = 15
-# A slow disk causes a transfer only up to this cost, because mere slowness does not justify a
-# longer outage.
+# A leader with a slow disk resigns only if the transfer would stop writes for at most this long.
+# Mere slowness does not justify a longer outage.
 SLOW_MAX_COST: Final = 1
-# A disk must be slow for this many periods in a row, times the backoff. A period lasts at least one
-# election timeout, and a single slow sync affects at most two periods.
+# A disk must be slow in this many measuring periods in a row, times the backoff factor. A period
+# lasts at least one election timeout, and a single slow sync affects at most two periods.
 SLOW_PERIODS: Final = 5
-# The backoff is reset after this time without a transfer. By default, that is an hour.
+# The backoff factor returns to 1 after this time without a transfer. By default, that is an hour.
 BACKOFF_RESET_AFTER: Final = 3600
 
 
@@ -64,7 +66,7 @@ class DiskLag:
 
     def restart(self, durable: int, now_tick: int) -> None:
         """Forget all measurements, at the start of a leadership."""
-        # The cost of a transfer is the estimated time for which it would stop all writes.
+        # The estimated time for which a leadership transfer would stop all writes.
         self.transfer_cost_ticks = 0
         self._now_tick = now_tick
         # `_timed_ticks` measures how long the entry at `_timed_index` takes to reach the majority.
@@ -72,7 +74,7 @@ class DiskLag:
         self._timed_ticks = 0  # since it was appended
         self._quorum_index = 0  # at the previous tick
         self._durable = durable  # at the previous tick
-        # `_ticks_behind` measures how long the majority has been ahead of the current write.
+        # The ticks for which the majority has been ahead while this disk completed no write.
         self._ticks_behind = 0
         self._slow_periods = 0
         self._begin_period(durable)

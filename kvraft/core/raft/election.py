@@ -373,8 +373,8 @@ def handle_pre_vote(core: RaftCore, message: PreVote) -> None:
     """Reply whether this member would grant the vote; term and vote do not change."""
     _learn_commit(core, message)
     if not core.is_term_durable():
-        # Do not reply. The reply would wait for the sync, and be sent together with this member's
-        # vote. A granted pre-vote could then depose the winner of that election.
+        # Do not reply. The reply would be held until the term is on disk, and then go out together
+        # with this member's vote. A granted pre-vote could then depose that election's winner.
         return
     if core.election.suspects_leader and message.term == core.term:
         _handle_poll(core, message)

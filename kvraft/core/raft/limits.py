@@ -5,19 +5,20 @@ from __future__ import annotations
 from typing import Final
 
 # --- consensus ---------------------------------------------------------------------------
-# An append of this size amortizes the cost of its frame, but does not delay heartbeats.
+# The size limit of the entries in one append, or in one batch for an observer. It is large enough
+# to amortize the cost per message, and small enough not to delay heartbeats.
 MAX_APPEND_BYTES: Final = 1 << 20
-# A follower's window holds this many unacknowledged appends, as in etcd 2.3.
+# A leader has at most this many unacknowledged appends per follower (its window), as in etcd 2.3.
 MAX_INFLIGHT_APPENDS: Final = 512
 # The window is limited in bytes too, because 512 full appends take 512 MiB.
 MAX_INFLIGHT_BYTES: Final = 16 << 20
 # A leader rejects writes beyond this many uncommitted or unwritten bytes, which limits its memory
 # while it has no quorum or its disk hangs.
 MAX_UNCOMMITTED_BYTES: Final = 64 << 20
-# A Ready has at most this many committed entries, so that applying them blocks the event loop for
-# only a few ms.
+# `RaftCore.ready` returns at most this many committed entries at a time, so that applying them
+# blocks the event loop for only a few ms.
 MAX_APPLY_ENTRIES: Final = 512
-# A Ready has at most this many committed bytes, or one larger entry, to keep applying short.
+# For the same reason, those entries have at most this total size, unless a single entry is larger.
 MAX_APPLY_BYTES: Final = 16 << 20
 # Unapplied entries stay in memory, so a follower that is catching up withholds its append replies
 # while more than this many committed bytes are unapplied.
@@ -25,8 +26,8 @@ MAX_UNAPPLIED_BYTES: int = 32 << 20
 # A follower drops appends once this many windows are unwritten, because leaders up to 0.5.0 keep
 # sending to a follower whose disk hangs.
 MAX_UNWRITTEN_WINDOWS: Final = 2
-# If more messages than this wait for a follower's sync, its next tick keeps only the newest of each
-# kind and peer. The value is twice the number of replies to a full window.
+# If more messages than this wait for a follower's disk write, the next tick keeps only the newest
+# of each kind and peer. The value is twice MAX_INFLIGHT_APPENDS, to allow for normal replies.
 MAX_HELD_MESSAGES: int = 1024
 # After a slow sync, a member allows the voters at most this many extra election timeouts. More
 # would delay the recovery from a hung disk.

@@ -75,7 +75,8 @@ class RaftLog:
         self.compacted = base_index
         self.first = base_index + 1  # the first entry in memory
         self.base_term = base_term  # of the entry before `first`
-        # Unless `_evicted` is empty, its runs reach from `compacted` to the entry before `first`.
+        # `_evicted` describes the entries from `compacted` to `first - 1`. It may be empty if no
+        # entry is evicted.
         self._evicted: list[_Run] = []
         self.entries: list[Entry] = []
         self.sizes = [0]

@@ -71,20 +71,20 @@ class Progress:
         self.snapshot_index = 0  # SNAPSHOT: which one was sent
         # The member has a backlog while it catches up from a snapshot or from the leader's disk.
         self.backlog: Backlog | None = None
-        # `commit_sent` is the commit index that `send_append` last sent to the member, or 0.
+        # The commit index that `send_append` last sent to the member. `probe` resets it to 0.
         self.commit_sent = 0
         self.read_round = 0  # the last read round confirmed
         # `active_tick` is the tick of the member's last reply, or of the creation of this record.
         self.active_tick = now_tick
         self.has_replied = False
-        # `retry_tick` is the last tick in which a heartbeat reply triggered a retry.
+        # The last tick in which a heartbeat reply triggered a retry. It allows one retry per tick.
         self.retry_tick = now_tick - 1
         self.max_count = max_count
         self.max_bytes = max_bytes
         self.inflight: deque[tuple[int, int]] = deque()
         self.inflight_bytes = 0
-        # These are the total size and the last index of the appends that `free_one` has dropped
-        # from the window. The bytes count in `is_saturated` until that index is acknowledged.
+        # The total size and the last index of the appends that `free_one` has dropped from the
+        # window. The member may still hold them, so `is_saturated` counts them until acknowledged.
         self.forgotten_bytes = 0
         self.forgotten_index = 0
 

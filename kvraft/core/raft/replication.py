@@ -85,8 +85,8 @@ def send_append(core: RaftCore, progress: Progress, *, even_empty: bool = False)
             core.term,
             previous,
             log.term_at(previous),
-            # An empty probe must not carry a new commit index, because a follower does not reply to
-            # an empty append that advances its commit index.
+            # In the PROBE state, an empty append must not carry a new commit index. The leader
+            # needs a reply, and a follower sends none to an empty append that advances its commit.
             progress.commit_sent,
             entries,
             round_ if round_ > progress.read_round else 0,
@@ -247,7 +247,8 @@ def handle_heartbeat_reply(core: RaftCore, message: HeartbeatReply) -> None:
     if message.read_round > progress.read_round:
         progress.read_round = message.read_round
         confirm_reads(core)
-    # Retry at most once per tick, because read rounds cause far more heartbeat replies than that.
+    # Retry at most once per tick. Reads trigger extra heartbeats, so replies can be far more
+    # frequent than ticks.
     if progress.retry_tick != core.ticks:
         progress.retry_tick = core.ticks
         _retry(core, progress)
@@ -414,12 +415,12 @@ def handle_append(core: RaftCore, message: Append) -> None:
     if message.commit > core.commit and last > core.commit:
         core.commit = min(message.commit, last)
         if not message.entries:
-            # The leader expects no reply to an append that only advances the commit index.
+            # An empty append that advances the commit index gets no reply, which saves a message.
             return
     reply = _new_tuple(AppendReply, (leader, core.member_id, core.term, last, True, 0, 0))
     if message.commit >= last and core.is_behind_in_applying():
-        # These entries are already committed, so withholding the reply delays no commit. The
-        # leader's window fills up, which lets this member catch up with applying.
+        # These entries are already committed, so withholding the reply delays no commit. Without
+        # replies the leader soon stops sending, which gives this member time to apply them.
         core.withheld_reply = reply
     else:
         core.send_after_persist(reply)

@@ -67,7 +67,7 @@ class Appender:
         self._core = core
         self._evictor = quota.HistoryEvictor()
         self._log_time_stamped_ns = 0  # monotonic
-        # These are the term and wall clock of this leader's last stamp, with or without log time.
+        # The term and the wall clock time of the last stamp that this member appended.
         self._stamp_term = 0
         self._stamp_wall_ns = 0
         self._v3_round_index = 0  # the last entry that `maintain_v3` has appended

@@ -130,7 +130,7 @@ class WaitingChange(AuthorizedChange):
         self.done = done
         self.created_ns = created_ns
         self.term = NOT_SENT
-        # A change is held while it waits to be reauthorized.
+        # `held` is True while the change waits to be authorized again. It is not sent meanwhile.
         self.held = False
         self.authorizer = None
         self.auth_index, self.auth_records = NO_AUTHORIZATION
@@ -337,10 +337,11 @@ class _QueuedChange:
         self.queued_ns = queued_ns
         self.confirming = False  # a heartbeat round is in progress
         self.confirmed = False  # that round has ended
-        # A change that would endanger the quorum is held, and checked again at the next tick.
+        # A change that would endanger the quorum is held until the next tick, and checked again.
+        # It is rejected once `wait_ticks` has run out.
         self.held = False
         self.wait_ticks = SAFETY_WAIT_TICKS
-        # `transferred` is True once this leader, which the change removes, has tried a transfer.
+        # A leader that is to be removed first tries to transfer its leadership, but only once.
         self.transferred = False
 
 
@@ -522,8 +523,8 @@ class LeaderChanges:
             info = self._view.members.get(learner)
             if info is not None and info.awaits_promotion:
                 continue
-            # A time stamp dates the promotion. Skip the stamp for an unreachable learner, which
-            # would otherwise cause log writes indefinitely.
+            # Record the time in the log, so that tools can date the promotion. Skip that for an
+            # unreachable learner, whose failing promotion would cause log writes indefinitely.
             if core.is_active(learner):
                 self._view.stamp_if_due()
             try:

@@ -34,7 +34,8 @@ class Forward(NamedTuple):
     term: int
     session: int
     number: int
-    # `timed` is True if a proposal has a TTL. The leader then stamps log time before the batch.
+    # `timed` is True if a proposal needs the current time, for example because it starts a TTL.
+    # The leader then appends a time stamp before the batch.
     timed: bool
     payloads: Sequence[bytes]
     auth_index: int = 0

@@ -37,12 +37,12 @@ from kvraft.lib import protobuf
 if TYPE_CHECKING:
     from kvraft.core.raft.core import RaftCore
 
-# A slice ends after this much estimated work. The Ready loop runs up to eight slices per event loop
-# iteration.
+# One call of `work` ends after this much estimated work. It is short because up to eight calls run
+# in one event loop iteration (`MAX_READY_PER_ITERATION`).
 SLICE_US: Final = 1000
-# Serving a request costs this much, plus 1 µs for each of its leases.
+# The estimated time to serve a request. Each of its leases adds 1 µs.
 REQUEST_COST_US: Final = 3
-# Proposing one renewal as an entry costs this much.
+# The estimated time to propose one renewal as a log entry.
 LOGGED_COST_US: Final = 15
 
 Respond = Callable[[LeaseRequest, LeaseOutcome], None]
@@ -61,8 +61,8 @@ class Lessor:
         self._arrived: list[LeaseRequest] = []
         self._round: list[LeaseRequest] = []
         self._confirmed: deque[tuple[int, LeaseRequest]] = deque()  # (commit index, request)
-        # The first `_late` requests of `_confirmed` were already waiting at the last tick. They no
-        # longer wait for the store.
+        # The first `_late` requests of `_confirmed` were already waiting at the last tick. They are
+        # handled without waiting any longer for the store to apply their commit index.
         self._late = 0
 
     def take(self, request: LeaseRequest) -> None:

@@ -5,23 +5,25 @@ from __future__ import annotations
 from typing import Final
 
 # --- proposals, forwarding, reads --------------------------------------------------------
-# A member rejects writes once its pending writes reach this size; a low memory limit reduces it.
-# Eight writes of MAX_ENTRY_BYTES fit.
+# A member rejects writes once its pending writes reach this size, which holds eight writes of
+# MAX_ENTRY_BYTES. A low memory limit reduces the value.
 MAX_PENDING_BYTES: Final = 256 << 20
 # A member has at most this many pending writes, which is one for each of MAX_CLIENT_CONNECTIONS.
 MAX_PENDING_PROPOSALS: Final = 16384
 # New quorum reads are rejected while this many wait for the next heartbeat round. The limit is high
 # because a waiting read costs little.
 MAX_PENDING_READS: Final = 65536
-# At most this many proposals are appended to the log at once, which takes a few ms.
+# A batch of proposals has at most this many entries. Appending them to the log takes a few ms.
 PROPOSAL_BATCH_ENTRIES: Final = 1024
-# A follower forwards at most this many batches to the leader before it needs a reply.
+# A follower has at most this many forwarded batches that the leader has not answered yet.
 FORWARD_WINDOW_BATCHES: Final = 64
-# A batch of proposals ends at this size, which is the size of one append.
+# A batch of proposals, also on the leader, ends once it reaches this size (MAX_APPEND_BYTES).
 FORWARD_BATCH_BYTES: Final = 1 << 20
-# A small batch waits at most this many event loop iterations, which take less than a fast sync.
+# A small batch of writes or quorum reads waits at most this many event loop iterations for more
+# requests. That takes less time than a fast disk sync.
 BATCH_WAIT_ITERATIONS: Final = 8
-# While keys with a TTL exist, a write gets a new stamp once the last log time stamp is this old.
+# While keys with a TTL exist, the leader appends a log time stamp before a write if the last such
+# stamp is at least this old. This limits how outdated the time is when the write is applied.
 STAMP_INTERVAL_MS: Final = 20
 # The leader stamps log time this often while a key is about to expire, or while v3 leases exist.
 # etcd 2.3 expires keys at the same interval.
@@ -29,15 +31,16 @@ SYNC_INTERVAL_MS: Final = 500
 # An idle cluster with TTLs stamps this often. A restart can extend TTLs by the time since the last
 # stamp, and only a write reveals a hung disk.
 IDLE_STAMP_INTERVAL_MS: Final = 5000
-# A write gets a new wall clock stamp once the last stamp is this old. `kvraft log` dates writes by
-# these stamps, so its times may be too early by this much.
+# The leader appends a wall clock stamp before a write if the last stamp is at least this old.
+# `kvraft log` dates writes by these stamps, so its times may be too early by this much.
 WALL_STAMP_INTERVAL_MS: Final = 500
 
 # --- peers -------------------------------------------------------------------------------
 # A member keeps at most this many received snapshots that are not installed yet: the current
 # snapshot and the next.
 MAX_INCOMING_SNAPSHOTS: Final = 2
-# A log write that failed on a full disk is retried after this delay.
+# A log write that failed on a full disk is retried after this delay. The server checks twice as
+# often whether it must free space.
 DISK_FULL_RETRY_MS: Final = 1000
 
 # --- storage -----------------------------------------------------------------------------
@@ -50,13 +53,15 @@ SNAPSHOT_KEYS_PER_CHANGE: Final = 10
 # A v3 record counts as this many keys. Each v3 write adds a record, so a snapshot writes at most
 # two records per change.
 V3_RECORD_WEIGHT: Final = 5
-# This much log makes a snapshot due even if it has few entries, unless the last snapshot is larger.
+# This much log makes a snapshot due even with few entries, although a large store may postpone it.
+# It is also the basis of the limits for stale snapshots and for lagging receivers.
 # The value is the size of a WAL segment.
 SNAPSHOT_LOG_BYTES: Final = 64_000_000
-# Applied entries may use this much memory, which is about twice the bytes in flight to a follower.
-# A low memory limit reduces it, and MAX_INFLIGHT_BYTES and MAX_UNCOMMITTED_BYTES in proportion.
+# Applied entries may use this much memory, which is about twice MAX_INFLIGHT_BYTES. A low memory
+# limit reduces this value, MAX_INFLIGHT_BYTES and MAX_UNCOMMITTED_BYTES by the same factor.
 MEMORY_LOG_BYTES: Final = 32_000_000
-# The Python objects of an entry use this much memory, beyond the entry's size in the log.
+# The Python objects of an entry use this much memory, beyond the entry's size in the log. It is
+# also added per entry when the cost of replaying the log is compared with a snapshot's size.
 ENTRY_COST_BYTES: Final = 192
 # This much log before the last snapshot is kept for slow followers: 5,000 entries of 3 KB.
 KEPT_LOG_BYTES: Final = 16_000_000
@@ -86,19 +91,19 @@ PURGE_INTERVAL_S: float = 30
 
 # --- observability -----------------------------------------------------------------------
 # A member logs a warning if its clock differs by more than this from another member's clock (as in
-# etcd 2.3) or from log time. Log time runs slower while it is ahead by more than this.
+# etcd 2.3) or from log time. Log time is slowed while it is further ahead of the wall clock.
 CLOCK_DIFFERENCE_S: Final = 1.0
-# A wall clock step above this counts as a jump. If a member's log time is ahead of a new leader's
-# by more than this, the member sets it back. The value exceeds the usual skew and message delay.
+# Clock differences up to this value count as normal skew or message delay. A larger step of the
+# wall clock counts as a jump, and a member whose log time is further ahead of a new leader's sets
+# it back. The value also caps `LogTime.gained_ns`.
 CLOCK_SKEW_S: Final = 0.25
 # The search for the last stamp reads this many entries, in 2 ms. Hardly more arrive between two
 # heartbeats.
 STAMP_SEARCH_ENTRIES: Final = 8192
-# If log time lags behind the wall clock by less than this, a restart ignores the lag, so that
-# jitter does not add up.
+# A restarted member derives log time from the wall clock, minus the lag between the two at the last
+# stamp. It ignores a lag up to this value, so that jitter does not add up over restarts.
 LOG_TIME_MIN_LAG_S: Final = 0.05
-# If log time lags behind the wall clock by more than this, the lag is ignored. No message delay is
-# that long, so the wall clock was wrong.
+# A lag above this value is ignored too. No message delay is that long, so a clock was wrong.
 LOG_TIME_LAG_S: Final = 30.0
 
 # --- membership --------------------------------------------------------------------------
