@@ -24,8 +24,8 @@ STALE_S: Final = 60.0
 # A temporary file's name includes at most this much of the destination's name. The rest of the 255
 # bytes that a name may have is left for numbers and a suffix.
 _MAX_STEM_BYTES: Final = 200
-# This digit precedes the number in a temporary file's name, and allows the file's removal once it
-# is abandoned. Files created with `keep` lack the mark.
+# A temporary file whose name has this digit before the random number may be removed once it is
+# abandoned. Files created with `keep` lack the digit.
 _REMOVABLE_MARK: Final = "0"
 
 
@@ -121,7 +121,7 @@ class AtomicFile:
         except OSError as error:
             if error.errno != errno.EBUSY:
                 raise file_error("rename", f"{self.path} {self.dest}", error) from None
-            # EBUSY means that the destination is a bind mount, as is common in containers.
+            # EBUSY usually means that the destination is a bind mount, as is common in containers.
             self._overwrite_in_place()
         else:
             self.replaced = True

@@ -29,8 +29,8 @@ from kvraft.lib import system
 from kvraft.lib.system import forks
 
 TEMPORARY_SUFFIX: Final = ".tmp"  # suffix of unfinished files, which startup removes
-# A corrupt file is kept for inspection under this suffix. etcd also gives the suffix to intact
-# files of ours, which recovery then uses.
+# A corrupt file is kept for inspection under this suffix. If etcd is run on a kvraft directory, it
+# gives the suffix to intact files too, and recovery then uses those.
 BROKEN_SUFFIX: Final = ".broken"
 
 DIRECTORY_MODE: Final = 0o700

@@ -29,12 +29,12 @@ from kvraft.layers.confd.logger import log
 from kvraft.layers.confd.resource import Group
 from kvraft.layers.confd.update import Updater, read_group, update_watchdog
 
-# How long a shutdown waits for runs in progress. Most runs take milliseconds.
+# How long a shutdown waits for file updates in progress. Most take milliseconds.
 SHUTDOWN_GRACE_S: Final = 2.0
 
 Clock = Callable[[], float]
 
-# This matches the store's index at the end of an error message.
+# The store's index at the end of an error message is ignored when detecting a repeated error.
 _INDEX_SUFFIX: Final = re.compile(r" \[\d+\]$")
 
 

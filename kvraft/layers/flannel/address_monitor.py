@@ -25,8 +25,8 @@ from kvraft.lib.program.logs import DedupLogger, logger
 # Before a fallback in another network is used, to which other hosts may have no route. A DHCP
 # client retries about once a minute.
 FALLBACK_GRACE_S: Final = 300.0
-# The monitor remembers this many of the addresses that it has used, and prefers the earlier ones. A
-# host rarely uses more than a few.
+# The monitor prefers the address that it used earliest, and remembers this many addresses for that.
+# A host rarely uses more than a few.
 MAX_USED_ADDRESSES: Final = 100
 
 _log = logger("flannel")
@@ -35,7 +35,8 @@ _log = logger("flannel")
 class _Rank(NamedTuple):
     """Orders addresses: the lowest is preferred."""
 
-    # A floating address is a /32. keepalived and load balancers add such addresses.
+    # A floating address is a /32, such as keepalived and load balancers add. No address counts as
+    # floating if the daemon started with a /32.
     is_floating: bool
     # A skipped address existed when the daemon started, but was not chosen.
     was_skipped: bool

@@ -62,8 +62,8 @@ RETRY_S: Final = 1.0
 # A failed renewal is retried after this delay, as in flanneld. There is time for that, because
 # renewals start an hour before the lease expires by default.
 RENEW_RETRY_S: Final = 60.0
-# With `-keep-subnet`, the routes of a lost lease are kept this long, so that its host has time to
-# recreate the lease.
+# With `-keep-subnet`, the routes to another host stay this long after its lease has ended, so that
+# the host has time to recreate the lease.
 LOST_LEASE_HOLD_S: Final = 10.0
 # The longest sleep between checks for a due renewal. It limits how late a renewal is after the
 # machine was suspended.
@@ -107,7 +107,7 @@ class Daemon:
         self._hold_s = LOST_LEASE_HOLD_S if settings.keep_subnet else 0.0
         self._lost_leases = LostLeases(self._hold_s)
         self._invalid_keys = DedupLogger(_log)
-        # If the subnet file could not be written, it is kept here, and each repair tries again.
+        # After a failed write, this holds the subnet file's content, so that each repair can retry.
         self._unwritten: SubnetFile | None = None
         self._write_errors = DedupLogger(_log)
 
@@ -346,8 +346,8 @@ class Daemon:
             except (KeyNotFound, CompareFailed, KeyExists):
                 self._own_lease_changed.set()
             except ClientError as error:
-                # A failed check is retried sooner than a failed renewal: the lease may be lost, and
-                # other hosts then remove its routes soon.
+                # With `changed`, the failed step was a check of the lease, not a renewal. Retry it
+                # sooner: if the lease is lost, other hosts remove their routes to this one.
                 if changed:
                     failed_checks.update(f"cannot read this host's lease (retrying): {error}")
                     await asyncio.sleep(RETRY_S)

@@ -269,7 +269,7 @@ async def _daemon_entries(
 ) -> set[Entry]:
     """Find the daemon's entries; without the store, any subnet of its size counts as a lease."""
     own, address, device = file.subnet, IPv4Interface(file.subnet), ""
-    # If the interface has lost its address, the kernel has already removed its routes.
+    # Continue without the interface: if it has lost its address, its routes are already gone.
     with suppress(NoInterface):
         interface, address = await _chosen_interface(settings, kernel, interfaces)
         device = interface.name
@@ -331,7 +331,8 @@ async def _read_state(
     settings: FlannelSettings, store: KeyOperations, kernel: Kernel
 ) -> NetworkState:
     file = None
-    # Some systemd units overwrite the subnet file with Docker's options.
+    # Some systemd units overwrite the subnet file with Docker's options. The subnet is then taken
+    # from this host's lease.
     with suppress(_NotASubnetFile):
         file = _require_subnet_file(settings)
     network = await _read_config(settings, store)

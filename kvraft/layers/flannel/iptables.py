@@ -81,7 +81,7 @@ def _rewrites_source(rule: str, rules: RuleSet) -> bool:
         words = shlex.split(rule)
         return not _SOURCE_NAT.isdisjoint(words) and not _is_outside(words, rules.network)
     except ValueError:
-        # Assume the worst if the rule cannot be parsed, as with a non-contiguous netmask.
+        # A rule that cannot be parsed, as with a non-contiguous netmask, may rewrite the source.
         return True
 
 

@@ -21,17 +21,17 @@ from kvraft.layers.flannel.interface import Interface
 from kvraft.layers.flannel.routes import Attachment, Entry, FdbEntry, Neighbour, Route, Tunnel
 from kvraft.lib.program.optional_deps import missing_library_text
 
-# A container that starts or stops can interrupt the netlink dump of a kernel table. Many attempts
-# are cheap, because each takes only a few milliseconds.
+# Reading a kernel table is retried if the table changes meanwhile, as when a container starts. The
+# limit can be high, because an attempt usually takes a few milliseconds.
 MAX_DUMP_ATTEMPTS: Final = 100
 
 # Linux constants, named as in the kernel's headers.
 _RT_TABLE_MAIN: Final = 254
 _RTN_UNICAST: Final = 1
-# flanneld's routes have this protocol, and so do routes that were added manually.
+# The daemon manages only routes with this protocol. flanneld and `ip route add` use it too.
 _RTPROT_BOOT: Final = 3
 _RTNH_F_ONLINK: Final = 4
-# This flag puts an FDB entry on the device itself, not on a bridge that the device belongs to.
+# This flag puts a forwarding entry on the device itself, not on a bridge that it belongs to.
 _NTF_SELF: Final = 2
 _NUD_PERMANENT: Final = 0x80
 _IFF_UP: Final = 1

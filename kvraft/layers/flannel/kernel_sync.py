@@ -70,8 +70,8 @@ class KernelSync:
         self._forwarder: Forwarder | None = None
         self._attachment: Attachment | None = None
         self._inherited: frozenset[Entry] | None = None  # the entries before the first `apply`
-        # The daemon's own entries are tracked, because their subnets do not always identify them: a
-        # reservation may lie outside the configured range.
+        # These entries are known to be the daemon's own, so it may remove them. An entry's subnet
+        # does not always show that, because a lease may lie outside the configured range.
         self._created: set[Entry] = set()
         self._problems = DedupLogger(_log)
 
@@ -110,8 +110,8 @@ class KernelSync:
         elif self._tunnel is not None:
             device = self._tunnel.name
         else:
-            # The claim makes `-cleanup` fail while this daemon runs. If another daemon has the
-            # claim, continue: without a device, the two do not conflict.
+            # The claim is a lock that makes `-cleanup` fail while this daemon runs. If another
+            # daemon holds it, continue: without a device, the two do not conflict.
             with suppress(KernelError):
                 self._kernel.claim(str(subnet))
         self._attachment = Attachment(

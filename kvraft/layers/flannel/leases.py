@@ -24,7 +24,7 @@ from kvraft.layers.flannel.network_config import ALLOC, UDP, NetworkConfig, lowe
 
 # The subnet of a host that is gone becomes free after a day, as with flanneld.
 LEASE_TTL_S: Final = 86_400
-# A host picks at random among up to this many free subnets, which makes collisions rare.
+# A host picks at random among up to this many free subnets, so that two hosts rarely pick the same.
 MAX_CANDIDATES: Final = 100
 # Acquiring a lease fails after this many attempts, as in flanneld. An attempt is repeated if, for
 # example, another host took the subnet first.

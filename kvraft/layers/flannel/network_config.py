@@ -30,7 +30,7 @@ _DEFAULT_SUBNET_LEN: Final = 24
 # A /30 is the smallest subnet with addresses for both the host's bridge and a container.
 _MAX_SUBNET_LEN: Final = 30
 # A subnet's prefix must be at least this many bits longer than the network's, so that the network
-# has room for four subnets. By default, the first subnet is not used.
+# has room for four subnets, as flanneld requires.
 _SPARE_BITS: Final = 2
 _MAX_PORT: Final = 0xFFFF
 _MAX_VNI: Final = 0xFFFFFF

@@ -26,7 +26,8 @@ from kvraft.lib.program.flags import (
 )
 from kvraft.lib.program.logs import LogLine
 
-# The margin must stay below the lease's TTL of one day, or the daemon would renew continuously.
+# The margin is how long before its expiry a lease is renewed. It must stay below the lease's TTL of
+# one day, or the daemon would renew continuously.
 MAX_RENEW_MARGIN_MINUTES: Final = 1439
 
 ENV_PREFIX: Final = "FLANNELD"
@@ -161,6 +162,6 @@ def _validate(settings: FlannelSettings) -> FlannelSettings:
         raise FlagSyntaxError(f"use only one of -{' and -'.join(actions)}")
     if settings.net_config:
         network_config.parse(settings.net_config)
-    # Drop empty names, because a unit file passes an unset variable as `-iface=`.
+    # Drop empty names, because a systemd unit may pass an unset variable as `-iface=`.
     names = tuple(filter(None, settings.iface))
     return settings._replace(etcd_prefix="/" + settings.etcd_prefix.strip("/"), iface=names)

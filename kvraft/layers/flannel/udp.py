@@ -27,7 +27,7 @@ _IPPROTO_ICMP: Final = 1
 # The ICMP type "destination unreachable". With code 0, it means that the network is unreachable.
 _ICMP_DEST_UNREACH: Final = 3
 _REPLY_TTL: Final = 8
-# An ICMP error quotes this many bytes after the IP header, so that the sender can see the ports.
+# An ICMP error quotes the failed packet's IP header and this many more bytes, which hold its ports.
 _QUOTED_BYTES: Final = 8
 _FIRST_MULTICAST: Final = 224
 

@@ -32,15 +32,17 @@ from kvraft.layers.fleet.registry_cache import DEBOUNCE_S, RegistryCache
 from kvraft.lib.atomic_file import AtomicFile, FileError
 from kvraft.lib.program.logs import logger
 
-# The interval between periodic passes, and the delay before a failed task is retried, as in fleet.
+# The interval between periodic passes, as in fleet. It is also the minimum time between scans of
+# the backend, and before a failed task is retried.
 RECONCILE_INTERVAL_S: Final = 5.0
-# For up to this long after the last load, no unit starts until the states of all units to start are
-# in the registry. Units that were loaded together then start together, in dependency order.
+# Units that are loaded together should start together, in dependency order. So for up to this long
+# after a load, all starts wait while the registry lacks the state of any unit that is to start.
 LOAD_BATCH_S: Final = 1.0
 # How long to wait for running tasks. After that, a pass leaves them running in the background, and
 # `close` cancels them.
 TASK_WAIT_S: Final = 2.0
-# Concurrent tasks are limited, because more of them would only wait for the disk.
+# At most this many units are loaded, started, stopped or unloaded at once. More would mostly wait
+# for the disk.
 MAX_CONCURRENT_TASKS: Final = 16
 # A unit that is neither stopped nor stopping this long after a stop is assumed to have been started
 # again. A stop normally takes effect in milliseconds.
@@ -425,7 +427,7 @@ class Agent:
             await self._bound_units.before_stop(name, self.assigned, self.launched)
             self._save_handover()
         elif name in self.launched:
-            # This is a restart: the unit stops along with another unit. Let that stop finish first.
+            # This restarts a unit that was stopped along with another. Let that stop finish first.
             await self._wait_for_exit(task)
         async with self._semaphore:
             if task.action is Action.START:
@@ -448,8 +450,8 @@ class Agent:
         try:
             await self._backend.start(name)
         except Exception:
-            # After a cancellation, which is not caught here, the unit may still start. It stays in
-            # `_starting` then, so that the next daemon checks whether it ran.
+            # A cancellation is not caught here, because the unit may still start. The unit then
+            # stays in `_starting`, so that the next daemon checks whether it ran.
             del self._starting[name]
             raise
         del self._starting[name]
@@ -466,7 +468,7 @@ class Agent:
             if state.active != "deactivating" and waited_s > STOP_EFFECT_TIMEOUT_S:
                 if task.action is Action.UNLOAD:
                     raise BackendError("it was started again")
-                # Another unit needs this unit, and has started it again.
+                # The unit was probably started again by a unit that needs it, so stop waiting.
                 return
             await asyncio.sleep(min(STOP_POLL_INTERVAL_S, DEBOUNCE_S + waited_s / 4))
         if task.action is Action.UNLOAD:

@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from kvraft.errors import KvraftError
 
-# Each unit's supervising process (`process/runner.py`) imports this module, and should not load the
-# parser of unit files.
+# This import is for types only. Each unit's supervising process (`process/runner.py`) imports this
+# module, and should not load the parser of unit files.
 if TYPE_CHECKING:
     from kvraft.layers.fleet.unit_file import UnitFile
 
-# Unit states are sampled at this interval, as in fleet, and after each successful agent task.
+# The interval at which unit states are read from the backend, as in fleet.
 SAMPLE_INTERVAL_S: Final = 1.0
 _STOPPED_STATES: Final = frozenset(("inactive", "failed"))
 

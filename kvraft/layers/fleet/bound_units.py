@@ -17,8 +17,8 @@ from kvraft.layers.fleet.backend import NOT_FOUND, SAMPLE_INTERVAL_S, RunState, 
 from kvraft.layers.fleet.constraints import reachable
 from kvraft.layers.fleet.model import Unit
 
-# If unit A is bound to unit B and stopped while no daemon ran, B counts as the cause only if B
-# restarted within this time after A stopped. The limit is longer than a typical RestartSec=.
+# Suppose that unit A is bound to unit B, and A stopped while no daemon ran. B counts as the cause
+# only if it restarted within this time after that. The limit is longer than a typical RestartSec=.
 MAX_RESTART_DELAY_S: Final = 60.0
 CLOCK_ERROR_S: Final = 0.001  # tolerated difference between two clocks
 
@@ -35,7 +35,8 @@ class BoundUnits:
         # This holds the time at which each bound unit was last seen to be active.
         self._last_active_s: dict[str, float] = {}
         self._states: Mapping[str, RunState] = {}
-        # `_initially_stopped` holds the units that stopped while no daemon was running.
+        # These units were already stopped at the first `observe`, for a reason that is not yet
+        # known. The value is None before that call.
         self._initially_stopped: set[str] | None = None
 
     def restartable(self) -> dict[str, Set[str]]:

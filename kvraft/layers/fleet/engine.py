@@ -41,11 +41,11 @@ from kvraft.layers.fleet.scheduler import (
 )
 from kvraft.lib.program.logs import logger
 
-# A drain waits up to this long for a starting unit before it moves the next unit. The value is
-# systemd's default start timeout.
+# A drain moves its next unit only when no unit is still starting. It waits at most this long for a
+# starting unit, which is systemd's default start timeout.
 START_GRACE_S: Final = 90.0
-# Unit file content that no unit refers to is kept this long, because a client writes the content
-# before the unit.
+# A unit file that no unit refers to is kept this long, because a client stores the file before it
+# creates the unit.
 CONTENT_GRACE_S: Final = 5.0
 # The leader's lease lasts this many reconcile intervals (8 s by default); unless it is renewed,
 # another engine may then take over. A pass waits at most as long for its writes to become visible.

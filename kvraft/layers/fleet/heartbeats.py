@@ -40,7 +40,7 @@ class Heartbeat(NamedTuple):
 
 
 class _WrittenKey(NamedTuple):
-    # If `value` is None, the key belongs to this machine regardless of its stored value.
+    # The key is deleted only if it still has `value`. With None, it is deleted unconditionally.
     value: str | None
     version: int  # its modified index; 0 if unknown
     due_s: float
@@ -95,7 +95,7 @@ class Heartbeats:
             try:
                 await write()
             except (DidNotHappen, OutcomeUnknown):
-                # Skip the remaining writes of this `sync`, because they would time out as well.
+                # Skip the remaining writes of this `sync`, because they would probably fail too.
                 self._unreachable = True
             except ClientError as error:
                 self._rejections.update(f"cannot publish unit states to the registry: {error}")

@@ -31,7 +31,7 @@ from kvraft.lib.quoting import quote
 
 # The machine's address is looked up at this interval, as in fleet.
 ADDRESS_INTERVAL_S: Final = 60.0
-# The machine key's remaining time is checked this many times per TTL, to detect overdue refreshes.
+# The machine's key is checked for an overdue refresh this many times per TTL.
 CHECKS_PER_TTL: Final = 12
 ID_FILE: Final = "/etc/machine-id"
 # A machine ID becomes part of keys and URLs, so its characters are restricted.

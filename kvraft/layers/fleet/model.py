@@ -144,7 +144,8 @@ class Fleet:
     machines: Mapping[str, Machine] = field(default_factory=dict)
     states: Mapping[tuple[str, str], UnitState] = field(default_factory=dict)  # (unit, machine)
     leader: str = ""  # the machine whose engine leads
-    # The ID of the registry, or "" until the engine has assigned an ID.
+    # A random ID by which agents notice a lost or replaced registry. It is "" until the engine has
+    # assigned one.
     registry: str = ""
     # The ID of an earlier registry, if an operator has declared that this registry replaces it.
     replaces: str = ""

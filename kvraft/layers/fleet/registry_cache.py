@@ -24,7 +24,7 @@ from kvraft.layers.fleet.model import Fleet
 from kvraft.layers.fleet.registry_view import RegistryView
 from kvraft.lib.program.logs import DedupLogger, logger
 
-# Each machine probes the store after this long without an event.
+# The store is probed after this long without an event, to tell an idle watch from a broken one.
 IDLE_PROBE_S: Final = 10.0
 RETRY_S: Final = 1.0  # while the store is unreachable
 # The agent and the engine pause at least this long between passes, so that one pass handles many

@@ -36,7 +36,7 @@ class RegistryView:
         self._machines: dict[str, Machine] = {}
         self._states: dict[tuple[str, str], UnitState] = {}
         self._files: dict[str, UnitFile] = {}  # hash -> content
-        # `_units_by_hash` maps a hash to the units that have this content.
+        # This maps the hash of a unit file to the units that use the file.
         self._units_by_hash: dict[str, set[str]] = defaultdict(set)
         self._hashes: dict[str, str] = {}  # unit -> hash
         self._unreadable_units: set[str] = set()  # units whose records are corrupt

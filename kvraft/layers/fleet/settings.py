@@ -37,8 +37,8 @@ from kvraft.lib.quoting import quote
 MIN_AGENT_TTL_S: Final = 2
 # A longer TTL is pointless: a machine that has been unreachable for a day can be considered gone.
 MAX_AGENT_TTL_S: Final = 86_400
-# This limits the reconcile interval and the request timeout. A longer value would leave the fleet
-# unmanaged.
+# This limits the reconcile interval and the request timeout. A higher value could leave the fleet
+# unmanaged for hours.
 MAX_INTERVAL_S: Final = 3600
 # The stored log tail of a failed unit is limited, because the store is not a log archive.
 MAX_TAIL_LINES: Final = 1000

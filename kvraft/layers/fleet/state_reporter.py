@@ -32,7 +32,7 @@ from kvraft.layers.fleet.records import KeyLayout
 from kvraft.layers.fleet.registry_cache import RegistryCache
 from kvraft.lib.program.logs import DedupLogger, logger
 
-# A stored log tail keeps only its last characters, because the store is not a log archive.
+# At most this much of the end of a failed unit's log is stored: the store is not a log archive.
 MAX_TAIL_CHARS: Final = 64 << 10
 # The log tail of a failed unit is kept long enough to investigate the failure.
 TAIL_TTL_S: Final = 3600
@@ -107,7 +107,8 @@ class StateReporter:
         """Query all states, and report the changes."""
         self._agent.step_done.clear()
         if not self._agent.has_scanned:
-            # Until the agent has scanned the backend, the previous daemon's reports remain valid.
+            # The loaded units are not known yet. Reporting now would delete the keys that the
+            # previous daemon wrote for them.
             return
         self._compare_with_registry()
         before, queried_s = self.states, asyncio.get_running_loop().time()
@@ -115,8 +116,8 @@ class StateReporter:
             self.states = await self._backend.states(tuple(self._agent.loaded))
             await self._agent.observe(self.states, queried_s)
         except (BackendError, OSError):
-            # The units are still on this machine although their states are unknown, so their keys
-            # must not expire.
+            # Report the last known states. The units are still on this machine, so their keys must
+            # not expire.
             await self._write_heartbeats()
             raise
         await self._write_heartbeats()
@@ -134,7 +135,7 @@ class StateReporter:
             return
         fleet = cache.fleet()
         if self._machine not in fleet.machines:
-            # The view omits the unit states of an unregistered machine, so they cannot be compared.
+            # `fleet` omits the unit states of an unregistered machine, so they cannot be compared.
             return
         self._last_compared_change = cache.changes
         reported_units = {unit for unit, machine in fleet.states if machine == self._machine}
@@ -171,8 +172,7 @@ class StateReporter:
 
     async def _remove_directories(self, names: Iterable[str]) -> None:
         """Remove the directories of units that are gone; the store keeps those with content."""
-        # Stop at the first request that cannot reach the store, because the rest would time out
-        # too.
+        # Stop at the first request that gets no response, because the rest would probably fail too.
         with suppress(ClientError):
             for name in names:
                 states = parent_of(self._keys.state(name, self._machine))

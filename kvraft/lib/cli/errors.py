@@ -24,7 +24,7 @@ from typing import Final
 
 SUCCESS: Final = 0
 BAD_ARGUMENTS: Final = 1
-# A command exits with BAD_CONNECTION if the cluster sync cannot connect to any endpoint.
+# kvraftctl exits with BAD_CONNECTION if it cannot connect to any endpoint to fetch the member list.
 BAD_CONNECTION: Final = 2
 # The kvraftctl commands that etcdctl lacks exit with OWN_USAGE for bad arguments, and for errors
 # such as a failed request. fleetctl uses it for some usage errors.

@@ -46,7 +46,7 @@ class Command(NamedTuple):
     description: str = ""
     examples: tuple[str, ...] = ()
     ours: bool = False  # absent from the original program
-    # The arguments of a `verbatim` command end with another command line, which is not parsed.
+    # A `verbatim` command takes another program's command line, whose flags must not be parsed.
     verbatim: bool = False
 
     def load(self, package: str) -> Callable[..., Any]:
@@ -60,7 +60,7 @@ class Command(NamedTuple):
 class Parsed(NamedTuple):
     flags: Flags
     arguments: list[str]
-    # `error` describes an unknown or malformed flag, or a flag that lacks its value.
+    # `error` describes an unknown or malformed flag, or a missing or invalid value.
     error: str | None
     # `two_forms` is the error message if one flag was given under two of its names.
     two_forms: str | None
@@ -89,7 +89,7 @@ def parse_duration(text: str) -> float:
     try:
         total = read_duration(text[1:] if text[:1] in ("+", "-") else text)
     except ValueError:
-        # This avoids `math.inf`, because importing `math` takes longer than this whole function.
+        # Infinity is rejected below. `math.inf` is avoided, because importing `math` takes time.
         total = float("inf")
     if total > MAX_DURATION_S:
         raise ValueError(f"not a duration: {text}")

@@ -16,7 +16,8 @@ from typing import BinaryIO, Final, NamedTuple
 
 MAGIC: Final = 0xED0CDAED
 VERSION: Final = 2
-# This is the usual page size of a file. bbolt uses the size of the machine's memory pages.
+# The page size of the files that kvraft writes. bbolt itself uses the size of the machine's memory
+# pages, which is usually the same.
 PAGE_BYTES: Final = 4096
 BRANCH_PAGE: Final = 1
 LEAF_PAGE: Final = 2

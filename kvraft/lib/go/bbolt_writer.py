@@ -19,9 +19,11 @@ from kvraft.lib.go.bbolt import BRANCH_ELEMENT, LEAF_ELEMENT, META_PAGES, PAGE_B
 _BRANCH_CHILDREN: Final = 100
 # When bbolt rebalances a tree, it asserts that a branch has at least this many children.
 _MIN_BRANCH_CHILDREN: Final = 2
-# A leaf grows by overflow pages until at most 1/8 of its space is unused.
+# A new leaf begins only when at most 1/8 of the current leaf is unused. Until then, an item that
+# does not fit extends the leaf with overflow pages.
 _MAX_UNUSED_DIVISOR: Final = 8
-# At most this much is copied between two pauses. Copying a 10 MB value at once would take 10 ms.
+# The file is yielded in pieces of at most this size, so that the caller can do other work in
+# between. Copying a 10 MB value at once would take 10 ms.
 _PIECE_BYTES: Final = 256 << 10
 
 Items = Iterable[tuple[bytes, bytes] | None]
@@ -142,7 +144,7 @@ class _Layout:
                 held, size = [], PAGE_HEADER.size
             held.append(item)
             size += added
-            # Pause after a large item: producing it took long, and the next item may be as slow.
+            # Let the caller do other work after a large item, which was probably slow to produce.
             if added > _PIECE_BYTES:
                 yield None
         yield self._allocate(size, held, flags, [])

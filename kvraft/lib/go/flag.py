@@ -90,8 +90,7 @@ class Flags:
 
     def __init__(self, values: dict[str, object], given: Container[str] = ()) -> None:
         self._values = values
-        # `given` holds the flag names that appeared on the command line, if the parser records
-        # them.
+        # `given` holds the names of the flags that were set explicitly, not by their defaults.
         self.given = given
 
     def boolean(self, name: str) -> bool:

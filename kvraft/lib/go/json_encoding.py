@@ -14,9 +14,10 @@ import json
 from collections.abc import Iterator
 from typing import Final
 
-# This much is escaped in one step, which takes 0.2 ms for JSON text and 3 ms for random bytes.
+# Longer texts are escaped in slices of this size, so that other work can run in between. A slice
+# takes 0.2 ms for JSON text and 3 ms for random bytes.
 ESCAPE_SLICE_BYTES: Final = 64 << 10
-# This byte marks the place of a string in a template. It never occurs in JSON.
+# This byte never occurs in JSON, so it can stand in for other text, such as a string in a template.
 PLACEHOLDER: Final = b"\0"
 
 # Up to this length, `_MARK_SPECIAL` is the faster way to detect that a text needs no escaping.

@@ -27,13 +27,14 @@ if TYPE_CHECKING:
 EXIT_NOT_REACHED: Final = 1
 # Each attempt of --block-attempts adds this much to the timeout.
 ATTEMPT_S: Final = 2.0
-# The first pause between polls is short, because a fleet that watches its store reacts quickly.
+# The first pause between polls is short, because kvraft-fleetd usually reacts to a change at once.
 FIRST_PAUSE_S: Final = 0.05
 # The pause doubles up to this value, which is the polling interval of the original fleetctl.
 PAUSE_S: Final = 0.25
-# The interval between progress reports. Units that are up before the first report need none.
+# The delay before the first progress report or warning, and the interval between later ones. A
+# quick command therefore prints none.
 PROGRESS_INTERVAL_S: Final = 1.5
-# Polling fails after fleetd has been unreachable this long, which allows for a restart of fleetd.
+# Polling gives up after reads have failed for this long, which leaves time for a restart of fleetd.
 UNREACHABLE_TIMEOUT_S: Final = 10.0
 MAX_SHOWN_REASONS: Final = 4
 _CLEAR_LINE: Final = "\r\x1b[K"

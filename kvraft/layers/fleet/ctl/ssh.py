@@ -18,7 +18,7 @@ from kvraft.layers.fleet.model import Fleet, Machine
 from kvraft.lib.net.urls import UrlError, split_host_port
 
 PROGRAM: Final = "ssh"
-# ssh exits with this code if it could not connect.
+# ssh exits with this code after an error of its own, such as a failed connection.
 EXIT_CONNECTION_FAILED: Final = 255
 DEFAULT_PORT: Final = 22
 
@@ -32,7 +32,7 @@ class SshOptions(NamedTuple):
 
     username: str = "core"
     timeout_s: float = 10.0
-    # With `strict`, a machine must present its known host key.
+    # With `strict`, ssh rejects a changed host key, and asks the user about an unknown one.
     strict: bool = True
     known_hosts: str = ""  # a file; "" leaves it to ssh
     tunnel: str = ""  # HOST or HOST:PORT through which everything goes

@@ -71,15 +71,14 @@ class Tunnel:
         try:
             connected = self._ssh.stdout.readline()
         finally:
-            # Clean up even if the user presses Ctrl-C at a prompt of ssh.
+            # Clean up even if the user presses Ctrl-C at an ssh prompt.
             if not connected:
                 self.close()
         if not connected:
             raise ssh.SshError(f"cannot connect to {settings.tunnel}")
 
     def close(self) -> None:
-        # Do not wait for ssh to exit by itself, because the network may be down. No request is in
-        # flight at this point.
+        # Do not wait for ssh to exit by itself, because the network may be down.
         self._ssh.terminate()
         self._ssh.communicate()
         self._remove_directory()

@@ -113,7 +113,6 @@ class OutputReader:
                 try:
                     status = driver.local_status(unit.name)
                 except DriverError:
-                    # If no fleetd responds, the caller falls back to systemd's tools.
                     continue
                 if status and _is_from_target(status, unit):
                     yield _FleetdStatus(driver, status)

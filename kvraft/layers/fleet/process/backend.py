@@ -83,7 +83,8 @@ class ProcessBackend:
         self._environ = {
             name: os.environ[name] for name in _INHERITED_VARIABLES if name in os.environ
         }
-        # These units have had a runner at some time since this backend was created.
+        # These units have had a runner since this backend was created. Only they are restarted
+        # automatically if both their runner and their processes are killed.
         self._supervised: set[str] = set()
         self._plans_refreshed = False
 

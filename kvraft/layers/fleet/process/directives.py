@@ -35,7 +35,8 @@ class Group(NamedTuple):
     # The names are separated by spaces. For a rejected directive, `Name=a|b` lists the values that
     # are still accepted, because they have no effect.
     names: str
-    # `advice` gives an alternative, or a difference from systemd. It is "" if nothing differs.
+    # `advice` gives an alternative, or a difference from systemd. An ignored directive causes a
+    # warning only if it has advice.
     advice: str = ""
 
 

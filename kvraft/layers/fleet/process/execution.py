@@ -99,7 +99,7 @@ class Program(NamedTuple):
     environ: Mapping[str, str]
     directive: str
     command: Command
-    # `private` maps each path that the program sees to this run's private directory for that path.
+    # With PrivateTmp=, this maps /tmp and /var/tmp to the directories that replace them.
     private: Mapping[str, str] = {}
 
 

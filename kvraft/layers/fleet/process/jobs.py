@@ -32,7 +32,7 @@ from kvraft.layers.fleet.process.unit_directory import (
 )
 
 _STATES_WITH_MAIN_PROCESS: Final = (State.START, State.START_POST, State.RUNNING)
-# The timeout for spawning a runner is systemd's default. Python normally starts within a second.
+# A runner normally starts within a second. The limit is systemd's default start timeout.
 SPAWN_TIMEOUT_S: Final = 90.0
 _RUNNER_MODULE: Final = "kvraft.layers.fleet.process.runner"
 _STDERR_FILE: Final = "errors"  # the runner's stderr
@@ -199,6 +199,6 @@ def _is_left_running(unit: UnitDirectory, before: Status) -> bool:
     try:
         os.close(processes.open_pidfd(main.pid))
     except OSError:
-        # The process has exited, or the kernel is older than 5.3 and has no pidfds.
+        # The process has exited, or cannot be watched: kernels before 5.3 have no pidfds.
         return False
     return main.pid in processes.find_marked(unit.path)

@@ -44,7 +44,8 @@ class Event(StrEnum):
     """The events of a unit."""
 
     DONE = "done"  # the state's action has succeeded
-    # BROKEN means that the state's action has failed, and the unit does not ignore the failure.
+    # BROKEN means that the state's action or the main process has failed, or that a check has
+    # prevented the start. Failures that the unit ignores do not count.
     BROKEN = "broken"
     ENDED = "ended"  # the main process has exited successfully
     KEPT = "kept"  # like ENDED, but with RemainAfterExit=

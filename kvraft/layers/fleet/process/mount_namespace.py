@@ -86,7 +86,7 @@ def _apply_mount(mount: Mount, path: str, private: Mapping[str, str]) -> None:
         _hide(path)
     elif mount.kind == MountKind.TMPFS:
         given = [each for each in mount.options.split(",") if "=" in each]
-        # The unit's own mode overrides this default, because the last of repeated options applies.
+        # A `mode=` in the unit's options overrides this default, because the last one applies.
         options = ",".join(("mode=755", *given))
         _mount("tmpfs", path, "tmpfs", MS_NOSUID | MS_NODEV, options)
     elif mount.kind == MountKind.DEVICES:
@@ -151,7 +151,7 @@ def _remount(path: str, flags: int) -> None:
     try:
         _mount("", path, flags=MS_REMOUNT | MS_BIND | flags)
     except OSError as error:
-        # Ignore these two errors, which mean that another mount hides this mount.
+        # These two errors occur if another mount hides this one, which then needs no remount.
         if error.errno not in (errno.EINVAL, errno.ENOENT):
             raise
 

@@ -124,15 +124,16 @@ class Plan(NamedTuple):
     conditions: tuple[Condition, ...] = ()
     # A `oneshot` unit counts as started when its ExecStart commands have exited.
     oneshot: bool = False
-    # With `awaits_exec`, the unit counts as started when exec has succeeded.
+    # With `awaits_exec` (Type=exec), the unit counts as started when execve(2) has succeeded.
     awaits_exec: bool = False
-    # `heard` is NotifyAccess= ("main", "exec" or "all") for Type=notify, and "" for other types.
+    # For Type=notify, `heard` says which processes may report readiness (NotifyAccess=): "main",
+    # "exec" or "all". It is "" for other types.
     heard: str = ""
     remain: bool = False  # RemainAfterExit=: stays active after a successful exit
     start_timeout_s: float | None = None
     stop_timeout_s: float | None = None
     run_limit_s: float | None = None
-    # A random fraction of `run_limit_extra_s` is added to `run_limit_s`.
+    # A run is stopped after `run_limit_s` (RuntimeMaxSec=) plus a random fraction of this time.
     run_limit_extra_s: float = 0.0
     restart: str = "no"
     restart_delay_s: float = 0.0
@@ -156,7 +157,7 @@ class Plan(NamedTuple):
     folders: tuple[ManagedDirectory, ...] = ()
     streams: tuple[str, str, str] = ("null", "journal", "inherit")
     author: str = ""  # SyslogIdentifier=; by default the program's name
-    # With `has_levels`, a log level at the start of an output line is stripped.
+    # With `has_levels`, a log level such as `<3>` at the start of an output line is stripped.
     has_levels: bool = True
     ignores_sigpipe: bool = True
     # --- the privileges of its processes

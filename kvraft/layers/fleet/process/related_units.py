@@ -37,7 +37,7 @@ class RelatedUnits:
         self._plan = plan
         self._poll = poll
         self._bound_units: dict[int, str] = {}  # runner's pipe -> unit name
-        # `_awaited_stops` holds the units that must stop before this unit, by their runners' pipes.
+        # For each unit that must stop before this one, this maps its runner's pipe to its name.
         self._awaited_stops: dict[int, str] = {}
         self._dependencies = Dependencies({})
 

@@ -351,7 +351,7 @@ class Run:
             os.close(self._exec_error_pipe)
             self._exec_error_pipe = -1
             if exec_errors:
-                # The exec has failed, and the process is about to exit.
+                # The exec or a step before it has failed, and the process is about to exit.
                 self._log(exec_errors.rstrip())
             else:
                 self._control_pid = 0
@@ -426,7 +426,8 @@ class Run:
         event = self._run_commands(EXEC_START)
         if self._plan.oneshot or self._plan.heard or self._exec_error_pipe >= 0:
             return event
-        # The unit counts as started now, so no state waits for the main process to exit.
+        # A Type=simple or Type=idle unit counts as started once it is forked. Do not wait for the
+        # process to exit.
         self._control_pid = 0
         return event or Event.DONE
 

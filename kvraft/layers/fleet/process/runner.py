@@ -44,7 +44,8 @@ def supervise(unit: UnitDirectory, commands: int, ready: int, *, adopt: bool) ->
             os.close(ready)
             ready = -1
         run.run()
-        # Stop being a subreaper, so that the triggered units do not become part of this unit.
+        # Stop adopting orphaned processes, so that the units started for OnFailure= or OnSuccess=
+        # do not become part of this unit.
         processes.adopt_orphans(False)
         run.start_triggered_units()
         with unit.locked():

@@ -37,11 +37,13 @@ from kvraft.layers.fleet.process.unit_directory import boot_id
 from kvraft.layers.fleet.process.values import ALL_CAPABILITIES, Values
 from kvraft.layers.fleet.unit_file import UnitFile
 
-# The default timeout for each start or stop command, as in systemd.
+# The default timeout for each start or stop command, as in systemd. A oneshot unit has no default
+# start timeout.
 DEFAULT_TIMEOUT_S: Final = 90.0
 # The default delay before an automatic restart, as in systemd.
 RESTART_DELAY_S: Final = 0.1
-# By default, a unit fails if it starts more often than this within the interval, as in systemd.
+# By default, a unit that keeps restarting fails after this many starts within the interval below.
+# systemd has the same default.
 START_LIMIT: Final = 5
 START_LIMIT_INTERVAL_S: Final = 10.0  # for START_LIMIT, as in systemd
 EXEC_DIRECTIVES: Final = (
@@ -224,7 +226,7 @@ def _with_commands(plan: Plan, values: Values) -> Plan:
     if problem := _start_problem(values):
         raise BackendError(problem)
     heard = values.choice("NotifyAccess", ("none", "main", "exec", "all"), "none")
-    # Accept at least the main process as a sender, or a Type=notify unit would never become ready.
+    # Accept READY=1 from the main process at least, or a Type=notify unit would never become ready.
     if heard == "none":
         heard = "main"
     if values.boolean("PermissionsStartOnly"):

@@ -35,9 +35,10 @@ from kvraft.layers.fleet.process.plan import Plan, Relations
 from kvraft.lib.files import PosixFiles
 
 START: Final = "start"
-# The arguments of this runner command are the units that must stop first.
+# This command tells a runner to stop its unit. The arguments are the units that must stop first.
 STOP: Final = "stop"
-# The argument of this command is a unit in BindsTo= that has stopped and will restart.
+# This command tells a runner that a unit in its BindsTo= has stopped, although it will restart. The
+# argument is that unit's name.
 BOUND_UNIT_STOPPED: Final = "left"
 UNIT: Final = "unit"
 PLAN: Final = "plan.json"
@@ -163,7 +164,7 @@ class UnitDirectory:
             try:
                 descriptor = files.open_dir(self.path)
             except FileNotFoundError:
-                # Retry with `create`: another process removed the directory after `makedirs`.
+                # If `create` is set, another process removed the new directory, so try again.
                 if create:
                     continue
                 raise

@@ -29,10 +29,10 @@ _FILE_MODE: Final = 0o644
 
 # The interval between polls of stopping units. It can be short, because polls are cheap.
 STOPPING_INTERVAL_S: Final = 0.5
-# In this mode, a new job replaces a conflicting job that is queued for the unit.
+# In this systemd job mode, a start or stop replaces a conflicting one that is queued for the unit.
 _JOB_MODE_REPLACE: Final = "replace"
 
-# `systemctl status` can be slow, because it searches the whole journal for the unit's last lines.
+# The timeout for each `systemctl` command. `status` can be slow, because it searches the journal.
 STATUS_TIMEOUT_S: Final = 30.0
 MAX_LINE_BYTES: Final = 1 << 20  # ample: journald splits output at 48 KiB
 _STATE_CHANGE_PROPERTY: Final = "StateChangeTimestampMonotonic"
@@ -155,7 +155,7 @@ class SystemdBackend:
 
     async def states(self, names: Iterable[str]) -> dict[str, RunState]:
         defaults = dict.fromkeys(names, NOT_FOUND)
-        # Leave out invalid names, because a single one would fail the whole call.
+        # Leave out templates and invalid names, because a single one can fail the whole call.
         valid = [name for name in defaults if _is_runnable_name(name)]
         [units] = await self._manager.call("ListUnitsByNames", "as", valid)
         return defaults | {unit[0]: RunState(*unit[2:5]) for unit in units}

@@ -16,7 +16,7 @@ from typing import Any, Final
 from kvraft.layers.fleet.backend import BackendError
 
 CONNECT_TIMEOUT_S: Final = 10.0  # a healthy bus responds within milliseconds
-# Reloading thousands of units is slow, so a call may take as long as systemd's default timeout.
+# Reloading thousands of units is slow, so a call gets as long as systemd's default start timeout.
 CALL_TIMEOUT_S: Final = 90.0
 _SERVICE: Final = "org.freedesktop.systemd1"
 _OBJECT: Final = "/org/freedesktop/systemd1"

@@ -17,10 +17,10 @@ from kvraft.errors import CallerError
 from kvraft.lib.go.goyaml.scalars import TAG, BadScalar, Value, resolve, tagged
 from kvraft.lib.quoting import quote
 
-# Lists and maps may nest this deep, including through aliases. Ten levels are usual.
+# Lists and maps may nest this deep, including through aliases. Real files rarely exceed ten levels.
 MAX_DEPTH: Final = 100
-# Toward the limit on a document's values, a scalar counts once more for each 1,024 characters,
-# because a short alias can repeat a long text.
+# The number of values in a document is limited. A scalar counts as one more value for each 1,024
+# characters, because a short alias can repeat a long text.
 CHARS_PER_VALUE: Final = 1024
 
 _MERGE: Final = "<<"
@@ -72,7 +72,7 @@ class Document(NamedTuple):
     """A parsed document; an empty document is a null."""
 
     root: Node
-    # If another document with content follows, `next_line` is its line. That document is not read.
+    # The line at which a further, non-empty document starts, or 0. That document is not read.
     next_line: int = 0
 
 
@@ -128,7 +128,7 @@ def _document_error(error: Any, text: str) -> DocumentError:
     lines = text[: mark.index + 1].splitlines() or [""]
     indentation = lines[-1][: len(lines[-1]) - len(lines[-1].lstrip())]
     reason = error.problem
-    # The previous line is checked too, because a no-break space joins its line to the next line.
+    # Check the previous line too: the parser may notice a no-break space only on the next line.
     near = lines[-2:]
     for number, line in enumerate(near, len(lines) - len(near) + 1):
         if _NO_BREAK.match(line):
@@ -149,7 +149,8 @@ class _OpenCollection:
         self.line = line
         self.is_mapping = is_mapping
         self.anchor = anchor
-        # `left` is how many more values the document was allowed when this collection began.
+        # `left` is what remained of `max_values` when this collection began. The difference at its
+        # end is the collection's size.
         self.left = left
         self.height = 1  # nesting levels, including its own
         # In a map, `items` alternates between keys and values.

@@ -38,13 +38,14 @@ STATES: Final = frozenset(
     "active inactive failed activating deactivating reloading "
     "running exited dead waiting listening elapsed mounted".split()
 )
-# A job that was never seen running counts as finished after this delay. Machines sample their units
-# once a second, and so may miss a short job.
+# A job that was never seen running counts as finished this long after its launch. Machines read
+# their units' states once a second, and so may miss a short job.
 STATE_REPORT_DELAY_S: Final = 3.0
-# How long `run` waits for the state of an earlier run to disappear. That usually takes a moment.
+# How long `run` waits for the registry to drop the state of the unit's previous run. That usually
+# takes a moment.
 UNLOAD_TIMEOUT_S: Final = 10.0
-# A started unit counts as steady after it has stayed active this long. A service with bad settings
-# or a port in use usually exits sooner.
+# `roll` and `rebalance` require a started unit to stay active this long. A service with bad
+# settings or a port in use usually exits sooner.
 STEADY_S: Final = 5.0
 SIGNALS: Final = {number.name.removeprefix("SIG"): number for number in signal.Signals}
 _MAIN_PID: Final = re.compile(r"Main PID: ([0-9]+)")

@@ -22,10 +22,11 @@ if TYPE_CHECKING:
     from kvraft.layers.fleet.ctl.driver import Write
     from kvraft.lib.cli.flags import Flags
 
-# The queue of lines is limited, so that a slow terminal blocks the readers instead of filling the
-# memory.
+# The queue of journal lines to print is limited, so that a slow terminal blocks the threads that
+# fetch them instead of filling the memory.
 MAX_WAITING_LINES: Final = 1000
-# In these journal formats, each entry names its machine, so the lines need no prefix.
+# In journal formats that start with these names, each entry names its host. Their lines are not
+# prefixed with the machine ID.
 MACHINE_READABLE: Final = (
     "json",
     "export",
