@@ -142,6 +142,7 @@ class Cluster:
         """
         self.frozen = True
         self.healed = members
+        self._end_mixed_pre_vote()
         network = self.network
         network.heal()
         self.without_clients.clear()
@@ -166,6 +167,20 @@ class Cluster:
                 self.world.after(50 * MILLISECOND_NS, process.start)
         busy = [member.wal_queue.ends_ns for member in members if member.up]
         return max([self.world.now_ns, *busy])
+
+    def _end_mixed_pre_vote(self) -> None:
+        """Enable pre-vote on all members if only some have it; servers always have it.
+
+        Such a mix is safe, but not live. A member without pre-vote and with a stale log keeps
+        restarting the timer of a member with pre-vote, whose slow disk has made that timer longer.
+        """
+        settings = self.config.settings
+        if len({pre_vote for pre_vote, _ in settings}) > 1:
+            uniform = tuple((True, check_quorum) for _, check_quorum in settings)
+            self.config = self.config._replace(settings=uniform)
+            for member in self.running():
+                core = member.replica.core
+                core.settings = core.settings._replace(pre_vote=True)
 
     def converged(self) -> bool:
         """Whether all healed members have applied the whole log, under one leader."""

@@ -43,6 +43,16 @@ def test_returning_member_forces_an_election_without_pre_vote() -> None:
     end(run)
 
 
+@pytest.mark.parametrize(("pre_votes", "healed"), [((True, False), True), ((False, False), False)])
+def test_healing_enables_pre_vote_only_in_a_mixed_cluster(pre_votes, healed) -> None:
+    run, _ = started(QUIET._replace(settings=tuple((each, True) for each in pre_votes)))
+    members = run.cluster.running()
+    members[1].kill()
+    run.cluster.heal(members)
+    advance(run, 0.1)
+    assert [member.replica.core.settings.pre_vote for member in members] == [healed] * 3
+
+
 def test_a_leader_without_a_majority_steps_down() -> None:
     run, leader = started()
     act(run, "partition", **isolation(run, leader))
