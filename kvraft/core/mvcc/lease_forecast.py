@@ -48,7 +48,8 @@ class LeaseForecast:
         # were looked up, so that a removed lease is not copied again.
         self._copied: set[int] = set()
         self._unknown: set[int] = set()
-        # For each lease, `_new_keys` has the keys that the commands so far may have attached.
+        # For permission checks, `_new_keys` has the keys that the decoded commands may have
+        # attached to each lease. It stays empty while auth is disabled.
         self._new_keys: dict[int, set[bytes]] = {}
         self._rights_are_unknown = False
         self._may_have_alarm = bool(store.alarms)

@@ -140,8 +140,8 @@ class ReplicaSettings(NamedTuple):
     # Slow backups, listings and observers may keep this much replaced data in memory, plus the
     # unused part of the quota. Beyond that they are disconnected. 0 means no limit.
     max_retained_bytes: int = 0
-    # If v2 and v3 share `quota_bytes`, each API gets at least `min_quota_bytes`. 0 means that each
-    # API has its own quota.
+    # If this is not 0, v2 and v3 share `quota_bytes`. Each API then gets at least this much, but v3
+    # never exceeds its own quota.
     min_quota_bytes: int = 0
     # `memory_limit_bytes` is the memory limit of the process. It is 0 if there is no limit, or if
     # the member is embedded in an application.

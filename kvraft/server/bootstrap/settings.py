@@ -160,8 +160,8 @@ class ServerSettings(NamedTuple):
     v3: V3Config = V3Config()
     from_environment: frozenset[str] = frozenset()
     memory: MemoryLimits = MemoryLimits()
-    # If v2 and v3 share `quota_bytes`, each API gets at least `min_quota_bytes`. 0 means that each
-    # API has its own quota.
+    # If this is not 0, v2 and v3 share `quota_bytes`. Each API then gets at least this much, but v3
+    # never exceeds its own quota.
     min_quota_bytes: int = 0
     disable_v2: bool = False  # see `api.v2_gate`
 

@@ -90,7 +90,8 @@ SHORT_RESPONSE_BYTES: Final = 128 << 10  # larger than nearly all single values
 LARGE_RESPONSE_PIECES: Final = 32
 # A call in progress renews its auth token once less than this share of the token's TTL is left.
 OPEN_CALL_TOKEN_SHARE: Final = 0.3
-# A call that requires a leader fails after this many election timeouts without a leader.
+# A call in progress that requires a leader fails after this many election timeouts without one.
+# Once the member has started, a new such call fails at once if there is no leader.
 LEADERLESS_ELECTIONS: Final = 3
 
 _TIMEOUT: Final = re.compile(rb"([0-9]{1,8})([HMSmun])")
