@@ -5,7 +5,7 @@ event loop tasks, garbage collector state, and object counts by type. The paths 
 there is a counterpart.
 
 None of this may block the event loop. Objects are counted in slices. Frozen objects (nearly all, in
-a server; see `server.collector`) are not counted, because that would visit each of them.
+a server; see `server.lifecycle`) are not counted, because that would visit each of them.
 """
 
 from __future__ import annotations
