@@ -82,14 +82,16 @@ def test_membership_changes_are_logged(lines: pytest.LogCaptureFixture) -> None:
     assert taken(lines) == [f"member {member:x} has caught up and is now a voter"]
 
 
-def test_new_member_logs_its_publication_once_it_votes(lines: pytest.LogCaptureFixture) -> None:
+def test_new_member_logs_its_publication_once_it_votes(
+    lines: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
     cluster = Cluster(1)
     cluster.elect(1)
     done = cluster.add(1, "http://n:1")
     cluster.tick()
     new = cluster.join(done.outcome.id, "n")
     logger, core = Announcer(new, 0xC1), new.core
-    with pytest.MonkeyPatch.context() as patch:
+    with monkeypatch.context() as patch:
         patch.setattr(LeaderChanges, "_promote_learner", lambda _: None)
         cluster.tick(4)
     assert new.members[core.member_id].client_urls
