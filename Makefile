@@ -43,7 +43,7 @@ MUTATOR      := build/mutator
 CI_PARTS      := test lint-js test-ci compiled soak mutants sim-fixed cover-core
 NIGHTLY_PARTS := fuzz test-nightly v3-clients newest-python archive-compiled wine jepsen-half \
                  soak-kill sim-nightly
-RELEASE_PARTS := packages installed lowest archive-python image test-release distributions \
+RELEASE_PARTS := packages installed lowest archive-python containers test-release distributions \
                  jepsen-release soak-release
 RUN_PARTS = MAKE=$(MAKE) $(BIN)/python -m tests.support.runner $@
 # The parts of `make search`, which passes SEED and MINUTES to each.
@@ -96,6 +96,7 @@ ALIAS.integration  := unit tests/system/integration
 ALIAS.etcdctl-diff := test-slow tests/system/sidebyside/test_etcdctl_diff.py
 ALIAS.core         := compiled
 ALIAS.on-core      := compiled
+ALIAS.image        := containers
 ALIAS.fates        := sim-layers
 ALIAS.observing    := jepsen fanout --seed $(SEED) \
                       --minutes $(if $(filter file,$(origin MINUTES)),10,$(MINUTES))
@@ -351,11 +352,11 @@ cover-core: $(READY)
 	@$(BIN)/coverage combine --quiet
 	@$(BIN)/coverage report --fail-under $(CORE_COVERAGE)
 
-# Builds the container image on a local Debian, and runs it; 5 minutes. Without root, buildah or
-# debootstrap, pytest reports that it did not run. Parallel test processes would each build it.
-image: $(READY)
-	@echo "--- pytest on the container image"
-	@BUILD_IMAGE=1 $(BIN)/pytest -q tests/system/packaging/test_image.py $(ARGS)
+# The image, the Compose files and the manifests under Docker and Kubernetes. CONTRIBUTING.md lists
+# the requirements. Parallel test processes would each build the image.
+containers: $(READY)
+	@echo "--- pytest under Docker and Kubernetes"
+	@BUILD_IMAGE=1 $(BIN)/pytest -q -m image tests/system/packaging $(ARGS)
 
 # Kubernetes, Patroni, Traefik, CoreDNS and client libraries on the v3 API; installs 900 MB. Without
 # micromamba, npm, PostgreSQL or etcdctl, pytest reports which tests did not run.
@@ -550,11 +551,11 @@ dist:
 wheel:
 	@packaging/wheel.sh $(PYTHON) compiled
 
-release: $(READY) ## build the release files into dist; test them, the image and the whole fault matrix; resumable
+release: $(READY) ## build the release files into dist; test them, the containers and the whole fault matrix; resumable
 	@.ci/install release
 	@$(RUN_PARTS) $(RELEASE_PARTS) --allow $(ALLOW) $(ARGS)
 
-# The tests of the files in dist. `image` and `distributions` run the tests that are left out here.
+# The tests of the files in dist. `containers` and `distributions` run the remaining ones.
 test-release: $(READY)
 	@$(BIN)/$(PYTEST) --tier release -m 'not image' --ignore $(DISTRIBUTION_TESTS) $(ARGS)
 

@@ -44,7 +44,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     container:
       image: debian:12
-      options: --privileged --init # for the image and the fault matrix
+      options: --privileged --init # for the Debian roots and the fault matrix
     timeout-minutes: 240
     steps:
       # Without git, the checkout has no history.
@@ -54,7 +54,8 @@ jobs:
           fetch-depth: 0 # the fault matrix upgrades from earlier releases
           persist-credentials: false
       - uses: ./.github/actions/prepare
-      - run: make release
+      # The runners have cgroup v2, so the next job runs this part.
+      - run: make release ALLOW=containers
       - uses: actions/upload-artifact@v7
         with:
           name: dist-${{ matrix.arch }}
@@ -68,8 +69,26 @@ jobs:
             build/release
             build/jepsen-*
 
+  containers:
+    needs: test
+    permissions:
+      contents: read
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    env:
+      TEST_DOCKER_HOST: unix:///var/run/docker.sock
+      TEST_KUBECONFIG: /tmp/kubeconfig
+      TEST_IMAGE: kvraft.invalid/tested:1
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - run: docker build -f packaging/docker/Dockerfile -t "$TEST_IMAGE" .
+      - run: kind create cluster --kubeconfig "$TEST_KUBECONFIG" && kind load docker-image "$TEST_IMAGE"
+      - run: make containers
+
   merge:
-    needs: build
+    needs: [build, containers]
     permissions: {}
     runs-on: ubuntu-24.04
     timeout-minutes: 10

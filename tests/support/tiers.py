@@ -109,5 +109,5 @@ def missing_requirements() -> dict[str, str]:
     if "V3_CLIENTS" not in os.environ:
         reasons["v3clients"] = "run them with `make v3-clients`"
     if "BUILD_IMAGE" not in os.environ:
-        reasons["image"] = "run them with `make image`"
+        reasons["image"] = "run them with `make containers`"
     return {marker: reason for marker, reason in reasons.items() if reason}

@@ -38,7 +38,7 @@ TOOLS: Final = {**tools.COMMANDS, "init": init}
 # In running text a flag may also be one of these programs'.
 OTHERS: Final = frozenset(
     ("no-block", "roles", "embedded", "build-arg", "format", "read-only", "learner", "http1")
-    + ("driver", "known-hosts-file", "tunnel", "workspace", "restart")
+    + ("driver", "known-hosts-file", "tunnel", "workspace", "restart", "no-build-isolation")
 )
 
 

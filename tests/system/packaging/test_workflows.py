@@ -23,7 +23,7 @@ DEBIAN_JOBS: Final = [
     (TEST["jobs"]["test"], ".ci/run --strict", "build/ci"),
     (TEST["jobs"]["nightly"], "make nightly", "build/nightly"),
     (TEST["jobs"]["search"], "make search MINUTES=60", "build/search"),
-    (RELEASE["jobs"]["build"], "make release", "build/release"),
+    (RELEASE["jobs"]["build"], "make release ALLOW=containers", "build/release"),
 ]
 
 
@@ -100,7 +100,7 @@ def test_debian_job_is_prepared_and_keeps_its_logs_after_a_failure(
     assert {"ca-certificates", "git"} <= set(install["run"].split())
     assert checkout["with"] == {"fetch-depth": 0, "persist-credentials": False}
     assert ROOT / prepare["uses"] == PREPARE.parent
-    assert commands_of(job)[-1] == command  # in particular, it allows no skipped part
+    assert commands_of(job)[-1] == command  # in particular, it allows no other skipped part
     assert upload in steps_using("upload-artifact", job)
     assert (upload["if"], upload["with"]["path"].split()[0]) == ("always()", logs)
 
@@ -117,7 +117,13 @@ def test_a_release_waits_for_the_fixed_seeds_and_not_for_the_search() -> None:
     assert jobs["test"]["with"] == {"nightly": True}
     assert "nightly" in TEST[True]["workflow_call"]["inputs"]  # YAML 1.1 reads `on` as true
     needs = {name: job.get("needs") for name, job in jobs.items() if name != "test"}
-    assert needs == {"build": "test", "merge": "build", "github": "merge", "pypi": "github"}
+    assert needs == {
+        "build": "test",
+        "containers": "test",
+        "merge": ["build", "containers"],
+        "github": "merge",
+        "pypi": "github",
+    }
     assert TEST[True]["schedule"]
     assert {name: job["if"] for name, job in TEST["jobs"].items() if "if" in job} == {
         "nightly": "github.event_name == 'schedule' || inputs.nightly",
@@ -141,6 +147,7 @@ def test_only_jobs_without_a_checkout_can_write() -> None:
     assert {name: job["permissions"] for name, job in RELEASE["jobs"].items()} == {
         "test": {"contents": "read"},
         "build": {"contents": "read"},
+        "containers": {"contents": "read"},
         "merge": {},
         "github": {"contents": "write"},
         "pypi": {"id-token": "write"},

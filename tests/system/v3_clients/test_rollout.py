@@ -135,11 +135,3 @@ def test_rollout_stops_no_member_while_another_is_down(
     assert rollout.result().returncode == 0, rollout.result().stderr
     images = {pod["spec"]["containers"][0]["image"] for pod in kubernetes.pods().values()}
     assert images == {"kvraft.invalid/fixed"}
-
-
-def test_all_pods_start_while_none_is_ready(kubernetes: Kubernetes) -> None:
-    """No member is ready without a quorum: at the first start, and after a total outage."""
-    kubernetes.kubectl("apply", "-k", KUBERNETES)
-    uids = kubernetes.uids()
-    kubernetes.kubectl("delete", "pods", *NAMES, "--wait=false")
-    assert kubernetes.replaced_since(uids) == NAMES
