@@ -154,8 +154,8 @@ class Readiness:
         self._caught_up = False
         self._caught_up_tick = 0
         self._last_commit = 0  # at the previous tick
-        # `_stalled_ticks` counts the consecutive ticks in which the commit index stood still while
-        # this member waited for its disk. See `is_cut_off`.
+        # `_stalled_ticks` counts the consecutive ticks in which the commit index did not advance
+        # while this member waited for its disk. See `is_cut_off`.
         self._stalled_ticks = 0
 
     def tick(self) -> None:
