@@ -183,9 +183,9 @@ def draw(result: Mapping[str, Any], scale: str, file: Path) -> None:
         figure.get_layout_engine().set(w_pad=0.09, h_pad=0.07)
         rows = figure.subplots(len(KINDS), len(MEASURES), sharex=True, squeeze=False)
         for kind, row in zip(KINDS, rows, strict=True):
-            for measure, axes in zip(MEASURES, row, strict=True):
-                draw_lines(axes, result, scale, kind, measure)
-                axes.set_title(f"{KIND_NAMES[kind]}: {MEASURES[measure]}", loc="left", fontsize=9)
+            for quantity, axes in zip(MEASURES, row, strict=True):
+                draw_lines(axes, result, scale, kind, quantity)
+                axes.set_title(f"{KIND_NAMES[kind]}: {MEASURES[quantity]}", loc="left", fontsize=9)
         for axes in rows[-1]:
             axes.set_xlabel(SCALES[scale])
         rows[0][0].legend(frameon=False, handlelength=3.2)

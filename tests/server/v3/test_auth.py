@@ -229,8 +229,8 @@ async def test_wrong_logins_get_one_error_and_no_password_is_logged(tmp_path, ca
         hashed = m.UserAddRequest("hashed", hashed_password="JDJhJA==")
         assert "hashedPassword" in (await failure(client.call("Auth/UserAdd", hashed)))[1]
         root, _ = await protect(client)
-        for name, password in (("app", "guess"), ("nobody", "guess"), ("cert", ""), ("", "")):
-            assert await failure(login(client, name, password)) == errors.AUTH_FAILED
+        for name, guess in (("app", "guess"), ("nobody", "guess"), ("cert", ""), ("", "")):
+            assert await failure(login(client, name, guess)) == errors.AUTH_FAILED
         await client.call("Auth/UserChangePassword", m.PasswordRequest("cert", "now"), token=root)
         assert await login(client, "cert", "now")
     assert "failed for user nobody" in caplog.text
