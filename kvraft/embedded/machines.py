@@ -13,8 +13,8 @@ from kvraft.core.replica.machine_wait import MachineWait
 from kvraft.core.store.machine import Applied, Machine
 from kvraft.lib.program.logs import logger
 
-# A node logs each exception class at most once in this interval, because an application may reject
-# thousands of commands a second.
+# A node logs each class of exception from `apply` at most once in this interval, because a state
+# machine may reject thousands of commands a second.
 ERROR_LOG_INTERVAL_S: Final = 10
 _PARAMETERS: Final = {"apply": ("command", "index"), "snapshot": (), "restore": ("parts",)}
 

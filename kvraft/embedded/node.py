@@ -275,7 +275,7 @@ class Node(DirectKeys, Generic[M]):
 
         `first`: this node campaigns, and the others wait for it.
         """
-        # There is no running member if the join has already failed.
+        # `_fail` has cleared `_running_member` if the state machine failed while the node joined.
         if self._running_member is not None:
             self._running_member.campaign(first=first)
 

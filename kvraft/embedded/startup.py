@@ -58,7 +58,8 @@ if TYPE_CHECKING:
     from kvraft.core.store.machine import Applied, Machine
     from kvraft.server.bootstrap.settings import ServerSettings
 
-# Segments in memory are small, so that the log's memory is freed soon after a snapshot.
+# An in-memory node without a peer port uses log segments of this size. They are small, so that the
+# log's memory is freed soon after a snapshot.
 MEMORY_SEGMENT_BYTES: Final = 1 << 20
 
 _log = logger("etcdserver")

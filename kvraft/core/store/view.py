@@ -26,13 +26,13 @@ from kvraft.core.store.path import is_below
 from kvraft.core.store.ttl import Expirations
 from kvraft.lib.go.json_encoding import ESCAPE_SLICE_BYTES, escape, fill_in_slices
 
-# `entries` copies this many nodes from a directory at once, so that its copy stays small.
+# `entries` reads a directory in batches of this many nodes, to avoid copying all of a large one.
 _BATCH_NODES = 256
 _REFERENCE_BYTES = 8  # of a node in a list
 # A saved directory takes this many bytes in addition to its references to nodes.
 _SAVED_BYTES = 200
 GET_DOCUMENT = b'{"action":"get","node":%b}\n'
-# A `NameListing` includes this much of each value, which fills one line of the web UI's table.
+# The web UI's v2 and v3 listings include this much of each value, which fills one table line.
 PREVIEW_BYTES = 80
 
 
@@ -60,8 +60,8 @@ class OpenViews:
         # `garbage` holds the node lists of closed views. They may be long, so `Reclaimer` frees
         # them in steps.
         self.garbage: list[list[Any]] = []
-        # `index` is the store's index when it last opened a view. `count_removal` ignores newer
-        # nodes, because those views do not show them.
+        # `index` is the store's index when it last opened a document view, listing or snapshot.
+        # `count_removal` ignores newer nodes, because those views do not show them.
         self.index = 0
         # This is the total size of the nodes that were removed or replaced while a view may have
         # shown them. It is used to limit the memory that slow readers keep.

@@ -16,7 +16,8 @@ from kvraft.lib.go.goyaml import reader
 from kvraft.lib.go.goyaml.reader import Node, Scalar
 from kvraft.lib.go.goyaml.scalars import Value
 
-# The limit on the values and keys in a document. A typical document has about a hundred.
+# The number of keys and values is limited, because YAML aliases can expand a small document
+# enormously. A typical document has about a hundred.
 MAX_VALUES: Final = 100_000
 
 MAP: Final = "map"

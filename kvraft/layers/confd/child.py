@@ -22,7 +22,7 @@ from kvraft.layers.confd.logger import log
 # How long `notify` waits for a starting program to install its signal handler. Most programs are
 # quick. After the timeout, the signal is sent anyway.
 HANDLER_TIMEOUT_S: Final = 10.0
-# The interval between checks for that handler. A check takes microseconds.
+# The interval between checks for that handler. It is short, so that the signal follows promptly.
 HANDLER_POLL_S: Final = 0.05
 
 # Patterns of the shell's syntax; operators and assignments count outside of literal parts only.
@@ -34,8 +34,8 @@ _OPERATOR: Final = r"[;&|(\n]"
 _ASSIGNMENTS: Final = r"^(?:[A-Za-z_]\w*=\S*\s+)*"
 # `exec` cannot run these shell builtins and keywords.
 _BUILTIN: Final = r"(?:exec|eval|command|exit|[.!])\s"
-# This matches /proc/PID/cmdline of a shell whose `-c` command has no `exec`. Signals for changed
-# files then go to a descendant of that shell.
+# This matches /proc/PID/cmdline of a shell whose `-c` command has no `exec`. If the signal for
+# changed files would kill that shell, it is sent to a descendant instead.
 _SHELL_WITHOUT_EXEC: Final = rb"(?s)[^\0]*sh\0-\w*c\0(?!.*\bexec\s)"
 
 

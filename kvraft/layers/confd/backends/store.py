@@ -54,10 +54,11 @@ PLAIN_READ_TIMEOUT_S: Final = 3.0
 # `_read_consistently` gives up after rereading the trees this many times, because several trees
 # that keep changing may never yield a consistent snapshot.
 SNAPSHOT_PASSES: Final = 5
-# If more keys than this are watched, they share watches of their parent directories. Each watch
-# takes a connection, and a member may accept fewer than 1,000 connections.
+# If the watched keys exceed this number, or half the limit of open files, they share watches of
+# their parents. Each watch takes a connection, and a member may accept fewer than 1,000.
 MAX_KEY_WATCHES: Final = 500
-# The watches must leave this many descriptors for reads, staged files and commands.
+# The watches must leave this many descriptors for reads, staged files and commands, or half of all
+# descriptors if that is fewer.
 SPARE_DESCRIPTORS: Final = 100
 
 
@@ -122,8 +123,7 @@ class _Feed:
                 async for event in watch:
                     self._report(event)
         except Exception as error:
-            # Pass every error to the followers. The default, `Closed`, would stop their updates
-            # silently.
+            # Pass the error to the followers, so that they retry. `Closed` would make them exit.
             end = error
         finally:
             with self._lock:
