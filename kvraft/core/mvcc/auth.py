@@ -25,15 +25,15 @@ ROOT: Final = "root"
 # The limit on the total size of all users and roles, which do not count toward the storage quota.
 # It allows about 10,000 of each.
 MAX_AUTH_BYTES: Final = 8 << 20
-# This limits the size of one user or role. Merging the permissions of such a role takes 3 ms.
+# The size limit of one user or role. Merging the permissions of a role of this size takes 3 ms.
 MAX_RECORD_BYTES: Final = 256 << 10
 RECORD_OVERHEAD_BYTES: Final = 256
 # This overhead is added for each permission of a role, and for each role of a user.
 ITEM_OVERHEAD_BYTES: Final = 64
 # At this limit, a login drops the least recently renewed token. Each token takes 300 bytes.
 MAX_TOKENS: Final = 65536
-# A login or renewal drops at most this many expired tokens, so that it stays short. That is enough
-# to keep up, because it adds at most one token.
+# A login or renewal drops at most this many expired tokens, to limit its duration. Expired tokens
+# do not pile up, because each login adds only one token.
 EXPIRE_TOKENS: Final = 100
 
 # The store looks for tokens that `MAX_TOKENS` may soon evict, so that those in use can be renewed.

@@ -36,6 +36,7 @@ from kvraft.core.mvcc.slices import BATCH, SLICE_US
 # quota, so all members must use the same number. Changing it needs a new data format.
 RECORD_OVERHEAD_BYTES: Final = 256
 # One call of `reclaim` visits at most this many records of the history, which takes about 1.5 ms.
+# One call of `release` frees up to four times as many.
 RECLAIM_RECORDS: int = 500
 # `changes_in` sorts the history by key in blocks of this many records. One block takes about 1 ms.
 BLOCK_RECORDS: int = 2048
@@ -77,7 +78,7 @@ class KeySpace:
     def __init__(self, revision: int = 1, compacted: int = 0) -> None:
         self.revision = revision
         self.compacted = compacted
-        # The history is still complete from the revision `oldest` on.
+        # The history is complete from this revision on. `reclaim` advances it to `compacted`.
         self.oldest = compacted
         self.index = KeyIndex()
         self.lease_keys: dict[int, KeySet] = {}
@@ -95,7 +96,7 @@ class KeySpace:
         self._written_bytes = 0
         self._freed_bytes = 0
         self._pins: dict[int, int] = {}  # readers by revision
-        # `reclaim` continues at the position `_trim_at`, which is -1 while no trim is in progress.
+        # `reclaim` continues at `_history[_trim_at]`. The value is -1 while no trim is in progress.
         self._trim_at = -1
         self._next_oldest = compacted
 

@@ -30,8 +30,8 @@ from kvraft.core.mvcc.validation import all_operations
 from kvraft.lib import protobuf
 from kvraft.lib.limits import MAX_ENTRY_BYTES
 
-# If unapplied commands attach more than this many keys to a lease, its renewals get a forecast only
-# if the caller has the root role. Others need a check per key, and this many take 0.5 ms.
+# Checking a caller's permission for this many keys takes 0.5 ms. If unapplied commands attach more
+# keys to a lease, only callers with the root role get a forecast, since they need no check.
 MAX_NEW_KEYS: Final = 256
 
 
@@ -53,8 +53,8 @@ class LeaseForecast:
         self._new_keys: dict[int, set[bytes]] = {}
         self._rights_are_unknown = False
         self._may_have_alarm = bool(store.alarms)
-        # This estimate of the store's size tells whether the quota may be exceeded. It assumes that
-        # all puts succeed. `_grow` allows for deletions separately.
+        # This estimate of the store's size shows whether the quota may be exceeded. It assumes that
+        # all puts succeed. It omits tombstones, so `_grow` compares twice this size with the quota.
         self._size_bytes = store.size_bytes
 
     def follow(self, payload: bytes) -> LeaseResponse | None:
@@ -65,7 +65,8 @@ class LeaseForecast:
         decoder = protobuf.Decoder(Command, payload, len(payload), protobuf.MAX_DEPTH + 1)
         command = decoder.advance(LONG_TXN_FIELDS)
         if command is None:
-            # The command is too long to decode here, and may put any key with any lease.
+            # The command is too long to decode here. Assume that it may exceed the quota, and
+            # attach any key to any lease.
             self._may_have_alarm = True
             self._rights_are_unknown |= self._store.auth.is_enabled
             return None

@@ -47,7 +47,7 @@ class Lease(NamedTuple):
     deadline_ns: int  # on the lease clock
     id: int
     ttl_s: int
-    # This is `LeaseClock.epoch` at the last renewal in the log, or `_RESTARTED`.
+    # This is `LeaseClock.epoch` at the grant or the last renewal in the log, or `_RESTARTED`.
     epoch: int
 
 

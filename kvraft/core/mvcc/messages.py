@@ -326,7 +326,8 @@ class Caller(NamedTuple):
     """The user that a token or a client certificate names."""
 
     name: str = ""
-    # The user's `password_revision` when the token was issued, or 0 for a caller without a token.
+    # The user's `password_revision` when the token was issued. It is 0 for a caller without a
+    # token, and -1 for an unknown or expired token.
     password_revision: int = 0
 
 

@@ -24,8 +24,8 @@ from kvraft.core.mvcc.messages import KeysOnly, KeyValue
 # A slice ends after this much estimated work. It is short because a member may run 8 slices in a
 # row (`MAX_READY_PER_ITERATION`). Some loops use it as a number of items, at about 1 us per item.
 SLICE_US: int = 600
-# Loops handle this many items, or a multiple, between two chances to yield. One batch takes a
-# fraction of a slice.
+# Many loops handle this many items, or a multiple, between two chances to yield. The number is
+# small enough that even deleting this many keys takes only about one slice.
 BATCH: int = 128
 # A Txn with more protobuf fields than this is not decoded in one step, because this many take 4 ms.
 # A typical Txn of 128 compares and 256 puts has fewer than 2,500.

@@ -63,7 +63,7 @@ DECODED_BYTES_PER_US: Final = 16
 # is decoded in slices anyway.
 MAX_DECODING_US: Final = 500
 
-# Applying a command needs no limit on protobuf fields, because its proposer has checked that.
+# `_execute` does not limit a command's protobuf fields, because the proposer has enforced a limit.
 _ANY_FIELD_COUNT: Final = 1 << 30
 
 

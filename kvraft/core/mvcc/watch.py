@@ -137,8 +137,8 @@ class WatchHub:
         # watcher may have unread events even though its `is_behind` is false.
         self.is_marking = False
         self.watcher_count = 0
-        # The revisions from `short_from` to `revision` have at most `BATCH` records, so a watcher
-        # can read them within one slice.
+        # Right after a dispatch, the revisions from `short_from` to `revision` have at most `BATCH`
+        # records, so a watcher can read them within one slice.
         self.short_from = 0
         # The last read is cached, because watchers of the same keys usually need the same events.
         self.last_read: _Read | None = None

@@ -229,7 +229,7 @@ class RaftCore:
         # new snapshot instead of sending that one.
         self.snapshot_is_stale = False
         self.snapshot_requested = False  # a member waits for a new snapshot
-        # A snapshot that is still being written can be sent instead of a stale snapshot.
+        # A snapshot that is still being written. It is sent if `snapshot` is stale or unreadable.
         self.snapshot_unfinished: SnapshotMeta | None = None
         # `installing` is a received snapshot that is not restored yet. Only a follower has one.
         self.installing: SnapshotMeta | None = None
