@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from kvraft.client.client import Client
 
 # The limit of open files is raised to this value if the hard limit allows, because each watch and
-# each staged file takes a descriptor.
+# staged file takes a descriptor. The staged files of an `each` resource share one descriptor.
 MAX_DESCRIPTORS: Final = 1 << 16
 
 _EXIT_WOULD_CHANGE: Final = 2

@@ -59,11 +59,11 @@ REPAIR_INTERVAL_S: Final = 10.0
 SETTLE_S: Final = 0.05
 # The retry interval while the configuration is missing or the store is down, as in flanneld.
 RETRY_S: Final = 1.0
-# A failed renewal is retried after this delay, as in flanneld. There is time for that, because
-# renewals start an hour before the lease expires by default.
+# The delay before a failed renewal is retried (as in flanneld), or a modified lease is rewritten.
+# By default, renewals start an hour before the lease expires, which leaves time for retries.
 RENEW_RETRY_S: Final = 60.0
-# With `-keep-subnet`, the routes to another host stay this long after its lease has ended, so that
-# the host has time to recreate the lease.
+# With `-keep-subnet`, another host has this long to recreate a lost lease before a repair may
+# remove the routes to it. The routes of a previous daemon are kept equally long after a start.
 LOST_LEASE_HOLD_S: Final = 10.0
 # The longest sleep between checks for a due renewal. It limits how late a renewal is after the
 # machine was suspended.

@@ -269,7 +269,7 @@ async def _daemon_entries(
 ) -> set[Entry]:
     """Find the daemon's entries; without the store, any subnet of its size counts as a lease."""
     own, address, device = file.subnet, IPv4Interface(file.subnet), ""
-    # Continue without the interface: if it has lost its address, its routes are already gone.
+    # Cleanup must also work if the interface, its address or the default route is gone.
     with suppress(NoInterface):
         interface, address = await _chosen_interface(settings, kernel, interfaces)
         device = interface.name

@@ -110,8 +110,8 @@ class KernelSync:
         elif self._tunnel is not None:
             device = self._tunnel.name
         else:
-            # The claim is a lock that makes `-cleanup` fail while this daemon runs. If another
-            # daemon holds it, continue: without a device, the two do not conflict.
+            # The claim is a lock that makes `-cleanup` fail while this daemon runs. Continue if
+            # another daemon holds the lock, because this backend creates no device to protect.
             with suppress(KernelError):
                 self._kernel.claim(str(subnet))
         self._attachment = Attachment(

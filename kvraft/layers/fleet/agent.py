@@ -35,21 +35,22 @@ from kvraft.lib.program.logs import logger
 # The interval between periodic passes, as in fleet. It is also the minimum time between scans of
 # the backend, and before a failed task is retried.
 RECONCILE_INTERVAL_S: Final = 5.0
-# Units that are loaded together should start together, in dependency order. So for up to this long
-# after a load, all starts wait while the registry lacks the state of any unit that is to start.
+# Units that are loaded together should start together, in dependency order. For up to this long
+# after a load, no unit starts until all units that are due to start have a state in the registry.
 LOAD_BATCH_S: Final = 1.0
 # How long to wait for running tasks. After that, a pass leaves them running in the background, and
 # `close` cancels them.
 TASK_WAIT_S: Final = 2.0
-# At most this many units are loaded, started, stopped or unloaded at once. More would mostly wait
-# for the disk.
+# At most this many backend calls to load, start, stop or unload a unit run at once. More would
+# mostly wait for the disk.
 MAX_CONCURRENT_TASKS: Final = 16
 # A unit that is neither stopped nor stopping this long after a stop is assumed to have been started
 # again. A stop normally takes effect in milliseconds.
 STOP_EFFECT_TIMEOUT_S: Final = 5.0
 # The longest interval between polls of a unit that stops slowly.
 STOP_POLL_INTERVAL_S: Final = 1.0
-# How long a shutdown waits for units to stop. By default, systemd kills fleetd after 90 s.
+# How long a shutdown waits for units to stop. This must stay below fleetd's own TimeoutStopSec=,
+# which is 100 s in the packaged unit and 90 s by default.
 LEAVE_TIMEOUT_S: Final = 80.0
 
 _FILE_ACTIONS: Final = frozenset((Action.UNLOAD, Action.LOAD))

@@ -12,7 +12,7 @@ from kvraft.errors import KvraftError
 if TYPE_CHECKING:
     from kvraft.layers.fleet.unit_file import UnitFile
 
-# The interval at which unit states are read from the backend, as in fleet.
+# Unit states are read from the backend at this interval, as in fleet, and after each agent task.
 SAMPLE_INTERVAL_S: Final = 1.0
 _STOPPED_STATES: Final = frozenset(("inactive", "failed"))
 

@@ -17,8 +17,8 @@ from kvraft.layers.fleet.backend import NOT_FOUND, SAMPLE_INTERVAL_S, RunState, 
 from kvraft.layers.fleet.constraints import reachable
 from kvraft.layers.fleet.model import Unit
 
-# Suppose that unit A is bound to unit B, and A stopped while no daemon ran. B counts as the cause
-# only if it restarted within this time after that. The limit is longer than a typical RestartSec=.
+# Suppose that unit A is bound to unit B, and A stopped while no daemon ran. If B restarted more
+# than this long after A stopped, B is not the cause. The limit exceeds a typical RestartSec=.
 MAX_RESTART_DELAY_S: Final = 60.0
 CLOCK_ERROR_S: Final = 0.001  # tolerated difference between two clocks
 

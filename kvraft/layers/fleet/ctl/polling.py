@@ -31,10 +31,10 @@ ATTEMPT_S: Final = 2.0
 FIRST_PAUSE_S: Final = 0.05
 # The pause doubles up to this value, which is the polling interval of the original fleetctl.
 PAUSE_S: Final = 0.25
-# The delay before the first progress report or warning, and the interval between later ones. A
-# quick command therefore prints none.
+# The delay before the first `ProgressReports` message or "cannot reach the fleet" warning, and the
+# interval between later ones. The delay keeps short waits quiet.
 PROGRESS_INTERVAL_S: Final = 1.5
-# Polling gives up after reads have failed for this long, which leaves time for a restart of fleetd.
+# Polling tolerates failed reads for at most this long, which leaves time for a restart of fleetd.
 UNREACHABLE_TIMEOUT_S: Final = 10.0
 MAX_SHOWN_REASONS: Final = 4
 _CLEAR_LINE: Final = "\r\x1b[K"

@@ -38,8 +38,8 @@ STATES: Final = frozenset(
     "active inactive failed activating deactivating reloading "
     "running exited dead waiting listening elapsed mounted".split()
 )
-# A job that was never seen running counts as finished this long after its launch. Machines read
-# their units' states once a second, and so may miss a short job.
+# A job that was never seen running counts as finished after this delay, unless it waits for another
+# unit to start. Machines read their units' states once a second, and so may miss a short job.
 STATE_REPORT_DELAY_S: Final = 3.0
 # How long `run` waits for the registry to drop the state of the unit's previous run. That usually
 # takes a moment.
