@@ -99,7 +99,7 @@ class _ClaimedKey:
         self._outranks = outranks
         self._clock = clock
         self._resume = resume
-        # `_created_index` distinguishes the acquired key from a later key with the same value.
+        # With `resume=False`, this index tells the acquired key from others with the same value.
         self._created_index = 0
         # After preempting a holder, `acquire` waits until this time, when that holder's TTL ends.
         self._not_before_s = 0.0

@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 
     from kvraft.lib.http.pool import ContextSource, Dial
 
-# With `sync_endpoints`, a call first refreshes the member list if the last attempt is this old.
+# With `sync_endpoints`, a call first refreshes the member list, at most once per this interval.
 # Membership changes rarely, so a list of this age almost always contains a live member.
 SYNC_INTERVAL_S: Final = 60
 
@@ -411,7 +411,7 @@ def _tls_source(
         raise ValueError("cannot use key_file without cert_file")
     if not (ca_file or cert_file):
         return default_context
-    # Open each file first, because the ssl module's error does not name the missing file.
+    # Open each file first, so that a missing file raises FileNotFoundError instead of SSLError.
     for path in filter(None, (ca_file, cert_file, key_file)):
         with open(path, "rb"):
             pass

@@ -43,11 +43,11 @@ ROUND_PAUSE_S: Final = 0.1
 MAX_WIDTH: Final = 256
 # An endpoint counts as hung after this long without a response. A healthy member needs far less.
 HANG_S: Final = 0.75
-# In a `hedging` block, an unanswered call is also sent to the next endpoint after a delay of at
-# most the block's time limit divided by this number. With 4, a third endpoint gets half the time.
+# In a `hedging` block, a call without a response is also sent to the next endpoint. The delay is
+# at most the block's time limit divided by this number, so that later endpoints have time left.
 HEDGES_PER_LIMIT: Final = 4
-# The longest delay before a hedged call also tries the next endpoint.
-# A longer delay would only hold up the requests that are queued behind the call.
+# The longest delay before a hedged call also tries the next endpoint. It keeps a block with a long
+# time limit, or with none, from stalling on a hung endpoint.
 MAX_HEDGE_DELAY_S: Final = 1.0
 
 _Attempt = asyncio.Task[ApiResponse | None]

@@ -46,6 +46,7 @@ BACKOFF_MIN_S: Final = 0.5
 BACKOFF_MAX_S: Final = 30
 # Without `attempt_timeout_s`, a read's time is divided among the endpoints. Each gets at least this
 # long if enough time remains, because a quorum read can need that much.
+# A write divides its time in the same way while it is queued, but not once it is sent.
 MIN_ATTEMPT_BUDGET_S: Final = 0.5
 
 

@@ -253,7 +253,7 @@ class LockBase:
 
     async def _release_and_wait(self) -> None:
         await self._release()
-        # Wait for the aborted waiters too. Each holds `_local_lock` while it deletes its key.
+        # An aborted waiter may still hold `_local_lock` while it deletes its key. Wait for it too.
         async with self._local_lock:
             pass
 

@@ -25,7 +25,7 @@ H = TypeVar("H", Lock, Claim, Election, Lease)
 class KeyMethods(KeyOperations):
     """Implements all key operations except `watch`, and creates locks and the other recipes."""
 
-    # The timeout of one call, or None for no limit. It is also the default timeout of `mapping`.
+    # The default timeout of `mapping`, or None for no limit. `Client` sets it to its call timeout.
     _timeout_s: float | None = None
 
     @abstractmethod

@@ -28,8 +28,8 @@ from kvraft.client.tree import Tree
 # A write waits this long for the watch to bring it into the local copy. After that, the watched
 # member is probably stuck, and the copy is reloaded.
 WRITE_VISIBLE_TIMEOUT_S: Final = 0.5
-# A load that may exceed its timeout (see `_may_queue`) then checks at this interval whether a
-# request has failed.
+# A load that continues past its timeout (see `_may_queue`) checks at this interval whether a
+# request has failed, and gives up if so.
 QUEUED_CHECK_S: Final = 0.25
 
 

@@ -28,8 +28,8 @@ REFRESHES_PER_TTL: Final = 3
 REFRESH_RETRY_MIN_S: Final = 0.1
 # The pause before a lock or a claim retries a failed request, so as not to overload the servers.
 RETRY_PAUSE_S: Final = 0.2
-# The time limit for cleanup, such as deleting a lock's key, so that an outage cannot block the
-# caller. A key that is not deleted in time is left to expire.
+# The time limit for each cleanup step, such as deleting a lock's key, so that an outage cannot
+# block the caller. A key that is not deleted in time is left to expire.
 # When `async with lease` exits, this limit applies only if the task is cancelled during cleanup.
 RELEASE_TIMEOUT_S: Final = 3.0
 

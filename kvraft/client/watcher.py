@@ -63,17 +63,17 @@ from kvraft.client.tree import EventFilter
 from kvraft.lib.http.message import MAX_ERROR_BODY_BYTES, MAX_RESPONSE_BYTES, ConnectionLost
 from kvraft.lib.http.pool import Stream
 
-# A response of this size takes 1 ms to parse. Larger responses are parsed in a thread.
+# A response of this size takes 1 ms to parse. `parse_result` uses a thread for larger responses.
 PARSE_INLINE_BYTES: Final = 64 << 10
-# After a failure, a watch pauses for up to this long. The pause doubles each time the watch has
-# failed as often as there are endpoints.
+# After its first failure, a watch pauses for up to this long, then tries the other endpoints
+# without a pause. In later rounds it pauses after every failure, and the pause doubles per round.
 WATCH_PAUSE_MIN_S: Final = 0.05
 # The longest pause between retries of a watch while the cluster is unreachable.
 WATCH_PAUSE_MAX_S: Final = 5
 # An outage is logged only after this delay, so that a quick restart of a member is not logged.
 OUTAGE_LOG_DELAY_S: Final = 5
-# If a poll ends sooner than this and without an event, the watch pauses before the next poll.
-# Otherwise a server that ends every poll at once would cause a busy loop.
+# A poll that ends sooner than this and without an event counts as a failure. Otherwise a server
+# that ends every poll at once would cause a busy loop.
 POLL_HEALTHY_S: Final = 1
 # The timeout for the response headers of a poll, and for the body of an error response.
 # Some proxies hold the headers back until an event, so a timeout alone does not mean an outage.
