@@ -137,8 +137,8 @@ class ReplicaSettings(NamedTuple):
     # no disk from which evicted entries could be read back.
     memory_log_bytes: int | None = limits.MEMORY_LOG_BYTES
     max_pending_bytes: int = limits.MAX_PENDING_BYTES
-    # Slow backups, listings and observers may keep this much replaced data in memory, plus the
-    # unused part of the quota. Beyond that they are disconnected. 0 means no limit.
+    # Slow backups, listings and observers may together keep about this much replaced data in
+    # memory, plus the unused part of the quota; see `SlowReaders`. 0 means no limit.
     max_retained_bytes: int = 0
     # If this is not 0, v2 and v3 share `quota_bytes`. Each API then gets at least this much, but v3
     # never exceeds its own quota.
@@ -221,16 +221,16 @@ class Replica:
         self.snapshots = Snapshots(self, core, self.retention, settings.snapshot_keep_entries)
         self._on_keys_freed: Callable[[], None] | None = None  # while `free_keys` awaits readers
         self.snapshot_checksums: dict[int, int] = {}  # observer: log checksum by snapshot index
-        # Everything that was committed before `up_to_date_ns` is applied here, except that the
-        # initial value is just the start time. Only observers and their sources update it.
+        # All entries that were committed before `up_to_date_ns` are applied here, once it has
+        # advanced from the start time. It advances only on observers and members that serve them.
         self.up_to_date_ns = started_ns
 
         self.readiness = Readiness(self, core, started_ns + 2 * election_ns)  # to serve clients
         self.removals = Removals(member_id, election_ns, tick_ns)  # of this member and of others
         self._appender = Appender(self, core, election_ns, enable_v3=settings.enable_v3)
         self._retired = False  # stopped or removed: new requests are rejected
-        # `_published` is True once the member's name and URLs are proposed or applied, or if the
-        # replica never publishes them.
+        # `_published` is False while the replica must propose its name and URLs: after a start,
+        # and again after that proposal has failed.
         self._published = not settings.publishes
         self.last_leader = 0  # the leader at the last leader change
         self.leader_since_ns = 0  # when that leader appeared

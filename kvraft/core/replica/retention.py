@@ -60,8 +60,8 @@ class LogRetention:
         self._snapshot_bytes = 0
         self._snapshot_offset = 0
         self._counted_bytes = 0  # of the snapshot that is being written
-        # Up to this tick, the leader may send its snapshot however long the log after it is.
-        # Otherwise a member could wait for one new snapshot after another.
+        # Up to this tick, the snapshot does not count as stale, even if a long log follows it.
+        # Otherwise a lagging member could wait for one new snapshot after another.
         self._fresh_until_tick = 0
         # Compaction keeps the entries after `_tail_index` for followers that lag a little, unless
         # those entries were evicted.

@@ -673,8 +673,8 @@ def _repair(files: Files, paths: Paths, plan: recover.RecoveryPlan, segment_byte
         files.rename(path, path + BROKEN_SUFFIX)
     for name in plan.orphans:
         files.remove(f"{paths.snap}/{name.file_name()}")
-    # The data is complete, so a remaining marker is from a restore or copy that was interrupted
-    # after its last write.
+    # Recovery found the data complete. If the `incomplete` marker file still exists, a restore or
+    # copy was interrupted after its last write.
     if files.exists(paths.marker):
         files.remove(paths.marker)
     files.sync_dir(paths.snap)

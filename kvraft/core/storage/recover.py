@@ -102,17 +102,20 @@ class LogTail(list[Entry]):
 class RecoveryPlan(NamedTuple):
     """The state that a start begins with, and the repairs before it."""
 
-    # `log_end` describes where writing continues, in the form of the head of a next segment.
+    # `log_end` describes the end of the last segment, where writing continues. Its `prior_` fields
+    # hold the last chain value, index and term.
     log_end: SegmentHead
     snapshot: SnapshotMeta | None
     entries: list[Entry]  # after the snapshot, or a `LogTail`
     last: Segment
-    # `torn` is True if the last segment has a tail to truncate. A copy of the segment is kept.
+    # `torn` is True for `Tail.TORN`. The repair then saves a copy of the last segment before it
+    # truncates the segment.
     torn: bool
     bad_snapshots: list[SnapshotMeta]  # to set aside
     orphans: list[snapshots.SnapshotName]  # snapshot files that the log never recorded
     notes: list[str]
-    # `renamed` has the paths whose contents another program has moved to a `.broken` file.
+    # `renamed` has the original paths of intact files that etcd or its tools have moved to
+    # `.broken` files. The repair moves them back.
     renamed: list[str]
 
 

@@ -302,8 +302,8 @@ class SnapshotFile:
 class SnapshotHeader(NamedTuple):
     cluster_id: int
     meta: SnapshotMeta
-    # `log_end` is the last index of the writing member's log when the file was created.
-    # `is_local_snapshot` uses it to tell local snapshots from received ones.
+    # `log_end` is the last index of the writing member's log when the file was created. If it is
+    # less than `meta.index`, the snapshot was received from a leader.
     log_end: int
 
 

@@ -14,13 +14,13 @@ from kvraft.core.store.event import expiration_json, node_json, ttl_json
 from kvraft.core.store.node import File, Node, size_of
 from kvraft.lib.go.json_encoding import escape
 
-# About 8,000 values of 300 bytes fit. The documented memory needs of a member include this cache.
+# About 8,000 values of 300 bytes fit. `sizing.BASE_BYTES` includes the memory of this cache.
 MAX_CACHE_BYTES: Final = 8 << 20
-# This overhead is counted for each cached file, and for each name in a cached order.
+# This overhead is counted for each cached file, and for each name in a cached sort order.
 ENTRY_BYTES: Final = 100
 # A list with fewer nodes than this is sorted directly, which is as fast as using the cache.
 MIN_ORDER_NODES: Final = 32
-# A sort order larger than this is not cached, so that one directory cannot fill the cache.
+# A sort order larger than this is not cached, because it would leave less room for other entries.
 MAX_ORDER_BYTES: Final = MAX_CACHE_BYTES // 8
 
 NAME: Final = attrgetter("name")

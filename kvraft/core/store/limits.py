@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 # --- key space ---------------------------------------------------------------------------
-# The history keeps as many events as in etcd 2.3. Clients rely on a watch from an older index
-# failing with etcd's error code 401.
+# The history covers this many store indexes, as in etcd 2.3. A watch from an earlier index fails
+# with etcd's error code 401, and clients rely on that.
 HISTORY_EVENTS: Final = 1000
 # A key has at most this many components. That is ample, and deeper keys slow down lookups.
 MAX_PATH_DEPTH: Final = 128
@@ -31,6 +31,7 @@ SNAPSHOT_CHUNK_NODES: Final = 1000
 # One SYNC entry expires at most this many keys, which takes about 10 ms. The next one continues.
 EXPIRE_BATCH: Final = 2000
 # A slice of a listing ends early at this size, so that large values do not stall the event loop.
+# A long value is also searched in pieces of this size.
 VIEW_CHUNK_BYTES: Final = 256 << 10
 # This many names are sorted at once, which takes about 2 ms. The sorted runs are merged lazily.
 SORT_RUN_NODES: Final = 4096
@@ -39,5 +40,6 @@ SORT_RUN_NODES: Final = 4096
 SNAPSHOT_CHUNK_BYTES: Final = 1 << 20
 # One event loop iteration frees up to this many removed nodes, which takes about 1 ms.
 RECLAIM_SLICE_NODES: Final = 2000
-# If more removed directories than this wait to be freed, a further delete frees some nodes itself.
+# If more removed directories than this wait to be freed, removing another directory frees up to
+# this many nodes immediately.
 RECLAIM_BACKLOG: Final = 1000
