@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from kvraft.core.raft.log import RaftLog
 
-# The quorum index has this value if the active followers are not a majority.
+# The quorum index has this value if the active voters other than the leader are not a majority.
 NO_QUORUM: Final = -1
 
 # A transfer takes this many sequential syncs: two until the successor has the log, then one each
@@ -34,8 +34,8 @@ HUNG_FACTOR: Final = 2
 SLOW_FACTOR: Final = 4
 # A disk counts as slow only if its mean latency exceeds this. A busy CPU can cause smaller delays.
 SLOW_MIN_TICKS: Final = 0.3
-# Each transfer doubles a backoff factor. HUNG_AFTER is multiplied by that factor, but by at most
-# this, which keeps the product below 10 election timeouts.
+# Each resignation doubles the member's backoff factor. HUNG_AFTER is multiplied by that factor, but
+# by at most this, which keeps the product below 10 election timeouts.
 MAX_HUNG_BACKOFF: Final = 4
 
 # The remaining constants are in election timeouts.
@@ -50,7 +50,7 @@ SLOW_MAX_COST: Final = 1
 # A disk must be slow in this many measuring periods in a row, times the backoff factor. A period
 # lasts at least one election timeout, and a single slow sync affects at most two periods.
 SLOW_PERIODS: Final = 5
-# The backoff factor returns to 1 after this time without a transfer. By default, that is an hour.
+# The backoff factor returns to 1 this long after the last resignation. By default, that is an hour.
 BACKOFF_RESET_AFTER: Final = 3600
 
 

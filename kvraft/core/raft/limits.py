@@ -6,14 +6,15 @@ from typing import Final
 
 # --- consensus ---------------------------------------------------------------------------
 # The size limit of the entries in one append, or in one batch for an observer. It is large enough
-# to amortize the cost per message, and small enough not to delay heartbeats.
+# to amortize the cost per message, and small enough not to delay heartbeats. An entry that exceeds
+# the limit is sent alone.
 MAX_APPEND_BYTES: Final = 1 << 20
-# A leader has at most this many unacknowledged appends per follower (its window), as in etcd 2.3.
+# A leader's window of unacknowledged appends holds this many per follower, as in etcd 2.3.
 MAX_INFLIGHT_APPENDS: Final = 512
 # The window is limited in bytes too, because 512 full appends take 512 MiB.
 MAX_INFLIGHT_BYTES: Final = 16 << 20
-# A leader rejects writes beyond this many uncommitted or unwritten bytes, which limits its memory
-# while it has no quorum or its disk hangs.
+# A leader stops appending writes at this many uncommitted or unwritten bytes, which limits its
+# memory while it has no quorum or its disk hangs.
 MAX_UNCOMMITTED_BYTES: Final = 64 << 20
 # `RaftCore.ready` returns at most this many committed entries at a time, so that applying them
 # blocks the event loop for only a few ms.

@@ -77,7 +77,8 @@ class Progress:
         # `active_tick` is the tick of the member's last reply, or of the creation of this record.
         self.active_tick = now_tick
         self.has_replied = False
-        # The last tick in which a heartbeat reply triggered a retry. It allows one retry per tick.
+        # A heartbeat reply makes the leader retry appends that may be lost, at most once per tick.
+        # `retry_tick` is the tick of the last such retry.
         self.retry_tick = now_tick - 1
         self.max_count = max_count
         self.max_bytes = max_bytes

@@ -17,7 +17,8 @@ MAX_PENDING_READS: Final = 65536
 PROPOSAL_BATCH_ENTRIES: Final = 1024
 # A follower has at most this many forwarded batches that the leader has not answered yet.
 FORWARD_WINDOW_BATCHES: Final = 64
-# A batch of proposals, also on the leader, ends once it reaches this size (MAX_APPEND_BYTES).
+# A batch of proposals ends once it reaches this size, whether a follower forwards the batch or the
+# leader appends it. The value equals MAX_APPEND_BYTES.
 FORWARD_BATCH_BYTES: Final = 1 << 20
 # A small batch of writes or quorum reads waits at most this many event loop iterations for more
 # requests. That takes less time than a fast disk sync.
@@ -45,7 +46,8 @@ DISK_FULL_RETRY_MS: Final = 1000
 
 # --- storage -----------------------------------------------------------------------------
 # By default, a snapshot is due after this many entries, as in etcd 2.3. Large entries make it due
-# earlier, and a large store makes it due later.
+# earlier, and a large store makes it due later. A `--snapshot-count` below this value favors fast
+# restarts: a snapshot then does not wait until the log costs as much as the last snapshot.
 DEFAULT_SNAPSHOT_COUNT: Final = 10_000
 # A snapshot writes at most this many keys per change since the previous one. So a restart replays
 # about one entry per ten keys.
@@ -91,11 +93,11 @@ PURGE_INTERVAL_S: float = 30
 
 # --- observability -----------------------------------------------------------------------
 # A member logs a warning if its clock differs by more than this from another member's clock (as in
-# etcd 2.3) or from log time. Log time is slowed while it is further ahead of the wall clock.
+# etcd 2.3) or from log time. Log time is slowed while it exceeds the wall clock by more than this.
 CLOCK_DIFFERENCE_S: Final = 1.0
 # Clock differences up to this value count as normal skew or message delay. A larger step of the
-# wall clock counts as a jump, and a member whose log time is further ahead of a new leader's sets
-# it back. The value also caps `LogTime.gained_ns`.
+# wall clock counts as a jump. If a member's log time exceeds a new leader's by more than this, the
+# member goes back to the leader's time. The value also caps `LogTime.gained_ns`.
 CLOCK_SKEW_S: Final = 0.25
 # The search for the last stamp reads this many entries, in 2 ms. Hardly more arrive between two
 # heartbeats.

@@ -21,8 +21,8 @@ from kvraft.core.store.store import Store
 # One eighth of the quota is reserved for the history. With a quota of 256 MB, that is enough for
 # 1,000 changes of 4 KB values.
 RESERVE_DIVISOR: Final = 8
-# If v2 and v3 share a quota, at most this much is reserved for the history, so that the keys can
-# use nearly all of a large quota.
+# If v2 and v3 share a quota, the history's reserve takes at most this much of it, so that the keys
+# can use nearly all of a large quota. The rest of the reserve comes on top of the shared quota.
 MAX_SHARED_RESERVE_BYTES: Final = 100_000_000
 EXCEEDED: Final = "the v2 keys fill their quota; delete keys, or raise --quota-backend-bytes"
 TOO_LARGE: Final = "the write would exceed the quota; delete keys, or raise --quota-backend-bytes"

@@ -145,8 +145,8 @@ class Readiness:
         self._leader_deadline_ns = leader_deadline_ns
         self._recovered_commit = core.commit
         self._recovered_last = core.log.last
-        # `is_loading` is True while a received snapshot is being loaded. The store may lack its
-        # keys during that time.
+        # `is_loading` is True while the member loads a received snapshot that does not fit in
+        # memory beside the store. The store's keys are freed to make room.
         self.is_loading = False
         self._accepting = False
         self._auth_is_current = False

@@ -125,7 +125,8 @@ class Renewals:
         self._pending: dict[int, _Pending] = {}  # by number, the oldest first
         self._pending_leases = 0
         self._queue: deque[_Pending] = deque()
-        # If `_is_due` is True, the next call of `work` sends the queue without waiting for a tick.
+        # `work` sends queued requests only while `_is_due` is True. Otherwise they wait to share a
+        # heartbeat round, at most until the next tick.
         self._is_due = False
         # These count the requests in the current and the previous tick, to compare them with
         # BUSY_REQUESTS.
