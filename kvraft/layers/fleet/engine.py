@@ -41,14 +41,14 @@ from kvraft.layers.fleet.scheduler import (
 )
 from kvraft.lib.program.logs import logger
 
-# A drain moves its next unit only when no unit is still starting. It waits at most this long for a
-# starting unit, which is systemd's default start timeout.
+# Before a drain moves its next unit, it waits for units that are starting on other machines. The
+# wait for each unit is limited to this time, which is systemd's default start timeout.
 START_GRACE_S: Final = 90.0
 # A unit file that no unit refers to is kept this long, because a client stores the file before it
 # creates the unit.
 CONTENT_GRACE_S: Final = 5.0
-# The leader's lease lasts this many reconcile intervals (8 s by default); unless it is renewed,
-# another engine may then take over. A pass waits at most as long for its writes to become visible.
+# The TTL of the leader's lease, in reconcile intervals: 4 x 2 s by default. The same time limits
+# how long a pass waits for its writes to become visible.
 LEASE_INTERVALS: Final = 4
 # Planning this many units blocks the event loop for a few milliseconds. A larger fleet is planned
 # in a thread.

@@ -23,7 +23,7 @@ from kvraft.lib.quoting import quote
 if TYPE_CHECKING:
     from kvraft.layers.fleet.ctl.context import Context
 
-# The limit is generous: real unit files have a few KB.
+# A larger unit file is rejected. The limit is generous: real unit files have a few KB.
 MAX_BYTES: Final = 1 << 20
 _MAX_SHOWN_CHARS: Final = 80  # characters of a bad line
 
@@ -182,7 +182,7 @@ class Submission:
         except UnitSourceError:
             if self._replace:
                 self._read_local_file(path, name, "file")
-            # An unreadable file counts as different from the unit in the registry.
+            # Treat an unreadable file as empty, so that it differs from the unit in the registry.
             file = UnitFile(())
         if not self._replace:
             if file is not None and file.hash != unit.file.hash:

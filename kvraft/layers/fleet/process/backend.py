@@ -55,7 +55,7 @@ DEFAULT_PRESENT_UNITS: Final = tuple(
     "*.mount *.path *.device *.slice".split()
 )
 """What units may depend on although the fleet does not run it."""
-# Units inherit these environment variables from fleetd, because many commands need them.
+# By default, units inherit these environment variables from fleetd: many commands need them.
 _INHERITED_VARIABLES: Final = ("PATH", "LANG", "HOME")
 
 

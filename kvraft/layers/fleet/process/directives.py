@@ -32,8 +32,8 @@ class Group(NamedTuple):
     section: str
     topic: str
     support: Support
-    # The names are separated by spaces. For a rejected directive, `Name=a|b` lists the values that
-    # are still accepted, because they have no effect.
+    # The names are separated by spaces. A rejected directive is still accepted with a value that
+    # has no effect: one of `_FALSE_VALUES`, or one that is listed as in `Name=a|b`.
     names: str
     # `advice` gives an alternative, or a difference from systemd. An ignored directive causes a
     # warning only if it has advice.

@@ -72,8 +72,8 @@ class Run:
         self._pending_commands: list[tuple[str, Command]] = []  # still to be run in this state
         self._control_pid = 0  # the process that this state waits for
         self._notify_socket: NotifySocket | None = None
-        # This pipe reports whether the exec of the main program succeeded. It is -1 while no result
-        # is awaited.
+        # For Type=exec, this pipe reports whether the exec of the main program succeeded. It is -1
+        # while no result is awaited.
         self._exec_error_pipe = -1
         self._passed_start_checks = False  # no limit, condition or dependency blocked it
         self._was_active = False  # at some time since the last start

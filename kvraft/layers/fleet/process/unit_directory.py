@@ -164,7 +164,7 @@ class UnitDirectory:
             try:
                 descriptor = files.open_dir(self.path)
             except FileNotFoundError:
-                # If `create` is set, another process removed the new directory, so try again.
+                # Another process may have removed the directory just after `makedirs`.
                 if create:
                     continue
                 raise
