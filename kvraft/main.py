@@ -26,8 +26,8 @@ DEV = "dev"
 LAB = "lab"
 """The subcommand that runs the hosts of a cloud-config on this machine."""
 
-# The tools collect garbage only after this many allocations. A store has no reference cycles, so
-# scanning the store only costs time.
+# The subcommands in `TOOLS` collect garbage only after this many net allocations. They may load a
+# whole store, which is slow to scan and has no reference cycles.
 _TOOLS_GC_THRESHOLD = 100_000
 _HINT = '"kvraft dev" starts a development cluster; "kvraft --help" lists all flags'
 

@@ -38,11 +38,11 @@ from typing import (
     get_type_hints,
 )
 
-# Decoded messages may nest this deep, as in Google's parsers. The encoders and the JSON decoder
-# recurse for each level.
+# Decoded messages may nest this deep, as in Google's parsers. The limit protects the stack, because
+# the encoders and the JSON decoder recurse for each level.
 MAX_DEPTH: Final = 100
-# The encoder pauses after this much output, and `encode_if_small` gives up at this size. That is
-# about 700 small messages, which take 2 ms.
+# The encoder pauses after this much output: about 700 small messages, which take 2 ms.
+# `encode_if_small` gives up at this size, or earlier on a long list.
 SLICE_BYTES: Final = 16 << 10
 # The decoder pauses after this many fields, which take 1 ms.
 SLICE_FIELDS: Final = 1000
@@ -66,7 +66,7 @@ _FIXED64: Final = 1
 _LENGTH_DELIMITED: Final = 2
 _FIXED32: Final = 5
 _UINT64_MASK: Final = (1 << 64) - 1
-# Integers below this value take a fast path: in the mypyc build, they need no allocated object.
+# Non-negative integers below this value take a fast path: the mypyc build does not allocate them.
 _SHORT: Final = 1 << 56
 # No number of bytes or fields reaches this value.
 _UNLIMITED: Final = _SHORT

@@ -144,7 +144,7 @@ if sys.platform == "darwin":
         except OSError as error:
             if error.errno not in (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL):
                 raise
-            # A network file system does not support F_FULLFSYNC.
+            # Some file systems, such as network mounts, do not support F_FULLFSYNC.
             os.fsync(handle)
 
 else:

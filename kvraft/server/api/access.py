@@ -50,7 +50,8 @@ from kvraft.server.http.limits import SMALL_INPUT_BYTES
 if TYPE_CHECKING:
     from kvraft.server.api.member_connection import MemberConnection
 
-# Anonymous requests are logged at most once per interval, because there may be thousands.
+# The warning that a request has no credentials is logged at most once per interval, because there
+# may be thousands of such requests.
 GUEST_LOG_INTERVAL_S: Final = 1
 # The objects of one parsed header take about this much memory, in addition to its text.
 FIELD_OVERHEAD_BYTES: Final = 130

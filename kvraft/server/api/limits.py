@@ -13,5 +13,5 @@ JSON_BYTES_PER_US: Final = 80
 # A large directory is read in slices of up to this many nodes, which take under 1 ms each.
 VIEW_SLICE_NODES: Final = 500
 # This limits the body of a request that changes the membership or the log level. A real list of
-# URLs is far smaller.
+# URLs is far smaller. The size limits of v3 and forwarded membership changes are derived from it.
 MAX_CHANGE_BYTES: Final = 64 << 10

@@ -30,7 +30,7 @@ PATH: Final = b"/v2/members"
 METHODS: Final = (b"GET", b"POST", b"DELETE", b"PUT")
 _JSON_CONTENT_TYPE: Final = b"application/json"
 _PEER_URLS_FIELD: Final = "peerurls"
-# An ID has up to 16 hex digits, after any leading zeros. This limit keeps parsing cheap.
+# An ID needs only 16 hex digits, but may have leading zeros. This limit keeps parsing cheap.
 _MAX_ID_DIGITS: Final = 1000
 _HEX_DIGITS: Final = frozenset("0123456789abcdefABCDEF")
 

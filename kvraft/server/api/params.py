@@ -32,9 +32,9 @@ from kvraft.server.http.target import IN_FORM, PERCENT, percent_decode
 MAX_PARAMETERS: Final = 1000
 # This limits a Content-Type with its parameters. A usual one is shorter than 100 bytes.
 MAX_CONTENT_TYPE_BYTES: Final = 4096
-# This many parsed query strings are cached. Each client uses only a handful.
+# The cache of parsed GET queries is cleared at this size, since each new `waitIndex` adds an entry.
 MAX_SHARED_QUERIES: Final = 512
-# Longer queries are not cached, because they usually hold values or indices that do not recur.
+# Longer queries are not cached, which limits the memory of the cache.
 MAX_SHARED_QUERY_BYTES: Final = 64
 
 _AMPERSAND: Final = ord("&")

@@ -50,7 +50,7 @@ MAX_REMEMBERED_PASSWORDS: Final = 4096
 
 # etcd uses the same cost, and its hashes are interchangeable with ours.
 BCRYPT_COST: Final = 10
-# bcrypt ignores the bytes after this length, so a longer password is cut off, as in Go.
+# bcrypt ignores the bytes after this length, so a longer password is cut off, as in etcd 2.3.
 MAX_PASSWORD_BYTES: Final = 72
 # The password of an unknown user is checked against this hash, so that it takes equally long.
 _DUMMY_HASH: Final = b"$2a$10$abcdefghijklmnopqrstuuQ1DyIXVOnBVMHMHb1PyHVDrwMi2i9C2"
@@ -254,8 +254,8 @@ class Passwords:
             self._finish(job, None)
             return
         self._running += 1
-        # The password counts as wrong until its check succeeds, so that concurrent guesses cannot
-        # exceed the limit.
+        # Count the password as wrong until its check succeeds, so that `is_excess_guess` also
+        # counts the guesses that are still being checked.
         for owner in job.owners:
             owner.wrong_count = min(owner.wrong_count + 1, owner.limit)
         future.add_done_callback(partial(self._on_job_done, job))
