@@ -29,8 +29,8 @@ from kvraft.lib import system
 from kvraft.lib.system import forks
 
 TEMPORARY_SUFFIX: Final = ".tmp"  # suffix of unfinished files, which startup removes
-# A corrupt file is kept for inspection under this suffix. If etcd is run on a kvraft directory, it
-# gives the suffix to intact files too, and recovery then uses those.
+# A corrupt file is kept for inspection under this suffix. etcd, if run on a kvraft directory, also
+# adds the suffix to intact files; kvraft's recovery still uses such files.
 BROKEN_SUFFIX: Final = ".broken"
 
 DIRECTORY_MODE: Final = 0o700

@@ -116,7 +116,7 @@ class StateReporter:
             self.states = await self._backend.states(tuple(self._agent.loaded))
             await self._agent.observe(self.states, queried_s)
         except (BackendError, OSError):
-            # Report the last known states. The units are still on this machine, so their keys must
+            # Report the last known states. The units may still be running here, so their keys must
             # not expire.
             await self._write_heartbeats()
             raise

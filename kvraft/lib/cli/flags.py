@@ -62,7 +62,7 @@ class Parsed(NamedTuple):
     arguments: list[str]
     # `error` describes an unknown or malformed flag, or a missing or invalid value.
     error: str | None
-    # `two_forms` is the error message if one flag was given under two of its names.
+    # `two_forms` is the error message if a flag was given under two of its listed `names`.
     two_forms: str | None
 
     @property
@@ -103,7 +103,7 @@ def parse_ttl(text: str) -> int:
 
 BOOL: Final = read_boolean
 INT: Final = parse_int
-# DURATION is for etcdctl's flags, which reject a number without a unit.
+# DURATION is for etcdctl's flags, which require a unit after any number except 0.
 DURATION: Final = parse_duration
 SECONDS: Final = parse_seconds
 TTL: Final = parse_ttl

@@ -54,7 +54,8 @@ class Connection(web.RequestHandler):
         self._request_being_served: web.BaseRequest | None = None
         # A new connection counts as a started request, so the timeout for headers applies to it.
         self._request_started = True
-        # Timeouts count from this time: when the wait began, or when `_unsent_bytes` last changed.
+        # Timeouts count from this time. It is reset when a request begins, when its handler
+        # returns, and when `_unsent_bytes` changes.
         self._waiting_since_s = slots.loop.time()
         self._unsent_bytes = 0
 

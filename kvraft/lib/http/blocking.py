@@ -31,7 +31,8 @@ if TYPE_CHECKING:
 
 # One read from a socket returns at most this much, which is enough for most responses.
 RECEIVE_BYTES: Final = 64 << 10
-# The lookup of one name may take this long. A dead name server costs 5 s for each search domain.
+# The timeout for looking up one name. It leaves time for retries: by default, the system's
+# resolver waits 5 s for an unresponsive name server.
 LOOKUP_TIMEOUT_S: Final = 30
 
 

@@ -166,7 +166,8 @@ class Connection(asyncio.Protocol):
     def check_deadline(self, now_s: float) -> None:
         """Close the connection after a read timeout or idle timeout; called twice a second."""
         if self.transport.get_write_buffer_size():
-            # The request is still being sent. The kernel enforces the pool's write timeout, if any.
+            # The request is still being sent, so the read timeout does not apply yet. On Linux, the
+            # kernel enforces the pool's write timeout, if any.
             self._last_activity_s = now_s
             return
         silent_s = now_s - self._last_activity_s

@@ -13,7 +13,7 @@ from collections.abc import Iterable
 from ipaddress import ip_address
 from typing import Final, NamedTuple
 
-# This limits the cache of accepted Host headers. A server has only a few names.
+# The cache of accepted Host headers is limited, because clients can send any number of variants.
 MAX_KNOWN_HOSTS: Final = 1024
 # A longer Host header is not cached. A host name has at most 255 bytes, and a port may follow.
 MAX_KNOWN_HOST_BYTES: Final = 300

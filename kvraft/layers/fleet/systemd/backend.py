@@ -62,7 +62,7 @@ class UnitFileDirectory:
         foreign = set()
         for name in self._names():
             if name.startswith("."):
-                # Names that start with a dot are the daemon's own state files.
+                # Skip hidden files, such as the daemon's own state files.
                 continue
             path = self.path(name)
             if name.rpartition(".")[2] in names.TYPES and os.path.isfile(path):

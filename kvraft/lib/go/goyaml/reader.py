@@ -149,8 +149,8 @@ class _OpenCollection:
         self.line = line
         self.is_mapping = is_mapping
         self.anchor = anchor
-        # `left` is what remained of `max_values` when this collection began. The difference at its
-        # end is the collection's size.
+        # `left` is what remained of `max_values` when this collection began. Subtracting what
+        # remains when the collection ends gives the number of values in it.
         self.left = left
         self.height = 1  # nesting levels, including its own
         # In a map, `items` alternates between keys and values.

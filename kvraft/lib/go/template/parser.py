@@ -42,7 +42,7 @@ class _OpenStatement:
     """A statement whose `end` has not been read."""
 
     keyword: str  # "" for the whole text
-    # `mark` is the number of variables declared before the statement. Those declared later go out
+    # `mark` is the number of variables in scope before the statement. Those declared later go out
     # of scope at its `end`.
     mark: int = 0
     # `loops` counts the loops of this template around the current body. `break` and `continue` are

@@ -25,8 +25,8 @@ from kvraft.lib.go.template.nodes import (
 )
 from kvraft.lib.quoting import quote
 
-# Parentheses may nest this deep, because the parser recurses for each level. Real templates need
-# about 5 levels.
+# The nesting of parentheses is limited, because the parser recurses for each level. Real templates
+# need about 5 levels.
 MAX_PARENTHESES: Final = 50
 
 _OPERANDS: Final = frozenset(

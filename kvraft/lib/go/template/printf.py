@@ -18,7 +18,7 @@ from typing import Final
 from kvraft.lib.go.template.values import MISSING, type_name
 from kvraft.lib.go.template.verbs import PLAIN, Style, format_verb, text_of
 
-# Go allows a width, a precision or an operand's index up to this value.
+# The limit for a width, a precision or an operand's index. Go has the same limit for `*` operands.
 MAX_PRINTF_NUMBER: Final = 1_000_000
 
 # Most directives have neither `*` nor `[n]`, and short numbers.
