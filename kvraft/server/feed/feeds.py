@@ -41,9 +41,9 @@ if TYPE_CHECKING:
     from kvraft.core.replica.replica import Replica
     from kvraft.server.feed.reads import SourceReads
 
-# An observer that is ahead of its source may have a replaced history, or the source may be lagging.
-# The observer is rejected only if the source was up to date at least this long after admitting it.
-# The margin allows for clock drift.
+# An observer may be ahead of its source because the cluster's history was replaced, or only because
+# the source lags. It is rejected only if it is still ahead of a source that was up to date at least
+# this long after admitting it. The margin allows for clock drift.
 AHEAD_MARGIN_S: Final = 1
 
 # All observers get the same bytes, as if from one leader to one member.
@@ -81,8 +81,8 @@ class Feed:
         self.urls = urls
         self.paused = False  # the observer reads slowly
         self.snapshot: Generator[bytes] | None = None  # the pieces that were not sent yet
-        # While the observer catches up, the backlog keeps the entries that it still needs in the
-        # log, and reads them from the disk if necessary.
+        # The backlog retains the log entries that the observer still needs while it catches up,
+        # and reads them from the disk if necessary. `Retention` may drop a backlog that lags.
         self.backlog: Backlog | None = None
         # `piece_scheduled` is set while a call of `_send_piece` is pending, to prevent a second
         # one.
@@ -391,7 +391,7 @@ class Feeds:
         feed.snapshot = self._snapshot_pieces(
             feed, InstallSnapshot(_OBSERVER_ID, _SOURCE_ID, self._term(), meta)
         )
-        # Take the first piece at once: that freezes the store in the state that `meta` describes.
+        # Take the first piece at once, to open the snapshot while the store still matches `meta`.
         feed.link.write(next(feed.snapshot))
         self._send_piece_soon(feed)
 

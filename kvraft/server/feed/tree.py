@@ -47,7 +47,8 @@ class Observer(NamedTuple):
     level: int
     name: str
     client_urls: Sequence[str]
-    # `behind` counts the entries that the root of the tree has applied and this observer has not.
+    # `behind` estimates, from the latest reports, how many entries the root of the tree has applied
+    # and this observer has not.
     behind: int
     watchers: int
     clients: int  # connections

@@ -55,13 +55,14 @@ MAX_HEAD_BYTES: Final = (1 << 20) + 4096
 # Incomplete headers are also limited to this many fields, because each field takes about 150 bytes
 # of memory beyond its text.
 MAX_HEADER_FIELDS: Final = 1000
-# A body may exceed the size limit by this much and still be read to its end, so that the connection
-# stays usable. If it is larger, the server responds early and closes the connection.
+# A body that exceeds `Port.max_body_bytes` by up to this much is still read to its end, so that the
+# connection stays usable. For a larger body, the server responds early and closes the connection.
 MAX_DISCARD_BYTES: Final = 256 << 10
 # A request is rejected after this much chunk framing without any body data. The limit on the body's
 # size would never stop such input.
 MAX_SILENT_FRAMING_BYTES: Final = 1 << 20
-# The parser gets at most this much input at once, which is about 600 minimal pipelined requests.
+# The parser gets at most this much input at once, so that the queue's limits and the loop's budget
+# are checked often. One slice holds about 600 minimal pipelined requests.
 INPUT_SLICE_BYTES: Final = 16 << 10
 # Reading stops when this many parsed requests wait in a connection's queue.
 MAX_PIPELINED: Final = 64
@@ -73,8 +74,8 @@ REQUEST_OVERHEAD_BYTES: Final = 2000
 # Parsing and serving a pipelined request takes about this long. It is charged to the event loop's
 # budget (see `scheduling`), except for input of at most `SMALL_INPUT_BYTES`.
 REQUEST_COST_US: Final = 25
-# If a full port has no idle connection to evict, this many excess connections get a 503 response.
-# Further connections are aborted.
+# If a full port has no idle connection to evict, a new connection gets a 503 response. At most this
+# many can be open beyond the port's limit; further ones are aborted, to save file descriptors.
 MAX_REJECTED_CONNECTIONS: Final = 64
 
 log = logging.getLogger("kvraft.etcdhttp")
@@ -189,7 +190,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._request_content_type: bytes | None = None
         self._credentials: bytes | None = None
         self._request_body = b""
-        # If the body arrives in several pieces, this buffer collects all of them.
+        # This buffer collects a body that arrives in several pieces, unless the body is too large.
         self._body_buffer: bytearray | None = None
         self._body_bytes = 0
         self._needs_general_path = False  # the request has an unusual header
@@ -216,8 +217,8 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._reading_paused = False
         self._input_pending = False  # the client may still be sending
         self._unsent_memory = Reservation(port.response_buffers)  # output that is not sent yet
-        # This much output, including the socket's send queue, had not reached the client at the
-        # last `check_deadline`. A decrease shows that the client is reading.
+        # `check_deadline` last found this much output waiting for the client. A decrease shows that
+        # the client is reading.
         self._undelivered_bytes = 0
 
     def _set_parser(self, parser: HttpRequestParser) -> None:
@@ -270,8 +271,8 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._outbox.flush()  # the caller may close the connection
         open_ended = self._stream is not None and self._stream.is_open_ended
         if open_ended or not (self._active or self._waiting):
-            # Returning False closes the connection. This includes `Stage.LINGERING`, in which no
-            # request is active or queued.
+            # Returning False closes the connection. A lingering connection always takes this
+            # branch, because it has no active or queued request.
             return False
         self._stage = Stage.DRAINING
         self._input_ended = True
@@ -473,7 +474,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         if not self._request_bytes:
             self._request_started_s = port.now_s
         self._request_bytes += received
-        # If the request is already being served, its handler counts the input that it keeps.
+        # If the request is already being served, its handler must limit the input that it keeps.
         if not self.body_is_open:
             self._partial_memory.add(received)
         if port.request_buffers.is_full():
@@ -818,7 +819,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self.respond(403, PLAIN_ERROR, rejection)
             return False
         changes = origin is not None and request.method in UNSAFE_METHODS
-        # The v3 API uses POST even for reads. Under this prefix it rejects writes.
+        # The v3 API uses POST even for reads. Its read-only routes are exempt: they reject writes.
         changes = changes and not self.path.startswith(V3_READ_ONLY_PREFIX)
         if changes and not guards.accepts_referer(self.field(b"referer")):
             self.respond(403, PLAIN_ERROR, WEB_UI_READ_ONLY_TEXT)

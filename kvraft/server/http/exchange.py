@@ -21,8 +21,9 @@ from kvraft.server.http.response import JSON, LAST_CHUNK, message, status_line
 if TYPE_CHECKING:
     from kvraft.server.http.port import Port
 
-# After a client ends its input, `_probe` tests whether it is still there. The first test waits this
-# long, because most responses are complete by then. The delay then doubles, up to 1.3 s.
+# If a client ends its input while its response is deferred, `_probe` tests whether the client is
+# still connected. The first test waits this long, because most responses are complete by then. The
+# delay then doubles, up to 1.3 s.
 FIRST_PROBE_DELAY_S: Final = 0.02
 
 _RESPONSE_START: Final = b"HTTP/1."

@@ -35,8 +35,9 @@ from typing import Any, Final
 from hpack import Decoder, HPACKError
 from hpack.huffman_constants import REQUEST_CODES, REQUEST_CODES_LENGTH
 
-# This limits a header block, both encoded and decoded, unless `Port.open_request` is set. It limits
-# encoded blocks on any port whose request buffers are full. gRPC's own limit is 8 KiB.
+# On a port whose HTTP/2 connections serve only gRPC, this limits a header block, both encoded and
+# decoded. Other ports apply it only to encoded blocks, while their request buffers are full.
+# gRPC's own limit is 8 KiB.
 MAX_HEADER_BYTES: Final = 16 << 10
 # Each connection caches up to this many fields. A client uses about ten, plus one per gRPC method.
 CACHED_FIELDS: Final = 64

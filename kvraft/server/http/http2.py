@@ -120,8 +120,8 @@ MAX_STREAMS: Final = 8192
 # A connection with more streams than this may not use the last fifth of the port's limits (see
 # `is_heavy`). Most clients have fewer.
 HEAVY_STREAMS: Final = 64
-# The connection ends when its count of reset or refused streams exceeds this. That lets a client
-# cancel all its calls at once, but not over and over.
+# A connection counts the streams that the client resets or the server refuses, and is closed when
+# the count exceeds this. So a client can cancel all its calls at once, but not over and over.
 MAX_RESETS: Final = MAX_STREAMS + 1000
 # A connection's count of resets drops by this much per second, so a client may keep up this rate.
 # The server handles it easily.
@@ -142,8 +142,8 @@ WRITE_BATCH_RESPONSES: Final = 16
 # Each received frame is charged this much to the loop's budget (see `scheduling`). Its payload is
 # charged separately.
 FRAME_COST_US: Final = 5
-# A usual header block is charged this much to the loop's budget, which covers a whole small call.
-# Closing a stream in `_in_slices` is charged the same.
+# A header block below `USUAL_BLOCK_BYTES` is charged this much to the loop's budget. The charge
+# covers a whole small call. Closing a stream in `_in_slices` is charged the same.
 STREAM_COST_US: Final = 75
 # Checking the deadlines of one stream costs this much.
 SWEEP_COST_US: Final = 2
@@ -323,8 +323,8 @@ class Http2Connection(asyncio.Protocol):
         self._output_responses = 0  # see `write_if_batch_is_full`
         self._parse_scheduled = False
         self._transport_memory = Reservation(port.response_buffers)  # output that is not sent yet
-        # This much output, including the socket's send queue, had not reached the client at the
-        # last `check_deadline`. A decrease shows that the client is reading.
+        # `check_deadline` last found this much output waiting for the client. A decrease shows that
+        # the client is reading.
         self._undelivered_bytes = 0
         self._idle_frames = self._resets = 0
         self._active_s = port.now_s

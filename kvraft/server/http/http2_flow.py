@@ -76,7 +76,8 @@ class FlowControl:
         self._writer = writer
         self._credit_bytes = 0  # received and not yet returned
         self._send_window = DEFAULT_WINDOW_BYTES
-        # These streams have queued data and a positive window. They send in this order.
+        # These streams have queued data and send in this order. Each had a positive window when it
+        # was added, but SETTINGS may have shrunk the window since.
         self._turns: dict[StreamFlow, None] = {}
         # This many bytes may still be sent before the next flush.
         self._slice_bytes = WRITE_SLICE_BYTES

@@ -21,7 +21,8 @@ from kvraft.server.http.header_blocks import EMPTY_TABLE, MAX_HEADER_BYTES
 
 # The payload of a frame is limited to the protocol's default size, in both directions.
 MAX_FRAME_BYTES: Final = 16384
-# This limits the frames of one header block. Four full frames are enough for the largest block.
+# A header block may span at most this many frames, because the size limit would never stop a flood
+# of empty ones. Four full frames are enough for the largest block.
 MAX_CONTINUATIONS: Final = 32
 # The reason in a GOAWAY is cut to this length, since it is only a hint for debugging.
 MAX_REASON_CHARS: Final = 200
