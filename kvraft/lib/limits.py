@@ -11,7 +11,7 @@ from typing import Final
 
 # --- peers -------------------------------------------------------------------------------
 # This limits one frame between peers. A Raft append holds up to 1 MiB of entries, or one larger
-# entry. The write-ahead log also starts a new record once a batch of entries reaches this size.
+# entry. The initial entries of a new write-ahead log are also split into records at this size.
 MAX_FRAME_BYTES: Final = 32 << 20
 # This limits one write, so that its entry fits into a frame with room to spare.
 MAX_ENTRY_BYTES: Final = 30 << 20
@@ -20,7 +20,7 @@ MAX_ENTRY_BYTES: Final = 30 << 20
 MAX_SNAPSHOT_CHUNK_BYTES: Final = 64 << 20
 
 # --- TLS ---------------------------------------------------------------------------------
-# At most this much of a PEM file is read. A system's CA bundle has about 250 KB.
+# `read_pem_file` reads at most this much of a file. A system's CA bundle has about 250 KB.
 MAX_PEM_BYTES: Final = 16 << 20
 
 # --- storage -----------------------------------------------------------------------------

@@ -23,7 +23,8 @@ from kvraft.lib import system
 from kvraft.lib.limits import ACCEPT_SLACK, MAX_CLIENT_CONNECTIONS, RESERVED_DESCRIPTORS
 from kvraft.lib.program.memory import report_exhaustion
 
-# The kernel completes at most this many connections while the event loop is busy.
+# The kernel queues at most this many connections while the event loop is busy. A low file
+# descriptor limit reduces that. `TlsListener` uses `TLS_BACKLOG` instead.
 LISTEN_BACKLOG: Final = 1024
 # The headers must be complete this long after a request's first byte, which defeats slow senders.
 HEAD_TIMEOUT_S: Final = 30
@@ -55,7 +56,7 @@ class Timeouts(NamedTuple):
     idle_s: int
     stall_s: int
     # This is true under pressure. A connection that is idle or slow to send its request may then be
-    # closed to make room for a new one.
+    # closed to make room for a new one. `Port.counts_as_progress` also becomes stricter.
     evicts_idle: bool
 
 
@@ -123,8 +124,8 @@ class ConnectionSlots(Generic[C]):
         self.connections: set[C] = set()
         self.max_connections = max_connections
         self.timeouts = NORMAL_TIMEOUTS
-        # `evictable` lists the connections that the last sweep found idle or slow to send a
-        # request, each with the time at which the server began to wait for it.
+        # Under pressure, each sweep fills `evictable` with the connections that are idle or slow to
+        # send a request, each with the time at which the server began to wait for it.
         self.evictable: list[tuple[float, C]] = []
         self.now_s = loop.time()
         self._log = log

@@ -24,8 +24,8 @@ if TYPE_CHECKING:
 
     from kvraft.lib.net.addresses import ServerAddress
 
-# Setting up a TCP transport takes three event loop iterations: the task starts, the transport
-# starts, and the task continues.
+# `_cancel_late` delays a cancellation by this many event loop iterations, until the TCP transport
+# is set up: the task starts, the transport starts, and the task continues.
 _SETUP_ITERATIONS = 3
 
 _ProtocolT = TypeVar("_ProtocolT", bound=asyncio.BaseProtocol)

@@ -20,8 +20,8 @@ import dns.query
 import dns.resolver
 from dns.rdtypes.IN.SRV import SRV
 
-# An SRV lookup may take this long. A dead name server costs 2 s for each domain of the search list,
-# which may be long.
+# An SRV lookup may take this long. For each domain of the search list, the resolver may wait 2 s
+# for a dead name server before it tries the next server.
 SRV_LOOKUP_TIMEOUT_S: Final = 30
 
 _NO_RECORDS_ERRORS: Final = (dns.resolver.NXDOMAIN, dns.resolver.NoAnswer)

@@ -23,7 +23,7 @@ ADVICE: Final = "raise the limit, or store less; --quota-backend-bytes limits a 
 
 _ADDRESS_SPACE: Final = "address space limit (RLIMIT_AS)"
 # About this much of an address space limit goes to libraries, and to the stacks and malloc arenas
-# of threads. It is therefore not counted as available for data.
+# of threads. The rest, but at least a quarter of the limit, counts as available for data.
 _UNUSED_ADDRESS_BYTES: Final = 250_000_000
 _DATA_SIZE: Final = "data size limit (RLIMIT_DATA)"
 # By the controllers in /proc/self/cgroup: the mount point, the files with limits, and the fields
@@ -47,8 +47,8 @@ _THREAD_STACK_BYTES: Final = 1 << 20
 # `release_free_pages` checks the resource limits once in this many steps, which is every few
 # milliseconds. A check takes as long as ten steps.
 _RELEASE_CHECK_STEPS: Final = 100
-# `release_free_pages` stops at this share of a resource limit. Beyond it, other allocations need
-# the heap's gaps, which the function occupies while it runs.
+# `release_free_pages` stops above this share of a resource limit. It holds the heap's free blocks
+# while it runs, so other allocations must grow the heap and could reach the limit.
 _MAX_RELEASE_RATIO: Final = 0.9
 
 # The reserve occupies only address space, because its pages are never touched.

@@ -35,13 +35,13 @@ from kvraft.lib import system
 from kvraft.lib.limits import GRACE_S
 from kvraft.lib.program import process_tree
 
-# Processes that outlive an interrupted or crashed command get SIGTERM only after this delay, so
-# that a `tee` can still write its last lines.
+# When a command crashes or exits on a signal, its leftover processes get SIGTERM after this delay,
+# so that a `tee` can write its last lines. A forwarded SIGTERM or a deadline is not delayed.
 LEFTOVER_GRACE_S: Final = 2.0
 # Deadlines are checked at least this often, because timers pause while a machine sleeps.
 DEADLINE_POLL_S: Final = 1.0
-# A signal counts as sent to the whole process group if the relay also received it within this time.
-# That is long enough even under load.
+# A forwarded signal counts as sent to the whole process group if the relay received it at most this
+# long ago, which allows for heavy load. Signals in `_SUSPENDING_SIGNALS` have no time limit.
 GROUP_SIGNAL_S: Final = 5.0
 # A longer message between the processes is truncated and cannot be parsed. Most messages are a word
 # and a few numbers, but `start` carries environment variables, which must fit.
@@ -149,7 +149,7 @@ class Supervisor:
                     signal.signal(number, handler)
             case ["leftovers"]:
                 # The command has exited and left processes behind. Whether they are stopped depends
-                # on the signals received, so the relay reports those not yet forwarded.
+                # on the signals received, so the relay reports any signals not yet forwarded.
                 if not _send(self._relay, "leftovers"):
                     _send(self._channel, "leftovers", [])
             case ["exited", status, expired]:
