@@ -82,7 +82,7 @@ class Feed:
         self.paused = False  # the observer reads slowly
         self.snapshot: Generator[bytes] | None = None  # the pieces that were not sent yet
         # The backlog retains the log entries that the observer still needs while it catches up,
-        # and reads them from the disk if necessary. `Retention` may drop a backlog that lags.
+        # and reads them from the disk if necessary. `LogRetention` may drop a backlog that lags.
         self.backlog: Backlog | None = None
         # `piece_scheduled` is set while a call of `_send_piece` is pending, to prevent a second
         # one.
