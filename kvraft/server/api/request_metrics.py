@@ -76,7 +76,7 @@ class HttpMetrics:
         # Also of kinds that are not shown: that saves a check for each request.
         self.durations = [Histogram(DURATION_BUCKETS_S) for _ in self.received]
         self.failed: dict[tuple[int, int], int] = {}  # by kind and status
-        # `slow` counts all slow requests, whether or not they were logged.
+        # `slow` counts slow requests even if they were not logged. It omits watches and gRPC calls.
         self.slow = 0
         self.health = {True: 0, False: 0}  # the responses of `/health`, by verdict
         self.v3: V3Metrics | None = None

@@ -53,8 +53,8 @@ if TYPE_CHECKING:
 # A process waits this long to be added to a cluster, which may be adding other members first. With
 # `--initial-cluster`, it waits indefinitely.
 ADMISSION_TIMEOUT_S: Final = 60
-# A change whose outcome is unknown is attempted up to this many times in a row. A round-robin load
-# balancer may first pick three backends that are still joining themselves.
+# A change with an unknown outcome gets this many attempts in a row. That is enough to get past
+# three backends of a round-robin load balancer that are not serving yet.
 ADMISSION_ATTEMPTS: Final = 4
 # A name stays reserved for this long, to cover the time until the added member publishes it. The
 # value is below ADMISSION_TIMEOUT_S, so that a waiting process outlasts an abandoned reservation.

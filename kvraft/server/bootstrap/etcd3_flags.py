@@ -226,7 +226,8 @@ def _why_ineffective(flags: FlagSet, name: str) -> str:
 def _listens_with_tls(flags: FlagSet, prefix: str) -> bool:
     urls = flags.items("listen-peer-urls" if prefix else "listen-client-urls")
     if flags.text(f"{prefix}cert-file"):
-        # These flags have no scheme, so a certificate file alone enables TLS for them.
+        # `--addr`, `--bind-addr` and their peer variants have no scheme, so a certificate file
+        # alone enables TLS for them.
         if flags.given & {f"{prefix}addr", f"{prefix}bind-addr"}:
             return True
         urls += () if prefix else flags.items("listen-metrics-urls")

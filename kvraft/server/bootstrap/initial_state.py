@@ -346,7 +346,8 @@ def cluster_mismatch_warning(settings: ServerSettings, recovered: Recovered, sto
     named = {"initial-cluster", "initial-cluster-token"} & settings.given
     if not named or settings.initial_cluster_state != "new" or not settings.initial_cluster:
         return ""
-    # With `--join`, member IDs are random and cannot be derived from the flags.
+    # With `--join`, a member's ID also depends on a random seed or on the time of joining, so it
+    # cannot be derived from the flags.
     if settings.join:
         return ""
     own_id = recovered.identity.member_id

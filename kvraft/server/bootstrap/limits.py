@@ -10,10 +10,10 @@ from typing import Final
 DISCOVERY_REQUEST_S: Final = 5
 # The watch for other members is reissued after this time, because routers drop idle connections.
 DISCOVERY_WAIT_S: Final = 600
-# This limits a response from the discovery service, or from that service's backend. A listing of
-# 20,000 registrations, at 200 bytes each, needs half of it.
+# This limits a response from the discovery service, and a backend response that the service reads
+# whole. A listing of 20,000 registrations, at 200 bytes each, needs half of this limit.
 DISCOVERY_MAX_RESPONSE_BYTES: Final = 8 << 20
-# Go's HTTP client follows the same number of redirects.
+# This limits the redirects of one GET request, so that a redirect loop ends.
 DISCOVERY_MAX_REDIRECTS: Final = 10
 # A member rejects a token with more registrations than this. A real cluster has far fewer.
 DISCOVERY_MAX_REGISTRATIONS: Final = 20_000
@@ -21,15 +21,17 @@ DISCOVERY_MAX_REGISTRATIONS: Final = 20_000
 MAX_INDEX_DIGITS: Final = 20
 
 # --- requests to other members -----------------------------------------------------------
-# This limits the body of a response to a probe. Our responses have about 100 bytes.
+# This is the body size allowed for a clock probe or a `--force-new-cluster` probe. Real bodies have
+# about 100 bytes. `peer_documents.fetch` adds `MAX_HEADER_BYTES` and limits only the total.
 PROBE_BODY_BYTES: Final = 4096
 
 # --- membership --------------------------------------------------------------------------
-# A joining member waits this long for one peer to send the member list, as in etcd 2.3. This is
-# also the timeout for connecting in `peer_documents.fetch`, and for testing a Raft handshake.
+# A member that was registered with `member add` waits this long for one peer's member list, as in
+# etcd 2.3. This is also the timeout for connecting in `peer_documents.fetch`, and for testing a
+# Raft handshake.
 JOIN_TIMEOUT_S: Final = 10
-# A probe waits this long to connect to a peer, as in etcd 2.3. `shared_settings` allows the same
-# time for fetching a peer's settings.
+# Most checks of whether a peer is listening wait this long to connect, as in etcd 2.3.
+# `shared_settings` allows the same time for fetching a peer's settings.
 BOOTSTRAP_PROBE_S: Final = 1
 # This is the pause between attempts to join, or to change the peer URLs. A new member's ID is
 # derived from the time in seconds, so a faster retry of a join could get the same ID again.

@@ -59,7 +59,7 @@ async def without_unusable_ports(settings: ServerSettings) -> tuple[ServerSettin
 def _optional_urls(settings: ServerSettings) -> tuple[tuple[str, ...], ...]:
     """Return the optional client, peer and metrics URLs."""
     given = settings.given
-    # A port is required if one of these flags advertises it to clients or peers.
+    # The legacy ports 4001 and 7001 are not optional if one of these flags advertises them.
     advertised = {
         "advertise-client-urls": settings.advertise_client_urls,
         "initial-advertise-peer-urls": settings.initial_advertise_peer_urls,

@@ -267,7 +267,7 @@ def describe(settings: ServerSettings, bootstrapping: bool) -> list[LogLine]:
     texts.append(f"advertise client URLs = {','.join(settings.advertise_client_urls)}")
     if bootstrapping:
         cluster: Mapping[str, Iterable[str]] = settings.initial_cluster
-        # If the flags did not list the other members, the log line shows only this member.
+        # With `--discovery`, or without a list of initial members, only this member is shown.
         if settings.discovery or not cluster:
             cluster = {settings.name: settings.initial_advertise_peer_urls}
         texts += (

@@ -26,8 +26,8 @@ MIN_DATA_DIVISOR: Final = 8
 # An API that fills the budget must not block the other, which may hold the locks of an application.
 MIN_QUOTA_DIVISOR: Final = 3
 
-# This much is set aside for the in-memory log and for messages between members, which grow when
-# clients write many large values.
+# When the buffers are sized, this much is set aside for the in-memory log and for messages between
+# members. Both grow when clients write many large values.
 PEERS_BYTES: Final = 100_000_000
 # Applied log entries may use 1/32 of the memory limit, but at most their default of 32 MB.
 LOG_DIVISOR: Final = 32
