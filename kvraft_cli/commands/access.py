@@ -196,7 +196,7 @@ def add_role(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     try:
         _fetch_role(api, name)
     except RequestError:
-        # The role probably does not exist. Any other error recurs in the request that adds it.
+        # The role probably does not exist. If it does, the server rejects the PUT below.
         pass
     else:
         raise Failure(f"Role {name} already exists\n", BAD_ARGUMENTS)

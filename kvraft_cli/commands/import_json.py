@@ -227,7 +227,7 @@ def _listing_roots(header: ExportHeader, settings: Settings, wanted: Tree) -> li
             hidden = [each for each in (key, *parents_of(key)) if "/_" in each]
             roots.append(min(hidden or [key], key=len))
             if not is_within(key, roots[-1]) or is_hidden(key, roots[-1]):
-                # That listing omits the key too, because a deeper component also begins with `_`.
+                # The new root's listing omits the key if a deeper component also begins with `_`.
                 roots.append(key)
     return roots
 

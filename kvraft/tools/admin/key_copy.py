@@ -358,7 +358,7 @@ class _Writer:
         is_absent = {"key": key, "target": "CREATE", "create_revision": 0}
         if self._target.dry_run:
             return await self._preview_v3(record.key, lease, is_absent)
-        # A plain put allows a larger value than a transaction does.
+        # An overwrite uses a plain put, because a transaction leaves less room for the value.
         if self._target.overwrite:
             response = await self._post("kv/put", put)
         else:
@@ -402,7 +402,7 @@ class _Writer:
             except (ValueError, TypeError):
                 fields = {"message": f"{received.status} {received.body[:200].decode('latin-1')}"}
             response = _Response(received.status, fields)
-            # Try the next endpoint. This one may be a learner, or lack a quorum or disk space.
+            # Try the next endpoint, because this member may be a learner or lack a quorum.
             if response.status >= 500:
                 reasons.append(f"{endpoint}: {response.reason()}")
                 continue

@@ -80,7 +80,7 @@ class RetainedLog:
         self.remarks: list[str] = []
         names = snapshots.snapshot_names(files.list_dir(self._paths.snap))
         self._snapshots = {name.index: name for name in names if name.index <= self.last}
-        # `_stamps` maps the index of each snapshot to the log's latest time stamp at that index.
+        # `_stamps` has the time stamps with which replays begin, by the index of their snapshot.
         self._stamps: dict[int, Stamp] = {}
         # A stretch is a range of consecutive raft indices whose state a replay can produce.
         self._stretches: list[range] = []

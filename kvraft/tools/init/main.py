@@ -49,7 +49,7 @@ from kvraft.tools.init.plan import (
 # It is long, because replacing a CA involves every client.
 CA_DAYS: Final = 3650
 # Certificates are backdated by this much, so that a machine whose clock is behind accepts them.
-# A certificate may also expire this much later than its CA.
+# A certificate may also outlive its CA by this much, so that a new CA allows the maximum --days.
 _CLOCK_SKEW: Final = timedelta(hours=1)
 
 _PASSWORD: Final = "root.password"

@@ -16,7 +16,8 @@ import kvraft
 from kvraft.errors import CallerError
 from kvraft.layers.fleet import model
 
-# The timeout for an ssh connection, and for reading its request. Both are instant in a lab.
+# The timeout for `ssh` to connect to a host, and for the supervisor to read the ssh request.
+# Both steps normally take only milliseconds.
 SSH_TIMEOUT_S: Final = 10.0
 
 ROOT_VARIABLE: Final = model.LAB_VARIABLE

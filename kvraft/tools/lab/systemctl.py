@@ -120,7 +120,8 @@ class Manager:
 
     async def start(self, name: str) -> int:
         """Start a unit, and wait until it runs or has failed."""
-        # Guides also start other types of unit, but a lab needs only services.
+        # A lab runs only services. Other unit types are not an error, because CoreOS guides
+        # start them too.
         if not name.endswith(_SERVICE_SUFFIX):
             self._require_unit_text(name)
             print(f"{name}: ignored: a lab runs only services", file=sys.stderr)
