@@ -518,7 +518,7 @@ class AsyncCluster:
             await self.wait_leader()
             if await self._expire():
                 return True
-            # Retry after a pause, because a leader rejects proposals while it transfers leadership.
+            # Retry after a pause: the leader may have changed, or may be transferring leadership.
             await asyncio.sleep(_POLL_S)
         return False
 

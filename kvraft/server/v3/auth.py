@@ -31,8 +31,8 @@ if TYPE_CHECKING:
     from kvraft.server.v3.member_backend import MemberBackend
 
 TOKEN_BYTES: Final = 16  # of randomness
-# The logging of failed logins is throttled in intervals of this length. Repeating a wrong password
-# skips bcrypt, so a client could otherwise flood the log.
+# The logging of failed logins is throttled in intervals of this length. A repeated wrong password
+# is rejected quickly from a cache, so a client could otherwise flood the log.
 FAILED_LOGIN_LOG_S: Final = 1
 # This many failures in one interval are logged individually, so that ordinary typos all appear.
 # After that, each interval logs only a summary until the failures stop.

@@ -47,8 +47,8 @@ if TYPE_CHECKING:
 
 # As in etcd, a gRPC message may exceed --max-request-bytes by this much.
 MESSAGE_OVERHEAD_BYTES: Final = 512 << 10
-# The limit on the protobuf fields of a request is at least this number, which takes 15 ms to
-# decode. A typical Txn of 128 compares and 256 puts has fewer than 2,500 fields.
+# The limit on the number of protobuf fields in a request is at least this high. The limit keeps a
+# request of many tiny fields from taking too long to decode.
 MIN_MESSAGE_FIELDS: Final = 8000
 # For a Txn, the field limit is at least this number. A Txn of 64 nested transactions, each with 64
 # puts in both branches, has 33,000 fields.
@@ -268,7 +268,8 @@ class Backend:
         is_due = left_ns < share * self.config.token_ttl_s * 1e9
         is_due = is_due or self.store.auth.take_eviction_warning(record.digest)
         if is_due and token not in self._renewing:
-            # Skip the renewal if the user was deleted or has a new password: the call fails anyway.
+            # With auth enabled, `rights` raises if the user was deleted or has a new password. The
+            # token is then useless, so it is not renewed.
             with suppress(RpcError):
                 self.store.rights(record.caller)
                 renewal = self._start_token_renewal(token, record.caller)

@@ -192,7 +192,7 @@ class Call:
         self._encoding_memory = Reservation(backend.port.response_buffers)  # until `_write`
         self._uncounted_records = 0
         self._has_outcome = False  # the outcome of its `Write` has arrived
-        # `_begin` sets this, once the backend is ready and the caller is identified.
+        # Until `_begin` sets this flag, the job in `_run` is the call's admission, not its method.
         self._has_begun = False
         self._awaits_request = False  # of a unary method
         self._read: Read | None = None  # a read that waits for its barrier
@@ -552,7 +552,7 @@ class Call:
                 if len(pieces) > 1:
                     self._count_encoding(sum(map(len, pieces)))
             else:
-                # A finished `Message` only needs encoding, which is often quick. So it waits for
+                # A tuple is a finished `Message`, which is often quick to encode. So it waits for
                 # its first turn in the ordinary queue, not behind bulk work such as large reads.
                 if isinstance(result, tuple):
                     await self.backend.wait_for_turn(self.share)

@@ -178,8 +178,8 @@ class Contenders:
             outcome.add_done_callback(self._withdraw_if_created)
             raise
         own = _own_key(joined)
-        # If the key already existed, an earlier call may hold the lock with it. A failure must then
-        # not delete the key, unless an older key shows that this one is still waiting.
+        # If the key already existed, an earlier call may hold the lock with it. A failed call then
+        # deletes the key only if it has seen a predecessor, which shows that the key was waiting.
         may_withdraw = joined.succeeded
         try:
             while True:

@@ -34,7 +34,8 @@ MAX_CHUNK_BYTES: Final = 4 << 20
 # The pieces of a response up to this size are joined before they are written. A larger response
 # does not fit in the CPU's cache, so copying it would be slow.
 MAX_JOINED_BYTES: Final = 256 << 10
-# In addition to its base64 data, a JSON body may have this many bytes of names and punctuation.
+# The size limit of a JSON body is the base64 size of the largest message, plus this allowance for
+# field names and punctuation.
 JSON_OVERHEAD_BYTES: Final = 64 << 10
 # A Txn with more JSON objects than this is decoded in slices, because this many take 4 ms. At the
 # default --max-txn-ops, a Txn without nesting has at most about 640.

@@ -50,8 +50,8 @@ QUOTA_WARNING_SHARE: Final = 0.8  # leaves time to compact before writes fail
 # Compaction in revision mode also keeps all revisions that are younger than this, so that a
 # paginated list can finish.
 REVISION_MODE_AGE_S: Final = 5.0
-# Automatic compaction records the current revision at an interval of 10% of the retention period,
-# but at least this often. It compacts up to a recorded revision once that is old enough.
+# Automatic compaction samples the current revision, and compacts up to a sample once it is old
+# enough. The interval is 10% of the retention period, but between about 1 s and this limit.
 MAX_SAMPLE_INTERVAL_S: Final = 360.0
 # MoveLeader polls at this interval while it waits for the election, which takes milliseconds.
 LEADER_POLL_S: Final = 0.005

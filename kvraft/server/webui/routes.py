@@ -77,8 +77,8 @@ class MemberRoutes:
     def __init__(self, running: RunningMember) -> None:
         self._running = running
         self._status: ClusterStatus | None = None
-        # This member's status report is served even without a web UI, because other members fetch
-        # it for their UIs and to compare settings.
+        # This member's status report is served even without a web UI. Other members fetch it for
+        # their UIs, and it is also used for checks such as comparing settings.
         running.member.report = self._report
         if running.config.ui != OFF:
             router = running.client_port.router
@@ -170,7 +170,6 @@ class WebUiRoutes:
 
 def _parse_name_query(query: bytes) -> NameQuery:
     """Parse the query of a request for names. Raises ValueError."""
-    # The import is deferred because only the web UI needs it.
     from urllib.parse import parse_qs
 
     given = {name: values[0] for name, values in parse_qs(query, max_num_fields=MAX_FIELDS).items()}

@@ -52,8 +52,8 @@ class NamesRequest(NamedTuple):
 
 
 class LeasesRequest(NamedTuple):
-    # Without `ids`, the response lists all readable leases with their first keys. With `ids`, it
-    # has only the TTLs of those leases.
+    # Without `ids`, the response lists up to MAX_LEASES readable leases with their first keys. With
+    # `ids`, it has only the TTLs of those leases.
     ids: Sequence[int] = ()
 
 
