@@ -22,7 +22,8 @@ if TYPE_CHECKING:
     from kvraft.lib.cli.url import Url
     from kvraft_cli.session import Session
 
-# The timeout for opening one connection, as in etcdctl. A shorter --total-timeout overrides it.
+# `Transport` waits at most this long to open a connection, as etcdctl does.
+# A shorter --timeout or --total-timeout takes precedence.
 MAX_CONNECT_TIMEOUT_S: Final = 30
 # The flags that `options` does not resolve, with their own variable and etcdctl 3's.
 _VARIABLES: Final = {

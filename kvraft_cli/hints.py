@@ -65,7 +65,7 @@ _CONNECTION_FLAGS: Final = (
     *(name for name, _ in PRECEDENCE),
     *("discovery-srv", "ca-file", "cert-file", "key-file"),
 )
-# A denied `user`, `role` or `auth` command gets only this message, without an error code.
+# With v2 auth, a denied `user`, `role` or `auth` command gets this message and no error code.
 _INSUFFICIENT_CREDENTIALS: Final = "Insufficient credentials"
 _UNAUTHORIZED: Final = 110
 # A command in a hint is truncated to this many characters. A user would not retype a longer one.
@@ -259,8 +259,7 @@ def failure_hint(failure: Failure, words: Sequence[str], environ: Mapping[str, s
         )
         line = _command_line([*options, "cluster-health"])
         return f"hint: `{line}` shows whether the cluster has a quorum{slow}\n"
-    # The commands that etcdctl lacks do not set `failure.reason` for a refused connection, so
-    # search the message instead.
+    # `extra_command` does not set `failure.reason` for a refused connection, so search the message.
     if reason is None and "connection refused" in failure.text:
         return f"{_NO_SERVER_HINT}\n"
     return ""

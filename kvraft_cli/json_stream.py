@@ -162,7 +162,7 @@ class Reader:
         if (opened is None or opened.buffer_index is None) and not _LEADING_FIELDS.isdisjoint(
             fields
         ):
-            # The directory's part was already yielded without these fields.
+            # The directory was treated as complete, so its part may already have been yielded.
             raise NotStreamable
         if opened is not None:
             fields = opened.fields | {

@@ -106,8 +106,8 @@ class MemberRow:
     version: str = ""
     # `leader` is the ID of the leader that this member reports.
     leader: str = ""
-    # `own_version` is the version of kvraft.
-    # `version` is the etcd version that clients may rely on.
+    # `version` is the etcd version from `/version`, and `own_version` is the version of kvraft.
+    # Tables show `own_version` if the member reports it.
     own_version: str = ""
     # A member may list only some of its observers. `more_observers` counts the others.
     observers: list[Mapping[str, Any]] = field(default_factory=list)

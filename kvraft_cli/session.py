@@ -99,7 +99,7 @@ class Session:
         self.endpoints = shuffled(endpoints)
         self._given_endpoints = frozenset(endpoints)
         # The fallback endpoints are the given endpoints that no member advertises.
-        # They are tried if an advertised endpoint is unreachable.
+        # A request tries them if its first endpoint is unreachable.
         self._fallback_endpoints: list[Url] = []
         self._pinned_index = 0
         self._timeout_s = timeout_s if timeout_s > 0 else None

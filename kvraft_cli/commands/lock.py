@@ -261,7 +261,7 @@ class _Job:
     def _on_signal(self, number: int, task: asyncio.Task[int]) -> None:
         if number == signal.SIGCHLD:
             with contextlib.suppress(ChildProcessError):
-                # If this process is pid 1 of a container, it inherits orphans and must reap them.
+                # This process adopts orphans (see `Supervisor`), so it must reap them.
                 list(process_tree.reap())
             self._changed.set()
         elif self._supervisor.pid:

@@ -26,7 +26,7 @@ BULK_TIMEOUT_S: Final = 15
 # One worker sends up to this many writes at once.
 # A batch shares one future and one timer, which saves CPU time.
 BULK_BATCH_SIZE: Final = 8
-# An interrupted command waits this long for outstanding responses, in order to count their writes.
+# An interrupted command waits up to this long for responses, in order to count successful writes.
 BULK_DRAIN_S: Final = 2
 
 Outcome: TypeAlias = OutcomeUnknown | bool

@@ -68,8 +68,8 @@ CHECK_PAUSE_FACTOR: Final = 10
 # With a tolerance of `NEVER`, a comparison of two trees treats any two expiry times as equal.
 # As a time, `-NEVER` means that something has not happened yet.
 NEVER: Final = math.inf
-# Expiry times that differ by at most this much count as equal.
-# Each of the two servers rounds TTLs up to whole seconds, and the rest allows for latency.
+# The tolerance for expiry times, which are inexact: each of the two servers rounds TTLs up to whole
+# seconds, and responses take time to arrive.
 TTL_TOLERANCE_S: Final = 2.5
 
 

@@ -80,8 +80,8 @@ async def plan_hidden(wanted: Tree, target: Client, roots: Sequence[str]) -> Hid
         elif any(each.kind is not DifferenceKind.EXTRA for each in found) or any(
             not entry.is_dir for entry in ours.values()
         ):
-            # The target has keys of its own, so skip this directory. Earlier copies of keys that
-            # the source has since changed or deleted also count as its own.
+            # The target has keys of its own, so skip this directory. An earlier copy of a key that
+            # the source has since changed or deleted also counts as the target's own key.
             plan.skipped.append(top)
     return plan
 

@@ -37,8 +37,8 @@ if TYPE_CHECKING:
 # The limit on attempts to write one key.
 # The pauses between attempts total 36 s, which is enough for a cluster to elect a leader.
 MAX_ATTEMPTS: Final = 12
-# At most this many keys wait for their directory to be written.
-# That is 4 times the highest --concurrency, so the limit rarely leaves a worker idle.
+# At most this many keys are read ahead while they wait for their directory to be written.
+# The limit exceeds the highest --concurrency, so these keys can then keep all workers busy.
 MAX_BLOCKED_KEYS: Final = 4096
 
 

@@ -173,7 +173,7 @@ def writes_between(before: Tree, wanted: Tree, tolerance_s: float) -> Iterator[S
 
 
 # One search for steps that can run examines at most this many pending removals, and as many writes.
-# It is large enough to look past keys that are waiting for their directory to be written.
+# This keeps the search cheap when many steps are blocked.
 MAX_SCANNED: Final = 256
 
 
@@ -273,7 +273,7 @@ class TouchedKeys:
     """The keys that had steps since `PendingSteps.follow`. Close it after use."""
 
     def __init__(self, followers: list[TouchedKeys]) -> None:
-        # A key maps to True if it was removed. All keys below it then count as touched too.
+        # A key maps to True if it had a `Remove` step. All keys below it then count as touched too.
         self.keys: dict[str, bool] = {}
         self._followers = followers
 

@@ -37,7 +37,7 @@ class MirrorStatus:
     events: int = 0
     writes: int = 0
     removals: int = 0
-    # `ttl_updates` counts the keys that were updated only to correct their TTL at the target.
+    # `ttl_updates` counts the updates at the target that only corrected a TTL.
     ttl_updates: int = 0
     # `resyncs` counts how often the watch could not resume, so that the source's tree was reread.
     resyncs: int = 0

@@ -52,7 +52,7 @@ class TargetWriter:
     ) -> None:
         """`wanted` gives the source's entry of a key. Copies live `grace_s` longer than that."""
         self.pending: Final = PendingSteps()
-        # `copy_expiry` has the expected expiry time of each key with a TTL at the target.
+        # `copy_expiry` maps a key to the time when its copy at the target is expected to expire.
         self.copy_expiry: Final[dict[str, float]] = {}
         self.grace_s = grace_s
         self.changed: Final = asyncio.Event()
@@ -207,8 +207,8 @@ class TargetWriter:
         if wanted is not None and wanted.is_dir:
             self.add([Write(error.cause)])
         else:
-            # Our view of the source has no such directory, so it may be out of date.
-            # Retry later, when a watch event or a reread of the source may have updated it.
+            # The model of the source has no such directory, and may be out of date.
+            # Retry later, when a watch event or a reread of the source may have updated the model.
             self._back_off(error)
 
     async def _wait_for_work(self) -> None:
