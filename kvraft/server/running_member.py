@@ -67,8 +67,8 @@ class MemberConfig(NamedTuple):
     make_queue: MakeQueue  # for snapshots and other files
     make_log_queue: MakeQueue
     max_observers: int = 0
-    # The log is kept for this long, for `kvraft log`. If this is 0, only `max_snapshots` and
-    # `max_wals` decide which files are kept. Any other value requires real files.
+    # The log is kept this long for `kvraft log`, unless the disk fills up. This needs a data
+    # directory on disk. With 0, `max_snapshots` and `max_wals` decide which files are kept.
     wal_retention_s: int = 0
     slow_request_ms: int = 0  # 0: slow requests are not logged
     enable_pprof: bool = False
@@ -166,7 +166,7 @@ class RunningMember:
         self.client_port: ClientPort = _client_port(self.member, config)
         self.v3: V3Api | None = None
         if config.replica.enable_v3:
-            # The import is late, so that a member without v3 loads none of its modules.
+            # The import is late, so that a member without v3 does not load the v3 API.
             from kvraft.server.v3 import api
 
             self.v3 = api.MemberV3Api(self.member, self.replica, self.client_port, config.v3)

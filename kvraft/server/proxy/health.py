@@ -25,10 +25,12 @@ PROBE_AFTER_MS: Final = 500
 # This longer interval applies once all pending responses have their headers. Those are mostly idle
 # watches, and 1,000 proxies may probe the same member.
 PROBE_STREAM_AFTER_MS: Final = 5000
-# The proxy checks at this interval which endpoints are due for a probe.
+# The proxy looks for endpoints that are due for a probe, waits for those probes, and then pauses
+# this long.
 PROBE_TICK_S: Final = 0.25
-# A request that cannot be retried fails after this many failed probes in a row. Probes that time
-# out take about 7.5 s in total, just over a member's default request timeout.
+# A request that cannot be retried fails once its member has failed this many probes in a row, even
+# if some preceded the request. Probes that time out take about 7.5 s in total, just over a member's
+# default request timeout.
 MAX_FAILED_PROBES: Final = 5
 
 _NS_PER_MS: Final = 1_000_000

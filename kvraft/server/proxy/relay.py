@@ -22,8 +22,8 @@ if TYPE_CHECKING:
     from kvraft.server.proxy.forwarder import ProxyContext
     from kvraft.server.proxy.health import PendingResponse
 
-# For this long after client input, the member is probed often, and one failed probe closes the
-# relay. This lets a client renew its lease at another endpoint in time, if there is one.
+# If another endpoint is available, the member is probed often for this long after client input, and
+# one failed probe closes the relay. The client can then renew its lease elsewhere in time.
 URGENT_S: Final = 4.0
 
 _log = logs.logger("proxy")

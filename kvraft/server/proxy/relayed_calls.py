@@ -65,8 +65,8 @@ class _MemberLink:
 
     def __init__(self, port: Port, relay: Relay) -> None:
         self._port = port
-        # The port counts the relay as a connection. Raise the limit to compensate, because it
-        # already allows for one connection to a member per client.
+        # The port counts the relay as a second connection of the same client. Raise the limit, so
+        # that the relay does not take another client's slot.
         port.max_connections += 1
         self.accepts_calls = True
         self.calls: dict[int, _Call] = {}

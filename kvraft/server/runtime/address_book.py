@@ -17,7 +17,8 @@ if TYPE_CHECKING:
 
     from kvraft.core.replica.outcomes import MemberInfo
 
-# URLs from outside the log are kept for at most this many members, far more than a cluster has.
+# Hints (URLs that members report) are kept for at most this many members, far more than a cluster
+# has.
 MAX_ADDRESS_HINTS: Final = 64
 
 

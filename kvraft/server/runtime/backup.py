@@ -129,8 +129,8 @@ def mark_incomplete(files: PosixFiles, data_dir: str) -> Iterator[None]:
         created, was_marked = missing_dirs(files, paths.data), files.exists(paths.marker)
         if created:
             make_dirs(files, parent(paths.data))
-            # Unlike `make_dirs`, this does not sync, so the marker is created right afterwards. A
-            # kill during a sync would leave the directory without a marker.
+            # `make_dirs` would sync the new directory before the marker exists. A kill during that
+            # sync would leave the directory without a marker.
             files.make_dir(paths.data)
         files.close(files.create(paths.marker))
         files.sync_dir(paths.data)

@@ -57,8 +57,8 @@ CHECK_TIMEOUT_S: Final = 120
 # Once the first digest has arrived, the leader waits for the others as long as the first took, plus
 # this time. So a member that has stopped does not delay the check for long.
 CHECK_GRACE_S: Final = 10
-# The leader looks for restarted members at this interval, and then starts a check. The interval is
-# short because a restarted member with corrupt data serves it until a check stops the member.
+# The leader looks for restarted members at this interval, and starts a check if it finds one. The
+# interval is short because a member serves corrupt data until a check stops the member.
 RESTART_POLL_S: Final = 5.0
 
 _log = logger("etcdserver")

@@ -21,8 +21,8 @@ if TYPE_CHECKING:
 # A sync up to this long counts as fast. It blocks the event loop only as long as a few dozen
 # requests do.
 FAST_SYNC_S: Final = 0.0005
-# After a slow sync, its duration in seconds times this factor is the number of jobs that go to the
-# thread. At 4 ms per sync that is 64 jobs, so only 1.5% of the jobs block the event loop.
+# When a slow sync exhausts the credit (see `MAX_CREDIT_S`), this many jobs per second of its
+# duration go to the thread. At 4 ms per sync that is 64 jobs, so only 1.5% block the event loop.
 THREAD_JOBS_PER_SLOW_S: Final = 16_000
 # `AdaptiveQueue` saves up at most this much time from fast jobs to offset slower ones. So an
 # occasional sync of a few milliseconds does not move the jobs to the thread.

@@ -41,8 +41,8 @@ IDLE_BYTES: Final = 50_000_000  # what a process without keys uses
 # A store is assumed to take at most this multiple of its `size_bytes` in memory. Tiny keys with
 # TTLs reach that.
 MAX_OVERHEAD: Final = 2
-# An observer checks at this interval whether a snapshot would fit in memory. In this time, a store
-# grows by only a few percent of the memory limit.
+# An observer checks at this interval whether a snapshot would fit in memory beside its store. A
+# store usually grows little in this time.
 ROOM_CHECK_S: Final = 5
 
 _log = logger("etcdserver")

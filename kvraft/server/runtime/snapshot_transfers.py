@@ -126,7 +126,7 @@ class SnapshotTransfers:
         """
         if self._loader.is_loading:
             # An earlier snapshot is still being loaded. Wait before rejecting this one, because the
-            # leader then sends it again at once.
+            # leader retries after the next heartbeat.
             await asyncio.sleep(replica_limits.SNAPSHOT_RETRY_S)
             return False
         previous, self._receiver = self._receiver, asyncio.current_task()
@@ -140,7 +140,7 @@ class SnapshotTransfers:
             if not self._no_space_logged:
                 _log.error("no space for a snapshot from the leader: %s; waiting for space", error)
             self._no_space_logged = True
-            # The leader sends it again as soon as this transfer has ended.
+            # Wait before rejecting the snapshot, because the leader retries after a heartbeat.
             await asyncio.sleep(replica_limits.SNAPSHOT_RETRY_S)
             return False
         except (OSError, TimeoutError, MalformedFrame, CorruptSnapshot) as error:

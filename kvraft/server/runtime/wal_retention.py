@@ -23,19 +23,19 @@ if TYPE_CHECKING:
     from kvraft.core.storage import Storage
     from kvraft.server.runtime.disk_queue import DiskQueue
 
-# The retention period is divided into this many parts, and the first snapshot of each is kept. The
-# log is kept from one of those snapshots on, so it covers up to about 1/8 more than the period.
+# The retention period is divided into this many parts, and the first snapshot of each is kept. So
+# the log covers up to one part more than the period, or longer if snapshots are rare.
 PARTS: Final = 8
-# Only this many of the newest received snapshots are kept, so that a member that keeps falling
-# behind does not fill its disk.
+# Besides the first snapshot of each part, at most this many received snapshots are kept, so that a
+# member that keeps falling behind does not fill its disk.
 MAX_RECEIVED: Final = 8
 # The manual's rule for the size of a disk. With less free space, old files may refill it.
 BASE_DISK_BYTES: Final = 320_000_000
 DISK_FACTOR: Final = 9  # times the size of the store
 # With this much free space, the disk does not count as short of space, however large the store is.
 AMPLE_FREE_BYTES: Final = 2 * 10**9
-# If writes fail on a disk with ample space, old files are removed only after this many times
-# `DISK_FULL_RETRY_MS`. A shorter failure may mean that the disk was full only briefly.
+# On a disk with ample space, old files are removed only if writes keep failing for this many retry
+# intervals (`DISK_FULL_RETRY_MS`). The disk may have been full only briefly.
 PERSISTENT_RETRIES: Final = 3
 # Failed writes that are further apart than this count as unrelated. The time is longer than the
 # interval between attempts to save a large snapshot.
