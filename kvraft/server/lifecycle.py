@@ -47,8 +47,8 @@ GC_CHECK_INTERVAL_S = 0.1
 # The collector checks at this interval while objects are created quickly, because they can then
 # reach `GC_THRESHOLD_OBJECTS` in only 20 ms.
 GC_BUSY_INTERVAL_S = 0.01
-# Python's own counter can miss young objects, so they are also counted directly at this interval.
-# That limits how long garbage accumulates.
+# Python's counter of young objects also drops when old objects are freed, so it can stay low while
+# garbage accumulates. Young objects are therefore also counted directly, at this interval.
 GC_COUNT_INTERVAL_S = 0.25
 # A direct count triggers a collection only above this number, so that an idle server does not
 # collect.

@@ -12,10 +12,11 @@ MAX_BUFFERED_BODY_BYTES: Final = 512 << 20
 MAX_UNSENT_BYTES: Final = 512 << 20
 # This limits a port's HTTP/2 streams, including streams that only wait for the client to read.
 MAX_PORT_STREAMS: Final = 65536
-# An HTTP/2 connection or a v3 response that buffers more than this may not use the last fifth of
-# the port's limits, which is kept for other clients. One request of 10 MiB stays below this.
+# An HTTP/2 connection or a v3 response that buffers more than this is heavy. The last fifth of the
+# port's limits is kept for clients that are not heavy. One 10 MiB request stays below this size.
 HEAVY_BYTES: Final = 16 << 20
-# Long input, such as a form, is handled in pieces of this size, each in about 1 ms or less.
+# A long form or query is decoded in pieces of this size, each in about 1 ms or less. The size also
+# limits other steps, such as buffering a request line that must be normalized.
 PARSE_SLICE_BYTES: Final = 64 << 10
 # Input up to this size costs little time and memory, so several limits ignore it. For example, an
 # HTTP/1.x connection does not charge it to the loop's budget.

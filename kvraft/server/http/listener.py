@@ -75,7 +75,7 @@ TLS_SLOW_S: Final = 1
 MAX_HELLO_BYTES: Final = 16384 + 5
 # Accepting pauses this long if descriptors or memory have run out.
 ACCEPT_RETRY_S: Final = 1
-# Handshakes that fail within this interval share one line of the log.
+# After a first warning, further failed handshakes are summarized in one log line per interval.
 HANDSHAKE_LOG_S: Final = 1
 
 _log = logging.getLogger("kvraft.tls")

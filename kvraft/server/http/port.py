@@ -34,8 +34,8 @@ from kvraft.server.http.scheduling import LoopBudget, Outbox
 # When a port begins to drain, it keeps idle connections open for this long, because a request may
 # already be on its way.
 LAST_REQUEST_S: Final = 0.05
-# If HTTP/2 streams are still open after the drain timeout, the port waits this much longer, because
-# clients do not retry unary gRPC calls.
+# If HTTP/2 streams are still open after the drain timeout, the port waits up to this much longer,
+# because a client cannot safely retry an interrupted gRPC write.
 LAST_CALLS_S: Final = 4.0
 
 log = logging.getLogger("kvraft.etcdhttp")

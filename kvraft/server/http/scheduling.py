@@ -34,11 +34,11 @@ JOB_COST_US: Final = 2
 WAKEUP_COST_US: Final = 100
 # `spend_on_bytes` assumes this speed of parsing or encoding, which allows 2 MiB per iteration.
 BYTES_PER_US: Final = 210
-# At most this many gRPC calls of one connection wait in each of the budget's queues, so that the
-# calls of other connections do not wait long.
+# At most this many gRPC calls of one connection wait in each of the budget's queues, so that other
+# connections do not wait long. Running long jobs count against `SHARE_LONG_JOBS` instead.
 SHARE_TURNS: Final = 16
-# One connection may run this many long jobs, which are v3 requests that take several steps. That is
-# half of `v3.backend.MAX_LONG_JOBS`, which leaves room for other connections.
+# A long job is v3 work that takes several slices. One connection may run this many bulk long jobs,
+# and as many others. That is half of `v3.backend.MAX_LONG_JOBS`, to leave room for other clients.
 SHARE_LONG_JOBS: Final = 4
 # The `Outbox` is flushed once it has this many responses, so that the first one waits only about a
 # millisecond.

@@ -227,8 +227,7 @@ class TlsTransport(asyncio.Protocol):
     def write_eof(self) -> None:
         if self._output_ended or self._tcp.is_closing():
             return
-        # `unwrap` sends close_notify, and raises because the client's close_notify is still
-        # missing.
+        # `unwrap` sends close_notify, and raises if the client's close_notify has not arrived yet.
         with suppress(ssl.SSLError):
             self._tls.unwrap()
         self._send_records()

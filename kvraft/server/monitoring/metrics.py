@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from kvraft.core.replica.retention import SlowReceiver
     from kvraft.lib.clock import Clock
 
-# This many delays are kept to explain slow requests, enough for a few minutes of a bad disk.
+# This many delays are kept to explain slow requests. That covers 4 minutes of 1-second syncs.
 DELAYS_KEPT: Final = 256
 # A shorter delay is not recorded, because it adds little to a slow request.
 MIN_DELAY_S: Final = 0.02

@@ -73,9 +73,10 @@ class _Follower:
         self.minimum = _NEVER_REACHED_MS
         self.sample: tuple[int, int] | None = None
         self.sent: dict[type[Any], SentFrames] = {}
-        # `heartbeat_ns` is the send time of the first heartbeat that still awaits a reply, if any.
+        # `heartbeat_ns` is when the first heartbeat since the last reply or failure was sent.
         self.heartbeat_ns: int | None = None
-        # `round_trip_s` is the round-trip time of the last heartbeat that got a reply.
+        # `round_trip_s` is the latest time from `heartbeat_ns` to the next heartbeat reply. It is
+        # too low if that reply belongs to an earlier heartbeat.
         self.round_trip_s = 0.0
         self.round_trips = Histogram(ROUND_TRIP_BOUNDS_S)
 

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 # real tree has about four levels.
 MAX_DISTANCE: Final = 64
 # To save memory, the log is trimmed once it has grown by twice this many entries, or by
-# `KEPT_LOG_BYTES`. A trim keeps up to `snapshot_keep_entries` entries for downstream observers.
+# `KEPT_LOG_BYTES`. A trim keeps a short tail, and the backlogs of downstream observers.
 KEPT_ENTRIES: Final = 5000
 # An observer sends its clock reading at this interval, so that the source's estimate of that clock
 # does not drift.

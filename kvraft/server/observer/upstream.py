@@ -27,11 +27,11 @@ if TYPE_CHECKING:
 # A write waits this long to be applied here: a stale source is replaced after 3 s, which takes a
 # moment, and clients time out after 5 s.
 OWN_WRITE_TIMEOUT_S: Final = 3.5
-# This is the timeout while there is no source, and the least that remains of `OWN_WRITE_TIMEOUT_S`.
-# It is enough to find a source, and less than the 1 s that etcdctl waits for a response.
+# Elapsed time or staleness shortens the wait above, but not below this. Without a source, a
+# write waits only this long, which may suffice to find one. etcdctl times out after 1 s.
 OWN_WRITE_MIN_TIMEOUT_S: Final = 0.5
-# If the copy is staler than this, responses report its staleness in `X-Kvraft-Behind`. A healthy
-# observer is usually less stale.
+# If the copy is staler than this, local v2 reads report its staleness in `X-Kvraft-Behind`. A
+# healthy observer is usually less stale.
 REPORTED_STALENESS_S: Final = 1
 
 _KEYS_PATH: Final = b"/v2/keys"
