@@ -41,7 +41,8 @@ from kvraft.client.requests import Request, Value
 from kvraft.testing.virtual import now
 
 LATENCY_S = 0.01
-# A caller that gets no response receives an error after this long.
+# A caller that gets no response receives an error after this long. This is also the delay of
+# `Fault.SLOW`, and the interval at which a new watch retries while the server is down.
 CALLER_TIMEOUT_S = 1.0
 # A write with `Fault.LATE` is applied after this delay.
 LATE_S = 2.5

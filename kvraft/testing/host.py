@@ -92,8 +92,8 @@ class _Clusters:
 
     def _respond(self, task: asyncio.Task[object]) -> None:
         call_id = self._calls.pop(task).call_id
-        # Either the cluster was closed, or the caller cancelled the call. Such a caller ignores the
-        # response, so the error mentions only the closed cluster.
+        # A task is cancelled by its caller, or when its cluster is closed. A caller that cancels
+        # ignores the response, so the error mentions only the closed cluster.
         if task.cancelled():
             response = Response(call_id, None, RuntimeError("this test cluster was closed"))
         elif (error := task.exception()) is not None:

@@ -77,7 +77,7 @@ class PlainData:
             else:
                 content = _pickled_content(value)
         except Exception:
-            # The content cannot be read, as with a file or a connection. Copy only the attributes.
+            # The content cannot be read, as with a file or a socket. Copy only the attributes.
             self.unreadable.add(type(value).__name__)
             content = object.__getstate__(value)
         return self._copy(content)

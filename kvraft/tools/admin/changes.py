@@ -40,8 +40,8 @@ if TYPE_CHECKING:
 # Deletions that are further apart than this count as separate runs; see `_Deletions`. The limit is
 # long enough that commands typed by hand stay in one run.
 MAX_DELETION_PAUSE: Final = timedelta(minutes=1)
-# During a run of deletions, at most this many written keys and as many deleted keys are remembered.
-# Each of the two collections then takes about 10 MB.
+# `_Deletions` remembers at most this many written keys and as many deleted keys, which take about
+# 10 MB each. A run of deletions ends when more keys than this have been written.
 MAX_WRITTEN_KEYS: Final = 100_000
 # A warning names at most this many keys. The listing shows all of them.
 MAX_NAMED_KEYS: Final = 5

@@ -525,7 +525,7 @@ def _check_descriptor_limit() -> Iterator[Finding]:
 # This much holds two log segments of 64 MB: the current segment and the next.
 DISK_TOO_FULL_BYTES: Final = 128 << 20
 # The check warns if less space than this is free.
-# This much holds two snapshots of a million keys and the log between them.
+# This much holds two snapshots of a million small keys and the log between them.
 DISK_NEARLY_FULL_BYTES: Final = 2 << 30
 # The check warns if a WAL file's modification time is more than this far in the future.
 # The margin allows for a file server whose clock differs from this machine's.

@@ -66,9 +66,9 @@ class BackupSource(NamedTuple):
     context: ssl.SSLContext | None = None
     # If `local` is true, the member sends its local state, even if the cluster has no leader.
     local: bool = False
-    # `timeout_s` limits the wait for the start of a response.
+    # `timeout_s` applies separately to connecting, the TLS handshake and the wait for the headers.
     timeout_s: float = BACKUP_READ_TIMEOUT_S
-    # `deadline_s` is the time on the monotonic clock at which the whole download is aborted.
+    # `deadline_s` is the time on the monotonic clock at which --total-timeout expires.
     deadline_s: float = math.inf
 
     def cap_timeout(self, timeout_s: float) -> float:

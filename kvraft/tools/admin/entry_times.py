@@ -18,7 +18,8 @@ from kvraft.core.raft.entry import Entry, EntryKind
 from kvraft.core.replica.limits import WALL_STAMP_INTERVAL_MS
 from kvraft.core.store.request import Op, decode_request, op_of
 
-# The clocks of two machines may differ by this much. A larger difference counts as an error.
+# The tolerance for clocks that differ between machines. It applies to backward steps of the times
+# in the log, and to an --until time in the future.
 MAX_CLOCK_SKEW: Final = timedelta(seconds=1)
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
@@ -112,7 +113,8 @@ class Cutoff:
         # The entries after `certain_index`, up to `index`, may have been appended after the given
         # time, although their stamps are not later than that time.
         self.certain_index = 0
-        # `next_index` is the first entry after the given time, or 0 if there is none.
+        # `next_index` is the first entry that is dated after the given time, or 0 if there is none.
+        # If `inclusive` is false, an entry at exactly that time also counts as after it.
         self.next_index = 0
         self._time, self._inclusive = time, inclusive
         # `_reached` is the time of the entry at `index`.

@@ -38,14 +38,14 @@ _OUTDATED: Final = (
     " file that kvraft wrote"
 )
 _MIB: Final = 1 << 20
-# A batch of keys ends at this size, because it must be read between two commits of a running etcd,
-# which are 100 ms apart. The file is also hashed in chunks of this size.
+# The size limit of a batch of keys. A batch must be read between two commits of a running etcd,
+# which are typically 100 ms apart. The file is also hashed in chunks of this size.
 _BATCH_BYTES: Final = 4 * _MIB
 
 _BATCH_ITEMS: Final = 4000
 _MIN_BATCH_ITEMS: Final = 100
-# A running etcd can change the file during a read. This limits the attempts to read one batch, and
-# the attempts to read the whole file, which start over after a compaction.
+# The limit on attempts to read while etcd is running. A commit forces another attempt at the
+# current batch, and a compaction forces another attempt at the whole file.
 _MAX_ATTEMPTS: Final = 200
 # The limit on fields in one protobuf message. A role at kvraft's size limit has about 16,000.
 _MAX_FIELDS: Final = 100_000
@@ -65,7 +65,8 @@ class Database:
     store: MvccStore = field(default_factory=MvccStore)
     # `consistent_index` is the last log entry that the database includes.
     consistent_index: int = 0
-    # These users were created without a password. Password changes in etcd's log give them none.
+    # These users were created with the option `no_password`. They stay without a password, even if
+    # etcd's log has a password change for them.
     passwordless: set[str] = field(default_factory=set)
     has_checksum: bool = False
     # bbolt records its last two transactions in two meta pages.
@@ -114,7 +115,7 @@ def is_database(name: str) -> bool:
             magic = file.read(bbolt.PAGE_HEADER.size + 4)[bbolt.PAGE_HEADER.size :]
             return magic == bbolt.MAGIC.to_bytes(4, "little") or bool(bbolt.read_metas(file))
     except OSError:
-        # The caller then reads the file as a kvraft backup, and that reader reports the error.
+        # The caller then reads the file as a kvraft backup, which fails with its own error.
         return False
 
 

@@ -225,7 +225,8 @@ def _records(log: Log, path: Path, checksum: int | None) -> Iterator[tuple[int, 
         log.is_in_use = True
         log.notes.append("etcd is still running; its later writes are not included")
     offset, size = 0, len(content.rstrip(b"\0"))  # etcd 3 preallocates the file
-    # Only etcd 3 aligns its records to 8 bytes, so an aligned file should be preallocated.
+    # Only etcd 3 aligns its records to 8 bytes. `is_aligned` thus identifies a file of etcd 3,
+    # whose last log file should end with preallocated space.
     is_aligned = True
     while offset < max(size, 1):
         start = offset + 8

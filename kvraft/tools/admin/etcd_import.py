@@ -52,7 +52,7 @@ _PROGRESS_ENTRIES: Final = 20_000
 _WRITES: Final = (b"PUT", b"POST", b"DELETE")
 _METHODS: Final = (*_WRITES, b"SYNC", b"QGET")
 _VERSION: Final = b"/0/version"
-# These are etcd's codes for the removal and the update of a member. Its other codes add a member.
+# etcd's codes for the removal and the update of a member. Its other codes add or promote a member.
 _REMOVE, _UPDATE = 1, 2
 
 _ATTRIBUTES: Final = re.compile(rb"/0/members/([0-9a-f]+)/attributes")

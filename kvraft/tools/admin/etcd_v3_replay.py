@@ -159,8 +159,7 @@ class V3Replay:
         elif request.lease_grant is not None:
             self._grant(request.lease_grant)
         elif request.compaction is not None:
-            # etcd authorizes compactions and alarms before it logs them, so they are not authorized
-            # again here.
+            # etcd does not check permissions when it applies a compaction or an alarm.
             self._check_alarms(False)
             store.keyspace.compact(request.compaction.revision)
         elif request.alarm is not None:
