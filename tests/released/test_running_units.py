@@ -183,19 +183,32 @@ def test_upgrade_of_fleetd_from_0_7_changes_nothing_that_runs(tmp_path: Path) ->
         reported = {state["name"]: state["systemdActiveState"] for state in fleet["states"]}
         return reported == {name: "active" if name in names else "inactive" for name in units}
 
+    def have_run(names) -> bool:
+        found = statuses()
+        return all(found[name].main and found[name].state in ("running", "dead") for name in names)
+
+    def is_launched(fleet, name: str) -> bool:
+        return {unit["name"]: unit.get("currentState") for unit in fleet["units"]}[
+            name
+        ] == "launched"
+
     with machines:
         with contextlib.closing(machines.driver()) as driver:
-            for name, file in units.items():
-                is_launched = name != "db.service"
-                driver.create(name, file, DesiredState("launched" if is_launched else "loaded"))
+            first = [name for name in units if name != "other.service"]
+            for name in first:
+                desired = DesiredState("loaded" if name == "db.service" else "launched")
+                driver.create(name, units[name], desired)
+            machines.until(
+                "the services run, and the jobs have finished", lambda _: have_run(first)
+            )
+            # This unit comes last, so its report shows that the others' reports are up to date.
+            driver.create("other.service", units["other.service"], DesiredState.LAUNCHED)
+        # The old daemon records a launch only in the registry, shortly after the unit has started.
         machines.until(
-            "the services run, and the jobs have finished",
+            "the registry shows all that",
             lambda fleet: (
-                all(
-                    status.main and status.state in ("running", "dead")
-                    for status in statuses().values()
-                )
-                and are_active(fleet, "db.service", "web.service", "other.service")
+                are_active(fleet, "db.service", "web.service", "other.service")
+                and is_launched(fleet, "migrate.service")
             ),
         )
         before = statuses()
