@@ -57,7 +57,7 @@ report() {
 # Unlike /health, /readyz ignores a full quota, which the restart may be meant to raise.
 ready() {
     end=$(($(date +%s) + 60))
-    until error=$(curl -fgsS -m 5 --cacert admin/ca.pem --cert admin/client.pem \
+    until error=$(curl -fgsS -m 5 --noproxy '*' --cacert admin/ca.pem --cert admin/client.pem \
         --key admin/client.key "https://$(bracket "$1"):$port/readyz" 2>&1); do
         [ $? != 127 ] && [ "$(date +%s)" -lt "$end" ] || { echo "$error" >&2; return 1; }
         sleep 1
@@ -77,8 +77,10 @@ push() {
     if [ "$mode$dry" = --restart ]; then
         # The machine itself may be down, so that a corrected setting can repair it.
         for host in $members; do
-            [ "$host" = "$2" ] || ready "$host" || stop "cannot restart $1 until $host is ready"
+            [ "$host" = "$2" ] || ready "$host" ||
+                stop "cannot restart $1 until $host is ready (--start starts members that are down)"
         done
+        [ ! -t 2 ] || echo "restarting $1 on $2, and waiting up to five minutes for it" >&2
         update "$1" "$2" && ready "$2" ||
             stop "$1 on $2 failed; read its log, fix the cause, and run $0 --restart $1 first"
     else

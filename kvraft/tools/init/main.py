@@ -159,7 +159,7 @@ def _run(directory: Path, flags: argparse.Namespace) -> int:
             files[PROXIES] = json.dumps(cluster.proxies).encode() + b"\n"
         files |= planned.files
         _validate_settings(cluster, inputs, planned, old_hosts)
-        restart = any(_needs_restart(directory, path, data) for path, data in files.items())
+        restart = _needs_restart(directory, files, added)
         _write(directory, files, deleted)
         for ca in CAS if flags.drop_old_ca else ():
             for end in ("key", "pem"):
@@ -211,12 +211,15 @@ def _validate_settings(
         print_error(f"warning: {', '.join(paths)}: {text}")
 
 
-def _needs_restart(directory: Path, path: str, data: bytes) -> bool:
+def _needs_restart(directory: Path, files: dict[str, bytes], added: list[str]) -> bool:
     """Whether a file changes a setting that matters to a process that already has its data."""
-    if not (path.endswith("/kvraft.env") and (directory / path).exists()):
-        return False
     setting = re.compile(rb"(?m)^ETCD_(?!INITIAL_|JOIN=).*\S")
-    return setting.findall((directory / path).read_bytes()) != setting.findall(data)
+    return any(
+        setting.findall((directory / path).read_bytes()) != setting.findall(data)
+        for path, data in files.items()
+        if path.endswith("/kvraft.env") and (directory / path).exists()
+        if path.partition("/")[0] not in added
+    )
 
 
 def _require_complete(
@@ -298,6 +301,7 @@ def _report_changes(
     lines += report.copy_steps(cluster, str(directory), paths, restart=restart)
     for name in added:
         lines.append(f"{name} will join the running cluster, which requires kvraftctl member add")
+        lines.append(f"then start it with {directory / PUSH} --start {name}")
     if added and not cluster.bootstrapped:
         lines.append(f"if the cluster has never started, delete {directory} and create it again")
     for name in flags.remove:

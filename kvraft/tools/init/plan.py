@@ -186,8 +186,14 @@ def plan(cluster: Cluster, inputs: Inputs, *, renew: bool, added: Collection[str
     for path, data in _other_files(cluster, inputs):
         if inputs.read(path) == data or not is_edited(path):
             write(path, data)
-        elif path.endswith((".env", "prometheus.yml", PUSH)):
+        elif path.endswith((".env", "prometheus.yml")):
             result.edited[path] = _missing_lines(inputs.read(path) or b"", data)
+        elif path == PUSH:
+            # Only the lines that name machines are settings; the code differs between releases.
+            lines = _missing_lines(inputs.read(path) or b"", data)
+            result.edited[path] = [
+                line for line in lines if line.startswith(("machines=", "members=", "push "))
+            ]
     return result
 
 

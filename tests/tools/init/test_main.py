@@ -239,6 +239,16 @@ def test_an_edited_file_is_kept_until_it_is_deleted(site, path, capsys):
     assert path in changes(site)
 
 
+def test_the_warning_lists_only_the_machines_that_an_edited_script_lacks(site, capsys):
+    lines = (site / "push.sh").read_text().splitlines(keepends=True)
+    (site / "push.sh").write_text("".join(line for line in lines if "curl" not in line))
+    assert "push.sh" not in changes(site, "--observer", "edge=10.0.0.4")
+    assert capsys.readouterr().err.splitlines()[1:] == [
+        "  it lacks: machines='a b c edge'",
+        "  it lacks: push edge 10.0.0.4",
+    ]
+
+
 def test_the_warning_lists_the_settings_that_an_edited_file_lacks(site, capsys):
     with open(site / "c/kvraft.env", "a") as file:
         file.write("ETCD_HEARTBEAT_INTERVAL=200\n")
@@ -501,7 +511,8 @@ def test_own_settings_override_the_generated_ones_and_survive_changes(site, caps
     assert changes(site) == {"ca/cluster.json", *(f"{name}/kvraft.env" for name in HOSTS)}
     assert "push.sh --restart" in capsys.readouterr().out
     assert init(site, "--replace", "c=10.0.0.9", "--bootstrapped") == 0
-    assert capsys.readouterr().err == ""
+    out, err = capsys.readouterr()
+    assert (err, "--restart" in out, "push.sh --start c\n" in out) == ("", False, True)
     assert [settings(site, name)["ETCD_UI"] for name in "ac"] == ["edit", "off"]
     assert settings(site, "c")["ETCD_QUOTA_BACKEND_BYTES"] == "7"
     assert "10.0.0.9" in settings(site, "c")["ETCD_INITIAL_ADVERTISE_PEER_URLS"]
@@ -729,6 +740,7 @@ def test_a_dry_run_shows_the_settings_and_changes_nothing(site):
 def test_a_rolling_restart_stops_at_a_member_that_is_not_ready(site, failing, restarted, message):
     done, calls = push(site, "--restart", failing=failing)
     assert (done.returncode, message in done.stderr) == (bool(message), True)
+    assert "--noproxy * " in calls[0]
     assert [call.split()[0] for call in calls if call[:4] != "curl"] == ["rsync", "ssh"] * restarted
 
 
