@@ -87,7 +87,7 @@ class Installation:
         self.assert_no_write_is_lost(count)
 
     def recover(self, command: str, *, backup: str = "") -> None:
-        """Steps 2 to 4 of a recovery."""
+        """Steps 2 to 5 of a recovery, once the other claims are deleted."""
         *steps, open_shell = manual("kubectl -n NAMESPACE apply -f").splitlines()
         for step in steps:
             if backup or "FILE" not in step:
