@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 from kvraft.errors import KvraftError
 from kvraft.lib.program.logs import DedupLogger, logger
 
-# The timeout of an iptables command. It may wait for seconds while other programs change rules.
+# The timeout is long, because iptables may wait for seconds while other programs change rules.
 IPTABLES_TIMEOUT_S: Final = 30.0
 # The interval between the checks that restore deleted rules.
 RULES_INTERVAL_S: Final = 5.0

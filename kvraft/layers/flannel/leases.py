@@ -22,7 +22,7 @@ from kvraft.client.operations import KeyOperations
 from kvraft.errors import CallerError
 from kvraft.layers.flannel.network_config import ALLOC, UDP, NetworkConfig, lower_names
 
-# The subnet of a host that is gone becomes free after a day, as with flanneld.
+# A lease that is not renewed expires after a day, as with flanneld. Reservations have no TTL.
 LEASE_TTL_S: Final = 86_400
 # A host picks at random among up to this many free subnets, so that two hosts rarely pick the same.
 MAX_CANDIDATES: Final = 100

@@ -36,7 +36,7 @@ from kvraft.lib.program.logs import logger
 # the backend, and before a failed task is retried.
 RECONCILE_INTERVAL_S: Final = 5.0
 # Units that are loaded together should start together, in dependency order. For up to this long
-# after a load, no unit starts until all units that are due to start have a state in the registry.
+# after a load, no unit starts while another is waiting for its state to appear in the registry.
 LOAD_BATCH_S: Final = 1.0
 # How long to wait for running tasks. After that, a pass leaves them running in the background, and
 # `close` cancels them.

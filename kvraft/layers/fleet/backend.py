@@ -12,7 +12,8 @@ from kvraft.errors import KvraftError
 if TYPE_CHECKING:
     from kvraft.layers.fleet.unit_file import UnitFile
 
-# Unit states are read from the backend at this interval, as in fleet, and after each agent task.
+# Unit states are read at this interval, as in fleet, and after each successful step of the agent.
+# `BoundUnits` also uses the value as a tolerance when it compares stop and restart times.
 SAMPLE_INTERVAL_S: Final = 1.0
 _STOPPED_STATES: Final = frozenset(("inactive", "failed"))
 

@@ -18,7 +18,7 @@ from kvraft.layers.fleet.constraints import reachable
 from kvraft.layers.fleet.model import Unit
 
 # Suppose that unit A is bound to unit B, and A stopped while no daemon ran. If B restarted more
-# than this long after A stopped, B is not the cause. The limit exceeds a typical RestartSec=.
+# than this long after A stopped, B is not considered the cause. A typical RestartSec= is shorter.
 MAX_RESTART_DELAY_S: Final = 60.0
 CLOCK_ERROR_S: Final = 0.001  # tolerated difference between two clocks
 

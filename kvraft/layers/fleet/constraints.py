@@ -19,8 +19,8 @@ from kvraft.layers.fleet.model import DesiredState, Fleet, Machine, Unit
 from kvraft.layers.fleet.requirements import Glob, Requirements
 from kvraft.lib.go.globs import literal_start
 
-# A machine with this metadata key is being drained: its non-global units move to other machines.
-# The key has that effect even if its value is `false`.
+# A machine with this metadata key is being drained, even if the value is `false`. It gets no new
+# non-global units, and its current ones move if another machine can run them.
 DRAIN: Final = "drain"
 # With `-weighted`, this metadata key sets a machine's share of the units: weight=2 doubles it.
 WEIGHT: Final = "weight"

@@ -186,8 +186,8 @@ class RegistryHandlers:
         await self._check_store()
         api_response = resources.handle(self._cache.fleet(), api_request, self._token_limit)
         if api_response.changes:
-            # The request of a client that has disconnected may be old. Drop it, so that it cannot
-            # overwrite newer changes.
+            # The request may have been queued for a long time, as when this process was paused.
+            # Drop it if its client has disconnected, so that it cannot overwrite newer changes.
             if _has_disconnected(request):
                 raise RequestRejected(
                     HTTPStatus.REQUEST_TIMEOUT, "the client disconnected; nothing was changed"

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from kvraft.lib.cli.flags import Flags
     from kvraft.lib.cli.tls import TlsFiles
 
-# Without --driver, an endpoint with one of these ports is assumed to be the store, not a fleetd.
+# Without --driver, the etcd driver is used if the first endpoint has one of these ports.
 STORE_PORTS: Final = (2379, 4001)
 STORE_ENDPOINT: Final = "http://127.0.0.1:2379,http://127.0.0.1:4001"
 # Requests over a Unix socket use this placeholder as the host in their URLs.

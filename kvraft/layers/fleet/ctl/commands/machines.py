@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 # The queue of journal lines to print is limited, so that a slow terminal blocks the threads that
 # fetch them instead of filling the memory.
 MAX_WAITING_LINES: Final = 1000
-# In journal formats that start with these names, each entry names its host. Their lines are not
+# Journal formats that start with these names are meant for parsers, so their lines are not
 # prefixed with the machine ID.
 MACHINE_READABLE: Final = (
     "json",
