@@ -99,7 +99,8 @@ class _ClaimedKey:
         self._outranks = outranks
         self._clock = clock
         self._resume = resume
-        # With `resume=False`, this index tells the acquired key from others with the same value.
+        # The created index of the key that was last acquired. With `resume=False`, clients may
+        # share a value, so `_is_ours` also compares this index.
         self._created_index = 0
         # After preempting a holder, `acquire` waits until this time, when that holder's TTL ends.
         self._not_before_s = 0.0

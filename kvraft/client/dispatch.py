@@ -46,8 +46,8 @@ HANG_S: Final = 0.75
 # In a `hedging` block, a call without a response is also sent to the next endpoint. The delay is
 # at most the block's time limit divided by this number, so that later endpoints have time left.
 HEDGES_PER_LIMIT: Final = 4
-# The longest delay before a hedged call also tries the next endpoint. It keeps a block with a long
-# time limit, or with none, from stalling on a hung endpoint.
+# The longest wait for a response before a hedged call also tries the next endpoint. It keeps a
+# block with a long time limit, or with none, from stalling on a hung endpoint.
 MAX_HEDGE_DELAY_S: Final = 1.0
 
 _Attempt = asyncio.Task[ApiResponse | None]

@@ -84,7 +84,7 @@ class LockBase:
         self.directory = directory
         self._operations = operations
         self._contender = contender
-        # The client replaces `_key_owners` with its own, so that closing it releases this lock.
+        # The client replaces `_key_owners` with its own, so closing the client releases this lock.
         self._key_owners = KeyOwners()
         # A caller holds `_local_lock` from the start of its attempt until the release, so that
         # tasks and threads that share this object take turns.

@@ -42,8 +42,8 @@ from kvraft.client.refresher import (
 )
 from kvraft.client.requests import Value, stored_key, value_bytes
 
-# A lease sends at most this many refreshes and deletes at a time, so that a lease with many keys
-# does not flood the servers.
+# Periodic refreshes and deletes run for at most this many keys of a lease at a time, so that a
+# lease with many keys does not flood the servers.
 MAX_CONCURRENT_REQUESTS: Final = 8
 
 _INTERRUPTIONS: Final = (asyncio.CancelledError, KeyboardInterrupt, SystemExit)
@@ -90,7 +90,7 @@ class Lease:
         self._interval_s = ttl / REFRESHES_PER_TTL
         self._keys: dict[str, _LeasedKey] = {}
         self._request_slots = asyncio.Semaphore(MAX_CONCURRENT_REQUESTS)
-        # The client replaces `_key_owners` with its own, so that closing it revokes this lease.
+        # The client replaces `_key_owners` with its own, so closing the client revokes this lease.
         self._key_owners = KeyOwners()
         # `_pid` is the process that refreshes the keys. It is used to detect a fork.
         self._pid = 0

@@ -116,7 +116,7 @@ class _LocalQueue:
         self.waiters: dict[str, asyncio.Event] = {}
         self._reading = asyncio.Lock()
         self._reads_begun = self._last_read = 0
-        # `_outcome` is the listing from the last read, or the error text if that read failed.
+        # `_outcome` is the listing from the last read, or the error text if it raised ReadFailed.
         self._outcome: _Listing | str = ""
 
     @contextlib.contextmanager
@@ -168,8 +168,8 @@ class QueueEntry:
         self.directory = queue_directory(parent, name)
         # `release` removes empty directories below `_parent`, but not `_parent` itself.
         self._parent = stored_key(parent)
-        # `release` removes the directory only if it has been seen since the last release. Otherwise
-        # the name might belong to a file, which the same request would delete.
+        # `release` removes `directory` only if a response since the last release has shown that it
+        # is a directory. Otherwise it might be a file, which `delete_dir` would also delete.
         self._has_directory = False
         self._local = _LOCAL_QUEUES.setdefault((id(operations), self.directory), _LocalQueue())
         self._new_mark = new_mark

@@ -28,8 +28,8 @@ from kvraft.client.tree import Tree
 # A write waits this long for the watch to bring it into the local copy. After that, the watched
 # member is probably stuck, and the copy is reloaded.
 WRITE_VISIBLE_TIMEOUT_S: Final = 0.5
-# A load that continues past its timeout (see `_may_queue`) checks at this interval whether a
-# request has failed, and gives up if so.
+# A load that continues past its timeout (see `_may_queue`) checks at this interval whether its
+# watch reports an error, and gives up if so.
 QUEUED_CHECK_S: Final = 0.25
 
 
@@ -48,8 +48,8 @@ class SharedMapping(Mapping[str, Any]):
         self, operations: KeyOperations, directory: str, timeout_s: float | None = None
     ) -> None:
         self._operations = operations
-        # If `_may_queue` is true, a load may exceed its timeout as long as no request has failed,
-        # because it may just be queued behind the client's other calls.
+        # If `_may_queue` is true, a load may exceed its timeout while its watch reports no error,
+        # because the load may just be queued behind the client's other calls.
         self._may_queue = False
         self._timeout_s = timeout_s
         self._tree = Tree(directory)
