@@ -32,8 +32,8 @@ RECORD_OVERHEAD_BYTES: Final = 256
 ITEM_OVERHEAD_BYTES: Final = 64
 # At this limit, a login drops the least recently renewed token. Each token takes 300 bytes.
 MAX_TOKENS: Final = 65536
-# A login or renewal drops at most this many expired tokens, to limit its duration. Expired tokens
-# do not pile up, because each login adds only one token.
+# A login or renewal drops at most this many expired tokens, so that it is quick to apply. Expired
+# tokens do not pile up, because each login adds only one token.
 EXPIRE_TOKENS: Final = 100
 
 # The store looks for tokens that `MAX_TOKENS` may soon evict, so that those in use can be renewed.
@@ -46,8 +46,8 @@ class User(NamedTuple):
 
     name: str
     password_hash: str  # empty if the user cannot log in
-    # The value of `AuthStore.revision` when the password was set. A token records it too, and
-    # becomes invalid when the two differ.
+    # The value of `AuthStore.revision` just after the password was set. Each token has a copy of
+    # this field, and is valid only while that copy matches.
     password_revision: int
     roles: tuple[str, ...]
 

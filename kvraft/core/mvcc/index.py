@@ -44,7 +44,7 @@ PAGE_KEYS: int = 1024
 
 MOD_REVISION: Final = itemgetter(KeyValue._fields.index("mod_revision"))
 _FIRST: Final = itemgetter(0)
-# Code compiled by mypyc looks up a built-in name on each call. This alias avoids the lookup.
+# Code compiled by mypyc looks up the built-in `chr` on each call. This alias avoids the lookup.
 _chr: Final = chr
 
 Versions = KeyValue | list[KeyValue]

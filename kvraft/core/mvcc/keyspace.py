@@ -78,7 +78,8 @@ class KeySpace:
     def __init__(self, revision: int = 1, compacted: int = 0) -> None:
         self.revision = revision
         self.compacted = compacted
-        # The history is complete from this revision on. `reclaim` advances it to `compacted`.
+        # The history is complete from this revision on. `reclaim` advances `oldest` towards
+        # `compacted`, but never past a pinned revision.
         self.oldest = compacted
         self.index = KeyIndex()
         self.lease_keys: dict[int, KeySet] = {}
@@ -96,7 +97,7 @@ class KeySpace:
         self._written_bytes = 0
         self._freed_bytes = 0
         self._pins: dict[int, int] = {}  # readers by revision
-        # `reclaim` continues at `_history[_trim_at]`. The value is -1 while no trim is in progress.
+        # The index in `_history` at which `reclaim` continues, or -1 if no trim is in progress.
         self._trim_at = -1
         self._next_oldest = compacted
 

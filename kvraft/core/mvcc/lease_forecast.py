@@ -66,7 +66,7 @@ class LeaseForecast:
         command = decoder.advance(LONG_TXN_FIELDS)
         if command is None:
             # The command is too long to decode here. Assume that it may exceed the quota, and
-            # attach any key to any lease.
+            # that it may attach any key to any lease.
             self._may_have_alarm = True
             self._rights_are_unknown |= self._store.auth.is_enabled
             return None
