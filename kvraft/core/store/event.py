@@ -112,7 +112,7 @@ class Event:
         # put of one of the server's own records.
         self.prev = prev
         self.index = index  # the store index of this change
-        # A refresh only renews the TTL, and watchers are not notified of it.
+        # A refresh renews the TTL and keeps the value. Watchers are not notified of it.
         self.refresh = refresh
         self.time_ns = time_ns  # log time at the change
         self._body: bytes | None = None

@@ -11,20 +11,22 @@ HISTORY_EVENTS: Final = 1000
 # A key has at most this many components. That is ample, and deeper keys slow down lookups.
 MAX_PATH_DEPTH: Final = 128
 WATCH_QUEUE: Final = 100  # undelivered events per watcher; as etcd 2.3
-# Watchers are woken at least once per this many applied entries, so that their queues have room.
+# The v2 watchers are woken at least once per this many applied entries, to drain their queues.
+# Sending a watcher's events is not deferred unless its queue has room for more than this many.
 WATCH_BURST: Final = WATCH_QUEUE // 2
 # A read of more nodes than this is done in slices. This many take 3 ms of event loop time.
 GET_INLINE_NODES: Final = 2000
 
 # --- the memory of objects without their names and values, as the quota counts it --------
-# The size of a file includes its indices and its directory entry.
+# The size of a file includes its created and modified index, and its entry in the parent.
 FILE_BYTES: Final = 250
-# The size of a directory includes its indices, its directory entry and its dict of children.
+# The size of a directory also includes its dict of children.
 DIRECTORY_BYTES: Final = 400
 EVENT_BYTES: Final = 500  # with its cached document
 
 # --- peers -------------------------------------------------------------------------------
-# A snapshot chunk has at most this many nodes, which take about 1 ms to encode.
+# A snapshot chunk has at most this many v2 nodes, events or server records. Encoding this many
+# nodes takes about 1 ms.
 SNAPSHOT_CHUNK_NODES: Final = 1000
 
 # --- key space: slices of long work ------------------------------------------------------
@@ -40,6 +42,6 @@ SORT_RUN_NODES: Final = 4096
 SNAPSHOT_CHUNK_BYTES: Final = 1 << 20
 # One event loop iteration frees up to this many removed nodes, which takes about 1 ms.
 RECLAIM_SLICE_NODES: Final = 2000
-# If more removed directories than this wait to be freed, removing another directory frees up to
-# this many nodes immediately.
+# If a removal leaves more than this many directories waiting to be freed, up to this many nodes
+# are freed immediately. This slows the growth of the backlog during frequent removals.
 RECLAIM_BACKLOG: Final = 1000

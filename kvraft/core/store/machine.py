@@ -33,7 +33,8 @@ from weakref import ref
 from kvraft.errors import ForeignData, KvraftError, StorageError
 
 _BYTES_LIKE: Final = (bytes, bytearray, memoryview)
-# Given a clock, `MachineSnapshots.detach` pauses after this time, so that other work can run.
+# Given a clock, `MachineSnapshots.detach` reads no further part after this time. It returns, so
+# that other work can run.
 _SLICE_NS: Final = 1_000_000
 
 

@@ -339,7 +339,7 @@ class Store:
         for watcher in old.hub.watchers():
             old.hub.remove(watcher)
             watcher.closed = False
-            # Events up to `start_index` are replayed, and do not count against the queue limit.
+            # Events up to `start_index` do not count against WATCH_QUEUE.
             watcher.start_index = self.index
             missing = max(old.index + 1, watcher.since_index)
             if missing < oldest and old.index < self.index:
