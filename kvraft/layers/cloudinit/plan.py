@@ -15,7 +15,8 @@ from kvraft.lib.quoting import quote
 
 # A file's decompressed size is limited, because a small input can decompress to gigabytes.
 MAX_FILE_BYTES: Final = 64 << 20
-# The total size of all files is limited, because their contents are held in memory.
+# The total size of the files in `write_files` or `storage.files` is limited, because their contents
+# are held in memory.
 MAX_CONTENT_BYTES: Final = 256 << 20
 
 DEFAULT_MODE: Final = 0o644

@@ -30,7 +30,7 @@ from kvraft.layers.confd.staged_file import Manifest, StagedFile
 from kvraft.lib.atomic_file import AtomicFile
 from kvraft.lib.quoting import quote
 
-# The error message of a run is one line, and lists at most this many errors.
+# A batch joins at most this many of its errors into one message, so that the log stays readable.
 MAX_SHOWN_ERRORS: Final = 10
 
 

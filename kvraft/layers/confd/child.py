@@ -35,7 +35,7 @@ _ASSIGNMENTS: Final = r"^(?:[A-Za-z_]\w*=\S*\s+)*"
 # `exec` cannot run these shell builtins and keywords.
 _BUILTIN: Final = r"(?:exec|eval|command|exit|[.!])\s"
 # This matches /proc/PID/cmdline of a shell whose `-c` command has no `exec`. If the signal for
-# changed files would kill that shell, it is sent to a descendant instead.
+# changed files would kill that shell, `notify` looks for a descendant that survives the signal.
 _SHELL_WITHOUT_EXEC: Final = rb"(?s)[^\0]*sh\0-\w*c\0(?!.*\bexec\s)"
 
 

@@ -55,7 +55,7 @@ class Commands:
         """Commands keep the present limit of open files: a higher one breaks users of `select`."""
         self._descriptor_limit = system.descriptor_limit()
         self._lock = threading.Lock()
-        # Each running command is mapped to True if it is a check.
+        # The value is True for a check command. `end` kills checks, but not reloads.
         self._running: dict[subprocess.Popen[bytes], bool] = {}
         self._is_init = False
         self._ended = False

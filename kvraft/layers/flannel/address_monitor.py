@@ -25,7 +25,7 @@ from kvraft.lib.program.logs import DedupLogger, logger
 # Before a fallback in another network is used, to which other hosts may have no route. A DHCP
 # client retries about once a minute.
 FALLBACK_GRACE_S: Final = 300.0
-# The monitor remembers this many addresses that the daemon has used, and prefers older ones.
+# The monitor ranks addresses by when the daemon first used them, and remembers only this many.
 # A host rarely uses more than a few.
 MAX_USED_ADDRESSES: Final = 100
 

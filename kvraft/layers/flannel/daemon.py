@@ -57,7 +57,8 @@ from kvraft.lib.program.logs import DedupLogger, logger
 REPAIR_INTERVAL_S: Final = 10.0
 # The minimum pause between repairs. It batches lease changes when many hosts join at once.
 SETTLE_S: Final = 0.05
-# The retry interval while the configuration is missing or the store is down, as in flanneld.
+# The retry interval while the configuration is missing or invalid, or the store is down, as in
+# flanneld. A failed renewal uses `RENEW_RETRY_S` instead.
 RETRY_S: Final = 1.0
 # The delay before a failed renewal is retried (as in flanneld), or a modified lease is rewritten.
 # By default, renewals start an hour before the lease expires, which leaves time for retries.

@@ -57,8 +57,8 @@ SNAPSHOT_PASSES: Final = 5
 # If the watched keys exceed this number, or half the limit of open files, they share watches of
 # their parents. Each watch takes a connection, and a member may accept fewer than 1,000.
 MAX_KEY_WATCHES: Final = 500
-# The watches must leave this many descriptors for reads, staged files and commands, or half of all
-# descriptors if that is fewer.
+# The watches must leave this many descriptors free for reads, staged files and commands. If the
+# limit of open files is less than twice this number, they must leave half of the descriptors free.
 SPARE_DESCRIPTORS: Final = 100
 
 
