@@ -137,8 +137,8 @@ class ReplicaSettings(NamedTuple):
     # no disk from which evicted entries could be read back.
     memory_log_bytes: int | None = limits.MEMORY_LOG_BYTES
     max_pending_bytes: int = limits.MAX_PENDING_BYTES
-    # Slow backups, listings and observers may together keep about this much replaced data in
-    # memory, plus the unused part of the quota; see `SlowReaders`. 0 means no limit.
+    # This is the base limit on the replaced data that slow backups, listings and observers keep in
+    # memory together. `SlowReaders` adjusts it, for example by the unused quota. 0 means no limit.
     max_retained_bytes: int = 0
     # If this is not 0, v2 and v3 share `quota_bytes`. Each API then gets at least this much, but v3
     # never exceeds its own quota.
@@ -221,8 +221,8 @@ class Replica:
         self.snapshots = Snapshots(self, core, self.retention, settings.snapshot_keep_entries)
         self._on_keys_freed: Callable[[], None] | None = None  # while `free_keys` awaits readers
         self.snapshot_checksums: dict[int, int] = {}  # observer: log checksum by snapshot index
-        # All entries that were committed before `up_to_date_ns` are applied here, once it has
-        # advanced from the start time. It advances only on observers and members that serve them.
+        # This replica has applied all entries that were committed before this time. The initial
+        # value gives no such guarantee. Only observers and the members that serve them update it.
         self.up_to_date_ns = started_ns
 
         self.readiness = Readiness(self, core, started_ns + 2 * election_ns)  # to serve clients

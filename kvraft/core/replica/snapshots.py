@@ -54,7 +54,7 @@ class Snapshots:
         self._core = core
         self._retention = retention
         self._keep_entries = keep_entries
-        # `_view` is the frozen view of the store that the running snapshot reads, once it is open.
+        # `_view` is the frozen view of the store that the running snapshot reads, if any.
         self._view: SnapshotView | None = None
         # True from enabling v3 until a snapshot contains it. Until then, an earlier release would
         # start on a log that it cannot read.
@@ -116,7 +116,7 @@ class Snapshots:
     def receive(self, message: InstallSnapshot, store: Store) -> None:
         """Pass a leader's snapshot to the Raft core, and keep its store if the core accepts it."""
         if self._replica.readiness.is_loading:
-            # Drop this snapshot. The leader resends it if the snapshot being loaded is too old.
+            # Another snapshot is being loaded. The leader resends this snapshot if it is needed.
             return
         applied = self._replica.applied_index
         self._received = {meta: s for meta, s in self._received.items() if meta.index > applied}
@@ -124,7 +124,7 @@ class Snapshots:
             self._received[message.meta] = store
             self._core.step(message)
             if self._core.installing != message.meta:
-                # The core has ignored the snapshot, which is of an old term or no longer needed.
+                # The core will not install the snapshot: it is from an old term or is not needed.
                 del self._received[message.meta]
 
     def receive_stored(self, message: InstallSnapshot) -> bool:

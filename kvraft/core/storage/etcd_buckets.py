@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from kvraft.core.mvcc.messages import Permission
 
 # `KEYS` maps a revision name (see REVISION_NAME) to a KeyValue. An item with an empty value is not
-# a key, and only records the store's current revision.
+# a key, and only records that the store has reached that revision.
 KEYS: Final = b"key"
 META: Final = b"meta"
 LEASES: Final = b"lease"  # ID: StoredLease
@@ -24,7 +24,7 @@ MEMBERS: Final = b"members"
 REMOVED_MEMBERS: Final = b"members_removed"
 CLUSTER: Final = b"cluster"
 
-# The following three constants are the keys of META.
+# The following three constants are keys in META.
 # The consistent index is the index of the last log entry that the database includes.
 CONSISTENT_INDEX: Final = b"consistent_index"
 FINISHED_COMPACTION: Final = b"finishedCompactRev"  # a revision name

@@ -101,8 +101,8 @@ class EtcdSnapshot:
         if self._view.v3 is not None:
             self._view.v3.free_later(self._v3.records)
         self._view.close()
-        # The writer refers back to this object. Break that cycle, which the server's garbage
-        # collector may never free.
+        # The writer refers back to this object. Break that cycle, because the server excludes
+        # long-lived objects from garbage collection (`gc.freeze`).
         self._writer = Writer({})
 
     def _extra_items(self) -> Items:

@@ -208,7 +208,7 @@ def _classify_tail(
     data: bytes, offset: int, seed: int, max_payload_bytes: int
 ) -> tuple[Tail, str, int | None]:
     """Classify the rest of a file that has no valid frame at `offset`."""
-    # No frame ends with a zero, so trailing zeros are preallocated or were never written.
+    # No frame ends with a zero byte, so trailing zeros are not part of a complete frame.
     written = len(data.rstrip(b"\0"))
     if written <= offset:
         return Tail.ZEROS, "only zeros follow", None
