@@ -53,7 +53,8 @@ LEASE_BYTES: Final = 512
 # allows one alarm for each member of a very large cluster.
 MAX_ALARMS: Final = 64
 # The leader proposes at most this many lease expiries at a time, which takes about 10 ms. The same
-# limit applies to reindexing leases, and to writing their extended deadlines to the log.
+# batch size applies to logging the renewals that the leader has kept only in memory, and to
+# repairing the deadline index after a leader change has discarded such renewals.
 EXPIRE_LEASES: Final = 1000
 # The estimated time to decode a small command. It counts toward the current slice of work.
 COMMAND_COST_US: Final = 15

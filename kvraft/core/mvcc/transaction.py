@@ -36,8 +36,8 @@ from kvraft.core.mvcc.messages import (
 from kvraft.core.mvcc.slices import BATCH, Meter, Steps
 from kvraft.lib.protobuf import new_message
 
-# The estimated time to append one record. It counts toward the current slice of work. Each
-# operation of a Txn is charged twice this time.
+# The estimated time to append one record. The current slice of work is charged this time for each
+# deleted key, and twice this time for each operation of a Txn.
 WRITE_COST_US: Final = 4
 # The most records that the ranges of one Txn may return, unless the store is larger. They take
 # 32 MB here, and about 400 MB as JSON.

@@ -44,8 +44,8 @@ MAX_WATCHERS: Final = 100_000  # per member; each takes about 0.7 KB
 # The limit on the total size of a member's watched keys: 670 bytes for each of `MAX_WATCHERS`.
 MAX_WATCH_KEY_BYTES: Final = 64 << 20
 # A stream with fewer watchers than this may exceed the two limits above by `FEW_WATCHERS_FACTOR`,
-# so that one greedy stream cannot lock out the others. It is also the number of watchers that a
-# closing stream removes immediately; `dispatch` removes the rest.
+# so that one greedy stream cannot lock out the others. A closing stream also removes up to
+# `FEW_WATCHERS` of its watchers immediately; `dispatch` removes the rest.
 FEW_WATCHERS: Final = 64
 FEW_WATCHERS_FACTOR: Final = 1.2
 REMOVE_COST_US: Final = 4  # of one watcher
@@ -287,7 +287,8 @@ class WatchSession:
         # Served in turn. A plain dict finds its first item by skipping all the deleted ones.
         self._behind: OrderedDict[Watcher, None] = OrderedDict()
         self._next_id = 0
-        # A progress request is answered once the events up to this revision are sent; 0 if none.
+        # A progress request waits until the events up to this revision are sent. The value is 0 if
+        # no request is pending.
         self._progress_revision = 0
 
     def close(self) -> None:

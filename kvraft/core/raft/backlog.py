@@ -43,8 +43,8 @@ class Backlog:
         # The receiver no longer needs the entries up to `position`. It has them, or is being sent a
         # snapshot that covers them.
         self.position = position
-        # The size of the snapshot sent to an observer so far. A receiver may lag further behind if
-        # its snapshot is large. For a member this stays 0, because its snapshot's size is known.
+        # The snapshot bytes sent to an observer so far. A large snapshot raises the lag at which
+        # the backlog is dropped. A member is sent the stored snapshot, so its count stays 0.
         self.snapshot_bytes = 0
         # The next read from the disk must begin with the entry at `next_read`.
         self.next_read = 0

@@ -262,7 +262,7 @@ class RaftCore:
         # changed. That write needs no sync.
         self._flush_commit = False
         # `_sync_commit` makes the next Persist write and sync the commit index. It is set when a
-        # member's removal is applied.
+        # member's removal is applied, so that a crash cannot lose the commit of that removal.
         self._sync_commit = False
         election.restart_timer(self)
         self.commit_previous_change()

@@ -41,8 +41,8 @@ MAX_HUNG_BACKOFF: Final = 4
 # The remaining constants are in election timeouts.
 # By default, this is the longest wait that yields a successor in 3 s if only TTLs cause writes.
 HUNG_AFTER: Final = 2.3
-# The cap on the estimated time for which a transfer stops all writes. With HUNG_FACTOR, it makes a
-# leader wait at most 30 s for its hung disk by default.
+# The cap on the estimated time for which a transfer stops all writes. With HUNG_FACTOR, the cap
+# limits the threshold for a hung disk to 30 s by default.
 MAX_COST: Final = 15
 # A leader with a slow disk resigns only if the transfer would stop writes for at most this long.
 # Mere slowness does not justify a longer outage.
