@@ -69,7 +69,8 @@ class Progress:
         self.state = PROBE
         self.paused = False  # PROBE: an append is in flight
         self.snapshot_index = 0  # SNAPSHOT: which one was sent
-        # The member has a backlog while it catches up from a snapshot or from the leader's disk.
+        # While the member catches up from a snapshot or from the leader's disk, `backlog` keeps
+        # the entries that it needs from being compacted.
         self.backlog: Backlog | None = None
         # The commit index that `send_append` last sent to the member. `probe` resets it to 0.
         self.commit_sent = 0

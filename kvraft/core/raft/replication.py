@@ -419,8 +419,8 @@ def handle_append(core: RaftCore, message: Append) -> None:
             return
     reply = _new_tuple(AppendReply, (leader, core.member_id, core.term, last, True, 0, 0))
     if message.commit >= last and core.is_behind_in_applying():
-        # These entries are already committed, so withholding the reply delays no commit. Without
-        # replies the leader soon stops sending, which gives this member time to apply them.
+        # These entries are already committed, so the reply can wait. Without replies the leader
+        # soon stops sending, which gives this member time to apply the entries.
         core.withheld_reply = reply
     else:
         core.send_after_persist(reply)

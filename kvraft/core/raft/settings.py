@@ -22,7 +22,7 @@ class RaftSettings(NamedTuple):
     max_inflight_appends: int = limits.MAX_INFLIGHT_APPENDS
     max_inflight_bytes: int = limits.MAX_INFLIGHT_BYTES
     max_uncommitted_bytes: int = limits.MAX_UNCOMMITTED_BYTES
-    # All members need the same value. A mix is safe, but may fail to elect a leader.
+    # All members need the same `pre_vote`. A mix is safe, but may fail to elect a leader.
     pre_vote: bool = True
     check_quorum: bool = True
 

@@ -337,8 +337,8 @@ class _QueuedChange:
         self.queued_ns = queued_ns
         self.confirming = False  # a heartbeat round is in progress
         self.confirmed = False  # that round has ended
-        # A change that would endanger the quorum is held until the next tick, and checked again.
-        # It is rejected once `wait_ticks` has run out.
+        # With `--strict-reconfig-check`, a change that would endanger the quorum is held until the
+        # next tick, and checked again. It is rejected once `wait_ticks` has run out.
         self.held = False
         self.wait_ticks = SAFETY_WAIT_TICKS
         # A leader that is to be removed first tries to transfer its leadership, but only once.

@@ -37,8 +37,8 @@ from kvraft.lib import protobuf
 if TYPE_CHECKING:
     from kvraft.core.raft.core import RaftCore
 
-# One call of `work` ends after this much estimated work. It is short because up to eight calls run
-# in one event loop iteration (`MAX_READY_PER_ITERATION`).
+# One call of `work` ends after this much estimated work. The slice is short because up to eight
+# calls run in one event loop iteration (`MAX_READY_PER_ITERATION`).
 SLICE_US: Final = 1000
 # The estimated time to serve a request. Each of its leases adds 1 µs.
 REQUEST_COST_US: Final = 3

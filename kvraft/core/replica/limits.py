@@ -10,8 +10,8 @@ from typing import Final
 MAX_PENDING_BYTES: Final = 256 << 20
 # A member has at most this many pending writes, which is one for each of MAX_CLIENT_CONNECTIONS.
 MAX_PENDING_PROPOSALS: Final = 16384
-# New quorum reads are rejected while this many wait for the next heartbeat round. The limit is high
-# because a waiting read costs little.
+# New quorum reads are rejected while this many wait for the next heartbeat round or, on an
+# observer, for its source. The limit is high because a waiting read costs little.
 MAX_PENDING_READS: Final = 65536
 # A batch of proposals has at most this many entries. Appending them to the log takes a few ms.
 PROPOSAL_BATCH_ENTRIES: Final = 1024
@@ -21,7 +21,7 @@ FORWARD_WINDOW_BATCHES: Final = 64
 # leader appends it. The value equals MAX_APPEND_BYTES.
 FORWARD_BATCH_BYTES: Final = 1 << 20
 # A small batch of writes or quorum reads waits at most this many event loop iterations for more
-# requests. That takes less time than a fast disk sync.
+# requests. If the loop is otherwise idle, that takes less time than a fast disk sync.
 BATCH_WAIT_ITERATIONS: Final = 8
 # While keys with a TTL exist, the leader appends a log time stamp before a write if the last such
 # stamp is at least this old. This limits how outdated the time is when the write is applied.
@@ -46,8 +46,8 @@ DISK_FULL_RETRY_MS: Final = 1000
 
 # --- storage -----------------------------------------------------------------------------
 # By default, a snapshot is due after this many entries, as in etcd 2.3. Large entries make it due
-# earlier, and a large store makes it due later. A `--snapshot-count` below this value favors fast
-# restarts: a snapshot then does not wait until the log costs as much as the last snapshot.
+# earlier. A large store makes it due later: the log must first grow to about the size of the last
+# snapshot. A `--snapshot-count` below this value turns that size rule off, to favor fast restarts.
 DEFAULT_SNAPSHOT_COUNT: Final = 10_000
 # A snapshot writes at most this many keys per change since the previous one. So a restart replays
 # about one entry per ten keys.
@@ -56,8 +56,8 @@ SNAPSHOT_KEYS_PER_CHANGE: Final = 10
 # two records per change.
 V3_RECORD_WEIGHT: Final = 5
 # This much log makes a snapshot due even with few entries, although a large store may postpone it.
-# It is also the basis of the limits for stale snapshots and for lagging receivers.
-# The value is the size of a WAL segment.
+# The limits for a backlog and for a stale snapshot (see below) are never lower than this value,
+# which is the size of a WAL segment.
 SNAPSHOT_LOG_BYTES: Final = 64_000_000
 # Applied entries may use this much memory, which is about twice MAX_INFLIGHT_BYTES. A low memory
 # limit reduces this value, MAX_INFLIGHT_BYTES and MAX_UNCOMMITTED_BYTES by the same factor.
@@ -67,8 +67,9 @@ MEMORY_LOG_BYTES: Final = 32_000_000
 ENTRY_COST_BYTES: Final = 192
 # This much log before the last snapshot is kept for slow followers: 5,000 entries of 3 KB.
 KEPT_LOG_BYTES: Final = 16_000_000
-# Saving a snapshot is retried after this delay, which doubles with each failure. A follower that is
-# busy or has a full disk also waits this long before it rejects the leader's snapshot.
+# Saving a snapshot is retried after this delay, which doubles with each failure. A follower also
+# waits this long before it rejects a snapshot because its disk is full, or because it is still
+# loading an earlier snapshot.
 SNAPSHOT_RETRY_S: Final = 1
 # The delay grows up to this value, because each attempt reads a store that may have gigabytes.
 SNAPSHOT_MAX_RETRY_S: Final = 60
@@ -105,7 +106,8 @@ STAMP_SEARCH_ENTRIES: Final = 8192
 # A restarted member derives log time from the wall clock, minus the lag between the two at the last
 # stamp. It ignores a lag up to this value, so that jitter does not add up over restarts.
 LOG_TIME_MIN_LAG_S: Final = 0.05
-# A lag above this value is ignored too. No message delay is that long, so a clock was wrong.
+# A lag above this value is ignored too. It is too long for a message delay, and suggests that a
+# clock was wrong.
 LOG_TIME_LAG_S: Final = 30.0
 
 # --- membership --------------------------------------------------------------------------

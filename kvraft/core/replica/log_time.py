@@ -50,7 +50,8 @@ class LogTime:
         self._stamp_ns = last_stamp_ns
         known_lag_ns = lag_ns if _MIN_LAG_NS < lag_ns <= _MAX_LAG_NS else 0
         self._log_ns = max(last_stamp_ns, clock.wall_ns() - known_lag_ns)
-        # The estimate comes from the leader of `_term`, or from the wall clock if `_term` is 0.
+        # The estimate comes from the leader of `_term`. If `_term` is 0, it comes from the wall
+        # clock and the applied stamps.
         self._term = 0
         self._slow = False
         # What log time has gained on the monotonic clock under this leader; at most _SKEW_NS.

@@ -51,8 +51,8 @@ class RenewalLookahead:
         lags = core.applied < self._last_commit or core.applied == core.log.durable < core.commit
         self._last_commit = core.commit
         if core.applied >= self._first_commit:
-            # The longer a forecast runs, the more leases become unknown to it. So drop it once
-            # `_first_commit` is applied. If applying still lags, a new forecast may start below.
+            # The longer a forecast runs, the more leases it can no longer predict. So drop it once
+            # `_first_commit` is applied. If applying still lags, a new forecast may replace it.
             self._forecast = None
         if self._forecast is not None or store.v3 is None or not lags:
             return

@@ -155,7 +155,7 @@ class Readiness:
         self._caught_up_tick = 0
         self._last_commit = 0  # at the previous tick
         # `_stalled_ticks` counts the consecutive ticks in which the commit index did not advance
-        # while this member waited for its disk. See `is_cut_off`.
+        # while a pending disk write kept this member behind the majority. See `is_cut_off`.
         self._stalled_ticks = 0
 
     def tick(self) -> None:

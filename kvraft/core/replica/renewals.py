@@ -97,7 +97,7 @@ class _Pending:
         self, number: int, request: LeaseRequest, done: LeaseDone, created_ns: int
     ) -> None:
         self.number = number
-        # The request's `to`, `sender` and `number` are filled in when the request is sent.
+        # The request's `to`, `sender` and `number` stay 0. `_send` sets them in a copy.
         self.request = request
         self.done = done
         self.created_ns = created_ns
