@@ -82,12 +82,12 @@ def check_rollout_of_bad_setting(site):
     with writer.running():
         site.type("echo ETCD_KEY_FILE=/missing.key >cluster/local.env", [])
         site.type("kvraft init cluster", ["..."])
-        site.type("! cluster/push.sh --restart", ["...", "stopped: infra0 on 10.0.0.1 failed; ..."])
+        site.type("! cluster/push.sh --restart", ["stopped: infra0 on 10.0.0.1 failed; ..."])
         assert not first.running
         assert [(one.process, one.settings.read_text()) for one in others] == before
         writer.wait_for_round()
         site.type("rm cluster/local.env && kvraft init cluster", ["..."])
-        site.type("cluster/push.sh --restart infra0", ["...", "updated infra0 on 10.0.0.1"])
+        site.type("cluster/push.sh --restart infra0", ["updated infra0 on 10.0.0.1"])
     check_writes(site, writer)
 
 
