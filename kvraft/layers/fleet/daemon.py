@@ -35,8 +35,8 @@ from kvraft.layers.fleet.state_reporter import StateReporter
 from kvraft.lib.program.logs import logger
 from kvraft.lib.versions import FLEET_VERSION
 
-# The keys that report a machine's units have this multiple of the machine's TTL. Their TTL can be
-# long, because `Fleet.states` omits a machine once the machine's own key has expired.
+# The TTL of the keys that report a machine's units, as a multiple of the machine's TTL. It can be
+# long, because `Fleet.states` omits those reports once the machine's own key has expired.
 HEARTBEAT_TTLS: Final = 12
 
 _log = logger("fleet")

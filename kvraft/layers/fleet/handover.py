@@ -125,7 +125,8 @@ def infer(
             if is_acknowledged(unit.name) if is_reported else unit.name in activated:
                 launched.discard(unit.name)
         elif unit.needs.is_global and is_acknowledged(unit.name):
-            # A global unit has no `started_by`, so only the machine's report shows its launch.
+            # A global unit has no `started_by`. Once the unit is inactive, only the machine's
+            # report shows that it was launched.
             launched.add(unit.name)
         if is_reported and last_known(unit.name).at_rest:
             others = (name for name in unit.bound_to() if states[name] != NOT_FOUND)

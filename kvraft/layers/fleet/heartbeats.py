@@ -40,7 +40,8 @@ class Heartbeat(NamedTuple):
 
 
 class _WrittenKey(NamedTuple):
-    # The key is deleted only if it still has `value`. With None, it is deleted unconditionally.
+    # The value that was last written or adopted. A key that is no longer needed is deleted only if
+    # it still has this value; with None, the key is deleted whatever its value.
     value: str | None
     version: int  # its modified index; 0 if unknown
     due_s: float

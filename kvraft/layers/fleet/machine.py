@@ -31,7 +31,8 @@ from kvraft.lib.quoting import quote
 
 # The machine's address is looked up at this interval, as in fleet.
 ADDRESS_INTERVAL_S: Final = 60.0
-# The machine's key is checked for an overdue refresh this many times per TTL.
+# The machine's key is checked for an overdue refresh this many times per TTL. That is often enough
+# for `Registration.uptime_s` to detect any outage that could expire a key.
 CHECKS_PER_TTL: Final = 12
 ID_FILE: Final = "/etc/machine-id"
 # A machine ID becomes part of keys and URLs, so its characters are restricted.

@@ -69,7 +69,8 @@ class Result(StrEnum):
     ASSERT = "assert"
     EXEC_CONDITION = "exec-condition"  # ExecCondition= skipped the start
     RESOURCES = "resources"  # something that a command needs is missing
-    # LOST means that the runner was killed, so the unit's exit status is unknown.
+    # LOST means that the main process exited with an unknown status, because the runner that
+    # started it had been killed.
     LOST = "lost"
 
 

@@ -133,7 +133,7 @@ class Plan(NamedTuple):
     start_timeout_s: float | None = None
     stop_timeout_s: float | None = None
     run_limit_s: float | None = None
-    # A run is stopped after `run_limit_s` (RuntimeMaxSec=) plus a random fraction of this time.
+    # A random time of up to `run_limit_extra_s` is added to `run_limit_s` (RuntimeMaxSec=).
     run_limit_extra_s: float = 0.0
     restart: str = "no"
     restart_delay_s: float = 0.0
