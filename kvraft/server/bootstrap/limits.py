@@ -8,7 +8,8 @@ from typing import Final
 # As in etcd 2.3, this is the timeout for connecting, and for every request except the watch for
 # other members.
 DISCOVERY_REQUEST_S: Final = 5
-# The watch for other members is reissued after this time, because routers drop idle connections.
+# The watch for other members is reissued after this time at the latest, because routers drop idle
+# connections.
 DISCOVERY_WAIT_S: Final = 600
 # This limits a response from the discovery service, and a backend response that the service reads
 # whole. A listing of 20,000 registrations, at 200 bytes each, needs half of this limit.
@@ -26,9 +27,9 @@ MAX_INDEX_DIGITS: Final = 20
 PROBE_BODY_BYTES: Final = 4096
 
 # --- membership --------------------------------------------------------------------------
-# A member that was registered with `member add` waits this long for one peer's member list, as in
-# etcd 2.3. This is also the timeout for connecting in `peer_documents.fetch`, and for testing a
-# Raft handshake.
+# A member that was registered with `member add` waits this long to connect to a peer, as in
+# etcd 2.3, and as long again for the member list. This is also the timeout for testing a Raft
+# handshake, and for connecting in `peer_documents.fetch` unless the caller sets a shorter one.
 JOIN_TIMEOUT_S: Final = 10
 # Most checks of whether a peer is listening wait this long to connect, as in etcd 2.3.
 # `shared_settings` allows the same time for fetching a peer's settings.

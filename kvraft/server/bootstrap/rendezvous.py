@@ -65,8 +65,9 @@ PROPOSAL_PATH: Final = "/raft/proposal"
 # The pause between polls of the initial members is short, because a first start needs several
 # polls. It is not shorter, because each poll opens a connection to every member.
 POLL_PAUSE_S: Final = 0.25
-# The founder bootstraps only after this long without an incoming Raft connection, which would show
-# that a cluster exists. By default, a running member redials within about 2 s per peer URL.
+# An incoming Raft connection shows that a cluster exists. For this long afterwards, a process
+# withholds its proposal and does not bootstrap as the founder. By default, a running member redials
+# within about 2 s per peer URL.
 QUIET_S: Final = 3
 
 _ADVICE: Final = (

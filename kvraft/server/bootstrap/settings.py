@@ -89,7 +89,7 @@ class MemoryLimits(NamedTuple):
     response_bytes: int = MAX_UNSENT_BYTES
     pending_bytes: int = MAX_PENDING_BYTES
     # Slow readers may keep `retained_bytes` of old data in memory, plus the unused quota. 0 stands
-    # for the sum of the quotas.
+    # for the sum of the quotas, or for no limit if there is no quota.
     retained_bytes: int = 0
     log_bytes: int = MEMORY_LOG_BYTES
     total_bytes: int = 0  # the memory limit itself; 0: none

@@ -15,8 +15,8 @@ MAX_REDIRECTS: Final = 10
 WATCH_TIMEOUT_S: Final = 300
 # A request's body must arrive within this time, so that a slow sender cannot hold a connection.
 BODY_TIMEOUT_S: Final = 10
-# At most this much of a connection's first request is buffered for `normalize_start`. That is
-# ample, because aiohttp accepts only 8 KiB per line.
+# The request line and headers of a connection's first request are buffered for `normalize_start`,
+# up to about this size in total. Real requests are far shorter.
 MAX_LINE_BYTES: Final = 64 << 10
 # This limits a request's body, except for a multipart form. A registration has a few hundred bytes.
 MAX_BODY_BYTES: Final = 64 << 10
@@ -28,5 +28,6 @@ MAX_ADDRESSES: Final = 10_000
 # By default, one address may create this many tokens per minute. The limit is high because many
 # clients may share an address.
 NEW_TOKENS_PER_MINUTE: Final = 600
-# When the service stops, watches end at once, and other requests have this long to finish.
+# When the service stops, open watches end at once. aiohttp waits up to twice this long for other
+# requests to finish.
 DRAIN_S: Final = 1

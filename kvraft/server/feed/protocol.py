@@ -28,8 +28,9 @@ if TYPE_CHECKING:
     from kvraft.core.raft.entry import Entry
     from kvraft.core.replica.replica import Replica
 
-# An observer leaves a source that is unresponsive for this long, and a source that is this stale
-# disconnects its observers. With the default timeouts, an election usually takes less time.
+# An observer leaves a source that is unresponsive for this long. A source that is this stale
+# disconnects its observers, except those that are receiving a snapshot. With the default timeouts,
+# an election usually takes less time.
 # An observer is also unhealthy while its own copy is this stale. At startup, it serves a stale copy
 # after this long, unless --max-behind is set.
 SOURCE_SILENCE_S: Final = 3

@@ -142,8 +142,8 @@ class Branch:
         self.requests_read = False  # until the source takes the request
         self.has_old_observers = False  # see LESSOR_RELEASE
         self._records = RecordDecoder(MAX_REPORT_BYTES)
-        # Until its first report, the observer is only counted. Observers of releases that predate
-        # reports stay that way.
+        # Until its first report, the observer is counted in `more` but not listed. An observer
+        # that is too old to send reports is never listed.
         self._tree = Tree((), more=1)
         self._applied = self._source_applied = 0
         self._report_deadline_s = -math.inf  # when another report should have come
