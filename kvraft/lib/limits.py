@@ -13,7 +13,8 @@ from typing import Final
 # This limits one frame between peers. A Raft append holds up to 1 MiB of entries, or one larger
 # entry. The initial entries of a new write-ahead log are also split into records at this size.
 MAX_FRAME_BYTES: Final = 32 << 20
-# This limits one write, so that its entry fits into a frame with room to spare.
+# This limits one v2 write, so that its entry fits into a frame with room to spare. The limit for
+# v3 writes is lower.
 MAX_ENTRY_BYTES: Final = 30 << 20
 # This limits one chunk of a snapshot. A chunk ends at about 1 MiB, but its last value may be as
 # large as a write.
@@ -42,6 +43,6 @@ RESERVED_DESCRIPTORS: Final = 150
 ACCEPT_SLACK: Final = 3072
 
 # --- supervised commands -----------------------------------------------------------------
-# If a supervised command or the process that started it crashes, the remaining processes get this
-# long from SIGTERM to SIGKILL, unless the user has set a time. `docker stop` waits as long.
+# This is the default time from SIGTERM to SIGKILL for the remaining processes if a supervised
+# command dies of an unexpected signal, or if its owner exits. `docker stop` waits as long.
 GRACE_S: Final = 10.0

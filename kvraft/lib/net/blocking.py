@@ -19,7 +19,8 @@ if TYPE_CHECKING:
 
 # After this delay, the next address of a host is tried in parallel (RFC 8305).
 DIAL_STAGGER_S: Final = 0.25
-# The result of a lookup is reused for this long. The time is short, so that a moved host is found.
+# A cached address is due for a new lookup at this age. The time is short, so that a moved host is
+# found soon.
 DNS_FRESH_S: Final = 10
 
 

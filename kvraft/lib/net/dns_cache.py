@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 DNS_REFRESH_WAIT_S: Final = 0.25
 # An old result stays usable for this long, to bridge an outage of the name servers.
 MAX_STALE_S: Final = 86400
-# The cache holds this many names, at about 500 bytes each. Members and endpoints are far fewer.
+# The cache holds at most this many names, at about 500 bytes each. A cluster uses far fewer names.
 MAX_CACHED_NAMES: Final = 1024
 # This limits the concurrent lookups. Each lookup occupies a thread, possibly for 5 s or more.
 MAX_LOOKUP_THREADS: Final = 16

@@ -25,7 +25,8 @@ if TYPE_CHECKING:
     from kvraft.lib.net.addresses import ServerAddress
 
 # `_cancel_late` delays a cancellation by this many event loop iterations, until the TCP transport
-# is set up: the task starts, the transport starts, and the task continues.
+# is set up. It takes one iteration each to start the connecting task, to start the transport, and
+# to resume the task.
 _SETUP_ITERATIONS = 3
 
 _ProtocolT = TypeVar("_ProtocolT", bound=asyncio.BaseProtocol)

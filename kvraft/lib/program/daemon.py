@@ -63,7 +63,7 @@ class Server(ABC):
     def reload(self) -> None:  # noqa: B027
         """Reload files that may have been renewed, such as certificates."""
 
-    # The default does nothing, because only members can be leaders.
+    # The default does nothing, because only members can be Raft leaders.
     async def transfer_leadership(self) -> None:  # noqa: B027
         """Called before `stop` when a signal ends the process."""
 

@@ -41,8 +41,8 @@ _UNLIMITED_BYTES: Final = 1 << 62
 # This much is reserved for logging the last line when memory runs out. It covers a few of the 1 MiB
 # arenas in which Python allocates.
 _RESERVE_BYTES: Final = 4 << 20
-# Threads get a stack of this size under a resource limit, as in Alpine's Python. None of our
-# threads recurses deeply.
+# `shrink_thread_stacks` sets this stack size, which Alpine's Python also uses. None of our threads
+# recurses deeply.
 _THREAD_STACK_BYTES: Final = 1 << 20
 # `release_free_pages` checks the resource limits once in this many steps, which is every few
 # milliseconds. A check takes as long as ten steps.

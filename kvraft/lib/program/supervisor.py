@@ -35,8 +35,8 @@ from kvraft.lib import system
 from kvraft.lib.limits import GRACE_S
 from kvraft.lib.program import process_tree
 
-# When a command crashes or exits on a signal, its leftover processes get SIGTERM after this delay,
-# so that a `tee` can write its last lines. A forwarded SIGTERM or a deadline is not delayed.
+# If `_handle_leftovers` stops the processes that outlive the command, they get SIGTERM after this
+# delay, so that a `tee` can write its last lines. A forwarded SIGTERM or a deadline is not delayed.
 LEFTOVER_GRACE_S: Final = 2.0
 # Deadlines are checked at least this often, because timers pause while a machine sleeps.
 DEADLINE_POLL_S: Final = 1.0
@@ -81,7 +81,7 @@ class Supervisor:
         If that is infinite, GRACE_S still applies after a crash of the command or of the owner.
         """
         self.pid = 0
-        # `expired` becomes true if the command was stopped because of its deadline.
+        # `expired` reports whether the deadline passed before the command's processes had exited.
         self.expired = False
         self._name = name
         self._status: int | None = None
