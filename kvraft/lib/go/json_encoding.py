@@ -14,13 +14,14 @@ import json
 from collections.abc import Iterator
 from typing import Final
 
-# Longer texts are escaped in slices of this size, so that other work can run in between. A slice
+# `fill_in_slices` escapes about this much at a time, so that other work can run in between. A slice
 # takes 0.2 ms for JSON text and 3 ms for random bytes.
 ESCAPE_SLICE_BYTES: Final = 64 << 10
-# This byte never occurs in JSON, so it can stand in for other text, such as a string in a template.
+# This byte never occurs in encoded JSON, so it can mark the places where text is inserted later.
 PLACEHOLDER: Final = b"\0"
 
-# Up to this length, `_MARK_SPECIAL` is the faster way to detect that a text needs no escaping.
+# Up to this length, `escape` first checks with `_MARK_SPECIAL` whether a text needs any escaping.
+# For longer texts, that check saves no time.
 _SHORT_BYTES: Final = 256
 _QUOTE: Final = ord('"')
 _BACKSLASH: Final = ord("\\")

@@ -15,7 +15,7 @@ from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 # This limits the body of a buffered response, and one event of a watch. A tree of several million
 # keys fits.
 MAX_RESPONSE_BYTES: Final = 1 << 30
-# This limits the headers of a response. Our servers allow about as much for a request.
+# This limits the headers of a response. A member allows about as much in a client's HTTP/1 request.
 MAX_RESPONSE_HEAD_BYTES: Final = 1 << 20
 # The body of an error response only explains the error, so clients need no more than this.
 MAX_ERROR_BODY_BYTES: Final = 64 << 10

@@ -35,7 +35,8 @@ from kvraft.lib.system import enable_keepalive
 
 # Reading from a stream pauses once more than this is buffered for a slow reader.
 MAX_UNREAD_BYTES: Final = 256 << 10
-# Deadlines are checked at this interval, which is precise enough for timeouts in whole seconds.
+# The read and idle timeouts of connections are checked at this interval. They usually last seconds,
+# so this is precise enough.
 POOL_SWEEP_S: Final = 0.5
 # This dial timeout applies if the user sets none. It covers the DNS lookup and the TLS handshake,
 # and exceeds the kernel's timeout of two minutes for the TCP connection.

@@ -34,8 +34,8 @@ REQUEST_TIMEOUT_S: Final = 300
 IDLE_TIMEOUT_S: Final = 300
 # A client is disconnected if it reads nothing of its pending output for this long.
 STALL_TIMEOUT_S: Final = 300
-# Under pressure (see PRESSURE_THRESHOLD), these timeouts replace those above, so that no client
-# holds a scarce resource for minutes. The idle timeout changes only if connections are scarce.
+# Under pressure (see PRESSURE_THRESHOLD), these timeouts replace those above, so that slow clients
+# release scarce resources sooner. The idle timeout changes only if connections are scarce.
 PRESSURE_HEAD_TIMEOUT_S: Final = 5
 PRESSURE_REQUEST_TIMEOUT_S: Final = 30
 PRESSURE_IDLE_TIMEOUT_S: Final = 5
@@ -56,7 +56,8 @@ class Timeouts(NamedTuple):
     idle_s: int
     stall_s: int
     # This is true under pressure. A connection that is idle or slow to send its request may then be
-    # closed to make room for a new one. `Port.counts_as_progress` also becomes stricter.
+    # closed to make room for a new one. On a `Port`, a client must then also read all its pending
+    # output to restart its stall timeout.
     evicts_idle: bool
 
 

@@ -25,7 +25,7 @@ ONLY_USER_VARIABLE: Final = "KVRAFT_ONLY_USER"
 _ROOT_UID: Final = 0
 # The `socket` module has no name for this netlink protocol; see sock_diag(7).
 NETLINK_SOCK_DIAG: Final = 4
-# Both the request and its response have this message type.
+# Both the request and a successful response have this message type.
 SOCK_DIAG_BY_FAMILY: Final = 20
 NLM_F_REQUEST: Final = 1
 # Length, type, flags, number and sender; family, protocol, extensions, states. Then come the

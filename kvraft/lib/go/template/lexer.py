@@ -239,7 +239,8 @@ class Cursor:
         # The last token is repeated, so that `peek_second` always has a token to return.
         self._tokens = [*found, found[-1]]
         self._next = 0
-        # `_seen` is the index of the furthest token examined so far, where Go reports errors.
+        # `_seen` is the index of the furthest token examined so far. As in Go, an error reports the
+        # line of that token.
         self._seen = 0
         self._action: int | None = None
 
