@@ -25,7 +25,7 @@ class Clock(Protocol):
 class SystemClock:
     """The clocks of this machine."""
 
-    # Each write request reads this clock several times, so it avoids the cost of a wrapper method.
+    # There is no wrapper method, to save time: each write request reads this clock several times.
     monotonic_ns = staticmethod(time.monotonic_ns)
 
     def wall_ns(self) -> int:

@@ -128,7 +128,7 @@ class RegistryCache:
         try:
             await self._store.get(self._keys.engine_version, quorum=True)
         except EtcdError:
-            # An error response also proves that the store is reachable.
+            # A rejection, such as "key not found", also proves that the store is reachable.
             self._mark_reachable()
         except ClientError:
             self._mark_unreachable()

@@ -340,8 +340,8 @@ class LostMachines:
             self._wait_s = max(self._wait_s, ttl_s / 2)
         self._present: Set[str] = frozenset()
         self._silent_since_s: dict[str, float] = {}  # machine -> when its key expired
-        # No unresponsive machine loses its units before this time. It gives machines half a TTL to
-        # report again after an outage of the store.
+        # No further machine is added to `_timed_out` before this time, so that machines have half a
+        # TTL to report again after an outage of the store.
         self._earliest_move_s = 0.0
         self._timed_out: set[str] = set()
 

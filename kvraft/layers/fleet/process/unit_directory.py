@@ -37,8 +37,8 @@ from kvraft.lib.files import PosixFiles
 START: Final = "start"
 # This command tells a runner to stop its unit. The arguments are the units that must stop first.
 STOP: Final = "stop"
-# This command tells a runner that a unit in its BindsTo= has stopped, although it will restart. The
-# argument is that unit's name.
+# This command reports that a unit named in BindsTo= has stopped and is about to restart. The
+# argument is the name of the stopped unit.
 BOUND_UNIT_STOPPED: Final = "left"
 UNIT: Final = "unit"
 PLAN: Final = "plan.json"

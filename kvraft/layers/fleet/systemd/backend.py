@@ -27,7 +27,7 @@ from kvraft.lib.program.logs import logger
 
 _FILE_MODE: Final = 0o644
 
-# The interval between polls of stopping units. It can be short, because polls are cheap.
+# Unloaded units are polled at this interval until they have stopped. Polls are cheap.
 STOPPING_INTERVAL_S: Final = 0.5
 # In this systemd job mode, a start or stop replaces a conflicting one that is queued for the unit.
 _JOB_MODE_REPLACE: Final = "replace"
