@@ -74,8 +74,8 @@ REQUEST_OVERHEAD_BYTES: Final = 2000
 # Parsing and serving a pipelined request takes about this long. It is charged to the event loop's
 # budget (see `scheduling`), except for input of at most `SMALL_INPUT_BYTES`.
 REQUEST_COST_US: Final = 25
-# If a full port has no idle connection to evict, a new connection gets a 503 response. At most this
-# many can be open beyond the port's limit; further ones are aborted, to save file descriptors.
+# If a full port cannot evict a connection, a new connection gets a 503 response. If the port is
+# already this many connections over its limit, it aborts the new one, to save file descriptors.
 MAX_REJECTED_CONNECTIONS: Final = 64
 
 log = logging.getLogger("kvraft.etcdhttp")
@@ -197,12 +197,13 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._expects_continue = False  # the client waits for `100 Continue`
         # If this is True, `100 Continue` is sent once the earlier requests have their responses.
         self._owes_continue = False
-        # This error response is sent as soon as the request's headers are complete.
+        # If this is set, the request is rejected with this response once its headers are complete.
         self._rejection: bytes | None = None
         # This estimates the non-body bytes, such as chunk framing, that have arrived since the last
         # body data. `MAX_SILENT_FRAMING_BYTES` limits it.
         self._framing_bytes = 0
-        # An incomplete request counts toward the port's limit on buffered requests.
+        # An incomplete request counts toward the port's limit on buffered requests, unless it is
+        # already being served.
         self._partial_memory = Reservation(port.request_buffers)
         self._request_bytes = 0  # received so far
         self._partial_start = b""  # input that `_normalize_start` cannot rewrite yet
@@ -819,7 +820,8 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self.respond(403, PLAIN_ERROR, rejection)
             return False
         changes = origin is not None and request.method in UNSAFE_METHODS
-        # The v3 API uses POST even for reads. Its read-only routes are exempt: they reject writes.
+        # The v3 API uses POST even for reads. Its read-only routes reject writes themselves, so
+        # they skip the Referer check.
         changes = changes and not self.path.startswith(V3_READ_ONLY_PREFIX)
         if changes and not guards.accepts_referer(self.field(b"referer")):
             self.respond(403, PLAIN_ERROR, WEB_UI_READ_ONLY_TEXT)

@@ -33,7 +33,7 @@ class Stage(IntEnum):
     """The stages of closing a connection; they only advance."""
 
     OPEN = 0
-    # While draining, the connection serves its pending requests and discards later input.
+    # While draining, the connection discards new input, but may still serve pending requests.
     DRAINING = 1
     # While lingering, the connection serves nothing more, and lets the client read the last output.
     LINGERING = 2

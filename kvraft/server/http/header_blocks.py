@@ -35,9 +35,9 @@ from typing import Any, Final
 from hpack import Decoder, HPACKError
 from hpack.huffman_constants import REQUEST_CODES, REQUEST_CODES_LENGTH
 
-# On a port whose HTTP/2 connections serve only gRPC, this limits a header block, both encoded and
-# decoded. Other ports apply it only to encoded blocks, while their request buffers are full.
-# gRPC's own limit is 8 KiB.
+# This limits a header block, both encoded and decoded. gRPC's own limit is 8 KiB.
+# A port that serves all routes over HTTP/2 uses `http2.MAX_PLAIN_HEADER_BYTES` instead, but falls
+# back to this limit for encoded blocks while its request buffers are full.
 MAX_HEADER_BYTES: Final = 16 << 10
 # Each connection caches up to this many fields. A client uses about ten, plus one per gRPC method.
 CACHED_FIELDS: Final = 64

@@ -120,8 +120,9 @@ MAX_STREAMS: Final = 8192
 # A connection with more streams than this may not use the last fifth of the port's limits (see
 # `is_heavy`). Most clients have fewer.
 HEAVY_STREAMS: Final = 64
-# A connection counts the streams that the client resets or the server refuses, and is closed when
-# the count exceeds this. So a client can cancel all its calls at once, but not over and over.
+# A connection is closed when its count of resets exceeds this, so a client can cancel all its calls
+# at once, but not over and over. Each refused stream also counts as a reset, and so does an empty
+# DATA frame that ends a stream that is already closed.
 MAX_RESETS: Final = MAX_STREAMS + 1000
 # A connection's count of resets drops by this much per second, so a client may keep up this rate.
 # The server handles it easily.
@@ -601,7 +602,7 @@ class Http2Connection(asyncio.Protocol):
             self._last_stream = frame.stream_id
             self._open_stream(Stream(self, frame.stream_id, headers), ended)
             return
-        # Further headers on a stream are trailers. They end the request, and their fields are
+        # Further headers on a stream are trailers. They must end the request, and their fields are
         # ignored.
         stream = self._streams.get(frame.stream_id)
         if stream is None:

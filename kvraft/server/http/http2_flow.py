@@ -79,7 +79,7 @@ class FlowControl:
         # These streams have queued data and send in this order. Each had a positive window when it
         # was added, but SETTINGS may have shrunk the window since.
         self._turns: dict[StreamFlow, None] = {}
-        # This many bytes may still be sent before the next flush.
+        # This much of `WRITE_SLICE_BYTES` is left for the next flush, which then resets it.
         self._slice_bytes = WRITE_SLICE_BYTES
 
     # --- receiving -------------------------------------------------------------------------
