@@ -28,7 +28,7 @@ from kvraft.server.api.errors import (
 from kvraft.server.http.limits import PARSE_SLICE_BYTES
 from kvraft.server.http.target import IN_FORM, PERCENT, percent_decode
 
-# This limits the pairs of a query or form. The API has 14 parameters, and parsing 1,000 takes 1 ms.
+# A query or form may have this many parameters. The API has only 14, and parsing 1,000 takes 1 ms.
 MAX_PARAMETERS: Final = 1000
 # This limits a Content-Type with its parameters. A usual one is shorter than 100 bytes.
 MAX_CONTENT_TYPE_BYTES: Final = 4096
@@ -137,7 +137,8 @@ def read_params(query: bytes, form: bytes, method: bytes) -> Generator[None, Non
         if text:
             yield from _collect_fields(text, fields)
         if len(text) > PARSE_SLICE_BYTES:
-            # Pause here: the long value has just been copied, and proposing it copies it again.
+            # Yield to the event loop between two large copies: parsing has just copied the text,
+            # and proposing a write copies its value again.
             yield
     return validate(fields, method)
 

@@ -26,8 +26,8 @@ from kvraft.server.http.router import Router, respond_plain_text
 
 # The stacks of at most this many tasks are shown, because each takes 0.1 ms.
 PROFILED_TASKS: Final = 200
-# The heap page counts at most this many objects by type. A server normally stays far below that,
-# because `gc.get_objects` omits the objects that `gc.freeze` has frozen.
+# The heap page examines at most this many objects in total. A server normally stays far below
+# that, because `gc.get_objects` omits the objects that `gc.freeze` has frozen.
 PROFILED_OBJECTS: Final = 200_000
 # This many objects are counted per event loop iteration, which takes about 2 ms.
 PROFILE_SLICE_OBJECTS: Final = 20_000

@@ -25,7 +25,8 @@ HANDLING_BOUNDS_S: Final[tuple[float, ...]] = (
     10.0,
 )
 OK: Final = 0
-# A call is counted with this status code if its client cancels it or disconnects.
+# A call is counted with this status code if its stream or connection closes before the call ends,
+# for example because the client cancels it.
 CANCELED: Final = 1
 STATUS_CODES: Final = 17  # gRPC defines 0 to 16
 # The values of the header `client-api-version` that are counted; any other is "unknown".

@@ -59,8 +59,8 @@ ADMISSION_ATTEMPTS: Final = 4
 # A name stays reserved for this long, to cover the time until the added member publishes it. The
 # value is below ADMISSION_TIMEOUT_S, so that a waiting process outlasts an abandoned reservation.
 NAME_RESERVATION_S: Final = 30
-# Undoing an unfinished join delays the end of a canceled start, so its timeout is short. If it
-# times out, the next attempt to join cleans up.
+# Undoing an unfinished join delays the end of a failed or canceled start, so its timeout is short.
+# After a timeout, the cluster may still list the member.
 WITHDRAWAL_TIMEOUT_S: Final = 3
 
 _TRANSIENT_ERRORS = (DidNotHappen, OutcomeUnknown, ReadFailed, MembershipError, IdError)
@@ -282,7 +282,7 @@ async def _is_running(
     member: MemberInfo, cluster_id: int, settings: ServerSettings, context: ContextSource
 ) -> bool:
     # `already_bootstrapped` may miss a member without client URLs, such as an embedded one. So
-    # check whether a member with this identity responds at its peer URLs.
+    # check whether that member responds at a peer URL that this process does not advertise.
     if member.name and not member.client_urls:
         elsewhere = {*member.peer_urls} - {*settings.initial_advertise_peer_urls}
         if await running_cluster.serves_at(Identity(member.id, cluster_id), elsewhere, context):

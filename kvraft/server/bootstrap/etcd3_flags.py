@@ -198,7 +198,8 @@ def _protects(flags: FlagSet, name: str) -> bool:
         return _listens_with_tls(flags, prefix) and not has_certificate
     if name.endswith(("-crl-file", "-allowed-cn", "-allowed-hostname")):
         return _listens_with_tls(flags, prefix)
-    # If `--discovery-endpoints` were ignored, each member would bootstrap a cluster of its own.
+    # Without another way to find its peers, a member that ignored `--discovery-endpoints` would
+    # bootstrap a cluster of its own.
     if name == "discovery-endpoints":
         others = {"initial-cluster", "discovery", "discovery-srv", "join"}
         return flags.boolean("enable-v3") and flags.given.isdisjoint(others)

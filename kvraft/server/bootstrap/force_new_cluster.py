@@ -49,7 +49,8 @@ if TYPE_CHECKING:
     from kvraft.core.store.store import Store
     from kvraft.server.transport.tls import ContextSource
 
-# A probe waits this long for a response. A slower member counts as unreachable.
+# Each request of a probe has this timeout. If the first request times out, the member counts as
+# unreachable.
 FORCE_PROBE_TIMEOUT_MS: Final = 2000
 # After a probe times out, this is the timeout for checking whether the member still accepts
 # connections. It is short because the kernel accepts them even for a stalled process.
@@ -69,7 +70,7 @@ class ActiveMember(NamedTuple):
     # `commit` and `leader_term`.
     log_end: tuple[int, int] | None = None
     commit: int = 0
-    # `leader_term` is the term of the last leader that the member has followed.
+    # `leader_term` is the term of the last leader that the member has seen, possibly itself.
     leader_term: int = 0
 
 

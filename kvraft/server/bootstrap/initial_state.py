@@ -44,8 +44,8 @@ if TYPE_CHECKING:
 
     FollowUp = Callable[[Service], Coroutine[None, None, None]]
 
-# While the disk is full, startup is retried at this interval. The interval is long because each
-# attempt reads the whole log.
+# While the disk is full, a restarting member retries opening its data at this interval. The
+# interval is long because each attempt reads the whole log.
 START_RETRY_S: Final = 5
 
 _NOTHING_TO_FORCE = (
