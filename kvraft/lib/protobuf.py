@@ -50,7 +50,7 @@ SLICE_FIELDS: Final = 1000
 LIST_ITEM_BYTES: Final = 256
 # A `ListTemplate` encodes at most this many list items in one call, which takes 1 ms.
 RUN_ITEMS: Final = 500
-# A `ListTemplate` encodes about this many bytes in one call, so that they fit into the CPU's cache.
+# A call of a `ListTemplate` stops at about this many bytes, so that they fit into the CPU's cache.
 RUN_BYTES: Final = 64 << 10
 
 INT64: Final = 0
@@ -241,7 +241,8 @@ def encode_in_slices(
                 out.append(b"".join(run))
                 size += len(out[-1])
                 at += len(run)
-                # Free the items before a pause: `out` has a copy, and `on_slice` counts only that.
+                # Free the encoded items before the yield below. `out` has a copy of them, and the
+                # size that `on_slice` gets for its memory limit includes only that copy.
                 run.clear()
             elif field.kind != MESSAGE or not may_be_large(value[at]):
                 item, first = value[at], len(out)

@@ -285,7 +285,8 @@ CAN_RESERVE_PORTS: Final = LINUX
 """Whether a server can listen on a port to which an idle socket is bound, with `reuse_address`."""
 READABLE: Final[int] = getattr(select, "POLLIN", 1)
 WRITABLE: Final[int] = getattr(select, "POLLOUT", 4)
-# This is the default interval of TCP keepalive probes, by which a watch detects a dead machine.
+# By default, TCP keepalive probes start after this much idle time and repeat at this interval.
+# They let a client that waits for a response, as in a watch, detect a dead machine.
 TCP_PROBE_S: Final = 15
 # By default, a connection is closed after this many unacknowledged probes in a row.
 TCP_PROBES: Final = 2

@@ -25,8 +25,8 @@ from kvraft.server.http.router import Router, reject_method
 
 # This limits the body of a request for a user or role. Parsing that much takes about 2 ms.
 MAX_AUTH_BODY_BYTES: Final = 256 << 10
-# With more auth records than this, the list of users or roles is built in a thread. A list of this
-# many takes 3 ms to build.
+# If the store has more internal records than this, the list of users or roles is built in a thread.
+# A list of this many takes 3 ms to build.
 AUTH_INLINE_RECORDS: Final = 500
 
 PATH: Final = b"/v2/auth"

@@ -28,8 +28,8 @@ if TYPE_CHECKING:
     from kvraft.server.api.password import Passwords
 
 _log: Final = logging.getLogger("kvraft.auth")
-# The number of users and roles is limited, because a snapshot copies all their records at once, on
-# the event loop.
+# No user or role can be created once the store has this many internal records, including those of
+# members. The limit exists because a snapshot copies all records at once, on the event loop.
 MAX_AUTH_RECORDS: Final = 10_000
 # A change that conflicts with others is attempted at most this many times. One change wins each
 # conflict, so this many concurrent changes of a record can all succeed.

@@ -29,7 +29,8 @@ from kvraft.server.http.port import Port
 from kvraft.server.http.response import JSON, LAST_CHUNK, METRICS, status_line
 from kvraft.server.http.router import Router
 
-# A member accepts request bodies up to Go 1.19's limit for a form. gRPC calls have their own limit.
+# A member's client port limits request bodies to this size, which is Go 1.19's limit for a form.
+# Some routes have a lower limit, and gRPC calls have their own.
 MAX_FORM_BYTES: Final = 10 << 20
 
 

@@ -72,13 +72,13 @@ if TYPE_CHECKING:
 
 # The header cache holds this many distinct sets of headers. Each client uses a few.
 MAX_CACHED_HEADERS: Final = 256
-# A larger set of headers is not cached. Usual clients send less.
+# A set of headers above this size is not cached. The headers of typical clients are smaller.
 MAX_CACHED_HEADER_BYTES: Final = 1024
 # The response to a write bypasses the store's cache of encoded values (`file_cache`) if its values
 # total at most this size. Escaping them costs less than caching them.
 UNCACHED_VALUE_BYTES: Final = 512
-# A response body up to this size takes well under a millisecond. It is sent in one step even if the
-# loop's budget is spent, and the fast path uses a preformatted response for such a read.
+# Text up to this size is encoded in well under a millisecond, so it needs no slices even if the
+# loop's budget is spent. The fast path also uses preformatted headers for reads up to this size.
 SHORT_BODY_BYTES: Final = 16 << 10
 
 log = logging.getLogger("kvraft.etcdhttp")
@@ -92,8 +92,8 @@ _PUT_PREFIX: Final = b"PUT "
 _TARGET_BYTES: Final = bytes(range(0x21, 0x7F))  # the bytes allowed in a target
 # A request with a longer URL path skips the fast path, which does not limit the number of segments.
 _MAX_PLAIN_PATH_BYTES: Final = 256
-# These probes need a quorum, so the log of slow requests may blame their delay on other members. It
-# assumes that any other GET outside /v2/keys involves only this member.
+# By default, these probes need a quorum, so the log of slow requests may blame their delay on other
+# members. That log assumes that any other GET outside /v2/keys involves only this member.
 _QUORUM_PROBES: Final = (b"/health", b"/readyz")
 # Sent to clients that request it: unlike etcd's, our streams have all events from waitIndex on, and
 # end when they cannot continue (etcd-2.3.8.md, section 15).
