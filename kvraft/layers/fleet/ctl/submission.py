@@ -176,12 +176,12 @@ class Submission:
         """Return the new content for an existing unit; None to keep the current one."""
         name = unit.name
         try:
-            file = read_unit_file(path)
+            file = self._read_local_file(path, name, "file")
             if file is None and (template_file := template_path(path)):
-                file = read_unit_file(template_file)
-        except UnitSourceError:
+                file = self._read_local_file(template_file, name, "template")
+        except SubmissionRejected:
             if self._replace:
-                self._read_local_file(path, name, "file")
+                raise
             # Treat an unreadable file as empty, so that it differs from the unit in the registry.
             file = UnitFile(())
         if not self._replace:

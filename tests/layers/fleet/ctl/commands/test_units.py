@@ -51,6 +51,16 @@ def test_existing_unit_is_replaced_only_with_replace_flag(fleet):
     assert "on filesystem" in fleetctl(fleet, "start", "--replace", "web").err
 
 
+def test_replacing_an_instance_names_the_error_in_its_template(fleet):
+    Path("app@.service").write_text(SLEEP)
+    fleetctl(fleet, "start", "app@1")
+    before = fleet.units["app@1.service"].file
+    Path("app@.service").write_text(SLEEP, encoding="utf-16")
+    result = fleetctl(fleet, "start", "--replace", "app@1")
+    assert fleet.units["app@1.service"].file == before
+    assert (result.code, "from template: invalid UTF-8" in result.err) == (1, True)
+
+
 def test_start_warns_if_machine_rejects_unit(fleet):
     fleet.final_states["web.service"] = ("bad-setting", "inactive", "dead")
     result = fleetctl(fleet, "start", "web")
