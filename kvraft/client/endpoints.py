@@ -66,12 +66,12 @@ def normalize_url(text: str) -> str:
         raise ValueError(
             f"the endpoint {shown!r} is not of the form http://host:port: {error}"
         ) from None
-    if parts.scheme not in ("http", "https"):
-        raise ValueError(f"the endpoint {text!r} must use http or https")
     if parts.username is not None or parts.password is not None:
         raise ValueError(
             "an endpoint must not contain credentials; pass them as username and password"
         )
+    if parts.scheme not in ("http", "https"):
+        raise ValueError(f"the endpoint {text!r} must use http or https")
     if not parts.hostname or parts.query or parts.fragment:
         raise ValueError(f"the endpoint {text!r} is not of the form http://host:port")
     return f"{parts.scheme}://{parts.netloc}{parts.path.rstrip('/')}"
