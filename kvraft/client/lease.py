@@ -125,7 +125,10 @@ class Lease:
         return self._start_refreshing(result, sent_s)
 
     async def set(self, key: str, value: Value) -> Result:
-        """Set a key, whether it exists or not; from now on it is leased."""
+        """Set a key, whether it exists or not; from now on it is leased.
+
+        If the write fails, the key is no longer refreshed, and is not reported as lost.
+        """
         # Validate the value first.
         # An invalid value must not stop the refreshes of the existing key.
         value_bytes(value)
