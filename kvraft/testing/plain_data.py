@@ -27,7 +27,7 @@ class PlainData:
 
     def __init__(self, value: object, *, with_class: bool = False) -> None:
         """`with_class`: also copy its class variables, and what its methods have captured."""
-        # `unreadable` holds the names of the types whose content could not be copied.
+        # `unreadable` holds the names of the types whose content is missing from the copy.
         self.unreadable: set[str] = set()
         self.databases: list[list[str]] = []  # the dumps of its SQLite connections
         self._parents: set[int] = set()

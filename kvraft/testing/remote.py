@@ -237,7 +237,7 @@ class RemoteCluster:
 
     def close(self) -> None:
         """Stop the cluster, and wait for that. Does nothing the second time, or in a fork."""
-        # While the interpreter is finalizing, no thread receives responses, so the call would hang.
+        # Calls are impossible while the interpreter is finalizing: no thread receives responses.
         if not sys.is_finalizing():
             with suppress(RuntimeError, HostExited):
                 self.call(CLOSE)

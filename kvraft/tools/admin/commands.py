@@ -177,7 +177,7 @@ def _settings_from_environment(flags: argparse.Namespace) -> server_settings.Ser
     flags may describe another cluster, and a rehearsal uses another directory.
     """
     variables = {name: os.environ[name] for name in _MEMBER_VARIABLES if name in os.environ}
-    # The parser would reject ETCD_JOIN without ETCD_INITIAL_ADVERTISE_PEER_URLS, so drop it.
+    # Drop ETCD_JOIN, which the parser rejects without ETCD_INITIAL_ADVERTISE_PEER_URLS.
     if "ETCD_INITIAL_ADVERTISE_PEER_URLS" not in variables:
         variables.pop("ETCD_JOIN", None)
     member = server_settings.parse([], variables)

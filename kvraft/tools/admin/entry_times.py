@@ -18,8 +18,8 @@ from kvraft.core.raft.entry import Entry, EntryKind
 from kvraft.core.replica.limits import WALL_STAMP_INTERVAL_MS
 from kvraft.core.store.request import Op, decode_request, op_of
 
-# The tolerance for clocks that differ between machines. It applies to backward steps of the times
-# in the log, and to an --until time in the future.
+# The tolerance for clocks that differ between machines. An --until time may be this far in the
+# future. A backward step of this size in the log is reported only if it crosses the given time.
 MAX_CLOCK_SKEW: Final = timedelta(seconds=1)
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
@@ -51,7 +51,7 @@ def format_span(first: int, last: int) -> str:
 class Stamp(NamedTuple):
     """The latest time in the log, as of some entry."""
 
-    # `time` is None if the log has no stamp up to this point.
+    # `time` is None before the log's first stamp, and from a gap in the log to the next stamp.
     time: datetime | None = None
     entry_index: int = 0
     # `term` is the raft term of the stamp's entry, or 0 if the stamp has no wall clock time.

@@ -49,7 +49,7 @@ _MIN_BATCH_ITEMS: Final = 100
 _MAX_ATTEMPTS: Final = 200
 # The limit on fields in one protobuf message. A role at kvraft's size limit has about 16,000.
 _MAX_FIELDS: Final = 100_000
-# Revisions and the other stored counters must be below this limit.
+# Key revisions, the auth revision and the consistent index must be below this limit.
 # That leaves half of the positive int64 range for later writes.
 _MAX_REVISION: Final = 1 << 62
 
