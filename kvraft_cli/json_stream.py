@@ -82,7 +82,8 @@ class Reader:
         # These are the directories whose children are being read, outermost first.
         # A directory that the fast path has parsed is represented by None.
         self._open_directories: list[_OpenDirectory | None] = []
-        # `_incomplete` counts the open directories whose key or TTL has not arrived yet.
+        # `_incomplete` counts the open directories whose children began before `key`, or between
+        # `expiration` and `ttl`. Such a directory counts as incomplete until it is closed.
         self._incomplete = 0
         # While a directory is incomplete, `_buffered` holds its part and all later parts.
         self._buffered: list[Part] = []

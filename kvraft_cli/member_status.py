@@ -98,7 +98,8 @@ class MemberRow:
     applied: int | None = None
     # `lag` is the highest commit index of any member minus the applied index of this member.
     lag: int | None = None
-    # `writes_per_s` counts the writes that this member applies, so it is similar on all members.
+    # `writes_per_s` is the rate of successful v2 writes and expirations.
+    # Every member applies all of them, so the rate is similar on all members.
     writes_per_s: float | None = None
     watchers: int | None = None
     keys: int | None = None

@@ -42,7 +42,7 @@ from kvraft.lib.cli.http import Transport
 from kvraft.lib.cli.url import PORTS, Url, UrlError, clean_path, encode_form, parse_url
 from kvraft.lib.http.message import Receive, Response, basic_auth
 
-# One request follows at most this many redirects, as in etcdctl.
+# A request follows at most this many redirects from each endpoint that it tries, as in etcdctl.
 MAX_REDIRECTS: Final = 10
 
 # etcdctl's error for an endpoint that knows neither members nor keys.

@@ -82,7 +82,7 @@ class MirrorSettings:
     grace_s: int = 30
     poll_s: float = 5.0  # how often TTLs are compared
     # Both trees are compared every `check_s`, or sooner once the source is idle.
-    # Slow checks lengthen the interval.
+    # Slow comparisons lengthen the interval; see `CHECK_PAUSE_FACTOR`.
     check_s: float = 60.0
     workers: int = MIRROR_WORKERS
 
@@ -134,7 +134,8 @@ class Mirror:
         )
         # The target's initial tree is kept only until the first writes and removals are queued.
         self._initial_target: Tree = {}
-        # `_survey_result` has the source's tree, the source's index, and the target's tree.
+        # `survey` saves the source's tree, the source's index, and the target's tree here,
+        # so that `begin` can avoid reading them again.
         self._survey_result: tuple[Tree, int, Tree] | None = None
         self._tasks: list[asyncio.Task[None]] = []
         # Serializes reads of the source, so that they apply in order

@@ -34,11 +34,11 @@ from kvraft_cli.mirror.tree import Entry, Tree, entry_of, parents_of
 if TYPE_CHECKING:
     from kvraft_cli.mirror.bulk_writer import BulkWriter, Outcome
 
-# The limit on attempts to write one key.
+# `Importer._write` makes at most this many attempts to write one key.
 # The pauses between attempts total 36 s, which is enough for a cluster to elect a leader.
 MAX_ATTEMPTS: Final = 12
 # At most this many keys are read ahead while they wait for their directory to be written.
-# The limit exceeds the highest --concurrency, so these keys can then keep all workers busy.
+# The limit exceeds the highest --concurrency, so the keys can occupy all workers once unblocked.
 MAX_BLOCKED_KEYS: Final = 4096
 
 

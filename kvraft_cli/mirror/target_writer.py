@@ -122,7 +122,7 @@ class TargetWriter:
             self.pending.failed(step)
             self._back_off(error)
         except EtcdError as error:
-            # The target has rejected the step, so a retry would not help.
+            # The target has rejected the step, so drop it. A later comparison may queue it again.
             self.pending.done(step)
             self._status.conflicts[step.key] = f"rejected by the target: {error}"
         else:
