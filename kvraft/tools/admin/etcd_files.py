@@ -21,7 +21,7 @@ from kvraft.lib import protobuf
 from kvraft.lib.protobuf import DecodeError, Field, M
 
 ADVICE: Final = "nothing was changed; use the data directory of another etcd member, or a copy"
-# The limit on fields in one protobuf message. The largest valid message, a v2 request, has 17.
+# The limit on fields in a message that `decode` reads. The largest, a v2 request, has 17 fields.
 _MAX_FIELDS: Final = 1000
 
 _SECTOR_BYTES: Final = 512

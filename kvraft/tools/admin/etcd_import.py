@@ -46,7 +46,7 @@ from kvraft.tools.admin.etcd_v3_replay import V3Replay, decode_request
 from kvraft.tools.admin.new_cluster import describe_origin
 
 _NS: Final = 1_000_000_000
-# The number of entries between two progress reports. They take a fraction of a second to replay.
+# Progress is reported once per this many entries, which take a fraction of a second to replay.
 _PROGRESS_ENTRIES: Final = 20_000
 
 _WRITES: Final = (b"PUT", b"POST", b"DELETE")
@@ -105,7 +105,7 @@ class Imported(NamedTuple):
     notes: list[str]
     # `problems` describes the corrupt snapshot files that were skipped.
     problems: list[str]
-    # `gap` explains why the data may be outdated. It is empty if there is no such reason.
+    # `gap` is a warning about missing data, or empty. Unlike a note, it makes `kvraft verify` fail.
     gap: str
 
 

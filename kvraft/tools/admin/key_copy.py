@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from kvraft.core.mvcc.messages import KeyValue
     from kvraft.core.store.store import Store
 
-# The limit on concurrent requests. They share disk syncs, and leave capacity for other clients.
+# Concurrent writes share disk syncs. This limit on their number leaves capacity for other clients.
 CONCURRENCY: Final = 32
 # The timeout of one request. It exceeds a member's own request timeout, which is 7 s by default.
 TIMEOUT_S: Final = 15

@@ -76,11 +76,12 @@ class RetainedLog:
         self._progress = progress
         progress(f"checking {data_dir}")
         self.identity, self.last = self._read_end()
-        # `remarks` describes corrupt files that shorten the period that the log covers.
+        # `remarks` describes the corrupt log segments and snapshots that were skipped.
         self.remarks: list[str] = []
         names = snapshots.snapshot_names(files.list_dir(self._paths.snap))
         self._snapshots = {name.index: name for name in names if name.index <= self.last}
-        # `_stamps` has the time stamps with which replays begin, by the index of their snapshot.
+        # `_stamps` maps a snapshot's index to the latest time stamp in the log up to that index.
+        # A replay from the snapshot uses that stamp to date its first entries.
         self._stamps: dict[int, Stamp] = {}
         # A stretch is a range of consecutive raft indices whose state a replay can produce.
         self._stretches: list[range] = []

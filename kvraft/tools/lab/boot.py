@@ -29,8 +29,8 @@ from kvraft.tools.lab.programs import ROOT, ProgramFailed
 
 # The user's units get this long to start after the units of CoreOS are ready.
 USER_UNITS_TIMEOUT_S: Final = 20.0
-# If a service does not become ready, the error quotes this many lines from the end of its journal.
-# They usually contain the reason.
+# If a unit in `_READINESS_CHECKS` does not become ready, the error quotes this many lines from the
+# end of its journal. They usually contain the reason.
 LOG_LINES: Final = 10
 
 _CLOUD_CONFIG_PATH: Final = "/usr/share/oem/cloud-config.yml"
