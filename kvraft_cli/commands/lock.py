@@ -57,8 +57,8 @@ if TYPE_CHECKING:
 TERM_TTL_DIVISOR: Final = 6
 # The command gets SIGKILL when only 1/30 of the TTL is left, so that it is gone before the expiry.
 KILL_TTL_DIVISOR: Final = 30
-# The delay until SIGKILL if the lock is already lost, for example because its key was deleted.
-# It is short, because the next holder may be running.
+# The longest delay until SIGKILL if the lock is lost before SIGTERM is due, for example because its
+# key was deleted. It is short, because the next holder may be running.
 LOCK_LOST_GRACE_S: Final = 2
 
 EPILOG: Final = """\

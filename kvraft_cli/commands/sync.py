@@ -80,8 +80,8 @@ exit codes: 0 identical, or --dry-run succeeded; 1 not identical; 2 invalid argu
 target, or unreachable server; 130 aborted
 """
 SETTLE_ROUNDS: Final = 4
-# The time limit for the verification that Ctrl-C starts, so that an unreachable target cannot
-# block the exit.
+# The time limit for a verification that SIGINT or SIGTERM starts, so that an unreachable target
+# cannot block the exit.
 FINISH_TIMEOUT_S: Final = 60.0
 # The interval between updates of the display on a terminal.
 REFRESH_S: Final = 0.25

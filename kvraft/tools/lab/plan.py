@@ -5,10 +5,11 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
-# The timeout for a host's services, or the discovery service, to become ready.
+# The timeout for a host's etcd, fleet and flannel, or the discovery service, to become ready.
 # They take seconds, or minutes under load.
 BOOT_TIMEOUT_S: Final = 180.0
-# The base interval for polling, and the interval of the supervisor's keepalives during the boot.
+# The interval between polls, and between the supervisor's keepalives during the boot.
+# Commands that wait for a unit or for the lab's exit poll more often.
 POLL_S: Final = 0.2
 
 DISCOVERY_PORT: Final = 8087

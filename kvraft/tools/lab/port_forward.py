@@ -20,7 +20,7 @@ import httptools
 
 from kvraft.lib.http.user_gate import UserGate
 
-# At most this many bytes are copied at once between an outside client and a host.
+# At most this many bytes are read at once from an outside client or a host.
 PIPE_BYTES: Final = 64 << 10
 
 _FORBIDDEN_RESPONSE: Final = (
