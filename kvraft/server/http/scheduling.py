@@ -32,13 +32,14 @@ JOB_COST_US: Final = 2
 # Waking a task that waits in `LoopBudget.turn` is charged this much. Deferred jobs get half of the
 # budget, so about 50 tasks are woken at a time.
 WAKEUP_COST_US: Final = 100
-# `spend_on_bytes` assumes this speed of parsing or encoding, which allows 2 MiB per iteration.
+# The budget assumes this speed of parsing input or sending output: 2 MiB per iteration.
 BYTES_PER_US: Final = 210
 # At most this many gRPC calls of one connection wait in each of the budget's queues, so that other
-# connections do not wait long. Running long jobs count against `SHARE_LONG_JOBS` instead.
+# connections do not wait long. `SHARE_LONG_JOBS` applies instead once a long job is running.
 SHARE_TURNS: Final = 16
-# A long job is v3 work that takes several slices. One connection may run this many bulk long jobs,
-# and as many others. That is half of `v3.backend.MAX_LONG_JOBS`, to leave room for other clients.
+# A long job is v3 work that takes several slices. One connection may run this many at once; bulk
+# jobs are counted separately. The limit is half of `v3.backend.MAX_LONG_JOBS`, to leave room for
+# other clients.
 SHARE_LONG_JOBS: Final = 4
 # The `Outbox` is flushed once it has this many responses, so that the first one waits only about a
 # millisecond.
@@ -99,8 +100,8 @@ class LoopBudget:
 
     def _wake_task(self, turn: Future[None]) -> None:
         if not turn.done():
-            # `spend` schedules the reset of the budget. It comes before `set_result`, so that the
-            # reset runs before the task does.
+            # Call `spend` before `set_result`: `spend` schedules the reset of the budget, which
+            # must run before the task does.
             self.spend(WAKEUP_COST_US)
             self._has_woken_tasks = True
             turn.set_result(None)

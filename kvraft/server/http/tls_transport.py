@@ -84,7 +84,7 @@ class TlsTransport(asyncio.Protocol):
         self._backlog: bytes | None = None
         self._is_backlog_scheduled = False
         self._input_ended = False
-        # This is True from the end of the input until the protocol's `eof_received` is called.
+        # This is True if the input has ended, but `_report_eof` has not handled that yet.
         self._owes_eof = False
         self._output_ended = False
         self._is_closing = False
@@ -157,7 +157,7 @@ class TlsTransport(asyncio.Protocol):
                 else:
                     self._end_input()
         except ssl.SSLWantReadError:
-            # The rest of the record has not arrived yet.
+            # The next handshake message, or the rest of a record, has not arrived yet.
             pass
         except ssl.SSLZeroReturnError:
             # The client's close_notify has arrived after the server sent its own.

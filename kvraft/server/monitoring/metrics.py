@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 # This many delays are kept to explain slow requests. That covers 4 minutes of 1-second syncs.
 DELAYS_KEPT: Final = 256
-# A shorter delay is not recorded, because it adds little to a slow request.
+# A delay shorter than this is not recorded, because it adds little to a slow request.
 MIN_DELAY_S: Final = 0.02
 # A sync that takes at least this long is logged as a warning, as in etcd 3.
 SLOW_SYNC_S: Final = 1.0

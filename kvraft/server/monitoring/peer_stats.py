@@ -73,7 +73,8 @@ class _Follower:
         self.minimum = _NEVER_REACHED_MS
         self.sample: tuple[int, int] | None = None
         self.sent: dict[type[Any], SentFrames] = {}
-        # `heartbeat_ns` is when the first heartbeat since the last reply or failure was sent.
+        # `heartbeat_ns` is the send time of the first heartbeat since the last heartbeat reply or
+        # send failure.
         self.heartbeat_ns: int | None = None
         # `round_trip_s` is the latest time from `heartbeat_ns` to the next heartbeat reply. It is
         # too low if that reply belongs to an earlier heartbeat.

@@ -121,8 +121,8 @@ class ObserverState:
         # `confirmed` is set once a source has confirmed for the first time that the copy is up to
         # date.
         self.confirmed = False
-        # If `serves_unconfirmed` is true, clients may read a stale copy when no source is current
-        # at the start. It is false with --max-behind.
+        # If `serves_unconfirmed` is true, clients may read a copy that no source has confirmed,
+        # starting `SOURCE_SILENCE_S` after startup. The flag is false with --max-behind.
         self.serves_unconfirmed = True
 
     def staleness_s(self) -> float:
