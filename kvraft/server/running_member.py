@@ -67,8 +67,8 @@ class MemberConfig(NamedTuple):
     make_queue: MakeQueue  # for snapshots and other files
     make_log_queue: MakeQueue
     max_observers: int = 0
-    # The log is kept this long for `kvraft log`, unless the disk fills up. This needs a data
-    # directory on disk. With 0, `max_snapshots` and `max_wals` decide which files are kept.
+    # The log is kept at least this long for `kvraft log`, unless the disk fills up. This needs a
+    # data directory on disk. With 0, only `max_snapshots` and `max_wals` limit the files.
     wal_retention_s: int = 0
     slow_request_ms: int = 0  # 0: slow requests are not logged
     enable_pprof: bool = False

@@ -24,11 +24,11 @@ if TYPE_CHECKING:
     from kvraft.server.observer.replica import ObserverState
     from kvraft.server.proxy.forwarder import ProxyContext
 
-# A write waits this long to be applied here: a stale source is replaced after 3 s, which takes a
-# moment, and clients time out after 5 s.
+# The response to a forwarded write is held at most this long for the observer to apply the write.
+# A stale source is replaced after just over 3 s, and clients time out after 5 s.
 OWN_WRITE_TIMEOUT_S: Final = 3.5
-# Elapsed time or staleness shortens the wait above, but not below this. Without a source, a
-# write waits only this long, which may suffice to find one. etcdctl times out after 1 s.
+# The timeout above is reduced by the request's age or the copy's staleness, but not below this.
+# An observer without a source uses this minimum, which is below etcdctl's timeout of 1 s.
 OWN_WRITE_MIN_TIMEOUT_S: Final = 0.5
 # If the copy is staler than this, local v2 reads report its staleness in `X-Kvraft-Behind`. A
 # healthy observer is usually less stale.

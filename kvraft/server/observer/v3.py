@@ -215,7 +215,8 @@ class CallForwarder:
 
     async def _send_renewals(self, key: BatchKey) -> None:
         """Send all waiting renewals, and then those that have arrived meanwhile."""
-        # A member handles at most this many renewals at once, so a larger batch would take longer.
+        # A member handles at most this many renewals of one stream at once, so a larger batch would
+        # take longer.
         size = MAX_PIPELINED_RENEWALS
         while items := [item for item in self._renewals.pop(key).items() if not item[0].done()]:
             self._renewals[key] = {}

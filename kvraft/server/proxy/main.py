@@ -67,7 +67,8 @@ FIRST_REFRESH_S: Final = 2
 # Each request of a health probe fails after this time; a live member serves `/version` in 1 ms. If
 # a peer has not sent the member list within this time, the next peer is queried too.
 PROBE_TIMEOUT_S: Final = 1
-# The timeout for a member's response is the request timeout plus this allowance for the network.
+# A member has the request timeout plus this allowance for the network to respond. Open-ended
+# requests such as watches are exempt, and `--proxy-read-timeout` can set a shorter limit.
 RESPONSE_SLACK_MS: Final = 1000
 
 DRAIN_SECONDS: Final = 0.5

@@ -23,7 +23,8 @@ if TYPE_CHECKING:
     from kvraft.server.proxy.health import PendingResponse
 
 # If another endpoint is available, the member is probed often for this long after client input, and
-# one failed probe closes the relay. The client can then renew its lease elsewhere in time.
+# one failed probe closes the relay. A client with a lease can then renew it at another member
+# before it expires.
 URGENT_S: Final = 4.0
 
 _log = logs.logger("proxy")

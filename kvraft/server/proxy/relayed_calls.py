@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from kvraft.server.proxy.relay import Relay
 
 # This is the flow control window for a call's responses. The window for its requests is 64 KiB
-# larger, which must not exceed a member's own stream window.
+# larger, and must not exceed a member's own stream window.
 WINDOW_BYTES: Final = 256 << 10
 
 _LOST: Final = h2.grpc_status(Code.UNAVAILABLE, "proxy: the connection to a member has failed")
@@ -162,8 +162,8 @@ class _Call:
         self.has_headers = False
         self._link = link
         self._stream = stream
-        # This is the flow control credit for requests that the member has returned, minus the
-        # credit passed on to the client.
+        # This is the flow control credit received from the member, minus the credit passed on to
+        # the client. It applies to the call's requests.
         self._input_credit = 0
         # The member has not yet got flow control credit back for this many bytes of responses.
         self._output_bytes = 0
