@@ -88,8 +88,8 @@ class SnapshotTransfers:
         """Read a snapshot in a queue of its own: syncing a large one blocks the other for long."""
         stored = self._storage.follow_snapshot(meta)
         try:
-            # Reading the first chunk opens the file, so it must run in the thread that renames the
-            # file. See `SnapshotFile.follow`.
+            # Reading the first chunk opens the file, which may still have its temporary name. To
+            # avoid a race, open it in the thread that renames it. See `SnapshotFile.follow`.
             first = await self._disk.run(lambda: list(islice(stored, 1)))
             if self._read_queue is None:
                 self._read_queue = self._make_queue(asyncio.get_running_loop(), "kvraft-send")
@@ -125,8 +125,8 @@ class SnapshotTransfers:
         To limit memory, a newer snapshot cancels the previous one, which its sender has abandoned.
         """
         if self._loader.is_loading:
-            # An earlier snapshot is still being loaded. Wait before rejecting this one, because the
-            # leader retries after the next heartbeat.
+            # An earlier snapshot is still being loaded. Delay the rejection of this one, or the
+            # leader would retry after every heartbeat.
             await asyncio.sleep(replica_limits.SNAPSHOT_RETRY_S)
             return False
         previous, self._receiver = self._receiver, asyncio.current_task()
@@ -140,7 +140,7 @@ class SnapshotTransfers:
             if not self._no_space_logged:
                 _log.error("no space for a snapshot from the leader: %s; waiting for space", error)
             self._no_space_logged = True
-            # Wait before rejecting the snapshot, because the leader retries after a heartbeat.
+            # Delay the rejection, or the leader would retry after every heartbeat.
             await asyncio.sleep(replica_limits.SNAPSHOT_RETRY_S)
             return False
         except (OSError, TimeoutError, MalformedFrame, CorruptSnapshot) as error:

@@ -27,8 +27,8 @@ PEER_RECONNECT_MS: Final = 100
 PEER_PROBE_ATTEMPTS: Final = 3
 # If a probe's connection stays open this long, the peer's process is assumed to be alive.
 PEER_PROBE_MS: Final = 100
-# Each step of opening a frame stream to a peer (TCP, TLS, upgrade) may take this long, plus one
-# election timeout. A probe's connection attempt gets only this time.
+# Each step of connecting to a peer (TCP, TLS, the upgrade to a frame stream) may take this long
+# plus one election timeout. A probe connects without the extra election timeout.
 PEER_CONNECT_TIMEOUT_MS: Final = 1000
 # The kernel closes a stream to a peer or an observer if sent bytes or keepalive probes stay
 # unacknowledged for this long.

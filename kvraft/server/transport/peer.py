@@ -152,7 +152,7 @@ class Peer:
     async def close(self) -> None:
         """Stop reconnecting, and close the connection once all frames are sent."""
         tasks = [task for task in (self._task, self._probe_task) if task is not None]
-        # Drop the tasks: a canceled task keeps its stack frames, which refer to this peer.
+        # Break a reference cycle: a canceled task keeps its stack frames, which refer to this peer.
         self._task = self._probe_task = None
         for task in tasks:
             task.cancel()

@@ -323,8 +323,8 @@ def _load(files: TlsFiles, peer: bool) -> _LoadedContexts:
     if files.cert_file:
         server = _server_context()
         if not peer:
-            # With v3, h2 comes first: a reverse proxy that forwards gRPC may offer both protocols.
-            # Without v3, h2 is still offered, so that gRPC clients get a clear error.
+            # With the v3 API, h2 comes first, because a reverse proxy that forwards gRPC may offer
+            # both protocols. Otherwise h2 is still offered, so that gRPC clients get a clear error.
             protocols = ["h2", "http/1.1"] if files.prefers_http2 else ["http/1.1", "h2"]
             server.set_alpn_protocols(protocols)
         for context in (server, client):

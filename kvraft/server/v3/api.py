@@ -35,8 +35,8 @@ if TYPE_CHECKING:
 
 # Polling for readiness at this interval barely delays a start, and costs little without a quorum.
 READY_POLL_S: Final = 0.02
-# At this interval, gateway calls are checked for expired deadlines, watches for changed
-# permissions, and `Upkeep` runs. The port checks the deadlines of gRPC calls equally often.
+# The API checks the deadlines of gateway calls and the permissions of watchers at this interval,
+# and a member runs `Upkeep`. The port checks the deadlines of gRPC calls equally often.
 UPKEEP_INTERVAL_S: Final = 1.0
 
 _log = logger("etcdserver")
