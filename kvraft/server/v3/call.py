@@ -163,8 +163,8 @@ def untyped(handler: Handler[R]) -> Handler[object]:
 class Call:
     """The state of a call, from its headers to its status; the base class of the transports."""
 
-    # The gRPC calls of one connection queue for turns through one `Share`, so that they do not
-    # crowd out other connections. A gateway call has none.
+    # The gRPC calls of one connection wait for the event loop's budget through one `Share`, so that
+    # they do not crowd out other connections. A gateway call has no `Share`.
     share: Share | None = None
 
     def __init__(
@@ -552,8 +552,8 @@ class Call:
                 if len(pieces) > 1:
                     self._count_encoding(sum(map(len, pieces)))
             else:
-                # A tuple is a finished `Message`, which is often quick to encode. So it waits for
-                # its first turn in the ordinary queue, not behind bulk work such as large reads.
+                # A tuple is a finished `Message`, which is often quick to encode. So if the loop's
+                # budget is spent, its first slice does not queue behind bulk work like large reads.
                 if isinstance(result, tuple):
                     await self.backend.wait_for_turn(self.share)
                 steps = self._compute_and_encode(result)
@@ -625,8 +625,8 @@ class Call:
         pieces = self._encode_if_short(response) if must_queue else []
         if not pieces:
             if must_queue:
-                # Yield, so that the job waits for its slot before it encodes anything.
-                # `Backend.run` makes a job wait only after its first slice.
+                # Yield, so that the job holds no encoded data while it queues behind long jobs.
+                # `Backend.run` makes a job queue only after its first slice.
                 yield
             pieces = yield from self._encode(response)
         self.method.metrics.sent_bytes += sum(map(len, pieces))

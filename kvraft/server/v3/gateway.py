@@ -35,7 +35,7 @@ MAX_CHUNK_BYTES: Final = 4 << 20
 # does not fit in the CPU's cache, so copying it would be slow.
 MAX_JOINED_BYTES: Final = 256 << 10
 # The size limit of a JSON body is the base64 size of the largest message, plus this allowance for
-# field names and punctuation.
+# field names and punctuation. `Port.max_body_bytes` also applies, and may be lower.
 JSON_OVERHEAD_BYTES: Final = 64 << 10
 # A Txn with more JSON objects than this is decoded in slices, because this many take 4 ms. At the
 # default --max-txn-ops, a Txn without nesting has at most about 640.

@@ -11,5 +11,5 @@ MODES: Final = (OFF, READ, EDIT)
 
 # The second is where etcd 0.4 had its dashboard, and people still look.
 ENTRY_PATHS: Final = (b"/", b"/mod/dashboard", b"/mod/dashboard/")
-# A proxy adds this header so that the member serves the web UI in read-only mode.
+# A proxy that does not allow edits adds this header, so that the member serves a read-only web UI.
 READ_ONLY_HEADER: Final = b"x-kvraft-ui-read-only"
