@@ -24,6 +24,7 @@ MAX_DEPTH: Final = 100
 CHARS_PER_VALUE: Final = 1024
 
 _MERGE: Final = "<<"
+_TOO_DEEP: Final = f"nested more than {MAX_DEPTH} levels deep"
 _NO_BLANK: Final = "found a no-break space; use an ordinary space"
 # Web pages and word processors put such a non-ASCII space before or after a key.
 _NO_BREAK: Final = re.compile("[ -]*+([^\\s:#]++:)?\xa0")
@@ -137,6 +138,9 @@ def _document_error(error: Any, text: str) -> DocumentError:
         reason = "this line is indented with a tab; use spaces"
     elif reason.endswith("start any token"):
         reason = f"{quote(text[mark.index])} cannot begin a value without quotes"
+    elif reason == "exceeded maximum nesting depth":
+        # libyaml 0.2.6 reads ahead, and can reach its own, higher limit before we see an event.
+        reason = _TOO_DEEP
     elif begun and begun.line < mark.line and "block" not in error.context:
         reason += f" {error.context} of line {begun.line + 1}"
     return DocumentError(reason, mark.line + 1)
@@ -194,7 +198,7 @@ class _Builder:
         if self._left < 0:
             raise DocumentError(f"the document has more than {self._max} values", line)
         if len(self._open) + height > MAX_DEPTH:
-            raise DocumentError(f"nested more than {MAX_DEPTH} levels deep", line)
+            raise DocumentError(_TOO_DEEP, line)
 
     def _add(self, node: Node, height: int) -> None:
         if self._open:
