@@ -50,7 +50,8 @@ SLICE_FIELDS: Final = 1000
 LIST_ITEM_BYTES: Final = 256
 # A `ListTemplate` encodes at most this many list items in one call, which takes 1 ms.
 RUN_ITEMS: Final = 500
-# A call of a `ListTemplate` stops at about this many bytes, so that they fit into the CPU's cache.
+# When a message is encoded in slices, a call of a `ListTemplate` stops at about this many bytes, so
+# that they fit into the CPU's cache.
 RUN_BYTES: Final = 64 << 10
 
 INT64: Final = 0

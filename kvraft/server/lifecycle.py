@@ -274,8 +274,8 @@ class GarbageCollector:
         self._handle: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
-        # If `_start` has disabled automatic collection to load a member's data, there is no garbage
-        # to collect.
+        # `_start` disables automatic collection while a member loads its data. Loading creates no
+        # garbage, so the full collection is skipped in that case.
         if gc.isenabled():
             gc.collect()
         gc.freeze()

@@ -88,8 +88,8 @@ STALE_SNAPSHOT_DIVISOR: Final = 4
 # A receiver whose lag grows by this much is too slow. A burst of writes adds less.
 LAG_GROWTH_BYTES: int = 16_000_000
 
-# --- backups -----------------------------------------------------------------------------
-# Old files are purged this often, as in etcd 2.3.
+# --- purging -----------------------------------------------------------------------------
+# Old snapshots and WAL segments are purged this often, as in etcd 2.3.
 PURGE_INTERVAL_S: float = 30
 
 # --- observability -----------------------------------------------------------------------
