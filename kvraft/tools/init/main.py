@@ -298,10 +298,11 @@ def _report_changes(
 ) -> None:
     lines = [f"wrote {directory / path}" for path in paths if path not in (STATE, PROXIES)]
     lines = lines if paths else [f"nothing to change in {directory}"]
-    lines += report.copy_steps(cluster, str(directory), paths, restart=restart)
+    # A new member must start first, because a rolling restart waits for all members.
     for name in added:
         lines.append(f"{name} will join the running cluster, which requires kvraftctl member add")
         lines.append(f"then start it with {directory / PUSH} --start {name}")
+    lines += report.copy_steps(cluster, str(directory), paths, restart=restart)
     if added and not cluster.bootstrapped:
         lines.append(f"if the cluster has never started, delete {directory} and create it again")
     for name in flags.remove:
