@@ -514,12 +514,12 @@ def test_own_settings_override_the_generated_ones_and_survive_changes(site, caps
     out, err = capsys.readouterr()
     assert (err, "--restart" in out, "push.sh --start c\n" in out) == ("", False, True)
     assert [settings(site, name)["ETCD_UI"] for name in "ac"] == ["edit", "off"]
-    assert init(site, "--replace", "c=10.0.0.8", "--enable-v3") == 0
-    out = capsys.readouterr().out
-    assert out.index("push.sh --start c") < out.index("push.sh --restart")
     assert settings(site, "c")["ETCD_QUOTA_BACKEND_BYTES"] == "7"
     assert "10.0.0.9" in settings(site, "c")["ETCD_INITIAL_ADVERTISE_PEER_URLS"]
     assert {path: (site / path).read_bytes() for path in own} == own
+    assert init(site, "--replace", "c=10.0.0.8", "--enable-v3") == 0
+    out = capsys.readouterr().out
+    assert out.index("push.sh --start c") < out.index("push.sh --restart")
 
 
 @pytest.mark.ci
