@@ -188,9 +188,8 @@ def test_upgrade_of_fleetd_from_0_7_changes_nothing_that_runs(tmp_path: Path) ->
         return all(found[name].main and found[name].state in ("running", "dead") for name in names)
 
     def is_launched(fleet, name: str) -> bool:
-        return {unit["name"]: unit.get("currentState") for unit in fleet["units"]}[
-            name
-        ] == "launched"
+        current_states = {unit["name"]: unit.get("currentState") for unit in fleet["units"]}
+        return current_states[name] == "launched"
 
     with machines:
         with contextlib.closing(machines.driver()) as driver:
