@@ -158,7 +158,7 @@ def _run(directory: Path, flags: argparse.Namespace) -> int:
         if cluster.proxies != json.loads(read(PROXIES) or b"{}"):
             files[PROXIES] = json.dumps(cluster.proxies).encode() + b"\n"
         files |= planned.files
-        _validate_settings(cluster, inputs, planned, old_hosts)
+        _validate_settings(cluster, inputs, planned, old_hosts, renew=flags.renew)
         restart = _needs_restart(directory, files, added)
         _write(directory, files, deleted)
         for ca in CAS if flags.drop_old_ca else ():
@@ -196,15 +196,17 @@ def _apply(
 
 
 def _validate_settings(
-    cluster: Cluster, inputs: Inputs, planned: Plan, old_hosts: dict[str, str]
+    cluster: Cluster, inputs: Inputs, planned: Plan, old_hosts: dict[str, str], *, renew: bool
 ) -> None:
     """Raise CallerError for an error in a generated file, and print the other problems."""
     warnings: dict[str, list[str]] = {}
     for name in cluster.machines():
         path, lost = f"{name}/kvraft.env", {old_hosts.get(name, "")} - {"", *cluster.hosts(name)}
         data, is_proxy = inputs.read(path) or b"", name in cluster.proxies
+        # A setting that an earlier release accepted must not keep certificates from being renewed.
+        only_warns = path in planned.edited or (renew and path not in planned.files)
         for text, is_error in validation.problems(data, is_proxy=is_proxy, old_hosts=lost):
-            if is_error and path not in planned.edited:
+            if is_error and not only_warns:
                 raise CallerError(f"cannot use local.env or {name}/local.env: {text}")
             warnings.setdefault(text, []).append(path)
     for text, paths in warnings.items():

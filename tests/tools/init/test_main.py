@@ -523,6 +523,19 @@ def test_own_settings_override_the_generated_ones_and_survive_changes(site, caps
 
 
 @pytest.mark.ci
+def test_a_renewal_only_warns_of_a_setting_that_an_earlier_release_wrote(site, capsys, monkeypatch):
+    (site / "local.env").write_text("ETCD_BACKUP_NOTE=x\n")
+    assert init(site, "--renew") == 1
+    with monkeypatch.context() as patch:
+        patch.setattr("kvraft.tools.init.validation.problems", lambda *_, **__: ())
+        assert init(site) == 0
+    capsys.readouterr()
+    assert "a/tls/peer.pem" in changes(site, "--renew")
+    assert "unrecognized environment variable ETCD_BACKUP_NOTE" in capsys.readouterr().err
+    assert init(site) == 1
+
+
+@pytest.mark.ci
 def test_own_settings_cannot_freeze_the_membership(site, capsys):
     (site / "a/kvraft.env").rename(site / "a/local.env")
     before = contents(site)
