@@ -49,18 +49,18 @@ def text_of(path: Path) -> str:
     return (ROOT / path).read_text("utf-8")
 
 
-def without_comments(lines: list[str]) -> int:
-    """Count the lines that are not comments, so that no limit pushes a comment into the margin."""
-    return sum(not line.lstrip().startswith("#") for line in lines)
+def count_code(lines: list[str]) -> int:
+    """Count the lines that are neither blank nor comments, so that no limit discourages those."""
+    return sum(not line.lstrip().startswith("#") for line in lines if line.strip())
 
 
 def code_lines(node: ast.FunctionDef | ast.AsyncFunctionDef, lines: list[str]) -> int:
-    """Count a function's lines without its docstring and comments; `lines` are its module's."""
+    """Count a function's lines of code without its docstring; `lines` are its module's."""
     assert node.end_lineno is not None
     body = node.body[0]
-    documented = ast.get_docstring(node, clean=False) is not None and body.end_lineno is not None
-    docstring = (body.end_lineno or 0) - body.lineno + 1 if documented else 0
-    return without_comments(lines[node.lineno - 1 : node.end_lineno]) - docstring
+    documented = ast.get_docstring(node, clean=False) is not None
+    docstring = count_code(lines[body.lineno - 1 : body.end_lineno]) if documented else 0
+    return count_code(lines[node.lineno - 1 : node.end_lineno]) - docstring
 
 
 def functions(node: ast.AST) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef]:
@@ -94,7 +94,7 @@ def style_violations(path: Path) -> list[str]:
         for found in UNFINISHED.finditer(text)
         if path != Path("tests/test_tidy.py")
     ]
-    if len(lines) > MAX_MODULE_LINES and (count := without_comments(lines)) > MAX_MODULE_LINES:
+    if len(lines) > MAX_MODULE_LINES and (count := count_code(lines)) > MAX_MODULE_LINES:
         violations.append(f"{path}: {count} lines")
     if text.strip() and ast.get_docstring(tree, clean=False) is None:
         violations.append(f"{path}: no module docstring")
@@ -114,8 +114,8 @@ def test_modules_follow_the_house_style() -> None:
     assert not violations, "\n".join(violations)
 
 
-def test_comments_and_docstrings_do_not_lengthen_a_function() -> None:
-    text = 'def f():\n    """Summary."""\n    # A reason.\n    return 1  # a label\n'
+def test_comments_docstrings_and_blank_lines_do_not_lengthen_a_function() -> None:
+    text = 'def f():\n    """Summary.\n\n    More."""\n\n    # A reason.\n    return 1  # a label\n'
     assert code_lines(next(functions(parse(text))), text.splitlines()) == 2
 
 
