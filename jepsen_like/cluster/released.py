@@ -22,6 +22,7 @@ RELEASES: Final = {
     "0.6.0": "1f981ce8",
     "0.7.0": "d138acc4",
     "0.8.0": "0e2120c0",
+    "0.9.0": "e9749951",
 }
 """The commit of each release, oldest first."""
 WITHOUT_V3: Final = tuple(RELEASES.values())[:3]
