@@ -46,6 +46,15 @@ usage: kvraft [flags]           start a cluster member or a proxy
        kvraft restore-keys      write some keys of a backup to a running cluster
        kvraft force-new-cluster
                                 recover a stopped member after the loss of its quorum
+
+other programs, each with its own --help:
+       kvraftctl                read and write v2 keys; manage members, users and roles
+       kvraft-discovery         let the members of a new cluster find each other
+       kvraft-confd             write configuration files from keys
+       kvraft-fleetd, kvraft-fleetctl
+                                run systemd units across machines
+       kvraft-flanneld          connect containers on different hosts
+       kvraft-cloudinit         set up a host from a cloud-config
 """
 
 EXAMPLES: Final = """\
