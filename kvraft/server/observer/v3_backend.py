@@ -18,9 +18,9 @@ from kvraft.server.v3.backend import Backend
 
 if TYPE_CHECKING:
     from kvraft.core.replica.reads import Barrier
+    from kvraft.server.api.client_port import ClientPort
     from kvraft.server.bootstrap.settings import V3Config
     from kvraft.server.feed.reads import SourceReads
-    from kvraft.server.http.port import Port
     from kvraft.server.observer.follower import SourceFollower
     from kvraft.server.observer.replica import ObserverState
     from kvraft.server.observer.upstream import ObserverUpstream
@@ -38,7 +38,7 @@ class ObserverBackend(Backend):
         state: ObserverState,
         follower: SourceFollower,
         upstream: ObserverUpstream,
-        port: Port,
+        port: ClientPort,
         config: V3Config,
         renew_at_member: Callable[[bytes], Coroutine[Any, Any, None]],
     ) -> None:

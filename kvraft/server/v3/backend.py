@@ -42,8 +42,8 @@ if TYPE_CHECKING:
     from kvraft.core.mvcc.store import MvccStore
     from kvraft.core.replica.reads import Barrier
     from kvraft.core.replica.replica import Replica
+    from kvraft.server.api.client_port import ClientPort
     from kvraft.server.bootstrap.settings import V3Config
-    from kvraft.server.http.port import Port
 
 # As in etcd, a gRPC message may exceed --max-request-bytes by this much.
 MESSAGE_OVERHEAD_BYTES: Final = 512 << 10
@@ -96,7 +96,7 @@ class LastEncoded:
 class Backend:
     """A store, a client port, and the means to catch up with the cluster."""
 
-    def __init__(self, replica: Replica, port: Port, config: V3Config) -> None:
+    def __init__(self, replica: Replica, port: ClientPort, config: V3Config) -> None:
         self.member_id = replica.core.member_id
         self.replica = replica
         self.port = port

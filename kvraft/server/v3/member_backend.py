@@ -20,8 +20,8 @@ from kvraft.server.v3.backend import Backend, complete, unavailable
 if TYPE_CHECKING:
     from kvraft.core.replica.reads import Barrier
     from kvraft.core.replica.replica import Replica
+    from kvraft.server.api.client_port import ClientPort
     from kvraft.server.bootstrap.settings import V3Config
-    from kvraft.server.http.port import Port
     from kvraft.server.runtime.member import Member
 
 # A token stays valid for its TTL plus this share of it. So a token in constant use is renewed
@@ -35,7 +35,9 @@ Outcome = Applied | Unavailable
 class MemberBackend(Backend):
     """The backend of a member."""
 
-    def __init__(self, member: Member, replica: Replica, port: Port, config: V3Config) -> None:
+    def __init__(
+        self, member: Member, replica: Replica, port: ClientPort, config: V3Config
+    ) -> None:
         super().__init__(replica, port, config)
         self.member = member
 
