@@ -27,7 +27,6 @@ import shutil
 import signal
 import socket
 import sys
-import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final, NoReturn
 
@@ -499,4 +498,4 @@ def _print_message(name: str, text: str) -> None:
 
 def _now() -> float:
     """Return the boot time in seconds: like a lock's TTL, it also runs during system suspend."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
+    return system.boot_time()

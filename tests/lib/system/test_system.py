@@ -4,8 +4,10 @@ import errno
 import os
 import re
 import runpy
+import socket
 import subprocess
 import sys
+import time
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -46,6 +48,32 @@ def test_library_works_without_the_features_of_linux(platform, tmp_path):
 @each_system
 def test_commands_work_or_explain_what_they_need(platform, tmp_path):
     run_suite(platform, "test_commands.py", tmp_path)
+
+
+@pytest.mark.linux
+def test_file_is_marked_in_use_if_python_lacks_the_constant(monkeypatch, tmp_path):
+    monkeypatch.delattr("fcntl.F_OFD_SETLK", raising=False)
+    with open(tmp_path / "wal", "wb") as ours, open(tmp_path / "wal", "wb") as theirs:
+        system.mark_in_use(ours.fileno())
+        with pytest.raises(BlockingIOError):
+            os.lockf(theirs.fileno(), os.F_TLOCK, 0)
+
+
+@pytest.mark.linux
+def test_boot_time_includes_suspended_time_if_python_lacks_the_constant(monkeypatch):
+    clock = getattr(time, "CLOCK_BOOTTIME", 7)
+    monkeypatch.delattr(time, "CLOCK_BOOTTIME", raising=False)
+    monkeypatch.setattr(time, "clock_gettime", {clock: 12.5}.get)
+    assert system.boot_time() == 12.5
+
+
+@pytest.mark.linux
+def test_unacknowledged_data_times_out_if_python_lacks_the_constant(monkeypatch):
+    option = getattr(socket, "TCP_USER_TIMEOUT", 18)
+    monkeypatch.delattr(socket, "TCP_USER_TIMEOUT", raising=False)
+    with socket.socket() as sock:
+        system.enable_keepalive(sock, unacknowledged_ms=5000)
+        assert sock.getsockopt(socket.IPPROTO_TCP, option) == 5000
 
 
 def test_only_one_module_detects_the_system():

@@ -28,6 +28,8 @@ _NOLOGIN_SHELLS: Final = ("", "/usr/sbin/nologin", "/sbin/nologin", "/bin/false"
 # All signals that can be handled. Ignored signals stay ignored across exec: Python ignores some,
 # and nohup, for example, others.
 _CATCHABLE_SIGNALS: Final = signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP}
+# A Python that was built with old C headers lacks this constant.
+_RLIMIT_RTTIME: Final = 15
 _PR_SET_KEEPCAPS: Final = 8
 _PR_CAPBSET_READ: Final = 23
 _PR_CAPBSET_DROP: Final = 24
@@ -196,7 +198,7 @@ class _Execution:
 def set_limits(limits: Mapping[str, tuple[int, int]]) -> None:
     """Apply resource limits to this process, capped at the hard limits that it cannot raise."""
     for name, (soft, hard) in limits.items():
-        number = getattr(resource, f"RLIMIT_{name}")
+        number = _RLIMIT_RTTIME if name == "RTTIME" else getattr(resource, f"RLIMIT_{name}")
         try:
             resource.setrlimit(number, (soft, hard))
         except ValueError:

@@ -233,6 +233,16 @@ def test_impossible_mounts_are_rejected(lines, reason):
 
 
 @pytest.mark.ci
+def test_real_time_limit_is_set_if_python_lacks_the_constant():
+    code = (
+        "import resource; vars(resource).pop('RLIMIT_RTTIME', None);"
+        "from kvraft.layers.fleet.process.execution import set_limits;"
+        "set_limits({'RTTIME': (5, 7)}); print(*open('/proc/self/limits').read().split())"
+    )
+    assert b"Max realtime timeout 5 7" in subprocess.check_output([sys.executable, "-c", code])
+
+
+@pytest.mark.ci
 def test_mount_error_names_missing_cap_sys_admin():
     code = (
         "from kvraft.layers.fleet.process.mount_namespace import unshare_mounts; unshare_mounts()"
