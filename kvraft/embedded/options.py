@@ -31,6 +31,7 @@ class ClusterOptions(TypedDict, total=False):
 
     heartbeat_interval: Duration
     election_timeout: Duration
+    member_max_behind: Duration
     max_snapshots: int | None
     max_wals: int | None
     wal_retention: Duration

@@ -53,6 +53,9 @@ FUTURE_REVISION: Final = Status(
     "etcdserver: mvcc: required revision is a future revision",
 )
 TTL_TOO_LARGE: Final = Status(Code.OUT_OF_RANGE, "etcdserver: too large lease TTL")
+# etcd's Go client repeats a write at its next endpoint only after this error of gRPC. So it must
+# never end a call that may have been executed.
+NOT_SENT: Final = Status(Code.UNAVAILABLE, "there is no connection available")
 NO_LEADER: Final = Status(Code.UNAVAILABLE, "etcdserver: no leader")
 STOPPED: Final = Status(Code.UNAVAILABLE, "etcdserver: server stopped")
 TIMED_OUT: Final = Status(Code.UNAVAILABLE, "etcdserver: request timed out")

@@ -146,6 +146,7 @@ class ReplicaSettings(NamedTuple):
     # `memory_limit_bytes` is the memory limit of the process. It is 0 if there is no limit, or if
     # the member is embedded in an application.
     memory_limit_bytes: int = 0
+    max_behind_s: int = 0  # see `staleness.py`; 0: no limit
 
 
 class Replica:

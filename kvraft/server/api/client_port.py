@@ -13,6 +13,7 @@ from typing import Any, Final, Protocol
 
 from kvraft.lib.http.guards import Guards
 from kvraft.lib.http.slots import connection_cap
+from kvraft.lib.program.logs import ThrottledLog, logger
 from kvraft.server.api.access import AccessControl
 from kvraft.server.api.auth import add_auth_routes
 from kvraft.server.api.backup import BackupSlots, add_backup_route
@@ -26,12 +27,16 @@ from kvraft.server.api.status_routes import add_status_routes
 from kvraft.server.api.v2_gate import V2Gate
 from kvraft.server.http.exchange import Exchange
 from kvraft.server.http.port import Port
-from kvraft.server.http.response import JSON, LAST_CHUNK, METRICS, status_line
+from kvraft.server.http.response import JSON, LAST_CHUNK, METRICS, UNAVAILABLE_HEADER, status_line
 from kvraft.server.http.router import Router
 
 # A member's client port limits request bodies to this size, which is Go 1.19's limit for a form.
 # Some routes have a lower limit, and gRPC calls have their own.
 MAX_FORM_BYTES: Final = 10 << 20
+
+_log = logger("etcdserver")
+# Writes that the v2 quota rejects get one log line per interval, because their clients retry.
+QUOTA_LOG_INTERVAL_S: Final = 60
 
 
 class Upstream(Protocol):
@@ -66,6 +71,7 @@ class ClientPort(Port):
         self._upstream = upstream
         forward = None if upstream is None else upstream.forward
         self.serves_reads = upstream is None
+        self.sends_clients_away = False  # see `set_rejection_reason`
         self.header_cache: dict[bytes, int] = {}
         """The bytes after the target of earlier plain requests, and the size of their bodies."""
         router: Router[MemberConnection] = Router()
@@ -84,6 +90,13 @@ class ClientPort(Port):
         )
         self.metrics = HttpMetrics()
         self.slow = SlowRequests(service)
+        self.quota_log = ThrottledLog(
+            loop,
+            logger("etcdserver"),
+            "rejected a write: %s",
+            "rejected more writes (%d): %s",
+            QUOTA_LOG_INTERVAL_S,
+        )
         self.startup = startup = StartupQueue(service, loop)
         self.keys = Keys(service, startup, self.budget)
         self.access = AccessControl(service, loop, startup)
@@ -107,8 +120,24 @@ class ClientPort(Port):
     def _show_metrics(self, exchange: Exchange) -> None:
         metrics = self.metrics
         metrics.connections = len(self.connections)
+        metrics.max_connections = self.max_connections
         metrics.recursive_reads = self.keys.recursive_reads
         self.service.diagnostics.metrics(metrics, lambda text: exchange.respond(200, METRICS, text))
+
+    def set_rejection_reason(self, reason: str) -> None:
+        """Close the connections of v2 reads and watches, until the reason is empty again.
+
+        No error status would make clients such as Patroni try another member.
+        """
+        if reason and not self.sends_clients_away:
+            _log.warning("sending clients to other members: %s", reason)
+        elif self.sends_clients_away and not reason:
+            _log.info("serving clients again")
+        self.sends_clients_away = bool(reason)
+
+    def version_headers(self) -> bytes:
+        """Build the headers of `/version`, with which proxies probe a member."""
+        return JSON + b"%b: true\r\n" % UNAVAILABLE_HEADER if self.sends_clients_away else JSON
 
     def success_headers(self, index: int) -> bytes:
         """Build the headers of a successful response about keys."""
@@ -124,6 +153,7 @@ class ClientPort(Port):
     def stop(self) -> None:
         self.startup.close()
         self.access.close()
+        self.quota_log.close()
         super().stop()
 
     def _stop_fast_path(self) -> None:

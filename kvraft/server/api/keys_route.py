@@ -46,6 +46,12 @@ class KeysRoute:
         """Serve one request, whose method has been checked; `form` is a long form, parsed."""
         path = clean(exchange.path[len(PREFIX) :])
         method = exchange.method
+        # A HEAD of the root reports only the member's indices, which `kvraftctl top` shows.
+        is_read = method == b"GET" or (method == b"HEAD" and path != b"/")
+        if is_read and exchange.client_port.sends_clients_away:
+            exchange.abort_response()
+            return
+
         keys = self._keys
         change = None
         try:

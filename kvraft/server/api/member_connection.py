@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvraft.core.auth.permission import GUEST_BITS, SWITCH_BIT
 from kvraft.core.replica.outcomes import Unavailable
-from kvraft.core.store.errors import StoreError
+from kvraft.core.store.errors import ErrorKind, StoreError
 from kvraft.core.store.event import Event
 from kvraft.core.store.limits import VIEW_CHUNK_BYTES
 from kvraft.core.store.path import looks_clean
@@ -27,7 +27,7 @@ from kvraft.core.store.view import DirectoryView, NameListing
 from kvraft.lib.go.json_encoding import ESCAPE_SLICE_BYTES
 from kvraft.lib.http.guards import web_ui_stream_headers
 from kvraft.lib.program.memory import report_exhaustion
-from kvraft.server.api.access import NeededPermission
+from kvraft.server.api.access import NeededPermission, client_address
 from kvraft.server.api.errors import (
     RAFT_INTERNAL,
     STORE_ERRORS,
@@ -52,6 +52,7 @@ from kvraft.server.api.request_metrics import (
     METHOD_LABELS,
     OTHER,
     PUT,
+    QGET,
     WATCH,
     kind_of_get,
 )
@@ -191,6 +192,17 @@ class MemberConnection(ForwardingConnection):
         if self._passes_guards(request):
             self.port.serve(self)
 
+    def check_deadline(self, now_s: float) -> None:
+        """Also end a watch or a waiting quorum read while the member sends its clients away."""
+        if self.client_port.sends_clients_away:
+            stream = self._stream
+            if isinstance(stream, WatchResponse):
+                stream.shut_down()
+            elif stream is None and self._active and self._kind == QGET:
+                self.abort()
+                return
+        super().check_deadline(now_s)
+
     # --- the fast path -----------------------------------------------------------------
 
     def _serve_repeated(self, data: bytes) -> bool:
@@ -268,6 +280,8 @@ class MemberConnection(ForwardingConnection):
         if self._credentials:
             self.fields = [(b"Authorization", self._credentials)]  # for reauthorization
         if method == b"GET":
+            if self.client_port.sends_clients_away:
+                return False
             if not query:
                 if guarded and not self._is_allowed(path[8:]):
                     return False
@@ -432,6 +446,8 @@ class MemberConnection(ForwardingConnection):
 
     def _respond_with_failure(self, result: object) -> None:
         if isinstance(result, StoreError):
+            if result.kind is ErrorKind.QUOTA_EXCEEDED:
+                self.client_port.quota_log.warn(result.cause.decode())
             self.on_error(STORE_ERRORS[result.kind], result.cause, result.index)
         else:
             assert isinstance(result, Unavailable)
@@ -531,8 +547,9 @@ class MemberConnection(ForwardingConnection):
             method = self.method.decode() if kind == OTHER else METHOD_LABELS[kind]
             reads = kind == OTHER and self.method == b"GET" and self.path not in _QUORUM_PROBES
             local = reads or kind in (GET, HEAD)
-            self.client_port.metrics.slow += 1
-            self.client_port.slow.note(method, self.path, self._began_s, took_s, client_s, local)
+            port, address = self.client_port, client_address(self.transport)
+            port.metrics.slow += 1
+            port.slow.note(method, self.path, self._began_s, took_s, client_s, local, address)
 
 
 class GatedConnection(MemberConnection):

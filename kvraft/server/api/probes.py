@@ -13,6 +13,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final
 
+from kvraft.core.replica.staleness import TOO_STALE
 from kvraft.lib.go.json_encoding import go_json
 from kvraft.server.api.request_metrics import HttpMetrics
 from kvraft.server.api.service import Service
@@ -94,6 +95,9 @@ def _serve_health(
     is_local = "true" in _values(exchange, b"serializable")
     # A local probe may decide on liveness, and a restart does not help a cluster to enable v3.
     cause = _rejection_reason(service, None if is_local else awaits_v3, ignore_quota=ignore_quota)
+    # Nor does a restart bring back a quorum.
+    if is_local and cause == TOO_STALE:
+        cause = ""
     if not (cause or is_local) and service.awaits_vote:
         cause = _AWAITS_VOTE
 

@@ -36,7 +36,7 @@ class StatusRoutes:
             "etcdserver": SERVER_VERSION,
             "etcdcluster": self._service.cluster_version or "not_decided",
         }
-        exchange.respond(200, JSON, go_json(document))
+        exchange.respond(200, exchange.client_port.version_headers(), go_json(document))
 
     def v3_is_off(self, exchange: MemberConnection) -> None:
         """Serve the JSON gateway's paths where `server.v3` does not."""

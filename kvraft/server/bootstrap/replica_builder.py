@@ -117,6 +117,7 @@ def replica_settings(settings: ServerSettings) -> ReplicaSettings:
         max_pending_bytes=settings.memory.pending_bytes,
         max_retained_bytes=settings.memory.retained_bytes or settings.total_quota_bytes,
         memory_limit_bytes=settings.memory.total_bytes,
+        max_behind_s=settings.member_max_behind_s,
     )
 
 

@@ -173,6 +173,13 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
                 "Milliseconds without a leader before an election, from 5 heartbeat "
                 "intervals to 50000",
             ),
+            _time(
+                "member-max-behind",
+                0,
+                "s",
+                "Staleness in seconds beyond which a member sends its clients away; 0 disables "
+                "the limit",
+            ),
             _urls("listen-peer-urls", DEFAULT_PEER_URLS, "URLs to listen on for other members"),
             _urls("listen-client-urls", DEFAULT_CLIENT_URLS, "URLs to listen on for clients"),
             _urls(

@@ -54,6 +54,8 @@ MAX_TOKEN_TTL_S: Final = 10**9
 # A shorter `--wal-retention`, other than 0, causes a warning: it leaves no time to notice a
 # mistake, and the number was probably meant as hours.
 _SHORT_RETENTION_S: Final = 300
+# An election begins up to two election timeouts after the leader has failed, and then takes a while.
+_FAILOVER_ELECTIONS: Final = 3
 _SEE_HELP: Final = "See 'etcd --help'."
 
 
@@ -164,6 +166,7 @@ class ServerSettings(NamedTuple):
     # never exceeds its own quota.
     min_quota_bytes: int = 0
     disable_v2: bool = False  # see `api.v2_gate`
+    member_max_behind_s: int = 0
 
     @property
     def required_files(self) -> tuple[int, int]:
@@ -360,6 +363,7 @@ def build_settings(flags: FlagSet, has_etcd3_flags: bool) -> ServerSettings:
         proxy_read_timeout_ms=flags.number("proxy-read-timeout"),
         wal_retention_s=_wal_retention_s(flags),
         max_behind_s=flags.number("max-behind"),
+        member_max_behind_s=_member_max_behind_s(flags, election_ms),
         log_level=server_flags.LOG_LEVELS[level],
         log_outputs=_log_outputs(flags),
         log_format=_log_format(flags),
@@ -570,6 +574,17 @@ def _wal_retention_s(flags: FlagSet) -> int:
     seconds = flags.number("wal-retention")
     if 0 < seconds < _SHORT_RETENTION_S:
         text = f"--wal-retention is only {seconds} seconds; for hours, add the unit, as in 24h"
+        flags.lines.append(LogLine(logging.WARNING, "etcdmain", text))
+    return seconds
+
+
+def _member_max_behind_s(flags: FlagSet, election_ms: int) -> int:
+    seconds = flags.number("member-max-behind")
+    if 0 < seconds * 1000 < _FAILOVER_ELECTIONS * election_ms:
+        text = (
+            f"with --member-max-behind {seconds}, an ordinary election may send clients away; "
+            f"set it to at least {_FAILOVER_ELECTIONS} times --election-timeout"
+        )
         flags.lines.append(LogLine(logging.WARNING, "etcdmain", text))
     return seconds
 

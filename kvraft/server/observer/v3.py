@@ -23,7 +23,14 @@ from itertools import count
 from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import quote
 
-from kvraft.core.mvcc.errors import NOT_FOR_LEARNER, TOO_MANY_REQUESTS, Code, RpcError, Status
+from kvraft.core.mvcc.errors import (
+    NOT_FOR_LEARNER,
+    NOT_SENT,
+    TOO_MANY_REQUESTS,
+    Code,
+    RpcError,
+    Status,
+)
 from kvraft.core.mvcc.messages import ANONYMOUS, Caller, EmptyRequest
 from kvraft.core.replica import replica as causes
 from kvraft.lib import protobuf
@@ -315,7 +322,8 @@ class CallForwarder:
                 if response.status == 200:
                     return pieces
                 failure = _error_of(response)
-                if failure.message in (NO_GRPC, NOT_FOR_LEARNER.message):  # nothing was executed
+                # After these errors, nothing was executed.
+                if failure.message in (NO_GRPC, NOT_FOR_LEARNER.message, NOT_SENT.message):
                     context.health.mark_unresponsive(endpoint)
                     continue
                 if failure.code != Code.UNAVAILABLE:

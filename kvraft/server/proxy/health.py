@@ -174,7 +174,7 @@ class HealthChecker:
 
     async def probe(self, endpoints: Iterable[str]) -> None:
         """Probe these endpoints concurrently, so that the director can order them."""
-        if tasks := [self._start_probe(endpoint) for endpoint in endpoints]:
+        if tasks := [self.start_probe(endpoint) for endpoint in endpoints]:
             await asyncio.wait(tasks)
 
     def mark_unresponsive(self, endpoint: str) -> None:
@@ -187,7 +187,7 @@ class HealthChecker:
             await asyncio.sleep(PROBE_TICK_S)
             await self.probe(self.pending.due_endpoints())
 
-    def _start_probe(self, endpoint: str) -> asyncio.Task[None]:
+    def start_probe(self, endpoint: str) -> asyncio.Task[None]:
         """Probe an endpoint, unless a probe is in flight."""
         task = self._probes.get(endpoint)
         if task is None:

@@ -41,6 +41,7 @@ from kvraft.server.bootstrap.initial_members import initial_peer_urls
 from kvraft.server.bootstrap.peer_documents import read_members
 from kvraft.server.http.listener import Listener, listen
 from kvraft.server.http.port import Port
+from kvraft.server.http.response import UNAVAILABLE_HEADER
 from kvraft.server.monitoring.port import MonitoringPort
 from kvraft.server.proxy.director import Director, own_address_predicate
 from kvraft.server.proxy.forwarder import ProxyContext
@@ -345,12 +346,15 @@ class ProxyServer(Server):
 
 
 async def _is_alive(upstream: Pool, endpoint: str) -> bool:
-    """Return whether a member responds to a request that costs it nothing."""
+    """Return whether a member responds to a request that costs it nothing, and takes clients."""
     try:
-        await get(upstream, endpoint, "/version", PROBE_TIMEOUT_S)
+        return _takes_clients(await get(upstream, endpoint, "/version", PROBE_TIMEOUT_S))
     except (ConnectError, ConnectionLost):
         return False
-    return True
+
+
+def _takes_clients(version: Response) -> bool:
+    return UNAVAILABLE_HEADER.decode().lower() not in version.headers
 
 
 async def _is_usable_for_v3(upstream: Pool, director: Director, endpoint: str) -> bool:
@@ -371,7 +375,7 @@ async def _is_ready_for_v3(upstream: Pool, endpoint: str) -> bool | None:
     with suppress(ConnectError, ConnectionLost):
         version = await get(upstream, endpoint, "/version", PROBE_TIMEOUT_S)
         is_ready = False
-        if serves_v3(version.body):
+        if serves_v3(version.body) and _takes_clients(version):
             quorum = await get(upstream, endpoint, "/readyz/linearizable_read", PROBE_TIMEOUT_S)
             is_ready = quorum.status == 200
     return is_ready

@@ -18,6 +18,7 @@ from kvraft.core.raft.core import Role
 from kvraft.core.raft.message import InstallSnapshot
 from kvraft.core.replica import limits as replica_limits
 from kvraft.core.replica.ready_loop import ReadyLoop
+from kvraft.core.replica.staleness import Staleness
 from kvraft.core.store.limits import RECLAIM_SLICE_NODES
 from kvraft.core.store.machine import declares_copy
 from kvraft.errors import DataLost
@@ -93,6 +94,8 @@ class Driver:
         self._wal_queue = make_log_queue(self._loop, "kvraft-wal")
         self._snapshot_queue = make_queue(self._loop, "kvraft-snapshot")
         self._loader = SnapshotLoader(replica, storage, self._snapshot_queue)
+        self._staleness = Staleness(replica)
+        self.rejection_reason = ""  # see `Staleness.rejection_reason`
         self.transfers = SnapshotTransfers(
             storage,
             self._snapshot_queue,
@@ -102,6 +105,7 @@ class Driver:
             on_unreadable=replica.core.report_snapshot_unreadable,
             on_fatal=self.fail,
         )
+        self.transfers.on_disk_full = self._staleness.note_disk_full
         self.space = SpaceReclaimer(storage, self._snapshot_queue)
         self._scheduled = False
         self._stopped = False
@@ -265,6 +269,7 @@ class Driver:
         self._metrics.record_starting(not self._replica.readiness.auth_is_current())
         self._replica.readiness.catch_up()
         self._replica.tick()
+        self._staleness.tick()
         self._metrics.record_disk_state(core.disk_transfers)
         self._compare_clocks()
         self._warn_of_skipped_command()
@@ -344,11 +349,14 @@ class Driver:
             self._metrics.record_apply_backlog(backlog)
         replica = self._replica
         leadership = (replica.core.term, replica.core.leader, replica.core.role)
+        rejection_reason = self._staleness.rejection_reason()
         if (
             replica.members is not self._members_seen
             or leadership != self._leadership_seen
             or replica.removals.rejected is not self._rejected_seen
+            or rejection_reason != self.rejection_reason
         ):
+            self.rejection_reason = rejection_reason
             self._rejected_seen = replica.removals.rejected
             self._leadership_seen = leadership
             self._metrics.record_leader(replica.core.leader)

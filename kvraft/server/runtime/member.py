@@ -154,6 +154,8 @@ class Member:
         # At most this many observers may follow this member.
         self.max_observers = 0
         self.report: Callable[[], bytes] | None = None  # makes the document at REPORT_PATH
+        # This receives `rejection_reason` whenever that may have changed.
+        self.on_rejection_change: Callable[[str], None] = lambda _: None
         self._campaign_timers: list[asyncio.TimerHandle] = []
         self._peer_servers: list[Listener] = []
         self._peer_connections: set[PeerConnection] = set()
@@ -409,12 +411,19 @@ class Member:
         self.read_barrier(finish)
 
     @property
+    def rejection_reason(self) -> str:
+        """Why this member sends its clients to other members; empty if it does not."""
+        return self._driver.rejection_reason
+
+    @property
     def write_rejection_reason(self) -> str:
-        """The reason for rejecting all writes, or those that need space; otherwise empty."""
+        """The reason for rejecting clients, all writes, or those that need space; else empty."""
         # Report a full disk first. Otherwise a NOSPACE reason, which `/readyz` ignores, would hide
         # it.
         if self._replica.disk_full:
             return DISK_FULL
+        if self.rejection_reason:
+            return self.rejection_reason
         v3 = self._replica.store.v3
         if v3 is not None and v3.alarms and self._replica.settings.enable_v3:
             return V3_NO_SPACE
@@ -554,6 +563,7 @@ class Member:
         return self._address_book.addresses(self._replica.members, self._replica.is_removed)
 
     def _on_cluster_change(self) -> None:
+        self.on_rejection_change(self.rejection_reason)
         try:
             if self._announcer.log_changes():
                 self._leader_start_time = datetime.now(UTC)

@@ -52,6 +52,7 @@ class SnapshotTransfers:
     ) -> None:
         """`on_received` gets each snapshot that is complete and durable; None is for `loader`."""
         self.disk_full_errors = 0  # while receiving snapshots
+        self.on_disk_full: Callable[[], None] = lambda: None
         # This is the sender of the snapshot that is arriving, or 0 if there is no transfer.
         self.sender_id = 0
         self._storage = storage
@@ -137,6 +138,7 @@ class SnapshotTransfers:
         except DiskFull as error:
             drop_tracebacks(error)
             self.disk_full_errors += 1
+            self.on_disk_full()
             if not self._no_space_logged:
                 _log.error("no space for a snapshot from the leader: %s; waiting for space", error)
             self._no_space_logged = True

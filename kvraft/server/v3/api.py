@@ -14,7 +14,7 @@ from kvraft.lib.program.logs import logger
 from kvraft.lib.program.process import report_failure
 from kvraft.server.api.probes import add_probe_routes
 from kvraft.server.api.v3_metrics import MethodMetrics, V3Metrics
-from kvraft.server.http.response import JSON, PLAIN_ERROR, V3_PREFIXES, V3_READ_ONLY_PREFIX
+from kvraft.server.http.response import PLAIN_ERROR, V3_PREFIXES, V3_READ_ONLY_PREFIX
 from kvraft.server.http.router import NOT_FOUND, reject_method
 from kvraft.server.v3.backend import Backend
 from kvraft.server.v3.call import Handler, Method
@@ -71,7 +71,7 @@ class V3Api:
         port.access.trusts_common_name = config.trusts_common_name
         port.max_call_bytes = backend.max_message_bytes
         port.serve_routes_over_http2()
-        port.router.add(b"/version", (b"GET",), _serve_version)
+        port.router.add(b"/version", (b"GET",), partial(_serve_version, port))
         add_probe_routes(port.router, port.service, port.metrics, replica.awaits_v3)
         for prefix in (*V3_PREFIXES, V3_READ_ONLY_PREFIX):
             methods = _by_gateway_path(writable if prefix in V3_PREFIXES else read_only)
@@ -186,6 +186,7 @@ def _method(route: Route, handler: Handler[object]) -> Method:
         is_streaming=route.is_streaming,
         may_block=route.may_block,
         is_public=route.is_public,
+        uses_keys=route.uses_keys,
         metrics=MethodMetrics(),
     )
 
@@ -198,6 +199,6 @@ def _by_gateway_path(methods: dict[Route, Method]) -> dict[bytes, Method]:
     return {path.encode(): each for route, each in methods.items() for path in route.paths.split()}
 
 
-def _serve_version(exchange: Exchange) -> None:
+def _serve_version(port: ClientPort, exchange: Exchange) -> None:
     document = {"etcdserver": SERVER_VERSION, "etcdcluster": CLUSTER_VERSION}
-    exchange.respond(200, JSON, go_json(document))
+    exchange.respond(200, port.version_headers(), go_json(document))

@@ -129,6 +129,10 @@ class Backend:
     def rejection(self) -> RpcError | None:
         """Return the error that ends all calls, if the store must not be used now."""
 
+    def key_rejection(self) -> RpcError | None:
+        """Return the error that ends the calls on keys, if clients must use another member."""
+        return None
+
     @abstractmethod
     def start_read_barrier(self, done: Barrier) -> None:
         """Call `done` once the store shows everything that was committed before this call."""
@@ -248,13 +252,16 @@ class Backend:
         return caller or (_UNKNOWN_TOKEN if token else Caller(common_name))
 
     def reject_if_cut_off(self) -> None:
-        """Fail a login or a new token at once if the disk keeps this member from catching up.
+        """Fail a login or a new token at once if this member cannot catch up.
 
         etcd's client logs in before it reopens its renewal stream. Its lease would expire within
         the request timeout, whereas another member can serve it.
         """
         if self.replica.readiness.is_cut_off():
             raise RpcError(Code.UNAVAILABLE, causes.DISK_STALLED)
+        if (rejection := self.key_rejection()) is not None:
+            # Raising `rejection` itself would form a reference cycle between it and this frame.
+            raise RpcError(rejection.code, rejection.message)
 
     def renew_token(self, token: bytes, share: float) -> Token | None:
         """Return a token unless it has expired, and renew it if less than this share of its TTL

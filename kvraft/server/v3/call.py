@@ -29,7 +29,7 @@ import asyncio
 import re
 from abc import abstractmethod
 from collections.abc import Callable, Coroutine
-from time import perf_counter
+from time import monotonic, perf_counter
 from typing import Final, Generic, NamedTuple, TypeVar, cast
 
 from kvraft.core.mvcc import errors
@@ -38,6 +38,7 @@ from kvraft.core.mvcc.messages import (
     ANONYMOUS,
     Caller,
     Command,
+    RangeRequest,
     ResponseHeader,
     TxnRequest,
     WatchResponse,
@@ -153,6 +154,7 @@ class Method(NamedTuple):
     # A public method needs no user, and ignores a token.
     is_public: bool = False
     metrics: MethodMetrics = MethodMetrics()  # `V3Api` gives each method its own
+    uses_keys: bool = False  # see `Backend.key_rejection`
 
 
 def untyped(handler: Handler[R]) -> Handler[object]:
@@ -187,6 +189,11 @@ class Call:
         self._timeout = timeout or b""
         self._began_s = backend.port.loop.time()
         self._timed_from_s = perf_counter()  # the loop's clock may count whole milliseconds
+        # For the slow request log: when the request was complete, and when only this process had
+        # work left. The second is 0 unless a task builds the response.
+        self._arrived_s = self._timed_from_s
+        self._building_since_s = 0.0
+        self._key = b""
         self._leader_seen_s = backend.port.now_s
         self._is_counted = False  # in `Backend.call_count`
         self._encoding_memory = Reservation(backend.port.response_buffers)  # until `_write`
@@ -241,6 +248,9 @@ class Call:
         Called at most once, possibly before any `_write`. Nothing is written afterwards.
         """
 
+    def _on_slow_end(self) -> None:
+        """Called as the method stops, if the call has exceeded the limit for slow requests."""
+
     def _common_name(self) -> str:
         """Return the user that the client's certificate names; empty if that does not count."""
         return ""
@@ -271,6 +281,10 @@ class Call:
             self.end(rejection)
         elif self._requires_leader and not backend.has_leader() and backend.is_started():
             self.end(RpcError(*errors.NO_LEADER))
+        elif (rejection := self._key_rejection()) is not None:
+            # gRPC clients repeat reads and streams after any Unavailable, so those get the cause.
+            is_read = self.method.is_streaming or self.method.request is RangeRequest
+            self.end(rejection if is_read or not self.is_binary else RpcError(*errors.NOT_SENT))
         else:
             backend.call_count += 1
             self._is_counted = True
@@ -279,6 +293,10 @@ class Call:
                 self._begin()
             else:
                 self._spawn(self._admit())
+
+    def _key_rejection(self) -> RpcError | None:
+        rejection = self.backend.key_rejection()
+        return rejection if rejection is not None and self.method.uses_keys else None
 
     def _decode_binary(self, data: bytes) -> Message | LongRequest:
         """Return the request in a message, or a `LongRequest`. Raises DecodeError."""
@@ -302,7 +320,10 @@ class Call:
     def _stop(self, code: int) -> None:
         metrics = self.method.metrics
         metrics.handled[code] += 1
-        metrics.durations.observe(perf_counter() - self._timed_from_s)
+        took_s = perf_counter() - self._timed_from_s
+        metrics.durations.observe(took_s)
+        if took_s > self.backend.port.slow.limit_s and not self._awaits_request:
+            self._on_slow_end()
         self.has_ended = True
         self._awaits_request = False
         self._read = None
@@ -316,6 +337,18 @@ class Call:
         if self._job is not None:
             self._job.close()
             self._job = None
+
+    def _log_if_slow(self, verb: str, path: bytes, client_s: float) -> None:
+        """Count and log a call that was slow, unless its method waits by design."""
+        port, now_s = self.backend.port, perf_counter()
+        took_s = now_s - self._arrived_s
+        if took_s <= port.slow.limit_s or self.method.is_streaming or self.method.may_block:
+            return
+        # A large listing spends most of its time after the read barrier, so no quorum is to blame.
+        local = self._building_since_s > 0 and now_s - self._building_since_s > took_s / 2
+        began_s, address, user = monotonic() - took_s, self.address(), self.caller.name
+        port.metrics.slow += 1
+        port.slow.note(verb, path, began_s, took_s, client_s, local, address, user, self._key)
 
     def shut_down(self) -> None:
         """End the call if it might never end by itself, because the port is draining."""
@@ -334,7 +367,7 @@ class Call:
         timeout = _TIMEOUT.fullmatch(self._timeout)
         if timeout and now_s - self._began_s > int(timeout[1]) * _UNITS_S[timeout[2]]:
             self.end(RpcError(Code.DEADLINE_EXCEEDED, "context deadline exceeded"))
-        elif (rejection := self.backend.rejection()) is not None:
+        elif (rejection := self.backend.rejection() or self._key_rejection()) is not None:
             self.end(rejection)
         elif not self._requires_leader or self.backend.has_leader():
             self._leader_seen_s = now_s
@@ -344,6 +377,7 @@ class Call:
     def wake(self) -> None:
         """Signal input, room for output or other work: serve a unary request, or end `wait`."""
         if self._awaits_request:
+            self._arrived_s = perf_counter()
             self._serve_request()
         elif self._waiter is not None:
             waiter, self._waiter = self._waiter, None
@@ -379,6 +413,7 @@ class Call:
             if isinstance(request, LongRequest):
                 self._task = self.backend.port.loop.create_task(self._serve_long_request(request))
             else:
+                self._key = _first_key(request)
                 self._carry_out(self.method.handler(request, self))
         except Exception as failure:
             self._fail(failure)
@@ -388,6 +423,7 @@ class Call:
         backend = self.backend
         try:
             request = await backend.run(long.decoding, self.share)
+            self._key = _first_key(request)
             await backend.wait_for_turn(self.share)
             began_s = perf_counter()
             plan = self.method.handler(request, self)
@@ -439,6 +475,7 @@ class Call:
         if self.input_ended and self.send_if_small(result):
             self.end(None)
         else:
+            self._building_since_s = perf_counter()
             self.count_records(record_count(result))
             self._spawn(self._send(result))
 
@@ -461,6 +498,7 @@ class Call:
         try:
             result = await job
             if result is not None:
+                self._building_since_s = perf_counter()
                 await self._send(result)
         except Exception as failure:
             self._task = None
@@ -657,6 +695,20 @@ class RequestStream(Generic[M]):
         while (request := self._call._poll_required()) is None:
             await self._call.wait()
         return cast(M, request)
+
+
+def _first_key(request: object) -> bytes:
+    """Return the key of a request, or the first key of a Txn; empty if there is none."""
+    while type(request) is TxnRequest:
+        if request.compare:
+            return request.compare[0].key
+        operations = request.success or request.failure
+        if not operations:
+            return b""
+        op = operations[0]
+        request = op.request_range or op.request_put or op.request_delete_range or op.request_txn
+    key: bytes = getattr(request, "key", b"")
+    return key
 
 
 def _rpc_error_for(error: DecodeError) -> RpcError:

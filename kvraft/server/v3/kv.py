@@ -58,6 +58,8 @@ TRIM_POLL_S: Final = 0.02
 # during an election.
 MIN_TTL_ELECTIONS: Final = 1.5
 
+_TIMED_OUT: Final = Unavailable(errors.TIMED_OUT.message, definite=False)
+
 
 class KvReads:
     """The methods that need only the local store."""
@@ -218,6 +220,9 @@ class KvWrites:
                 )
                 while (outcome := renewal.outcome) is None:
                     await call.wait()
+                if outcome == _TIMED_OUT and not backend.has_leader():
+                    # Some clients give up their leadership only on this text of etcd.
+                    raise RpcError(*errors.NO_LEADER)
                 reply = _reply_of(outcome)
                 await call.send_all(self._responses(lease_ids, reply.ttls_s))
                 responded_s = backend.port.loop.time()

@@ -54,8 +54,13 @@ class MemberBackend(Backend):
         return self.replica.core.leader != 0
 
     def rejection(self) -> RpcError | None:
-        """A member serves serializable reads however stale, except while it loads a snapshot."""
+        """Return an error while the member loads a snapshot."""
         return RpcError(Code.UNAVAILABLE, LOADING) if self.replica.readiness.is_loading else None
+
+    def key_rejection(self) -> RpcError | None:
+        """See `Backend.key_rejection`."""
+        reason = self.member.rejection_reason
+        return RpcError(Code.UNAVAILABLE, f"kvraft: {reason}") if reason else None
 
     def start_read_barrier(self, done: Barrier) -> None:
         """See `Backend.start_read_barrier`."""

@@ -64,6 +64,14 @@ class Route(NamedTuple):
     may_block: bool = False
     is_public: bool = False
 
+    @property
+    def uses_keys(self) -> bool:
+        """Whether it needs current keys or leases. A renewal needs only the leader's reply."""
+        name = self.name
+        return name.startswith((KV, WATCH, LEASE, LOCK, ELECTION)) and not name.endswith(
+            "KeepAlive"
+        )
+
 
 def _unary(
     name: str,
@@ -119,6 +127,7 @@ def _not_served(name: str, path: str, advice: str) -> Route:
 
 
 KV: Final = "etcdserverpb.KV/"
+WATCH: Final = "etcdserverpb.Watch/"
 LEASE: Final = "etcdserverpb.Lease/"
 LOCK: Final = "v3lockpb.Lock/"
 ELECTION: Final = "v3electionpb.Election/"
@@ -135,8 +144,7 @@ ROUTES: Final = (
     _unary(KV + "Txn", "kv/txn", mvcc.TxnRequest,
            read=lambda s: s.kv.read_only_txn, member=lambda s: s.kv.txn),
     _unary(KV + "Compact", "kv/compaction", mvcc.CompactionRequest, member=lambda s: s.kv.compact),
-    _stream("etcdserverpb.Watch/Watch", "watch", mvcc.WatchRequest,
-            read=lambda s: s.watches.watch),
+    _stream(WATCH + "Watch", "watch", mvcc.WatchRequest, read=lambda s: s.watches.watch),
 
     _unary(LEASE + "LeaseGrant", "lease/grant", mvcc.LeaseGrantRequest,
            member=lambda s: s.kv.grant),

@@ -1,0 +1,62 @@
+"""Decides when a member sends its clients away, because it cannot keep up with the cluster.
+
+Clients switch to another member only after a failed connection, a timeout, or v3's Unavailable.
+A member that kept responding would leave them with stale reads and silent watches.
+
+A member was *current* at a tick if a read barrier that began then has succeeded. That covers every
+cause of staleness, and needs no writes. Time is counted in ticks, so a pause does not count.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from kvraft.core.replica.outcomes import Unavailable
+    from kvraft.core.replica.replica import Replica
+
+OUT_OF_SPACE: Final = "this member is behind the cluster because it ran out of disk space"
+TOO_STALE: Final = "this member has not been current for longer than --member-max-behind"
+
+
+class Staleness:
+    """Tracks when one member was last current."""
+
+    def __init__(self, replica: Replica) -> None:
+        settings = replica.settings
+        self._replica = replica
+        self._limit_ms = settings.max_behind_s * 1000
+        self._tick_ms = settings.tick_ms
+        self._current_tick = replica.core.ticks
+        self._disk_full_tick = -1
+
+    def tick(self) -> None:
+        """Start a read barrier if its outcome matters. The request timeout limits their number."""
+        replica = self._replica
+        if replica.disk_full:
+            self.note_disk_full()
+        if self._limit_ms or self._is_out_of_space():
+            replica.read_barrier(partial(self._on_barrier, replica.core.ticks))
+
+    def note_disk_full(self) -> None:
+        """Record that the log or a received snapshot does not fit on the disk."""
+        self._disk_full_tick = self._replica.core.ticks
+
+    def rejection_reason(self) -> str:
+        """Return why clients must use another member; empty if they may stay."""
+        core = self._replica.core
+        # Without another leader, no member is known to be better than this one.
+        if self._is_out_of_space() and core.leader and core.leader != core.member_id:
+            return OUT_OF_SPACE
+        if 0 < self._limit_ms < (core.ticks - self._current_tick) * self._tick_ms:
+            return TOO_STALE
+        return ""
+
+    def _is_out_of_space(self) -> bool:
+        """True while the disk is full, and afterwards until the member has caught up."""
+        return self._replica.disk_full or self._disk_full_tick >= self._current_tick
+
+    def _on_barrier(self, began_tick: int, failure: Unavailable | None) -> None:
+        if failure is None:
+            self._current_tick = began_tick
