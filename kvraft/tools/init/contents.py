@@ -14,6 +14,7 @@ CLIENT_PORT: Final = 2379
 PEER_PORT: Final = 2380
 _TLS: Final = "/etc/kvraft/tls"
 MEMBERS_CA: Final = f"{_TLS}/members-ca.pem"
+OWN_SETTINGS_HEADING: Final = b"\n# From "
 _PUSH_FUNCTIONS: Final = r"""
 usage() {
     echo "usage: $0 [--dry-run] [--start | --restart] [NAME...]; the names are $machines" >&2
@@ -31,11 +32,13 @@ done
 CDPATH='' cd -- "$(dirname -- "$0")" || exit
 export RSYNC_RSH="${RSYNC_RSH:-ssh -o ConnectTimeout=10 -o ServerAliveInterval=10}"
 
-# These run on the machines. A member that is still waiting to start has read its old settings.
-sudo='$([ "$(id -u)" = 0 ] || [ -w /etc/kvraft ] || echo sudo -n)'
+# These run on the machines. Only root and the user kvraft can create keys that the member can read.
+is_owner='{ [ "$(id -un)" = kvraft ] && [ -w /etc/kvraft ]; }'
+sudo='$([ "$(id -u)" = 0 ] || '$is_owner' || echo sudo -n)'
 reload="if systemctl is-active --quiet kvraft; then $sudo systemctl reload kvraft"
 case $mode in
     "") apply="$reload; fi && sync" ;;
+    # A member that is still waiting to start has read its old settings.
     --start) apply="$reload; else $sudo systemctl restart --no-block kvraft; fi &&
         $sudo systemctl enable --quiet kvraft && sync" ;;
     --restart) apply="sync && $sudo timeout 300 systemctl restart kvraft" ;;
@@ -45,6 +48,15 @@ remote() { eval "$RSYNC_RSH"' "$@"'; }
 bracket() { case $1 in *:*) echo "[$1]" ;; *) echo "$1" ;; esac; }
 copy() { label=$1; shift; rsync -ac ${dry:+--dry-run "--out-format=$label: %n"} "$@"; }
 stop() { echo "stopped: $1; the remaining machines are unchanged" >&2; exit 1; }
+
+not_ready() {
+    cat >&2 <<END
+To start members that are down, run $0 --start.
+If running members need the new settings to become ready, for example to free their disks,
+run $0 without options, and then on each of those members: systemctl restart --no-block kvraft
+END
+    stop "cannot restart $1 until $2 is ready"
+}
 
 report() {
     if [ "$1" = 0 ]; then
@@ -77,8 +89,7 @@ push() {
     if [ "$mode$dry" = --restart ]; then
         # The machine itself may be down, so that a corrected setting can repair it.
         for host in $members; do
-            [ "$host" = "$2" ] || ready "$host" ||
-                stop "cannot restart $1 until $host is ready (--start starts members that are down)"
+            [ "$host" = "$2" ] || ready "$host" || not_ready "$1" "$host"
         done
         [ ! -t 2 ] || echo "restarting $1 on $2, and waiting up to five minutes for it" >&2
         update "$1" "$2" && ready "$2" ||

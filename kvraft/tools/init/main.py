@@ -157,8 +157,8 @@ def _run(directory: Path, flags: argparse.Namespace) -> int:
             files[STATE] = cluster.encode()
         if cluster.proxies != json.loads(read(PROXIES) or b"{}"):
             files[PROXIES] = json.dumps(cluster.proxies).encode() + b"\n"
-        files |= planned.files
         _validate_settings(cluster, inputs, planned, old_hosts, renew=flags.renew)
+        files |= planned.files
         restart = _needs_restart(directory, files, added)
         _write(directory, files, deleted)
         for ca in CAS if flags.drop_old_ca else ():
@@ -198,14 +198,22 @@ def _apply(
 def _validate_settings(
     cluster: Cluster, inputs: Inputs, planned: Plan, old_hosts: dict[str, str], *, renew: bool
 ) -> None:
-    """Raise CallerError for an error in a generated file, and print the other problems."""
+    """Raise CallerError for an error in a planned file, and print the other problems."""
     warnings: dict[str, list[str]] = {}
     for name in cluster.machines():
         path, lost = f"{name}/kvraft.env", {old_hosts.get(name, "")} - {"", *cluster.hosts(name)}
-        data, is_proxy = inputs.read(path) or b"", name in cluster.proxies
-        # A setting that an earlier release accepted must not keep certificates from being renewed.
+        previous, is_proxy = inputs.read(path) or b"", name in cluster.proxies
+        # A file that stays as it is must not keep certificates from being renewed.
         only_warns = path in planned.edited or (renew and path not in planned.files)
-        for text, is_error in validation.problems(data, is_proxy=is_proxy, old_hosts=lost):
+        for own in ("local.env", f"{name}/local.env"):
+            for number, problem in validation.misread_lines(inputs.read(own) or b"", previous):
+                text = f"line {number} of {own}: {problem.text}"
+                if problem.is_error and not only_warns:
+                    raise CallerError(f"cannot use {text}")
+                warnings.setdefault(f"systemd misreads {text}", []).append(path)
+        data = planned.files.get(path, previous)
+        problems = validation.problems(data, previous, is_proxy=is_proxy, old_hosts=lost)
+        for text, is_error in problems:
             if is_error and not only_warns:
                 raise CallerError(f"cannot use local.env or {name}/local.env: {text}")
             warnings.setdefault(text, []).append(path)

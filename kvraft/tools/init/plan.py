@@ -23,7 +23,6 @@ from hashlib import sha256
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.errors import CallerError
-from kvraft.layers.fleet.process.command_line import read_environment_file
 from kvraft.tools.init import contents
 from kvraft.tools.init.cluster import Cluster
 
@@ -34,7 +33,6 @@ CAS: Final = ("members", "clients")
 STATE: Final = "ca/cluster.json"
 PROXIES: Final = "ca/proxies.json"
 PUSH: Final = "push.sh"
-_QUOTED: Final = re.compile(r"""(".*?"|'.*?')""")
 
 
 class Certificate(NamedTuple):
@@ -256,31 +254,12 @@ def _proxy_ca_files(cluster: Cluster) -> Iterator[tuple[str, str]]:
 
 def _own_settings(inputs: Inputs, path: str) -> bytes:
     """Return the text to append for one of the operator's files. Raises CallerError."""
-    text = _normalize(inputs.read(path) or b"")
-    for number, line in enumerate(text.splitlines(), 1):
-        if not _is_one_setting_or_comment(line.strip().decode(errors="surrogateescape")):
-            raise CallerError(
-                f"cannot use line {number} of {path}: write either one NAME=VALUE or one comment "
-                "on each line, in UTF-8, without export or a final backslash, and close each quote"
-            )
-    text = text.strip()
+    text = _normalize(inputs.read(path) or b"").strip()
     if found := re.search(rb"(?m)^\s*(ETCD_(?:NAME|INITIAL_CLUSTER\w*|INITIAL_ADV\w*))\s*=", text):
         raise CallerError(
             f"cannot use {path}: kvraft init manages {found[1].decode()}; remove that line"
         )
-    return text and b"\n# From %b:\n%b\n" % (path.encode(), text)
-
-
-def _is_one_setting_or_comment(line: str) -> bool:
-    """Whether systemd reads a line as it appears, and leaves the next line intact."""
-    variables = read_environment_file(f"{line}\n_NEXT=")
-    if variables.pop("_NEXT", None) is None or "\0" in line:
-        return False
-    if not line or line.startswith(("#", ";")):
-        return True
-    # systemd drops the whole file if a value is not UTF-8, and makes a comment part of the value.
-    line = line.expandtabs()
-    return bool(variables) and line.isprintable() and " #" not in _QUOTED.sub("_", line)
+    return text and b"%b%b:\n%b\n" % (contents.OWN_SETTINGS_HEADING, path.encode(), text)
 
 
 def _other_files(cluster: Cluster, inputs: Inputs) -> Iterator[tuple[str, bytes]]:

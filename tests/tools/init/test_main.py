@@ -523,16 +523,11 @@ def test_own_settings_override_the_generated_ones_and_survive_changes(site, caps
 
 
 @pytest.mark.ci
-def test_a_renewal_only_warns_of_a_setting_that_an_earlier_release_wrote(site, capsys, monkeypatch):
-    (site / "local.env").write_text("ETCD_BACKUP_NOTE=x\n")
+@pytest.mark.parametrize("line", ['Environment="ETCD_UI=off"', "EnvironmentFile=/etc/default/etcd"])
+def test_a_line_from_a_systemd_unit_is_rejected(site, capsys, line):
+    (site / "local.env").write_text(f"ENVIRONMENT=production\n{line}")
     assert init(site, "--renew") == 1
-    with monkeypatch.context() as patch:
-        patch.setattr("kvraft.tools.init.validation.problems", lambda *_, **__: ())
-        assert init(site) == 0
-    capsys.readouterr()
-    assert "a/tls/peer.pem" in changes(site, "--renew")
-    assert "unrecognized environment variable ETCD_BACKUP_NOTE" in capsys.readouterr().err
-    assert init(site) == 1
+    assert "cannot use line 2 of local.env: Environment" in capsys.readouterr().err
 
 
 @pytest.mark.ci
@@ -684,7 +679,7 @@ case "${0##*/} $*" in $FAILING) exit 1 ;; esac
 STAND_INS = dict.fromkeys(("rsync", "curl", "sudo", "sync"), LOGGER) | {
     "ssh": LOGGER + 'for command; do :; done; [ -z "$REMOTE" ] || sh -c "$command"',
     "systemctl": "exit 3",
-    "id": "echo 1000",
+    "id": '[ "$1" = -un ] && echo "${SSH_USER:-deploy}" || echo 1000',
     "grep": "exit 1",
     "sleep": "",
     # Each reading of the clock is later than the last by more than any timeout.
@@ -721,7 +716,6 @@ def test_the_script_copies_to_each_machine_and_starts_only_on_request(site):
 
 
 @pytest.mark.ci
-@pytest.mark.skipif(os.access("/etc/kvraft", os.W_OK), reason="this user needs no sudo")
 def test_the_script_uses_sudo_and_restarts_a_member_that_waits_to_start(site):
     done, calls = push(site, "--start", "a", REMOTE="runs", RSYNC_RSH="ssh -i 'my key'")
     assert done.stdout == "updated a on 10.0.0.1\n"
@@ -732,6 +726,22 @@ def test_the_script_uses_sudo_and_restarts_a_member_that_waits_to_start(site):
         "sudo -n systemctl enable --quiet kvraft",
         "sync ",
     ]
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(("user", "uses_sudo"), [("deploy", True), ("kvraft", False)])
+def test_a_writable_directory_replaces_sudo_only_for_the_members_user(site, user, uses_sudo):
+    script = site / "push.sh"
+    script.write_text(script.read_text().replace("/etc/kvraft", str(site.parent)))
+    _, calls = push(site, "--start", "a", REMOTE="runs", SSH_USER=user)
+    assert any(call.startswith("sudo") for call in calls) == uses_sudo
+
+
+@pytest.mark.ci
+def test_the_script_names_a_way_to_new_settings_while_no_member_is_ready(site):
+    done, _ = push(site, "--restart", failing="curl*")
+    assert f"run {site}/push.sh without options, and then" in done.stderr
+    assert push(site, failing="curl*")[0].stdout.count("updated") == 3
 
 
 @pytest.mark.ci
