@@ -163,12 +163,12 @@ def test_readme_speeds_match_the_benchmarks_page() -> None:
     row = r"^\| ([^|]+?) +\|(?: +[\d,]+ \|){3} +([\d.]+) \| +([\d.]+) \|"
     measured = {name: ratios for name, *ratios in re.findall(row, text, re.MULTILINE)}
     readme = (ROOT / "README.md").read_text()
-    cells = re.findall(r"^\| ([^|]+) \| ([\d.]+) \| ([\d.]+) \|$", readme, re.MULTILINE)
-    shown = {name: ratios for name, *ratios in cells if name in measured}
-    assert shown or not measured
-    assert shown == {name: [f"{float(ratio):.1f}" for ratio in measured[name]] for name in shown}
+    ratio, worst = min((float(ratios[0]), name) for name, ratios in measured.items())
+    assert f"worst ratio is {ratio:.1f} ({worst})" in readme
     means = [
         statistics.geometric_mean(map(float, each)) for each in zip(*measured.values(), strict=True)
     ]
-    assert f"all {len(measured)} workloads | {means[0]:.1f} | {means[1]:.1f} |" in readme
+    assert f"compiled build has **{means[0]:.1f} times" in readme
+    assert f"plain build {means[1]:.1f} times" in readme
+    assert f"means of {len(measured)} workloads" in readme
     assert f"| **{means[0]:.2f}** | **{means[1]:.2f}** |" in text
