@@ -54,7 +54,7 @@ MAX_TOKEN_TTL_S: Final = 10**9
 # A shorter `--wal-retention`, other than 0, causes a warning: it leaves no time to notice a
 # mistake, and the number was probably meant as hours.
 _SHORT_RETENTION_S: Final = 300
-# An election begins up to two election timeouts after the leader has failed, and then takes a while.
+# An election begins up to two election timeouts after the leader has failed; the third is a margin.
 _FAILOVER_ELECTIONS: Final = 3
 _SEE_HELP: Final = "See 'etcd --help'."
 

@@ -223,7 +223,7 @@ class ForwardedRequest:
         took_s = time.perf_counter() - self._start_s
         context.metrics.record_handled(exchange.method, status[:3], took_s)
         if status.startswith(b"5"):
-            # A member that sends its clients away rejects writes too quickly to be probed otherwise.
+            # A member with a full disk rejects writes too quickly to be probed otherwise.
             context.health.start_probe(self._endpoints[self._attempts - 1])
         if exchange.cors:
             headers = remove_headers(headers, exchange.cors)

@@ -354,7 +354,7 @@ async def _is_alive(upstream: Pool, endpoint: str) -> bool:
 
 
 def _takes_clients(version: Response) -> bool:
-    return UNAVAILABLE_HEADER.decode().lower() not in version.headers
+    return UNAVAILABLE_HEADER.decode() not in version.headers
 
 
 async def _is_usable_for_v3(upstream: Pool, director: Director, endpoint: str) -> bool:
