@@ -12,7 +12,7 @@ import asyncio
 import contextlib
 import logging
 import os
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from typing import Final, Self
 
 from kvraft.client.dispatch import hedging
@@ -20,6 +20,7 @@ from kvraft.client.errors import (
     ClientError,
     CompareFailed,
     DidNotHappen,
+    EtcdError,
     KeyNotFound,
     LeaseLost,
     OutcomeUnknown,
@@ -47,6 +48,7 @@ from kvraft.client.requests import Value, stored_key, value_bytes
 MAX_CONCURRENT_REQUESTS: Final = 8
 
 _INTERRUPTIONS: Final = (asyncio.CancelledError, KeyboardInterrupt, SystemExit)
+_TOO_LATE: Final = "it could not be refreshed in time"
 
 log = logging.getLogger(__name__)
 
@@ -54,7 +56,7 @@ log = logging.getLogger(__name__)
 class _LeasedKey:
     """One key of a lease: our version of it, and the earliest time at which it can expire."""
 
-    __slots__ = ("deadline_s", "refresh_task", "node", "index_unknown")
+    __slots__ = ("deadline_s", "refresh_task", "node", "index_unknown", "unconfirmed")
 
     def __init__(self, node: KeyNode, deadline_s: float) -> None:
         self.node = node
@@ -62,7 +64,13 @@ class _LeasedKey:
         # `index_unknown` is true if `node.modified_index` may be outdated, for example after a
         # refresh without a response. The key is then read before the next refresh or delete.
         self.index_unknown = False
+        # These are the values of our writes since the last refresh that may have replaced the key.
+        self.unconfirmed: list[str] = []
         self.refresh_task: asyncio.Task[None] | None = None
+
+    def cancel_refresh(self) -> None:
+        if self.refresh_task is not None:
+            self.refresh_task.cancel()
 
 
 class Lease:
@@ -127,15 +135,11 @@ class Lease:
     async def set(self, key: str, value: Value) -> Result:
         """Set a key, whether it exists or not; from now on it is leased.
 
-        If the write fails, the key is no longer refreshed, and is not reported as lost.
+        If the write fails or is cancelled, a key that was already leased stays leased, with its old
+        or its new value. Any other key is not leased.
         """
-        # Validate the value first.
-        # An invalid value must not stop the refreshes of the existing key.
-        value_bytes(value)
         sent_s = self._clock()
-        # A refresh of the existing key must not race with this write.
-        self._stop_refreshing(stored_key(key))
-        with naming_grant(self._operations, key):
+        with self._replacing(key, value), naming_grant(self._operations, key):
             result = await self._operations.set(key, value, ttl=self.ttl)
         return self._start_refreshing(result, sent_s)
 
@@ -177,6 +181,9 @@ class Lease:
         leased = [self._stop_refreshing(key) for key in self.keys]
         tasks = [asyncio.create_task(self._remove(one)) for one in leased if one is not None]
         try:
+            if tasks and not tries_all:
+                # One failed request is not yet an outage, so the other keys get their chance.
+                await asyncio.wait(tasks, timeout=RELEASE_TIMEOUT_S)
             results = await asyncio.gather(*tasks, return_exceptions=tries_all)
         finally:
             for task in tasks:
@@ -219,14 +226,43 @@ class Lease:
 
     # --- one key --------------------------------------------------------------------------------
 
+    @contextlib.contextmanager
+    def _replacing(self, key: str, value: Value) -> Iterator[None]:
+        """Pause the refreshes of a leased key during a write, and resume them if it fails."""
+        key = stored_key(key)
+        leased = self._keys.get(key)
+        if leased is None:
+            yield
+            return
+
+        text = value_bytes(value).decode(errors="replace")
+        leased.cancel_refresh()
+        leased.index_unknown = True
+        leased.unconfirmed.append(text)
+        try:
+            yield
+        except (Exception, asyncio.CancelledError) as error:
+            if isinstance(error, DidNotHappen | EtcdError) and text in leased.unconfirmed:
+                leased.unconfirmed.remove(text)
+            # A caller that retries at once would cancel the task before it checks the deadline.
+            if self._clock() >= leased.deadline_s:
+                self._mark_lost(leased, _TOO_LATE)
+            elif self._keys.get(key) is leased:
+                self._schedule_refresh(leased)
+            raise
+
+    def _schedule_refresh(self, leased: _LeasedKey) -> None:
+        leased.cancel_refresh()
+        leased.refresh_task = asyncio.create_task(
+            self._keep_alive(leased), name=f"lease {leased.node.key}"
+        )
+
     def _start_refreshing(self, result: Result, sent_s: float) -> Result:
         self._stop_refreshing(result.key)
         self._key_owners.add(self)
         self._pid = os.getpid()
         leased = self._keys[result.key] = _LeasedKey(result.node, sent_s + self.ttl)
-        leased.refresh_task = asyncio.create_task(
-            self._keep_alive(leased), name=f"lease {result.key}"
-        )
+        self._schedule_refresh(leased)
         self.lost_keys.pop(result.key, None)
         self._lost_values.pop(result.key, None)
         if not self.lost_keys:
@@ -238,8 +274,8 @@ class Lease:
         leased = self._keys.pop(key, None)
         if not self._keys:
             self._key_owners.discard(self)
-        if leased is not None and leased.refresh_task is not None:
-            leased.refresh_task.cancel()
+        if leased is not None:
+            leased.cancel_refresh()
         return leased
 
     async def _keep_alive(self, leased: _LeasedKey) -> None:
@@ -248,7 +284,7 @@ class Lease:
         while self._keys.get(leased.node.key) is leased:
             await asyncio.sleep(max(0.0, min(next_s, leased.deadline_s) - self._clock()))
             if self._clock() >= leased.deadline_s:
-                self._mark_lost(leased, "it could not be refreshed in time")
+                self._mark_lost(leased, _TOO_LATE)
                 return
             async with self._request_slots:
                 refreshed = await self._refresh(leased)
@@ -294,6 +330,7 @@ class Lease:
         else:
             leased.node = result.node
             leased.index_unknown = False
+            leased.unconfirmed.clear()
             leased.deadline_s = sent_s + self.ttl
             return True
         return False
@@ -305,7 +342,10 @@ class Lease:
         except KeyNotFound:
             self._mark_lost(leased, "it has expired or was deleted")
             return False
-        if node.created_index != leased.node.created_index or node.value != leased.node.value:
+        is_same = (
+            node.created_index == leased.node.created_index and node.value == leased.node.value
+        )
+        if not is_same and node.value not in leased.unconfirmed:
             self._mark_lost(leased, "another client has changed it")
             return False
         leased.node = node

@@ -202,3 +202,84 @@ async def test_lost_key_can_be_leased_again_with_set_or_restore() -> None:
             await lease.restore("/s/b")
         with pytest.raises(LeaseLost):
             lease.check()
+
+
+@pytest.mark.parametrize(
+    ("fault", "value"), [(Fault.REFUSED, "old"), (Fault.LOST, "old"), (Fault.UNANSWERED, "new")]
+)
+async def test_key_stays_leased_after_a_failed_set(fault, value):
+    keys = FakeKeys({1: fault})
+    async with lease_on(keys) as lease:
+        await lease.set("/s/a", "old")
+        with pytest.raises(ClientError):
+            await lease.set("s/a", "new")
+        await asyncio.sleep(5 * TTL)
+        lease.check()
+        assert (await keys.get("/s/a")).value == value
+    assert keys.keys("/s") == []
+
+
+async def test_key_stays_leased_after_a_cancelled_set():
+    keys = FakeKeys({1: Fault.UNANSWERED})
+    async with lease_on(keys) as lease:
+        await lease.set("/s/a", "old")
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(lease.set("/s/a", "new"), 0.5)
+        await asyncio.sleep(5 * TTL)
+        assert (await keys.get("/s/a")).value == "new"
+
+
+@pytest.mark.parametrize(("fault", "theirs"), [(Fault.REFUSED, "new"), (Fault.LOST, "other")])
+async def test_failed_set_does_not_lease_the_key_of_another_client(fault, theirs):
+    keys = FakeKeys({1: fault})
+    async with lease_on(keys) as lease:
+        await lease.set("/s/a", "old")
+        with pytest.raises(ClientError):
+            await lease.set("/s/a", "new")
+        keys.put("set", "/s/a", theirs, None)
+        await asyncio.sleep(TTL)
+        assert lease.lost_keys == {"/s/a": "another client has changed it"}
+    assert keys.keys("/s") == ["/s/a"]
+
+
+async def test_caller_that_retries_a_set_sees_a_loss_only_after_the_ttl():
+    keys = FakeKeys()
+    async with lease_on(keys) as lease:
+        deadline_s = now() + TTL
+        await lease.set("/s/a", "old")
+        keys.down = True
+        while now() < deadline_s + TTL:
+            with pytest.raises(DidNotHappen):
+                await lease.set("/s/a", "new")
+            assert lease.lost.is_set() == (now() >= deadline_s)
+        keys.down = False
+        await lease.set("/s/a", "new")
+        await asyncio.sleep(5 * TTL)
+        lease.check()
+        assert keys.keys("/s") == ["/s/a"]
+
+
+async def test_set_that_fails_after_a_revocation_does_not_lease_the_key_again():
+    keys = FakeKeys({1: Fault.UNANSWERED})
+    async with lease_on(keys) as lease:
+        await lease.set("/s/a", "old")
+        write = asyncio.create_task(lease.set("/s/a", "new"))
+        await asyncio.sleep(0.1)
+    with pytest.raises(ClientError):
+        await write
+    assert lease.keys == ()
+    assert keys.keys("/s") == []
+
+
+async def test_cancelled_task_deletes_its_other_keys_although_one_delete_fails():
+    keys = FakeKeys({40: Fault.REFUSED, **dict.fromkeys(range(41, 56), Fault.SLOW)})
+
+    async def serve():
+        async with lease_on(keys, 60) as lease:
+            for number in range(40):
+                await lease.set(f"/s/{number}", "")
+            await lease.lost.wait()
+
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(serve(), 5)
+    assert keys.keys("/s") == ["/s/0"]
