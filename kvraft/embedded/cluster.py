@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import warnings
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeAlias, Unpack, cast
@@ -17,6 +18,7 @@ from kvraft.core.replica.outcomes import ChangeKind, MemberChange
 from kvraft.core.storage import Identity
 from kvraft.core.store.machine import MachineFailed
 from kvraft.embedded.errors import NodeRemoved
+from kvraft.embedded.machines import is_factory
 from kvraft.embedded.node import M, Node
 from kvraft.embedded.options import ClusterOptions, check_keywords
 from kvraft.embedded.settings import (
@@ -193,6 +195,19 @@ class Cluster(Generic[M]):
         ]
         """All members, running or not."""
         self.links = Links(self._network, self.nodes)
+        """Blocks and unblocks the links between the members."""
+        self._state_machine = state_machine
+        if size > 1:
+            self._warn_of_shared_machine()
+
+    def _warn_of_shared_machine(self) -> None:
+        if not is_factory(self._state_machine):
+            warnings.warn(
+                "state_machine: all members share this instance, so each command is applied to it"
+                " once per member; pass a factory or the class, as in"
+                f" state_machine={type(self._state_machine).__name__}",
+                stacklevel=3,
+            )
 
     # --- start and stop -----------------------------------------------------------------
 
@@ -355,6 +370,7 @@ class Cluster(Generic[M]):
 
         It votes once it has caught up.
         """
+        self._warn_of_shared_machine()
         leader = await self.wait_leader()
         name = f"m{1 + max(int(node.name[1:]) for node in self.nodes)}"
         node = self._make_node(

@@ -51,9 +51,20 @@ class DirectKeys(KeyMethods):
         # In a child that was forked while the node was active, this is the parent's PID. Otherwise
         # it is 0.
         self._parent_pid = 0
+        self._loop: asyncio.AbstractEventLoop | None = None  # of the latest start
 
     def _reject_fork(self) -> None:
         reject_fork(self._parent_pid)
+
+    def _member_on_this_loop(self) -> RunningMember:
+        """Return `running_member` for a call that waits: the member cannot wake another loop."""
+        running = self.running_member
+        if asyncio.get_running_loop() is not self._loop:
+            raise RuntimeError(
+                "cannot use this Node here: it belongs to the event loop that started it; "
+                "call it from that loop, as in an `async def` handler, or use SyncNode"
+            )
+        return running
 
     @property
     @abstractmethod
@@ -112,7 +123,7 @@ class DirectKeys(KeyMethods):
     @yields_before_retry
     async def _perform(self, request: requests.Request) -> Result:
         await self._wait_caught_up(DidNotHappen)
-        running = self.running_member
+        running = self._member_on_this_loop()
         target, _, query = request.target.partition("?")
         path = decode_path(target[_KEYS_PREFIX_LENGTH:].encode("ascii"))
         assert path is not None, "the client quoted this path"
@@ -129,17 +140,16 @@ class DirectKeys(KeyMethods):
 
     async def _wait_caught_up(self, kind: type[ClientError]) -> None:
         """Wait until the member has caught up after its start. Raises `kind` if it does not."""
-        running = self.running_member
-        if not running.member.accepting():
+        if not self.running_member.member.accepting():
             waiting = _StartupWaiter(kind)
-            running.client_port.startup.hold(waiting.resume, waiting)
+            self._member_on_this_loop().client_port.startup.hold(waiting.resume, waiting)
             await waiting.done
             _ = self.running_member  # raises if the member has stopped meanwhile
 
     async def _read_barrier(self) -> None:
         """Wait until everything that was written before is applied here. Raises ReadFailed."""
         done: asyncio.Future[Unavailable | None] = asyncio.get_running_loop().create_future()
-        self.running_member.member.read_barrier(partial(set_result_if_pending, done))
+        self._member_on_this_loop().member.read_barrier(partial(set_result_if_pending, done))
         problem = await done
         if problem is not None:
             raise ReadFailed(problem.cause)

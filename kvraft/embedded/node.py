@@ -246,6 +246,7 @@ class Node(DirectKeys, Generic[M]):
         assert self._sockets is not None, "take_addresses must be called first"
         self._starting = True
         self._failed = None
+        self._loop = asyncio.get_running_loop()
         try:
             self._running_member = await self._starter.start(
                 self._sockets,
@@ -495,7 +496,7 @@ class Node(DirectKeys, Generic[M]):
         Raises MembershipError if the change is rejected, DidNotHappen, or OutcomeUnknown.
         """
         done: asyncio.Future[ChangeOutcome] = asyncio.get_running_loop().create_future()
-        self.running_member.member.change_membership(
+        self._member_on_this_loop().member.change_membership(
             change, lambda outcome: set_result_if_pending(done, outcome)
         )
         outcome = await done
@@ -554,7 +555,8 @@ class Node(DirectKeys, Generic[M]):
     async def health(self) -> bool:
         """Return whether a linearizable read succeeds within a second."""
         result: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
-        self.running_member.member.health(lambda healthy: set_result_if_pending(result, healthy))
+        member = self._member_on_this_loop().member
+        member.health(lambda healthy: set_result_if_pending(result, healthy))
         return await result
 
     async def version(self) -> dict[str, Any]:
@@ -585,7 +587,7 @@ class Node(DirectKeys, Generic[M]):
 
     def accept(self) -> asyncio.Protocol:
         """Create the server's side of an in-memory client connection. Raises NodeStopped."""
-        return self.running_member.client_port.connection()
+        return self._member_on_this_loop().client_port.connection()
 
     @yields_before_retry
     async def submit(self, command: bytes | bytearray | memoryview) -> object:
@@ -595,7 +597,7 @@ class Node(DirectKeys, Generic[M]):
         for a command that does not fit into a log entry, DidNotHappen, or OutcomeUnknown if the
         command may have been or may still be applied.
         """
-        running = self.running_member
+        running = self._member_on_this_loop()
         if running.config.machine is None:
             raise ValueError("cannot submit a command: the node has no state_machine")
         done: asyncio.Future[Applied | Unavailable]

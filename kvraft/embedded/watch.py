@@ -171,6 +171,7 @@ class NodeWatch:
             return True
 
     async def _wait(self) -> None:
+        self._node._member_on_this_loop()
         if self._wakeup is not None:
             raise RuntimeError("another task is already waiting on this watch")
         self._wakeup = asyncio.get_running_loop().create_future()

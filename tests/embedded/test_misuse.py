@@ -1,0 +1,73 @@
+"""Mistakes in the use of a node or cluster are reported, with their fix."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+import kvraft
+
+pytestmark = pytest.mark.asyncio
+
+
+class Counter:
+    total = 0
+
+    def apply(self, command, index):
+        self.total += 1
+        return self.total
+
+
+async def on_another_loop(coroutine):
+    return await asyncio.to_thread(asyncio.run, asyncio.wait_for(coroutine, 20))
+
+
+async def set_through_a_client(node):
+    async with node.client() as client:
+        await client.set("/a", "new")
+
+
+CALLS = {
+    "submit": lambda node: node.submit(b"x"),
+    "set": lambda node: node.set("/a", "new"),
+    "quorum read": lambda node: node.get("/a", quorum=True),
+    "read_barrier": lambda node: node.read_barrier(),
+    "health": lambda node: node.health(),
+    "wait": lambda node: node.wait("/a"),
+    "lock": lambda node: node.lock("a").acquire(),
+    "leave": lambda node: node.leave(),
+    "client": set_through_a_client,
+}
+
+
+@pytest.mark.parametrize("call", CALLS)
+async def test_call_from_another_event_loop_is_rejected_before_it_writes(call):
+    async with kvraft.Node(state_machine=Counter) as node:
+        await node.set("/a", "old")
+        error = kvraft.DidNotHappen if call == "client" else RuntimeError
+        with pytest.raises(error, match="belongs to the event loop .* SyncNode"):
+            await on_another_loop(CALLS[call](node))
+        assert await node.submit(b"x") == 1
+        # A local read does not wait for the member, so any loop may make it.
+        assert (await on_another_loop(node.get("/a"))).value == "old"
+
+
+async def test_stopped_node_can_start_on_another_event_loop():
+    node = kvraft.Node(state_machine=Counter)
+
+    async def count():
+        async with node:
+            return await node.submit(b"x")
+
+    assert [await count(), await on_another_loop(count())] == [1, 2]
+
+
+async def test_cluster_warns_if_members_share_a_state_machine():
+    with pytest.warns(UserWarning, match="state_machine=Counter$") as caught:
+        kvraft.Cluster(3, state_machine=Counter())
+    assert caught[0].filename == __file__
+
+    async with kvraft.Cluster(1, state_machine=Counter()) as cluster:
+        with pytest.warns(UserWarning, match="share this instance"):
+            await cluster.add()
