@@ -13,7 +13,10 @@ from kvraft import _moved
 # Importing this flag from `typing` would take several times as long as the rest of this module.
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from kvraft.client.claim import Claim as Claim
     from kvraft.client.client import Client as Client
+    from kvraft.client.election import Election as Election
+    from kvraft.client.election import Leader as Leader
     from kvraft.client.errors import AuthError as AuthError
     from kvraft.client.errors import ClientError as ClientError
     from kvraft.client.errors import CompareFailed as CompareFailed
@@ -27,6 +30,7 @@ if TYPE_CHECKING:
     from kvraft.client.errors import LeaseLost as LeaseLost
     from kvraft.client.errors import LockLost as LockLost
     from kvraft.client.errors import LockTimeout as LockTimeout
+    from kvraft.client.errors import MappingTimeout as MappingTimeout
     from kvraft.client.errors import MembershipError as MembershipError
     from kvraft.client.errors import NotADirectory as NotADirectory
     from kvraft.client.errors import NotAFile as NotAFile
@@ -37,12 +41,21 @@ if TYPE_CHECKING:
     from kvraft.client.errors import Unauthorized as Unauthorized
     from kvraft.client.errors import ValueRequired as ValueRequired
     from kvraft.client.errors import WatcherCleared as WatcherCleared
+    from kvraft.client.lease import Lease as Lease
+    from kvraft.client.lock import Lock as Lock
+    from kvraft.client.mapping import SharedMapping as SharedMapping
     from kvraft.client.model import KeyNode as KeyNode
     from kvraft.client.model import MemberRecord as MemberRecord
     from kvraft.client.model import Result as Result
     from kvraft.client.model import Resync as Resync
     from kvraft.client.model import WatchEvent as WatchEvent
     from kvraft.client.sync import SyncClient as SyncClient
+    from kvraft.client.sync import SyncWatch as SyncWatch
+    from kvraft.client.syncrecipes import SyncElection as SyncElection
+    from kvraft.client.syncrecipes import SyncLease as SyncLease
+    from kvraft.client.syncrecipes import SyncLock as SyncLock
+    from kvraft.client.syncrecipes import SyncMapping as SyncMapping
+    from kvraft.client.watcher import Watch as Watch
     from kvraft.core.store.machine import CannotApply as CannotApply
     from kvraft.embedded.cluster import Cluster as Cluster
     from kvraft.embedded.errors import BarrierTimeout as BarrierTimeout
@@ -80,6 +93,7 @@ _LAZY = {
     "LeaseLost": "kvraft.client.errors",
     "LockLost": "kvraft.client.errors",
     "LockTimeout": "kvraft.client.errors",
+    "MappingTimeout": "kvraft.client.errors",
     "MemberRecord": "kvraft.client.model",
     "MembershipError": "kvraft.client.errors",
     "Node": "kvraft.embedded.node",
@@ -109,8 +123,25 @@ __all__ = [  # noqa: PLE0604
     *_LAZY,
 ]
 
+# A client's methods return these types, which applications need only for annotations. They are not
+# in `__all__`, so that `from kvraft import *` does not replace the `Lock` of threading or asyncio.
+_LAZY |= {
+    "Claim": "kvraft.client.claim",
+    "Election": "kvraft.client.election",
+    "Leader": "kvraft.client.election",
+    "Lease": "kvraft.client.lease",
+    "Lock": "kvraft.client.lock",
+    "SharedMapping": "kvraft.client.mapping",
+    "SyncElection": "kvraft.client.syncrecipes",
+    "SyncLease": "kvraft.client.syncrecipes",
+    "SyncLock": "kvraft.client.syncrecipes",
+    "SyncMapping": "kvraft.client.syncrecipes",
+    "SyncWatch": "kvraft.client.sync",
+    "Watch": "kvraft.client.watcher",
+}
 
-def __getattr__(name: str) -> object:
+
+def _import_name(name: str) -> object:
     from importlib import import_module
 
     # Earlier releases imported some subpackages as a side effect, so callers may still use them as
@@ -122,6 +153,11 @@ def __getattr__(name: str) -> object:
     value: object = getattr(import_module(_LAZY[name]), name)
     globals()[name] = value
     return value
+
+
+# Type checkers accept any name of a module whose `__getattr__` they can see.
+if not TYPE_CHECKING:
+    __getattr__ = _import_name
 
 
 def __dir__() -> list[str]:

@@ -43,12 +43,17 @@ _MODULES: Final = {
 }
 
 
-def __getattr__(name: str) -> object:
+def _import_name(name: str) -> object:
     module = _MODULES.get(name)
     if module is None:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     with _real_file_system():
         return getattr(import_module(module), name)
+
+
+# Type checkers accept any name of a module whose `__getattr__` they can see.
+if not TYPE_CHECKING:
+    __getattr__ = _import_name
 
 
 @contextmanager

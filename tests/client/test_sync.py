@@ -259,6 +259,15 @@ def test_every_name_in_all_is_importable() -> None:
         _ = kvraft.Klient
 
 
+def test_names_that_type_checkers_see_exist_at_run_time() -> None:
+    source = (ROOT / "kvraft" / "__init__.py").read_text("utf-8")
+    imports = [line.split() for line in source.splitlines() if line.startswith("    from kvraft")]
+    assert {words[-1] for words in imports} == set(kvraft._LAZY) >= {"Lock", "MappingTimeout"}
+    for _, module, *_, name in imports:
+        assert getattr(kvraft, name) is getattr(sys.modules[module], name)
+    assert "Lock" not in kvraft.__all__
+
+
 def test_election_observe_continues_after_a_timeout(url: str, root: str) -> None:
     with SyncClient(url) as client, client.election(root).observe() as leaders:
         assert next(leaders) is None

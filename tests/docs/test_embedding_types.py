@@ -23,6 +23,12 @@ assert_type(kvraft.Cluster(state_machine=Stock).leader().state_machine, Stock)
 nodes: list[kvraft.Node] = [kvraft.Node(), kvraft.Node(state_machine=Stock)]
 assert_type(nodes[0].state_machine, Machine | None)
 errors: list[type[kvraft.KvraftError]] = [kvraft.NodeFailed, kvraft.StartFailed]
+assert_type(kvraft.Client().lock("a"), kvraft.Lock)
+assert_type(kvraft.Client().lease(5), kvraft.Lease)
+
+# Under --strict, each of these comments is an error unless mypy rejects the name.
+from kvraft import Mutex  # type: ignore[attr-defined]
+from kvraft.testing import Servers  # type: ignore[attr-defined]
 """
 
 
