@@ -57,23 +57,29 @@ def normalize_url(text: str) -> str:
     end up in logs.
     """
     try:
+        return _normalize(text)
+    except ValueError:
+        if "@" not in text:
+            raise
+    # A password with "/" or "#" is parsed as a port or a fragment, which other errors would quote.
+    raise ValueError(
+        f"the endpoint {text.rpartition('@')[2]!r} must not contain credentials; "
+        "pass them as username and password"
+    )
+
+
+def _normalize(text: str) -> str:
+    malformed = f"the endpoint {text!r} is not of the form http://host:port"
+    try:
         parts = urlsplit(with_scheme(text))
         # Reading `port` raises ValueError if the port is invalid.
         _ = parts.port
     except ValueError as error:
-        # The original message does not name the URL. Add it, without any credentials.
-        shown = text.rpartition("@")[2]
-        raise ValueError(
-            f"the endpoint {shown!r} is not of the form http://host:port: {error}"
-        ) from None
-    if parts.username is not None or parts.password is not None:
-        raise ValueError(
-            "an endpoint must not contain credentials; pass them as username and password"
-        )
+        raise ValueError(f"{malformed}: {error}") from None
     if parts.scheme not in ("http", "https"):
         raise ValueError(f"the endpoint {text!r} must use http or https")
-    if not parts.hostname or parts.query or parts.fragment:
-        raise ValueError(f"the endpoint {text!r} is not of the form http://host:port")
+    if not parts.hostname or parts.query or parts.fragment or "@" in parts.netloc:
+        raise ValueError(malformed)
     return f"{parts.scheme}://{parts.netloc}{parts.path.rstrip('/')}"
 
 

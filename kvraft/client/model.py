@@ -43,8 +43,16 @@ class KeyNode:
 class Result:
     """The result of one operation.
 
-    `etcd_index` is the store's index at the time of the response: a watch from `etcd_index + 1`
-    misses no change after a read. `raft_index` and `raft_term` are 0 if they are unknown.
+    Attributes:
+        action: The operation: "get", "set", "create", "update", "delete", "compareAndSwap" or
+            "compareAndDelete".
+        node: The key or directory after the operation.
+        prev_node: The key or directory that a write replaced or deleted; otherwise None.
+        etcd_index: The store's index at the time of the response. After a read, a watch with
+            `after_index=result.etcd_index` misses no change.
+        raft_index: The member's position in the Raft log; 0 if it is unknown.
+        raft_term: The member's Raft term; 0 if it is unknown.
+        created: Whether the write created the key, instead of replacing it.
     """
 
     action: str

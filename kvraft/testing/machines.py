@@ -61,6 +61,7 @@ def check_state_machine(factory: Callable[[], Machine], commands: Iterable[bytes
         raise AssertionError(
             "cannot compare the states: no command has changed the snapshot; snapshot() must return"
             f" the whole state; if it does, pass commands that change it, or {_DIGEST_ADVICE}"
+            " (a constant, if the machine is stateless)"
         )
     if run.has_untested_copy() and not _is_generated_example():
         warnings.warn(

@@ -111,10 +111,11 @@ def test_invalid_url_is_rejected(text: str) -> None:
         normalize_url(text)
 
 
+@pytest.mark.parametrize("password", ["secret", "secret/x", "secret#x", "1?secret", "[secret]"])
 @pytest.mark.parametrize("scheme", ["http", "htps"])
-def test_error_for_a_url_with_credentials_omits_the_password(scheme: str) -> None:
+def test_error_for_a_url_with_credentials_omits_the_password(scheme: str, password: str) -> None:
     with pytest.raises(ValueError, match="credentials") as caught:
-        normalize_url(f"{scheme}://root:secret@a:1")
+        normalize_url(f"{scheme}://root:{password}@a:1")
     assert "secret" not in str(caught.value)
 
 

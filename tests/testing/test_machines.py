@@ -460,6 +460,13 @@ def test_constant_snapshot_of_a_hidden_state_is_rejected(factory):
         check_state_machine(factory, COMMANDS)
 
 
+def test_stateless_machine_without_results_passes_with_the_advised_digest():
+    stateless = changed(Configured, apply=lambda _, command, index: None)
+    with pytest.raises(AssertionError, match="a constant, if the machine is stateless"):
+        check_state_machine(stateless, COMMANDS)
+    check_state_machine(changed(stateless, digest=lambda _: 0), COMMANDS)
+
+
 def test_copy_that_restore_changes_is_reported():
     def apply(self, command, index):
         self.added = [*self.added, index]
