@@ -26,13 +26,13 @@ from kvraft.server.api.client_port import ClientPort
 from kvraft.server.bootstrap import addresses, replica_builder
 from kvraft.server.bootstrap.addresses import ListenGroup, SocketsByUrl
 from kvraft.server.bootstrap.peer_documents import MAX_REPORT_BYTES, REPORT_PATH
+from kvraft.server.bootstrap.retention import retained_snapshots
 from kvraft.server.bootstrap.settings import ServerSettings, V3Config
 from kvraft.server.bootstrap.shared_settings import differences, shared_settings
 from kvraft.server.http.listener import Listener, listen
 from kvraft.server.monitoring.status import RaftStatus, status_of
 from kvraft.server.runtime.disk_queue import AdaptiveQueue, MakeQueue, ThreadQueue
 from kvraft.server.runtime.member import Member
-from kvraft.server.runtime.wal_retention import retained_snapshots
 from kvraft.server.webui.routes import MemberRoutes, add_web_ui
 
 if TYPE_CHECKING:

@@ -479,8 +479,13 @@ class Storage:
             raise
 
 
-def purge_stopped(files: Files, paths: Paths, max_snapshots: int, max_wals: int) -> list[str]:
-    """As `Storage.purge`, for a member that lacks the space to start. Raises StorageError."""
+def purge_stopped(
+    files: Files, paths: Paths, max_snapshots: int, max_wals: int, spared: Sequence[int] = ()
+) -> list[str]:
+    """As `Storage.purge`, for a member that lacks the space to start. Raises StorageError.
+
+    `spared`: the indices of snapshots to keep, with the log from the first of them on.
+    """
     held, _ = _lock_and_clean(files, paths)
     with _release_on_error(files, paths, held):
         plan = recover.recover(files, paths.wal, paths.snap, evict=True)
@@ -488,8 +493,8 @@ def purge_stopped(files: Files, paths: Paths, max_snapshots: int, max_wals: int)
         removed: list[str] = []
         # If a snapshot is corrupt, keep the older files, which a manual repair may need.
         if not plan.bad_snapshots:
-            removed += _purge_snapshots(files, paths, recorded, max_snapshots, [])
-            removed += _purge_segments(files, paths, recorded, max_wals, None)
+            removed += _purge_snapshots(files, paths, recorded, max_snapshots, list(spared))
+            removed += _purge_segments(files, paths, recorded, max_wals, min(spared, default=None))
     _release(files, held)
     return removed
 

@@ -31,6 +31,7 @@ from kvraft.lib.program.process import StartRefused, start_refused
 from kvraft.server.bootstrap import limits, process_kind, replica_builder
 from kvraft.server.bootstrap import settings as server_settings
 from kvraft.server.bootstrap.initial_members import with_initial_members
+from kvraft.server.bootstrap.retention import RETENTION_ADVICE, retained_snapshots
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -238,10 +239,12 @@ async def _open_storage_with_retry(
             return load_data(files, settings.data_dir, settings.wal_dir, on_repair=warn)
         except DiskFull as error:
             if not waiting:
-                _log.error("%s; startup will continue once there is space", error)
+                advice = f". {RETENTION_ADVICE}" if settings.wal_retention_s else ""
+                _log.error("%s; startup will continue once there is space%s", error, advice)
             # The frames of the tracebacks would keep a segment of the log in memory.
             drop_tracebacks(error)
-        if not waiting and not settings.wal_retention_s:
+        # With a retention, more files become removable as they age.
+        if not waiting or settings.wal_retention_s:
             _free_space(files, settings)
         waiting = True
         await asyncio.sleep(START_RETRY_S)
@@ -249,9 +252,12 @@ async def _open_storage_with_retry(
 
 def _free_space(files: Files, settings: ServerSettings) -> None:
     paths = Paths.of(settings.data_dir, settings.wal_dir)
+    retention_s = settings.wal_retention_s
+    with disk_errors(paths.snap):
+        spared = retained_snapshots(retention_s, paths.snap) if retention_s else []
     # On some file systems, even removing a file needs free space, so this may fail too.
     with suppress(DiskFull):
-        for path in purge_stopped(files, paths, *settings.required_files):
+        for path in purge_stopped(files, paths, *settings.required_files, spared):
             _log.warning("the disk is full; removed %s, which recovery does not need", path)
 
 

@@ -1,34 +1,24 @@
-"""Which old files a member keeps: more for `--wal-retention`, and fewer after a full disk.
-
-A replay begins at a snapshot and needs the whole log after it. A busy member takes thousands of
-snapshots in a day, so only a few of them are kept: the first of each part of the period. Their ages
-are those of the files, which a restart does not change. Received snapshots are kept too, because
-the log has a gap before each of them.
-"""
+"""Removes the old files of a running member after its disk has been full."""
 
 from __future__ import annotations
 
 import time
-from contextlib import closing, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from kvraft.core.replica import limits
-from kvraft.core.storage.snapshots import SnapshotReader, snapshot_names
-from kvraft.errors import Corrupt, DiskFull
-from kvraft.lib.files import PosixFiles, disk_errors
-from kvraft.lib.program.logs import logger
+from kvraft.errors import DiskFull
+from kvraft.lib.files import disk_errors
+from kvraft.lib.program.logs import DedupLogger, logger
+from kvraft.server.bootstrap.retention import PARTS, RETENTION_ADVICE, retained_snapshots
 
 if TYPE_CHECKING:
     from kvraft.core.storage import Storage
     from kvraft.server.runtime.disk_queue import DiskQueue
 
-# The retention period is divided into this many parts, and the first snapshot of each is kept. So
-# the log covers up to one part more than the period, or longer if snapshots are rare.
-PARTS: Final = 8
-# Besides the first snapshot of each part, at most this many received snapshots are kept, so that a
-# member that keeps falling behind does not fill its disk.
-MAX_RECEIVED: Final = 8
+# Earlier releases defined `PARTS` and `retained_snapshots` here.
+__all__ = ["PARTS", "SpaceReclaimer", "retained_snapshots"]
+
 # The manual's rule for the size of a disk. With less free space, old files may refill it.
 BASE_DISK_BYTES: Final = 320_000_000
 DISK_FACTOR: Final = 9  # times the size of the store
@@ -42,32 +32,6 @@ PERSISTENT_RETRIES: Final = 3
 FORGET_FAILURE_S: Final = 600
 
 _log = logger("fileutil")
-
-
-def retained_snapshots(retention_s: int, snap_dir: str) -> list[int]:
-    """Return the indices of the snapshots to keep; the log is kept from the first of them on.
-
-    The first is older than the period, or else 0, for the beginning of the log. Raises OSError.
-    """
-    files = PosixFiles()
-    begin_s = time.time() - retention_s
-    kept, received, last_part = [0], [], None
-    for name in snapshot_names(files.list_dir(snap_dir)):
-        path = f"{snap_dir}/{name.file_name()}"
-        written_s = files.modified_s(path)
-        part = written_s * PARTS // retention_s
-        if part != last_part:
-            kept = [name.index] if written_s <= begin_s else [*kept, name.index]
-        elif _is_received(files, path):
-            received.append(name.index)
-        last_part = part
-    return sorted(kept + [index for index in received[-MAX_RECEIVED:] if index > kept[0]])
-
-
-def _is_received(files: PosixFiles, path: str) -> bool:
-    with suppress(Corrupt), closing(SnapshotReader(files, path)) as reader:
-        return reader.header.log_end < reader.header.meta.index
-    return False
 
 
 class SpaceReclaimer:
@@ -84,6 +48,7 @@ class SpaceReclaimer:
         self._disk = disk
         self._is_active = False
         self._has_warned = False
+        self._advice = DedupLogger(_log)
         # These are the times of the first and last write that failed despite ample free space.
         self._unexplained_s: tuple[float, float] | None = None
 
@@ -103,7 +68,10 @@ class SpaceReclaimer:
             is_short = [True, True]
         else:
             self._has_warned = False
+            self._advice.update()
             return []
+        if self._storage.retained_snapshots is not None:
+            self._advice.update(RETENTION_ADVICE)
         snapshots, wals = (self.required_files[n] if is_short[n] else 0 for n in range(2))
         purge = partial(self._storage.purge, snapshots, wals, keep_after)
         try:

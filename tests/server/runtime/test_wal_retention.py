@@ -136,6 +136,32 @@ async def test_start_on_a_full_disk_removes_what_neither_recovery_nor_a_flag_nee
     assert (recovered.snapshot.index, recovered.entries[-1].index) == (9, 11)
 
 
+@pytest.mark.asyncio
+async def test_start_on_a_full_disk_removes_files_once_the_retention_has_passed(
+    tmp_path, monkeypatch, caplog
+) -> None:
+    monkeypatch.setattr(initial_state, "START_RETRY_S", 0.001)
+    storage_with_five_snapshots(tmp_path).close()
+    paths = sorted(tmp_path.glob("member/snap/*.snap"))
+    now_s = paths[-1].stat().st_mtime
+
+    def set_ages(*hours):
+        for path, age in zip(paths, hours, strict=True):
+            os.utime(path, (now_s - age * HOUR_S,) * 2)
+
+    set_ages(0.8, 0.6, 0.4, 0.2, 0)
+    given = parsed(f"--data-dir={tmp_path}", "--wal-retention=1h")
+    starting = asyncio.ensure_future(
+        initial_state.open_member(given, no_context, FullUntilRemoval())
+    )
+    await until(lambda: "once there is space. --wal-retention keeps" in caplog.text)
+    assert (count_files(tmp_path, ".snap"), count_files(tmp_path, ".wal")) == (5, 6)
+    set_ages(3, 2, 0.6, 0.4, 0)
+    (await starting).storage.close()
+    assert [path.exists() for path in paths] == [False, True, True, True, True]
+    assert count_files(tmp_path, ".wal") == 4
+
+
 def test_received_snapshot_that_was_not_adopted_displaces_no_recorded_one(tmp_path) -> None:
     storage = storage_with_five_snapshots(tmp_path)
     storage.snapshot_writer(SnapshotMeta(10, 1, MEMBERS)).seal()
