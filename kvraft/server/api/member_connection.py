@@ -81,6 +81,8 @@ UNCACHED_VALUE_BYTES: Final = 512
 # Text up to this size is encoded in well under a millisecond, so it needs no slices even if the
 # loop's budget is spent. The fast path also uses preformatted headers for reads up to this size.
 SHORT_BODY_BYTES: Final = 16 << 10
+# Closing a connection is charged this much to the loop's budget, since thousands may close at once.
+CLOSE_COST_US: Final = 100
 
 log = logging.getLogger("kvraft.etcdhttp")
 
@@ -194,14 +196,17 @@ class MemberConnection(ForwardingConnection):
 
     def check_deadline(self, now_s: float) -> None:
         """Also end a watch or a waiting quorum read while the member sends its clients away."""
-        if self.client_port.sends_clients_away:
-            stream = self._stream
-            if isinstance(stream, WatchResponse):
-                stream.shut_down()
-            elif stream is None and self._active and self._kind == QGET:
-                self.abort()
-                return
         super().check_deadline(now_s)
+        if self.client_port.sends_clients_away and self._active:
+            self._budget.later(self._end_waiting_read)
+
+    def _end_waiting_read(self) -> None:
+        self._budget.spend(CLOSE_COST_US)
+        stream = self._stream
+        if isinstance(stream, WatchResponse):
+            stream.shut_down()
+        elif stream is None and self._active and self._kind == QGET and self._stage is not GONE:
+            self.abort()
 
     # --- the fast path -----------------------------------------------------------------
 

@@ -67,10 +67,8 @@ class Route(NamedTuple):
     @property
     def uses_keys(self) -> bool:
         """Whether it needs current keys or leases. A renewal needs only the leader's reply."""
-        name = self.name
-        return name.startswith((KV, WATCH, LEASE, LOCK, ELECTION)) and not name.endswith(
-            "KeepAlive"
-        )
+        is_renewal = self.name == LEASE + "LeaseKeepAlive"
+        return self.name.startswith((KV, WATCH, LEASE, LOCK, ELECTION)) and not is_renewal
 
 
 def _unary(
