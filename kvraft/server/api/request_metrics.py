@@ -4,8 +4,8 @@ A request costs a few additions and one comparison with the limit for slow reque
 only requests on keys count, except those rejected before they reach the key space, and watches are
 not timed (etcd-2.3.8.md, section 18).
 
-The service explains a delay, unless the client caused it by not reading. The log shows paths but
-never values, and is rate-limited: when everything is slow, a few lines are enough.
+The service explains a delay, unless the client caused it by not reading. The log shows keys and
+clients but never values, and is rate-limited: when everything is slow, a few lines are enough.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import logging
 from typing import TYPE_CHECKING, Final
 
 from kvraft.core.histogram import Histogram, exponential_buckets
+from kvraft.lib.quoting import quote
 
 if TYPE_CHECKING:
     from kvraft.server.api.params import Params
@@ -26,13 +27,13 @@ SLOW_LINES_PER_SECOND: Final = 10
 MAX_EXCERPT_BYTES: Final = 200
 
 
-def excerpt(text: bytes | str) -> str:
+def excerpt(text: bytes | str, errors: str = "backslashreplace") -> str:
     """Shorten a path or name for the log, with `...` if it was cut."""
     if isinstance(text, str):
         text = text.encode("utf-8", "surrogateescape")
     if len(text) > MAX_EXCERPT_BYTES:
         text = text[:MAX_EXCERPT_BYTES] + b"..."
-    return text.decode("utf-8", "backslashreplace")
+    return text.decode("utf-8", errors)
 
 
 # The kinds of request.
@@ -65,6 +66,7 @@ class HttpMetrics:
         "durations",
         "failed",
         "health",
+        "max_connections",
         "received",
         "recursive_reads",
         "slow",
@@ -76,12 +78,12 @@ class HttpMetrics:
         # Also of kinds that are not shown: that saves a check for each request.
         self.durations = [Histogram(DURATION_BUCKETS_S) for _ in self.received]
         self.failed: dict[tuple[int, int], int] = {}  # by kind and status
-        # `slow` counts slow requests even if they were not logged. It omits watches and gRPC calls.
+        # `slow` counts slow requests and v3 calls, even if they were not logged.
         self.slow = 0
         self.health = {True: 0, False: 0}  # the responses of `/health`, by verdict
         self.v3: V3Metrics | None = None
         # Brought up to date by `/metrics`.
-        self.connections = 0
+        self.connections = self.max_connections = 0
         self.recursive_reads = 0
 
     @property
@@ -113,12 +115,21 @@ class SlowRequests:
         self._suppressed = 0
 
     def note(
-        self, method: str, path: bytes, began_s: float, took_s: float, client_s: float, local: bool
+        self,
+        method: str,
+        path: bytes,
+        began_s: float,
+        took_s: float,
+        client_s: float,
+        local: bool,
+        address: str = "",
+        user: str = "",
+        key: bytes = b"",
     ) -> None:
         """Log a request that took longer than the limit; times are those of `time.monotonic`.
 
         `client_s` is how long its client did not read; `local` means that it involved no other
-        member.
+        member. The client's `address`, and the `user` and `key` of a v3 call, may be empty.
         """
         second = int(began_s + took_s)
         if second != self._second:
@@ -132,12 +143,17 @@ class SlowRequests:
             reason = f"the client did not read for {client_s:.3f}s"
         else:
             reason = self._service.diagnostics.explain_delay(began_s, began_s + took_s, local)
+        details = [f"client {address}"] if address else []
+        if user:
+            details.append(f"user {quote(excerpt(user))}")
+        if key:
+            details.append(f"key {quote(excerpt(key, 'surrogateescape'))}")
         more, self._suppressed = self._suppressed, 0
         log.warning(
             "slow request: %s %s took %.3fs: %s%s",
             method,
             excerpt(path),
             took_s,
-            reason,
+            "; ".join([reason, *details]),
             f" ({more} earlier slow requests were not logged)" if more else "",
         )

@@ -139,7 +139,7 @@ class Exchange:
         return self._input_ended
 
     def exempt_from_timing(self) -> None:
-        """Hook for metrics: the request may wait indefinitely, so it is never a slow one."""
+        """Hook for metrics: the route decides itself whether this request is a slow one."""
 
     def _finish(self) -> None:
         """Called when the response is complete; the connection then serves the next request."""

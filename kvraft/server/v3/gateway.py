@@ -104,13 +104,12 @@ class GatewayCall(Call):
 
     def start(self) -> None:
         """As `Call.start`, but drop a call that could wait forever for a client that has left."""
-        if self.is_open_ended:
-            if self._exchange.is_half_closed():
-                # The client has already closed its side, so a later disconnect would go unnoticed.
-                self.abandon()
-                self._exchange.abort_response()
-                return
-            self._exchange.exempt_from_timing()
+        if self.is_open_ended and self._exchange.is_half_closed():
+            # The client has already closed its side, so a later disconnect would go unnoticed.
+            self.abandon()
+            self._exchange.abort_response()
+            return
+        self._exchange.exempt_from_timing()
         super().start()
 
     def address(self) -> str:
@@ -261,11 +260,15 @@ class GatewayCall(Call):
 
     def abandon(self) -> None:
         """Stop the method and free all buffers, because the connection has closed."""
+        if self._paused_since_s:
+            self._client_s += monotonic() - self._paused_since_s
         self.reset()
         self._release()
 
     def _release(self) -> None:
-        self._calls.discard(self)
+        if self in self._calls:
+            self._calls.remove(self)
+            self._log_if_slow("POST", self._exchange.path, self._client_s)
         self._input.clear()
         self._queue.clear()
         self._input_memory.close()

@@ -67,6 +67,7 @@ class GrpcCall(Call):
         method.metrics.count_client(headers.get(b"client-api-version"))
         self.share = stream.connection.share
         self._stream = stream
+        self._path = headers[b":path"]
         self._encoding = headers.get(b"grpc-encoding", b"")
         # This much memory is reserved for the decoded request, until the method polls for the next
         # one or the call ends.
@@ -116,6 +117,9 @@ class GrpcCall(Call):
 
     def address(self) -> str:
         return client_address(self._stream.connection.transport)
+
+    def _on_slow_end(self) -> None:
+        self._log_if_slow("gRPC", self._path, 0.0)
 
     def _common_name(self) -> str:
         if self.token or not self.backend.trusts_common_name:

@@ -127,7 +127,9 @@ def test_a_slow_request_is_logged_with_the_reason(wire, client, time, caplog):
     assert wire.port.metrics.slow == 1
     (record,) = caplog.records
     assert (record.name, record.levelno) == ("kvraft.etcdhttp", logging.WARNING)
-    assert record.getMessage() == "slow request: PUT /v2/keys/a took 0.510s: cluster"
+    assert (
+        record.getMessage() == "slow request: PUT /v2/keys/a took 0.510s: cluster; client 192.0.2.1"
+    )
 
 
 def test_slow_failures_and_slow_non_key_requests_are_logged(
@@ -158,10 +160,10 @@ def test_slow_failures_and_slow_non_key_requests_are_logged(
     monkeypatch.setattr(wire.service, "self_stats", slow_stats)
     client.send(get(b"/v2/stats/self"))
     assert [record.getMessage() for record in caplog.records] == [
-        "slow request: QGET /v2/keys/none took 1.000s: cluster",
-        "slow request: DELETE /v2/members/7924593a81a969fd took 2.000s: cluster",
-        "slow request: GET /health took 3.000s: cluster",
-        "slow request: GET /v2/stats/self took 4.000s: local",
+        "slow request: QGET /v2/keys/none took 1.000s: cluster; client 192.0.2.1",
+        "slow request: DELETE /v2/members/7924593a81a969fd took 2.000s: cluster; client 192.0.2.1",
+        "slow request: GET /health took 3.000s: cluster; client 192.0.2.1",
+        "slow request: GET /v2/stats/self took 4.000s: local; client 192.0.2.1",
     ]
     assert counts(wire, OTHER) == (0, 3)
 
@@ -178,7 +180,8 @@ def test_slow_request_log_names_a_client_that_does_not_read(wire, client, time, 
     wire.loop.run()
     (record,) = caplog.records
     assert record.getMessage() == (
-        "slow request: GET /v2/keys/d took 3.000s: the client did not read for 3.000s"
+        "slow request: GET /v2/keys/d took 3.000s: the client did not read for 3.000s; "
+        "client 192.0.2.1"
     )
 
 
