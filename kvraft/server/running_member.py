@@ -182,6 +182,7 @@ class RunningMember:
         self._listeners: list[Listener] = []
         self._monitoring = monitoring
         self._follow_up = opened.follow_up
+        self._disk_directories = opened.storage.disk_directories()
         self._tasks: list[asyncio.Task[None]] = []
 
     async def start(self) -> None:
@@ -203,6 +204,8 @@ class RunningMember:
         if self._follow_up is not None:
             self._tasks.append(logged_task(self._follow_up(self.member), "startup follow-up"))
         self._tasks.append(logged_task(self._compare_settings(), "settings comparison"))
+        measuring = self.member.diagnostics.measure_disk_space(self._disk_directories)
+        self._tasks.append(logged_task(measuring, "disk space measurement"))
 
     async def _compare_settings(self) -> None:
         """Warn once about each setting that differs on another member."""

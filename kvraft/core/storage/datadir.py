@@ -49,6 +49,7 @@ from kvraft.lib.files import (
     FILE_MODE,
     TEMPORARY_SUFFIX,
     Files,
+    PosixFiles,
     absolute,
     disk_errors,
     make_dirs,
@@ -454,6 +455,11 @@ class Storage:
                 self._files.close(write_atomically(self._files, directory, _FORCED_NAME, b""))
             else:
                 _remove(self._files, directory, [self._paths.forced])
+
+    def disk_directories(self) -> dict[str, str]:
+        """Return the paths of "wal" and "snap"; nothing unless the files are on a real disk."""
+        paths = {"wal": self._paths.wal, "snap": self._paths.snap}
+        return paths if isinstance(self._files, PosixFiles) else {}
 
     def free_bytes(self, *, for_log: bool = False) -> int:
         """Return the free space for snapshots, or for the log, which may have another disk."""

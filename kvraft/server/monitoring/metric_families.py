@@ -24,12 +24,10 @@ from prometheus_client.metrics_core import (
     CounterMetricFamily,
     GaugeMetricFamily,
     HistogramMetricFamily,
-    InfoMetricFamily,
     Metric,
 )
 from prometheus_client.utils import floatToGoString
 
-from kvraft import __version__
 from kvraft.core.ids import format_id
 from kvraft.core.raft import message
 from kvraft.core.raft.progress import ProgressState
@@ -38,10 +36,10 @@ from kvraft.core.replica.digests import CheckReport, CheckVerdict
 from kvraft.core.replica.forwarder import Forward, ForwardReply
 from kvraft.core.replica.quota import keys_limit_bytes
 from kvraft.core.replica.renewals import LeaseReply, LeaseRequest
-from kvraft.lib.program.memory import nearest_limit
-from kvraft.lib.versions import BUILD, V3_SERVER_VERSION, major_minor
+from kvraft.lib.versions import V3_SERVER_VERSION, major_minor
 from kvraft.server.api.request_metrics import METHOD_LABELS
 from kvraft.server.monitoring.certificate_expiry import certificate_metrics
+from kvraft.server.monitoring.process_metrics import connection_metrics, program_metrics
 from kvraft.server.monitoring.status import status_of
 
 if TYPE_CHECKING:
@@ -134,14 +132,8 @@ def process_collectors() -> CollectorRegistry:
 
 def format_families(families: Iterable[Metric]) -> bytes:
     """Format the body of `/metrics`; takes some milliseconds and reads system files."""
-    about = {"version": __version__, "build": BUILD}
-    own = InfoMetricFamily("kvraft", "Version and build type of this server.", about)
-    memory = _gauge(
-        "kvraft_memory_limit_ratio",
-        "Share in use of the nearest cgroup or resource limit on memory; 0 without one.",
-        nearest_limit().ratio,
-    )
-    written = generate_latest(_Families([*families, own, memory, *process_collectors().collect()]))
+    families = [*families, *program_metrics(), *process_collectors().collect()]
+    written = generate_latest(_Families(families))
     # The library appends `_total` to every counter; these two of etcd have no suffix.
     for name in (b"etcd_server_health_success", b"etcd_server_health_failures"):
         written = written.replace(name + b"_total", name)
@@ -173,6 +165,7 @@ def collect_families(
         *_sent_message_metrics(parts),
         *_store_metrics(parts.replica.store.stats, http, parts),
         *_consensus_metrics(parts),
+        *_disk_metrics(parts.metrics),
         *_peer_metrics(parts),
         *_process_metrics(parts, http),
         *certificate_metrics(certificates),
@@ -597,6 +590,20 @@ def _corruption_metrics(metrics: Metrics) -> Iterator[Metric]:
     )
 
 
+def _disk_metrics(metrics: Metrics) -> Iterator[Metric]:
+    labels = ("directory",)
+    free = GaugeMetricFamily(
+        "kvraft_disk_free_bytes", "Available space on the directory's file system.", labels=labels
+    )
+    size = GaugeMetricFamily(
+        "kvraft_disk_size_bytes", "Size of the directory's file system.", labels=labels
+    )
+    for directory, space in metrics.disk_space.items():
+        free.add_metric((directory,), space.free_bytes)
+        size.add_metric((directory,), space.size_bytes)
+    yield from _with_samples(free, size)
+
+
 def _peer_metrics(parts: MemberParts) -> Iterator[Metric]:
     labels = ("remoteID",)
     connected = GaugeMetricFamily(
@@ -620,11 +627,14 @@ def _peer_metrics(parts: MemberParts) -> Iterator[Metric]:
         "Bytes received from the peer.",
         labels=labels,
     )
-    connected_members = parts.hub.connected()
+    connected_members, is_leader = parts.hub.connected(), status_of(parts.replica).is_leader
     for member_id in _other_members(parts):
         label = (format_id(member_id),)
         probe = parts.metrics.probes.get(member_id)
-        seconds = parts.peers.round_trip_s(member_id) or (probe.round_trip_s if probe else 0.0)
+        seconds = probe.round_trip_s if probe else 0.0
+        # The last heartbeat's round trip is current only while heartbeats reach the peer.
+        if is_leader and member_id in connected_members:
+            seconds = parts.peers.round_trip_s(member_id) or seconds
         connected.add_metric(label, float(member_id in connected_members))
         if seconds:
             round_trip.add_metric(label, seconds)
@@ -639,13 +649,18 @@ def _other_members(parts: MemberParts) -> list[int]:
     return [member_id for member_id in parts.replica.members if member_id != parts.member_id]
 
 
-def _process_metrics(parts: MemberParts, http: HttpMetrics) -> Iterator[Metric]:
-    metrics, store = parts.metrics, parts.replica.store
-    queued = [len(watcher.events) for watcher in store.hub.watchers()]
-    yield _gauge("kvraft_connections", "Open client connections.", http.connections)
+def client_port_metrics(http: HttpMetrics) -> Iterator[Metric]:
+    """Yield the connections and slow requests of a member or an observer."""
+    yield from connection_metrics(http.connections, http.max_connections)
     yield _counter(
         "kvraft_slow_requests_total", "Requests slower than --slow-request-ms.", http.slow
     )
+
+
+def _process_metrics(parts: MemberParts, http: HttpMetrics) -> Iterator[Metric]:
+    metrics, store = parts.metrics, parts.replica.store
+    queued = [len(watcher.events) for watcher in store.hub.watchers()]
+    yield from client_port_metrics(http)
     yield _gauge("kvraft_watch_queue_events", "Events queued for slow watchers.", sum(queued))
     yield _gauge(
         "kvraft_watch_queue_max_events",

@@ -124,6 +124,13 @@ class Probe(NamedTuple):
     """How far the member's clock is ahead of ours."""
 
 
+class DiskSpace(NamedTuple):
+    """The space of one file system."""
+
+    free_bytes: int
+    size_bytes: int
+
+
 _log = logger("etcdserver")
 _wal_log = logger("wal")
 _file_log = logger("fileutil")
@@ -164,6 +171,7 @@ class Metrics:
         self.loop_lag_max_s = 0.0
         self.gc_pauses = Histogram(LAG_BOUNDS_S)
         self.descriptors = 0
+        self.disk_space: dict[str, DiskSpace] = {}  # by "wal" and "snap"
         # Other members.
         self.probes: dict[int, Probe] = {}
         self.received_bytes: dict[int, int] = {}

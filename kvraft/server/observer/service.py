@@ -13,7 +13,7 @@ from prometheus_client.core import GaugeMetricFamily
 from kvraft.core.ids import format_id
 from kvraft.core.replica import membership
 from kvraft.core.replica.outcomes import Unavailable
-from kvraft.server.monitoring.metric_families import grpc_metrics
+from kvraft.server.monitoring.metric_families import client_port_metrics, grpc_metrics
 from kvraft.server.proxy.metrics import ProxyMetrics
 
 if TYPE_CHECKING:
@@ -47,10 +47,12 @@ class ObserverMetrics(ProxyMetrics):
         super().__init__(certificates)
 
     def collect(self) -> Iterator[Metric]:
-        """Yield the metrics of a proxy, of v3 calls, and of the copy."""
+        """Yield the metrics of a proxy, of the client port, and of the copy."""
         yield from super().collect()
-        if self.http is not None and self.http.v3 is not None:
-            yield from grpc_metrics(self.http.v3)
+        if self.http is not None:
+            yield from client_port_metrics(self.http)
+            if self.http.v3 is not None:
+                yield from grpc_metrics(self.http.v3)
         yield GaugeMetricFamily(
             "kvraft_observer_behind_seconds",
             "Time since this observer last had all committed entries; usually below 1.",

@@ -254,6 +254,7 @@ class ProxyServer(Server):
             max_connections=max(1, connection_cap() // 2),
             max_body_bytes=MAX_BODY_BYTES,
         )
+        proxy_context.metrics.port = port
         if enable_v3:
             # The imports are late, so that a proxy without v3 does not load the HTTP/2 modules.
             from kvraft.server.proxy.relay import Relay

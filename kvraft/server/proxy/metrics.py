@@ -17,9 +17,11 @@ from prometheus_client.registry import Collector
 
 from kvraft.core.histogram import Histogram, exponential_buckets
 from kvraft.server.monitoring.certificate_expiry import certificate_metrics
+from kvraft.server.monitoring.process_metrics import connection_metrics, program_metrics
 
 if TYPE_CHECKING:
     from kvraft.server.bootstrap.certificates import Certificates
+    from kvraft.server.http.port import Port
 
 CONTENT_TYPE: Final = b"Content-Type: text/plain; version=0.0.4; charset=utf-8\r\n"
 _BUCKET_BOUNDS_S: Final = exponential_buckets(0.0005, 13)
@@ -47,6 +49,7 @@ class ProxyMetrics(Collector):
     """The counters of one proxy."""
 
     def __init__(self, certificates: Certificates | None = None) -> None:
+        self.port: Port | None = None  # the client port, once it exists
         self._certificates = certificates
         self._responses: dict[bytes, _MethodStats] = {}
         self._dropped: Counter[tuple[bytes, str]] = Counter()
@@ -98,3 +101,6 @@ class ProxyMetrics(Collector):
         # As in etcd, a metric without samples is omitted.
         yield from (family for family in (handled, dropped, durations) if family.samples)
         yield from certificate_metrics(self._certificates)
+        yield from program_metrics()
+        if self.port is not None:
+            yield from connection_metrics(len(self.port.connections), self.port.max_connections)

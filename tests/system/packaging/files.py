@@ -17,6 +17,8 @@ KUBERNETES: Final = PACKAGING / "kubernetes"
 METRIC_SOURCES: Final = (
     "kvraft/server/monitoring/certificate_expiry.py",
     "kvraft/server/monitoring/metric_families.py",
+    "kvraft/server/monitoring/process_metrics.py",
+    "kvraft/server/observer/service.py",
     "kvraft/server/proxy/metrics.py",
 )
 METRIC: Final = re.compile(r"\b(?:etcd|grpc_server|kvraft|process|python)_[a-z_]+\b")
@@ -28,7 +30,7 @@ def variables() -> set[str]:
 
 
 def shown_metrics() -> set[str]:
-    """The metrics of members and proxies, without their type-specific suffixes."""
+    """The metrics of members, proxies and observers, without their type-specific suffixes."""
     names: set[str] = set()
     for source in METRIC_SOURCES:
         text = (ROOT / source).read_text()
