@@ -102,7 +102,7 @@ def _serve(words: list[str]) -> NoReturn:
     logs.configure(outcome.log_level, outcome.log_package_levels, outputs, formatter)
     logs.emit(outcome.lines)
     log = logs.logger("etcdmain")
-    for line in version_text(v3=outcome.enable_v3).splitlines():
+    for line in version_text(v3=outcome.enable_v3, v3_version=outcome.v3.version).splitlines():
         log.info("%s", line)
     process.prepare()
     from kvraft.server import lifecycle

@@ -564,7 +564,7 @@ class Node(DirectKeys, Generic[M]):
         if self.running_member.v3 is not None:
             from kvraft.server.v3 import maintenance as v3  # loaded only with `enable_v3`
 
-            return {"etcdserver": v3.SERVER_VERSION, "etcdcluster": v3.CLUSTER_VERSION}
+            return v3.version_document(self.running_member.config.v3.version)
         version = self.running_member.member.cluster_version or "not_decided"
         return {"etcdserver": SERVER_VERSION, "etcdcluster": version}
 

@@ -18,6 +18,9 @@ CLUSTER_VERSION: Final = "2.3.0"
 V3_SERVER_VERSION: Final = "3.5.33"
 """The version that is reported with `--enable-v3`; 3.5 is the last series that serves both APIs."""
 
+REPORTED_VERSIONS: Final = {"3.5": V3_SERVER_VERSION, "3.6": "3.6.5"}
+"""The choices of `--reported-version`, with the release that each reports."""
+
 FLEET_VERSION: Final = "1.0.0"
 """The version that a fleet machine reports; fleetctl warns if it is newer than its own."""
 
@@ -51,11 +54,11 @@ def major_minor(version: str) -> str:
     return ".".join(version.split(".")[:2])
 
 
-def server_version(*, v3: bool) -> str:
-    return V3_SERVER_VERSION if v3 else SERVER_VERSION
+def server_version(*, v3: bool, v3_version: str = V3_SERVER_VERSION) -> str:
+    return v3_version if v3 else SERVER_VERSION
 
 
-def version_text(*, v3: bool = False) -> str:
+def version_text(*, v3: bool = False, v3_version: str = V3_SERVER_VERSION) -> str:
     """The text of `--version`; tools read its first line only."""
     # Importing `ssl` would take several times as long as importing `_ssl`.
     from _ssl import OPENSSL_VERSION
@@ -64,7 +67,7 @@ def version_text(*, v3: bool = False) -> str:
 
     python = sys.implementation.name
     return (
-        f"etcd Version: {server_version(v3=v3)}\n"
+        f"etcd Version: {server_version(v3=v3, v3_version=v3_version)}\n"
         f"kvraft Version: {__version__} ({BUILD} build)\n"
         f"Python Version: {_PYTHONS.get(python, python)} {sys.version.split()[0]}\n"
         f"OS/Arch: {sys.platform}/{system.machine()}\n"

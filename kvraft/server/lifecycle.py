@@ -131,7 +131,8 @@ class MemberServer(Server):
         """Serve peers and clients. Raises OSError if another process listens there."""
         version = self.member.cluster_version
         shown = "to_be_decided" if version is None else version.rpartition(".")[0]
-        own = server_version(v3=self._running.v3 is not None)
+        config = self._running.config
+        own = server_version(v3=config.replica.enable_v3, v3_version=config.v3.version)
         _log.info("starting server... [version: %s, cluster version: %s]", own, shown)
         await self._running.start()
         if self._collector is not None:

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from kvraft.core.histogram import Histogram
+from kvraft.lib.versions import V3_SERVER_VERSION
 
 # Without this annotation, mypyc leaves the constant unset.
 HANDLING_BOUNDS_S: Final[tuple[float, ...]] = (
@@ -53,3 +54,4 @@ class V3Metrics(NamedTuple):
     methods: dict[str, MethodMetrics]  # by gRPC name, such as `etcdserverpb.KV/Put`
     watch_counts: Callable[[], tuple[int, int]]  # streams and watchers
     quota_bytes: int
+    version: str = V3_SERVER_VERSION

@@ -15,6 +15,7 @@ from kvraft.core.replica.limits import DEFAULT_SNAPSHOT_COUNT
 from kvraft.lib.go.url import with_scheme
 from kvraft.lib.program import flags
 from kvraft.lib.program.flags import Flag, FlagSet, FlagValueError
+from kvraft.lib.versions import REPORTED_VERSIONS
 from kvraft.server.bootstrap import etcd3_flags
 
 DEFAULT_NAME: Final = "default"
@@ -287,6 +288,12 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
                 "Also serve etcd's v3 API, once all members have this flag, or a majority of a "
                 "new cluster; releases before 0.4.0 cannot open the data after that",
             ),
+            _keyword(
+                "reported-version",
+                *REPORTED_VERSIONS,
+                help_="Version of etcd to report with --enable-v3: 3.5, or 3.6 for clients that "
+                "reject older servers",
+            ),
             Flag(
                 "quota-backend-bytes",
                 _read_quota,
@@ -294,7 +301,7 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
                 help="Memory for the keys and history of each API; 0 derives a quota from the "
                 "memory limit, and a negative value disables it",
             ),
-            _choice(
+            _keyword(
                 "auto-compaction-mode",
                 "periodic",
                 "revision",

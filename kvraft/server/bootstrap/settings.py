@@ -37,7 +37,7 @@ from kvraft.lib.program.flags import (
 from kvraft.lib.program.logs import LineFormatter, LogLine, parse_level
 from kvraft.lib.program.process import StartRefused, start_refused
 from kvraft.lib.quoting import quote, without_credentials
-from kvraft.lib.versions import version_text
+from kvraft.lib.versions import REPORTED_VERSIONS, V3_SERVER_VERSION, version_text
 from kvraft.server.bootstrap import etcd3_flags, server_flags
 from kvraft.server.http.limits import MAX_BUFFERED_BODY_BYTES, MAX_UNSENT_BYTES
 
@@ -82,6 +82,7 @@ class V3Config(NamedTuple):
     # With `trusts_common_name`, the common name in a client's certificate identifies a v3 user.
     # This applies only to requests that have no other credentials and did not pass through a proxy.
     trusts_common_name: bool = False
+    version: str = V3_SERVER_VERSION  # as reported to clients
 
 
 class MemoryLimits(NamedTuple):
@@ -214,7 +215,9 @@ def parse(argv: Sequence[str], environ: Mapping[str, str]) -> ServerSettings | E
             lines = tuple(flags.lines)
             with suppress(StartRefused):
                 flags = _read_sources(flags, environ)
-            return Exit(0, stdout=version_text(v3=flags.boolean("enable-v3")), lines=lines)
+            version = REPORTED_VERSIONS[flags.text("reported-version")]
+            text = version_text(v3=flags.boolean("enable-v3"), v3_version=version)
+            return Exit(0, stdout=text, lines=lines)
         flags = _read_sources(flags, environ)
         return build_settings(flags, etcd3_flags.needs_etcd3(argv))
     except StartRefused as error:
@@ -381,7 +384,10 @@ def build_settings(flags: FlagSet, has_etcd3_flags: bool) -> ServerSettings:
 def _v3_config(flags: FlagSet) -> V3Config:
     """Read the flags of the v3 API; as in etcd, 0 selects the default of a limit."""
     default = V3Config()
+    version = REPORTED_VERSIONS[flags.text("reported-version")]
     if not flags.boolean("enable-v3"):
+        if version != default.version:
+            raise _flag_error("--reported-version requires --enable-v3.")
         # Only a warning: variables that are meant for an etcd 3 must not prevent the start.
         if "auto-compaction-retention" in flags.given:
             text = "--auto-compaction-retention has no effect without --enable-v3"
@@ -395,6 +401,7 @@ def _v3_config(flags: FlagSet) -> V3Config:
         or default.progress_notify_s,
         token_ttl_s=min(flags.number("auth-token-ttl"), MAX_TOKEN_TTL_S) or default.token_ttl_s,
         trusts_common_name=flags.boolean("client-cert-auth"),
+        version=version,
     )
     if config.max_request_bytes > MAX_V3_REQUEST_BYTES:
         text = (

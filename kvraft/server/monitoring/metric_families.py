@@ -36,7 +36,7 @@ from kvraft.core.replica.digests import CheckReport, CheckVerdict
 from kvraft.core.replica.forwarder import Forward, ForwardReply
 from kvraft.core.replica.quota import keys_limit_bytes
 from kvraft.core.replica.renewals import LeaseReply, LeaseRequest
-from kvraft.lib.versions import V3_SERVER_VERSION, major_minor
+from kvraft.lib.versions import major_minor
 from kvraft.server.api.request_metrics import METHOD_LABELS
 from kvraft.server.monitoring.certificate_expiry import certificate_metrics
 from kvraft.server.monitoring.process_metrics import connection_metrics, program_metrics
@@ -173,7 +173,7 @@ def collect_families(
     families += [_renamed(family) for family in families if family.name in _ETCD_3_NAMES]
     families += _peer_network_metrics(parts)
     if http.v3 is not None:
-        families += [*_member_metrics(parts, http), *grpc_metrics(http.v3)]
+        families += [*_member_metrics(parts, http, http.v3.version), *grpc_metrics(http.v3)]
         families += _snapshot_transfer_metrics(parts)
         if parts.replica.store.v3 is not None:
             quota_bytes = parts.replica.v3_quota_bytes(http.v3.quota_bytes)
@@ -399,10 +399,10 @@ def _snapshot_transfer_metrics(parts: MemberParts) -> Iterator[Metric]:
     yield from _with_samples(sending, receiving)
 
 
-def _member_metrics(parts: MemberParts, http: HttpMetrics) -> Iterator[Metric]:
+def _member_metrics(parts: MemberParts, http: HttpMetrics, version: str) -> Iterator[Metric]:
     for name, label, text in (
-        ("etcd_server_version", "server_version", V3_SERVER_VERSION),
-        ("etcd_cluster_version", "cluster_version", major_minor(V3_SERVER_VERSION)),
+        ("etcd_server_version", "server_version", version),
+        ("etcd_cluster_version", "cluster_version", major_minor(version)),
         ("etcd_server_id", "server_id", format_id(parts.member_id)),
     ):
         family = GaugeMetricFamily(name, f"1, labeled with {label}.", labels=(label,))

@@ -12,6 +12,7 @@ from kvraft.core.mvcc.errors import RpcError
 from kvraft.lib.go.json_encoding import go_json
 from kvraft.lib.program.logs import logger
 from kvraft.lib.program.process import report_failure
+from kvraft.lib.versions import major_minor
 from kvraft.server.api.probes import add_probe_routes
 from kvraft.server.api.v3_metrics import MethodMetrics, V3Metrics
 from kvraft.server.http.response import PLAIN_ERROR, V3_PREFIXES, V3_READ_ONLY_PREFIX
@@ -21,7 +22,7 @@ from kvraft.server.v3.call import Handler, Method
 from kvraft.server.v3.cluster import restrict_for_learners
 from kvraft.server.v3.gateway import GatewayCall
 from kvraft.server.v3.grpc import open_call
-from kvraft.server.v3.maintenance import CLUSTER_VERSION, SERVER_VERSION, Upkeep
+from kvraft.server.v3.maintenance import Upkeep, version_document
 from kvraft.server.v3.member_backend import MemberBackend
 from kvraft.server.v3.read_only import reject_writes
 from kvraft.server.v3.routes import ROUTES, MemberServices, ReadServices, Route
@@ -64,14 +65,16 @@ class V3Api:
         writable = {route: _method(route, handler_of(route)) for route in ROUTES}
         read_only = {route: reject_writes(route.name, each) for route, each in writable.items()}
         counters = {route.name: method.metrics for route, method in writable.items()}
-        port.metrics.v3 = V3Metrics(counters, self._watches.counts, config.quota_bytes)
+        port.metrics.v3 = V3Metrics(
+            counters, self._watches.counts, config.quota_bytes, config.version
+        )
         port.open_call = partial(
             open_call, backend, _by_grpc_path(read_only), _by_grpc_path(writable)
         )
         port.access.trusts_common_name = config.trusts_common_name
         port.max_call_bytes = backend.max_message_bytes
         port.serve_routes_over_http2()
-        port.router.add(b"/version", (b"GET",), partial(_serve_version, port))
+        port.router.add(b"/version", (b"GET",), partial(_serve_version, port, config.version))
         add_probe_routes(port.router, port.service, port.metrics, replica.awaits_v3)
         for prefix in (*V3_PREFIXES, V3_READ_ONLY_PREFIX):
             methods = _by_gateway_path(writable if prefix in V3_PREFIXES else read_only)
@@ -150,7 +153,8 @@ class V3Api:
                 if error.message != errors.TIMED_OUT.message and not has_warned:
                     has_warned = True
                     _log.warning("%s", error.message.removeprefix("kvraft: "))
-        _log.info("enabled capabilities for version 3.5")  # etcd's line, which tools wait for
+        # Tools wait for this line of etcd.
+        _log.info("enabled capabilities for version %s", major_minor(self.backend.config.version))
 
 
 class MemberV3Api(V3Api):
@@ -199,6 +203,5 @@ def _by_gateway_path(methods: dict[Route, Method]) -> dict[bytes, Method]:
     return {path.encode(): each for route, each in methods.items() for path in route.paths.split()}
 
 
-def _serve_version(port: ClientPort, exchange: Exchange) -> None:
-    document = {"etcdserver": SERVER_VERSION, "etcdcluster": CLUSTER_VERSION}
-    exchange.respond(200, port.version_headers(), go_json(document))
+def _serve_version(port: ClientPort, version: str, exchange: Exchange) -> None:
+    exchange.respond(200, port.version_headers(), go_json(version_document(version)))

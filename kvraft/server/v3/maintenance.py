@@ -21,7 +21,7 @@ from kvraft.core.mvcc.messages import (
 from kvraft.core.mvcc.slices import Steps
 from kvraft.core.mvcc.snapshot import hash_keys
 from kvraft.lib.program.logs import DedupLogger, logger
-from kvraft.lib.versions import V3_SERVER_VERSION
+from kvraft.lib.versions import V3_SERVER_VERSION, major_minor
 from kvraft.server.monitoring.status import status_of
 from kvraft.server.v3.cluster import is_listed_as_learner
 from kvraft.server.v3.messages import (
@@ -59,6 +59,14 @@ LEADER_POLL_S: Final = 0.005
 _SERVING: Final = 1  # of grpc.health.v1
 
 _log = logger("etcdserver")
+
+
+def version_document(version: str) -> dict[str, str]:
+    """Return the document of `/version`, which has had a storage version since etcd 3.6."""
+    if version == SERVER_VERSION:
+        return {"etcdserver": version, "etcdcluster": CLUSTER_VERSION}
+    series = f"{major_minor(version)}.0"
+    return {"etcdserver": version, "etcdcluster": series, "storage": series}
 
 
 class _Sample(NamedTuple):
@@ -120,9 +128,12 @@ class MemberMaintenance:
         store, raft = self._backend.store, status_of(self._backend.replica)
         problems = [] if raft.leader else [errors.NO_LEADER.message]
         problems += [f"memberID:{alarm.member_id} alarm:NOSPACE " for alarm in store.alarms]
+        config = self._backend.config
+        storage_version = version_document(config.version).get("storage", "")
+        quota_bytes = self._backend.replica.v3_quota_bytes(config.quota_bytes)
         return StatusResponse(
             self._backend.local_header(),
-            SERVER_VERSION,
+            config.version,
             db_size=store.size_bytes,
             leader=raft.leader,
             raft_index=raft.commit_index,
@@ -131,6 +142,8 @@ class MemberMaintenance:
             errors=problems,
             db_size_in_use=store.size_bytes,
             is_learner=is_listed_as_learner(self._backend.replica, raft.member_id),
+            storage_version=storage_version,
+            db_size_quota=quota_bytes if storage_version else 0,
         )
 
     async def alarm(self, request: AlarmRequest, call: Call) -> AlarmResponse:

@@ -63,6 +63,9 @@ class StatusResponse(NamedTuple):
     errors: Sequence[str] = ()
     db_size_in_use: Annotated[int, Field("dbSizeInUse")] = 0
     is_learner: Annotated[bool, Field("isLearner")] = False
+    # etcd 3.6 added these.
+    storage_version: Annotated[str, Field("storageVersion")] = ""
+    db_size_quota: Annotated[int, Field("dbSizeQuota")] = 0
 
 
 class HashResponse(NamedTuple):
