@@ -19,6 +19,7 @@ from typing import Final
 
 import uvloop
 
+from benchmarks import sync_delay
 from benchmarks.large_store import disk_bytes
 from benchmarks.runner import (
     SETTLE_S,
@@ -47,6 +48,7 @@ OPTIONS: Final = {
     "seconds": Option(6.0, "duration of one run in seconds"),
     "rounds": Option(3, "number of runs of each row"),
     "keys": Option(V3.total, f"number of keys, in directories of {V3.size}"),
+    "sync-delay-ms": Option(0.0, "delay each sync of all servers; 4 imitates a network volume"),
 }
 CALLERS: Final = 32  # Each member has this many; waiting for a free caller counts as latency.
 TIMER_S: Final = 0.002  # The event loop's timers can be this late even on an idle machine.
@@ -168,7 +170,17 @@ def run(options: argparse.Namespace, servers: Servers) -> Report:
     selected = select_rows(options.rows, ROWS)
     if min(options.keys, options.rounds, options.seconds) <= 0:
         raise argparse.ArgumentTypeError("--keys, --rounds and --seconds must be positive")
+    if not 0 <= options.sync_delay_ms < math.inf:
+        raise argparse.ArgumentTypeError("--sync-delay-ms must be 0 or a positive number")
+
     names = (*(("baseline",) if options.baseline else ()), *sides(options, servers))
+    facts = machine(servers)
+    if options.sync_delay_ms:
+        prefix = sync_delay.prefix(options.sync_delay_ms)
+        commands = {name: prefix + command for name, command in servers.commands.items()}
+        servers = servers._replace(commands=commands)
+        facts["fdatasync"] += f" plus a delay of {options.sync_delay_ms:g} ms"
+
     results = {}
     for api in dict.fromkeys(row.keys for row in selected):
         keys = api._replace(directories=math.ceil(options.keys / api.size))
@@ -177,6 +189,6 @@ def run(options: argparse.Namespace, servers: Servers) -> Report:
             for row in selected:
                 if row.keys == api:
                     results[row.name] = compare(row._replace(keys=keys), targets, options)
-    facts = machine(servers)
+
     how = f"{describe_machine(facts)}. Medians of {options.rounds} runs of {options.seconds:g} s."
     return Report(f"{how}\n\n{as_text(results)}", {"machine": facts, "rows": results})
