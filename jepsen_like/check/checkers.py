@@ -72,7 +72,8 @@ class _HistoryChecker:
             return CheckResult(Verdict.PASSED, checker(), name)
         except Violation as violation:
             rests = name in ("replay", "reads", "watches", "expiry", "final state")
-            if rests and self._unseen:  # an unseen change may explain it; see `gaps.py`
+            # A change that no watcher saw may explain the violation; see `gaps.py`.
+            if rests and self._unseen:
                 return CheckResult(
                     Verdict.UNKNOWN, f"despite unobserved changes: {violation}", name
                 )

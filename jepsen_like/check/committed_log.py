@@ -31,7 +31,8 @@ class Tally:
     """
 
     def __init__(self) -> None:
-        self.state: tuple[int, int] = (0, 0)  # how many, and a checksum over all of them
+        # The state is the number of commands, and a checksum over all of them.
+        self.state: tuple[int, int] = (0, 0)
 
     def apply(self, command: bytes, index: int) -> tuple[int, int]:
         count, checksum = self.state
@@ -117,7 +118,8 @@ class CommittedLog:
         self.by_tag: dict[bytes, list[Applied]] = {}
         self.added: set[int] = set()
         self.removed: set[int] = set()
-        self.changes: dict[int, int] = {}  # a change's request -> how many entries made it
+        # For the request ID of each membership change, this counts the entries that applied it.
+        self.changes: dict[int, int] = {}
         self.digests: dict[int, tuple[int, bytes]] = {}  # log index -> member, digest
 
     def observe(self, member: int, applied: int, entries: Sequence[Entry], term: int = 0) -> None:

@@ -97,7 +97,9 @@ def _check_watches_agree(watches: Sequence[Watch]) -> None:
         for index, one in sorted(events.items())
     )
     for watch in map(copy.copy, watches):
-        watch.recalled_index = ANY_INDEX  # it is unknown which keys a deleted directory held
+        # The keys of a deleted directory are unknown, so treat all events as if they came from the
+        # member's history.
+        watch.recalled_index = ANY_INDEX
         check_watch(watch, Model(), changes)
 
 

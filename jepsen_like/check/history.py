@@ -21,7 +21,8 @@ UNKNOWN_STALENESS: Final = -1
 class Outcome(Enum):
     PENDING = "pending"
     OK = "ok"
-    REFUSED = "refused"  # rejected by the key space: evaluated in order, changed nothing
+    # The store evaluated the request in log order and rejected it, so nothing changed.
+    REFUSED = "refused"
     FAILED = "failed"  # certainly not done
     UNKNOWN = "unknown"
 
@@ -91,11 +92,14 @@ class Watch:
         self.stream = False
         self.first_index = 0
         self.registered_index = 0
-        self.recalled_index = 0  # up to here events may come from the member's history, not live
+        # Events up to this index may come from the member's history instead of arriving live.
+        self.recalled_index = 0
         self.refused_cause: bytes | None = None
         self.events: list[Delivered] = []
-        self.ended = ""  # "" while open; else overflow, closed or crash
-        self.reached_index = 0  # store index of the member when last looked at
+        # This is empty while the watch is open, and then "overflow", "closed", "cut" or "crash".
+        self.ended = ""
+        # A watch that is still open must have received its events up to this store index.
+        self.reached_index = 0
 
     def describe(self) -> str:
         kind = "stream" if self.stream else "one-shot"

@@ -23,8 +23,10 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 BUDGET_STEPS: Final = 5_000_000
-CACHE_LIMIT: Final = 2_000_000  # combinations remembered; about 200 MB at 200 calls
-SHOWN_CALLS: Final = 12  # calls shown from the end of the longest linearization
+# The search gives up once it has cached this many combinations: about 200 MB with 200 calls.
+CACHE_LIMIT: Final = 2_000_000
+# A failure report shows this many calls from the end of the longest linearization.
+SHOWN_CALLS: Final = 12
 
 
 class Precondition(Enum):
@@ -91,8 +93,10 @@ class _Search:
         self.calls = sorted(kept, key=lambda call: call.invoked_ns)
         self.names: list[bytes | None] = [None]
         self._numbers: dict[bytes | None, int] = {None: _ABSENT}
-        self.needs: list[int] = []  # of each call: the state, `_ANYTHING` or `_OTHER`
-        self.unlike: list[int] = []  # with `_OTHER`: the state that it must not be
+        # Each call requires a specific state, `_ANYTHING` or `_OTHER`.
+        self.needs: list[int] = []
+        # A call that requires `_OTHER` does not accept this state.
+        self.unlike: list[int] = []
         self.leaves: list[int] = []  # the state after it, or `_KEEP`
         met = {call.value for call in self.calls if call.needs is not Precondition.ANYTHING}
         for call in self.calls:
@@ -176,7 +180,9 @@ class _Search:
             steps += 1
             if steps > budget_steps or len(seen) > CACHE_LIMIT:
                 return SearchResult(Verdict.UNKNOWN, steps, self._gave_up(len(seen)))
-            if not place & 1:  # never the head: what is left has its return before it
+            # An even place is an invocation. The search never wraps around to the head, because it
+            # first reaches the return of a remaining call.
+            if not place & 1:
                 n = place >> 1
                 need = needs[n]
                 fits = need == state or (

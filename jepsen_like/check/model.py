@@ -43,7 +43,8 @@ class Change:
     node: Node | None
     previous: Node | None
     removed: frozenset[bytes]  # every path that went away with it
-    silent: bool  # bookkeeping or a refresh: uses an index without an event
+    # Bookkeeping and refreshes are silent: they use an index, but create no event.
+    silent: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -306,7 +307,8 @@ class Model:
         )
         done = []
         for _, path in due:
-            if path in self.nodes:  # else it went with the directory above it
+            # The key may already have expired with a parent directory.
+            if path in self.nodes:
                 change = self.expire(path)
                 assert isinstance(change, Change)
                 done.append(change)

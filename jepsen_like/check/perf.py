@@ -11,7 +11,8 @@ from typing import Final
 from jepsen_like.check.history import Operation, Outcome
 from kvraft.core.store.request import Op
 
-SLICE_NS: Final = 100_000_000  # availability is counted in tenths of a second
+# Availability is counted in slices of this length.
+SLICE_NS: Final = 100_000_000
 NS_PER_S: Final = 1e9
 NS_PER_MS: Final = 1e6
 

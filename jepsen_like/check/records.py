@@ -35,7 +35,8 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 FORMAT: Final = 1
-LINE_BYTES_MAX: Final = 64 << 20  # the final read of a large tree is the longest
+# The longest line is the final read of a large tree.
+LINE_BYTES_MAX: Final = 64 << 20
 
 
 class RecordError(Exception):

@@ -28,9 +28,12 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
 REGISTER_ERRORS: Final = frozenset({"KEY_NOT_FOUND", "COMPARE_FAILED", "KEY_EXISTS"})
-CLIENTS_MAX: Final = 6  # five workers, and one for the final read
-CALLS_MAX: Final = 250  # the search is exponential in those of unknown outcome
-UNKNOWN_MAX: Final = 40  # of these, where the checkers that use the index have the whole order
+# A register has five workers, and one client for the final read.
+CLIENTS_MAX: Final = 6
+# The search takes exponential time in the number of calls with an unknown outcome.
+CALLS_MAX: Final = 250
+# `check_registers` leaves a register with more unknown outcomes to the index-based checkers.
+UNKNOWN_MAX: Final = 40
 REMOVING: Final = (Op.DELETE, Op.COMPARE_AND_DELETE)
 
 

@@ -36,7 +36,8 @@ def replay(explanation: Explanation) -> Model:
             refused[operation.index].append(operation)
     events = explanation.coverage.events
     for index in sorted(explanation.by_index | explanation.expiries | refused):
-        model.index = index - 1  # changes in between are bookkeeping, or no watcher saw them
+        # The skipped indexes are bookkeeping, or changes that no watcher saw.
+        model.index = index - 1
         done = explanation.by_index.get(index)
         if done is not None:
             change = _execute(model, done)

@@ -22,7 +22,8 @@ if TYPE_CHECKING:
 # How long an observer with a source waits for a forwarded request's index, counted from the request
 # or from when it was last current. A busy event loop dates its timers early, hence 0.25 s less.
 OBSERVER_TIMEOUT_NS: Final = 3_250_000_000
-OBSERVER_MIN_TIMEOUT_NS: Final = 499_000_000  # in any case, less the resolution of its timer
+# An observer always waits at least this long. The value allows for its timer's resolution.
+OBSERVER_MIN_TIMEOUT_NS: Final = 499_000_000
 
 
 def check_responses(operations: Iterable[Operation], agreed: CommittedLog) -> None:

@@ -9,7 +9,8 @@ from typing import Final
 
 from jepsen_like.base import Violation
 
-MAX_PROBLEMS: Final = 5  # shown in one result; later ones usually have the same cause
+# A result shows only this many problems, because later ones usually have the same cause.
+MAX_PROBLEMS: Final = 5
 
 
 class Verdict(StrEnum):

@@ -15,12 +15,14 @@ if TYPE_CHECKING:
     from jepsen_like.check.history import Moment
     from jepsen_like.check.model import Model
 
-TTL_DRIFT: Final = 0.011  # two clocks, each off by up to MAX_DRIFT_PPM, and rounding
+# This share of a TTL allows for rounding, and for two clocks that each drift by MAX_DRIFT_PPM.
+TTL_DRIFT: Final = 0.011
 # wall clocks are that far apart when a whole cluster starts again
 TTL_SLACK_NS: Final = 450_000_000
 # a write that took long, one sync period, and a machine that does much else
 LATE_NS: Final = 4 * SECOND_NS
-RECOVERY_NS: Final = 10 * SECOND_NS  # after a fault, until a leader is sure to do its work again
+# A leader is expected to expire keys again within this time after a fault.
+RECOVERY_NS: Final = 10 * SECOND_NS
 
 
 def check_ttls(

@@ -48,7 +48,9 @@ class _UnitChecker:
         self._before = first
         self._grace_s = grace_s
         self._unsettled: dict[str, float] = {}  # machines, and until when
-        self._calm_since_s = first.at_s  # at most one fault is in force, the same since then
+        # Since this time, the only fault has been at most one unresponsive machine, and always the
+        # same one.
+        self._calm_since_s = first.at_s
         self._ordered_s: dict[str, float] = {}
         self._wrong_since_s: dict[str, float] = {}
         self._reported: set[tuple[str, str]] = set()
@@ -92,7 +94,8 @@ class _UnitChecker:
         if ordered or unit not in sample.wanted or sample.leaving or self._before.leaving:
             return
         if not before and {program.version for program in programs} == {sample.wanted[unit]}:
-            return  # a desired start; `_check_wanted` checks its deadline
+            # This start was requested, and `_check_wanted` checks its deadline.
+            return
         if not any(self._is_unsettled(sample, machine) for machine in self._unsettled):
             now, then = sorted(programs), sorted(before)
             self._report(

@@ -111,7 +111,8 @@ class _Checker:
     def check_real_time(self) -> str:
         for call in self._calls:
             if call.method == "LeaseKeepAlive":
-                continue  # as in etcd, its header has the member's own revision, which may lag
+                # As in etcd, a renewal's header has the member's own revision, which may lag.
+                continue
             floor = self._seen_before(call.invoked_ns) if is_linearizable(call.request) else 0
             if call.response is not None and _revision(call) - _wrote(call.response) < floor:
                 raise Violation(f"a stale response, after revision {floor} was seen: {call}")
@@ -229,7 +230,8 @@ class _Checker:
 
     def _check_watch(self, watch: Watch) -> int:
         request, count = watch.request, 0
-        first = request.start_revision  # of the events that are still to come
+        # The events that are still to come begin at this revision.
+        first = request.start_revision
         for at_ns, response in _joined(watch):
             assert response.header is not None
             where = f"{watch.client}, from revision {first} of {request}"

@@ -36,7 +36,8 @@ class Revisions:
     """Every revision of the key space; nothing is compacted."""
 
     def __init__(self) -> None:
-        self.changes: list[list[KeyValue]] = [[], []]  # by revision; an empty store is at 1
+        # The list is indexed by revision, and an empty store is at revision 1.
+        self.changes: list[list[KeyValue]] = [[], []]
         self.keys: list[bytes] = []  # sorted
         self._versions: dict[bytes, list[KeyValue]] = {}
 

@@ -15,7 +15,8 @@ if TYPE_CHECKING:
 
     from jepsen_like.check.model import Model
 
-HISTORY_EVENTS: Final = 1000  # the promise of the watch API, not the store's constant
+# The watch API promises this much history. The checker must not rely on the store's constant.
+HISTORY_EVENTS: Final = 1000
 
 
 def _matches(watch: Watch, change: Change) -> str:

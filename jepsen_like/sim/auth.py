@@ -27,7 +27,8 @@ if TYPE_CHECKING:
     from kvraft.core.replica.proposals import Done
     from kvraft.server.api.params import Params
 
-BASES: Final = (  # the sets of records that can authorize a write
+# Each of these sets of records can authorize a write.
+BASES: Final = (
     (SWITCH,),
     (SWITCH, role_record(GUEST)),
     (SWITCH, user_record("web"), role_record("app")),
@@ -113,7 +114,8 @@ class AuthWorkload:
         authorizer, before = WriteAuthorizer(self, member), member.replica._next_request_id
         submit(authorizer)
         request = member.replica._next_request_id
-        if request != before:  # otherwise it was rejected before it became a proposal
+        # A request that is rejected before it becomes a proposal uses no ID.
+        if request != before:
             self._authorizers[request] = authorizer
 
     def check(self) -> None:

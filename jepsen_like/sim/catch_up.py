@@ -25,13 +25,18 @@ KEYS: Final = 64
 VALUE_BYTES: Final = 1000
 WRITES_PER_S: Final = 40
 WRITE_BYTES_PER_S: Final = WRITES_PER_S * VALUE_BYTES
-LINK_FACTORS: Final = (1.7, 2.0, 2.4)  # the link's throughput over that of the writes
+# The link's throughput is the rate of the writes times one of these factors.
+LINK_FACTORS: Final = (1.7, 2.0, 2.4)
 DOWN_S: Final = (1, 2, 4)
-OVERLOAD_SHARE: Final = 0.4  # of the runs with small limits: at first, the link is too slow
+# In this share of the runs with small log limits, the link is at first too slow for the writes.
+OVERLOAD_SHARE: Final = 0.4
 OVERLOAD_BYTES_PER_S: Final = WRITE_BYTES_PER_S // 10
-OVERLOAD_NS: Final = 15 * SECOND_NS  # the backlog grows to several times the size of a snapshot
-TIME_MARGIN: Final = 2  # over the ideal duration, for frame headers and repeated probes
-RECONNECT_NS: Final = 5 * SECOND_NS  # an observer tries one source after the other
+# In this time, the backlog grows to several times the size of a snapshot.
+OVERLOAD_NS: Final = 15 * SECOND_NS
+# Catching up may take this multiple of the ideal time, for frame headers and repeated probes.
+TIME_MARGIN: Final = 2
+# Reconnecting takes extra time, because an observer tries its sources in turn.
+RECONNECT_NS: Final = 5 * SECOND_NS
 SETTLE_NS: Final = 10 * SECOND_NS  # until all others have the last write
 
 

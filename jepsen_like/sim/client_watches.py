@@ -21,7 +21,8 @@ if TYPE_CHECKING:
 
 WATCHED = (b"/", b"/r", b"/r/k0", b"/d", b"/d/s", b"/d/s/a", b"/t", b"/t/a", b"/q", b"/_x")
 MAX_WATCHES = 300  # of one run
-STUCK_NS = 500 * MILLISECOND_NS  # until a client that is cut off checks again
+# A client that is cut off tries to read its events again after this time.
+STUCK_NS = 500 * MILLISECOND_NS
 RESUME_NS = 50 * MILLISECOND_NS
 NEVER = -1
 OLDEST = limits.HISTORY_EVENTS - 1  # changes ago: the oldest that is guaranteed

@@ -42,7 +42,8 @@ class Cluster:
         self.reference = ReferenceStates(self.v3 if config.v3_clients else None)
         self.auth = AuthWorkload(self)
         self.without_clients: set[int] = set()  # members that no client reaches
-        self.frozen = False  # the liveness phase: only healed members are restarted
+        # The liveness phase sets this flag. From then on, only healed members are restarted.
+        self.frozen = False
         self._rng = world.rng("cluster")
         self._owners: dict[int, list[WatchOwner]] = {}
         numbers = range(1, config.members + 1)

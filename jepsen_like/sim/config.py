@@ -37,36 +37,55 @@ class SimConfig(NamedTuple):
     request_timeout_ms: int = 7000
     digest_every: int = 64  # entries
     faults: tuple[str, ...] = ()
-    rates: tuple[int, ...] = ()  # relative frequency of each fault; empty: all equal
+    # These are the relative frequencies of `faults`. Without them, all are equally likely.
+    rates: tuple[int, ...] = ()
     fault_every_ms: int = 700
     safety_ms: int = 20_000
-    calm_ms: int = 0  # of these, before the first fault or change is drawn
+    # This first part of `safety_ms` has no faults and no membership changes.
+    calm_ms: int = 0
     watch_share: float = 0.1
     slow_watch_share: float = 0.1
     abandoned_watch_share: float = 0.03
     resumed_watch_share: float = 0.3
-    repeat_share: float = 0.2  # of the writes of unknown outcome: the same request again
-    proof_share: float = 0.0  # of the writes: read again at once, from any member
+    # Clients repeat this share of the writes whose outcome is unknown.
+    repeat_share: float = 0.2
+    # Clients read back this share of their writes at once, from any member.
+    proof_share: float = 0.0
     command_share: float = 0.05
-    change_every_ms: int = 0  # between changes of the membership; 0: there are none
+    # This is the interval between membership changes; 0 disables them.
+    change_every_ms: int = 0
     strict_reconfig: bool = True
-    check_core: bool = True  # off: only what clients and disks show is checked
-    auth_every_ms: int = 0  # between changes of users and roles; 0: no authorization
+    # If this is False, Raft's invariants are not checked, but only what clients and disks show.
+    check_core: bool = True
+    # This is the interval between changes of users and roles; 0 disables authorization.
+    auth_every_ms: int = 0
     observers: int = 0
     feeds_of_member: int = 2  # observers that may follow one member
-    feeds_of_observer: int = 2  # or one observer; further ones are redirected
-    replacements: int = 0  # of the cluster's history below its observers, at the end of the run
-    encoded: bool = True  # off: frames are not serialized, which saves a sixth of the time
-    v3_clients: int = 0  # each with a watch stream; 0: v3 is not enabled
+    # This many observers may follow one observer. Further observers are redirected.
+    feeds_of_observer: int = 2
+    # At the end, the cluster's history is replaced this many times while its observers run.
+    replacements: int = 0
+    # If this is False, frames are not serialized, which saves about 17% of the time.
+    encoded: bool = True
+    # Each v3 client has a watch stream. Without such clients, v3 is not enabled.
+    v3_clients: int = 0
     v3_quota_bytes: int = 2 << 30
-    v3_slice_units: int = 0  # of long work, with small batches and pages; 0: as in production
-    v3_auth: bool = False  # the v3 clients enable auth and change permissions
-    refusals: bool = False  # the port of a process that has ended refuses its peers' connections
-    false_refusal_every_ms: int = 0  # between wrong reports that the leader is down; 0: none
-    link_bytes_per_s: int = 0  # of each link, in each direction; 0: no limit
+    # Long v3 operations run in slices of this size, with small batches and pages. With 0, the
+    # production limits apply.
+    v3_slice_units: int = 0
+    # If this is True, the v3 clients enable auth and change permissions.
+    v3_auth: bool = False
+    # If this is True, the port of a process that has exited refuses its peers' connections.
+    refusals: bool = False
+    # This is the interval between false reports that the leader is down; 0 disables them.
+    false_refusal_every_ms: int = 0
+    # Each link has this throughput in each direction; 0 means no limit.
+    link_bytes_per_s: int = 0
     disk_bytes_per_s: int = 0  # of each disk thread; 0: no limit
-    catch_up: bool = False  # in the end a process returns over a slow link, under steady writes
-    progress_fault: str = ""  # one of `PROGRESS_FAULTS`, for the progress phase; empty: no phase
+    # This enables the catch-up phase: a process returns over a slow link while writes continue.
+    catch_up: bool = False
+    # The progress phase injects this one of `PROGRESS_FAULTS`. An empty name skips the phase.
+    progress_fault: str = ""
     progress_at_leader: bool = True  # or at a follower
 
     @property
@@ -112,13 +131,15 @@ FAULTS = (
 )  # fmt: skip
 
 
-OBSERVER_SHARE = 0.2  # of the runs: observers follow the members, and each other
+# In this share of the runs, observers follow the members and each other.
+OBSERVER_SHARE = 0.2
 OBSERVER_FAULTS = (
     "kill observer", "pause observer", "partition observer", "slow observer", "stale source",
 )  # fmt: skip
 
 
-ELECTION_STORM_SHARE = 0.1  # of the runs: hardly any leader lasts, and unsynced data is lost often
+# In this share of the runs, hardly any leader lasts, and unsynced data is often lost.
+ELECTION_STORM_SHARE = 0.1
 ELECTION_STORM_FAULTS = (
     "kill leader", "kill leader", "isolate leader", "isolate leader", "kill during I/O",
     "cut power during I/O", "kill in Ready loop", "cut power", "slow disk", "one-way partition",
@@ -126,35 +147,48 @@ ELECTION_STORM_FAULTS = (
 )  # fmt: skip
 
 
-CHANGE_SHARE = 0.3  # of the runs: members are added, moved, removed and replaced
-SNAPSHOT_SHARE = 0.1  # of the runs: members constantly lag and need snapshots
+# In this share of the runs, members are added, moved, removed and replaced.
+CHANGE_SHARE = 0.3
+# In this share of the runs, members constantly lag and need snapshots.
+SNAPSHOT_SHARE = 0.1
 SNAPSHOT_FAULTS = (
     "long partition", "slow disk", "kill", "pause", "partition", "one-way partition", "slow link",
     "isolate leader", "cut power", "clog", "consecutive snapshots",
 )  # fmt: skip
 
 
-ENCODED_SHARE = 0.25  # of the runs: frames are turned into bytes and back
+# In this share of the runs, frames are encoded and decoded.
+ENCODED_SHARE = 0.25
 
 
-AUTH_SHARE = 0.3  # of the runs: users and roles change, and writes are authorized
+# In this share of the runs, users and roles change, and writes need authorization.
+AUTH_SHARE = 0.3
 AUTH_EVERY_MS = (50, 300, 1500)
 
 
-SHORT_TIMEOUT_SHARE = 0.25  # of the runs: requests time out much sooner than in production
-SHORT_TIMEOUTS_MS = (200, 1000)  # makes late responses, otherwise rare, frequent
+# In this share of the runs, requests time out much sooner than in production.
+SHORT_TIMEOUT_SHARE = 0.25
+# These timeouts cause many late responses, which are otherwise rare.
+SHORT_TIMEOUTS_MS = (200, 1000)
 
 
-REFUSAL_SHARE = 0.7  # of the runs; in the others a proxy or firewall hides that a process has ended
+# In this share of the runs, a dead process's port refuses connections. The other runs imitate a
+# proxy or firewall that hides the exit.
+REFUSAL_SHARE = 0.7
 FALSE_REFUSALS_EVERY_MS = (0, 100, 1000)
 
 
-THROUGHPUT_SHARE = 0.25  # of the runs: links and disks take time by the size of their data
-CATCH_UP_SHARE = 0.4  # of those runs: the catch-up phase follows; it costs as much as a run
-BYTES_PER_S = (100_000, 300_000, 3_000_000)  # the lowest takes a second for a snapshot
+# In this share of the runs, links and disks have a limited throughput.
+THROUGHPUT_SHARE = 0.25
+# Only this share of the runs with a limited throughput has a catch-up phase, because the phase
+# costs as much as a run.
+CATCH_UP_SHARE = 0.4
+# At the lowest throughput, a snapshot takes about a second.
+BYTES_PER_S = (100_000, 300_000, 3_000_000)
 
 
-PROGRESS_SHARE = 0.15  # of the runs: the progress phase follows; it costs as much as a run
+# Only this share of the runs has a progress phase, because the phase costs as much as a run.
+PROGRESS_SHARE = 0.15
 PROGRESS_FAULTS = (
     "hung disk", "hung disk", "slow disk", "pause", "partition", "all disks slow", "one slow sync",
     "the slowest disk at the leader", "slow disks and a dead leader",
@@ -164,10 +198,12 @@ PROGRESS_FAULTS = (
 )  # fmt: skip
 
 
-SMALL_LOG_SHARE = 0.4  # of the runs: entries are evicted from memory, and read back from the WAL
+# In this share of the runs, entries are evicted from memory and read back from the WAL.
+SMALL_LOG_SHARE = 0.4
 
 
-CALM_START_SHARE = 0.75  # of the v3 runs; in the others, faults may keep v3 from starting at all
+# This share of the v3 runs begins without faults, which could keep v3 from starting at all.
+CALM_START_SHARE = 0.75
 
 
 TIMINGS = ((29, 271), (101, 521), (100, 2000))  # tick and election timeout in ms

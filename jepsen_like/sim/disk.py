@@ -20,7 +20,8 @@ import errno
 import random
 from typing import Final, NamedTuple
 
-LATE_SHARE: Final = 0.3  # of the writes to a full disk: they fail only at the sync
+# On a full disk, this share of the writes is accepted, and this share of the syncs fails.
+LATE_SHARE: Final = 0.3
 BLOCK: Final = 512
 MODES: Final = ("nothing", "everything", "some", "torn")
 """How much unsynced data survives a power cut; "torn" keeps a prefix of the writes."""
@@ -42,7 +43,8 @@ class Inode:
 
     def __init__(self) -> None:
         self.cached = bytearray()
-        self.end = 0  # where the next write goes; zeros may follow
+        # The next write goes to this offset. Preallocated zeros may follow it.
+        self.end = 0
         self.stable = bytearray()
         self.dirty: set[int] = set()
 

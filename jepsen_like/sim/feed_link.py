@@ -19,9 +19,12 @@ if TYPE_CHECKING:
     from jepsen_like.sim.observer import Observer
     from kvraft.server.feed.feeds import Feed
 
-UNSENT_BYTES: Final = 4 << 10  # far less than in production, so that sources have to wait
-RETRANSMIT_NS: Final = 50 * MILLISECOND_NS  # until what was held back is sent again
-SOURCE_TIMEOUT_NS: Final = 15 * SECOND_NS  # until a source gives up on an observer that is cut off
+# This buffer is far smaller than in production, so that sources have to wait.
+UNSENT_BYTES: Final = 4 << 10
+# Data that could not be delivered is sent again after this time.
+RETRANSMIT_NS: Final = 50 * MILLISECOND_NS
+# After this time, a source closes its connection to an unreachable observer.
+SOURCE_TIMEOUT_NS: Final = 15 * SECOND_NS
 
 
 class FeedLink:

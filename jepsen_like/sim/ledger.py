@@ -84,7 +84,8 @@ class Ledger:
     def __init__(self) -> None:
         self._durable: defaultdict[int, DurableState] = defaultdict(DurableState)
         self._leaders: dict[int, int] = {}
-        self._commits: dict[int, int] = {}  # term -> the commit index that its leader began with
+        # This maps each term to the commit index with which its leader began.
+        self._commits: dict[int, int] = {}
 
     def saving(self, member: Member, persist: Persist) -> None:
         self._durable[member.number].pending = persist

@@ -22,7 +22,8 @@ from typing import NoReturn
 from jepsen_like.sim.disk import BLOCK, Disk, DiskFiles, Inode
 from kvraft.lib.files import DIRECTORY_MODE, FILE_MODE, PosixFiles, parent
 
-_MIRRORED = ".mirrored"  # a real file being made; never seen by the process
+# A real file has this suffix while it is written. The process never sees such a file.
+_MIRRORED = ".mirrored"
 
 
 class Faults:
@@ -54,7 +55,8 @@ class LossyFiles(DiskFiles):
         super().__init__(FaultyDisk(self._rng, self.faults))
         self._mutex = threading.RLock()
         self._posix = PosixFiles()
-        self._real_paths: dict[Inode, str] = {}  # the real file with an inode's durable content
+        # This maps each inode to the real file that has its durable content.
+        self._real_paths: dict[Inode, str] = {}
         self._locks: set[int] = set()
         for root in roots:
             self._load(os.path.abspath(root))
@@ -198,7 +200,8 @@ class LossyFiles(DiskFiles):
 
     def power_cut(self, mode: str, seed: int) -> NoReturn:
         """Write the unsynced data that survives in this mode, and kill the process."""
-        self._mutex.acquire()  # never released: no other thread may use the disk again
+        # The mutex is never released, so that no other thread can use the disk again.
+        self._mutex.acquire()
         self.settle(mode, seed)
         os.kill(os.getpid(), signal.SIGKILL)
         raise AssertionError("SIGKILL came back")

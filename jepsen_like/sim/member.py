@@ -47,12 +47,13 @@ if TYPE_CHECKING:
 
 
 FOREVER_NS = 1 << 62
-MAX_BUSY_ITERATIONS = 125  # in a row with work left over: the member is in a livelock
+# A member is in a livelock if this many consecutive iterations leave work undone.
+MAX_BUSY_ITERATIONS = 125
 FILES_KEPT = 2  # snapshots, and segments of the log
-PAUSE_SHARE = 0.3  # of the slices of v3 commands: other inputs may come before the next one
-LONG_COMMAND_SHARE = (
-    0.001  # of the slices: the command takes seconds, as if it had millions of keys
-)
+# After this share of the slices of v3 commands, other inputs may precede the next slice.
+PAUSE_SHARE = 0.3
+# After this share of the slices, the command stalls for seconds, as if it had millions of keys.
+LONG_COMMAND_SHARE = 0.001
 
 
 class Killed(BaseException):
@@ -67,39 +68,50 @@ class Member(Process):
     def __init__(self, cluster: Cluster, number: int, name: str) -> None:
         super().__init__(cluster, number)
         self.name = name
-        self.ordinal = int(name.removeprefix("m"))  # among all members of the run, from 1 on
+        # Ordinals count all members of the run, starting at 1.
+        self.ordinal = int(name.removeprefix("m"))
         self.replica: Replica
         self.storage: Storage
         self.tally: Tally
         self.recovered_commit = 0
         self.cluster_id = 0  # in its data directory
-        self.joins = False  # added to a running cluster: begins with an empty log
-        self.known: set[int] = set()  # the peers that it was given when it joined
+        # A member that joins a running cluster begins with an empty log.
+        self.joins = False
+        # The member received this list of peers when it joined.
+        self.known: set[int] = set()
         self.gone = False  # its process has exited permanently
         self.rng: random.Random = cluster.world.rng(f"member {name.removeprefix('m')}")
         self.disk = Disk(cluster.world.rng(f"disk {name}"))
         self.clock = Clock(self.world, self.rng, cluster.config.tick_ns, cluster.config.drift)
         # A start corrects the wall clock, except for this error.
         self.clock_error_ns = 0
-        self.lost = False  # its disk is corrupted and it refused to start
+        # A lost member does not start again: its machine is gone, or its data is unusable.
+        self.lost = False
         self.corrupted = False  # its disk; it may still start
-        self.steps_until_kill = 0  # 0: it is not going to be killed
-        self.only_killed = False  # the armed disk call kills the process without cutting the power
-        self.recovery_cuts: list[int] = []  # the next starts end at these disk calls
+        # The process is killed after this many steps of the Ready loop; 0 means never.
+        self.steps_until_kill = 0
+        # If this is True, the armed disk call kills the process without cutting the power.
+        self.only_killed = False
+        # Each of the next starts crashes after the given number of disk calls.
+        self.recovery_cuts: list[int] = []
         self.emptied = False  # its data directory was lost
         self.rolled_back = False  # its data directory is an old one
         self.disk_copy: Disk | None = None
-        self.slow_disk_ns = 0  # each disk job takes a random time of up to this much longer
-        self.sync_delay_ns = 0  # and this fixed time
-        self.log_sync_ns = 0  # a write to the log takes this much longer still
+        # Each disk job is delayed by a random time of up to `slow_disk_ns`, plus `sync_delay_ns`.
+        self.slow_disk_ns = 0
+        self.sync_delay_ns = 0
+        # A write to the log has this further delay.
+        self.log_sync_ns = 0
         self.disk_hung = False  # no disk job ends
         self.receivers: dict[int, Receiver] = {}
         self.feeds: Feeds  # of observers
         self.sent_frames = self.sent_bytes = 0  # to other members, if frames become bytes
-        self.callers: set[int] = set()  # peers that have connected to this incarnation
+        # These peers have connected to the current incarnation.
+        self.callers: set[int] = set()
         self.sending_snapshots: set[int] = set()  # to whom
         self.highest_term = 0
-        self.within_command = False  # it has applied only some slices of a v3 command
+        # This is True while only some slices of a v3 command are applied.
+        self.within_command = False
         self.comparison = StateComparison(number, cluster.reference, cluster.agreed)
         self._encoder = FrameEncoder(FRAME_NUMBERS)
 
@@ -347,7 +359,8 @@ class Member(Process):
 
     def _received(self, sender: Member, sent: bytes | Frame) -> None:
         if self.replica.may_report_removal(sender.number):
-            return  # its connection is closed; it learns why when it reconnects
+            # A removed sender's connection is closed. It is notified when it reconnects.
+            return
         frames = self._decoder.feed(sent) if isinstance(sent, bytes) else (sent,)
         for frame in frames:
             self.world.note(self.number, "<-", frame)
@@ -488,7 +501,8 @@ class DiskQueue:
         self._member = member
         self._incarnation = member.incarnation
         self.jobs: deque[tuple[DiskJob, JobDone]] = deque()
-        self._has_run = False  # the job in progress only waits for its bytes
+        # If this is True, the current job has run, and only waits for the throughput limit.
+        self._has_run = False
         self.busy = False
         self.ends_ns = 0
         """The completion time of the current job, or of the last one."""
@@ -573,8 +587,10 @@ class KillableReplica:
         self.snapshots = KillableSnapshots(member)
         self.retention = CountedRetention(member)
         self._round = False  # one has begun since the last check
-        self._pausing = False  # the iteration ends between two slices of a v3 command
-        self._prolonged_ns = 0  # until then, the slices of that command make no progress
+        # If this is True, the iteration ends between two slices of a v3 command.
+        self._pausing = False
+        # Until this time, the slices of the current v3 command make no progress.
+        self._prolonged_ns = 0
 
     @property
     def disk_full(self) -> bool:
@@ -604,8 +620,10 @@ class KillableReplica:
         work = self._replica.take_work()
         self._round = work is not None
         if work is not None:
-            self._member.may_be_killed_here()  # as if before the round: nothing has been sent
-            self._member.may_be_killed_here()  # with its work in hand
+            # Nothing has been sent yet, so the first kill point stands for a crash before the
+            # member took the work, and the second for a crash after it.
+            self._member.may_be_killed_here()
+            self._member.may_be_killed_here()
         return work
 
     def apply(self, committed: list[Entry]) -> None:

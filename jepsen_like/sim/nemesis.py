@@ -30,7 +30,8 @@ if TYPE_CHECKING:
     from jepsen_like.sim.cluster import Cluster
 
 
-LASTS_MS: Final = "ms"  # the detail with the duration of a fault that ends by itself
+# If a fault ends by itself, this key of the action's details has its duration.
+LASTS_MS: Final = "ms"
 
 Handler = Callable[..., None]
 
@@ -52,7 +53,8 @@ class Executor:
             name: partial(act, cluster) for name, act in faults.ACTIONS.items()
         }
         self.done: list[Action] = []
-        self.stopped = False  # set in the liveness phase: actions are ignored
+        # The liveness phase sets this flag. From then on, actions are ignored.
+        self.stopped = False
 
     def add_handlers(self, handlers: dict[str, Handler]) -> None:
         self._handlers.update(handlers)

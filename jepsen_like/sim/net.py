@@ -18,7 +18,8 @@ from jepsen_like.sim.trace import recording
 from jepsen_like.sim.world import World
 
 CLOG_FRAMES: Final = 512
-PACKET_BYTES: Final = 2048  # of a stream on a limited link; smaller ones only add events
+# A limited link carries a stream in packets of this size. Smaller packets would only add events.
+PACKET_BYTES: Final = 2048
 
 
 class Network:
@@ -32,7 +33,8 @@ class Network:
         self._world = world
         self._bytes_per_s = bytes_per_s
         self._busy_until_ns: dict[tuple[int, int], int] = {}
-        self.throttled: dict[int, int] = {}  # receiver -> bytes per second, instead of the default
+        # This maps a receiver to its bytes per second, which override the default.
+        self.throttled: dict[int, int] = {}
         self._rng = world.rng("net")
         self.loss = 0.0
         self.duplicate = 0.0
@@ -150,7 +152,8 @@ class Network:
         self.slow.clear()
         self.throttled.clear()
         self.loss = self.duplicate = self.reorder = 0.0
-        self._latest.clear()  # new connections do not wait for frames in flight
+        # New connections do not wait for frames in flight.
+        self._latest.clear()
         self._busy_until_ns.clear()
         for link in sorted(self._clogged):
             self.unclog(link)

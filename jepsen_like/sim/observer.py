@@ -35,7 +35,8 @@ if TYPE_CHECKING:
     from kvraft.core.replica.replica import Replica
     from kvraft.core.store.store import Store
 
-FIRST_NUMBER: Final = 1001  # members have small numbers, or ids that are far larger
+# Observers' numbers start here, because members have small numbers or far larger IDs.
+FIRST_NUMBER: Final = 1001
 
 
 class Observer(Process):
@@ -52,8 +53,10 @@ class Observer(Process):
         self._frames: SourceFrames
         self._link: FeedLink | None = None  # to the source that is followed
         self._received_ns = 0
-        self._round_current_ns = 0  # how current it was when this round of the search began
-        self._attempt = 0  # to find a source, all of them counted
+        # This is the replica's `up_to_date_ns` at the start of the current round of the search.
+        self._round_current_ns = 0
+        # Attempts to find a source are numbered, so that an outdated attempt can be ignored.
+        self._attempt = 0
 
     @property
     def replica(self) -> Replica:
@@ -218,7 +221,8 @@ class Observer(Process):
     def lose(self, link: FeedLink) -> None:
         if link is self._link:
             self._link = None
-            while self.state.is_applying:  # a real observer notices the loss only afterwards
+            # A real observer detects the loss only after it has applied the received entries.
+            while self.state.is_applying:
                 self.state.work()
             self.world.note("observer", self.name, "lost", link.source.number)
             self._search.lost()

@@ -33,11 +33,16 @@ if TYPE_CHECKING:
 
 MAX_MEMBERS = 7
 UNKNOWN_ID = 0xDEAD
-UNCERTAIN_NS = 6 * SECOND_NS  # a change without a response may still be applied this long
-CAREFUL_TIMEOUTS = 3  # election timeouts after a loss, until every leader must have noticed it
-V3_SHARE = 0.7  # of the changes in a run with v3 clients
+# A change without a response may still be applied within this time.
+UNCERTAIN_NS = 6 * SECOND_NS
+# After losing a machine, the operator waits this many election timeouts, so that every leader has
+# detected the loss.
+CAREFUL_TIMEOUTS = 3
+# In a run with v3 clients, this share of the changes uses the v3 API.
+V3_SHARE = 0.7
 LEARNER_SHARE = 0.5  # of the additions through the v3 API
-PROMOTION_SHARE = 0.25  # of the operator's actions in such a run
+# In a run with v3 clients, this share of the operator's actions is promotions.
+PROMOTION_SHARE = 0.25
 
 
 NAMES = {
@@ -68,8 +73,10 @@ class Operator:
         self.starts_added_members = True  # False: a script does it
         self.changes: list[RequestedChange] = []
         self._urls = 100
-        self._never: set[int] = set()  # added members that are never to be started
-        self._uncertain_ns = -UNCERTAIN_NS  # when a change last had an unknown outcome
+        # These members were added, but must never be started.
+        self._never: set[int] = set()
+        # This is the last time at which a change had an unknown outcome.
+        self._uncertain_ns = -UNCERTAIN_NS
         self._lost_ns = -UNCERTAIN_NS  # when a machine was last lost
 
         executor.add_handlers(
@@ -99,7 +106,8 @@ class Operator:
         if not running or not self._members() or self._world.now_ns - self._lost_ns < careful_ns:
             return
         member = rng.choice(running)
-        if rng.random() < 0.15:  # a snapshot while a change is under way
+        # Sometimes take snapshots while the change is in progress.
+        if rng.random() < 0.15:
             self._executor.act("snapshot", {"members": sorted(self._cluster.members)})
         draw = rng.random()
         if self._draw_v3(PROMOTION_SHARE):
@@ -213,7 +221,8 @@ class Operator:
             callback = partial(self._on_outcome, change, outcomes)
             self._cluster.auth.change_members(member, change, callback)
             request = replica._next_request_id
-            if request != before:  # otherwise it was rejected before it became a proposal
+            # A change that is rejected before it becomes a proposal uses no ID.
+            if request != before:
                 self.changes.append(RequestedChange(request, change, outcomes))
             self._world.after(
                 self._cluster.config.request_timeout_ms * MILLISECOND_NS,

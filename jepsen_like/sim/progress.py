@@ -46,18 +46,23 @@ INFLIGHT_BYTES: Final = 8000
 UNCOMMITTED_BYTES: Final = 32_000
 WINDOW_BYTES: Final = INFLIGHT_BYTES + APPEND_BYTES  # the last append may overfill it
 HELD_MESSAGES: Final = 30
-QUEUE_MARGIN: Final = 50  # messages or disk jobs; one more per tick would add six times as many
+# A queue may have this many extra messages or disk jobs. A leak of one per tick would add six times
+# as many.
+QUEUE_MARGIN: Final = 50
 
 # Durations in election timeouts.
 FAULT_TIMEOUTS: Final = 30
 SUCCESSOR_TIMEOUTS: Final = {"hung disk": 3, "slow disk": 20, "pause": 10, "partition": 10}
 SLOW_SYNC_TIMEOUTS: Final = (0.1, 0.5, 1.0, 3.0)
 SLOWEST_SYNC_TIMEOUTS: Final = ((5.5, 0.85), (12.0, 1.4))  # of the leader, and of the others
-ONE_SYNC_TIMEOUTS: Final = 1.5  # much longer, and it is a hung disk
+# A much longer sync would count as a hung disk.
+ONE_SYNC_TIMEOUTS: Final = 1.5
 
 TTL_S: Final = 1
-EXPIRY_NS: Final = (2 * TTL_S + 1) * SECOND_NS  # an election may add one TTL and a second
-SETTLE_NS: Final = 60 * SECOND_NS  # observers try one source after the other, with pauses
+# An election may delay an expiry by one TTL plus one second.
+EXPIRY_NS: Final = (2 * TTL_S + 1) * SECOND_NS
+# Converging can take long, because observers try their sources in turn, with pauses.
+SETTLE_NS: Final = 60 * SECOND_NS
 TTL_KEY: Final = b"/progress/ttl"
 LEASE_ID: Final = 1 << 40  # beyond those of the workload
 
@@ -203,7 +208,8 @@ class ProgressCheck:
             world.run_until(world.now_ns + int(ONE_SYNC_TIMEOUTS * election_ns))
             leader.disk_hung = False
         elif fault == "the slowest disk at the leader":
-            self._value_bytes = 1  # so that the writes during one sync stay within the small limits
+            # Tiny values keep the writes during one sync within the small limits.
+            self._value_bytes = 1
             own, others = self._rng.choice(SLOWEST_SYNC_TIMEOUTS)
             for member in self._cluster.running():
                 member.log_sync_ns = int((own if member is leader else others) * election_ns)

@@ -39,9 +39,12 @@ if TYPE_CHECKING:
     from kvraft.core.replica.replica import Frame
     from kvraft.core.storage import Recovered
 
-BUDGET_NS: Final = 120 * SECOND_NS  # observers try one source after the other, with pauses
-MAX_WRITES: Final = 50  # in a row: the store's digest is taken after each
-LENGTH_DIFFERENCES: Final = (-3, 0, 0, 4)  # of the new log from the old one
+# Each wait can be long, because observers try their sources in turn, with pauses.
+BUDGET_NS: Final = 120 * SECOND_NS
+# Consecutive writes are limited, because the store's digest is computed after each write.
+MAX_WRITES: Final = 50
+# The new log is longer than the old log by one of these numbers of entries.
+LENGTH_DIFFERENCES: Final = (-3, 0, 0, 4)
 
 Replace = Callable[[list["Member"]], list["Member"]]
 """Writes new data directories for the stopped initial members; returns those to start."""
@@ -183,7 +186,9 @@ class Replacements:
         member.kill()
         old_disk = member.disk.copy()
         member.start()
-        for _ in range(self._rng.choice((0, 2))):  # the forced member leads two terms later, too
+        # The forced member will lead two terms later. Two restarts let the old history reach that
+        # term too.
+        for _ in range(self._rng.choice((0, 2))):
             self._restart_members()
 
         def replace(_: list[Member]) -> list[Member]:

@@ -50,14 +50,20 @@ if TYPE_CHECKING:
 
     from jepsen_like.sim.nemesis import Action
 
-LIVENESS_TIMEOUTS = 20  # election timeouts until a healed majority must agree
+# A healed majority must agree within this many election timeouts.
+LIVENESS_TIMEOUTS = 20
 SWEEP_NS = limits.SYNC_INTERVAL_MS * MILLISECOND_NS  # keys are expired that often
-COMMIT_NS = 100 * MILLISECOND_NS  # a commit and an apply in a healthy cluster, amply
-LIVENESS_WRITES = 20  # and so many writes must have succeeded by then
+# This is ample time for a healthy cluster to commit and apply an entry.
+COMMIT_NS = 100 * MILLISECOND_NS
+# This many writes must succeed after a majority is healed.
+LIVENESS_WRITES = 20
 HEALTHY_NS = SECOND_NS  # duration of the load without faults
-SETTLE_NS = 7 * SECOND_NS  # longer than any ttl in use and the sweeps that follow
-OBSERVED_NS = 60 * SECOND_NS  # observers try one source after the other, with pauses
-EVENTS_PER_RUN = 400_000  # a run that needs more is in an endless loop
+# This is longer than any TTL of the workload, plus the sweeps that expire the keys.
+SETTLE_NS = 7 * SECOND_NS
+# Observers can take this long to converge, because they try their sources in turn, with pauses.
+OBSERVED_NS = 60 * SECOND_NS
+# A run that needs more events is in an endless loop.
+EVENTS_PER_RUN = 400_000
 
 
 class RunResult(NamedTuple):
@@ -70,7 +76,8 @@ class RunResult(NamedTuple):
     fingerprint: int
     events: int
     virtual_ns: int
-    empty: list[str]  # the APIs through which no write succeeded during the faults
+    # No write succeeded through these APIs during the faults.
+    empty: list[str]
 
 
 class Run:
@@ -329,7 +336,8 @@ class Run:
 
     def replace_histories(self) -> None:
         if self.config.replacements and self.operator.has_members():
-            self.world.inspect = None  # each wait of this phase has its own limit
+            # This phase needs no limit on events, because each of its waits has a timeout.
+            self.world.inspect = None
             Replacements(self.cluster).run()
 
 

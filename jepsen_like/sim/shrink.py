@@ -34,7 +34,8 @@ from jepsen_like.sim.nemesis import Action, pairs
 from jepsen_like.sim.run import Run, prepared_run
 from jepsen_like.sim.scenario import DEFAULTS, Scenario
 
-MAX_ROUNDS: Final = 5  # of actions, then config; two or three are usual
+# Each round shrinks the actions and then the config. Two or three rounds are usual.
+MAX_ROUNDS: Final = 5
 # These settings are not replaced by their defaults: they have steps of their own, or none.
 SPARED: Final = ("members", "clients", "safety_ms", "check_core")
 # Details of actions that hold the number of a member, several of them, and two that are connected.

@@ -21,14 +21,19 @@ LEADER_KILLED: Final = "slow disks and a dead leader"
 ALL_RESTARTED: Final = "slow disks and a restart of all"
 BOOTSTRAP: Final = "slow disks at bootstrap"  # needs a cluster that has not started
 
-EQUAL_SHARE: Final = 0.3  # of the runs: all disks are equally slow
-HUNG_SHARE: Final = 0.5  # of the voters that the majority can spare
-MAX_TERMS: Final = 5  # one election in six splits the vote, and the next one rarely does
+# In this share of the runs, all disks are equally slow.
+EQUAL_SHARE: Final = 0.3
+# The disk hangs at this share of the voters that the majority can spare.
+HUNG_SHARE: Final = 0.5
+# One election in six splits the vote, and the next election rarely does.
+MAX_TERMS: Final = 5
 
 # Durations in election timeouts.
 SYNC_TIMEOUTS: Final = (0.01, 0.6, 1.4, 3.0, 5.0)
-COMMIT_TIMEOUTS: Final = 70  # MAX_TERMS elections of two syncs each, and the first entry
-STABLE_TIMEOUTS: Final = 15  # a rival's vote requests would arrive by then
+# This allows for MAX_TERMS elections of two syncs each, and for the first entry.
+COMMIT_TIMEOUTS: Final = 70
+# A rival's vote requests would arrive within this time.
+STABLE_TIMEOUTS: Final = 15
 
 
 class SlowElection:

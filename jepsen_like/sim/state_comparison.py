@@ -81,14 +81,16 @@ class StateComparison:
         v3 = self._reference.v3
         while committed:
             left = every - replica.applied_index % every
-            if v3 is not None:  # it sees the effect of each new entry
+            # The v3 audit must see the effect of each new entry separately.
+            if v3 is not None:
                 left = min(left, v3.index + 1 - replica.applied_index)
             batch, committed = committed[:left], committed[left:]
             self._apply_some(replica, batch, tally)
             if not replica.applied_index % every:
                 self.compare_digest(replica.applied_index, replica.store)
             if replica.applied_index < batch[-1].index:
-                return  # within a v3 command, which is delivered again
+                # The replica stopped within a v3 command, which is delivered again.
+                return
             if v3 is not None:
                 v3.applied(self._number, replica)
 
@@ -169,7 +171,8 @@ def _model_node(shown: dict[str, Any] | None, expiration_ns: int) -> Node | None
     return Node(value, shown["createdIndex"], shown["modifiedIndex"], expiration_ns)
 
 
-DRIFT_NS: Final = 200 * MILLISECOND_NS  # two clocks drift apart by 1%, for seconds, at each level
+# At each level of observers, two clocks may drift apart by 1% for several seconds.
+DRIFT_NS: Final = 200 * MILLISECOND_NS
 
 
 class LogHistory(StateComparison):

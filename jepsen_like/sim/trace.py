@@ -22,7 +22,8 @@ class Frame:
     sender: int
     to: int
     content: object
-    incarnation: int  # of the receiver, when the frame was sent
+    # This is the receiver's incarnation at the time when the frame was sent.
+    incarnation: int
     arrived_ns: list[int] = field(default_factory=list)
     lost_ns: int = -1
     why: str = ""  # why it was lost

@@ -42,16 +42,20 @@ if TYPE_CHECKING:
     from kvraft.core.replica.replica import Replica
 
 EMPTY_BYTES, RECORD_BYTES, LEASE_BYTES = 4096, 256, 512  # what counts towards the quota
-MAX_STEP_NS: Final = 100 * MILLISECOND_NS  # a longer pause between two commits is an outage
-LATE_NS: Final = 2 * SECOND_NS  # of commits, while an expiry waits behind a backlog
-EMPTY_HASH: Final = 1_084_519_789  # what etcd 3.5 reports for a store without records
+# A longer pause between two commits counts as an outage.
+MAX_STEP_NS: Final = 100 * MILLISECOND_NS
+# An expiry may wait behind a backlog for this long, not counting outages.
+LATE_NS: Final = 2 * SECOND_NS
+# etcd 3.5 reports this hash for a store without records.
+EMPTY_HASH: Final = 1_084_519_789
 
 
 class V3Audit:
     def __init__(self, world: World, agreed: CommittedLog) -> None:
         self.history = V3History()
         self.revisions = Revisions()
-        self.index = 0  # of the last entry whose effect is known
+        # The audit has seen the effect of all entries up to this index.
+        self.index = 0
         self._world = world
         self._agreed = agreed
         self._watch = self.history.watch("the log", WatchCreateRequest(*ALL_KEYS, 2))
@@ -62,8 +66,10 @@ class V3Audit:
         self._alarms: list[AlarmMember] = []
         self._renewals: dict[int, tuple[int, int]] = {}  # by lease: the term, and `_led_ns`
         self._open_renewals: dict[object, tuple[int, int]] = {}  # the lease, and the timeout
-        self._led_ns = 0  # the time in which leaders have been committing
-        self._leader_index = 0  # the last entry that a leader has applied
+        # This is the total time during which leaders have been committing.
+        self._led_ns = 0
+        # This is the index of the last entry that a leader has applied.
+        self._leader_index = 0
         self._last: Applied | None = None
 
     def applied(self, number: int, replica: Replica) -> None:

@@ -29,7 +29,8 @@ SMALL_LIMITS: Final = {
     "BATCH": 3, "PAGE_KEYS": 6, "RECLAIM_RECORDS": 40, "SECTION_ROWS": 50,
     "RESPONSE_REVISIONS": 20, "RESPONSE_BYTES": 1000, "READ_REVISIONS": 50, "BLOCK_RECORDS": 16,
 }  # fmt: skip
-MAX_MESSAGE_BYTES: Final = 500  # a larger watch response is sent in fragments, if allowed
+# A larger watch response is sent in fragments, if the client allows that.
+MAX_MESSAGE_BYTES: Final = 500
 PAUSES_MS: Final = (0,) * 20 + (1,) * 10 + (10, 10, 300)  # between two slices of a job
 
 

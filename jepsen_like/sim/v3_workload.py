@@ -57,7 +57,8 @@ KEYS: Final = tuple(b"%c/%d" % (prefix, number) for prefix in b"abc" for number 
 INTERVALS: Final = ((b"a/", b"a0"), (b"b/", b"b0"), (b"a/4", b"b/3"), (b"c/2", b"\0"), ALL_KEYS)
 TTLS_S: Final = (1, 2)
 MAX_RENEWAL_PAUSE_NS: Final = min(TTLS_S) * SECOND_NS * 11 // 10  # a few renewals are too late
-EARLY_NS: Final = max(TTLS_S) * SECOND_NS * 3 // 100  # log time may run that much too fast
+# A lease may expire this early, because log time can run too fast.
+EARLY_NS: Final = max(TTLS_S) * SECOND_NS * 3 // 100
 FIELDS: Final[dict[Method, str]] = {
     "Put": "put", "DeleteRange": "delete_range", "Txn": "txn", "Compact": "compaction",
     "LeaseGrant": "grant", "LeaseRevoke": "revoke",

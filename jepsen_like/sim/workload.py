@@ -37,9 +37,11 @@ TIMED = (b"/t/a", b"/t/b", b"/t/c")
 QUEUE = b"/q"
 DIRECTORIES = (b"/", b"/d", b"/d/s", b"/r", QUEUE)
 READ = REGISTERS + REGISTERS + TREE + TIMED + DIRECTORIES
-RETRY_MS = 20  # until a request to a member that does not accept clients yet is retried
+# If a member does not accept clients yet, the request is retried after this time.
+RETRY_MS = 20
 READ_SHARE: Final = 0.5
-QUORUM_SHARE: Final = 0.2  # of the reads: they go to a member
+# This share of the reads is quorum reads, which go to a member instead of the observer.
+QUORUM_SHARE: Final = 0.2
 
 Seen = dict[bytes, tuple[bytes, int]]
 """Path -> value and modified index, as a client knows them."""
@@ -365,7 +367,8 @@ class SimulatedClient:
         operation.node_modified = node.get("modifiedIndex", 0)
         if node.get("dir") and recursive:
             below = nodes_of(document)
-            below.pop(operation.node_path, None)  # the root of the key space is not among them
+            # Keep only the descendants. `nodes_of` includes the directory, unless it is the root.
+            below.pop(operation.node_path, None)
             operation.tree = {path: (one.value, one.modified) for path, one in below.items()}
         elif node.get("dir"):
             operation.listing = sorted(child["key"].encode() for child in node.get("nodes", ()))

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-HEAL: Final = "heal "  # the prefix of the action that ends a fault
+# An action with this prefix ends the fault that it names.
+HEAL: Final = "heal "
 ALIASES: Final = {
     "kill at a step": "kill in Ready loop",
     "kill at a disk call": "kill during I/O",

@@ -103,7 +103,8 @@ ACTIONS: dict[str, Callable[..., None]] = {
     "fsync failure": failed_sync,
     "bit flip": bit_flip,
     "wipe disk": empty_disk,
-    "copy disk": copy_disk,  # this and the next: only in the scenarios of tests and mutants
+    # Only the scenarios of tests and mutants copy a disk and roll it back.
+    "copy disk": copy_disk,
     "roll back disk": old_disk,
     "snapshot": snapshot,
     "corruption check": check,

@@ -50,7 +50,8 @@ def layer_of_seed(seed: int) -> str:
 def run_layer(layer: str, seed: int) -> LayerRun:
     """Run one layer. The same seed gives the same run in any process."""
     layer_run = LayerRun(layer, seed)
-    lost: list[str] = []  # errors of tasks that were not waited for
+    # This collects the errors of tasks that were never awaited.
+    lost: list[str] = []
 
     async def execute() -> list[str]:
         asyncio.get_running_loop().set_exception_handler(
@@ -63,12 +64,14 @@ def run_layer(layer: str, seed: int) -> LayerRun:
     failure = ""
     calls: list[str] = []
     silenced = logging.root.manager.disable
-    logging.disable()  # daemons log the faults that are injected here
+    # The daemons would log every injected fault.
+    logging.disable()
     try:
         calls = virtual.run(execute(), debug=False)
     except Violation as error:
         failure = f"Violation: {error}"
-    except Exception:  # another failure of the layer or the harness
+    except Exception:
+        # Any other exception is a bug in the layer or the harness, and also fails the run.
         failure = traceback.format_exc()
     finally:
         logging.disable(silenced)

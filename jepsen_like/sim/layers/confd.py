@@ -31,7 +31,8 @@ from kvraft.layers.confd.watcher import GroupWatcher
 from kvraft.testing.virtual import VirtualLoop, now
 
 TEMPLATE: Final = '{{range gets "/app/*"}}{{.Key}}={{.Value}}\n{{end}}end\n'
-MEMORY: Final = "/dev/shm"  # syncing to a disk would take most of the time
+# Files are kept in memory, because syncs to a disk would take most of a run's time.
+MEMORY: Final = "/dev/shm"
 TEMP_ROOT: Final = MEMORY if os.path.isdir(MEMORY) else None
 KEYS: Final = 5
 EVENTS: Final = 60
@@ -39,9 +40,11 @@ BETWEEN_S: Final = 2.0
 READ_S: Final = 0.01
 READ_TIMEOUT_S: Final = 1.0  # timeout of a read
 LONGEST_S: Final = 20.0  # outage
-COMMAND_S: Final = 0.3  # maximum duration of a check or reload command
+# A check or reload command takes at most this long.
+COMMAND_S: Final = 0.3
 RETRY_S: Final = 2.0  # `reload_retry` of the resource
-CURRENT_S: Final = 5.0  # after the last fault, until the file agrees with its keys
+# The file must match its keys within this time after the last fault.
+CURRENT_S: Final = 5.0
 
 
 class Killed(BaseException):
@@ -61,7 +64,8 @@ class ConfdSim:
         self._run = run
         self._dest = dest
         self._outage_until_s = 0.0
-        self._shown = 0  # the index of the file's content at the last check
+        # At the last check, the file showed the keys as of this index.
+        self._shown = 0
         self._reloaded_with = ""  # what the service has been reloaded with
         self._file = 0, ""  # inode and content at the last check
         self._needs_reload = False
@@ -209,7 +213,8 @@ class ConfdSim:
             self._run.log("the reload cannot be started")
             raise CommandNotStarted("out of processes")
         if not self.retries:
-            self._record_reload()  # this attempt is the only one, whatever becomes of it
+            # Without `reload_retry`, a reload that has started counts even if it fails.
+            self._record_reload()
         self._command("reload")
         self._record_reload()
 

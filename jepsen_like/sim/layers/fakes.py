@@ -57,7 +57,8 @@ class FakeBackend:
         self.refused: dict[str, str] = {}
         self.slow_s: dict[str, float] = {}
         self.lines: dict[str, list[str]] = {}
-        self._ends: list[asyncio.TimerHandle] = []  # of units that take a while to end
+        # These timers end the units that do not exit at once.
+        self._ends: list[asyncio.TimerHandle] = []
 
     @property
     def running(self) -> list[str]:
@@ -276,7 +277,8 @@ class Host:
         self._trusted_registry = TrustedRegistry("", KeyLayout().replaces)
         self.handover = HandoverFile()
         self._work: asyncio.Task[None] | None = None
-        self.is_lost = False  # its fleetd was killed, and no other was started
+        # A host is lost from the kill of its fleetd until the next start.
+        self.is_lost = False
 
     def start(self) -> None:
         self.is_lost = False
@@ -403,7 +405,8 @@ class FakeKernel:
         if str(entry) in self.refused:
             raise KernelError(f"Error adding {entry}: network is unreachable")
         replaced = [old for old in self.installed if kernel_key(old) == kernel_key(entry)]
-        self.installed -= set(replaced[:1])  # as the kernel does, which may have several
+        # Like the kernel, replace only one of several entries with the same key.
+        self.installed -= set(replaced[:1])
         self.installed.add(entry)
 
     async def remove(self, entry: Entry) -> None:

@@ -39,8 +39,10 @@ CONFIG: Final = '{"Network": "10.5.0.0/16", "SubnetMax": "10.5.9.0", "Backend": 
 EVENTS: Final = 20
 BETWEEN_S: Final = 8.0
 REPAIRED_S: Final = 11.0  # until a removed route is back
-COMPLETE_S: Final = 75.0  # until all hosts have a lease: one that was refused waits for a minute
-SHORT_S: Final = 20  # TTL of the leases that expire during an outage
+# All hosts must have a lease within this time. A rejected host waits a minute before it retries.
+COMPLETE_S: Final = 75.0
+# A lease gets this TTL so that it expires during a fault.
+SHORT_S: Final = 20
 
 
 class Host:
@@ -113,7 +115,8 @@ class FlannelSim:
         self.store = FakeKeys()
         self.problems: list[str] = []
         self.hosts: list[Host] = []
-        self._known: dict[str, str] = {}  # subnets with their hosts, since all were complete
+        # This maps each subnet to its host's address, from the time when all hosts were set up.
+        self._known: dict[str, str] = {}
         self._setups: dict[Host, dict[str, object]] = {}  # from that time, too
 
     def removed(self, host: Host, entry: Entry) -> None:

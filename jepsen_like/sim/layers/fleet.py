@@ -36,11 +36,14 @@ from kvraft.testing.fakekeys import LATE_S, FakeKeys, Fault
 from kvraft.testing.virtual import now
 
 KEYS: Final = KeyLayout()
-TTLS_S: Final = (10, 10, 15, 30)  # short TTLs expose bugs sooner, and fit more events into a run
+# Short TTLs expose bugs sooner, and fit more events into a run.
+TTLS_S: Final = (10, 10, 15, 30)
 ROLES: Final = ("web", "web", "db", "db", "cache")  # of the machines, in order
 SLOWEST_S: Final = 12.0  # maximum time for a unit to stop
-TAKEOVER_S: Final = 5.0  # in addition to the TTL, until a unit runs again
-HEALED_S: Final = 150.0  # longer than a unit that does not end delays a machine that leaves
+# A lost machine's unit must run again within the TTL plus this time.
+TAKEOVER_S: Final = 5.0
+# This exceeds the time for which a unit that does not stop can delay its machine's shutdown.
+HEALED_S: Final = 150.0
 QUIET_S: Final = 10.0  # period in which no unit may move
 
 
@@ -64,7 +67,8 @@ class FleetSim:
     def _host(self, number: int) -> Host:
         words = ["--agent-ttl", f"{self.ttl_s}s", "--metadata", f"role={ROLES[number]}"]
         is_lean = number > 0 and self.rng.random() < 0.1
-        if is_lean and number == 1:  # one at most: another has to take over from m0
+        # At most one host has no engine, because another engine must be able to replace m0's.
+        if is_lean and number == 1:
             words.append("--disable-engine")
         host = Host(self.store, f"m{number}", *words)
         host.backend.on_begin = partial(self._check_duplicate, host)
@@ -406,7 +410,8 @@ async def _settled(sim: FleetSim) -> None:
 # --- restarts -------------------------------------------------------------------------------------
 
 RESTARTS: Final = 4
-SETTLE_S: Final = 8.0  # for a command to take effect, also on bound units
+# A command takes effect within this time, also on bound units.
+SETTLE_S: Final = 8.0
 ABSENT_TTLS: Final = (0.1, 0.5, 1.5, HEARTBEAT_TTLS + 1)  # the last outlasts every key
 # Each unit's options and first desired state. `{}` stands for the machine, or "all" if global.
 SERVICES: Final = {

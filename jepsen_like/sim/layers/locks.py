@@ -26,8 +26,10 @@ TTL_S: Final = 5
 EVENTS: Final = 15
 BETWEEN_S: Final = 4.0
 WORK_S: Final = 3.0  # longest usual holding time
-OVERTIME_S: Final = 12.0  # longest occasional holding time; exceeds the TTL
-FREE_S: Final = 5.0  # in addition to the TTL, until there is a new holder
+# Occasionally a holder works for up to this long, which exceeds the TTL.
+OVERTIME_S: Final = 12.0
+# There must be a new holder within the TTL plus this time.
+FREE_S: Final = 5.0
 
 
 class Contender:

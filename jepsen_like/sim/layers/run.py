@@ -26,7 +26,8 @@ class LayerRun:
         self.lines: list[str] = []
         self.result = CheckResult(Verdict.UNKNOWN, "has not ended")
         self.virtual_s = 0.0
-        self.is_empty = True  # until the layer has done some of its work during the faults
+        # A run is empty until the layer has done some of its work during the faults.
+        self.is_empty = True
         self.requests = 0  # to the store
         self.fingerprint = 0  # of these requests and of `lines`
 

@@ -20,7 +20,8 @@ from kvraft.layers.fleet.registry import Registry, UnknownUnit, WriteConflict
 from kvraft.layers.fleet.unit_file import UnitFile
 
 DONE: Final = "done"
-AT_ONCE: Final = 2  # concurrent commands per unit: more could explain nearly any state
+# A unit has at most this many concurrent commands, because more could explain nearly any state.
+AT_ONCE: Final = 2
 
 
 class UnitState(NamedTuple):

@@ -28,7 +28,8 @@ from kvraft.lib.files import parent
 SEGMENT_BYTES: Final = 420
 _DIRECTORIES: Final = ("/data", "/data/member", "/data/member/wal", "/data/member/snap")
 _BITS: Final = 8
-_ROOM_BYTES: Final = 700  # preallocated after the log of a member that was killed
+# A killed member leaves this many preallocated zeros after its log.
+_ROOM_BYTES: Final = 700
 
 
 class Stored(NamedTuple):

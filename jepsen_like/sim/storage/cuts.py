@@ -38,7 +38,8 @@ from kvraft.errors import Corrupt, StorageError
 SEGMENT_BYTES: Final = 420
 LARGE_SEGMENT_BYTES: Final = 1 << 20
 _LARGE_BLOCK: Final = 4096
-_MOST_AFTERWARDS: Final = 8  # crash states of a power cut that follows another fault
+# At most this many crash states are tried for a power cut that follows another fault.
+_MOST_AFTERWARDS: Final = 8
 _SOON: Final = 6  # disk calls
 
 
@@ -167,7 +168,8 @@ def _start_again(disk: Disk, segment_bytes: int, killed: StepRunner) -> Model:
         StepRunner(files, segment_bytes).run_steps([], BOOTSTRAPPED)
         return BOOTSTRAPPED
     states = killed.states[-1:] + ([killed.pending] if killed.pending is not None else [])
-    with contextlib.suppress(StorageError):  # the check of the case reports the error
+    # The error is reported later, when the case is checked.
+    with contextlib.suppress(StorageError):
         storage, found = reopen(files, segment_bytes)
         states.sort(key=lambda state: bool(difference(storage, found, state)))
     return states[0]
