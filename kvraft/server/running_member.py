@@ -145,6 +145,7 @@ class RunningMember:
         opened.recovered.entries.clear()
         if config.wal_retention_s:
             opened.storage.retained_snapshots = partial(retained_snapshots, config.wal_retention_s)
+
         self.member = Member(
             identity,
             self.replica,
@@ -163,6 +164,7 @@ class RunningMember:
         self.member.max_observers = config.max_observers
         self.member.diagnostics.certificates = config.certificates
         self.member.space.required_files = config.required_files
+
         self.client_port: ClientPort = _client_port(self.member, config)
         self.v3: V3Api | None = None
         if config.replica.enable_v3:
@@ -173,6 +175,7 @@ class RunningMember:
         else:
             self.replica.on_v3_change = cache(_warn_that_v3_is_not_served)
         self._web_ui = MemberRoutes(self)
+
         # The list of initial members is empty unless this start bootstraps the cluster.
         self.initial_member_ids = opened.initial_member_ids
         self.paused = False
@@ -276,12 +279,14 @@ class RunningMember:
             await asyncio.wait(self._tasks)
         if self._monitoring is not None:
             await self._monitoring.stop()
+
         for listener in self._listeners:
             listener.close()
         await self.client_port.drain(DRAIN_S)
         await self._web_ui.stop()
         if self.v3 is not None:
             await self.v3.stop()
+
         warning = asyncio.get_running_loop().call_later(SLOW_STOP_S, _warn_of_slow_stop)
         try:
             await self.member.stop()
@@ -289,6 +294,7 @@ class RunningMember:
             warning.cancel()
         if self.config.certificates is not None:
             await self.config.certificates.stop()
+
         addresses.close(self._peer_sockets, self._client_sockets)
         # Wait until the ports are free: an event loop releases a closed socket one or two
         # iterations later.

@@ -291,10 +291,12 @@ class RaftCore:
         if self.role is LEADER:
             replication.tick_leader(self)
             return
+
         if len(self.messages_after_persist) > limits.MAX_HELD_MESSAGES:
             # The disk hangs. Raft tolerates lost messages, so keep the newest per kind and peer.
             newest = {(type(held), held.to): held for held in self.messages_after_persist}
             self.messages_after_persist = list(newest.values())
+
         state = self.election
         state.elapsed += 1
         if not self.leader and not self.is_term_durable():
@@ -303,6 +305,7 @@ class RaftCore:
             election.timed_out(self)
         if state.suspects_leader:
             election.poll(self)
+
         if self.forwarded.sent and self.ticks % self.settings.heartbeat_ticks == 0:
             for number in self.forwarded.sent:
                 self._send_read_request(number)
@@ -658,6 +661,7 @@ class RaftCore:
         log, leadership = self.log, self.leadership
         if self.messages or leadership.send_pending or self.state_changed or self.reads:
             return True
+
         if self._outstanding_persist is None and (
             log.last > log.persisting_index
             # A granted vote or a received snapshot also needs a write. Its reply waits in this
@@ -668,6 +672,7 @@ class RaftCore:
             or self.term != self._persisting.term
         ):
             return True
+
         if (
             self.delivered < self.commit
             and self.delivered < log.durable
@@ -675,6 +680,7 @@ class RaftCore:
             and not self.replay.is_waiting()
         ):
             return True
+
         if self.reads_failed or self.forwarded.waiting:
             return True
         reads = leadership.reads
@@ -718,12 +724,14 @@ class RaftCore:
         sync = state_changed or bool(entries) or snapshot is not None or self._sync_commit
         if not sync and not self.messages_after_persist and not self._flush_commit:
             return None
+
         hard_state = None
         if state_changed or commit != last_commit or self._sync_commit:
             self._persisting = hard_state = _new_tuple(HardState, (term, vote, commit))
         self._flush_commit = self._sync_commit = False
         self.install_pending = False
         log.persisting_index = log.last
+
         after, self.messages_after_persist = self.messages_after_persist, []
         persist = _new_tuple(Persist, (hard_state, entries, snapshot, after, sync))
         self._outstanding_persist = persist

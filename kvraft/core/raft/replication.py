@@ -68,6 +68,7 @@ def send_append(core: RaftCore, progress: Progress, *, even_empty: bool = False)
         log = core.log if first >= core.log.first else _read_back(core, progress)
         if log is None:
             return
+
         last = log.last
         if first <= last:
             last = log.fit(first, last, core.settings.max_append_bytes)
@@ -76,6 +77,7 @@ def send_append(core: RaftCore, progress: Progress, *, even_empty: bool = False)
             entries = []
         else:
             return
+
         previous = first - 1
         if entries or progress.state is REPLICATE:
             progress.commit_sent = commit
@@ -92,6 +94,7 @@ def send_append(core: RaftCore, progress: Progress, *, even_empty: bool = False)
             round_ if round_ > progress.read_round else 0,
         )
         core.messages.append(_new_tuple(Append, fields))
+
         if progress.state is PROBE:
             progress.paused = True
             return
@@ -151,6 +154,7 @@ def tick_leader(core: RaftCore) -> None:
         if core.ticks - reached_by_majority(active_ticks) >= core.settings.election_ticks:
             election.become_follower(core, core.term, 0)
             return
+
     if state.transferee:
         state.transfer_elapsed += 1
         if state.transfer_elapsed >= core.settings.election_ticks:
@@ -160,6 +164,7 @@ def tick_leader(core: RaftCore) -> None:
         # Entries that are appended before the election would cost the successor its votes.
         state.transfer_elapsed = -core.disk_lag.transfer_cost_ticks
         core.disk_transfers += 1
+
     state.heartbeat_elapsed += 1
     if state.heartbeat_elapsed < core.settings.heartbeat_ticks:
         return
@@ -196,6 +201,7 @@ def handle_append_reply(core: RaftCore, message: AppendReply) -> None:
         return
     progress.active_tick = core.ticks
     progress.has_replied = True
+
     index = message.index
     if not message.ok:
         _handle_rejection(core, progress, message)
@@ -203,11 +209,13 @@ def handle_append_reply(core: RaftCore, message: AppendReply) -> None:
     if index > core.log.last:
         # This leader has never sent that entry, so the reply must not advance `match`.
         return
+
     progress.acknowledged(index)
     if progress.backlog is not None:
         progress.backlog.advance(index)
         if index >= core.commit:
             progress.backlog = None
+
     if progress.state is PROBE or (
         progress.state is SNAPSHOT
         and (index >= progress.snapshot_index or index >= core.log.compacted)
@@ -217,6 +225,7 @@ def handle_append_reply(core: RaftCore, message: AppendReply) -> None:
     elif progress.state is REPLICATE and progress.next <= core.log.compacted:
         # The follower's disk works, so its snapshot need not wait for room in the window.
         progress.probe(progress.next)
+
     if index > core.commit:
         advance_commit(core)
     if progress.next <= core.log.last:
@@ -390,33 +399,43 @@ def handle_append(core: RaftCore, message: Append) -> None:
     previous, entries = message.prev_index, message.entries
     if message.read_round > core.acknowledged_round:
         _confirm_round(core, leader, message.read_round)
+
     last = previous + len(entries)
     if previous < core.commit:
         if _contradicts_commit(core, message):
             return
-        entries = entries[core.commit - previous :]  # only the rest is of interest
+        # Committed entries never change, so only the entries after them are merged.
+        entries = entries[core.commit - previous :]
         previous = core.commit
         last = max(last, previous)
     elif log.term_at(previous) != message.prev_term:
         if previous == core.commit and _contradicts_commit(core, message):
             return
         assert previous > core.commit, "the leader's log differs from what is committed here"
+        # The leader's entries up to `previous` have terms of at most `prev_term`, so no entry of a
+        # later term can match. The hint is the last entry that still can. With its index and term,
+        # the leader skips whole terms instead of one entry per round trip (`_handle_rejection`).
         hint = log.last_not_after_term(previous, message.prev_term)
         core.reply(
             AppendReply(leader, core.member_id, core.term, previous, False, hint, log.term_at(hint))
         )
         return
+
     if entries:
         unwritten = log.size_between(log.durable, log.last)
         if unwritten > limits.MAX_UNWRITTEN_WINDOWS * core.settings.max_inflight_bytes:
-            return  # as if it were lost
+            # The disk is far behind. Drop the append to limit memory; the leader sends it again.
+            return
         log.merge(previous, entries, core.commit)
         core.commit_previous_change()
+
+    # Entries after `last` may differ from the leader's, so the commit index must not cover them.
     if message.commit > core.commit and last > core.commit:
         core.commit = min(message.commit, last)
         if not message.entries:
             # An empty append that advances the commit index gets no reply, which saves a message.
             return
+
     reply = _new_tuple(AppendReply, (leader, core.member_id, core.term, last, True, 0, 0))
     if message.commit >= last and core.is_behind_in_applying():
         # These entries are already committed, so the reply can wait. Without replies the leader

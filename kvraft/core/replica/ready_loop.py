@@ -182,6 +182,7 @@ class ReadyLoop:
             if work is None:
                 left = False
                 break
+
             if work.send:
                 self._runtime.send(work.send)
             if work.persist is not None:
@@ -192,6 +193,7 @@ class ReadyLoop:
                 # Each pass would read more of the state machine's snapshot, which may be slow.
                 # Return to the event loop, so that heartbeats are not delayed.
                 break
+
         if self._snapshots.is_due():
             self.take_snapshot()
         while (backlog := self._retention.wanted_read()) is not None:

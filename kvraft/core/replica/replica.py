@@ -247,6 +247,7 @@ class Replica:
         self.core.tick()
         self._rejected_term = 0
         self._send += self._outbox.tick()
+
         now_ns = self.clock.monotonic_ns()
         limit_ns = now_ns - self.settings.request_timeout_ms * _NANOS_PER_MS
         limit_ns = self.machine_wait.timeout_limit_ns(limit_ns)
@@ -256,11 +257,13 @@ class Replica:
         self._reads.tick(limit_ns, self._timeout_outcome(limit_ns, definite=True))
         self._changes.tick(limit_ns, self._timeout_outcome)
         self.renewals.tick(limit_ns, self._timeout_outcome(limit_ns, definite=False))
+
         self._lookahead.tick(self.store)
         self.readiness.tick()
         self.retention.tick()
         if self._on_keys_freed is not None:
             self.free_keys(self._on_keys_freed)
+
         is_outdated = self.settings.publishes and self.renewals.is_record_outdated()
         if (is_outdated or not self._published) and self.core.leader:
             self._publish()
@@ -516,11 +519,13 @@ class Replica:
         """Return the pending work; None if there is none."""
         if self.snapshots.held is not None and (loaded := self.snapshots.take_loaded()) is not None:
             return Work([], loaded, [])
+
         # Requests that are rejected here and reauthorized return to these queues. So the caller
         # must call again after each step, even if the step put nothing into the core.
         progressed = self._lookahead.work()
         progressed |= self.snapshots.held is not None and self.machine_wait.is_waiting
         progressed |= self.renewals.work()
+
         proposals = self.proposals
         queue = proposals.queue
         if queue and self._may_propose() and not proposals.batching.should_wait(len(queue)):
@@ -533,6 +538,7 @@ class Replica:
             self._reads.start_round(self.core)
         if not progressed and not self._send and not self.core.has_ready():
             return None
+
         ready = self.core.ready()
         if ready.leader_changed:
             self._leader_changed()
@@ -545,6 +551,7 @@ class Replica:
             self._reads.leader_elected()
         if ready.reads:
             self._reads.release(self.applied_index)
+
         send: list[Frame] = [*self._send, *ready.messages] if self._send else list(ready.messages)
         self._send = []
         if ready.persist is not None and self.snapshots.hold(ready.persist):
@@ -569,6 +576,7 @@ class Replica:
         complete = self.proposals.complete
         has_proposals = len(self.proposals) > 0
         self.proposals.begin_completing(self.clock.monotonic_ns())
+
         for entry in committed:
             assert entry.index == self.applied_index + 1, "hole in the applied entries"
             if not entry.index % WATCH_BURST:
@@ -580,17 +588,20 @@ class Replica:
                 self._reauthorizer.term_changed()
                 if self.store.v3 is not None:
                     self.store.v3.leases.leader_changed()
+
             self.applied_index = entry.index
             if entry.kind == _CONFIG:
                 self._changes.apply(entry)
                 continue
             if len(entry.data) == 0:
                 continue
+
             if (command := short_v3_command(entry.data)) is not None:
                 request_id = short_v3_id(entry.data) if has_proposals else 0
                 if self._apply_v3(request_id, command, entry.data):
                     continue
                 break
+
             try:
                 request_id, request = decode_request(entry.data)
             except MalformedCommand as malformed:
@@ -603,6 +614,7 @@ class Replica:
                 elif not self._apply_internal(request_id, request, entry.data):
                     break
                 continue
+
             try:
                 outcome = store_apply(request)
             except StoreError as error:
@@ -610,6 +622,7 @@ class Replica:
             else:
                 assert outcome is not None
                 complete(request_id, outcome, entry.data)
+
         self.core.applied_to(self.applied_index)
         self.retention.evict()
         self._reads.release(self.applied_index)
@@ -678,11 +691,13 @@ class Replica:
                     return
                 self._send.append(self._outbox.send(batch, timed))
             return
+
         batch, timed = self.proposals.take_batch(
             limits.PROPOSAL_BATCH_ENTRIES, limits.FORWARD_BATCH_BYTES
         )
         if not batch:
             return
+
         changed_at = self.auth_changes.outdated_by(authorization_of(batch))
         if changed_at:
             self._reauthorizer.add_writes(batch, changed_at)
@@ -745,6 +760,7 @@ class Replica:
                     self.snapshots.v3_enabled()
                 store.enable_v3()
             return True
+
         if store.v3 is None:
             raise MalformedRequest("a v3 command before v3 was enabled")
         responds = self.proposals.has(request_id)
@@ -752,6 +768,7 @@ class Replica:
         if outcome is None:
             self._redeliver()
             return False
+
         if responds:
             applied = _new_tuple(Applied, (outcome, None, self.applied_index))
             self.proposals.complete(request_id, applied, entry)
@@ -772,20 +789,24 @@ class Replica:
             if self.store.v3 is not None:
                 self.store.v3.leases.advance(self.store.now_ns)
             return True
+
         calls_machine = request.op in (Op.COMMAND, Op.CHECK)
         if calls_machine and not self.machine_wait.step(self.store.machine_snapshots):
             self._redeliver()
             return False
+
         if request.op == Op.COMMAND:
             applied = self.store.command(request.value, self.applied_index)
             if applied.error is not None and not self.proposals.has(request_id):
                 self.on_apply_error(applied)
             self.proposals.complete(request_id, applied, entry)
             return True
+
         if request.op == Op.CHECK:
             if self.checks is not None:
                 self.checks.reached(request.check_number, self.applied_index, self.store)
             return True
+
         try:
             outcome = self.store.apply(request)
         except StoreError as error:
@@ -827,6 +848,7 @@ class Replica:
         self.store.attach(self._machine)
         # Must precede any completion: clients may still refer to `old`.
         self.store.take_over(old)
+
         self.applied_index, self.applied_term = meta.index, meta.term
         self.snapshots.installed(meta)
         self._appender.v3_activation.snapshot_restored(store)
@@ -835,10 +857,12 @@ class Replica:
             self.removals.own_removal_found(self.clock.monotonic_ns())
         self.core.snapshot_restored(meta)
         self.read_members()
+
         unknown = Unavailable(CONNECTION_LOST, definite=False)
         self.proposals.fail_uncertain(meta.term, unknown)
         self._changes.own.after_snapshot(meta.term, self, unknown)
         self.retire_if_removed()
+
         self._reads.release(meta.index)
         self._reauthorizer.release()
         self._wake_watchers()

@@ -317,6 +317,7 @@ class Wal:
             prior_state = HardState(term, 0, index)
             head = SegmentHead(identity, 1, 0, index, term, prior_state, (snapshot,))
             name = SegmentName(1, index + 1)
+
         framer = Framer()
         content = [framer.frame(RecordKind.HEAD, head.prior_index + 1, encode_head(head))]
         for batch in _batches(entries):
@@ -328,6 +329,7 @@ class Wal:
             payload = msgpack.packb(tuple(state))
             content.append(framer.frame(RecordKind.STATE, head.prior_index + 1, payload))
         handle = write_atomically(files, directory, name.file_name(), b"".join(content))
+
         now = head._replace(state=state)
         if entries:
             now = now._replace(prior_index=entries[-1].index, prior_term=entries[-1].term)
@@ -370,6 +372,7 @@ class Wal:
                 return
             self._put_state(state)
             return
+
         first = entries[0][1]
         last = entries[-1][1]
         if last - first + 1 != len(entries) or not self.state[2] < first <= self.last_index + 1:
@@ -377,6 +380,7 @@ class Wal:
                 f"entries {first}..{last} ({len(entries)}) do not follow log end"
                 f" {self.last_index}, commit {self.state[2]}"
             )
+
         # A commit index beyond the log would make the log unreadable. Such an index stems from a
         # received snapshot, and is saved when that snapshot is adopted.
         commit = state[2] if state[2] <= last else last
@@ -386,6 +390,7 @@ class Wal:
         if len(payload) > WAL_RECORD_BYTES:
             self._save_in_halves(state, entries)
             return
+
         self._append(RecordKind.ENTRIES, first, payload)
         self.last_index = last
         self.last_term = entries[-1][0]
@@ -476,6 +481,7 @@ class Wal:
             raise DiskFailed(self._failure_reason)
         if self._pending_steps:
             self._run_pending_steps()
+
         framer = self._framer
         chain = framer.chain
         offset = framer.offset
@@ -489,6 +495,7 @@ class Wal:
             self._undo_write(offset, error)
         if framer.offset > self._preallocated_bytes:
             self._preallocate(len(data))
+
         try:
             self._files.sync(self._handle)
         except OSError as error:

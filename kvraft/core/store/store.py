@@ -103,16 +103,19 @@ class Store:
         # subtracts those nodes once they are freed.
         self.node_count = state.node_count
         self.expiry_delays = Histogram(EXPIRY_DELAY_BOUNDS_S)  # delay of expirations, in log time
+
         self.hub = WatcherHub()
         # For `kvraft log`: called with each event and the subtree that it removed, if any.
         self.on_event: Callable[[Event, Node | None], None] | None = None
         self.machine: Machine | None = None
         self.machine_snapshots = MachineSnapshots()
+
         # The import of etcd's data lifts this limit to replay etcd's log, which has no such limit.
         self.max_depth = MAX_PATH_DEPTH
         # The v3 key space is separate from the tree. It is None until the cluster enables v3.
         self.v3: MvccStore | None = state.v3
         self.app_state_parts = state.app_state_parts  # kept until `attach` restores them
+
         self.root = state.root
         self._records = ServerRecords(state.records, state.stats)
         self.history = state.history
@@ -121,6 +124,7 @@ class Store:
         self._reclaimer = Reclaimer(self._views, self._expirations)
         # `is_reclaiming` is true if the last call of `reclaim` left work to do.
         self.is_reclaiming = False
+
         # A clean path splits into an empty name and its components, so a walk can start here.
         self._above_root = Directory(b"", 0, 0, 0, 0)
         self._above_root.children[b""] = self.root
@@ -335,12 +339,14 @@ class Store:
         self._records.notify(None)
         if self.v3 is not None and old.v3 is not None:
             self.v3.take_over(old.v3)
+
         oldest = self.history.oldest(self.index)
         for watcher in old.hub.watchers():
             old.hub.remove(watcher)
             watcher.closed = False
             # Events up to `start_index` do not count against WATCH_QUEUE.
             watcher.start_index = self.index
+
             missing = max(old.index + 1, watcher.since_index)
             if missing < oldest and old.index < self.index:
                 watcher.closed = watcher.overflowed = True
@@ -352,10 +358,12 @@ class Store:
                     watcher.closed = watcher.overflowed = True
                     while len(watcher.events) > room:
                         watcher.events.pop()
+
             if not watcher.closed:
                 self.hub.add(watcher)
             if watcher.closed or watcher.events:
                 self.hub.wake(watcher)
+
         # If a view still reads the old tree, the tree is freed at once when the last view closes.
         self.expiry_delays = old.expiry_delays
         if not old._views.any_open():
@@ -474,6 +482,7 @@ class Store:
             parent, path, name, missing = self._find_parent(path)
         if type(parent) is not Directory or not name or len(names) > MAX_PATH_DEPTH:
             parent, path, name, missing = self._find_parent(path)
+
         old = None if missing else parent.children.get(name)
         value = request.value
         refresh = False
@@ -490,17 +499,20 @@ class Store:
                 value = old.value
         elif request.refresh and action is actions.SET:
             raise self._not_found_error(path)
+
         index = self.index + 1
         expiration_ns = 0
         if request.ttl_seconds is not None:
             expiration_ns = self._expiration_ns(request.ttl_seconds)
             if expiration_ns < _YEAR_2000_NS:
                 expiration_ns = 0
+
         views = self._views
         if parent.epoch != views.epoch:
             views.preserve(parent, path)
         if missing:
             parent = self._make_directories(parent, path, missing, index)
+
         node: Node
         event_node: File | DirectoryInfo
         if request.directory:
@@ -509,6 +521,7 @@ class Store:
         else:
             node = event_node = File(name, value, index, index, expiration_ns)
         parent.children[name] = node
+
         if old is None:
             self._resize(path, size_of(node))
         elif request.directory or type(old) is not File or len(value) != len(old.value):
@@ -521,6 +534,7 @@ class Store:
             views.count_removal(old)
             if old.expiration_ns:
                 self._expirations.cancel(path, old)
+
         return self._commit_event(
             Event(action, path, event_node, old, index, refresh, self.now_ns), None
         )

@@ -295,6 +295,7 @@ def put_request(path: bytes, params: Params) -> Request:
         op = Op.UPDATE
     else:
         op = Op.CREATE
+
     makes_directory = params.directory and op in (Op.SET, Op.CREATE)
     compares = op is Op.COMPARE_AND_SWAP
     return Request(

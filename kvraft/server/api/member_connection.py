@@ -228,6 +228,7 @@ class MemberConnection(ForwardingConnection):
                 return False
         else:
             return False
+
         size = self._header_cache.get(data[target_end:body_at], -1)
         if (
             size != len(data) - body_at
@@ -241,6 +242,7 @@ class MemberConnection(ForwardingConnection):
             or self._budget.full
         ):
             return False
+
         target = data[4:target_end]
         self._request_content_type, self._request_body, self._body_bytes = (
             FORM,
@@ -281,9 +283,11 @@ class MemberConnection(ForwardingConnection):
             self._credentials is not None or method != b"GET" or not self.client_port.serves_reads
         ):
             return self._forward_plain(method, self._forward)
+
         guarded = self._auth.guarded
         if self._credentials:
             self.fields = [(b"Authorization", self._credentials)]  # for reauthorization
+
         if method == b"GET":
             if self.client_port.sends_clients_away:
                 return False
@@ -297,6 +301,7 @@ class MemberConnection(ForwardingConnection):
                 self._began_s = now()
                 self._keys.get_plain(path[8:], self)
                 return True
+
             params = cached_get_params(query)
             # A streaming watch depends on the request's headers, which the fast path does not keep.
             if params is None or params.stream:
@@ -311,6 +316,7 @@ class MemberConnection(ForwardingConnection):
             self.count_request(kind_of_get(params))
             self._keys.get(path[8:], params, self)
             return True
+
         body = self._request_body
         if method != b"PUT" or self._request_content_type != FORM or len(body) != self._body_bytes:
             return False
@@ -325,6 +331,7 @@ class MemberConnection(ForwardingConnection):
             self._began_s = now()
             self._keys.set_plain(path[8:], value, self)
             return True
+
         try:
             params = parse_params(query, body, method)
         except BadParameters:
@@ -383,6 +390,7 @@ class MemberConnection(ForwardingConnection):
                 self,
                 template % (index, service.applied_index, service.applied_term, len(body), body),
             )
+
             took_s = now() - self._began_s
             if took_s <= FIRST_BUCKET_S:
                 histogram = self._durations[self._kind]
@@ -466,6 +474,7 @@ class MemberConnection(ForwardingConnection):
                 code.status, headers, error_slices(code, cause, index), len(cause)
             )
             return
+
         body = error_body(code, cause, index)
         if self._plain and len(body) <= SMALL_RESPONSE_BYTES and self._stage is not GONE:
             port = self.client_port

@@ -180,6 +180,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._budget = port.budget
         self._known_hosts = port.guards.known_hosts
         self._set_parser(_NO_PARSER)
+
         # The request being received.
         self._receiving_request = False
         self._request_started_s = self._last_activity_s = port.now_s
@@ -202,6 +203,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         # This estimates the non-body bytes, such as chunk framing, that have arrived since the last
         # body data. `MAX_SILENT_FRAMING_BYTES` limits it.
         self._framing_bytes = 0
+
         # An incomplete request counts toward the port's limit on buffered requests, unless it is
         # already being served.
         self._partial_memory = Reservation(port.request_buffers)
@@ -210,6 +212,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._unparsed: list[bytes] = []  # input that is parsed in slices
         self._parsed_bytes = 0  # offset into `_unparsed[0]`
         self._parsing_deferred = False  # parsing resumes in a later loop iteration
+
         # The request being served, and the queue.
         self._active = False  # a request is being served
         self._waiting: deque[ParsedRequest | bytes] = deque()
@@ -345,6 +348,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self._last_activity_s = now_s
         self._undelivered_bytes = undelivered_bytes
         self._unsent_memory.resize(unsent_bytes)
+
         if undelivered_bytes or self.paused:
             expired = now_s - self._last_activity_s > timeouts.stall_s
         elif self._stage >= Stage.LINGERING:
@@ -360,6 +364,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
             expired = now_s - self._request_started_s > limit_s
         else:
             expired = now_s - self._last_activity_s > timeouts.idle_s
+
         if expired:
             self.abort()
         elif timeouts.evicts_idle and not unsent_bytes and self.is_evictable():
@@ -375,6 +380,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self._unparsed.append(data)
             self._feed_slices()
             return
+
         if not self._receiving_request and (
             self._partial_start
             or data[:4] not in _COMMON_METHOD_PREFIXES
@@ -384,6 +390,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
             data = self._normalize_start(data)
             if not data:
                 return
+
         if len(data) <= SMALL_INPUT_BYTES and not self._budget.full:
             self._feed(data)
         else:
@@ -424,6 +431,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
                     self._parsing_deferred = True
                     budget.later(self._resume_deferred)
                 return
+
             arrived = self._unparsed[0]
             begin = self._parsed_bytes
             data = arrived[begin : begin + INPUT_SLICE_BYTES]
@@ -431,6 +439,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
             if self._parsed_bytes >= len(arrived):
                 self._unparsed.pop(0)
                 self._parsed_bytes = 0
+
             if len(data) > SMALL_INPUT_BYTES:
                 budget.spend_on_bytes(len(data))
                 budget.spend(REQUEST_COST_US * data.count(b" HTTP/1."))
@@ -481,16 +490,19 @@ class HttpConnection(Exchange, asyncio.Protocol):
         if port.request_buffers.is_full():
             self._reject_and_close(OVERLOADED)
             return
+
         if not self._headers_complete:
             if self._request_bytes > MAX_HEAD_BYTES or len(self._fields) > MAX_HEADER_FIELDS:
                 self._reject_and_close(HEAD_TOO_LARGE)
             return
+
         if self._expects_continue:
             self._expects_continue = False
             if self._active or self._waiting:
                 self._owes_continue = True
             else:
                 self._write(CONTINUE)
+
         self._framing_bytes += received
         if self._framing_bytes > MAX_SILENT_FRAMING_BYTES:
             self._reject_and_close(BAD_REQUEST)
@@ -550,6 +562,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
             kind = _HEADER_KINDS.get(name.lower(), _HEADER_IGNORED)
         if self._headers_complete:
             return
+
         self._fields.append((name, value))
         if kind == _HEADER_HOST:
             if self._host is not None:
@@ -601,6 +614,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
             if self.on_more_body is not None:
                 self.on_more_body(data)
             return
+
         size = self._body_bytes + len(data)
         self._body_bytes = size
         if not self._request_body:
@@ -627,6 +641,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self._partial_memory.resize(0)
         if self._needs_general_path and self._parser.should_upgrade():
             return
+
         keep_alive = self._should_keep_alive()
         if (
             self._active
@@ -638,6 +653,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         ):
             self._complete_request(keep_alive)
             return
+
         method = self._get_method()
         if self._try_plain(method, self._target):
             self._cache_headers(method)
@@ -682,6 +698,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
             if keep_alive and not self._needs_general_path
             else self._parser.get_http_version(),
         )
+
         self._forget_received()
         if not (keep_alive or self.body_is_open):
             self._stage = Stage.DRAINING
@@ -755,17 +772,20 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self._write(request)
             self._close_gracefully()
             return
+
         self._active = True
         self._http10 = request.version == "1.0"
         self._close_after_response = not request.keep_alive or self.port.draining
         self._head_only = request.method == b"HEAD"
         self.cors = b""
         self._plain = not (self._close_after_response or self._http10 or self._head_only)
+
         rejection = self._protocol_error(request)
         if rejection is not None:
             self._write(rejection)
             self._close_gracefully()
             return
+
         target = origin_form(request.target) or b""
         raw_path, _, query = target.partition(b"?")
         path = decode_path(raw_path)
@@ -773,6 +793,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self._write(BAD_REQUEST)
             self._close_gracefully()
             return
+
         self.method = request.method
         self.target = target
         self.path = path
@@ -811,6 +832,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
             return False
         if not (request.needs_general_path or guards.needs_origin):
             return True
+
         origin = self.field(b"origin")
         if guards.needs_origin:
             self.cors = guards.cors_headers(origin)
@@ -819,6 +841,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         if rejection and not self._is_harmless_post():
             self.respond(403, PLAIN_ERROR, rejection)
             return False
+
         changes = origin is not None and request.method in UNSAFE_METHODS
         # The v3 API uses POST even for reads. Its read-only routes reject writes themselves, so
         # they skip the Referer check.

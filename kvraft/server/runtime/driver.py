@@ -86,11 +86,13 @@ class Driver:
         self._ready_loop = ReadyLoop(
             replica, storage, self, metrics, max_snapshots=max_snapshots, max_wals=max_wals
         )
+
         self._hub: PeerLinks | None = None
         self._commit_delay = CommitDelay(self._loop, self._transmit) if delay_commits else None
         self._members_seen: object = None
         self._leadership_seen: object = None
         self._rejected_seen: object = None
+
         self._wal_queue = make_log_queue(self._loop, "kvraft-wal")
         self._snapshot_queue = make_queue(self._loop, "kvraft-snapshot")
         self._loader = SnapshotLoader(replica, storage, self._snapshot_queue)
@@ -107,6 +109,7 @@ class Driver:
         )
         self.transfers.on_disk_full = self._staleness.note_disk_full
         self.space = SpaceReclaimer(storage, self._snapshot_queue)
+
         self._scheduled = False
         self._stopped = False
         self._halted = False  # stopped or paused
@@ -262,17 +265,20 @@ class Driver:
         # read before this member concludes that the leader is gone.
         self._next_tick = now + self._tick_s
         self._tick_handle = self._loop.call_at(self._next_tick, self._on_tick_timer)
+
         core = self._replica.core
         self._metrics.record_tick(
             lag_s, core.role is Role.LEADER and len(core.membership.voters) > 1
         )
         self._metrics.record_starting(not self._replica.readiness.auth_is_current())
+
         self._replica.readiness.catch_up()
         self._replica.tick()
         self._staleness.tick()
         self._metrics.record_disk_state(core.disk_transfers)
         self._compare_clocks()
         self._warn_of_skipped_command()
+
         self._ready_loop.save_commit_index()
         if self._commit_delay is not None:
             self._commit_delay.tick()
@@ -338,6 +344,7 @@ class Driver:
             # The flag keeps `wake` from scheduling another run before `resume`.
             self._scheduled = True
             return
+
         self._scheduled = False
         backlog = self._ready_loop.work()
         if backlog or self._replica.is_delaying_batch():
@@ -347,6 +354,7 @@ class Driver:
         if backlog or self._has_apply_backlog:
             self._has_apply_backlog = backlog
             self._metrics.record_apply_backlog(backlog)
+
         replica = self._replica
         leadership = (replica.core.term, replica.core.leader, replica.core.role)
         rejection_reason = self._staleness.rejection_reason()

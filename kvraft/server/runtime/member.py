@@ -114,11 +114,13 @@ class Member:
         self.cluster_id_hex = format_id(identity.cluster_id).encode()
         self._replica = replica
         self._on_fatal = on_fatal
+
         self._announcer = Announcer(replica, identity.cluster_id)
         self._address_book = AddressBook(identity.member_id)
         self._callers: set[int] = set()
         for info in known_members:
             self._address_book.add_hint(info.id, info.peer_urls)
+
         self._storage = storage
         self._stats = PeerStats(clock)
         self.metrics = Metrics(clock, replica.settings.tick_ms)
@@ -138,6 +140,7 @@ class Member:
             delay_commits=network is None,
         )
         self.space = self._driver.space
+
         self._network = network
         self._clock_probe: ClockProbe | None = None
         self._hub = self._create_links(identity, network)
@@ -151,6 +154,7 @@ class Member:
             wake=self._driver.wake,
             on_fatal=on_fatal,
         )
+
         # At most this many observers may follow this member.
         self.max_observers = 0
         self.report: Callable[[], bytes] | None = None  # makes the document at REPORT_PATH
@@ -170,6 +174,7 @@ class Member:
                 on_removed=self._on_removal_notice,
                 on_refused=self._on_peer_refused,
             )
+
         settings = self._replica.settings
         hub = PeerHub(
             identity.cluster_id,
@@ -513,21 +518,26 @@ class Member:
         if path == "/members":
             members = go_json(membership.member_documents(self.members())) + b"\n"
             return Document("application/json", members, has_cluster_id_header=True)
+
         if path == "/version":
             version = {"etcdserver": SERVER_VERSION, "etcdcluster": self.cluster_version}
             version["etcdcluster"] = version["etcdcluster"] or "not_decided"
             return Document("application/json", json.dumps(version, separators=(",", ":")).encode())
+
         if path == CALLERS_PATH:
             body = json.dumps({"callers": [format_id(member) for member in sorted(self._callers)]})
             return Document("application/json", body.encode())
+
         if path == LEADER_PATH:
             leader = status_of(self._replica).leader
             log = self._replica.core.log
             end = {"lastTerm": log.last_term(), "lastIndex": log.last}
             body = json.dumps({"leader": format_id(leader) if leader else "", **end})
             return Document("application/json", body.encode(), has_cluster_id_header=True)
+
         if path == REPORT_PATH and self.report is not None:
             return Document("application/json", self.report())
+
         if path == "/raft/probing":
             now = _format_timestamp(datetime.now(UTC))
             body = json.dumps({"OK": True, "Now": now}, separators=(",", ":")) + "\n"
