@@ -24,10 +24,12 @@ from prometheus_client.metrics_core import (
     CounterMetricFamily,
     GaugeMetricFamily,
     HistogramMetricFamily,
+    InfoMetricFamily,
     Metric,
 )
 from prometheus_client.utils import floatToGoString
 
+from kvraft import __version__
 from kvraft.core.ids import format_id
 from kvraft.core.raft import message
 from kvraft.core.raft.progress import ProgressState
@@ -36,10 +38,10 @@ from kvraft.core.replica.digests import CheckReport, CheckVerdict
 from kvraft.core.replica.forwarder import Forward, ForwardReply
 from kvraft.core.replica.quota import keys_limit_bytes
 from kvraft.core.replica.renewals import LeaseReply, LeaseRequest
-from kvraft.lib.versions import major_minor
+from kvraft.lib.versions import BUILD, major_minor
 from kvraft.server.api.request_metrics import METHOD_LABELS
 from kvraft.server.monitoring.certificate_expiry import certificate_metrics
-from kvraft.server.monitoring.process_metrics import connection_metrics, program_metrics
+from kvraft.server.monitoring.process_metrics import connection_metrics, memory_metric
 from kvraft.server.monitoring.status import status_of
 
 if TYPE_CHECKING:
@@ -132,7 +134,9 @@ def process_collectors() -> CollectorRegistry:
 
 def format_families(families: Iterable[Metric]) -> bytes:
     """Format the body of `/metrics`; takes some milliseconds and reads system files."""
-    families = [*families, *program_metrics(), *process_collectors().collect()]
+    about = {"version": __version__, "build": BUILD}
+    own = InfoMetricFamily("kvraft", "Version and build type of this server.", about)
+    families = [*families, own, memory_metric(), *process_collectors().collect()]
     written = generate_latest(_Families(families))
     # The library appends `_total` to every counter; these two of etcd have no suffix.
     for name in (b"etcd_server_health_success", b"etcd_server_health_failures"):
