@@ -146,11 +146,15 @@ def main() -> None:
     config = json.load(sys.stdin)
     host = Host(*config["host"])
     is_new = not os.listdir(config["disk"])
+    # coreos-cloudinit needs the addresses at boot, and also when a user runs it later.
+    addresses = {"COREOS_PRIVATE_IPV4": host.address, "COREOS_PUBLIC_IPV4": host.address}
+    # pivot_root is in sbin, which an ordinary user's PATH may lack.
+    os.environ["PATH"] = os.pathsep.join((*os.get_exec_path(), programs.PATH))
     try:
         if ROOT:
-            programs.install(ROOT, environment_of(host))
+            programs.install(ROOT, environment_of(host) | addresses)
         else:
-            disk.enter(config["disk"])
+            disk.enter(config["disk"], addresses)
         # Write these files only once, so that the user's later edits take effect at the next boot.
         if is_new:
             write_first_boot_files(host)
@@ -159,8 +163,6 @@ def main() -> None:
         os.environ |= {
             "PATH": f"{ROOT}{programs.BIN_DIR}:{programs.PATH}",
             "HOME": ROOT or "/root",
-            "COREOS_PRIVATE_IPV4": host.address,
-            "COREOS_PUBLIC_IPV4": host.address,
         }
         start_units()
         broken, problem = wait_for_units(), ""

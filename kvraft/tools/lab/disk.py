@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from collections.abc import Mapping
 from typing import Final
 from urllib.parse import quote
 
@@ -26,8 +27,11 @@ _UNIT_DIR: Final = "/etc/systemd/system"
 _WRITABLE_DIRS: Final = ("/etc", "/opt", "/srv", "/usr/bin", "/usr/local", "/usr/share/oem", "/var")
 
 
-def enter(host_dir: str) -> None:
-    """Make a disk in `host_dir`, and change the root to it. Raises ProgramFailed."""
+def enter(host_dir: str, environ: Mapping[str, str]) -> None:
+    """Make a disk in `host_dir`, and change the root to it. Raises ProgramFailed.
+
+    `environ` has defaults for the variables of the host's commands.
+    """
     root = f"{host_dir}/root"
     is_new = not os.path.exists(root)
     os.makedirs(root, exist_ok=True)
@@ -42,7 +46,7 @@ def enter(host_dir: str) -> None:
     os.makedirs(root + _UNIT_DIR, exist_ok=True)
     programs.run("mount", "--bind", f"{host_dir}/units", root + _UNIT_DIR)
     if is_new:
-        programs.install(root, {programs.ROOT_VARIABLE: ""})
+        programs.install(root, {programs.ROOT_VARIABLE: "", **environ})
     _mount_private_dirs(root)
     _add_lab_sockets(f"{root}{programs.LAB_RUN_DIR}", f"{host_dir}/../../ssh")
     os.chdir(root)
