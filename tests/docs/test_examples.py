@@ -8,6 +8,7 @@ from __future__ import annotations
 import ast
 import codeop
 import re
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -19,14 +20,29 @@ import pytest
 from tests.docs import markdown
 from tests.docs.playground import Playground
 from tests.docs.runner import ROOT, is_run, pages, run_page
+from tests.support import unprivileged
 
 # Languages of blocks that are only shown: diagrams, responses, files of other programs.
 SHOWN_ONLY: Final = ("", "text", "json", "yaml", "ini", "dockerfile", "http", "{toctree}")
 DIRECTIVES: Final = ("{eval-rst}", "{include}", "{toctree}")
-# Pages with programs that start whole machines.
-LONG: Final = ("lab.md", "coreos.md")
+GUIDE: Final = ROOT / "docs" / "guide"
+# New users start with these pages, so they run without root.
+UNPRIVILEGED: Final = (ROOT / "README.md", *sorted(GUIDE.glob("*.md")), ROOT / "docs" / "lab.md")
+# Pages that start a whole CoreOS cluster.
+LONG: Final = ("coreos.md",)
 # Pages that tell their readers to type the examples into `python -m asyncio`.
 TYPED_IN: Final = ("guide/python.md", "cookbook.md", "embedding.md")
+RUN_STANDARD_INPUT: Final = """
+import os, pathlib, sys, tempfile
+from tests.docs import playground, runner
+
+with tempfile.TemporaryDirectory() as home, playground.Playground() as cluster:
+    os.environ["HOME"] = home
+    runner.PAGES_ROOT = pathlib.Path(home)
+    page = runner.PAGES_ROOT / sys.argv[1]
+    page.write_bytes(sys.stdin.buffer.read())
+    sys.exit("\\n\\n".join(runner.run_page(page, cluster).wrong) or None)
+"""
 
 
 @pytest.fixture(scope="module")
@@ -49,10 +65,34 @@ def example(page: Path) -> object:
     return pytest.param(page, id=str(page.relative_to(ROOT)), marks=marks)
 
 
-@pytest.mark.parametrize("page", [example(page) for page in pages()])
+@pytest.mark.parametrize("page", [example(page) for page in pages() if page not in UNPRIVILEGED])
 def test_examples_do_what_the_page_shows(page: Path, playground: Playground) -> None:
     report = run_page(page, playground)
     assert not report.wrong, "\n\n".join(report.wrong)
+
+
+def check_unprivileged(page: Path, text: str) -> None:
+    if runs_etcdctl(page) and not shutil.which("etcdctl", path=unprivileged.PATH):
+        pytest.skip("etcdctl is not on Debian's default PATH")
+    if "$ kvraft lab up" in text and not unprivileged.has_namespaces():
+        pytest.skip("the lab needs namespaces, which ordinary users cannot create here")
+    python = (*unprivileged.prefix(), sys.executable, "-W", "error")
+    command = (*python, "-c", RUN_STANDARD_INPUT, page.name)
+    done = subprocess.run(command, input=text.encode(), cwd=ROOT, check=False)
+    assert done.returncode == 0, "the differences are in the captured stderr"
+    if not unprivileged.prefix():
+        pytest.skip(f"the page has passed only as root: {unprivileged.UNAVAILABLE}")
+
+
+@pytest.mark.parametrize("page", [example(page) for page in UNPRIVILEGED])
+def test_examples_work_for_an_unprivileged_user(page: Path) -> None:
+    check_unprivileged(page, page.read_text("utf-8"))
+
+
+def test_coreos_examples_before_the_slow_lab_work_for_an_unprivileged_user() -> None:
+    page = GUIDE / "coreos.md"
+    text = page.read_text("utf-8")
+    check_unprivileged(page, text[: text.index("## Trying the tools together")])
 
 
 @pytest.mark.parametrize("page", pages(), ids=lambda page: str(page.relative_to(ROOT)))

@@ -9,7 +9,6 @@ import signal
 import socket
 import subprocess
 import sys
-import sysconfig
 import tempfile
 import time
 from contextlib import suppress
@@ -17,13 +16,12 @@ from pathlib import Path
 
 import pytest
 
-import kvraft
 from kvraft.errors import CallerError
 from kvraft.tools.lab import control, isolation
+from tests.support import unprivileged
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 NEEDED = "bash cat env grep ip sh sleep".split()
-AS_NOBODY = ("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups")
 
 
 class Lab:
@@ -82,31 +80,6 @@ def traces_of(home):
     return found
 
 
-def python_of_nobody(request):
-    """A command that runs Python with our packages as the user nobody.
-
-    Our own Python may be in root's home directory. The system's Python replaces it then.
-    """
-
-    def works(python):
-        tried = (*AS_NOBODY, "env", python, "-c", "import kvraft")  # like the processes of a lab
-        return subprocess.run(tried, capture_output=True, check=False).returncode == 0
-
-    if works(sys.executable):
-        return (*AS_NOBODY, sys.executable)
-    system_python = Path("/usr/bin/python{}.{}".format(*sys.version_info))
-    if system_python.exists():
-        venv = Path(tempfile.mkdtemp(prefix="kvraft-venv-"))  # only its owner can enter tmp_path
-        request.addfinalizer(lambda: shutil.rmtree(venv))
-        venv.chmod(0o755)
-        subprocess.run([system_python, "-m", "venv", "--without-pip", venv], check=True)
-        paths = f"{Path(kvraft.__file__).parents[1]}\n{sysconfig.get_path('purelib')}\n"
-        (next(venv.glob("lib/*/site-packages")) / "kvraft.pth").write_text(paths)
-        if works(venv / "bin/python"):
-            return (*AS_NOBODY, str(venv / "bin/python"))
-    pytest.skip("needs root, and a Python and a checkout that other users may read")
-
-
 @pytest.fixture(params=["namespaces", "shared"])
 def lab(request, tmp_path):
     environ = {**os.environ, "HOME": str(tmp_path)}  # by which its processes are found
@@ -118,7 +91,9 @@ def lab(request, tmp_path):
     elif not isolation.supervisor_command():
         pytest.skip("no namespaces are allowed here")
     elif request.param == "namespaces of a user":
-        python = python_of_nobody(request)
+        if not unprivileged.prefix():
+            pytest.skip(unprivileged.UNAVAILABLE)
+        python = (*unprivileged.prefix(), sys.executable)
     yield Lab(environ, python)
     deadline_s = time.monotonic() + 60
     while (left := traces_of(tmp_path)) and time.monotonic() < deadline_s:
@@ -131,7 +106,7 @@ def test_lab_starts_runs_commands_on_a_host_and_stops(lab):
     shown = lab.run("up", "--central", "1", "--workers", "0")
     assert "central1  172.17.8.101  ready" in shown.replace("127.17.0", "172.17.8"), shown
     assert "is already running" in lab.run("up")
-    owner = 65534 if lab.python[0] == AS_NOBODY[0] else os.getuid()
+    owner = os.getuid() or (0 if lab.python == (sys.executable,) else unprivileged.NOBODY)
     endpoints = re.findall(r"(127\.\S+?)(?:$|:(\d+)|(?= ))", shown, re.MULTILINE)
     for host, port in endpoints:  # without namespaces the host's own address is another one
         address = (host, int(port or 2379))
@@ -158,6 +133,17 @@ def test_lab_starts_runs_commands_on_a_host_and_stops(lab):
     assert "choose one of central1" in lab.run("kill", "central2")
     assert lab.run("down") == ""
     assert "no lab" in lab.run("status")
+
+
+def test_cloud_config_applied_on_a_bare_host_has_its_address(lab, tmp_path):
+    bare = tmp_path / "bare.yml"
+    bare.write_text("#cloud-config\n")
+    shown = lab.run("up", "--central", "1", "--workers", "0", str(bare))
+    script = """cd; printf '#cloud-config\\nhostname: at-$private_ipv4\\n' >later.yml
+        sudo coreos-cloudinit --dry-run --from-file later.yml"""
+    steps = lab.run("enter", "central1", "sh", "-c", script)
+    assert lab.run("down") == ""
+    assert "at-" + re.findall(r"\S+\.101", shown)[0] in steps
 
 
 def test_killed_supervisor_leaves_no_processes(lab):
