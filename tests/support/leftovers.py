@@ -7,7 +7,6 @@ then stops each process that has the run's mark in its environment, and that pro
 from __future__ import annotations
 
 import os
-import select
 import signal
 import sys
 import time
@@ -71,10 +70,9 @@ def send(number: int, processes: Iterable[int]) -> None:
 
 def main(run: int, mark: str) -> None:
     """Wait for the run to exit, then stop its processes: first SIGTERM, later SIGKILL."""
-    try:
-        select.select([os.pidfd_open(run)], [], [])
-    except ProcessLookupError:
-        pass  # gone already
+    # This polls, because conda's Pythons lack os.pidfd_open.
+    while os.getppid() == run:
+        time.sleep(POLL_S)
     left = started_with(mark)
     send(signal.SIGTERM, left)
     deadline = time.monotonic() + GRACE_PERIOD_S

@@ -34,9 +34,11 @@ subprocess.run([sys.executable, "-c", start], start_new_session=True)
 @pytest.mark.ci
 def test_descendants_of_a_killed_run_are_stopped() -> None:
     """This includes processes in a new session, and processes with an empty environment."""
+    from kvraft.layers.fleet.process.processes import open_pidfd  # needs Linux
+
     with subprocess.Popen([sys.executable, "-c", RUN], stdout=subprocess.PIPE, text=True) as run:
         assert run.stdout is not None
-        started = [os.pidfd_open(int(run.stdout.readline())) for _ in range(2)]
+        started = [open_pidfd(int(run.stdout.readline())) for _ in range(2)]
         run.kill()
     for process in started:
         poll = select.poll()

@@ -74,7 +74,7 @@ def test_spinning_daemon_ends_as_pid_1():
 
 
 def test_spinning_daemon_ends_although_nobody_reads_its_log():
-    fill = "import fcntl; os.write(2, bytes(fcntl.fcntl(2, fcntl.F_GETPIPE_SZ)))"
+    fill = "import fcntl; os.write(2, bytes(fcntl.fcntl(2, 1032)))"  # F_GETPIPE_SZ
     reader, writer = os.pipe()
     with open(reader), open(writer, "w") as log:
         assert run(daemon(f"{fill}; spin()"), stderr=log).returncode == -signal.SIGABRT
