@@ -238,11 +238,13 @@ def _records(log: Log, path: Path, checksum: int | None) -> Iterator[tuple[int, 
                 raise DecodeError("incomplete record")
             record = _verified(content[start:end], checksum)
         except DecodeError as error:
-            if is_in_use and offset:
-                # Assume that the running etcd was still writing this record, and end the log here.
-                # This does not distinguish an unfinished record from a corrupt one.
+            is_torn = path == log.last_file and _is_torn(content, start, end, padded, checksum)
+            # A running etcd may have been writing this record, and later ones, during the read.
+            # A corrupt record is the same in a second read.
+            frame = slice(offset, padded)
+            if is_in_use and offset and (is_torn or path.read_bytes()[frame] != content[frame]):
                 return
-            if path != log.last_file or not _is_torn(content, start, end, padded, checksum):
+            if not is_torn:
                 raise Corrupt(str(path), offset, str(error), ADVICE) from None
             log.notes.append(
                 f"{path} ends with an incomplete write at byte {offset}, which is normal after a"

@@ -6,6 +6,7 @@ zeros, and what etcd listed for each. Other directories are built here, or by De
 
 import base64
 import contextlib
+import fcntl
 import itertools
 import json
 import re
@@ -292,13 +293,34 @@ BIG = write(b"/1/big", b"x" * 2000)
         (0, None, "no intact snapshot reaches"),
     ],
 )
-def test_a_torn_end_is_dropped_and_corruption_rejected(restore, tmp_path, file, corrupt, error):
+@pytest.mark.parametrize("lock", [fcntl.LOCK_UN, fcntl.LOCK_EX], ids=["stopped", "running"])
+def test_a_torn_end_is_dropped_and_corruption_rejected(
+    restore, tmp_path, file, corrupt, error, lock
+):
     last = [entry(3, write(b"/1/last", b"x" * 2000))]
-    path = build(tmp_path / "etcd", log_of(SET), [entry(2, BIG), commit(2)], last)[file]
+    paths = build(tmp_path / "etcd", log_of(SET), [entry(2, BIG), commit(2)], last)
+    path = paths[file]
     path.write_bytes(corrupt(path.read_bytes())) if corrupt else path.unlink()
-    done = restore()
+    with paths[-1].open() as held:
+        fcntl.flock(held, lock)
+        done = restore()
     assert re.search(error or "$", done.err)
     assert done.code == 1 if error else list(done.values) == [b"/a", b"/big"]
+
+
+def test_a_record_that_etcd_wrote_during_the_read_is_not_corrupt(restore, tmp_path, monkeypatch):
+    later = [entry(2, BIG), commit(2), entry(3, SET), commit(3), entry(4, SET)]
+    (path,) = build(tmp_path / "etcd", log_of(SET) + later)
+    content = path.read_bytes()
+    path.write_bytes(content[:1024] + bytes(512) + content[1536:])
+
+    def finish_write(_):
+        path.write_bytes(content)
+        return True
+
+    monkeypatch.setattr(files, "_is_locked", finish_write)
+    done = restore()
+    assert (list(done.values), "etcd is still running" in done.err) == ([b"/a"], True)
 
 
 @pytest.mark.parametrize("vote", [0, 7])
