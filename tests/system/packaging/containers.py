@@ -7,6 +7,7 @@ import secrets
 import subprocess
 import textwrap
 from collections.abc import Sequence
+from itertools import pairwise
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -17,14 +18,22 @@ from tests.system.packaging.files import ROOT
 NAME: Final = f"kvraft-test-{secrets.token_hex(4)}"
 # Enough to pull an image, or for a pod that Kubernetes restarts with a backoff.
 TIMEOUT_S: Final = 240
-# Arguments: the size of a value, and URLs. It prints acknowledged keys, and errors to stderr.
+# Arguments: the size of a value, and URLs; a URL that ends in /v3 gets v3 writes.
+# It prints acknowledged keys, which end with the time of the write, and errors to stderr.
 WRITER: Final = """
-import http.client, itertools, sys, time, urllib.error, urllib.request
+import base64, http.client, itertools, sys, time, urllib.error, urllib.request
 opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+value = b"x" * int(sys.argv[1])
 for url in itertools.cycle(sys.argv[2:]):
-    key, body = f"/writes/{time.time_ns()}", b"value=" + b"x" * int(sys.argv[1])
+    if url.endswith("/v3"):
+        key = f"/v3/{time.time_ns()}"
+        body = b'{"key": "%b", "value": "%b"}' % tuple(map(base64.b64encode, (key.encode(), value)))
+        request = urllib.request.Request(f"{url}/kv/put", body)
+    else:
+        key = f"/writes/{time.time_ns()}"
+        request = urllib.request.Request(f"{url}/v2/keys{key}", b"value=" + value, method="PUT")
     try:
-        opener.open(urllib.request.Request(f"{url}/v2/keys{key}", body, method="PUT"), timeout=2)
+        opener.open(request, timeout=2)
         print(key)
     except urllib.error.HTTPError as error:
         print(error.read(), file=sys.stderr)
@@ -32,6 +41,14 @@ for url in itertools.cycle(sys.argv[2:]):
         print(error, file=sys.stderr)
     time.sleep(0.05)
 """
+
+
+def longest_outage_s(keys: set[str], prefix: str) -> float:
+    """The longest time in one writer's run without an acknowledged key that has this prefix."""
+    times_ns = {key: int(key.rpartition("/")[2]) for key in keys}
+    ends = min(times_ns.values()), max(times_ns.values())
+    found = sorted([*ends, *(times_ns[key] for key in keys if key.startswith(prefix))])
+    return max(later - earlier for earlier, later in pairwise(found)) / 1e9
 
 
 def from_manual(page: str, start: str) -> str:
@@ -81,7 +98,7 @@ class Shell(NamedTuple):
         """Wait until the writer has another success; `log` is the command that prints its log."""
 
         def keys() -> set[str]:
-            return set(re.findall(r"^/writes/\d+$", self.run(log).stdout, re.MULTILINE))
+            return set(re.findall(r"^/(?:writes|v3)/\d+$", self.run(log).stdout, re.MULTILINE))
 
         earlier = keys()
         wait_until("a write succeeds", lambda: keys() - earlier, TIMEOUT_S, poll_s=0.5)
@@ -92,5 +109,7 @@ class Shell(NamedTuple):
         assert keys
         # A quorum read returns only after the member has caught up.
         listing = f"{beside_member} kvraftctl --no-sync ls --quorum /writes"
+        if any(key.startswith("/v3/") for key in keys):
+            listing += f"; {beside_member} etcdctl get --prefix --keys-only /v3/"
         self.wait_for(listing)
         assert not keys - set(self.do(listing).split())

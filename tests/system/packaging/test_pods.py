@@ -14,7 +14,14 @@ from typing import Final
 import pytest
 import yaml
 
-from tests.system.packaging.containers import NAME, TIMEOUT_S, WRITER, Shell, from_manual
+from tests.system.packaging.containers import (
+    NAME,
+    TIMEOUT_S,
+    WRITER,
+    Shell,
+    from_manual,
+    longest_outage_s,
+)
 
 # The first test may also install Kubernetes, and build the image.
 pytestmark = [pytest.mark.image, pytest.mark.timeout(1800)]
@@ -23,6 +30,8 @@ KUBECTL: Final = f"kubectl -n {NAME}"
 PODS: Final = "pods -l app.kubernetes.io/name=kvraft"
 IN_FIRST_POD: Final = f"{KUBECTL} exec kvraft-0 --"
 SERVICE: Final = "http://kvraft.NAMESPACE"
+# Two writes may time out, after 2 s each, until the Service has dropped a stopped pod.
+MAX_OUTAGE_S: Final = 5
 
 
 def manual(start: str) -> str:
@@ -70,11 +79,12 @@ class Installation:
 
     @contextmanager
     def under_writes(self, count: int = 3) -> Iterator[None]:
-        """Write through the Service meanwhile, and check this many members at the end."""
+        """Write to both APIs through the Service meanwhile; then check this many members."""
         pod = yaml.safe_load((self.manifests / "recovery.yaml").read_text())
         pod["metadata"]["name"] = "writer"
         (container,) = pod["spec"]["containers"]
-        container["command"] = ["python3", "-c", WRITER, "1", manual(SERVICE)]
+        url = manual(SERVICE)
+        container["command"] = ["python3", "-c", WRITER, "1", url, f"{url}/v3"]
         del container["volumeMounts"], pod["spec"]["volumes"]
         self.do(f"{KUBECTL} create -f -", json.dumps(pod))
         try:
@@ -126,12 +136,14 @@ def cluster(installation: Installation) -> Iterator[Installation]:
     print(installation.shell.run(report).stdout)
 
 
-def test_a_rollout_replaces_each_pod_and_keeps_the_members(cluster: Installation) -> None:
-    members = cluster.members()
+def test_a_rollout_replaces_each_pod_without_an_outage(cluster: Installation) -> None:
+    members, earlier = cluster.members(), set(cluster.keys)
     name, value = manual("ETCD_INITIAL_CLUSTER_STATE").split("=")
     cluster.edit("kvraft.yaml", " env:\n", f" env:\n{' ' * 12}- {{name: {name}, value: {value}}}\n")
     with cluster.under_writes():
         assert sorted(re.findall(r"evicted (\S+)", cluster.update())) == sorted(members)
+    for prefix in ("/writes/", "/v3/"):
+        assert longest_outage_s(cluster.keys - earlier, prefix) < MAX_OUTAGE_S, prefix
     assert cluster.members() == members
     assert "chmod" not in cluster.do(f"{KUBECTL} logs kvraft-0")
 
