@@ -2,7 +2,8 @@
 
 A failed sync must stop the process, with a message and a nonzero status: the disk's content is
 unknown from then on, so nothing may be acknowledged. A member must survive a full disk: writes are
-rejected, reads continue, and it recovers when there is space again.
+rejected, it reports its status, and it recovers when there is space again. It serves reads unless
+it sends its clients to other members.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ FAILED: Final = 1
 """The exit status of a process whose disk has failed."""
 SMALL: Final = ClusterConfig(disk=DiskMode.SMALL, flags=("--snapshot-count=100",))
 READ_S: Final = 5.0
+SENDS_AWAY: Final = "sending clients to other members"
 
 
 async def fail_call(context: FaultContext, point: str = "") -> None:
@@ -116,7 +118,10 @@ async def _still_reads(context: FaultContext, number: int) -> None:
     try:
         response = await asyncio.to_thread(member.call, "GET", "/v2/keys/", None, READ_S)
     except OSError as error:
-        raise Violation(f"{member.name} does not serve reads on a full disk: {error}") from error
+        log = member.log_file.read_text(errors="replace")
+        if not (isinstance(error, ConnectionError) and SENDS_AWAY in log):
+            raise Violation(f"{member.name} serves no reads on a full disk: {error}") from error
+        response = await asyncio.to_thread(member.call, "GET", "/v2/stats/self", None, READ_S)
     if response.status != 200:
         raise Violation(f"{member.name} reads on a full disk: {response}")
 

@@ -255,6 +255,9 @@ def _free_space(files: Files, settings: ServerSettings) -> None:
     retention_s = settings.wal_retention_s
     with disk_errors(paths.snap):
         spared = retained_snapshots(retention_s, paths.snap) if retention_s else []
+    if 0 in spared:
+        # The retention still covers the whole log.
+        return
     # On some file systems, even removing a file needs free space, so this may fail too.
     with suppress(DiskFull):
         for path in purge_stopped(files, paths, *settings.required_files, spared):

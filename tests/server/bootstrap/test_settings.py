@@ -543,3 +543,24 @@ def test_v3_settings_are_read_from_flags_and_variables(given, expected):
 def test_v3_settings_are_validated_only_if_v3_is_enabled(given, message):
     assert message in shown(_bad(["--enable-v3", *given.split()]))[-1]
     assert _good(given.split()).v3 == settings.V3Config()
+
+
+def test_reported_version_needs_v3_and_a_known_series():
+    flags = ["--enable-v3", "--reported-version=3.6"]
+    assert _good(flags).v3.version.startswith("3.6.")
+    assert settings.parse([*flags, "--version"], {}).stdout.startswith("etcd Version: 3.6.")
+    assert _good(["--enable-v3", "--reported-version=3.5"]).v3 == settings.V3Config()
+    assert "requires --enable-v3" in shown(_bad(flags[1:]))[-1]
+    assert "one of 3.5, 3.6" in _bad(["--enable-v3", "--reported-version=3.7"]).stderr
+
+
+def test_invalid_compaction_mode_names_the_choices():
+    assert "one of periodic, revision" in _bad(["--auto-compaction-mode=daily"]).stderr
+
+
+def test_member_max_behind_warns_if_an_election_may_exceed_it():
+    assert _good(["--max-behind=3"]).member_max_behind_s == 0
+    for seconds in (2, 3):
+        found = _good([f"--member-max-behind={seconds}s"])
+        assert found.member_max_behind_s == seconds
+        assert any("ordinary election" in line.text for line in found.lines) == (seconds < 3)

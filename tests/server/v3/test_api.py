@@ -94,3 +94,14 @@ async def test_health_has_the_bodies_of_etcd_3(tmp_path):
         await until(lambda: client.member.member.write_rejection_reason)
         assert await probe(client.member, "/health") == unhealthy("ALARM NOSPACE")
         assert await probe(client.member, "/health?exclude=NOSPACE&serializable=true") == HEALTHY
+
+
+@pytest.mark.parametrize(("version", "added"), [("3.5.33", ("", 0)), ("3.6.5", ("3.6.0", 10**6))])
+async def test_reported_version_applies_to_the_client_port(tmp_path, version, added):
+    async with serving(tmp_path, version=version, quota_bytes=10**6) as [client]:
+        status = await client.call("Maintenance/Status")
+        assert (status.version, status.storage_version, status.db_size_quota) == (version, *added)
+        _, body = await probe(client.member, "/version")
+        assert body.startswith(f'{{"etcdserver":"{version}","etcdcluster":"{version[:3]}.0"')
+        assert f'server_version="{version}"' in (await probe(client.member, "/metrics"))[1]
+        assert b"2.3.8" in client.member.member.document("/version").body

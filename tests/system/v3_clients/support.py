@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import subprocess
 from base64 import b64encode
 from collections.abc import Callable
 from pathlib import Path
@@ -11,6 +12,7 @@ from typing import Any, Final
 import pytest
 
 from jepsen_like.cluster.members import LOCALHOST, Cluster, Member, call, wait_until
+from tests.system.integration.patroni import as_owner
 
 TIMEOUT_S: Final = 300.0  # kube-apiserver starts slowly on a busy machine
 
@@ -23,6 +25,15 @@ def installed(path: str, installer: str) -> Path:
     if not file.exists():
         pytest.skip(f"{file.name} is not installed: that needs {installer}")
     return file
+
+
+def require_patroni() -> None:
+    try:
+        subprocess.run(
+            [installed("python/bin/patroni", "pip"), "--version"], check=True, **as_owner()
+        )
+    except PermissionError as error:
+        pytest.skip(f"the user postgres may not run Patroni or its Python: {error}")
 
 
 def client_environment(**variables: str) -> dict[str, str]:

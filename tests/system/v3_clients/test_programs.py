@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import subprocess
 from collections.abc import Callable
 from itertools import pairwise
 from pathlib import Path
@@ -15,8 +14,15 @@ import pytest
 
 from jepsen_like.cluster.members import LOCALHOST, Member, call, free_ports, wait_until
 from tests.system.integration.conftest import StartCluster
-from tests.system.integration.patroni import MakeDatabase, as_owner, check_failover
-from tests.system.v3_clients.support import StartProgram, addresses, gateway, installed, put
+from tests.system.integration.patroni import MakeDatabase, check_failover
+from tests.system.v3_clients.support import (
+    StartProgram,
+    addresses,
+    gateway,
+    installed,
+    put,
+    require_patroni,
+)
 
 pytestmark = [pytest.mark.v3clients, pytest.mark.timeout(900)]
 
@@ -41,12 +47,7 @@ def test_patroni_fails_over_only_when_the_primary_is_lost(
     database: MakeDatabase,
     record_property: Callable[[str, object], None],
 ) -> None:
-    try:
-        subprocess.run(
-            [installed("python/bin/patroni", "pip"), "--version"], check=True, **as_owner()
-        )
-    except PermissionError as error:
-        pytest.skip(f"the user postgres may not run Patroni or its Python: {error}")
+    require_patroni()
     check_failover(start_cluster(3), "etcd3", lease_renewal, database, record_property)
 
 

@@ -1,0 +1,82 @@
+"""When a member sends its clients away."""
+
+import pytest
+
+from kvraft.core.raft.message import Append
+from kvraft.core.replica.staleness import OUT_OF_SPACE, TOO_STALE, Staleness
+from tests.core.replica.replicas import led_by_one
+
+LIMIT_TICKS = 30
+
+
+class Tracked:
+    def __init__(self, size=3, max_behind_s=3):
+        self.cluster = led_by_one(size, max_behind_s=max_behind_s)
+        self.members = {n: Staleness(replica) for n, replica in self.cluster.replicas.items()}
+
+    def after(self, ticks):
+        """Return the reasons of the members that send clients away after this time."""
+        for _ in range(ticks):
+            self.cluster.tick()
+            for member in self.members.values():
+                member.tick()
+            self.cluster.settle()
+        reasons = {n: member.rejection_reason() for n, member in self.members.items()}
+        return {n: reason for n, reason in reasons.items() if reason}
+
+
+@pytest.mark.parametrize("size", [1, 3, 5])
+def test_idle_members_are_current(size):
+    assert Tracked(size).after(2 * LIMIT_TICKS) == {}
+
+
+@pytest.mark.parametrize("sick", [1, 2], ids=["leader", "follower"])
+def test_only_the_isolated_member_sends_clients_away_until_it_is_back(sick):
+    tracked = Tracked()
+    tracked.cluster.isolate(sick)
+    assert not any(tracked.after(1) for _ in range(LIMIT_TICKS))
+    assert all(tracked.after(1) == {sick: TOO_STALE} for _ in range(100))
+    tracked.cluster.heal()
+    assert tracked.after(5) == {}
+
+
+def test_isolated_member_keeps_its_clients_by_default():
+    tracked = Tracked(max_behind_s=0)
+    tracked.cluster.isolate(2)
+    assert tracked.after(2 * LIMIT_TICKS) == {}
+
+
+def test_heartbeats_without_entries_do_not_make_a_member_current():
+    tracked = Tracked()
+    tracked.cluster.drop = lambda frame: type(frame) is Append and frame.to == 2
+    tracked.cluster.put(1, b"/k")
+    assert tracked.after(LIMIT_TICKS + 1) == {2: TOO_STALE}
+
+
+def test_former_leader_with_a_hung_disk_and_no_pending_entry_is_stale():
+    tracked = Tracked()
+    tracked.cluster.slow.add(1)
+    tracked.cluster[1].transfer_leadership(2)
+    assert tracked.after(LIMIT_TICKS + 1) == {1: TOO_STALE}
+
+
+def test_full_disk_sends_clients_away_only_while_another_member_leads():
+    tracked = Tracked(max_behind_s=0)
+    tracked.cluster[1].disk_full = tracked.cluster[2].disk_full = True
+    assert tracked.after(0) == {2: OUT_OF_SPACE}
+    tracked.cluster.isolate(2)
+    assert tracked.after(LIMIT_TICKS) == {}
+
+
+def test_clients_return_after_a_full_disk_only_once_the_member_has_caught_up():
+    tracked = Tracked(max_behind_s=0)
+    cluster = tracked.cluster
+    cluster.drop = lambda frame: type(frame) is Append and frame.to == 2
+    cluster.put(1, b"/k")
+    cluster[2].disk_full = True
+    tracked.after(1)
+    cluster[2].disk_full = False
+    assert tracked.after(10) == {2: OUT_OF_SPACE}
+    cluster.heal()
+    assert tracked.after(LIMIT_TICKS) == {}
+    assert cluster.value(2, b"/k") == b"v"

@@ -1,0 +1,144 @@
+"""What a member that sends its clients away still serves, in both APIs and through a proxy."""
+
+import asyncio
+import contextlib
+import json
+from http.client import RemoteDisconnected
+
+import aiohttp
+import pytest
+
+import kvraft
+from kvraft.core.mvcc import errors
+from kvraft.core.mvcc.errors import Code
+from kvraft.core.mvcc.messages import LeaseRef
+from kvraft.core.replica.replica import DISK_FULL
+from kvraft.core.replica.staleness import OUT_OF_SPACE, TOO_STALE
+from kvraft.server.proxy.main import MemberUrls, ProxyServer
+from kvraft.server.v3.messages import CampaignRequest
+from tests.server import inprocess
+from tests.server.proxy.fakes import settings
+from tests.server.v3.services import Client, failure, http, login, serving
+from tests.support.loops import until
+
+pytestmark = [pytest.mark.asyncio, pytest.mark.ci]
+
+SENT_AWAY = Code.UNAVAILABLE, f"kvraft: {OUT_OF_SPACE}"
+
+
+async def fill(sick, healthy):
+    sick.member.files.full = "wal"
+    await healthy.member.put("k", b"new")
+    await until(lambda: sick.member.member.rejection_reason)
+
+
+@pytest.mark.parametrize("at", [0, 1], ids=["leader", "follower"])
+async def test_full_disk_ends_v2_reads_until_there_is_space(tmp_path, caplog, at):
+    async with serving(tmp_path, 3) as clients:
+        sick = clients[at]
+        async with aiohttp.request("GET", sick.member.url + "/v2/keys/idle?wait=true") as watch:
+            await fill(sick, clients[2])
+            with pytest.raises(aiohttp.ClientPayloadError):
+                await watch.read()
+        for request in ("GET k", "GET k?quorum=true", "GET k?wait=true", "GET ", "HEAD k"):
+            method, key = request.split(" ")
+            with pytest.raises(RemoteDisconnected):
+                await http(sick, method, f"/v2/keys/{key}")
+        assert f"sending clients to other members: {OUT_OF_SPACE}" in caplog.text
+
+        assert json.loads((await http(sick, "PUT", "/v2/keys/k"))[1])["cause"] == DISK_FULL
+        assert json.loads((await http(sick, "GET", "/health"))[1])["reason"] == DISK_FULL
+        for path in ("/livez", "/metrics", "/version", "/v2/members", "/v2/stats/self"):
+            assert (await http(sick, "GET", path))[0] == 200
+        assert (await http(sick, "HEAD", "/v2/keys/"))[0] == 200
+
+        sick.member.files.full = ""
+        await until(lambda: not sick.member.member.write_rejection_reason)
+        assert b'"new"' in (await http(sick, "GET", "/v2/keys/k"))[1]
+
+
+async def test_full_disk_ends_v3_calls_on_keys_but_not_renewals(tmp_path):
+    async with serving(tmp_path, 3) as [leader, sick, _]:
+        await leader.grant(600, 1)
+        await leader.call("Lock/Lock", CampaignRequest(b"lock"))
+        waiter = await sick.open("Lock/Lock", CampaignRequest(b"lock", 1))
+        await sick.wait_for_keys(b"lock", 2)
+        watch, renewals = await sick.watch(b"k"), await sick.open("Lease/LeaseKeepAlive")
+        await fill(sick, leader)
+
+        assert await failure(watch.receive()) == await failure(waiter.receive()) == SENT_AWAY
+        assert await failure(sick.get(b"k", serializable=True)) == SENT_AWAY
+        assert (await failure(login(sick, "root")))[0] == Code.UNAVAILABLE
+        assert await failure(sick.put(b"k")) == await failure(sick.grant(60)) == errors.NOT_SENT
+        status, body = await http(sick, "POST", "/v3/kv/put", {"key": "aw=="})
+        assert (status, json.loads(body)["message"]) == (503, SENT_AWAY[1])
+        assert not (await leader.get(b"k")).kvs
+
+        renewals.send(LeaseRef(1))
+        assert (await renewals.receive()).ttl == 600
+        assert (await sick.call("Maintenance/Status")).leader == leader.id
+        assert len((await sick.call("Cluster/MemberList")).members) == 3
+
+
+async def test_write_in_progress_is_not_reported_as_unsent(tmp_path):
+    async with serving(tmp_path, 3) as [leader, sick, _]:
+        await leader.member.cluster.settled()
+        sick.member.files.syncing.clear()
+        write = asyncio.ensure_future(failure(sick.put(b"app/k")))
+        await leader.wait_for_keys(b"app", 1)
+        sick.member.replica.disk_full = True
+        assert await write == SENT_AWAY
+
+
+@pytest.mark.parametrize("flags", [(), ("--enable-v3",)], ids=["v2", "v3"])
+async def test_proxy_leaves_a_full_member_after_a_rejected_write(tmp_path, flags):
+    async with serving(tmp_path, 3) as [leader, *followers]:
+        by_url = {client.member.url: client for client in followers}
+        given = settings(tmp_path / "proxy", "--proxy-refresh-interval=1h", *flags)
+        proxy = ProxyServer(given, (), pytest.fail)
+        proxy._known_members = lambda: MemberUrls((), tuple(by_url))
+        await proxy.start()
+        try:
+            first, second = proxy._director.available()
+            await fill(by_url[first], leader)
+            url = "http://{}:{}/v2/keys/k".format(*proxy.addresses[0])
+            async with aiohttp.request("PUT", url) as response:
+                assert response.status == 500
+            await until(lambda: proxy._director.available()[0] == second)
+            async with aiohttp.request("PUT", url) as response:
+                assert response.status == 200
+        finally:
+            await proxy.stop()
+
+
+async def test_stale_node_serves_its_own_calls_and_passes_local_probes():
+    async with kvraft.Cluster(2, member_max_behind=1) as cluster:
+        node, other = cluster.nodes
+        await node.set("/k", "v")
+        await other.stop()
+        with pytest.raises(aiohttp.ClientConnectionError):
+            async with aiohttp.request("GET", node.client_url + "/v2/keys/k?quorum=true"):
+                pass
+        assert (await node.get("/k")).value == "v"
+        for path, status in {
+            "/health": 503,
+            "/readyz": 503,
+            "/health?serializable=true": 200,
+        }.items():
+            async with aiohttp.request("GET", node.client_url + path) as response:
+                assert response.status == status
+                assert (TOO_STALE in await response.text()) == (status == 503)
+
+
+async def test_renewal_that_times_out_without_a_leader_has_etcds_text(tmp_path):
+    options = {"enable_v3": True, "tick_ms": inprocess.SHORT_TICK_MS, "request_timeout_ms": 500}
+    async with inprocess.running(2, tmp_path, **options) as cluster:
+        member, other = cluster.members
+        await until(member.running.v3.backend.is_started)
+        other.member.abort()
+        await until(lambda: not member.replica.core.leader)
+        with contextlib.ExitStack() as exits:
+            client = Client(member, exits)
+            renewal = client.call("Lease/LeaseKeepAlive", LeaseRef(1))
+            assert await failure(renewal) == errors.NO_LEADER
+            assert await failure(client.put(b"k")) == errors.TIMED_OUT
