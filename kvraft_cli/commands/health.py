@@ -23,7 +23,7 @@ from kvraft.lib.cli.errors import (
 )
 from kvraft.lib.cli.url import parse_url
 from kvraft.lib.quoting import one_line
-from kvraft_cli.admin_api import list_members, parse_document
+from kvraft_cli.admin_api import AdminError, list_members, parse_document
 from kvraft_cli.commands.watch import end_on_interrupt
 from kvraft_cli.session import health_reason
 
@@ -75,6 +75,9 @@ def _check_member(context: Context, member: MemberRecord) -> bool:
     for url in _candidate_urls(context, member, failures):
         try:
             response = _request(context, f"{url}/health")
+            # An overloaded member rejects the connection in plain text, which repeats the status.
+            if response.body.startswith(b"503 "):
+                raise AdminError(one_line(response.body.decode("utf-8", "replace")))
             healthy = is_healthy(parse_document(response))
         except (RequestError, ValueError) as error:
             write(f"failed to check the health of member {member.id} on {url}: {error}\n")

@@ -144,16 +144,18 @@ class _Poller:
 
     async def _sample(self, member: MemberRecord, url: str) -> MemberSample:
         sample = MemberSample(member.name or member.id, url, time.monotonic())
-        documents, metrics, keys = await asyncio.gather(
+        documents, metrics = await asyncio.gather(
             asyncio.gather(*(self._get_document(url, path) for path in _STATUS_PATHS)),
             self._get(url, "/metrics"),
-            self._get(url, "/v2/keys/", "HEAD"),
         )
         sample.version, sample.self_stats, sample.store_stats, *others = documents
         sample.observer_stats, health = others
         sample.healthy = None if health is None else str(health.get("health")).lower() == "true"
         sample.metrics = None if metrics is None else metrics.body.decode("utf-8", "replace")
-        sample.headers = None if keys is None else keys.headers
+        # With auth enabled, the member logs this request as an invalid access. Only etcd needs it.
+        if sample.self_stats is not None and "kvraft_term" not in (sample.metrics or ""):
+            keys = await self._get(url, "/v2/keys/", "HEAD")
+            sample.headers = None if keys is None else keys.headers
         return sample
 
     async def _get_document(self, url: str, path: str) -> dict[str, Any] | None:

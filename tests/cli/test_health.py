@@ -3,6 +3,7 @@
 import pytest
 
 from kvraft.client.codec import is_healthy, object_of
+from kvraft.server.http.response import OVERLOADED
 from tests.cli.conftest import Ran, kvraftctl
 from tests.support.scripted import Stub, by_path, http_response
 
@@ -89,6 +90,11 @@ def test_cluster_with_one_healthy_member_is_healthy():
         f"member 3 is unreachable: [{odd}] are all unreachable\ncluster is healthy\n",
         "",
     )
+
+
+def test_member_with_too_many_connections_is_reported_with_that_cause():
+    ran, (url,) = health(OVERLOADED.decode().splitlines()[-1])
+    assert f"on {url}: 503 Service Unavailable: too many connections" in ran.out
 
 
 def test_cluster_without_members_is_unhealthy():

@@ -238,6 +238,20 @@ def test_credentials_are_not_sent_with_status_requests_to_advertised_urls():
         assert "authorization" in advertised.seen[-1].headers
 
 
+@pytest.mark.parametrize(("metrics", "reads_keys"), [("kvraft_term 2\n", False), ("", True)])
+def test_keys_are_requested_only_if_the_metrics_lack_the_term(metrics, reads_keys):
+    """With auth enabled, a member logs each such request as an invalid access."""
+
+    def respond(request):
+        members = {"members": [{"id": "1a", "name": "n", "clientURLs": [stub.url]}]}
+        bodies = {"/v2/members": members, "/metrics": metrics}
+        return http_response(200, bodies.get(request.target, {}))
+
+    with Stub(respond) as stub:
+        assert kvraftctl("--endpoints", stub.url, "top", "--once", "--interval", "0.1").code == 0
+        assert any(request.target == "/v2/keys/" for request in stub.seen) == reads_keys
+
+
 class InterruptingTerminal(Stream):
     """A terminal that gets a Ctrl-C after the second frame."""
 
