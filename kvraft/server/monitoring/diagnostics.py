@@ -177,7 +177,8 @@ def _disk_space(directories: dict[str, str]) -> dict[str, DiskSpace]:
         # The storage reports a directory that has failed or disappeared.
         with suppress(OSError):
             usage = shutil.disk_usage(path)
-            found[name] = DiskSpace(usage.free, usage.total)
+            # As in the percentage of `df`, reserved blocks count as neither used nor free.
+            found[name] = DiskSpace(usage.free, usage.used + usage.free)
     return found
 
 

@@ -600,7 +600,7 @@ def _disk_metrics(metrics: Metrics) -> Iterator[Metric]:
         "kvraft_disk_free_bytes", "Available space on the directory's file system.", labels=labels
     )
     size = GaugeMetricFamily(
-        "kvraft_disk_size_bytes", "Size of the directory's file system.", labels=labels
+        "kvraft_disk_size_bytes", "Used and available space on that file system.", labels=labels
     )
     for directory, space in metrics.disk_space.items():
         free.add_metric((directory,), space.free_bytes)

@@ -1,9 +1,11 @@
 """The counters of requests, and the log of slow ones."""
 
 import logging
+from types import SimpleNamespace
 
 import pytest
 
+from kvraft.core.store.errors import ErrorKind, StoreError
 from kvraft.core.store.limits import GET_INLINE_NODES
 from kvraft.server.api import member_connection, streams
 from kvraft.server.api.request_metrics import (
@@ -204,3 +206,15 @@ def test_slow_requests_are_not_logged_without_a_threshold(wire, client, time, ca
     time.now_s += 1e6
     wire.service.release()
     assert not caplog.records
+
+
+def test_writes_beyond_the_quota_are_logged_once_and_then_counted(
+    wire, client, caplog, monkeypatch
+):
+    error = StoreError(ErrorKind.QUOTA_EXCEEDED, b"full", 1)
+    monkeypatch.setattr(wire.service, "propose", lambda _, done, *__: done(error))
+    monkeypatch.setattr(wire.loop, "call_later", lambda *_: SimpleNamespace(cancel=lambda: None))
+    for _ in range(3):
+        client.send(put(BASE + b"/a", b"value=1"))
+    wire.port.stop()
+    assert caplog.messages == ["rejected a write: full", "rejected more writes (2): full"]

@@ -260,6 +260,7 @@ async def test_metric_names_match_etcd_and_the_manual(tmp_path: Path) -> None:
         await until(lambda: len(leader.member._hub.connected()) == 1)
         await leader.put("b")
         leader.member.metrics.probes[other.member.member_id] = Probe(0.001, 0.5)
+        await until(lambda: leader.member.metrics.disk_space)
         text = await scrape(leader, used_metrics())
         await other.start()
         # A listener that is closed while it accepts a connection leaves a socket behind (asyncio).
@@ -335,6 +336,39 @@ async def test_metric_values_match_the_member_state(tmp_path: Path) -> None:
         assert "etcd_http_received_total" not in text, "shown once it has been used"
         # Whole numbers are written as etcd writes them.
         assert not re.search(r"\.0$", text, re.MULTILINE)
+
+
+@pytest.mark.asyncio
+async def test_disk_space_is_exported_for_the_log_and_the_snapshots(member: Running) -> None:
+    await until(lambda: member.member.metrics.disk_space)
+    text = await scrape(member)
+    for label in ('{directory="wal"}', '{directory="snap"}'):
+        free = value(text, f"kvraft_disk_free_bytes{label}")
+        assert 0 < free < value(text, f"kvraft_disk_size_bytes{label}")
+
+
+@pytest.mark.ci
+@pytest.mark.asyncio
+async def test_round_trip_does_not_freeze_when_heartbeats_end(tmp_path: Path) -> None:
+    async def shows_probe(member: Running, peer: Running) -> bool:
+        member.member.metrics.probes[peer.member.member_id] = Probe(123.0, 0.0)
+        name = f'kvraft_peer_round_trip_seconds{{remoteID="{peer.member.member_id:x}"}}'
+        return value(await scrape(member), name) == 123
+
+    async with running(3, tmp_path) as cluster:
+        leader = await cluster.leader()
+        lost, successor = peers = cluster.others(leader)
+        stats = leader.member._stats
+        await until(lambda: all(stats.round_trip_s(peer.member.member_id) for peer in peers))
+        await lost.stop()
+        await until(lambda: len(leader.member._hub.connected()) == 1)
+        assert await shows_probe(leader, lost)
+        assert not await shows_probe(leader, successor)
+        await lost.start()
+        await until(lambda: all(len(m.member._hub.connected()) == 2 for m in cluster.members))
+        await leader.member.transfer_leadership()
+        await until(lambda: not leader.leads)
+        assert await shows_probe(leader, successor)
 
 
 @pytest.mark.asyncio
