@@ -224,7 +224,7 @@ class ForwardedRequest:
         context.metrics.record_handled(exchange.method, status[:3], took_s)
         if status.startswith(b"5"):
             # A member with a full disk rejects writes too quickly to be probed otherwise.
-            context.health.start_probe(self._endpoints[self._attempts - 1])
+            _ = context.health.start_probe(self._endpoints[self._attempts - 1])
         if exchange.cors:
             headers = remove_headers(headers, exchange.cors)
         if headers.find(b"Date: ") < 0:
