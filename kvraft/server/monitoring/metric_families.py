@@ -642,7 +642,7 @@ def _peer_metrics(parts: MemberParts) -> Iterator[Metric]:
         connected.add_metric(label, float(member_id in connected_members))
         if seconds:
             round_trip.add_metric(label, seconds)
-        if probe is not None:
+        if probe is not None and probe.ahead_s is not None:
             clock.add_metric(label, probe.ahead_s)
         sent.add_metric(label, parts.hub.sent_bytes(member_id))
         received.add_metric(label, parts.metrics.received_bytes.get(member_id, 0))

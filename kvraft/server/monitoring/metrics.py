@@ -120,8 +120,8 @@ class Probe(NamedTuple):
     """The outcome of the last probe of another member."""
 
     round_trip_s: float
-    ahead_s: float
-    """How far the member's clock is ahead of ours."""
+    ahead_s: float | None
+    """How far the member's clock is ahead of ours; None if the probe was too slow to tell."""
 
 
 class DiskSpace(NamedTuple):

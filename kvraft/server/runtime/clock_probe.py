@@ -36,8 +36,8 @@ DESCRIPTORS_REFRESH_S: Final = 5
 PROBE_INTERVAL_S: Final = 30
 # A probe is abandoned after this time, so that an unresponsive member does not block later probes.
 PROBE_TIMEOUT_S: Final = 5
-# A response that takes longer than this is ignored, because it is too imprecise to detect a clock
-# difference of 1 s.
+# If a response takes longer than this, only its round trip counts, because it is too imprecise to
+# detect a clock difference of 1 s.
 MAX_PROBE_ROUND_TRIP_S: Final = 0.5
 
 _log = logger("rafthttp")
@@ -110,7 +110,7 @@ class ClockProbe:
                 self._metrics.probes.pop(member_id, None)
                 continue
             self._metrics.probes[member_id] = probe
-            if abs(probe.ahead_s) > replica_limits.CLOCK_DIFFERENCE_S:
+            if probe.ahead_s is not None and abs(probe.ahead_s) > replica_limits.CLOCK_DIFFERENCE_S:
                 _log.warning(
                     "the clock difference against peer %s is too high [%s > %s]",
                     format_id(member_id),
@@ -138,4 +138,4 @@ class ClockProbe:
             return None
         except (ValueError, KeyError, TypeError, RecursionError):
             return None  # not the response of a member
-        return None if difference_s is None else Probe(took_s, difference_s)
+        return Probe(took_s, difference_s)

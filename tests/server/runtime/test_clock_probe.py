@@ -131,6 +131,16 @@ async def test_a_malformed_response_is_ignored(
     assert PEER not in metrics.probes
 
 
+async def test_slow_probe_records_only_its_round_trip(
+    peer: Scripted, metrics: Metrics, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(clock_probe, "MAX_PROBE_ROUND_TRIP_S", 0)
+    peer.act = reports(datetime.now(UTC))
+    await make_probe(peer.url, metrics).probe_round()
+    assert metrics.probes[PEER].round_trip_s > 0
+    assert metrics.probes[PEER].ahead_s is None
+
+
 async def test_unreachable_member_records_no_clock_probe(metrics: Metrics) -> None:
     (port,) = free_ports(1)
     for url in (None, f"http://127.0.0.1:{port}", f"https://127.0.0.1:{port}"):
