@@ -9,6 +9,7 @@ import itertools
 import os
 import random
 import socket
+import warnings
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -22,7 +23,9 @@ _numbers = itertools.count()
 def raised_in_fork(call: Callable[[], object]) -> str:
     """The text of the RuntimeError that a call raises in a fork of this process."""
     reading, writing = os.pipe()
-    pid = os.fork()
+    # Python warns about a fork beside other threads, which is what these tests are about.
+    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+        pid = os.fork()
     if pid == 0:
         try:
             call()

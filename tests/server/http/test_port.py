@@ -1,5 +1,7 @@
 """Limits that hold for all clients together, and the shorter timeouts near them."""
 
+import resource
+
 import pytest
 
 from kvraft.lib import limits as shared_limits
@@ -201,7 +203,7 @@ def test_connection_limit_leaves_file_descriptors_for_the_server(monkeypatch):
         (1024, 656),
         (100, 1),
         (1 << 20, shared_limits.MAX_CLIENT_CONNECTIONS),
-        (-1, 16384),
+        (resource.RLIM_INFINITY, 16384),
     ):
         monkeypatch.setattr("resource.getrlimit", lambda _, soft=soft: (soft, soft))
         assert connection_cap() == cap

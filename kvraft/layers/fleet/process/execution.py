@@ -197,7 +197,9 @@ class _Execution:
 
 def set_limits(limits: Mapping[str, tuple[int, int]]) -> None:
     """Apply resource limits to this process, capped at the hard limits that it cannot raise."""
-    for name, (soft, hard) in limits.items():
+    for name, pair in limits.items():
+        # Python 3.15 deprecates -1 for infinity.
+        soft, hard = (resource.RLIM_INFINITY if each == -1 else each for each in pair)
         number = _RLIMIT_RTTIME if name == "RTTIME" else getattr(resource, f"RLIMIT_{name}")
         try:
             resource.setrlimit(number, (soft, hard))

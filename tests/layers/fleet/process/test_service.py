@@ -237,9 +237,10 @@ def test_real_time_limit_is_set_if_python_lacks_the_constant():
     code = (
         "import resource; vars(resource).pop('RLIMIT_RTTIME', None);"
         "from kvraft.layers.fleet.process.execution import set_limits;"
-        "set_limits({'RTTIME': (5, 7)}); print(*open('/proc/self/limits').read().split())"
+        "set_limits({'RTTIME': (5, -1)}); print(*open('/proc/self/limits').read().split())"
     )
-    assert b"Max realtime timeout 5 7" in subprocess.check_output([sys.executable, "-c", code])
+    limits = subprocess.check_output([sys.executable, "-W", "error", "-c", code], text=True)
+    assert "Max realtime timeout 5 unlimited" in limits
 
 
 @pytest.mark.ci
