@@ -28,7 +28,6 @@ _NOLOGIN_SHELLS: Final = ("", "/usr/sbin/nologin", "/sbin/nologin", "/bin/false"
 # All signals that can be handled. Ignored signals stay ignored across exec: Python ignores some,
 # and nohup, for example, others.
 _CATCHABLE_SIGNALS: Final = signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP}
-# A Python that was built with old C headers lacks this constant.
 _RLIMIT_RTTIME: Final = 15
 _PR_SET_KEEPCAPS: Final = 8
 _PR_CAPBSET_READ: Final = 23
@@ -200,7 +199,12 @@ def set_limits(limits: Mapping[str, tuple[int, int]]) -> None:
     for name, pair in limits.items():
         # Python 3.15 deprecates -1 for infinity.
         soft, hard = (resource.RLIM_INFINITY if each == -1 else each for each in pair)
-        number = _RLIMIT_RTTIME if name == "RTTIME" else getattr(resource, f"RLIMIT_{name}")
+        # A Python that was built with old C headers lacks this limit, and rejects its number.
+        if name == "RTTIME" and not hasattr(resource, "RLIMIT_RTTIME"):
+            if LIBC.setrlimit(_RLIMIT_RTTIME, (ctypes.c_ulong * 2)(soft, hard)):
+                raise kernel_error()
+            continue
+        number = getattr(resource, f"RLIMIT_{name}")
         try:
             resource.setrlimit(number, (soft, hard))
         except ValueError:

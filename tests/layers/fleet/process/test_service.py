@@ -237,7 +237,8 @@ def test_real_time_limit_is_set_if_python_lacks_the_constant():
     code = (
         "import resource; vars(resource).pop('RLIMIT_RTTIME', None);"
         "from kvraft.layers.fleet.process.execution import set_limits;"
-        "set_limits({'RTTIME': (5, -1)}); print(*open('/proc/self/limits').read().split())"
+        "set_limits({'RTTIME': (5, -1), 'CPU': (-1, -1)});"
+        "print(*open('/proc/self/limits').read().split())"
     )
     limits = subprocess.check_output([sys.executable, "-W", "error", "-c", code], text=True)
     assert "Max realtime timeout 5 unlimited" in limits
