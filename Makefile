@@ -24,7 +24,9 @@ PYTEST = pytest -q -n $(JOBS) --dist worksteal
 # The compat mode adds a plain path; the default mode's import hook adds 10 ms to every start.
 EDITABLE := --config-settings editable_mode=compat -e
 # The version-sensitive tests (BY_PYTHON) also run on these Python versions, if they are installed.
-PYTHONS ?= 3.12 3.13 3.14
+PYTHONS ?= 3.12 3.13 3.14 3.15
+# conda-forge built this version with old C headers, so it lacks many of Linux's constants and calls.
+OLD_PYTHON := 3.11.9
 BY_PYTHON := tests/server/transport tests/server/http tests/server/api tests/client tests/embedded
 # $(call not_slow,VENV): deselects the slow tests, so that pytest does not report them as "not run".
 not_slow = -m "not ($$($(1)/bin/python -c \
@@ -43,8 +45,8 @@ MUTATOR      := build/mutator
 CI_PARTS      := test lint-js test-ci compiled soak mutants sim-fixed cover-core
 NIGHTLY_PARTS := fuzz test-nightly v3-clients newest-python archive-compiled wine jepsen-half \
                  soak-kill sim-nightly
-RELEASE_PARTS := packages installed lowest archive-python containers test-release distributions \
-                 jepsen-release soak-release
+RELEASE_PARTS := install-pythons packages installed old-python lowest archive-python containers \
+                 test-release distributions jepsen-release soak-release
 RUN_PARTS = MAKE=$(MAKE) $(BIN)/python -m tests.support.runner $@
 # The parts of `make search`, which passes SEED and MINUTES to each.
 SEARCH_PARTS  := test-timed fuzz-timed soak-timed jepsen-timed sim-layers-timed sim-v3-timed sim-timed \
@@ -252,17 +254,38 @@ examples: $(READY)
 test-slow: $(READY)
 	$(BIN)/$(PYTEST) --slow $(ARGS)
 
-# $(call python,VERSION): the interpreter's path, or empty. Also finds inactive pyenv versions.
+# $(call python,VERSION): the interpreter's path, or empty. Also finds inactive pyenv versions,
+# and those of `make install-pythons`.
 python = $(firstword $(shell python$(1) -c 'import sys; print(sys.executable)' 2>/dev/null) \
-    $(wildcard $(shell pyenv root 2>/dev/null)/versions/$(1).*/bin/python$(1)))
+    $(wildcard $(shell pyenv root 2>/dev/null)/versions/$(1).*/bin/python$(1)) \
+    $(shell test -e build/python-$(1)/.ready && echo "$(CURDIR)/build/python-$(1)/bin/python"))
 
-# Runs the version-sensitive tests on each of PYTHONS. A missing version is skipped, unless it was
-# named on the command line.
-pythons:
+# Installs the missing versions from conda-forge.
+MISSING_PYTHONS = $(strip $(foreach version,$(OLD_PYTHON) $(PYTHONS),$(if $(call python,$(version)),,$(version))))
+install-pythons:
+	@$(foreach version,$(MISSING_PYTHONS),$(if $(shell command -v micromamba), \
+	    $(MAKE) --no-print-directory build/python-$(version)/.ready, \
+	    echo "not run: installing Python $(version) needs micromamba") &&) true
+
+build/python-%/.ready:
+	@echo "--- installing Python $* into $(@D)"
+	@rm -rf $(@D)
+	@micromamba create --quiet --yes --prefix "$(CURDIR)/$(@D)" --override-channels -c conda-forge python=$*
+	@touch $@
+
+# Runs the version-sensitive tests on OLD_PYTHON and PYTHONS; without micromamba, it skips missing
+# versions. With PYTHONS on the command line, it runs only those, and they must be installed.
+pythons: $(if $(filter file,$(origin PYTHONS)),old-python)
 	@$(foreach version,$(PYTHONS),$(if $(call python,$(version)), \
 	    $(MAKE) --no-print-directory on-python$(version), \
 	    echo "--- pytest on Python $(version): not run, there is no python$(version) here" \
 	    $(if $(filter file,$(origin PYTHONS)),,&& false)) &&) true
+
+old-python: install-pythons
+	@$(if $(call python,$(OLD_PYTHON)),$(MAKE) --no-print-directory on-python$(OLD_PYTHON))
+
+# These tests cover the other code that makes Linux's own system calls.
+on-python$(OLD_PYTHON): BY_PYTHON += tests/lib/system tests/cli/test_lock.py tests/layers/fleet/process
 
 # The last of PYTHONS that is installed.
 NEWEST = $(lastword $(foreach version,$(PYTHONS),$(if $(call python,$(version)),$(version))))

@@ -54,6 +54,14 @@ jobs:
           fetch-depth: 0 # the fault matrix upgrades from earlier releases
           persist-credentials: false
       - uses: ./.github/actions/prepare
+      # It installs conda-forge's build of Python.
+      - uses: mamba-org/setup-micromamba@v3
+        with:
+          micromamba-version: 2.9.0-0
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+          generate-run-shell: false
+          post-cleanup: none
       # The runners have cgroup v2, so the next job runs this part.
       - run: make release ALLOW=containers
       - uses: actions/upload-artifact@v7

@@ -14,4 +14,4 @@ runs:
       run: |
         python3 -m venv /opt/uv
         /opt/uv/bin/pip install --quiet uv==0.13.15
-        UV_PYTHON_BIN_DIR=/usr/local/bin /opt/uv/bin/uv python install 3.12 3.13 3.14
+        UV_PYTHON_BIN_DIR=/usr/local/bin /opt/uv/bin/uv python install 3.12 3.13 3.14 3.15

@@ -78,6 +78,21 @@ def test_a_python_that_is_requested_by_name_must_exist() -> None:
     assert "there is no python3.0 here" in done.stdout
 
 
+def test_release_installs_missing_pythons_before_it_builds_wheels(tmp_path: Path) -> None:
+    parts, _ = parts_and_allowed("release")
+    assert parts.index("install-pythons") < parts.index("packages") < parts.index("old-python")
+    command = [shutil.which("make"), "-n", "install-pythons"]
+    (tmp_path / "Makefile").symlink_to(ROOT / "Makefile")
+
+    def planned() -> str:
+        env = {"PATH": str(tmp_path)}
+        return subprocess.check_output(command, cwd=tmp_path, env=env, text=True)
+
+    assert "not run: installing Python 3.11.9 needs micromamba" in planned()
+    (tmp_path / "micromamba").touch(0o755)
+    assert {"3.11.9", "3.15"} <= set(re.findall(r"conda-forge python=(\S+)", planned()))
+
+
 def parts_and_allowed(tier: str, *words: str) -> tuple[list[str], list[str]]:
     found = re.search(rf"support.runner {tier} (.*) --allow(.*)", make("-n", tier, *words).stdout)
     assert found is not None

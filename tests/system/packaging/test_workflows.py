@@ -109,6 +109,7 @@ def test_debian_jobs_have_the_programs_that_the_targets_do_not_install() -> None
     [packages] = re.findall(r"apt-get install (.*)", PREPARE.read_text())
     assert {"binutils", "curl", "gcc", "make", "python3-dev", "python3-venv"} <= {*packages.split()}
     assert steps_using("setup-micromamba", TEST["jobs"]["nightly"])
+    assert steps_using("setup-micromamba", RELEASE["jobs"]["build"])
 
 
 def test_a_release_waits_for_the_fixed_seeds_and_not_for_the_search() -> None:
