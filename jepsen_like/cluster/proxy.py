@@ -37,6 +37,8 @@ _HEAD_TIMEOUT_S: Final = 10.0
 _HEAD_END: Final = b"\r\n\r\n"
 
 Link = tuple[int, int]
+# In a rule, this receiver stands for callers that name no member, such as clock probes.
+UNNAMED: Final = -1
 
 
 class Greeting(NamedTuple):
@@ -227,12 +229,11 @@ class ProxiedConnection:
         """Forward the member's responses: to the handshake, and to a complete snapshot."""
         writer = self._near[1]
         while data := await far_reader.read(_READ_BYTES):
-            if self._sender is not None:
-                delay_ms = self._proxy.rule(self._to, self._sender).delay_ms
-                if self._proxy.rule(self._to, self._sender).silent:
-                    self._dropped = True
-                    continue
-                await asyncio.sleep(delay_ms / 1000)
+            rule = self._proxy.rule(self._to, UNNAMED if self._sender is None else self._sender)
+            if rule.silent:
+                self._dropped = True
+                continue
+            await asyncio.sleep(rule.delay_ms / 1000)
             writer.write(data)
             await writer.drain()
 

@@ -1,5 +1,5 @@
-# Alerts for members and proxies of kvraft. docs/operations/monitoring.md explains the metrics,
-# and has a runbook entry for each alert.
+# Alerts for members, proxies and observers of kvraft. docs/operations/monitoring.md explains the
+# metrics, and has a runbook entry for each alert.
 #
 #   rule_files: [alerts.yml]
 #
@@ -36,6 +36,13 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} rejects writes: its disk is full"
+
+      - alert: KvraftDiskNearlyFull
+        expr: min without (directory) (kvraft_disk_free_bytes / kvraft_disk_size_bytes) < 0.2
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has only {{ $value | humanizePercentage }} of its disk left"
 
       - alert: KvraftQuotaExceeded
         expr: kvraft_nospace_alarm == 1
@@ -110,6 +117,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is {{ $value | humanize }} entries behind the other members"
 
+      - alert: KvraftObserverStale
+        expr: kvraft_observer_behind_seconds > 10
+        for: 2m
+        labels: {severity: page}
+        annotations:
+          summary: "the data of observer {{ $labels.instance }} is {{ $value | humanizeDuration }} old"
+
       - alert: KvraftCatchUpTooSlow
         expr: increase(kvraft_catch_up_too_slow_total[15m]) > 0
         labels: {severity: ticket}
@@ -150,6 +164,14 @@ groups:
         annotations:
           summary: "the event loop of {{ $labels.instance }} lags by {{ $value | humanizeDuration }}"
 
+      # Above 80%, a server closes idle connections early, so a leak might never stay above that.
+      - alert: KvraftConnectionsRunOut
+        expr: kvraft_connections / kvraft_connections_limit > 0.7
+        for: 2m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its limit on client connections"
+
       - alert: KvraftDescriptorsRunOut
         expr: process_open_fds{job=~"kvraft|.*etcd.*"} / process_max_fds > 0.8 unless on (job, instance) go_info
         for: 5m
@@ -169,13 +191,13 @@ groups:
         expr: kvraft_certificate_expiry_timestamp_seconds - time() < 30 * 86400 >= 7 * 86400
         labels: {severity: ticket}
         annotations:
-          summary: "The {{ $labels.side }} certificate {{ $labels.common_name }} ({{ $labels.usage }}) of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          summary: "The {{ $labels.side }} certificate {{ or $labels.common_name $labels.serial }} ({{ $labels.usage }}) of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
 
       - alert: KvraftCertificateExpires
         expr: kvraft_certificate_expiry_timestamp_seconds - time() < 7 * 86400
         labels: {severity: page}
         annotations:
-          summary: "The {{ $labels.side }} certificate {{ $labels.common_name }} ({{ $labels.usage }}) of {{ $labels.instance }} expires within 7 days, or has expired"
+          summary: "The {{ $labels.side }} certificate {{ or $labels.common_name $labels.serial }} ({{ $labels.usage }}) of {{ $labels.instance }} expires within 7 days, or has expired"
 
       # The backup script of the guide writes this gauge, and a node exporter serves it.
       - alert: KvraftBackupMissing

@@ -445,7 +445,7 @@ def test_the_dashboard_is_laid_out_without_overlaps() -> None:
 def test_the_dashboard_shows_only_jobs_of_kvraft() -> None:
     for name, expression in expressions():
         if name == "job":  # every exporter has the process_ metrics
-            assert expression == "label_values(kvraft_info, job)"
+            assert expression == "label_values(kvraft_connections, job)"
         elif name not in alerts():
             assert expression.count('{job=~"$job"') == len(METRIC.findall(expression)), name
 
