@@ -119,6 +119,12 @@ class Endpoints:
 
     def replace(self, urls: Iterable[str]) -> None:
         """Replace the list. Endpoints that stay keep their order and their failures."""
+        urls = list(urls)
+        # A comma splits a password. Reject the part with the "@" before an error quotes the other.
+        for url in urls:
+            if "@" in url:
+                normalize_url(url)
+
         normalized = list(dict.fromkeys(normalize_url(url) for url in urls))
         if not normalized:
             raise ValueError("at least one endpoint is required")

@@ -119,6 +119,11 @@ def test_error_for_a_url_with_credentials_omits_the_password(scheme: str, passwo
     assert "secret" not in str(caught.value)
 
 
+def test_error_omits_a_password_that_a_comma_has_split() -> None:
+    with pytest.raises(ValueError, match="^the endpoint 'a:1' must not contain credentials"):
+        Endpoints("http://root:secret,x@a:1".split(","), random.Random(0))
+
+
 def test_origin_has_lowercase_host_and_default_port() -> None:
     assert origin_of("https://A/x") == ("https", "a", 443)
     assert origin_of("http://a") == ("http", "a", 80)
