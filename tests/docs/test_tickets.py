@@ -72,7 +72,7 @@ def fetch(url, tls, method="GET"):
 
 
 @pytest.mark.timeout(600)
-def test_service_survives_a_leader_kill_and_gains_a_fourth_member(tmp_path):
+def test_service_survives_a_leader_kill_a_new_member_and_a_loss_of_quorum(tmp_path):
     with ExitStack() as stack:
         service = Service(tmp_path, stack)
         peers = ",".join(f"{name}={service.urls(name)[2]}" for name in "abc")
@@ -105,3 +105,10 @@ def test_service_survives_a_leader_kill_and_gains_a_fourth_member(tmp_path):
         assert service.call("d", "PUT", "/tickets/carol") == 3
         for name in "abcd":
             assert service.call(name, "GET", "/tickets") == {"alice": 1, "bob": 2, "carol": 3}
+
+        service.kill("a")
+        service.kill("b")
+        with pytest.raises(urllib.error.HTTPError, match="503"):
+            fetch(f"{service.urls('c')[0]}/tickets/dave", service.client_tls, "PUT")
+        service.start("a", "--initial-cluster", peers)
+        assert service.call("c", "PUT", "/tickets/dave") == 4
