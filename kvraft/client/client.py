@@ -52,23 +52,14 @@ DEFAULT_ENDPOINT: Final = "http://127.0.0.1:2379"
 class Client(KeyMethods):
     """An asyncio client of a cluster, for use within one event loop.
 
-    `endpoints` are client URLs of members or proxies, as a sequence or a comma-separated string.
-    `timeout_s` limits a call including its retries, `connect_timeout_s` a connection attempt, and
-    `attempt_timeout_s`, if given, a request to one endpoint. The first DNS lookup is excluded, and
-    can add 10 s if a name server is unreachable. So is the wait behind other calls that are being
-    served. With `sync_endpoints` the members' client URLs are fetched before the first call and
-    once a minute; the given endpoints remain as a fallback.
-
-    For TLS, pass either a context or files. `ca_file` verifies the servers instead of the system's
-    CAs; `cert_file` and `key_file` are the client certificate for mutual TLS. If these files are
-    replaced, new connections use the new ones. Credentials are sent only to the endpoints and the
-    members' advertised URLs. They never follow a redirect to another server, or from https to http.
-
-    `rng` makes the choice of endpoints reproducible. `connector` is deprecated: it is an aiohttp
-    connector that opens the connections, and is not closed with the client.
+        async with kvraft.Client("http://10.0.0.1:2379,http://10.0.0.2:2379") as client:
+            await client.set("/config/color", "blue")
 
     Values may be text, which is sent as UTF-8, or bytes. Servers return U+FFFD for each byte that
     is not valid UTF-8.
+
+    Every write raises DidNotHappen if it was certainly not applied, and OutcomeUnknown if it may
+    have been. A read without a response raises ReadFailed.
     """
 
     # This text is appended to KeyNotFound errors. `kvraft.testing` sets it to explain that this
@@ -92,7 +83,35 @@ class Client(KeyMethods):
         connector: aiohttp.BaseConnector | None = None,
         rng: random.Random | None = None,
     ) -> None:
-        """Create a client without connecting. Raises ValueError for contradictory settings."""
+        """Create a client without connecting.
+
+        Args:
+            endpoints: The client URLs of members or proxies, as a sequence or a comma-separated
+                string.
+            username: The user to log in as. Credentials are sent only to the endpoints and the
+                members' advertised URLs. They never follow a redirect to another server, or from
+                https to http.
+            password: The user's password.
+            tls: A TLS context, as an alternative to the three files.
+            ca_file: The CA that verifies the servers, instead of the system's CAs. If this file or
+                the next two are replaced, new connections use the new ones.
+            cert_file: The client certificate for mutual TLS.
+            key_file: The key of that certificate.
+            timeout_s: The limit for a call, including its retries. It excludes the wait behind
+                other calls that are being served. It also excludes the first DNS lookup, which can
+                add 10 s if a name server is unreachable.
+            connect_timeout_s: The limit for a connection attempt.
+            attempt_timeout_s: The limit for a request to one endpoint. By default, a read divides
+                its time among the endpoints, and a write that was sent gets all of it.
+            sync_endpoints: Fetch the members' client URLs before the first call and once a minute.
+                The given endpoints remain as a fallback.
+            connector: Deprecated. An aiohttp connector that opens the connections, and is not
+                closed with the client.
+            rng: Makes the choice of endpoints reproducible.
+
+        Raises:
+            ValueError: The settings are invalid or contradict each other.
+        """
         self._rng = rng or random.Random()
         self._endpoints = Endpoints(requests.url_list(endpoints), self._rng)
         self._given_urls = self._endpoints.urls
@@ -113,6 +132,7 @@ class Client(KeyMethods):
         self._watches: WeakSet[Watch] = WeakSet()
         self._outage = OutageLogger(self._endpoints)
         self.auth = Auth(self._call)
+        """The methods for users and roles; see `Auth`."""
 
     def __repr__(self) -> str:
         return f"<Client {','.join(self.endpoints)}{', closed' if self._closed else ''}>"
@@ -182,14 +202,19 @@ class Client(KeyMethods):
                     else:
                         ...                     # event.action, event.node, event.prev_node
 
-        Yields each change once, in order, starting after `after_index`. Without that, it starts
-        when the `async with` is entered or the first event is awaited. With `initial` the current
-        tree comes first, as a Resync.
+        Yields each change once, in order.
 
         A watch survives the failure of members. If events are no longer available, it yields a
         Resync with the current tree. While no endpoint responds it waits; the logger
         `kvraft.client` reports the start and end of the outage. It raises only non-retryable
         errors, such as Unauthorized.
+
+        Args:
+            key: The key or directory, which need not exist.
+            recursive: Include everything below the key.
+            after_index: Start after this index, such as a read's `etcd_index`. By default, the
+                watch starts when the `async with` is entered or the first event is awaited.
+            initial: Yield the current state first, as a Resync. It excludes `after_index`.
         """
         watch = Watch(
             self._get_dispatcher,

@@ -29,7 +29,13 @@ ID_LENGTH: Final = 32
 
 @dataclass(frozen=True, slots=True)
 class Leader:
-    """The leader of an election. `fencing_index` increases from one leader to the next."""
+    """The leader of an election.
+
+    Attributes:
+        value: The value that it campaigns with.
+        key: Its key in the store.
+        fencing_index: The fencing token, which increases from one leader to the next.
+    """
 
     value: str
     key: str

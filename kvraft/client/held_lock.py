@@ -312,13 +312,20 @@ class MutexBase(LockBase):
     """Adds `acquire` and `release`; base of `Lock` and `Claim`."""
 
     async def acquire(self, *, timeout_s: float | None = None) -> Self:
-        """Wait until the lock is held, also through outages, for at most `timeout_s` seconds.
+        """Wait until the lock is held, also through outages.
 
-        Raises LockTimeout after that time (plus a few seconds, if no server responds to the
-        cleanup), EtcdError if the servers reject the request (no permission, a file instead of a
-        directory, or the reverse), RuntimeError if the calling task or thread already holds the
-        lock. After an error or a cancellation nothing is held, and no key is left if a server is
+        After an error or a cancellation nothing is held, and no key is left if a server is
         reachable.
+
+        Args:
+            timeout_s: The longest wait, plus a few seconds if no server responds to the cleanup.
+                None waits indefinitely.
+
+        Raises:
+            LockTimeout: The lock was not acquired in time.
+            EtcdError: The servers reject the request: no permission, a file instead of a directory,
+                or the reverse.
+            RuntimeError: The calling task or thread already holds the lock.
         """
         await self._acquire(timeout_s)
         return self

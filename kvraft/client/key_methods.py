@@ -40,24 +40,40 @@ class KeyMethods(KeyOperations):
         sorted: bool = False,  # noqa: A002
         quorum: bool = False,
     ) -> Result:
-        """Read a key, or a directory with its children (`recursive`: with everything below it).
+        """Read a key, or a directory with its children.
 
-        Without `quorum` this is a local read: it may be stale, but is monotonic on one member. With
-        `quorum` it is linearizable. Raises KeyNotFound, NotADirectory, ReadFailed.
+        Args:
+            key: The path of the key or directory, such as "/config/color".
+            recursive: Include everything below a directory.
+            sorted: Sort the children by key.
+            quorum: Make the read linearizable. Otherwise it is a local read, which may be stale,
+                but is monotonic on one member.
+
+        Raises:
+            KeyNotFound: The key does not exist.
+            NotADirectory: A key above it is a file.
+            ReadFailed: No member responded in time.
         """
         request = requests.get(key, recursive=recursive, sorted_=sorted, quorum=quorum)
         return await self._perform(request)
 
     async def set(self, key: str, value: Value, *, ttl: int | None = None) -> Result:
-        """Set a key, whether it exists or not, creating missing parents. `ttl` is in seconds.
+        """Set a key, whether it exists or not, creating missing parents.
 
-        Like every write it raises DidNotHappen if it was certainly not applied, and OutcomeUnknown
-        if it may have been.
+        Args:
+            key: The path of the key.
+            value: The new value, as text or bytes.
+            ttl: The seconds until the key expires. None makes it permanent.
+
+        Raises:
+            NotAFile: The key is a directory.
+            DidNotHappen: The write was certainly not applied.
+            OutcomeUnknown: The write may have been applied.
         """
         return await self._perform(requests.put(key, value=value, ttl=ttl))
 
     async def create(self, key: str, value: Value, *, ttl: int | None = None) -> Result:
-        """Create a key. Raises KeyExists."""
+        """Create a key, with the arguments of `set`. Raises KeyExists."""
         return await self._perform(requests.put(key, value=value, ttl=ttl, exist=False))
 
     async def update(self, key: str, value: Value, *, ttl: int | None = None) -> Result:
@@ -71,9 +87,17 @@ class KeyMethods(KeyOperations):
         recursive: bool = False,
         dir: bool = False,  # noqa: A002
     ) -> Result:
-        """Delete a key; with `dir` also an empty directory, with `recursive` any directory.
+        """Delete a key or a directory.
 
-        Raises KeyNotFound, NotAFile, DirectoryNotEmpty.
+        Args:
+            key: The path of the key.
+            recursive: Also delete a directory with its contents.
+            dir: Also delete an empty directory.
+
+        Raises:
+            KeyNotFound: The key does not exist.
+            NotAFile: The key is a directory, and neither option is set.
+            DirectoryNotEmpty: The directory has contents, and only `dir` is set.
         """
         return await self._perform(requests.delete(key, recursive=recursive, directory=dir))
 
@@ -86,10 +110,19 @@ class KeyMethods(KeyOperations):
         prev_index: int | None = None,
         ttl: int | None = None,
     ) -> Result:
-        """Change a key if its value matches `prev_value` and its modified index `prev_index`.
+        """Change a key if it matches `prev_value` and `prev_index`.
 
-        Give at least one of the two, or ValueError is raised; `prev_value` cannot be empty. Raises
-        CompareFailed, KeyNotFound.
+        Args:
+            key: The path of the key.
+            value: The new value, as text or bytes.
+            prev_value: The value that the key must have. It cannot be empty.
+            prev_index: The `modified_index` that the key must have.
+            ttl: The seconds until the key expires. None makes it permanent.
+
+        Raises:
+            CompareFailed: The key does not match.
+            KeyNotFound: The key does not exist.
+            ValueError: Neither `prev_value` nor `prev_index` is given.
         """
         request = requests.compare_and_swap(
             key, value, prev_value=prev_value, prev_index=prev_index, ttl=ttl
@@ -131,7 +164,14 @@ class KeyMethods(KeyOperations):
     async def refresh(self, key: str, ttl: int, *, prev_index: int | None = None) -> Result:
         """Give a key a new TTL and keep its value, without notifying watchers.
 
-        Raises KeyNotFound, and CompareFailed if its modified index is not `prev_index`.
+        Args:
+            key: The path of the key.
+            ttl: The seconds from now until the key expires.
+            prev_index: The `modified_index` that the key must have.
+
+        Raises:
+            KeyNotFound: The key does not exist.
+            CompareFailed: The key does not match `prev_index`.
         """
         return await self._perform(requests.refresh(key, ttl, prev_index))
 
@@ -143,9 +183,17 @@ class KeyMethods(KeyOperations):
         after_index: int | None = None,
         timeout_s: float | None = None,
     ) -> WatchEvent:
-        """Wait for the first change of a key after `after_index`; with `recursive`, of its tree.
+        """Wait for one change of a key.
 
-        Raises EventIndexCleared if the history no longer reaches back that far, and TimeoutError.
+        Args:
+            key: The key or directory, which need not exist.
+            recursive: Include everything below the key.
+            after_index: Return the first change after this index; by default, the next change.
+            timeout_s: The longest wait. None waits indefinitely.
+
+        Raises:
+            EventIndexCleared: The history no longer reaches back to `after_index`.
+            TimeoutError: Nothing changed in time.
         """
         async with asyncio.timeout(timeout_s):
             async with self.watch(key, recursive=recursive, after_index=after_index) as events:
@@ -173,7 +221,14 @@ class KeyMethods(KeyOperations):
         directory: str = LOCKS,
         clock: Clock = boot_time,
     ) -> Lock:
-        """Return a distributed lock, not yet acquired; see `kvraft.client.lock`."""
+        """Return a distributed `Lock`, not yet acquired.
+
+        Args:
+            name: The name of the lock, the same for all clients.
+            ttl: The seconds until the lock of a dead holder is free.
+            directory: The directory that contains the locks.
+            clock: Returns monotonic seconds; for tests in virtual time.
+        """
         return self._track(Lock(self, name, ttl=ttl, directory=directory, clock=clock))
 
     def claim(
@@ -185,7 +240,16 @@ class KeyMethods(KeyOperations):
         outranks: Outranks = outranks_none,
         clock: Clock = boot_time,
     ) -> Claim:
-        """Return a lock on `key` itself; `value` names the holder. See `kvraft.client.claim`."""
+        """Return a `Claim`, which is a lock on one fixed key, not yet acquired.
+
+        Args:
+            key: The path of the key.
+            value: Identifies the holder, so it must be unique to each client.
+            ttl: The seconds until the key of a dead holder expires.
+            outranks: Given the current holder's value, returns whether to preempt that holder. By
+                default, no holder is preempted.
+            clock: Returns monotonic seconds; for tests in virtual time.
+        """
         return self._track(Claim(self, key, value, ttl=ttl, outranks=outranks, clock=clock))
 
     def election(
@@ -197,26 +261,54 @@ class KeyMethods(KeyOperations):
         directory: str = ELECTIONS,
         clock: Clock = boot_time,
     ) -> Election:
-        """Return an election, for campaigning with `value` or for observing; see `Election`."""
+        """Return an `Election`, for campaigning or for observing.
+
+        Args:
+            name: The name of the election, the same for all clients.
+            value: What other clients see while this candidate leads, such as its address.
+            ttl: The seconds until a dead leader is replaced.
+            directory: The directory that contains the elections.
+            clock: Returns monotonic seconds; for tests in virtual time.
+        """
         return self._track(Election(self, name, value, ttl=ttl, directory=directory, clock=clock))
 
     def lease(self, ttl: int, *, clock: Clock = boot_time) -> Lease:
-        """Return a lease, which keeps several keys with one TTL alive; see `Lease`."""
+        """Return a `Lease`, which keeps several keys with one TTL alive.
+
+        Args:
+            ttl: The seconds until the keys of a dead process expire.
+            clock: Returns monotonic seconds; for tests in virtual time.
+        """
         return self._track(Lease(self, ttl, clock=clock))
 
     def mapping(self, directory: str, *, timeout_s: float | None = None) -> SharedMapping:
-        """Return a dictionary that all clients share; see `kvraft.client.mapping`.
+        """Return a `SharedMapping`, a dictionary that all clients share.
 
-        Loading it raises MappingTimeout after `timeout_s` (default: the client's timeout). Pass
-        `math.inf` to wait for the cluster indefinitely.
+        Args:
+            directory: The directory whose keys hold the values, as JSON.
+            timeout_s: Loading raises MappingTimeout after this time; by default, the client's
+                timeout. `math.inf` waits for the cluster indefinitely.
         """
         shared = SharedMapping(self, directory, self._timeout_s if timeout_s is None else timeout_s)
         shared._may_queue = timeout_s is None
         return shared
 
     async def rewrite(self, key: str, derive: Derive, *, ttl: int | None = None) -> Result | None:
-        """Atomically replace a key's value with `derive(old)`; see `kvraft.client.operations`.
+        """Atomically replace a key's value with `derive(old)`, retrying after conflicts.
 
-        await client.rewrite("/hits", lambda old: str(int(old or 0) + 1))
+            await client.rewrite("/hits", lambda old: str(int(old or 0) + 1))
+
+        Args:
+            key: The path of the key.
+            derive: Maps the old value (None if the key is missing) to the new one (None to write
+                nothing). It may be called several times, so it must have no side effects.
+            ttl: The seconds until the key expires. None makes it permanent, even if it had a TTL.
+
+        Returns:
+            The result of the write, or None if nothing was written.
+
+        Raises:
+            CompareFailed: Every attempt conflicted with another writer. If the last writer created
+                or deleted the key, the error is KeyExists or KeyNotFound.
         """
         return await rewrite(self, key, derive, ttl=ttl)

@@ -84,6 +84,11 @@ class Lease:
     Keys are refreshed from their first write; leaving the block or closing the client deletes them.
     A lost key is reported and no longer refreshed; `restore` or `set` writes it again. If the
     process dies, its keys expire after `ttl` seconds.
+
+    Attributes:
+        ttl: The TTL of the keys, in seconds.
+        lost: An `asyncio.Event` that is set while any key is lost.
+        lost_keys: Maps each lost key to the reason.
     """
 
     def __init__(self, operations: KeyOperations, ttl: int, *, clock: Clock = boot_time) -> None:

@@ -16,9 +16,15 @@ from kvraft.client.codec import MemberRecord as MemberRecord
 class KeyNode:
     """A file or a directory as it was at one index.
 
-    `value` is None for a directory and for a removed node. `ttl` is the seconds left at the time of
-    the response, `expiration` the time as the server writes it (RFC 3339, UTC); both are None for a
-    permanent node. `nodes` are the requested children.
+    Attributes:
+        key: The full path.
+        value: The value; None for a directory and for a removed key.
+        dir: Whether it is a directory.
+        created_index: The index of the change that created it.
+        modified_index: The index of its latest change.
+        ttl: The seconds left at the time of the response; None if it is permanent.
+        expiration: The time at which it expires (RFC 3339, UTC); None if it is permanent.
+        nodes: The requested children of a directory.
     """
 
     key: str
@@ -76,7 +82,14 @@ class Result:
 
 @dataclass(frozen=True, slots=True)
 class WatchEvent:
-    """One change that a watch reports; `index` is unique, and orders all changes of the store."""
+    """One change that a watch reports.
+
+    Attributes:
+        action: The `Result.action` of the write, or "expire".
+        node: The key or directory after the change.
+        prev_node: The key or directory before the change; None if it is new.
+        index: The unique index of the change, which orders all changes of the store.
+    """
 
     action: str
     node: KeyNode
@@ -98,8 +111,11 @@ class WatchEvent:
 class Resync:
     """The current state, which a watch yields initially or instead of events that it has missed.
 
-    `node` is the watched key from a linearizable read, with its subtree if the watch is recursive,
-    or None if the key does not exist. The next event's index is above `index`.
+    Attributes:
+        node: The watched key from a linearizable read, with its subtree if the watch is recursive;
+            None if the key does not exist.
+        index: The index of that read. The next event's index is higher.
+        reason: "initial", or why events were missed.
     """
 
     node: KeyNode | None

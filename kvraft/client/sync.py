@@ -73,13 +73,13 @@ class SyncKeyOperations(SyncProxy[KeyMethods]):
         return self._portal.iterate(watch)
 
     def lock(self, name: str, *, ttl: int = 30, directory: str = LOCKS) -> SyncLock:
-        """Return a distributed lock, not yet acquired; see `kvraft.client.lock`."""
+        """Return a distributed lock, not yet acquired; see `Client.lock`."""
         return SyncLock(self._portal, self._wrapped.lock(name, ttl=ttl, directory=directory))
 
     def claim(
         self, key: str, value: str, *, ttl: int = 30, outranks: Outranks = outranks_none
     ) -> SyncLock:
-        """Return a lock on `key` itself; `value` names the holder. See `kvraft.client.claim`."""
+        """Return a lock on `key` itself; `value` names the holder. See `Client.claim`."""
         claim = self._wrapped.claim(key, value, ttl=ttl, outranks=outranks)
         return SyncLock(self._portal, claim)
 
@@ -121,7 +121,9 @@ class SyncAuth(SyncProxy[Auth]):
 
 
 class SyncClient(SyncKeyOperations, PortalOwner):
-    """A blocking client of a cluster; the arguments are those of `Client`.
+    """A blocking client of a cluster; it has the arguments and all methods of `Client`.
+
+    Its recipes return a `SyncLock`, `SyncElection`, `SyncLease` or `SyncMapping`.
 
     Threads and signal handlers may share a client. `close`, or the end of a `with`, releases its
     locks and leases. Otherwise it stops at exit, or once neither it nor any of its locks, leases,

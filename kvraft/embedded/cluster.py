@@ -138,18 +138,24 @@ class Cluster(Generic[M]):
         enable_v3: bool = False,
         **options: Unpack[ClusterOptions],
     ) -> None:
-        """Configure `size` members named m1, m2, ..., each with its own subdirectory of `data_dir`.
+        """Configure the members without starting them. For arguments not listed here, see `Node`.
 
-        `sockets`: whether clients are served over TCP: at `client_urls`, one for each member, or at
-        free ports of 127.0.0.1. `peer_sockets`: whether the members also use TCP among themselves:
-        at `peer_urls`, or at free ports. A cluster with a `data_dir` keeps the peer transport that
-        it was created with: in memory, or these peer URLs. `state_machine` is a factory that is
-        called at each start of a member. For the other arguments see `Node`.
+        Args:
+            size: The number of members, which are named m1, m2, and so on.
+            data_dir: Each member gets a subdirectory of it. None keeps the data in memory.
+            sockets: Serve clients over TCP.
+            peer_sockets: Also use TCP between the members. A cluster with a `data_dir` keeps the
+                peer transport that it was created with: in memory, or its `peer_urls`.
+            client_urls: One URL for each member; by default, free ports of 127.0.0.1.
+            peer_urls: Likewise, with `peer_sockets`.
+            tick_ms: The heartbeat interval; by default 10, or 100 with `peer_sockets`.
+            state_machine: A factory, such as a class, that is called at each start of a member.
+            **options: Flags of the server, for all members; `ClusterOptions` lists them. With
+                `cert_file` or `peer_cert_file`, the free ports of that side use https.
 
-        `options`: flags of the server, for all members; `ClusterOptions` lists them. With
-        `cert_file` or `peer_cert_file`, the free ports of that side use https.
-
-        Raises ValueError or TypeError for invalid arguments.
+        Raises:
+            ValueError: An argument is invalid.
+            TypeError: An argument is unknown, or has the wrong type.
         """
         check_keywords(options, ClusterOptions.__annotations__)
         if size < 1:
@@ -195,7 +201,7 @@ class Cluster(Generic[M]):
         ]
         """All members, running or not."""
         self.links = Links(self._network, self.nodes)
-        """Blocks and unblocks the links between the members."""
+        """Blocks and unblocks the links between the members; see `Links`."""
         self._state_machine = state_machine
         if size > 1:
             self._warn_of_shared_machine()

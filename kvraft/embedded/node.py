@@ -89,6 +89,9 @@ class Node(DirectKeys, Generic[M]):
     client URL no socket is opened: the application calls the node directly, or through
     `node.client()`. Several nodes may run in one process. `stop`, or the end of `async with`, stops
     the node.
+
+    A node has the key operations and recipes of `Client`, such as `Client.set` and `Client.lock`.
+    Call it only from the event loop that started it.
     """
 
     def __init__(
@@ -111,36 +114,39 @@ class Node(DirectKeys, Generic[M]):
         enable_v3: bool = False,
         **options: Unpack[NodeOptions],
     ) -> None:
-        """Configure a node without starting it. Raises ValueError or TypeError for bad arguments.
+        """Configure a node without starting it.
 
-        `data_dir`: the data directory; None keeps the data in memory, as long as this object lives.
+        Args:
+            data_dir: The data directory. None keeps the data in memory, as long as this object
+                lives.
+            name: The member's name, unique in its cluster.
+            client_url: The URL at which to serve HTTP clients, or None. Port 0 picks a free port,
+                which the property `client_url` shows after the start.
+            peer_url: Likewise, the URL for other members. None if there are no others, or if they
+                share a `network`.
+            initial_cluster: The names and peer URLs of all members, for the first start of a
+                multi-member cluster.
+            initial_cluster_state: "existing" if the node was added to a running cluster.
+            initial_cluster_token: Distinguishes clusters that have the same initial members.
+            tick_ms: The heartbeat interval; by default 100, or 10 with a `network`.
+            election_ticks: The minimum election timeout, in heartbeats.
+            snapshot_count: The number of log entries between two snapshots.
+            state_machine: The application's replicated state, a `Machine` that `submit` changes.
+                Pass a factory if the node will be started more than once. Its methods must not be
+                `async`.
+            network: Connects the members of one process in memory; `Cluster` sets it.
+            clock: The clock for TTLs; tests may advance it (`kvraft.lib.clock.ShiftedClock`).
+            ui: "read" or "edit" serves the web UI at `client_url`.
+            enable_v3: Also serve etcd's v3 API at `client_url`, once all members have this setting;
+                so a node without a `client_url` needs it, too. Earlier releases cannot open the
+                data then.
+            **options: Other flags of the server, with underscores; `NodeOptions` lists them.
+                `client_url` and `peer_url` are the defaults for both the listen URLs and the
+                advertised URLs of their side.
 
-        `client_url`: the URL at which to serve HTTP clients, or None. Port 0 picks a free port,
-        which the property `client_url` shows after the start.
-
-        `peer_url`: likewise, the URL for other members. None if there are no others, or if they
-        share a `network` in this process.
-
-        `initial_cluster`: the names and peer URLs of all members, for the first start of a
-        multi-member cluster. `initial_cluster_state` is "existing" if the node was added to a
-        running cluster.
-
-        `tick_ms`: the heartbeat interval. `election_ticks`: the minimum election timeout, in
-        heartbeats. `snapshot_count`: the number of log entries between two snapshots.
-
-        `state_machine`: the application's replicated state, changed by `submit`. Pass a factory if
-        the node will be started more than once. Its methods must not be `async`.
-
-        `clock`: the clock for TTLs; tests may advance it (`kvraft.lib.clock.ShiftedClock`).
-
-        `ui`: "read" or "edit" serves the web UI at `client_url`.
-
-        `enable_v3`: also serve etcd's v3 API at `client_url`, once all members have this setting;
-        so a node without a `client_url` needs it, too. Earlier releases cannot open the data then.
-
-        `options`: other flags of the server, with underscores: `peer_cert_file`, `join`,
-        `quota_backend_bytes` and so on; `NodeOptions` lists them. `client_url` and `peer_url` are
-        the defaults for both the listen URLs and the advertised URLs of their side.
+        Raises:
+            ValueError: An argument is invalid.
+            TypeError: An argument is unknown, or has the wrong type.
         """
         super().__init__()
         check_keywords(options, (*NodeOptions.__annotations__, *_OWN_KEYWORDS))
@@ -291,7 +297,8 @@ class Node(DirectKeys, Generic[M]):
     async def kill(self, *, keep_addresses: bool = False) -> None:
         """Stop at once, as if the process had been killed.
 
-        `keep_addresses`: reserve its ports until it is started again, or stopped.
+        Args:
+            keep_addresses: Reserve its ports until it is started again, or stopped.
         """
         await self._stop(transfer=False, abort=True)
         if keep_addresses and self._sockets is None and not self._parent_pid:
@@ -591,11 +598,19 @@ class Node(DirectKeys, Generic[M]):
 
     @yields_before_retry
     async def submit(self, command: bytes | bytearray | memoryview) -> object:
-        """Apply a command to the state machines of all members; returns the result of `apply`.
+        """Apply a command to the state machines of all members.
 
-        An exception of `apply` is raised here. Raises TypeError for anything but bytes, ValueError
-        for a command that does not fit into a log entry, DidNotHappen, or OutcomeUnknown if the
-        command may have been or may still be applied.
+        Args:
+            command: The bytes that `Machine.apply` receives.
+
+        Returns:
+            The result of `apply`. An exception of `apply` is raised here.
+
+        Raises:
+            DidNotHappen: The command was certainly not applied.
+            OutcomeUnknown: The command may have been applied, or may still be.
+            TypeError: The command is not bytes.
+            ValueError: The command does not fit into a log entry.
         """
         running = self._member_on_this_loop()
         if running.config.machine is None:
@@ -625,10 +640,13 @@ class Node(DirectKeys, Generic[M]):
         A read of `state_machine` or of the keys after it is linearizable. It takes one round trip
         from the leader to a quorum, and writes nothing to the log.
 
-        `timeout_s`: by default that of a write, 5 s plus two election timeouts. A wait for the
-        state machine's snapshot does not count.
+        Args:
+            timeout_s: By default that of a write, 5 s plus two election timeouts. A wait for the
+                state machine's snapshot does not count.
 
-        Raises BarrierTimeout, or NodeStopped if the node is not running or stops meanwhile.
+        Raises:
+            BarrierTimeout: The node could not confirm in time that it is up to date.
+            NodeStopped: The node is not running, or stops meanwhile.
         """
         if timeout_s is None:
             timeout_s = self._request_timeout_s

@@ -54,56 +54,69 @@ class SyncMember(SyncKeyOperations):
     self_stats = blocking(Node.self_stats)
 
     def client(self, **settings: Any) -> SyncClient:
+        """Return a blocking in-memory client of this node; see `Node.client`."""
         return SyncClient.within(self._portal, self._portal.call(self.node.client, **settings))
 
     # Any thread may read these single values.
 
     @property
     def name(self) -> str:
+        """The member's name."""
         return self.node.name
 
     @property
     def id(self) -> str:
+        """The member's hexadecimal id, as in the members API; empty before the first start."""
         return self.node.id
 
     @property
     def running(self) -> bool:
+        """Whether the node has been started, and has neither stopped nor failed."""
         return self.node.running
 
     @property
     def failed(self) -> BaseException | None:
+        """The fatal error that stopped the node, such as a StorageError or NodeRemoved; or None."""
         return self.node.failed
 
     @property
     def client_url(self) -> str | None:
+        """The (first) advertised client URL; None if there is no client listener."""
         return self.node.client_url
 
     @property
     def peer_url(self) -> str | None:
+        """The (first) advertised peer URL; None if there is no peer listener."""
         return self.node.peer_url
 
     @property
     def is_leader(self) -> bool:
+        """Whether this node considers itself the leader."""
         return self.node.is_leader
 
     @property
     def leader_id(self) -> str | None:
+        """The id of the leader that this node knows of, or None."""
         return self.node.leader_id
 
     @property
     def etcd_index(self) -> int:
+        """The store's current index; a watch with this `after_index` misses no later change."""
         return self.node.etcd_index
 
     @property
     def raft_index(self) -> int:
+        """The index of the last log entry that this node has applied."""
         return self.node.raft_index
 
     @property
     def raft_term(self) -> int:
+        """The term of the last log entry that this node has applied."""
         return self.node.raft_term
 
     @property
     def state_machine(self) -> Machine | None:
+        """The state machine. The background thread changes it, so protect its state with a lock."""
         return self.node.state_machine
 
 
@@ -123,7 +136,7 @@ class _StartOnEnter(PortalOwner):
 
 
 class SyncNode(SyncMember, _StartOnEnter):
-    """A node with a background thread of its own. `with` starts it; `close` ends the thread."""
+    """A `SyncMember` with its own background thread. `with` starts it; `close` ends the thread."""
 
     @_same_arguments(Node.__init__)
     def __init__(self, data_dir: str | os.PathLike[str] | None = None, **settings: Any) -> None:
@@ -160,6 +173,7 @@ class SyncCluster(SyncProxy[Cluster], _StartOnEnter):
         super().__init__(portal, cluster)
         self._members = {node: SyncMember(portal, node) for node in cluster.nodes}
         self.links = SyncLinks(portal, cluster.links)
+        """The blocking version of `Links`."""
 
         async def release() -> None:
             await asyncio.gather(*(node._key_owners.close() for node in cluster.nodes))
@@ -191,22 +205,27 @@ class SyncCluster(SyncProxy[Cluster], _StartOnEnter):
 
     @property
     def client_urls(self) -> list[str]:
+        """The members' client URLs, in the order of `nodes`; empty without sockets."""
         return self.cluster.client_urls
 
     def leader(self) -> SyncMember:
+        """Return the leader. Raises LookupError if there is none; see `Cluster.leader`."""
         return self._member(self._portal.call(self.cluster.leader))
 
     def wait_leader(
         self, timeout_s: float | None = None, *, other_than: SyncMember | None = None
     ) -> SyncMember:
+        """Wait for a leader that is not `other_than`; see `Cluster.wait_leader`."""
         old = None if other_than is None else other_than.node
         leader = self._portal.call(self.cluster.wait_leader, timeout_s, other_than=old)
         return self._member(leader)
 
     def client(self, **settings: Any) -> SyncClient:
+        """Return a blocking client of all members; see `Cluster.client`."""
         return SyncClient.within(self._portal, self._portal.call(self.cluster.client, **settings))
 
     def add(self) -> SyncMember:
+        """Add a member, start it, and wait until it serves; see `Cluster.add`."""
         return self._member(self._portal.call(self.cluster.add))
 
     def _member(self, node: Node) -> SyncMember:

@@ -152,17 +152,24 @@ class Cluster(_Secured):
         tls: TlsMode = False,
         quota_backend_bytes: int | None = None,
     ) -> None:
-        """Start `size` members named m1, m2, ..., and wait until one of them leads.
+        """Start the members, and wait until one of them leads.
 
-        `data_dir`: the data directory; None keeps the data in memory. `ports`: the members' client
-        ports; None, or 0 for a single member, picks free ones. `tick_ms`: the heartbeat interval;
-        the election timeout is ten of them. `ui` and `enable_v3`: see `kvraft.Node`.
+        Args:
+            size: The number of members, which are named m1, m2, and so on.
+            data_dir: The data directory. None keeps the data in memory.
+            ports: The members' client ports. None, or 0 for a single member, picks free ones.
+            tick_ms: The heartbeat interval; the election timeout is ten of them.
+            ui: "read" or "edit" serves the web UI.
+            enable_v3: Also serve etcd's v3 API.
+            auth: True or a password admits only the user root, to the v3 API if that is enabled and
+                otherwise to the v2 API.
+            tls: True serves https with new certificates. "mutual" also requires a client
+                certificate.
+            quota_backend_bytes: Writes fail once the keys fill this quota.
 
-        `auth`: True or a password admits only the user root, to the v3 API if that is enabled and
-        otherwise to the v2 API. `tls`: True serves https with new certificates, and "mutual" also
-        requires a client certificate. `quota_backend_bytes`: as the server's flag.
-
-        Raises ControlError, and OSError for a port that is in use.
+        Raises:
+            ControlError: An argument is invalid.
+            OSError: A port is in use.
         """
         self._remote = remote = RemoteCluster()
         self._enable_v3 = enable_v3
@@ -284,9 +291,11 @@ class Server(_Secured):
         tls: TlsMode = False,
         quota_backend_bytes: int | None = None,
     ) -> None:
-        """Start the server; by default with its data in memory, and at a free port.
+        """Start the server. For arguments not listed here, see `Cluster`.
 
-        For the other arguments see `Cluster`.
+        Args:
+            data_dir: The data directory. None keeps the data in memory.
+            port: The client port; 0 picks a free one.
         """
         self.cluster = Cluster(
             1,
@@ -299,13 +308,17 @@ class Server(_Secured):
         )
         self._credentials = self.cluster._credentials
         self._close_action = self.cluster.close
-        (self.url,) = self.cluster.urls
-        (self.address,) = self.cluster.addresses
+        self.url = self.cluster.urls[0]
+        """The client URL."""
+        self.address = self.cluster.addresses[0]
+        """The client URL as "host:port", which gRPC clients take."""
         parts = urlsplit(self.url)
         assert parts.hostname is not None
         assert parts.port is not None
         self.host: str = parts.hostname
+        """The host of the client URL."""
         self.port: int = parts.port
+        """The port of the client URL."""
 
     def client(self, **settings: Any) -> SyncClient:
         """Return a new `SyncClient(url, **settings)`, which is closed with the server."""

@@ -38,16 +38,23 @@ class _State(NamedTuple):
 def check_state_machine(factory: Callable[[], Machine], commands: Iterable[bytes]) -> None:
     """Check that replaying the commands, or restoring a snapshot after any, changes no outcome.
 
-    `factory` creates an empty state machine, such as its class. The check compares the results and
-    exceptions of `apply`, and `digest()`. Without that method it compares snapshots, and the
-    attributes if those differ; so an attribute that no snapshot or result shows counts as a cache.
+    The check compares the results and exceptions of `apply`, and `digest()`. Without that method it
+    compares snapshots, and the attributes if those differ; so an attribute that no snapshot or
+    result shows counts as a cache. A stateless machine whose `apply` returns None looks like one
+    whose snapshot omits its state, so give it a constant `digest()`.
+
     If the machine declares `kvraft_snapshot_is_copy`, the check also changes it between the parts
     of each snapshot, and warns if the commands change the state but never produce a second part.
-    Commands that change nothing pass, but prove nothing. Its time grows with the square of the
-    number of commands.
 
-    Raises AssertionError, which names the first command that differs, or asks for a `digest()` if
-    the states cannot be compared; TypeError for a machine that a node would reject.
+    Args:
+        factory: Creates an empty state machine, such as its class.
+        commands: The commands to apply. Commands that change nothing pass, but prove nothing. The
+            time grows with the square of their number.
+
+    Raises:
+        AssertionError: It names the first command that differs, or asks for a `digest()` if the
+            states cannot be compared.
+        TypeError: A node would reject the machine.
     """
     __tracebackhide__ = True
     run = _Run(factory, [bytes(memoryview(command)) for command in commands])

@@ -10,15 +10,20 @@
         killed = cluster.kill_leader()
         assert cluster.wait_leader() != killed
 
-`kvraft_server`, `kvraft_v3_server` and `kvraft_cluster` are new for every test, keep their data in
-memory, and are torn down however the test ends. `kvraft_session_server` is one server for the whole
-session (with xdist: one per worker), and `kvraft_directory` is a separate directory on it for each
-test. For v3, these two are `kvraft_v3_session_server` and `kvraft_v3_clean_server`. `kvraft_once`
-runs a function once for all workers of xdist.
+* `kvraft_server`: a new `Server` for one test.
+* `kvraft_v3_server`: the same, with the v3 API.
+* `kvraft_cluster`: a function that starts a `kvraft.testing.Cluster` for one test.
+* `kvraft_session_server`: one `Server` for the whole session; with xdist, one per worker.
+* `kvraft_directory`: a separate directory on that server for each test.
+* `kvraft_v3_session_server`: one `Server` with the v3 API for the whole session.
+* `kvraft_v3_clean_server`: that server, reset before and after the test.
+* `kvraft_once`: runs a function once for all workers of xdist.
 
-Pytest imports this module in every run, also in projects that do not use it. So it must import
-nothing else of kvraft unless a test uses a fixture.
+The servers keep their data in memory, and are torn down however a test ends.
 """
+
+# Pytest imports this module in every run, also in projects that do not use it. So it must import
+# nothing else of kvraft unless a test uses a fixture.
 
 from __future__ import annotations
 
