@@ -239,6 +239,16 @@ async def confd(reader):
     await until(lambda: "8002" in reader.read("enabled/shop.conf"))
 
 
+async def sidekick(reader):
+    command = snippet("fleet.md", '/bin/sh -c "while')
+    # A shorter pause between the writes ensures that one falls into the outage.
+    reader.write("sleep", "#!/bin/sh\nexec /bin/sleep 1\n")
+    reader.shell(command.replace("%i", "1").replace("%m", "machine"))
+    await reader.next_write("/announced/web-1")
+    yield
+    await reader.next_write("/announced/web-1")
+
+
 RECIPES = {
     "service discovery": service_discovery,
     "watch": watcher,
@@ -258,6 +268,7 @@ RECIPES = {
         watch_command, COMMANDS, "kvraftctl exec-watch --recursive", "/sites/a/port"
     ),
     "confd": confd,
+    "sidekick": sidekick,
 }
 
 
