@@ -66,6 +66,11 @@ class DirectKeys(KeyMethods):
             )
         return running
 
+    def _member_for_barrier(self) -> RunningMember:
+        """As `_member_on_this_loop`, except that a sole member's read barrier does not wait."""
+        running = self.running_member
+        return running if running.replica.is_fresh() else self._member_on_this_loop()
+
     @property
     @abstractmethod
     def running_member(self) -> RunningMember:
@@ -149,7 +154,7 @@ class DirectKeys(KeyMethods):
     async def _read_barrier(self) -> None:
         """Wait until everything that was written before is applied here. Raises ReadFailed."""
         done: asyncio.Future[Unavailable | None] = asyncio.get_running_loop().create_future()
-        self._member_on_this_loop().member.read_barrier(partial(set_result_if_pending, done))
+        self._member_for_barrier().member.read_barrier(partial(set_result_if_pending, done))
         problem = await done
         if problem is not None:
             raise ReadFailed(problem.cause)

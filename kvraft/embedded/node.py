@@ -562,7 +562,7 @@ class Node(DirectKeys, Generic[M]):
     async def health(self) -> bool:
         """Return whether a linearizable read succeeds within a second."""
         result: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
-        member = self._member_on_this_loop().member
+        member = self._member_for_barrier().member
         member.health(lambda healthy: set_result_if_pending(result, healthy))
         return await result
 
@@ -594,7 +594,7 @@ class Node(DirectKeys, Generic[M]):
 
     def accept(self) -> asyncio.Protocol:
         """Create the server's side of an in-memory client connection. Raises NodeStopped."""
-        return self._member_on_this_loop().client_port.connection()
+        return self.running_member.client_port.connection()
 
     @yields_before_retry
     async def submit(self, command: bytes | bytearray | memoryview) -> object:

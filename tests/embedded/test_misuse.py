@@ -23,21 +23,12 @@ async def on_another_loop(coroutine):
     return await asyncio.to_thread(asyncio.run, asyncio.wait_for(coroutine, 20))
 
 
-async def set_through_a_client(node):
-    async with node.client() as client:
-        await client.set("/a", "new")
-
-
 CALLS = {
     "submit": lambda node: node.submit(b"x"),
     "set": lambda node: node.set("/a", "new"),
-    "quorum read": lambda node: node.get("/a", quorum=True),
-    "read_barrier": lambda node: node.read_barrier(),
-    "health": lambda node: node.health(),
     "wait": lambda node: node.wait("/a"),
     "lock": lambda node: node.lock("a").acquire(),
     "leave": lambda node: node.leave(),
-    "client": set_through_a_client,
 }
 
 
@@ -45,12 +36,22 @@ CALLS = {
 async def test_call_from_another_event_loop_is_rejected_before_it_writes(call):
     async with kvraft.Node(state_machine=Counter) as node:
         await node.set("/a", "old")
-        error = kvraft.DidNotHappen if call == "client" else RuntimeError
-        with pytest.raises(error, match="belongs to the event loop .* SyncNode"):
+        with pytest.raises(RuntimeError, match="belongs to the event loop .* SyncNode"):
             await on_another_loop(CALLS[call](node))
         assert await node.submit(b"x") == 1
         # A local read does not wait for the member, so any loop may make it.
         assert (await on_another_loop(node.get("/a"))).value == "old"
+
+
+async def test_quorum_reads_from_another_event_loop_work_only_at_a_sole_member():
+    async with kvraft.Node() as node:
+        await node.set("/a", "old")
+        assert (await on_another_loop(node.get("/a", quorum=True))).value == "old"
+        assert await on_another_loop(node.health())
+    async with kvraft.Cluster(2) as cluster:
+        for read in (cluster.nodes[0].read_barrier, cluster.nodes[0].health):
+            with pytest.raises(RuntimeError, match="belongs to the event loop"):
+                await on_another_loop(read())
 
 
 async def test_stopped_node_can_start_on_another_event_loop():
