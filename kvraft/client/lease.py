@@ -244,6 +244,9 @@ class Lease:
         leased.cancel_refresh()
         leased.index_unknown = True
         leased.unconfirmed.append(text)
+        expiry = asyncio.get_running_loop().call_later(
+            leased.deadline_s - self._clock(), self._mark_lost, leased, _TOO_LATE
+        )
         try:
             yield
         except (Exception, asyncio.CancelledError) as error:
@@ -255,6 +258,8 @@ class Lease:
             elif self._keys.get(key) is leased:
                 self._schedule_refresh(leased)
             raise
+        finally:
+            expiry.cancel()
 
     def _schedule_refresh(self, leased: _LeasedKey) -> None:
         leased.cancel_refresh()
@@ -263,10 +268,14 @@ class Lease:
         )
 
     def _start_refreshing(self, result: Result, sent_s: float) -> Result:
-        self._stop_refreshing(result.key)
+        replaced = self._stop_refreshing(result.key)
         self._key_owners.add(self)
         self._pid = os.getpid()
         leased = self._keys[result.key] = _LeasedKey(result.node, sent_s + self.ttl)
+        if replaced is not None:
+            # Another write of ours may still be applied after this one.
+            leased.unconfirmed = [text for text in replaced.unconfirmed if text != result.value]
+            leased.index_unknown = bool(leased.unconfirmed)
         self._schedule_refresh(leased)
         self.lost_keys.pop(result.key, None)
         self._lost_values.pop(result.key, None)

@@ -283,3 +283,26 @@ async def test_cancelled_task_deletes_its_other_keys_although_one_delete_fails()
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(serve(), 5)
     assert keys.keys("/s") == ["/s/0"]
+
+
+async def test_key_is_reported_lost_while_a_set_hangs():
+    keys = FakeKeys()
+    async with lease_on(keys) as lease:
+        await lease.set("/s/a", "old")
+        keys.set = lambda *_, **__: asyncio.Future()
+        write = asyncio.create_task(lease.set("/s/a", "new"))
+        await asyncio.wait_for(lease.lost.wait(), TTL + 1)
+        assert write.cancel()
+
+
+async def test_failed_set_that_is_applied_after_a_later_one_keeps_the_key_leased():
+    keys = FakeKeys({1: Fault.LOST})
+    async with lease_on(keys) as lease:
+        await lease.set("/s/a", "old")
+        with pytest.raises(ClientError):
+            await lease.set("/s/a", "late")
+        await lease.set("/s/a", "new")
+        keys.put("set", "/s/a", "late", TTL)
+        await asyncio.sleep(5 * TTL)
+        lease.check()
+        assert keys.keys("/s") == ["/s/a"]
