@@ -21,7 +21,7 @@ UNKNOWN_STALENESS: Final = -1
 class Outcome(Enum):
     PENDING = "pending"
     OK = "ok"
-    # The store evaluated the request in log order and rejected it, so nothing changed.
+    # The store rejected the write, or a read found no key. Nothing changed.
     REFUSED = "refused"
     FAILED = "failed"  # certainly not done
     UNKNOWN = "unknown"

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 REGISTER_ERRORS: Final = frozenset({"KEY_NOT_FOUND", "COMPARE_FAILED", "KEY_EXISTS"})
 # A register has five workers, and one client for the final read.
 CLIENTS_MAX: Final = 6
-# The search takes exponential time in the number of calls with an unknown outcome.
+# A register with more calls is not searched, because the search can take exponential time.
 CALLS_MAX: Final = 250
 # `check_registers` leaves a register with more unknown outcomes to the index-based checkers.
 UNKNOWN_MAX: Final = 40

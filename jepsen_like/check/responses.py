@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 # How long an observer with a source waits for a forwarded request's index, counted from the request
 # or from when it was last current. A busy event loop dates its timers early, hence 0.25 s less.
 OBSERVER_TIMEOUT_NS: Final = 3_250_000_000
-# An observer always waits at least this long. The value allows for its timer's resolution.
+# An observer's wait to catch up never times out sooner, allowing for its timer's resolution.
 OBSERVER_MIN_TIMEOUT_NS: Final = 499_000_000
 
 

@@ -48,8 +48,8 @@ class _UnitChecker:
         self._before = first
         self._grace_s = grace_s
         self._unsettled: dict[str, float] = {}  # machines, and until when
-        # Since this time, the only fault has been at most one unresponsive machine, and always the
-        # same one.
+        # Since this time, the store has worked and no machine has been leaving. At most one
+        # machine, always the same, has been unresponsive.
         self._calm_since_s = first.at_s
         self._ordered_s: dict[str, float] = {}
         self._wrong_since_s: dict[str, float] = {}

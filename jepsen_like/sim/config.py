@@ -52,12 +52,12 @@ class SimConfig(NamedTuple):
     # Clients read back this share of their writes at once, from any member.
     proof_share: float = 0.0
     command_share: float = 0.05
-    # This is the interval between membership changes; 0 disables them.
+    # This is the mean interval between membership changes; 0 disables them.
     change_every_ms: int = 0
     strict_reconfig: bool = True
     # If this is False, Raft's invariants are not checked, but only what clients and disks show.
     check_core: bool = True
-    # This is the interval between changes of users and roles; 0 disables authorization.
+    # This is roughly the interval between changes of users and roles; 0 disables authorization.
     auth_every_ms: int = 0
     observers: int = 0
     feeds_of_member: int = 2  # observers that may follow one member
@@ -77,7 +77,7 @@ class SimConfig(NamedTuple):
     v3_auth: bool = False
     # If this is True, the port of a process that has exited refuses its peers' connections.
     refusals: bool = False
-    # This is the interval between false reports that the leader is down; 0 disables them.
+    # This is the mean interval between false reports that the leader is down; 0 disables them.
     false_refusal_every_ms: int = 0
     # Each link has this throughput in each direction; 0 means no limit.
     link_bytes_per_s: int = 0

@@ -85,7 +85,7 @@ class Member(Process):
         self.clock = Clock(self.world, self.rng, cluster.config.tick_ns, cluster.config.drift)
         # A start corrects the wall clock, except for this error.
         self.clock_error_ns = 0
-        # A lost member does not start again: its machine is gone, or its data is unusable.
+        # A lost member needs a new disk to start: its machine is gone, or its data is unusable.
         self.lost = False
         self.corrupted = False  # its disk; it may still start
         # The process is killed after this many steps of the Ready loop; 0 means never.

@@ -55,7 +55,7 @@ FAULT_TIMEOUTS: Final = 30
 SUCCESSOR_TIMEOUTS: Final = {"hung disk": 3, "slow disk": 20, "pause": 10, "partition": 10}
 SLOW_SYNC_TIMEOUTS: Final = (0.1, 0.5, 1.0, 3.0)
 SLOWEST_SYNC_TIMEOUTS: Final = ((5.5, 0.85), (12.0, 1.4))  # of the leader, and of the others
-# A much longer sync would count as a hung disk.
+# A single slow sync lasts this long. A much longer sync would count as a hung disk.
 ONE_SYNC_TIMEOUTS: Final = 1.5
 
 TTL_S: Final = 1

@@ -41,9 +41,9 @@ if TYPE_CHECKING:
 
 # Each wait can be long, because observers try their sources in turn, with pauses.
 BUDGET_NS: Final = 120 * SECOND_NS
-# Consecutive writes are limited, because the store's digest is computed after each write.
+# The new log is not padded if that needs more writes, because each write computes a digest.
 MAX_WRITES: Final = 50
-# The new log is longer than the old log by one of these numbers of entries.
+# The new log's target length differs from the old log's length by one of these numbers.
 LENGTH_DIFFERENCES: Final = (-3, 0, 0, 4)
 
 Replace = Callable[[list["Member"]], list["Member"]]

@@ -336,7 +336,7 @@ class Run:
 
     def replace_histories(self) -> None:
         if self.config.replacements and self.operator.has_members():
-            # This phase needs no limit on events, because each of its waits has a timeout.
+            # Stop the periodic checks and the limit on events. Each wait below has a timeout.
             self.world.inspect = None
             Replacements(self.cluster).run()
 

@@ -23,7 +23,7 @@ BOOTSTRAP: Final = "slow disks at bootstrap"  # needs a cluster that has not sta
 
 # In this share of the runs, all disks are equally slow.
 EQUAL_SHARE: Final = 0.3
-# The disk hangs at this share of the voters that the majority can spare.
+# Each voter that the majority can spare gets a hung disk with this probability.
 HUNG_SHARE: Final = 0.5
 # One election in six splits the vote, and the next election rarely does.
 MAX_TERMS: Final = 5

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 TRACE_EVENTS: Final = 100  # what a failure report shows
 INSPECT_EVERY: Final = 64  # events
-# Plans have negative numbers, so that they precede other actions that are due at the same time.
+# Plans are numbered from -FIRST_PLAN, so they precede other actions that are due at the same time.
 FIRST_PLAN: Final = 1 << 60
 EPOCH_NS: Final = 1_795_000_000 * 1_000_000_000  # when every simulated run begins: late 2026
 MAX_DRIFT_PPM: Final = 5_000  # 0.5 %: far worse than any crystal
