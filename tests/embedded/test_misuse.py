@@ -28,7 +28,6 @@ CALLS = {
     "set": lambda node: node.set("/a", "new"),
     "wait": lambda node: node.wait("/a"),
     "lock": lambda node: node.lock("a").acquire(),
-    "leave": lambda node: node.leave(),
 }
 
 
@@ -49,9 +48,10 @@ async def test_quorum_reads_from_another_event_loop_work_only_at_a_sole_member()
         assert (await on_another_loop(node.get("/a", quorum=True))).value == "old"
         assert await on_another_loop(node.health())
     async with kvraft.Cluster(2) as cluster:
-        for read in (cluster.nodes[0].read_barrier, cluster.nodes[0].health):
+        node = cluster.nodes[0]
+        for call in (node.read_barrier, node.health, node.leave):
             with pytest.raises(RuntimeError, match="belongs to the event loop"):
-                await on_another_loop(read())
+                await on_another_loop(call())
 
 
 async def test_stopped_node_can_start_on_another_event_loop():
