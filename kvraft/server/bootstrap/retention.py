@@ -24,8 +24,8 @@ PARTS: Final = 8
 MAX_RECEIVED: Final = 8
 
 RETENTION_ADVICE: Final = (
-    "--wal-retention keeps old log files even on a full disk; to remove them, restart this member "
-    "with a shorter retention, or with 0"
+    "--wal-retention keeps old log files even on a full disk; add space, or restart this member "
+    "with a shorter retention to remove the files that recovery does not need"
 )
 
 

@@ -259,6 +259,10 @@ class Backend:
         """
         if self.replica.readiness.is_cut_off():
             raise RpcError(Code.UNAVAILABLE, causes.DISK_STALLED)
+        self.reject_if_behind()
+
+    def reject_if_behind(self) -> None:
+        """Raise `key_rejection`, so that a client does not wait here for a read barrier."""
         if (rejection := self.key_rejection()) is not None:
             # Raising `rejection` itself would form a reference cycle between it and this frame.
             raise RpcError(rejection.code, rejection.message)

@@ -76,6 +76,7 @@ class ClusterService:
     async def list_members(self, request: MemberListRequest, call: Call) -> MemberListResponse:
         """Serve MemberList; the list may be stale unless the request is linearizable."""
         if request.linearizable:
+            self._backend.reject_if_behind()
             await self._backend.read_barrier()
         self._backend.require_identity(call.caller)
         return self._list()

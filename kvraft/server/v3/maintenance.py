@@ -85,6 +85,7 @@ class MaintenanceReads:
     async def alarms(self, request: AlarmRequest, call: Call) -> AlarmResponse:
         """Serve Alarm with the action GET: list the alarms of one kind, or all (0)."""
         backend = self._backend
+        backend.reject_if_behind()
         await backend.read_barrier()
         backend.require_identity(call.caller)
         alarms = [alarm for alarm in backend.store.alarms if request.alarm in (0, alarm.alarm)]

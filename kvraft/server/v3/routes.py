@@ -66,9 +66,9 @@ class Route(NamedTuple):
 
     @property
     def uses_keys(self) -> bool:
-        """Whether it needs current keys or leases. A renewal needs only the leader's reply."""
-        is_renewal = self.name == LEASE + "LeaseKeepAlive"
-        return self.name.startswith((KV, WATCH, LEASE, LOCK, ELECTION)) and not is_renewal
+        """Whether it uses keys or leases, or logs in to do so. Renewals need only the leader."""
+        prefixes = KV, WATCH, LEASE, LOCK, ELECTION, AUTH + "Authenticate"
+        return self.name.startswith(prefixes) and self.name != LEASE + "LeaseKeepAlive"
 
 
 def _unary(

@@ -15,7 +15,7 @@ from kvraft.core.mvcc.messages import LeaseRef
 from kvraft.core.replica.replica import DISK_FULL
 from kvraft.core.replica.staleness import OUT_OF_SPACE, TOO_STALE
 from kvraft.server.proxy.main import MemberUrls, ProxyServer
-from kvraft.server.v3.messages import CampaignRequest
+from kvraft.server.v3.messages import CampaignRequest, MemberListRequest
 from tests.server import inprocess
 from tests.server.proxy.fakes import settings
 from tests.server.v3.services import Client, failure, http, login, serving
@@ -68,7 +68,9 @@ async def test_full_disk_ends_v3_calls_on_keys_but_not_renewals(tmp_path):
 
         assert await failure(watch.receive()) == await failure(waiter.receive()) == SENT_AWAY
         assert await failure(sick.get(b"k", serializable=True)) == SENT_AWAY
-        assert (await failure(login(sick, "root")))[0] == Code.UNAVAILABLE
+        assert await failure(sick.call("Cluster/MemberList", MemberListRequest(True))) == SENT_AWAY
+        assert await failure(sick.call("Maintenance/Alarm")) == SENT_AWAY
+        assert await failure(login(sick, "root")) == errors.NOT_SENT
         assert await failure(sick.put(b"k")) == await failure(sick.grant(60)) == errors.NOT_SENT
         status, body = await http(sick, "POST", "/v3/kv/put", {"key": "aw=="})
         assert (status, json.loads(body)["message"]) == (503, SENT_AWAY[1])
