@@ -238,8 +238,7 @@ class PosixFiles:
         return status.st_ino, status.st_mtime_ns, status.st_size
 
     def free_bytes(self, path: str) -> int:
-        figures = os.statvfs(path)
-        return figures.f_bavail * figures.f_frsize
+        return disk_space(path)[0]
 
     def open_dir(self, path: str) -> int:
         return os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -475,3 +474,10 @@ def discard(files: Files, handle: int, temporary: str) -> None:
         files.remove(temporary)
     except OSError:
         return
+
+
+def disk_space(path: str) -> tuple[int, int]:
+    """Return the free and the total bytes of a file system, without its reserved blocks."""
+    figures = os.statvfs(path)
+    free = figures.f_bavail * figures.f_frsize
+    return free, free + (figures.f_blocks - figures.f_bfree) * figures.f_frsize

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import shutil
 import sys
 from collections.abc import Callable
 from contextlib import suppress
@@ -20,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 from kvraft.core.ids import format_id
 from kvraft.core.raft.progress import ProgressState
 from kvraft.lib import system
+from kvraft.lib.files import disk_space
 from kvraft.lib.program import logs
 from kvraft.lib.quoting import without_credentials
 from kvraft.server.monitoring.metrics import DelayCause, DiskSpace
@@ -176,9 +176,7 @@ def _disk_space(directories: dict[str, str]) -> dict[str, DiskSpace]:
     for name, path in directories.items():
         # The storage reports a directory that has failed or disappeared.
         with suppress(OSError):
-            usage = shutil.disk_usage(path)
-            # As in the percentage of `df`, reserved blocks count as neither used nor free.
-            found[name] = DiskSpace(usage.free, usage.used + usage.free)
+            found[name] = DiskSpace(*disk_space(path))
     return found
 
 
