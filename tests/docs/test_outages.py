@@ -28,8 +28,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.linux, pytest.mark.asyncio, pytest.m
 
 COOKBOOK, GUIDE, COMMANDS = "cookbook.md", "guide/python.md", "commands/keys.md"
 PRINTED_URL = "http://127.0.0.1:2379"
-# This outlasts 30 s, the default TTL of a lock.
-OUTAGE_S = 32
+# This outlasts 60 s, the longest TTL of a recipe.
+OUTAGE_S = 62
 EXIT_LOCK_LOST = 76
 
 
@@ -249,6 +249,33 @@ async def sidekick(reader):
     await reader.next_write("/announced/web-1")
 
 
+async def sync_from_cluster(reader):
+    target = await reader.stack.enter_async_context(kvraft.Node(client_url="http://127.0.0.1:0"))
+    copies = await reader.stack.enter_async_context(target.mapping("/synced"))
+    await reader.set("/synced/before", "1")
+    reader.shell(sync_command(reader.url, target.client_url))
+    await until(lambda: "before" in copies)
+    yield
+    await reader.set("/synced/after", "2")
+    await until(lambda: dict(copies) == {"before": 1, "after": 2})
+
+
+async def sync_to_cluster(reader):
+    source = await reader.stack.enter_async_context(kvraft.Node(client_url="http://127.0.0.1:0"))
+    lease = await reader.stack.enter_async_context(source.lease(10))
+    await lease.set("/copied/leased", "")
+    # The target also has the keys of the other recipes.
+    reader.shell(f"{sync_command(source.client_url, reader.url)} --merge")
+    await reader.next_write("/copied/leased")
+    yield
+    await reader.next_write("/copied/leased")
+
+
+def sync_command(source, target):
+    command = snippet("operations/moving-from-etcd.md", "kvraftctl sync $OLD")
+    return command.replace("$OLD", source).replace("$NEW", target)
+
+
 RECIPES = {
     "service discovery": service_discovery,
     "watch": watcher,
@@ -269,6 +296,8 @@ RECIPES = {
     ),
     "confd": confd,
     "sidekick": sidekick,
+    "kvraftctl sync, source": sync_from_cluster,
+    "kvraftctl sync, target": sync_to_cluster,
 }
 
 

@@ -241,5 +241,7 @@ def check_failover(
     via.kill()
     insert = partial(one.sql, "INSERT INTO t VALUES (3)")
     until("pg1 rejects writes without a quorum", lambda: "read-only" in insert())
+    # The outage must outlast the TTL of the leader key.
+    time.sleep(TTL_S)
     lost.start()
     until("a primary exists once the quorum is back", lambda: one.leads() or two.leads())
