@@ -40,6 +40,8 @@ def start(tmp_path):
 
     def run(command, *flags, **options):
         args = ("-watch", "-backend", "file", "-file", "keys.yml", "-confdir", ".", "-exec")
+        # Under nohup, the child's shell could not trap SIGHUP.
+        options.setdefault("preexec_fn", lambda: signal.signal(signal.SIGHUP, signal.SIG_DFL))
         process = subprocess.Popen(
             [sys.executable, "-m", "kvraft.layers.confd", *args, command, *flags],
             cwd=tmp_path,
