@@ -83,6 +83,14 @@ def test_directory_removal_notifies_watchers_of_existing_descendants(
     assert taken(gone)[-1] == (action, "/d", 5)
 
 
+def test_directory_removal_skips_a_sibling_with_the_same_prefix(store: Store) -> None:
+    put(store, b"/d/f")
+    live = watch(store, b"/d-f")
+    remove(store, b"/d", recursive=True)
+    assert taken(live) == []
+    assert taken(watch(store, b"/d-f", since=1)) == []
+
+
 def test_a_removed_key_is_reported_once(store: Store) -> None:
     put(store, b"/k")
     watcher = watch_below(store, b"/k")

@@ -155,6 +155,13 @@ async def test_three_members_find_each_other(world, logged):
     assert lines.count("N | discovery: found 3 needed peer(s)") == 4
 
 
+async def test_earliest_registration_gets_the_slot_whatever_its_id(world):
+    path = await world.new(1)
+    for number, id_hex in enumerate(("b", "a", "c")):
+        await world.request("PUT", f"{path}/{id_hex}", f"value=m{number}={peer(number)}")
+    assert await get_cluster(world.url + path, "") == f"m0={peer(0)}"
+
+
 async def test_requests_match_those_of_etcd(world):
     """Three members join in turn, and send the same requests as members of etcd 2.3."""
     path = await world.new(3)
