@@ -383,7 +383,8 @@ containers: $(READY)
 
 # Kubernetes, Patroni, Traefik, CoreDNS and client libraries on the v3 API; installs 900 MB. Without
 # micromamba, npm, PostgreSQL or etcdctl, pytest reports which tests did not run.
-v3-clients: $(READY) $(CLIENTS)/python/.ready $(if $(shell command -v npm),$(CLIENTS)/node/.ready) \
+v3-clients: $(READY) $(CLIENTS)/python/.ready $(CLIENTS)/old-patroni/.ready \
+            $(if $(shell command -v npm),$(CLIENTS)/node/.ready) \
             $(if $(shell command -v micromamba),$(CLIENTS)/conda/.ready) $(if $(V3_SERVER),etcd-3.5)
 	@$(MAKE) --no-print-directory etcd-3.5 || true
 	@echo "--- pytest with real v3 clients"
@@ -405,6 +406,11 @@ $(CLIENTS)/python/.ready: $(CLIENT_TESTS)/requirements.txt
 	@$(@D)/bin/pip download --quiet --disable-pip-version-check --no-deps --no-binary aetcd \
 	    -c $< -d $(@D) aetcd
 	@mkdir $(@D)/aetcd && tar -xf $(@D)/aetcd-*.tar.gz -C $(@D)/aetcd --strip-components 1
+	@touch $@
+
+$(CLIENTS)/old-patroni/.ready: $(CLIENT_TESTS)/old-patroni.txt
+	@$(CLIENT_PYTHON) -m venv --clear $(@D)
+	@$(@D)/bin/pip install --quiet --disable-pip-version-check -r $<
 	@touch $@
 
 $(CLIENTS)/node/.ready: $(CLIENT_TESTS)/package.json
