@@ -69,6 +69,8 @@ class Tree:
             if key not in before
             or key not in found
             or before[key].modified_index != found[key].modified_index
+            # A store that has lost data uses its indices again.
+            or before[key].value != found[key].value
         )
 
 

@@ -13,8 +13,11 @@ headers. That index is the responding member's own, so a lagging member does no 
 
 **Idle polls.** A poll from an index that a member has not reached blocks. So does a poll of a
 server that restarted with an empty store, is partitioned, or is paused. So the member of an idle
-poll periodically gets a linearizable read. If that fails, another member is tried; an index below
-`_seen_index` shows that the store has been replaced.
+poll periodically gets a linearizable read. If that fails, another member is tried.
+
+**Lost history.** A new cluster ID, or a linearizable index below `_resume_index`, shows that the
+store has been replaced. A store that keeps its ID and passes that index while the watch is
+disconnected shows neither sign. So consumers that need only the state use `resync_on_reconnect`.
 
 **Polls and streams.** etcd's streams skip the events between the history and the present, and are
 dropped silently if the reader is slow; so each poll of etcd returns one event. A kvraft member
@@ -33,7 +36,7 @@ import os
 import random
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, Final, Self
+from typing import Any, Final, Self, TypeVar
 
 from kvraft.client import requests, responses
 from kvraft.client.codec import CLUSTER_HEADER, INDEX_HEADER
@@ -169,6 +172,9 @@ _CONNECTION_ERRORS: Final = (ConnectionLost, OSError, TimeoutError, ValueError)
 _NOT_FOUND: Final = (KeyNotFound, NotADirectory)
 
 INITIAL: Final = "initial"
+_RECONNECTED: Final = "the watch has reconnected"
+
+_W = TypeVar("_W")
 
 
 class _EndpointFailed(Exception):
@@ -189,6 +195,7 @@ class _Poll:
         self.url = url
         self.index = responses.header_number(stream.headers, INDEX_HEADER)
         self.cluster_id = stream.headers.get(CLUSTER_HEADER, "")
+        self.is_stream = stream.headers.get(requests.STREAM_HEADER) == requests.COMPLETE
         self.opened_s = self.last_data_s = now_s
         # The watch sets `idle_check_at_s` to the time of its next check of an idle poll.
         self.idle_check_at_s = now_s
@@ -263,6 +270,8 @@ class Watch:
         # If `_resync_reason` is not empty, the watch must read the current state before it polls.
         self._resync_reason = INITIAL if initial else ""
         self._cluster_id = ""
+        self._was_disconnected = False
+        self._resyncs_on_reconnect = False
         self._poll: _Poll | None = None
         self._idle_interval_s = float(POLL_IDLE_S)
         self._failures = 0
@@ -371,8 +380,7 @@ class Watch:
             try:
                 await self._step()
             except EventIndexCleared as error:
-                self._close_poll()
-                self._resync_reason = error.cause or error.message
+                self._resync(error.cause or error.message)
             except _RETRYABLE_ERRORS as error:
                 await self._report_failure(error)
             except (InvalidResponse, WatcherCleared) as error:
@@ -386,7 +394,7 @@ class Watch:
         elif not self._has_start_index:
             await self._begin()
         elif self._poll is None:
-            self._poll = await self._open_poll()
+            await self._open_poll()
         else:
             await self._listen(self._poll)
 
@@ -409,38 +417,67 @@ class Watch:
 
     async def _read_state(self) -> Resync:
         """Read the current state; the events resume after it."""
-        node, index = await self._quorum_read()
+        node, index, self._cluster_id = await self._quorum_read()
         reason, self._resync_reason = self._resync_reason, ""
         self._seen_index = self._resume_index = index
         self._has_start_index = True
-        self._report_success()
+        self._was_disconnected = False
+        # Keep the backoff, or an endpoint that ends every poll would cause a flood of reads.
+        if reason != _RECONNECTED:
+            self._report_success()
         return Resync(node, index, reason)
 
-    async def _index_at(self, url: str) -> int:
-        """Return the store's index, if this endpoint has a quorum. Raises _EndpointFailed."""
+    async def _check_store(self, url: str) -> int:
+        """Return the store's index, and request a resync if the store has been replaced.
+
+        Raises _EndpointFailed unless this endpoint has a quorum.
+        """
         try:
-            return (await self._quorum_read(url))[1]
+            _, index, cluster_id = await self._quorum_read(url)
         except ReadFailed as error:
             raise _EndpointFailed(url, str(error).rpartition(f"{url}: ")[2]) from error
+        if index < self._resume_index:
+            self._resync(f"the store's index went back from {self._resume_index} to {index}")
+        self._check_cluster_id(cluster_id)
+        return index
 
-    async def _quorum_read(self, url: str = "") -> tuple[KeyNode | None, int]:
-        """Read the watched node and the index linearizably; with `url`, non-recursively there."""
+    def _check_cluster_id(self, cluster_id: str) -> None:
+        if self._cluster_id and cluster_id and cluster_id != self._cluster_id:
+            self._resync(f"the cluster id changed from {self._cluster_id} to {cluster_id}")
+        self._cluster_id = cluster_id or self._cluster_id
+
+    async def _check_reconnection(self, url: str, member_index: int) -> None:
+        """Look for lost history at once, before new writes hide it."""
+        if self._was_disconnected and not self._resync_reason:
+            if self._resyncs_on_reconnect:
+                self._resync(_RECONNECTED)
+            elif member_index < self._resume_index:
+                await self._check_store(url)
+            self._was_disconnected = False
+
+    def _resync(self, reason: str) -> None:
+        """Make the next step read the current state."""
+        self._close_poll()
+        self._resync_reason = reason
+
+    async def _quorum_read(self, url: str = "") -> tuple[KeyNode | None, int, str]:
+        """Read the watched node, the index and the cluster ID; with `url`, non-recursively."""
         dispatcher = await self._get_dispatcher()
         request = requests.get(self._key, recursive=self._recursive and not url, quorum=True)
         if url:
             response = await dispatcher.call(request, only=[url], rounds=1)
         else:
             response = await dispatcher.call(request)
-        self._cluster_id = response.headers.get(CLUSTER_HEADER, "")
+        cluster_id = response.headers.get(CLUSTER_HEADER, "")
         try:
             with parsing(response):
                 result = await parse_result(response)
         except _NOT_FOUND as error:
-            return None, error.index
-        return result.node, result.etcd_index
+            return None, error.index, cluster_id
+        return result.node, result.etcd_index, cluster_id
 
-    async def _open_poll(self) -> _Poll | None:
-        """Send a poll to the preferred endpoint; None if the caller has to try again."""
+    async def _open_poll(self) -> None:
+        """Send a poll to the preferred endpoint. If `_poll` stays None, the caller tries again."""
         dispatcher = await self._get_dispatcher()
         loop = asyncio.get_running_loop()
         url = dispatcher.endpoints.candidates(loop.time())[0]
@@ -465,28 +502,23 @@ class Watch:
                 dispatcher.poll_only_urls.add(url)
                 if self._problem or loop.time() >= self._last_success_s + IDLE_CHECK_MAX_S:
                     # A hung endpoint sends no headers either. This read fails in that case.
-                    await self._index_at(url)
+                    await self._check_store(url)
                     self._report_success()
-                return None
+                await self._check_reconnection(url, member_index=0)
+                return
             raise _EndpointFailed(url, str(error)) from error
-        if streaming and stream.headers.get(requests.STREAM_HEADER) != requests.COMPLETE:
-            stream.close()
+        poll = self._poll = _Poll(stream, url, loop.time())
+        if streaming and not poll.is_stream:
+            self._close_poll()
             dispatcher.poll_only_urls.add(url)
-            return None
+            return
         dispatcher.endpoints.succeeded(url)
-        poll = _Poll(stream, url, loop.time())
-        if self._cluster_id and poll.cluster_id and poll.cluster_id != self._cluster_id:
-            poll.close()
-            self._resync_reason = (
-                f"the cluster id changed from {self._cluster_id} to {poll.cluster_id}"
-            )
-            return None
-        self._cluster_id = poll.cluster_id or self._cluster_id
         # After an outage, check early: a partitioned member also accepts polls.
         poll.idle_check_at_s = poll.opened_s + (
             POLL_IDLE_S if self._problem else self._idle_interval_s
         )
-        return poll
+        self._check_cluster_id(poll.cluster_id)
+        await self._check_reconnection(url, poll.index)
 
     async def _raise_for_status(self, url: str, stream: Stream) -> None:
         """Raise the error of a poll that was not accepted."""
@@ -516,6 +548,8 @@ class Watch:
             self._next_item = self._buffered_event()
         elif poll is self._poll:
             self._close_poll()
+            # Only a long poll that has delivered its event ends in normal operation.
+            self._was_disconnected = poll.is_stream or not poll.has_events
             lasted_s = asyncio.get_running_loop().time() - poll.opened_s
             if not poll.has_events and lasted_s < POLL_HEALTHY_S:
                 await self._pause_after(f"{poll.url} ended the watch without an event")
@@ -547,13 +581,9 @@ class Watch:
 
     async def _check_idle_poll(self, poll: _Poll) -> None:
         """Check a poll that has been silent for a while."""
-        index = await self._index_at(poll.url)
+        index = await self._check_store(poll.url)
         # Check this after the read, which lets a stalled event loop poll its sockets again.
-        if not poll.is_idle():
-            return
-        if index < self._seen_index:
-            self._close_poll()
-            self._resync_reason = f"the store's index went back from {self._seen_index} to {index}"
+        if self._resync_reason or not poll.is_idle():
             return
         self._report_success()
         self._resume_index = max(self._resume_index, poll.index)
@@ -589,12 +619,23 @@ class Watch:
     async def _pause_after(self, problem: str) -> None:
         """Record the problem and pause: briefly before another endpoint, then with backoff."""
         self._close_poll()
+        self._was_disconnected = True
         self._problem = problem
         rounds = self._failures // max(1, len((await self._get_dispatcher()).endpoints.urls))
         self._failures += 1
         if rounds or self._failures == 1:
             pause_s = min(WATCH_PAUSE_MIN_S * 2.0 ** min(rounds, 16), WATCH_PAUSE_MAX_S)
             await asyncio.sleep(pause_s * (0.5 + self._rng.random() / 2))
+
+
+def resync_on_reconnect(watch: _W) -> _W:
+    """Make a watch yield a Resync after each lost connection, instead of the missed events.
+
+    The watch of an embedded member or of a fake has no connection, and is returned unchanged.
+    """
+    if isinstance(watch, Watch):
+        watch._resyncs_on_reconnect = True
+    return watch
 
 
 async def parse_result(response: ApiResponse) -> Result:

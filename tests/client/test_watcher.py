@@ -222,6 +222,48 @@ async def test_watch_yields_a_resync_if_the_store_index_decreases() -> None:
             assert (await anext(events)).index == 12
 
 
+@pytest.mark.usefixtures("short_delays")
+@pytest.mark.asyncio
+async def test_watch_of_a_quiet_key_resyncs_if_the_store_loses_only_other_changes() -> None:
+    async with watched() as (cluster, _, events):
+        skipped = await cluster.change("/other", "x")
+        waiting = asyncio.ensure_future(anext(events))
+        await until(lambda: events._resume_index == skipped)
+        await cluster.wipe()
+        state = await asyncio.wait_for(waiting, 20)
+        assert isinstance(state, Resync)
+        assert "went back from 11 to 10" in state.reason
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("has_caught_up", [False, True])
+async def test_lost_history_is_found_when_the_watch_reconnects(
+    has_caught_up: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(watcher, "POLL_IDLE_S", 1e6)
+    # The stream ends without an error, as at a member's shutdown.
+    async with watched(streams=True, faults=Faults(overflow=1)) as (cluster, _, events):
+        await cluster.change(KEY, "old")
+        await anext(events)
+        await cluster.wipe()
+        if has_caught_up:
+            watcher.resync_on_reconnect(events)
+            await cluster.change(KEY, "new")
+        state = await asyncio.wait_for(anext(events), 20)
+        assert (type(state), state.index) == (Resync, cluster.index)
+        await cluster.change(KEY, "newer")
+        assert await value_of(events) == "newer"
+
+
+@pytest.mark.asyncio
+async def test_next_long_poll_is_not_a_reconnection() -> None:
+    async with watched() as (cluster, _, events):
+        watcher.resync_on_reconnect(events)
+        for value in "12":
+            await cluster.change(KEY, value)
+            assert await value_of(events) == value
+
+
 @pytest.mark.asyncio
 async def test_changed_cluster_id_yields_a_resync() -> None:
     async with watched() as (cluster, _, events):

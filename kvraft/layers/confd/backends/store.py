@@ -117,9 +117,12 @@ class _Feed:
                 self._followers.remove(follower)
 
     async def _listen(self, client: Client, key: str) -> None:
+        from kvraft.client.watcher import resync_on_reconnect
+
         end: Exception = Closed()
         try:
-            async with client.watch(key, recursive=True, after_index=self._index) as watch:
+            watch = client.watch(key, recursive=True, after_index=self._index)
+            async with resync_on_reconnect(watch):
                 async for event in watch:
                     self._report(event)
         except Exception as error:
