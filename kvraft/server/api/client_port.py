@@ -125,9 +125,10 @@ class ClientPort(Port):
         self.service.diagnostics.metrics(metrics, lambda text: exchange.respond(200, METRICS, text))
 
     def set_rejection_reason(self, reason: str) -> None:
-        """Close the connections of v2 reads and watches, until the reason is empty again.
+        """End the connection of each rejected request, until the reason is empty again.
 
-        No error status would make clients such as Patroni try another member.
+        A read gets no response, because no error status makes clients such as Patroni try another
+        member. A write gets its error first, which tells whether it may have been applied.
         """
         if reason and not self.sends_clients_away:
             _log.warning("sending clients to other members: %s", reason)

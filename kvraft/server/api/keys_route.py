@@ -49,6 +49,7 @@ class KeysRoute:
         # A HEAD of the root reports only the member's indices, which `kvraftctl top` shows.
         is_read = method == b"GET" or (method == b"HEAD" and path != b"/")
         if is_read and exchange.client_port.sends_clients_away:
+            exchange.send_away()
             exchange.abort_response()
             return
 

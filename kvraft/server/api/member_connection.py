@@ -204,8 +204,10 @@ class MemberConnection(ForwardingConnection):
         self._budget.spend(CLOSE_COST_US)
         stream = self._stream
         if isinstance(stream, WatchResponse):
+            self.send_away()
             stream.shut_down()
         elif stream is None and self._active and self._kind == QGET and self._stage is not GONE:
+            self.send_away()
             self.abort()
 
     # --- the fast path -----------------------------------------------------------------
@@ -468,6 +470,8 @@ class MemberConnection(ForwardingConnection):
 
     def on_error(self, code: ErrorCode, cause: bytes, index: int) -> None:
         """Respond with an error code."""
+        if self.client_port.sends_clients_away:
+            self.send_away()
         if self._needs_slices(len(cause)):
             headers = b"%b%d\r\n" % (self.client_port.error_start, index)
             self._respond_in_slices(

@@ -138,6 +138,15 @@ class Exchange:
         """Whether the client has ended its input; a later disconnection would go unnoticed."""
         return self._input_ended
 
+    def send_away(self) -> None:
+        """End the connection after this response, so that a load balancer can move the client."""
+        if self._stage is GONE:
+            return
+        self._close_after_response = True
+        self._plain = False
+        if (parent := self.transport.get_extra_info("http2_connection")) is not None:
+            parent.send_away()
+
     def exempt_from_timing(self) -> None:
         """Hook for metrics: the route decides itself whether this request is a slow one."""
 

@@ -152,6 +152,9 @@ SWEEP_COST_US: Final = 2
 USUAL_BLOCK_BYTES: Final = 300
 # A gRPC status message is cut to this length, so that it fits into one frame when escaped.
 MAX_MESSAGE_CHARS: Final = 1000
+# `send_away` keeps a younger connection. gRPC clients reconnect at once after GOAWAY, so those that
+# reach the same server again would do that in a tight loop.
+MIN_SEND_AWAY_AGE_S: Final = 5
 
 _DRAIN_PING: Final = b"draining"
 _GRPC_TYPES: Final = (b"application/grpc", b"application/grpc+", b"application/grpc;")
@@ -328,7 +331,8 @@ class Http2Connection(asyncio.Protocol):
         # the client is reading.
         self._undelivered_bytes = 0
         self._idle_frames = self._resets = 0
-        self._active_s = port.now_s
+        self._opened_s = self._active_s = port.now_s
+        self._is_close_announced = False
 
     @property
     def preface(self) -> bytes:
@@ -399,8 +403,15 @@ class Http2Connection(asyncio.Protocol):
 
     def announce_close(self) -> None:
         """Begin a graceful shutdown: calls that are on their way are still served."""
-        self.writer.send_goaway(MAX_INT31, NO_ERROR)
-        self.writer.send(PING, NO_FLAGS, CONNECTION, _DRAIN_PING)
+        if not self._is_close_announced:
+            self._is_close_announced = True
+            self.writer.send_goaway(MAX_INT31, NO_ERROR)
+            self.writer.send(PING, NO_FLAGS, CONNECTION, _DRAIN_PING)
+
+    def send_away(self) -> None:
+        """Make the client open a new connection for its next call; open streams continue."""
+        if self.port.now_s - self._opened_s >= MIN_SEND_AWAY_AGE_S:
+            self.announce_close()
 
     def drain(self) -> None:
         """Complete the short calls, end the others, then close."""
@@ -540,7 +551,7 @@ class Http2Connection(asyncio.Protocol):
                 self._on_settings(frame.payload)
             elif kind == PING and not frame.flags & ACK:
                 self.writer.acknowledge_ping(frame.payload)
-            elif kind == PING and frame.payload == _DRAIN_PING and self.port.draining:
+            elif kind == PING and frame.payload == _DRAIN_PING and self._is_close_announced:
                 self._send_final_goaway()
 
     def _find(self, stream_id: int) -> Stream | None:
@@ -727,6 +738,7 @@ class Http2Connection(asyncio.Protocol):
 
     def _send_final_goaway(self) -> None:
         if self._final_stream < 0:
+            self._is_close_announced = True
             self._final_stream = self._last_stream
             self.writer.send_goaway(self._final_stream, NO_ERROR)
 

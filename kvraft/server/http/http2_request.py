@@ -191,7 +191,8 @@ class Http2Request:
         return 0
 
     def get_extra_info(self, name: str) -> Any:
-        return self._stream.connection.transport.get_extra_info(name)
+        parent = self._stream.connection
+        return parent if name == "http2_connection" else parent.transport.get_extra_info(name)
 
     # --- the parser of the response --------------------------------------------------------
 

@@ -19,8 +19,8 @@ computes or encodes a large response.
 To *count* memory is to reserve it in one of the port's pools; UNCOUNTED_* amounts are too small for
 that. A *turn* is a share of one event loop iteration (`Backend.wait_for_turn`).
 
-Invariant: a call ends once, with `_send_status` unless its client has gone. Then it drops its task,
-since the server's garbage collector would not free the cycle.
+Invariant: a call ends once, with `_send_status` or `_send_away` unless its client has gone. Then it
+drops its task, since the server's garbage collector would not free the cycle.
 """
 
 from __future__ import annotations
@@ -248,6 +248,10 @@ class Call:
         Called at most once, possibly before any `_write`. Nothing is written afterwards.
         """
 
+    @abstractmethod
+    def _send_away(self, error: RpcError) -> None:
+        """As `_send_status`, but also end the connection, so that the client tries elsewhere."""
+
     def _on_slow_end(self) -> None:
         """Called as the method stops, if the call has exceeded the limit for slow requests."""
 
@@ -308,8 +312,13 @@ class Call:
 
     def end(self, error: RpcError | None) -> None:
         """Stop the method, and send the call's status."""
-        if not self.has_ended:
-            self._stop(OK if error is None else error.code)
+        if self.has_ended:
+            return
+        code = OK if error is None else error.code
+        self._stop(code)
+        if error is not None and code == Code.UNAVAILABLE and self.backend.port.sends_clients_away:
+            self._send_away(error)
+        else:
             self._send_status(error)
 
     def reset(self) -> None:

@@ -14,7 +14,7 @@ from time import monotonic
 from typing import TYPE_CHECKING, Final
 
 from kvraft.core.mvcc.errors import Code, RpcError
-from kvraft.core.mvcc.messages import TxnRequest
+from kvraft.core.mvcc.messages import RangeRequest, TxnRequest
 from kvraft.core.mvcc.slices import Steps
 from kvraft.lib import protobuf, protobuf_json
 from kvraft.lib.http.guards import web_ui_stream_headers
@@ -231,6 +231,17 @@ class GatewayCall(Call):
             self._queue_memory.add(len(line))
         self._is_complete = True
         self.resume()
+
+    def _send_away(self, error: RpcError) -> None:
+        exchange = self._exchange
+        exchange.send_away()
+        # As in v2, a read gets no response. A proxy does get one: it cannot repeat a POST, and
+        # would turn a retryable error into an unknown outcome.
+        if self.method.request is RangeRequest and exchange.field(b"via") is None:
+            self._release()
+            exchange.abort_response()
+        else:
+            self._send_status(error)
 
     def resume(self) -> None:
         """Write queued chunks while the client reads and the loop has time; then end or wake."""

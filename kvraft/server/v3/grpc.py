@@ -211,3 +211,8 @@ class GrpcCall(Call):
     def _send_status(self, error: RpcError | None) -> None:
         status = _OK if error is None else grpc_status(error.code, error.message)
         self._stream.end(status if self._has_sent_headers else GRPC_HEADERS + status)
+
+    def _send_away(self, error: RpcError) -> None:
+        # GOAWAY comes first, so that the client's retry already uses a new connection.
+        self._stream.connection.send_away()
+        self._send_status(error)

@@ -410,6 +410,21 @@ def test_drain_refuses_new_streams_only_after_a_ping_round_trip(client):
     assert client.eof_sent
 
 
+def test_send_away_keeps_a_new_connection_and_open_streams(client):
+    client.protocol.send_away()
+    assert wait(client, h2.MIN_SEND_AWAY_AGE_S + 1) == []
+    client.protocol.send_away()
+    announcement, ping = client.send()
+    assert announcement == goaway(MAX_INT31)
+    assert client.send(ping._replace(flags=h2.ACK)) == [goaway(1)]
+    # A later GOAWAY must not name a higher stream.
+    client.protocol.announce_close()
+    assert client.send(*data(1, b"renewal")) == []
+    assert (client.calls[1].input, client.eof_sent) == (b"renewal", False)
+    client.send(reset(1))
+    assert client.eof_sent
+
+
 def test_a_closing_connection_reads_until_the_client_closes(client):
     client.send(reset(1))
     client.protocol.pause_writing()

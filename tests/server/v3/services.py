@@ -71,14 +71,19 @@ class Stream:
         for start in range(0, len(data), FRAME_BYTES):
             self.send_frame(DATA, 0, 1, data[start : start + FRAME_BYTES])
 
+    async def receive_frame(self):
+        """Return the kind, stream ID and payload of the connection's next frame."""
+        head = await self._reader.readexactly(9)
+        payload = await self._reader.readexactly(int.from_bytes(head[:3], "big"))
+        return head[3], int.from_bytes(head[5:], "big"), payload
+
     async def receive(self):
         """Return the next response, or raise the status as an RpcError."""
         while len(self._data) < (end := 5 + int.from_bytes(self._data[1:5], "big")):
-            head = await self._reader.readexactly(9)
-            payload = await self._reader.readexactly(int.from_bytes(head[:3], "big"))
-            if head[3] == DATA:
+            kind, stream_id, payload = await self.receive_frame()
+            if kind == DATA and stream_id == 1:
                 self._data += payload
-            elif head[3] == HEADERS:
+            elif kind == HEADERS:
                 fields = dict(self._decoder.decode(payload))
                 if "grpc-status" in fields:
                     message = unquote(fields.get("grpc-message", ""))
