@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from kvraft.core.replica import limits
 from kvraft.core.replica.outcomes import MemberInfo, Unavailable
@@ -18,6 +18,9 @@ from kvraft.core.replica.proposals import BatchDelay
 if TYPE_CHECKING:
     from kvraft.core.raft.core import RaftCore
     from kvraft.lib.clock import Clock
+
+# The term of a new cluster's initial entries. Every leader has a higher one.
+FIRST_TERM: Final = 1
 
 Barrier = Callable[[Unavailable | None], None]
 _Waiting = list[tuple[int, Barrier]]
@@ -136,7 +139,7 @@ class ReadSource(Protocol):
 class Readiness:
     """Decides when a member that has just started may serve clients.
 
-    Once ready, it stays so, except while `is_loading`.
+    Once ready, it stays so, except while `is_loading` or `is_in_wrong_cluster`.
     """
 
     def __init__(self, replica: ReadSource, core: RaftCore, leader_deadline_ns: int) -> None:
@@ -157,6 +160,23 @@ class Readiness:
         # `_stalled_ticks` counts the consecutive ticks in which the commit index did not advance
         # while a pending disk write kept this member behind the majority. See `is_cut_off`.
         self._stalled_ticks = 0
+        self._foreign_peers: set[int] = set()
+
+    def record_handshake(self, peer: int, *, is_same_cluster: bool) -> None:
+        """Record which cluster responded at a peer's address."""
+        if is_same_cluster:
+            self._foreign_peers.discard(peer)
+        else:
+            self._foreign_peers.add(peer)
+        if self.is_in_wrong_cluster():
+            self._auth_is_current = False
+
+    def is_in_wrong_cluster(self) -> bool:
+        """True if this member never had a leader, and a peer belongs to another cluster.
+
+        It has probably bootstrapped a cluster instead of joining, so it lacks its clients' keys.
+        """
+        return len(self._foreign_peers) > 0 and self._replica.core.term <= FIRST_TERM
 
     def tick(self) -> None:
         """Measure for how long the disk has kept this member from receiving entries."""
@@ -225,6 +245,8 @@ class Readiness:
 
         A sole voter may have acknowledged its whole log, and needs nobody to commit it again.
         """
+        if self.is_in_wrong_cluster():
+            return False
         core = self._replica.core
         is_sole_voter = core.membership.voters == (core.member_id,)
         if is_sole_voter and self._replica.applied_index < self._recovered_last:

@@ -5,6 +5,9 @@ A member that kept responding would leave them with stale reads and silent watch
 
 A member was *current* at a tick if a read barrier that began then has succeeded. That covers every
 cause of staleness, and needs no writes. Time is counted in ticks, so a pause does not count.
+
+A read barrier needs no disk, so it also succeeds while the cluster cannot commit. `is_stalled`
+detects that for the probes. Clients stay then, because no other member is better.
 """
 
 from __future__ import annotations
@@ -17,7 +20,15 @@ if TYPE_CHECKING:
     from kvraft.core.replica.replica import Replica
 
 OUT_OF_SPACE: Final = "this member is behind the cluster because it ran out of disk space"
-TOO_STALE: Final = "this member has not been current for longer than --member-max-behind"
+TOO_STALE: Final = (
+    "this member lags or has no quorum, and has not been current for longer than "
+    "--member-max-behind"
+)
+WRONG_CLUSTER: Final = (
+    "cluster ID mismatch: a peer belongs to another cluster; to join it, delete this member's data "
+    "directory, and start with --initial-cluster-state existing"
+)
+STALLED: Final = "no write has committed within the request timeout; check the disks of all members"
 
 
 class Staleness:
@@ -30,14 +41,20 @@ class Staleness:
         self._tick_ms = settings.tick_ms
         self._current_tick = replica.core.ticks
         self._disk_full_tick = -1
+        self._commit = 0  # at the previous tick
+        # This counts the consecutive ticks at which entries waited, and none was committed.
+        self._stalled_ticks = 0
 
     def tick(self) -> None:
         """Start a read barrier if its outcome matters. The request timeout limits their number."""
-        replica = self._replica
+        replica, core = self._replica, self._replica.core
+        is_waiting = self._commit == core.commit < core.log.last
+        self._stalled_ticks = self._stalled_ticks + 1 if is_waiting else 0
+        self._commit = core.commit
         if replica.disk_full:
             self.note_disk_full()
         if self._limit_ms or self._is_out_of_space():
-            replica.read_barrier(partial(self._on_barrier, replica.core.ticks))
+            replica.read_barrier(partial(self._on_barrier, core.ticks))
 
     def note_disk_full(self) -> None:
         """Record that the log or a received snapshot does not fit on the disk."""
@@ -46,12 +63,20 @@ class Staleness:
     def rejection_reason(self) -> str:
         """Return why clients must use another member; empty if they may stay."""
         core = self._replica.core
+        if self._replica.readiness.is_in_wrong_cluster():
+            return WRONG_CLUSTER
         # Without another leader, no member is known to be better than this one.
         if self._is_out_of_space() and core.leader and core.leader != core.member_id:
             return OUT_OF_SPACE
         if 0 < self._limit_ms < (core.ticks - self._current_tick) * self._tick_ms:
             return TOO_STALE
         return ""
+
+    def is_stalled(self) -> bool:
+        """True if there is a leader, but entries have waited a request timeout for any commit."""
+        core = self._replica.core
+        is_late = self._stalled_ticks * self._tick_ms >= self._replica.settings.request_timeout_ms
+        return is_late and core.leader != 0 and core.commit == self._commit
 
     def _is_out_of_space(self) -> bool:
         """True while the disk is full, and afterwards until the member has caught up."""

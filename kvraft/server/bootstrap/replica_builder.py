@@ -26,6 +26,7 @@ from kvraft.core.replica import membership
 from kvraft.core.replica.limits import MEMORY_LOG_BYTES
 from kvraft.core.replica.membership import ChangeContext
 from kvraft.core.replica.outcomes import MemberInfo
+from kvraft.core.replica.reads import FIRST_TERM
 from kvraft.core.replica.replica import Replica, ReplicaSettings
 from kvraft.core.storage import Identity
 from kvraft.core.store.store import Store
@@ -39,7 +40,6 @@ if TYPE_CHECKING:
     from kvraft.lib.clock import Clock
     from kvraft.server.bootstrap.settings import ServerSettings
 
-FIRST_TERM = 1
 SNAPSHOT_KEEP_ENTRIES = 5000
 """Entries of a snapshot that stay in memory, for followers that lag a little; as etcd 2.3."""
 

@@ -96,7 +96,7 @@ class Driver:
         self._wal_queue = make_log_queue(self._loop, "kvraft-wal")
         self._snapshot_queue = make_queue(self._loop, "kvraft-snapshot")
         self._loader = SnapshotLoader(replica, storage, self._snapshot_queue)
-        self._staleness = Staleness(replica)
+        self.staleness = Staleness(replica)
         self.rejection_reason = ""  # see `Staleness.rejection_reason`
         self.transfers = SnapshotTransfers(
             storage,
@@ -107,7 +107,7 @@ class Driver:
             on_unreadable=replica.core.report_snapshot_unreadable,
             on_fatal=self.fail,
         )
-        self.transfers.on_disk_full = self._staleness.note_disk_full
+        self.transfers.on_disk_full = self.staleness.note_disk_full
         self.space = SpaceReclaimer(storage, self._snapshot_queue)
 
         self._scheduled = False
@@ -274,7 +274,7 @@ class Driver:
 
         self._replica.readiness.catch_up()
         self._replica.tick()
-        self._staleness.tick()
+        self.staleness.tick()
         self._metrics.record_disk_state(core.disk_transfers)
         self._compare_clocks()
         self._warn_of_skipped_command()
@@ -357,7 +357,7 @@ class Driver:
 
         replica = self._replica
         leadership = (replica.core.term, replica.core.leader, replica.core.role)
-        rejection_reason = self._staleness.rejection_reason()
+        rejection_reason = self.staleness.rejection_reason()
         if (
             replica.members is not self._members_seen
             or leadership != self._leadership_seen

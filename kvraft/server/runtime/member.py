@@ -29,6 +29,7 @@ from kvraft.core.replica.outcomes import (
     Unavailable,
 )
 from kvraft.core.replica.replica import DISK_FULL
+from kvraft.core.replica.staleness import STALLED
 from kvraft.core.storage import Identity
 from kvraft.core.store.store import Store
 from kvraft.lib.go.durations import go_duration
@@ -49,6 +50,7 @@ from kvraft.server.runtime.disk_queue import MakeQueue
 from kvraft.server.runtime.driver import Driver
 from kvraft.server.runtime.frames import FRAME_NUMBERS, OLD_FIELD_COUNTS, frame_from_wire
 from kvraft.server.transport.codec import FrameEncoder
+from kvraft.server.transport.handshake import CLUSTER_MISMATCH
 from kvraft.server.transport.hub import PeerHub
 from kvraft.server.transport.listener import (
     Document,
@@ -422,13 +424,15 @@ class Member:
 
     @property
     def write_rejection_reason(self) -> str:
-        """The reason for rejecting clients, all writes, or those that need space; else empty."""
+        """Why clients are sent away, or why all writes or those that need space fail; or empty."""
         # Report a full disk first. Otherwise a NOSPACE reason, which `/readyz` ignores, would hide
         # it.
         if self._replica.disk_full:
             return DISK_FULL
         if self.rejection_reason:
             return self.rejection_reason
+        if self._driver.staleness.is_stalled():
+            return STALLED
         v3 = self._replica.store.v3
         if v3 is not None and v3.alarms and self._replica.settings.enable_v3:
             return V3_NO_SPACE
@@ -605,6 +609,9 @@ class Member:
             self._driver.wake()
 
     def _on_peer_state(self, member: int, connected: bool, reason: str) -> None:
+        if connected or CLUSTER_MISMATCH in reason:
+            self._replica.readiness.record_handshake(member, is_same_cluster=connected)
+            self._driver.wake()
         if connected:
             _peer_log.info("the connection with %s became active", format_id(member))
         else:

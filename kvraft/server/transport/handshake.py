@@ -23,6 +23,8 @@ SNAPSHOT_PATH = "/raft/snapshot"
 OBSERVE_PATH = "/raft/observe"
 STATUS_REMOVED: Final = 410
 """The status by which a member learns that it has been removed."""
+CLUSTER_MISMATCH: Final = "request cluster ID mismatch"
+"""The reason by which a member learns that its peer belongs to another cluster."""
 _MAX_URLS: Final = 64
 POSITION_HEADER: Final = "X-Raft-Position"
 """With `OBSERVE_PATH`: index and term of the last entry that the caller has, joined by a dash."""
@@ -108,7 +110,7 @@ def rejection_of(
 ) -> tuple[int, str] | None:
     """Return the status and reason with which to reject the sender; None to accept it."""
     if hello.cluster_id != cluster_id:
-        return 412, f"request cluster ID mismatch (got {hello.cluster_id:x} want {cluster_id:x})"
+        return 412, f"{CLUSTER_MISMATCH} (got {hello.cluster_id:x} want {cluster_id:x})"
     if hello.to != member_id:
         return 412, f"to field mismatch (got {hello.to:x} want {member_id:x})"
     if is_removed(hello.sender):

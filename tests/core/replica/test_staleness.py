@@ -80,3 +80,45 @@ def test_clients_return_after_a_full_disk_only_once_the_member_has_caught_up():
     cluster.heal()
     assert tracked.after(LIMIT_TICKS) == {}
     assert cluster.value(2, b"/k") == b"v"
+
+
+def stalled_after_timeouts(tracked, count):
+    settings = tracked.cluster[1].settings
+    assert tracked.after(int(count * settings.request_timeout_ms / settings.tick_ms)) == {}
+    return {n for n, member in tracked.members.items() if member.is_stalled()}
+
+
+def test_all_members_are_stalled_while_a_majority_cannot_write():
+    tracked = Tracked(5, max_behind_s=0)
+    assert not stalled_after_timeouts(tracked, 1.1)
+    tracked.cluster.slow |= {3, 4, 5}
+    tracked.cluster.put(1, b"/k")
+    assert not stalled_after_timeouts(tracked, 0.9)
+    assert stalled_after_timeouts(tracked, 0.2) == {1, 2, 3, 4, 5}
+
+
+def test_leader_that_always_has_waiting_entries_is_not_stalled_while_some_commit():
+    tracked = Tracked(max_behind_s=0)
+    cluster = tracked.cluster
+    for _ in range(4):
+        cluster.drop = lambda frame: type(frame) is Append
+        cluster.put(1, b"/k")
+        assert not stalled_after_timeouts(tracked, 0.5)
+        cluster.heal()
+        while cluster[1].core.commit < cluster[1].core.log.last:
+            cluster.tick()
+
+
+def test_member_without_a_leader_does_not_blame_the_disks():
+    tracked = Tracked(max_behind_s=0)
+    tracked.cluster.isolate(1)
+    tracked.cluster.put(1, b"/k")
+    assert not stalled_after_timeouts(tracked, 1.1)
+
+
+def test_member_that_had_a_leader_keeps_its_clients_beside_a_foreign_peer():
+    tracked = Tracked(max_behind_s=0)
+    tracked.cluster.isolate(2)
+    tracked.cluster[2].readiness.record_handshake(3, is_same_cluster=False)
+    assert tracked.after(LIMIT_TICKS) == {}
+    assert tracked.cluster[2].readiness.auth_is_current()

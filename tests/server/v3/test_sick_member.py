@@ -6,14 +6,17 @@ import json
 from http.client import RemoteDisconnected
 
 import aiohttp
+import hpack
 import pytest
 
 import kvraft
+from jepsen_like.cluster.members import free_ports
 from kvraft.core.mvcc import errors
 from kvraft.core.mvcc.errors import Code
 from kvraft.core.mvcc.messages import LeaseRef
 from kvraft.core.replica.replica import DISK_FULL
-from kvraft.core.replica.staleness import OUT_OF_SPACE, TOO_STALE
+from kvraft.core.replica.staleness import OUT_OF_SPACE, STALLED, TOO_STALE, WRONG_CLUSTER
+from kvraft.server.http import http2 as h2
 from kvraft.server.proxy.main import MemberUrls, ProxyServer
 from kvraft.server.v3.messages import CampaignRequest, MemberListRequest
 from tests.server import inprocess
@@ -80,6 +83,105 @@ async def test_full_disk_ends_v3_calls_on_keys_but_not_renewals(tmp_path):
         assert (await renewals.receive()).ttl == 600
         assert (await sick.call("Maintenance/Status")).leader == leader.id
         assert len((await sick.call("Cluster/MemberList")).members) == 3
+
+
+async def test_rejections_over_http1_end_their_connection(tmp_path):
+    async with serving(tmp_path, 3) as [leader, sick, _]:
+        await leader.grant(600, 1)
+        await fill(sick, leader)
+        with pytest.raises(RemoteDisconnected):
+            await http(sick, "POST", "/v3/kv/range", {"key": "aw=="})
+        assert not sick.member.running.v3._gateway_calls
+
+        async with aiohttp.ClientSession(sick.member.url) as session:
+            for method, path, request, expected in (
+                ("PUT", "/v2/keys/k", {"data": {"value": "v"}}, (500, "close")),
+                ("DELETE", "/v2/keys/k", {}, (500, "close")),
+                ("POST", "/v3/kv/put", {"json": {"key": "aw=="}}, (503, "close")),
+                ("POST", "/v3/watch", {}, (503, "close")),
+                ("POST", "/v3/kv/range", {"headers": {"Via": "1.1 proxy"}}, (503, "close")),
+                ("POST", "/v3/lease/keepalive", {"json": {"ID": 1}}, (200, None)),
+            ):
+                async with session.request(method, path, **request) as response:
+                    assert (response.status, response.headers.get("Connection")) == expected, path
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "content_type"),
+    [
+        ("POST", "/etcdserverpb.KV/Put", "application/grpc"),
+        ("POST", "/v3/kv/range", "application/json"),
+        ("GET", "/v2/keys/k", "text/plain"),
+        ("PUT", "/v2/keys/k", "text/plain"),
+    ],
+)
+async def test_rejection_over_http2_sends_goaway_and_keeps_renewals(
+    tmp_path, method, path, content_type
+):
+    async with serving(tmp_path, 3) as [leader, sick, _]:
+        await leader.grant(600, 1)
+        renewals = await sick.open("Lease/LeaseKeepAlive", LeaseRef(1))
+        await renewals.receive()
+        await fill(sick, leader)
+        (connection,) = sick.member.running.client_port.connections
+        connection._opened_s -= h2.MIN_SEND_AWAY_AGE_S + 1
+
+        fields = {":method": method, ":scheme": "http", ":path": path, ":authority": "127.0.0.1"}
+        block = hpack.Encoder().encode({**fields, "content-type": content_type})
+        renewals.send_frame(h2.HEADERS, h2.END_HEADERS | h2.END_STREAM, 3, block)
+        kinds = [(await renewals.receive_frame())[0] for _ in range(3)]
+        assert kinds[:2] == [h2.GOAWAY, h2.PING]
+        renewals.send(LeaseRef(1))
+        assert (await renewals.receive()).ttl == 600
+
+
+async def test_probes_fail_while_no_write_commits_but_clients_stay(tmp_path):
+    async with serving(tmp_path, 3) as [leader, *followers]:
+        await leader.grant(600, 1)
+        await leader.member.cluster.settled()
+        for follower in followers:
+            follower.member.files.syncing.clear()
+        write = leader.member.propose("k")
+        # Skip the request timeout, since a short one would fail requests on a busy machine.
+        replica, staleness = leader.member.replica, leader.member.member._driver.staleness
+        await until(lambda: staleness._stalled_ticks > 1)
+        staleness._stalled_ticks += replica.settings.request_timeout_ms // replica.settings.tick_ms
+
+        for path in ("/health", "/health?exclude=NOSPACE", "/readyz"):
+            status, body = await http(leader, "GET", path)
+            assert (status, STALLED in body.decode()) == (503, True)
+        for path in ("/livez", "/health?serializable=true", "/v2/keys/?quorum=true"):
+            assert (await http(leader, "GET", path))[0] == 200
+        assert (await leader.call("Lease/LeaseKeepAlive", LeaseRef(1))).ttl == 600
+
+        followers[0].member.files.syncing.set()
+        await write
+        assert not leader.member.member.write_rejection_reason
+
+
+async def test_new_member_serves_no_keys_while_its_peer_is_in_another_cluster():
+    urls = {
+        name: f"http://127.0.0.1:{port}" for name, port in zip("ab", free_ports(2), strict=True)
+    }
+    shared = {"initial_cluster": urls, "tick_ms": 20, "client_url": "http://127.0.0.1:0"}
+    async with kvraft.Node(name="a", peer_url=urls["a"], **shared) as node:
+        member, keys = node.running_member.member, node.client_url + "/v2/keys/"
+        async with aiohttp.request("GET", keys) as response:
+            assert response.status == 200
+
+        async with kvraft.Node(name="b", peer_url=urls["b"]):
+            await until(lambda: member.rejection_reason)
+        assert not member.accepting()
+        with pytest.raises(aiohttp.ClientConnectionError):
+            async with aiohttp.request("GET", keys):
+                pass
+        async with aiohttp.request("GET", node.client_url + "/health") as response:
+            assert (response.status, WRONG_CLUSTER in await response.text()) == (503, True)
+
+        async with kvraft.Node(name="b", peer_url=urls["b"], **shared):
+            await until(lambda: not member.rejection_reason)
+            async with aiohttp.request("GET", keys) as response:
+                assert response.status == 200
 
 
 async def test_write_in_progress_is_not_reported_as_unsent(tmp_path):
