@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import selectors
 from collections.abc import Coroutine
 from typing import Any, TypeVar
@@ -21,19 +22,22 @@ class _Selector(selectors.DefaultSelector):
             raise AssertionError("deadlock: every task is waiting, and no timer is set")
         if not ready and timeout:
             self.loop.now_s += timeout
+        # asyncio runs timers early by this much. Its own value on Windows, 16 ms, would stop time.
+        # So would a value that is lost in rounding, as a nanosecond is after 194 days.
+        self.loop._clock_resolution = max(1e-9, math.ulp(self.loop.now_s))
         return ready
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):
     """An event loop in virtual time; advancing `now_s` simulates a suspended machine."""
 
+    _clock_resolution: float
+
     def __init__(self) -> None:
         self.now_s = 1000.0
         selector = _Selector()
         selector.loop = self
         super().__init__(selector)
-        # asyncio runs timers early by this much, which on Windows is 16 ms and would stop time.
-        self._clock_resolution = 1e-9
 
     def time(self) -> float:
         return self.now_s
