@@ -6,7 +6,6 @@ import io
 import itertools
 import os
 import signal
-import socket
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
@@ -61,12 +60,6 @@ def on_one_terminal(*words: str, piped: bool = False) -> str:
 
     main.run(words, Stream(), Half(terminal=not piped), Half(terminal=True))
     return both.text()
-
-
-def closed_url() -> str:
-    """A URL without a listener."""
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return f"http://127.0.0.1:{listener.getsockname()[1]}"
 
 
 class Member(NamedTuple):

@@ -2,7 +2,8 @@
 
 import json
 
-from tests.cli.conftest import Ran, closed_url, fill, kvraftctl
+from tests.cli.conftest import Ran, fill, kvraftctl
+from tests.support.sockets import closed_url
 
 
 def test_diff_reports_equality_and_each_kind_of_difference(source, target):

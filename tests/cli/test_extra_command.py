@@ -10,8 +10,9 @@ from kvraft.client.client import Client
 from kvraft.core.replica.replica import TIMED_OUT
 from kvraft_cli.mirror import store_io
 from kvraft_cli.mirror.export_file import ExportHeader, encode
-from tests.cli.conftest import Ran, closed_url, kvraftctl
+from tests.cli.conftest import Ran, kvraftctl
 from tests.support.scripted import Stub, http_response
+from tests.support.sockets import closed_url
 
 
 def test_help_has_examples_and_exit_codes():

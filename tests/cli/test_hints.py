@@ -21,9 +21,10 @@ from kvraft.lib.cli.errors import (
 from kvraft_cli.hints import failure_hint
 from kvraft_cli.main import run
 from kvraft_cli.table import EXTRA_COMMANDS
-from tests.cli.conftest import Stream, closed_url, kvraftctl, on_one_terminal
+from tests.cli.conftest import Stream, kvraftctl, on_one_terminal
 from tests.server.transport.authority import Authority
 from tests.support.scripted import Stub, by_path, http_response
+from tests.support.sockets import closed_url
 
 
 def hint_for(*words):

@@ -13,9 +13,10 @@ from jepsen_like.cluster.members import ETCD, Cluster
 from kvraft.client.errors import KeyNotFound
 from kvraft.testing.fakekeys import FakeKeys, Fault
 from kvraft_cli.commands import lock
-from tests.cli.conftest import closed_url, kvraftctl
+from tests.cli.conftest import kvraftctl
 from tests.support.kvraftctl import LASTING, PLACES, Machines, finished
 from tests.support.scripted import Stub, http_response
+from tests.support.sockets import closed_url
 
 pytestmark = pytest.mark.ci
 

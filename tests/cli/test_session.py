@@ -16,11 +16,10 @@ from kvraft.lib.cli.errors import (
 from kvraft.lib.cli.http import Transport
 from kvraft.lib.cli.url import parse_url
 from kvraft_cli.session import Session
-from tests.cli.conftest import closed_url
 from tests.server.transport.authority import Authority
 from tests.support.kvraftctl import no_tls, session, transports
 from tests.support.scripted import Stub, by_path, http_response
-from tests.support.sockets import silent_address
+from tests.support.sockets import closed_url, silent_address
 
 pytestmark = pytest.mark.usefixtures("close_transports")
 

@@ -6,7 +6,8 @@ from kvraft.client.client import Client
 from kvraft.client.errors import KeyNotFound
 from kvraft.client.sync import SyncClient
 from kvraft_cli.mirror.engine import Mirror
-from tests.cli.conftest import closed_url, interrupt, kvraftctl
+from tests.cli.conftest import interrupt, kvraftctl
+from tests.support.sockets import closed_url
 
 
 def test_dry_run_writes_nothing_and_sync_once_copies_and_verifies(source, target):

@@ -8,7 +8,6 @@ from __future__ import annotations
 import itertools
 import os
 import random
-import socket
 import warnings
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -16,6 +15,7 @@ from typing import Any
 import pytest
 
 from jepsen_like.cluster.members import ETCD, KVRAFT, Cluster
+from tests.support.sockets import closed_url
 
 _numbers = itertools.count()
 
@@ -68,11 +68,8 @@ def url(server: Cluster) -> str:
 
 
 @pytest.fixture
-def refusing_url() -> Iterator[str]:
-    """The URL of a reserved port that refuses connections."""
-    with socket.socket() as taken:
-        taken.bind(("127.0.0.1", 0))
-        yield f"http://127.0.0.1:{taken.getsockname()[1]}"
+def refusing_url() -> str:
+    return closed_url()
 
 
 @pytest.fixture

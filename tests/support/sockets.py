@@ -2,14 +2,42 @@
 
 from __future__ import annotations
 
+import atexit
 import contextlib
 import os
 import socket
 from collections.abc import Iterator
 
+import pytest
+
 from kvraft.server.bootstrap.addresses import ListenGroup, bind_all
 
 ANY = "http://127.0.0.1:0"
+
+
+def _has_ipv6() -> bool:
+    try:
+        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
+    except OSError:
+        return False
+    return True
+
+
+needs_ipv6 = pytest.mark.skipif(not _has_ipv6(), reason="IPv6 is disabled: cannot listen at ::1")
+
+
+def closed_port() -> int:
+    """A port of 127.0.0.1 that refuses connections, and stays reserved until this process exits."""
+    # A connection holds the port, because macOS drops packets for a socket that is only bound.
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        holder = socket.create_connection(listener.getsockname(), source_address=("127.0.0.1", 0))
+        atexit.register(holder.close)
+        atexit.register(listener.accept()[0].close)
+    return holder.getsockname()[1]
+
+
+def closed_url() -> str:
+    return f"http://127.0.0.1:{closed_port()}"
 
 
 async def sockets_at(url: str) -> tuple[socket.socket, ...]:

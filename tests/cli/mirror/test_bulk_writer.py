@@ -10,8 +10,8 @@ from kvraft_cli.extra_command import open_pool
 from kvraft_cli.load_generator import make_server
 from kvraft_cli.mirror.bulk_writer import BulkWriter, put, refresh
 from kvraft_cli.mirror.tree import Entry
-from tests.cli.conftest import closed_url
 from tests.support.scripted import Scripted, breaks, responds
+from tests.support.sockets import closed_url
 
 pytestmark = pytest.mark.asyncio
 

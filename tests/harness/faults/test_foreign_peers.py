@@ -8,6 +8,7 @@ from jepsen_like.faults.foreign_peers import MISMATCH, NO_RESPONSE, call_as_peer
 from kvraft.server.transport.handshake import STATUS_REMOVED, Hello
 from tests.server.transport.members import CLUSTER, HELLO, PEER, SELF, FakeMember, listening
 from tests.support.loops import until
+from tests.support.sockets import closed_url
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(20)]
 
@@ -36,6 +37,4 @@ async def test_an_accepted_peer_delivers_its_frames() -> None:
 
 
 async def test_a_closed_port_is_not_a_rejection() -> None:
-    async with listening(FakeMember()) as port:
-        url = port.url
-    assert await call_as_peer(url, HELLO) == NO_RESPONSE
+    assert await call_as_peer(closed_url(), HELLO) == NO_RESPONSE

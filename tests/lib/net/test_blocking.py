@@ -7,7 +7,7 @@ import pytest
 
 from kvraft.lib.net import blocking
 from kvraft.lib.net.blocking import NoConnection, connect_first, interleave_families
-from tests.support.sockets import silent_address
+from tests.support.sockets import closed_port, silent_address
 
 TCP = (socket.SOCK_STREAM, socket.IPPROTO_TCP, "")
 
@@ -24,8 +24,7 @@ def listening():
 
 @pytest.fixture
 def refusing():
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return listener.getsockname()
+    return "127.0.0.1", closed_port()
 
 
 @pytest.fixture

@@ -10,6 +10,7 @@ import pytest
 from jepsen_like.cluster.members import free_ports
 from kvraft.server.bootstrap import addresses
 from kvraft.server.bootstrap.addresses import ListenGroup
+from tests.support.sockets import needs_ipv6
 
 NONLOCAL_IP = "192.0.2.7"  # reserved for documentation, so no machine has it
 
@@ -56,10 +57,12 @@ def listener_at(host, number):
 
 
 @pytest.mark.parametrize("host", ["", "0.0.0.0", "[::]"])
+@needs_ipv6
 def test_a_wildcard_serves_both_families(host, port):
     assert sorted(hosts_of(f"http://{host}:{port}")[0]) == ["0.0.0.0", "::"]
 
 
+@needs_ipv6
 def test_wildcard_skips_the_family_that_another_url_binds(port):
     any6, any4 = f"http://[::]:{port}", f"http://0.0.0.0:{port}"
     assert hosts_of(any6, any4) == [["::"], ["0.0.0.0"]]
@@ -85,7 +88,7 @@ def test_repeated_address_is_bound_once(port, names):
         ("http://0.0.0.0", "http://127.0.0.1"),
         ("http://127.0.0.1", "http://0.0.0.0"),
         ("http://", "http://127.0.0.1"),
-        ("http://[::]", "http://[::1]"),
+        pytest.param("http://[::]", "http://[::1]", marks=needs_ipv6),
     ],
 )
 def test_overlapping_urls_raise_address_in_use(one, other, port):
@@ -114,7 +117,7 @@ def test_host_name_binds_only_its_local_addresses(port, names):
         hosts_of(f"http://elsewhere:{port}")
 
 
-@pytest.mark.parametrize("busy", ["127.0.0.1", "::1"])
+@pytest.mark.parametrize("busy", ["127.0.0.1", pytest.param("::1", marks=needs_ipv6)])
 def test_bind_fails_if_any_address_of_the_host_is_in_use(busy, port, names):
     names["both"] = ["127.0.0.1", "::1"]
     with listener_at(busy, port):
@@ -126,6 +129,7 @@ def test_bind_fails_if_any_address_of_the_host_is_in_use(busy, port, names):
 
 
 @pytest.mark.linux
+@needs_ipv6
 def test_port_0_binds_the_same_port_on_all_addresses_of_a_host(names):
     names["both"] = ["127.0.0.1", "127.0.0.2", "::1"]
     (bound,) = asyncio.run(addresses.bind_all(ListenGroup(["http://both:0", "http://127.0.0.1:0"])))
@@ -179,6 +183,7 @@ def test_unknown_host_and_invalid_port_are_rejected(names):
 
 
 @pytest.mark.linux
+@needs_ipv6
 def test_ipv6_zone_is_passed_to_bind(port):
     with pytest.raises(OSError, match="lo") as caught:
         hosts_of(f"http://[fe80::1%25lo]:{port}")  # lo has no such address, but it is a zone

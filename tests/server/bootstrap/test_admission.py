@@ -13,9 +13,9 @@ from kvraft.server.bootstrap.admission import ADMISSION_ATTEMPTS, ADMISSION_TIME
 from kvraft.server.bootstrap.initial_state import open_member
 from kvraft.server.bootstrap.peer_documents import CALLERS_PATH
 from kvraft.server.bootstrap.running_cluster import JoinError
-from tests.cli.conftest import closed_url
 from tests.server.bootstrap.helpers import no_context, parsed
 from tests.support.scripted import Scripted, http_response, sends
+from tests.support.sockets import closed_url
 
 CLUSTER = 0xC1
 OWN_URL = closed_url()

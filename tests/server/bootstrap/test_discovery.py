@@ -32,6 +32,7 @@ from tests.server.bootstrap.helpers import shown
 from tests.server.discovery.world import World
 from tests.server.transport.authority import Authority
 from tests.support.scripted import Scripted, http_response, sends
+from tests.support.sockets import closed_port
 
 pytestmark = pytest.mark.asyncio
 FORWARD = object()
@@ -484,7 +485,7 @@ async def test_a_service_that_is_down_is_retried(world, logged):
     assert f"{retrying} 1m4s" in lines
 
 
-async def test_refused_connection_is_retried_with_backoff(logged, unused_tcp_port):
+async def test_refused_connection_is_retried_with_backoff(logged):
     class StopRetrying(Exception):
         pass
 
@@ -492,12 +493,13 @@ async def test_refused_connection_is_retried_with_backoff(logged, unused_tcp_por
         if len(sleeps.slept_s) == 3:
             raise StopRetrying
 
-    base = f"http://127.0.0.1:{unused_tcp_port}"
+    port = closed_port()
+    base = f"http://127.0.0.1:{port}"
     sleeps = Sleeps(stop)
     with pytest.raises(StopRetrying):
         await join(base + TOKEN_PATH, 0, timing=sleeps.timing)
     assert sleeps.slept_s == [2, 4, 8]
-    refused = f"dial tcp 127.0.0.1:{unused_tcp_port}: connect: connection refused"
+    refused = f"dial tcp 127.0.0.1:{port}: connect: connection refused"
     assert logged()[:2] == [
         f"E | discovery: error #0: {refused}",
         f"I | discovery: cluster status check: error connecting to {base}, retrying in 2s",

@@ -7,6 +7,7 @@ import time
 import pytest
 import trustme
 
+from jepsen_like.cluster.members import free_ports
 from kvraft.errors import DiskFull
 from kvraft.lib.clock import ManualClock
 from kvraft.lib.net.tls import TlsError
@@ -120,10 +121,7 @@ async def test_unresponsive_members_are_tried_last(member, tmp_path):
 
 
 async def test_own_address_is_excluded_from_the_endpoints(member, tmp_path):
-    reserved = await asyncio.start_server(lambda _reader, _writer: None, "127.0.0.1", 0)
-    port = reserved.sockets[0].getsockname()[1]
-    reserved.close()
-    await reserved.wait_closed()
+    (port,) = free_ports(1)
     member.client_urls = [f"http://localhost:{port}", member.url, "http://proxy.example:1"]
     flags = (
         *("--listen-client-urls", f"http://127.0.0.1:{port}"),

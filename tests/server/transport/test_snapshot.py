@@ -31,6 +31,7 @@ from tests.server.transport.members import (
     stream,
 )
 from tests.support.loops import until
+from tests.support.sockets import closed_url
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(20)]
 
@@ -82,8 +83,7 @@ async def test_wrong_cluster_or_recipient_is_rejected(port: Port, hello: Hello) 
 
 
 async def test_sending_to_a_closed_port_raises_os_error() -> None:
-    async with listening(FakeMember()) as port:
-        url = port.url
+    url = closed_url()
     with pytest.raises(OSError, match=r"[Cc]onnect"):
         await send_snapshot(urlsplit(url), HELLO, MESSAGE, stream(), encoder())
 

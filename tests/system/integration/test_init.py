@@ -1,7 +1,6 @@
 """Other programs accept the files of `kvraft init`, for IPv4, IPv6 and host names."""
 
 import shutil
-import socket
 import subprocess
 
 import grpc
@@ -9,6 +8,7 @@ import pytest
 
 from jepsen_like.cluster.members import wait_until
 from kvraft.tools.init.main import main as init
+from tests.support.sockets import needs_ipv6
 from tests.system.integration.init_site import running_site
 
 pytestmark = [pytest.mark.unix, pytest.mark.timeout(300)]
@@ -25,15 +25,12 @@ def site(tmp_path):
 
 @pytest.fixture
 def members(site, tmp_path):
-    try:
-        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
-    except OSError:
-        pytest.skip("no IPv6 here")
     with running_site(site, HOSTS, tmp_path) as made:
         yield made
 
 
 @pytest.mark.etcdctl
+@needs_ipv6
 def test_clients_accept_each_member_and_a_member_joins_again(site, members):
     ca, key, cert = (site / "admin" / name for name in ("ca.pem", "client.key", "client.pem"))
     tls = ["--cacert", ca, "--cert", cert, "--key", key]

@@ -28,9 +28,9 @@ from kvraft.server.bootstrap.process_kind import ProcessKind
 from kvraft.server.bootstrap.replica_builder import initial_entries, new_cluster
 from kvraft.tools.admin import check
 from kvraft.tools.admin.check import Severity
-from tests.cli.conftest import closed_url
 from tests.server.bootstrap.helpers import parsed
 from tests.server.transport.authority import FAR, LONG_AGO, OUTDATED, Authority
+from tests.support.sockets import closed_url
 
 OK, WARNING, ERROR = Severity.OK, Severity.WARNING, Severity.ERROR
 

@@ -30,12 +30,12 @@ from kvraft.server.bootstrap.replay import summarize_store
 from kvraft.server.runtime import backup
 from kvraft.tools.admin import commands as tools
 from kvraft.tools.admin import new_cluster
-from tests.cli.conftest import closed_url
 from tests.server import directories
 from tests.server.inprocess import running
 from tests.server.transport.authority import Authority
 from tests.support.admin import THREE, URLS, flipped, store_of
 from tests.support.scripted import Stub, breaks, by_path, http_response, responds, sends
+from tests.support.sockets import closed_url
 
 # --- the command lines ----------------------------------------------------------------------
 

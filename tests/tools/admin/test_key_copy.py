@@ -8,10 +8,10 @@ import pytest
 from kvraft.core.mvcc import messages as m
 from kvraft.core.store.request import Op, Request
 from kvraft.tools.admin.changes import walk
-from tests.cli.conftest import closed_url
 from tests.server.transport.authority import Authority
 from tests.server.v3.services import protect, serving
 from tests.support.scripted import Stub, http_response
+from tests.support.sockets import closed_url
 from tests.tools.admin.recorded import RecordedCluster
 
 pytestmark = [pytest.mark.ci, pytest.mark.usefixtures("quick_hashes")]

@@ -9,6 +9,7 @@ from contextlib import closing
 
 import pytest
 
+from jepsen_like.cluster.members import free_ports
 from kvraft.errors import KvraftError
 from kvraft.tools.dev import main
 from kvraft.tools.dev.settings import (
@@ -19,6 +20,7 @@ from kvraft.tools.dev.settings import (
     port_is_free,
 )
 from kvraft.tools.dev.terminal import Screen
+from tests.support.sockets import needs_ipv6
 
 
 def test_defaults_and_all_flags_are_parsed() -> None:
@@ -76,12 +78,12 @@ def test_default_client_ports_are_derived_from_the_first_port() -> None:
     assert default_ports(0, 3) == [0, 0, 0]
 
 
-@pytest.mark.parametrize("host", ["127.0.0.1", "", "::1"])
+@pytest.mark.parametrize("host", ["127.0.0.1", "", pytest.param("::1", marks=needs_ipv6)])
 @pytest.mark.linux
 def test_port_in_use_is_detected_and_its_process_named(host: str) -> None:
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    with closing(socket.create_server((host, 0), family=family)) as taken:
-        port = taken.getsockname()[1]
+    (port,) = free_ports(1)
+    with socket.create_server((host, port), family=family):
         assert not port_is_free(port)
         assert describe_listener(port).endswith(f" (process {os.getpid()})")
     assert port_is_free(port)
