@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from benchmarks.runner import MissingProgram, Option, Report, Servers, write_json
 from jepsen_like.cluster.members import ETCD, KVRAFT
+from jepsen_like.environment import hide_user_settings
 
 DEFAULT: Final = "workloads"
 # Without a name, these options select `compare`, which was the default up to 0.5.0.
@@ -73,6 +74,7 @@ def add_option(parser: argparse.ArgumentParser, name: str, option: Option) -> No
 
 
 def main(arguments: Sequence[str]) -> int:
+    hide_user_settings()
     default = "compare" if COMPARE_FLAGS & {word.split("=")[0] for word in arguments} else DEFAULT
     name, *words = arguments if arguments and arguments[0][:1] != "-" else (default, *arguments)
     listing = "\n".join(f"  {each:<18}{summary}" for each, summary in BENCHMARKS.items())

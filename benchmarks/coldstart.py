@@ -54,8 +54,7 @@ def run_once(words: Sequence[str], environment: dict[str, str]) -> dict[str, flo
 
 def measure(program: str, url: str, runs: int) -> dict[str, list[dict[str, float]]]:
     """Samples of each command; the first run, which fills caches, is left out."""
-    environment = {k: v for k, v in os.environ.items() if not k.startswith("ETCDCTL_")}
-    environment |= {"ETCDCTL_ENDPOINTS": url, "ETCDCTL_API": "2"}
+    environment = os.environ | {"ETCDCTL_ENDPOINTS": url, "ETCDCTL_API": "2"}
     samples = {}
     for name, words in reversed(COMMANDS.items()):
         run_once([program, *words], environment)

@@ -14,6 +14,7 @@ import sys
 import traceback
 from typing import Final
 
+from jepsen_like.environment import hide_user_settings
 from jepsen_like.options import (
     NO_VERDICT,
     PROGRAM,
@@ -91,6 +92,7 @@ examples:
 
 
 def main(arguments: list[str] | None = None) -> int:
+    hide_user_settings()
     words = sys.argv[1:] if arguments is None else arguments
     if not words:
         print(usage(), file=sys.stderr)

@@ -20,6 +20,7 @@ from typing import Any, Final
 import pytest
 
 from jepsen_like.cluster.members import Member
+from jepsen_like.environment import hide_user_settings
 from kvraft.lib import system
 from kvraft.testing.virtual import VirtualLoop
 from tests.support import forkserver, kvraftctl, tiers
@@ -31,6 +32,7 @@ pytest_plugins = ["tests.support.seeds"]
 
 LEFT_OUT: Final = pytest.StashKey[set[str]]()  # why tests were deselected
 
+hide_user_settings()
 forget_where_things_were_made()
 Member.launch = staticmethod(forkserver.start)
 

@@ -58,11 +58,9 @@ class Daemon(Process):
 
     def start(self) -> None:
         assert self.process is None, f"{self.name} is running"
-        own = ("FLEET", "FLANNEL", "CONFD", "ETCD")  # settings of the caller's shell
-        environment = {name: text for name, text in os.environ.items() if not name.startswith(own)}
         with self.log_file.open("ab") as log:
             self._log_begin = log.tell()
-            self.process = launch(self.command, log, environment | self._environment)
+            self.process = launch(self.command, log, os.environ | self._environment)
 
     def pause(self) -> None:
         os.kill(self.pid, signal.SIGSTOP)

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from jepsen_like.cluster import released
+from jepsen_like.environment import download_environment
 
 PLACE: Final = released.ROOT / "build" / "packages"
 DIST: Final = released.ROOT / "dist"
@@ -101,7 +102,7 @@ def _build(package: Package, place: Path) -> None:
     with tempfile.TemporaryDirectory(prefix="kvraft-package-") as work:
         source = Path(work) / "source"
         released.unpack(source, _commit(package), ())
-        pinned = str(source / PINNED)
+        pinned = (source / PINNED).as_uri()
         settings = {"TMPDIR": work, "PIP_CONSTRAINT": pinned, "PIP_BUILD_CONSTRAINT": pinned}
         settings["PIP_DISABLE_PIP_VERSION_CHECK"] = "1"
         if package.kind == "compiled":
@@ -114,7 +115,7 @@ def _quietly(command: tuple[str, ...], settings: dict[str, str]) -> None:
     """Run a tool, and kill it with its children if interrupted. Raises NotBuiltError."""
     with subprocess.Popen(
         command,
-        env=os.environ | settings,
+        env=download_environment() | settings,
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,

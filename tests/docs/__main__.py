@@ -8,6 +8,7 @@ import time
 from collections import Counter
 from pathlib import Path
 
+from jepsen_like.environment import hide_user_settings
 from tests.docs import flag_reference
 from tests.docs.playground import Playground
 from tests.docs.runner import ROOT, pages, run_page
@@ -21,6 +22,7 @@ def main() -> int:
     )
     parser.add_argument("pages", nargs="*", type=Path, metavar="PAGE", help="default: all")
     arguments = parser.parse_args()
+    hide_user_settings()
     chosen = [path.absolute() for path in arguments.pages] or pages()
     if arguments.update and flag_reference.PAGE in chosen:
         flag_reference.PAGE.write_text(flag_reference.page_text(), "utf-8")

@@ -6,6 +6,8 @@ import sys
 
 import pytest
 
+from tests.support.sockets import closed_url
+
 pytest_plugins = "pytester"
 pytestmark = [pytest.mark.ci, pytest.mark.timeout(100)]
 
@@ -147,6 +149,32 @@ def test_fixtures_work_in_all_test_styles_under_xdist(pytester: pytest.Pytester)
     pytester.makepyfile(STYLES)
     done = pytester.runpytest_subprocess("-W", "error", "-n", "2")
     done.assert_outcomes(passed=TESTS)
+
+
+OWN_SERVERS = """
+import http.client
+
+def test_server_and_cluster(kvraft_server, kvraft_cluster):
+    cluster = kvraft_cluster(1)
+    for client in (kvraft_server.client(), cluster.client()):
+        assert client.set("/a", "1").value == "1"
+        assert client.members()[0].name != "production"
+    connection = http.client.HTTPConnection(kvraft_server.host, kvraft_server.port)
+    connection.request("POST", "/v3/kv/range", '{"key": "YQ=="}')
+    assert connection.getresponse().status == 404
+"""
+
+
+def test_fixtures_ignore_the_variables_of_an_operator(
+    pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("ETCDCTL_ENDPOINTS", "ETCD_DISCOVERY", "http_proxy"):
+        monkeypatch.setenv(name, closed_url())
+    for name in ("ETCD_NAME", "ETCD_CONFIG_FILE", "ETCDCTL_CACERT", "ETCDCTL_USER"):
+        monkeypatch.setenv(name, "production")
+    monkeypatch.setenv("ETCD_ENABLE_V3", "true")
+    pytester.makepyfile(OWN_SERVERS)
+    pytester.runpytest_subprocess().assert_outcomes(passed=1)
 
 
 GRPC = r"""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -35,8 +34,6 @@ class Service(Member):
         port = port or free_ports(1)[0]
         super().__init__(command, name, directory, (port, port))
         self.url = self.client_url
-        unset = [f"--unset={key}" for key in os.environ if key.startswith("DISC_")]
-        self.prefix = ("env", *unset) if unset else ()
 
     def arguments(self) -> list[str]:
         return [*self.prefix, *self.command, "-a", self.url.removeprefix("http://"), "-h", self.url]

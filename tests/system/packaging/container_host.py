@@ -19,6 +19,7 @@ from typing import Final
 
 from jepsen_like.cluster.machines import NAMESPACES
 from jepsen_like.cluster.members import wait_until
+from jepsen_like.environment import download_environment
 from tests.system.packaging.containers import Shell
 from tests.system.packaging.debian import MIRROR, ROOT, SUITES
 
@@ -97,7 +98,8 @@ def missing() -> str:
 
 
 def _run(*words: str | Path) -> str:
-    done = subprocess.run(words, capture_output=True, text=True, check=False)
+    env = download_environment()
+    done = subprocess.run(words, env=env, capture_output=True, text=True, check=False)
     assert done.returncode == 0, f"{words}: {done.stdout[-3000:]}{done.stderr[-3000:]}"
     return done.stdout
 

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from jepsen_like.cluster import machines
+from jepsen_like.environment import download_environment
 
 ROOT: Final = Path(__file__).parents[3]
 MIRROR: Final = "http://deb.debian.org/debian"
@@ -67,7 +68,8 @@ def _unpack(base: Path, release: int) -> None:
 
 
 def _run(*words: str | Path) -> None:
-    done = subprocess.run(words, capture_output=True, text=True, check=False)
+    env = download_environment()
+    done = subprocess.run(words, env=env, capture_output=True, text=True, check=False)
     assert done.returncode == 0, f"{words}: {done.stdout[-2000:]}{done.stderr}"
 
 

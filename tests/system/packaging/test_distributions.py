@@ -24,6 +24,7 @@ import pytest
 import kvraft
 from jepsen_like.cluster import released
 from jepsen_like.cluster.members import wait_until
+from jepsen_like.environment import download_environment
 from tests.system.packaging import fleet_units
 from tests.system.packaging.debian import ROOT, SUITES, Debian, apt, missing, package, unpacked
 
@@ -215,9 +216,9 @@ def package_of_0_6(directory: Path) -> Path:
     """Build the package of 0.6.0 with its own script; the plain wheel has the same paths."""
     released.unpack(directory, released.RELEASES["0.6.0"], ())
     pip = (sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", ".")
-    subprocess.run(pip, cwd=directory, check=True)
+    subprocess.run(pip, cwd=directory, env=download_environment(), check=True)
     build = ("packaging/deb/build.sh", sys.executable, *directory.glob("*.whl"))
-    subprocess.run(build, cwd=directory, check=True)
+    subprocess.run(build, cwd=directory, env=download_environment(), check=True)
     return next(directory.glob("dist/kvraft_*.deb"))
 
 

@@ -173,11 +173,7 @@ class Side:
         )
 
     def _start(self, line: str, environment: Mapping[str, str] | None) -> Job:
-        kept = {
-            name: value
-            for name, value in os.environ.items()
-            if not name.startswith("ETCDCTL_") and not name.lower().endswith("_proxy")
-        }
+        kept = dict(os.environ)
         endpoints = ",".join(m.client_url for m in self.cluster.members if m.running)
         kept |= {"ETCDCTL_API": "2", "ETCDCTL_ENDPOINTS": endpoints, "LC_ALL": "C"}
         kept |= {name: self.expand(value) for name, value in (environment or {}).items()}
