@@ -16,9 +16,11 @@ SEED ?= 1
 RUNS ?= 2000
 # The duration of `make search`, and of all stages of `make jepsen`.
 MINUTES ?= 30
+# The usable cores, but at most four: a test process needs over 250 MB, and nproc does not see a
+# container's CPU quota. nproc would obey OMP_NUM_THREADS, and macOS has only getconf.
+CORES := $(or $(filter 1 2 3,$(shell OMP_NUM_THREADS= nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)),4)
 # Test processes: two per core, since most tests wait for members or clients. Quick tests do not,
 # and each process has to import all tests.
-CORES := $(shell getconf _NPROCESSORS_ONLN)
 JOBS ?= $(shell echo $$(( $(CORES) * 2 )))
 PYTEST = pytest -q -n $(JOBS) --dist worksteal
 # The compat mode adds a plain path; the default mode's import hook adds 10 ms to every start.
@@ -33,7 +35,7 @@ not_slow = -m "not ($$($(1)/bin/python -c \
     'from tests.support.tiers import SLOW_MARKERS; print(*SLOW_MARKERS, sep=" or ")'))"
 # The compiled build: the whole package with its library. PYTHONSAFEPATH hides the source tree.
 COMPILED := build/compiled
-ON_COMPILED := PYTHONSAFEPATH=1 PYTHONPATH=$(CURDIR)/$(COMPILED) $(BIN)/python
+ON_COMPILED := PYTHONSAFEPATH=1 PYTHONPATH="$(CURDIR)/$(COMPILED)" $(BIN)/python
 # The formatter and linter of the web UI; biome.json configures it.
 BIOME_VERSION := 2.6.11
 BIOME := build/biome-$(BIOME_VERSION)/node_modules/.bin/biome
@@ -125,13 +127,14 @@ help:
 # $(call install,DIRECTORY,PYTHON,REQUIREMENT). The lock serializes concurrent runs of make; the
 # shell's descriptor holds it. macOS has no flock command.
 # setuptools, which builds the package in an environment of its own, is pinned through
-# PIP_BUILD_CONSTRAINT; before pip 25.3, through PIP_CONSTRAINT.
+# PIP_BUILD_CONSTRAINT; before pip 25.3, through PIP_CONSTRAINT. The paths are relative, because
+# pip splits these variables at blanks.
 define install
 	@$(2) -c 'import sys; sys.exit(sys.version_info < (3, 11))' \
 	    || { echo "kvraft needs Python 3.11 or newer; say PYTHON=/path/to/it" >&2; exit 1; }
 	@exec 9<Makefile && $(2) -c 'import fcntl; fcntl.flock(9, fcntl.LOCK_EX)' \
 	    && $(2) -m venv $(1) \
-	    && PIP_CONSTRAINT=$(CURDIR)/constraints.txt PIP_BUILD_CONSTRAINT=$(CURDIR)/constraints.txt \
+	    && PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt \
 	    $(1)/bin/python -m pip install --quiet --disable-pip-version-check $(EDITABLE) '$(3)'
 endef
 
@@ -175,6 +178,9 @@ check: lint ## lint, type-check and test the changes since main; a minute
 
 # A laptop may lack root, npm or Debian's programs; .ci/run is stricter.
 ci: ALLOW ?= $(CI_PARTS)
+# The quick tests must ignore an operator's variables. No server can listen at port 0.
+ci: export OPERATOR_VARIABLES := ETCD_ENABLE_V3=true ETCDCTL_USER=operator:secret \
+    $(addsuffix =http://127.0.0.1:0,ETCDCTL_ENDPOINTS FLEETCTL_ENDPOINT http_proxy https_proxy)
 ci: $(READY) ## `make test`, then all other required checks, also on the compiled build; 22 minutes
 	@$(RUN_PARTS) $(CI_PARTS) --allow $(ALLOW) $(ARGS)
 
@@ -216,7 +222,7 @@ layering: lint
 test-quick: JOBS = $(CORES)
 test-quick: $(READY)
 	@echo "--- pytest: the quick tests"
-	@$(BIN)/$(PYTEST) --tier quick $(ARGS)
+	@$(OPERATOR_VARIABLES) $(BIN)/$(PYTEST) --tier quick $(ARGS)
 
 test-ci: $(READY)
 	@.ci/install ci
@@ -254,11 +260,11 @@ examples: $(READY)
 test-slow: $(READY)
 	$(BIN)/$(PYTEST) --slow $(ARGS)
 
-# $(call python,VERSION): the interpreter's path, or empty. Also finds inactive pyenv versions,
-# and those of `make install-pythons`.
-python = $(firstword $(shell python$(1) -c 'import sys; print(sys.executable)' 2>/dev/null) \
-    $(wildcard $(shell pyenv root 2>/dev/null)/versions/$(1).*/bin/python$(1)) \
-    $(shell test -e build/python-$(1)/.ready && echo "$(CURDIR)/build/python-$(1)/bin/python"))
+# $(call python,VERSION): the interpreter's path as a shell word, or empty. Also finds inactive
+# pyenv versions, and those of `make install-pythons`.
+python = $(or $(shell python$(1) -c 'import shlex, sys; print(shlex.quote(sys.executable))' 2>/dev/null), \
+    $(firstword $(wildcard $(shell pyenv root 2>/dev/null)/versions/$(1).*/bin/python$(1))), \
+    $(shell test -e build/python-$(1)/.ready && echo build/python-$(1)/bin/python))
 
 # Installs the missing versions from conda-forge.
 MISSING_PYTHONS = $(strip $(foreach version,$(OLD_PYTHON) $(PYTHONS),$(if $(call python,$(version)),,$(version))))
@@ -347,8 +353,8 @@ $(COMPILED)/.ready: $(READY) setup.py $(shell find kvraft kvraft_cli -type f ! -
 # The tests of every module that setup.py lists, and the simulator, on the compiled build.
 compiled: library
 	@$(ON_COMPILED) -m kvraft --version | grep '(compiled build)'
-	@$(ON_COMPILED) -m jepsen_like sim --seed 1 --runs 20
-	@$(ON_COMPILED) -m jepsen_like sim --v3 --seed 1 --runs 20
+	@$(ON_COMPILED) -m jepsen_like sim --seed 1 --runs 20 --jobs $(CORES)
+	@$(ON_COMPILED) -m jepsen_like sim --v3 --seed 1 --runs 20 --jobs $(CORES)
 	@echo "--- pytest on the compiled build"
 	@tests=$$($(BIN)/python -m tests.support.compiled) \
 	    && $(ON_COMPILED) -m $(PYTEST) -rfE $(call not_slow,$(VENV)) $$tests $(ARGS)
@@ -443,15 +449,15 @@ sim-layers: $(READY)
 
 # The simulators in `make ci`.
 sim-fixed: $(READY)
-	$(BIN)/python -m jepsen_like sim --seed 1 --runs 50
-	$(BIN)/python -m jepsen_like sim --v3 --seed 1 --runs 30
-	$(BIN)/python -m jepsen_like sim-layers --seed 1 --runs 50
+	$(BIN)/python -m jepsen_like sim --seed 1 --runs 50 --jobs $(CORES)
+	$(BIN)/python -m jepsen_like sim --v3 --seed 1 --runs 30 --jobs $(CORES)
+	$(BIN)/python -m jepsen_like sim-layers --seed 1 --runs 50 --jobs $(CORES)
 
 # The simulators in `make nightly`.
 sim-nightly: $(READY)
-	$(BIN)/python -m jepsen_like sim --seed 1001 --runs 160
-	$(BIN)/python -m jepsen_like sim --v3 --seed 1001 --runs 100
-	$(BIN)/python -m jepsen_like sim-layers --seed 1001 --runs 600
+	$(BIN)/python -m jepsen_like sim --seed 1001 --runs 160 --jobs $(CORES)
+	$(BIN)/python -m jepsen_like sim --v3 --seed 1001 --runs 100 --jobs $(CORES)
+	$(BIN)/python -m jepsen_like sim-layers --seed 1001 --runs 600 --jobs $(CORES)
 
 # Each seed must have the same trace on both builds.
 same-traces: library
@@ -498,7 +504,7 @@ fuzz-import: $(READY)
 
 # Injects known bugs, and checks that each is caught; 2 minutes.
 mutants: $(READY)
-	$(BIN)/python -m jepsen_like mutants $(ARGS)
+	$(BIN)/python -m jepsen_like mutants --jobs $(CORES) $(ARGS)
 
 # Generates the mutants of MODULE, one or more source files; ARGS=--survivors tries only those again.
 mutation: $(READY) $(MUTATOR)/.ready

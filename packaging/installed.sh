@@ -16,7 +16,7 @@ for python in "$@"; do
         echo "--- pytest on $(basename "$wheel"), Python ${version/3/3.}"
         "$python" -m venv --clear "$place"
         "$place/bin/pip" install --quiet --disable-pip-version-check -c constraints.txt \
-            "kvraft[confd] @ file://$PWD/$wheel" "${tools[@]}"
+            "${wheel}[confd]" "${tools[@]}"
         tests=("${both[@]}")
         [[ $wheel != *-py3-none-any.whl ]] || tests+=("${plain[@]}")
         # Import the installed package instead of the source tree.

@@ -10,7 +10,8 @@ place=$(mktemp -d)
 trap 'jobs -p | xargs -r kill; rm -rf "$place"' EXIT
 trap 'echo "$0: line $LINENO failed with status $?: $BASH_COMMAND" >&2' ERR
 export PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_QUIET=1
-export PIP_CONSTRAINT=$PWD/constraints.txt PIP_BUILD_CONSTRAINT=$PWD/constraints.txt
+# The paths are relative, because pip splits these variables at blanks.
+export PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt
 
 say() { printf -- '--- %s\n' "$*"; }
 

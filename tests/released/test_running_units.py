@@ -86,7 +86,7 @@ def unit_files(tmp_path: Path, site: Path, gate: Path) -> dict[str, UnitFile]:
             unit=f"{after}\nConditionPathExists=!{flag}",
         ),
         "notifying": service(
-            "Type=notify", f"ExecStart={sys.executable} {tmp_path}/ready.py", unit=after
+            "Type=notify", f'ExecStart="{sys.executable}" {tmp_path}/ready.py', unit=after
         ),
         "isolated": service(
             f"ExecStart=/bin/sh -c 'test -w {site} || echo read-only'",

@@ -48,7 +48,7 @@ pytestmark = [
 def run(*words: str | Path, cwd: Path = ROOT) -> str:
     """The output of a command; the errors of one that fails are shown."""
     # Hide a git hook's repository and the source tree, so that neither is used by mistake.
-    left_out = ("GIT_", "PYTHONPATH", "ETCD", "PIP_")
+    left_out = ("GIT_", "PYTHONPATH", "MAKE", "PIP_")
     environ = {k: v for k, v in os.environ.items() if not k.startswith(left_out)}
     done = subprocess.run(words, cwd=cwd, env=environ, capture_output=True, text=True, check=False)
     assert done.returncode == 0, f"{words}: {done.stdout}{done.stderr}"
@@ -93,8 +93,10 @@ def serves(programs: Path, directory: Path) -> None:
         assert run(*ctl, "get", "/greeting", cwd=directory) == "hello\n"
 
 
-def test_sdist_and_wheel_are_complete_and_the_wheel_works(repository: Path, tmp_path: Path) -> None:
-    source = tmp_path / "source"
+def test_sdist_and_wheel_are_complete_and_the_wheel_and_make_run_work(
+    repository: Path, tmp_path: Path
+) -> None:
+    source = tmp_path / "My Projects" / "kvraft"
     run("git", "clone", "--quiet", repository, source)
     kept = set(run("git", "ls-files", cwd=source).splitlines())
     old = source / "build" / "lib" / "kvraft" / "gone.py"  # of an earlier version
@@ -126,6 +128,11 @@ def test_sdist_and_wheel_are_complete_and_the_wheel_works(repository: Path, tmp_
     (tmp_path / "old_paths.py").write_text(OLD_PATHS)
     run(programs / "python", "-W", "error", "old_paths.py", cwd=tmp_path)
     run(programs / "python", "-m", "mypy", "--strict", "old_paths.py", cwd=tmp_path)
+
+    # `make run` installs the clone. In pip's variable, 0 turns the build isolation off.
+    offline = ("PIP_NO_INDEX=1", "PIP_NO_DEPS=1", "PIP_NO_BUILD_ISOLATION=0")
+    python = (f"PYTHON='{sys.executable}'", f"PYTHONPATH={tmp_path}/new/there-already")
+    assert "usage: kvraft dev" in run("make", "run", "ARGS=--help", *offline, *python, cwd=source)
 
 
 @pytest.mark.slow

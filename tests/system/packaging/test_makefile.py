@@ -53,6 +53,17 @@ def test_run_serves_v3_at_a_follower_and_passes_arguments_on() -> None:
     assert command in make("-n", "run", "ARGS=--nodes 5").stdout
 
 
+@pytest.mark.parametrize(("usable", "workers"), [(2, 2), (64, 4)])
+def test_quick_tests_use_the_usable_cores_but_at_most_four(
+    usable: int, workers: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for program, cores in (("nproc", usable), ("getconf", 64)):
+        (tmp_path / program).write_text(f"#!/bin/sh\necho {cores}\n")
+        (tmp_path / program).chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    assert f"pytest -q -n {workers} " in make("-n", "test-quick").stdout
+
+
 def test_help_lists_10_to_16_targets() -> None:
     assert 10 <= make("help").stdout.count("\n  make ") <= 16
 
@@ -120,7 +131,7 @@ def test_ci_script_overrides_the_local_default(
 def test_nightly_runs_the_compiled_selection_on_the_library_and_python_of_the_archive() -> None:
     assert "archive-compiled" in parts_and_allowed("nightly")[0]
     commands = make("-n", "archive-compiled").stdout
-    on_archive = r"PYTHONPATH=\S+/build/archive/library \S+-archive-3\.\d+/bin/python -m (\S+)"
+    on_archive = r'PYTHONPATH="[^"]+/build/archive/library" \S+-archive-3\.\d+/bin/python -m (\S+)'
     programs = {"kvraft", "jepsen_like", "pytest", "tests.support.traces"}
     assert set(re.findall(on_archive, commands)) == programs
     assert "setup.py" not in commands  # which would compile a second library
