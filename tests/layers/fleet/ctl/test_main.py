@@ -146,10 +146,11 @@ def test_completion_script_has_valid_syntax(shell):
     result = fleetctl(FakeFleet(), "completion", shell)
     assert result.code == 0
     assert "drain" in result.out
-    if shutil.which(shell):
-        script = result.out.encode()
-        read = subprocess.run([shell, "-n"], input=script, capture_output=True, check=False)
-        assert (read.returncode, read.stderr) == (0, b"")
+    if shutil.which(shell) is None:
+        pytest.skip(f"{shell} is not installed")
+    script = result.out.encode()
+    read = subprocess.run([shell, "-n"], input=script, capture_output=True, check=False)
+    assert (read.returncode, read.stderr) == (0, b"")
 
 
 def test_completion_rejects_unknown_shell():
