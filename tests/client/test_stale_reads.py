@@ -92,3 +92,14 @@ def test_scan_returns_the_current_value() -> None:
     ):
         client.scan("/d", lambda: body.extend)
     assert b'"new"' in body
+
+
+def test_watch_starts_with_the_current_value() -> None:
+    with (
+        lagging_member("/d", "/d/a", stale="old", current="new") as member,
+        SyncClient(member.url) as client,
+        client.watch("/d", recursive=True, initial=True) as changes,
+    ):
+        directory = next(changes).node
+    assert directory is not None
+    assert [file.value for file in directory.nodes] == ["new"]
