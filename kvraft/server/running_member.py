@@ -12,6 +12,7 @@ import asyncio
 import random
 import socket
 from collections.abc import Callable
+from contextlib import suppress
 from functools import cache, partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -30,6 +31,7 @@ from kvraft.server.bootstrap.retention import retained_snapshots
 from kvraft.server.bootstrap.settings import ServerSettings, V3Config
 from kvraft.server.bootstrap.shared_settings import differences, shared_settings
 from kvraft.server.http.listener import Listener, listen
+from kvraft.server.monitoring.diagnostics import measure_disk_space
 from kvraft.server.monitoring.status import RaftStatus, status_of
 from kvraft.server.runtime.disk_queue import AdaptiveQueue, MakeQueue, ThreadQueue
 from kvraft.server.runtime.member import Member
@@ -54,6 +56,8 @@ SLOW_STOP_S: Final = 2
 FIRST_COMPARISON_S: Final = 5
 # Later comparisons are this far apart, because each opens a connection to each reachable member.
 COMPARISON_INTERVAL_S: Final = 60
+# Free disk space is measured at this interval, which is shorter than usual scrape intervals.
+DISK_SPACE_REFRESH_S: Final = 5
 
 
 class MemberConfig(NamedTuple):
@@ -207,8 +211,23 @@ class RunningMember:
         if self._follow_up is not None:
             self._tasks.append(logged_task(self._follow_up(self.member), "startup follow-up"))
         self._tasks.append(logged_task(self._compare_settings(), "settings comparison"))
-        measuring = self.member.diagnostics.measure_disk_space(self._disk_directories)
-        self._tasks.append(logged_task(measuring, "disk space measurement"))
+        if self._disk_directories:
+            self._tasks.append(logged_task(self._measure_disk_space(), "disk space measurement"))
+
+    async def _measure_disk_space(self) -> None:
+        """Keep the metrics of disk space current. Neither a scrape nor a stop waits for a hang."""
+        # The default executor would block the exit of the process, and ends with the main thread.
+        queue = ThreadQueue(asyncio.get_running_loop(), "kvraft-disk-space")
+        measure = partial(measure_disk_space, self._disk_directories)
+        try:
+            while True:
+                self.member.metrics.disk_space = await queue.run(measure)
+                await asyncio.sleep(DISK_SPACE_REFRESH_S)
+        except asyncio.CancelledError:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(SLOW_STOP_S):
+                    await queue.close()
+            raise
 
     async def _compare_settings(self) -> None:
         """Warn once about each setting that differs on another member."""

@@ -14,7 +14,7 @@ from contextlib import suppress
 from functools import partial
 from importlib import import_module
 from types import ModuleType
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from kvraft.core.ids import format_id
 from kvraft.core.raft.progress import ProgressState
@@ -32,9 +32,6 @@ if TYPE_CHECKING:
     from kvraft.server.monitoring.metrics import Metrics
     from kvraft.server.monitoring.peer_stats import PeerStats
     from kvraft.server.transport.hub import PeerLinks
-
-# Free disk space is measured at this interval, which is shorter than usual scrape intervals.
-DISK_SPACE_REFRESH_S: Final = 5
 
 _PROGRESS_STATE_NAMES = {
     ProgressState.PROBE: "ProgressStateProbe",
@@ -109,12 +106,6 @@ class MemberDiagnostics:
             self._families_module = loading.result()
             self.metrics(http, done)
 
-    async def measure_disk_space(self, directories: dict[str, str]) -> None:
-        """Keep the metrics of disk space current. A scrape must not wait for a disk that hangs."""
-        while directories:
-            self._parts.metrics.disk_space = await asyncio.to_thread(_disk_space, directories)
-            await asyncio.sleep(DISK_SPACE_REFRESH_S)
-
     def variables(self) -> dict[str, object]:
         return {
             "cmdline": [without_credentials(word) for word in sys.orig_argv],
@@ -171,7 +162,8 @@ def _deliver(done: Callable[[bytes], None], formatting: asyncio.Future[bytes]) -
         done(formatting.result())
 
 
-def _disk_space(directories: dict[str, str]) -> dict[str, DiskSpace]:
+def measure_disk_space(directories: dict[str, str]) -> dict[str, DiskSpace]:
+    """Return the space of each directory by its name. This blocks while a disk hangs."""
     found = {}
     for name, path in directories.items():
         # The storage reports a directory that has failed or disappeared.
