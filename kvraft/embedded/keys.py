@@ -11,7 +11,7 @@ import asyncio
 from abc import abstractmethod
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from kvraft.client import requests
 from kvraft.client.codec import KEYS
@@ -42,6 +42,8 @@ if TYPE_CHECKING:
 
 _KEYS_PREFIX_LENGTH = len(KEYS)
 
+T = TypeVar("T")
+
 
 class DirectKeys(KeyMethods):
     """Implements `get`, `watch` and, through `_perform`, all writes."""
@@ -52,6 +54,17 @@ class DirectKeys(KeyMethods):
         # it is 0.
         self._parent_pid = 0
         self._loop: asyncio.AbstractEventLoop | None = None  # of the latest start
+        self._waiting_calls: set[Callable[[Unavailable], None]] = set()  # see `_wait_for`
+
+    async def _wait_for(self, done: asyncio.Future[T], deliver: Callable[[Unavailable], None]) -> T:
+        """Wait until the member calls `deliver`. A failed node calls it too, because an interrupt
+        may have come after the member forgot the request, and before it delivered the outcome.
+        """
+        self._waiting_calls.add(deliver)
+        try:
+            return await done
+        finally:
+            self._waiting_calls.discard(deliver)
 
     def _reject_fork(self) -> None:
         reject_fork(self._parent_pid)
@@ -141,7 +154,7 @@ class DirectKeys(KeyMethods):
         keys = running.client_port.keys
         handler = {"PUT": keys.put, "POST": keys.post, "DELETE": keys.delete}[method]
         handler(clean(path), params, pending)
-        return await pending.result
+        return await self._wait_for(pending.result, pending.on_write)
 
     async def _wait_caught_up(self, kind: type[ClientError]) -> None:
         """Wait until the member has caught up after its start. Raises `kind` if it does not."""
@@ -154,8 +167,9 @@ class DirectKeys(KeyMethods):
     async def _read_barrier(self) -> None:
         """Wait until everything that was written before is applied here. Raises ReadFailed."""
         done: asyncio.Future[Unavailable | None] = asyncio.get_running_loop().create_future()
-        self._member_for_barrier().member.read_barrier(partial(set_result_if_pending, done))
-        problem = await done
+        deliver = partial(set_result_if_pending, done)
+        self._member_for_barrier().member.read_barrier(deliver)
+        problem = await self._wait_for(done, deliver)
         if problem is not None:
             raise ReadFailed(problem.cause)
 

@@ -11,6 +11,7 @@ import contextlib
 import logging
 import os
 from collections.abc import Callable, Coroutine, Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, Unpack, cast
 from weakref import WeakSet
 
@@ -25,6 +26,7 @@ from kvraft.core.replica.outcomes import (
     MemberInfo,
     Unavailable,
 )
+from kvraft.core.replica.replica import STOPPED
 from kvraft.core.store.machine import Applied, Machine, MachineFailed
 from kvraft.embedded.errors import (
     BarrierTimeout,
@@ -54,6 +56,7 @@ from kvraft.embedded.settings import (
 from kvraft.embedded.startup import NodeStarter, Sockets, join_data
 from kvraft.lib import system
 from kvraft.lib.versions import SERVER_VERSION
+from kvraft.server.runtime.member import HEALTH_TIMEOUT_MS
 
 if TYPE_CHECKING:
     import typing_extensions
@@ -366,6 +369,8 @@ class Node(DirectKeys, Generic[M]):
         if running is None:
             return
         running.abort()
+        for deliver in list(self._waiting_calls):
+            deliver(Unavailable(STOPPED, definite=False))
         self._notify_watches()
         is_voter = self._member_id in running.status().voters
         if isinstance(error, MachineFailed) and self._starter.is_joining and not is_voter:
@@ -386,8 +391,9 @@ class Node(DirectKeys, Generic[M]):
     @property
     def running_member(self) -> RunningMember:
         """See `DirectKeys.running_member`. Raises NodeFailed or NodeStopped."""
-        if self._failed is not None:
-            raise NodeFailed(f"node {self.name!r} has failed: {self._failed}") from self._failed
+        if (error := self._failed) is not None:
+            cause = error if isinstance(error, Exception) else f"it was interrupted by {error!r}"
+            raise NodeFailed(f"node {self.name!r} has failed: {cause}") from error
         if self._running_member is None:
             self._reject_fork()
             raise NodeStopped(f"node {self.name!r} is not running")
@@ -503,10 +509,9 @@ class Node(DirectKeys, Generic[M]):
         Raises MembershipError if the change is rejected, DidNotHappen, or OutcomeUnknown.
         """
         done: asyncio.Future[ChangeOutcome] = asyncio.get_running_loop().create_future()
-        self._member_on_this_loop().member.change_membership(
-            change, lambda outcome: set_result_if_pending(done, outcome)
-        )
-        outcome = await done
+        deliver = partial(set_result_if_pending, done)
+        self._member_on_this_loop().member.change_membership(change, deliver)
+        outcome = await self._wait_for(done, deliver)
         if isinstance(outcome, MemberChangeError):
             raise MembershipError(0, outcome.text or outcome.reason.name.lower())
         if isinstance(outcome, Unavailable):
@@ -561,9 +566,16 @@ class Node(DirectKeys, Generic[M]):
     @yields_before_retry
     async def health(self) -> bool:
         """Return whether a linearizable read succeeds within a second."""
-        result: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
-        member = self._member_for_barrier().member
-        member.health(lambda healthy: set_result_if_pending(result, healthy))
+        loop, running = asyncio.get_running_loop(), self.running_member
+        if loop is not self._loop and not running.replica.is_fresh():
+            assert self._loop is not None, "the node has been started"
+            check = asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self.health(), self._loop))
+            try:
+                return await asyncio.wait_for(check, HEALTH_TIMEOUT_MS / 1000)
+            except TimeoutError:
+                return False
+        result: asyncio.Future[bool] = loop.create_future()
+        running.member.health(partial(set_result_if_pending, result))
         return await result
 
     async def version(self) -> dict[str, Any]:
@@ -626,7 +638,7 @@ class Node(DirectKeys, Generic[M]):
                 self._apply_errors.report(outcome)  # the caller was cancelled
 
         running.member.submit(payload, deliver)
-        outcome = await done
+        outcome = await self._wait_for(done, deliver)
         if isinstance(outcome, Unavailable):
             raise self.unavailable(outcome)
         if outcome.error is not None:

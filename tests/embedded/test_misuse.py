@@ -49,9 +49,20 @@ async def test_quorum_reads_from_another_event_loop_work_only_at_a_sole_member()
         assert await on_another_loop(node.health())
     async with kvraft.Cluster(2) as cluster:
         node = cluster.nodes[0]
-        for call in (node.read_barrier, node.health, node.leave):
+        for call in (node.read_barrier, node.leave):
             with pytest.raises(RuntimeError, match="belongs to the event loop"):
                 await on_another_loop(call())
+
+
+async def test_health_can_be_checked_from_another_event_loop(monkeypatch):
+    async with kvraft.Cluster(2) as cluster:
+        node, other = cluster.nodes
+        # A check fails if a busy machine delays it by a second.
+        while not await on_another_loop(node.health()):
+            pass
+        await other.kill()
+        monkeypatch.setattr("kvraft.embedded.node.HEALTH_TIMEOUT_MS", 10)
+        assert await on_another_loop(node.health()) is False
 
 
 async def test_stopped_node_can_start_on_another_event_loop():

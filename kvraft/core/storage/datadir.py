@@ -35,7 +35,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from itertools import count
 from threading import Lock
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, ParamSpec
 
 from kvraft.core.raft.entry import Entry, HardState, SnapshotMeta
 from kvraft.core.storage import advice, recover, snapshots, wal
@@ -119,6 +119,9 @@ class Recovered(NamedTuple):
     def evicted(self) -> recover.Evicted | None:
         """The entries that `Storage.open` has left on the disk, if it was asked to."""
         return self.entries.evicted if isinstance(self.entries, recover.LogTail) else None
+
+
+_P = ParamSpec("_P")
 
 
 class Paths(NamedTuple):
@@ -347,8 +350,19 @@ class Storage:
 
         DiskFull: nothing has changed, may be called again. DiskFailed: the process must exit.
         """
+        self._write_log(self._wal.save, hard_state, entries, sync)
+
+    def _write_log(self, write: Callable[_P, None], *args: _P.args, **kwargs: _P.kwargs) -> None:
         with self._mutex:
-            self._wal.save(hard_state, entries, sync)
+            try:
+                write(*args, **kwargs)
+            except (StorageError, ValueError):
+                raise
+            except BaseException as error:
+                # After an interrupt, the writer's position may not match its file. Another write,
+                # or the truncation in `close`, would then corrupt the log.
+                self._wal.reject_writes(f"{self._wal.path}: a write was interrupted by {error!r}")
+                raise
 
     def snapshot_writer(self, meta: SnapshotMeta) -> SnapshotWriter:
         """Begin to write a local or received snapshot."""
@@ -365,8 +379,7 @@ class Storage:
 
     def adopt_received(self, meta: SnapshotMeta) -> None:
         """Replace the log by a received snapshot that has been sealed."""
-        with self._mutex:
-            self._wal.record_snapshot(meta, adopted=True)
+        self._write_log(self._wal.record_snapshot, meta, adopted=True)
 
     def read_snapshot(self, meta: SnapshotMeta) -> Iterator[bytes]:
         """Yield the chunks of a snapshot, each verified; raises Corrupt."""
@@ -476,8 +489,7 @@ class Storage:
     def _commit_snapshot(self, file: snapshots.SnapshotFile) -> None:
         file.finish()
         try:
-            with self._mutex:
-                self._wal.record_snapshot(file.meta, adopted=False)
+            self._write_log(self._wal.record_snapshot, file.meta, adopted=False)
         except DiskFull:
             # A snapshot that the log has not recorded only takes space: the next start ignores it.
             with disk_errors(file.path):

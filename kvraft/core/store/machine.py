@@ -211,14 +211,17 @@ class SnapshotParts:
             )
         except StopIteration:
             pass
-        except Exception as error:
-            # Save the error for the snapshot's readers. The caller may be `detach`, which runs
-            # before a command and must not fail.
+        except BaseException as error:
+            # Save the error for the snapshot's readers, to which an interrupted generator would
+            # look complete. The caller may be `detach`, which runs before a command and must not
+            # fail.
             self._problem = self._failure(error)
+            if not isinstance(error, Exception):
+                raise
         self._unread = None
         self.is_live = False
 
-    def _failure(self, error: Exception) -> str:
+    def _failure(self, error: BaseException) -> str:
         return f"{self._method} of the state machine failed: {error!r}"
 
 

@@ -11,7 +11,7 @@ import logging
 import os
 import signal
 import sys
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 
 from kvraft.lib import limits, system
@@ -74,6 +74,19 @@ def report_failure(task: asyncio.Task[None], on_fatal: Callable[[BaseException],
             on_fatal(error)
 
     task.add_done_callback(on_done)
+
+
+@contextlib.contextmanager
+def fatal_errors(on_fatal: Callable[[BaseException], None]) -> Iterator[None]:
+    """Pass any exception to `on_fatal` before it propagates, for a change that must be complete.
+
+    A signal handler can raise anywhere, and `report_failure` would let other callbacks run first.
+    """
+    try:
+        yield
+    except BaseException as error:
+        on_fatal(error)
+        raise
 
 
 def log_formatter(log_format: str, environ: Mapping[str, str]) -> LineFormatter:

@@ -407,10 +407,12 @@ class HttpConnection(Exchange, asyncio.Protocol):
                 data = self._headers_without_upgrade() + data[upgrade.args[0] :]
             except HttpParserCallbackError as error:
                 report_exhaustion(error)
-                log.error(
-                    "unexpected error while serving a request", exc_info=error.__context__ or error
-                )
                 self.abort()
+                cause = error.__context__ or error
+                # The parser also wraps an interrupt, which belongs to the embedding application.
+                if not isinstance(cause, Exception):
+                    raise cause from None
+                log.error("unexpected error while serving a request", exc_info=cause)
                 return
             except HttpParserError:
                 self._reject_and_close(BAD_REQUEST if self._rejection is None else self._rejection)

@@ -32,7 +32,7 @@ from kvraft.core.replica.digests import (
 from kvraft.core.store import limits as store_limits
 from kvraft.errors import StorageError
 from kvraft.lib.program.logs import DedupLogger, logger
-from kvraft.lib.program.process import report_failure
+from kvraft.lib.program.process import fatal_errors, report_failure
 from kvraft.server.monitoring.status import status_of
 from kvraft.server.runtime.frames import CHECK_DIGEST_BYTES
 
@@ -196,8 +196,9 @@ class CorruptionCheck:
         number = self._random.getrandbits(63)
         comparison = self._comparison = _Comparison(number, status.term, expected)
         try:
-            if not self._replica.propose_check(number):
-                return None
+            with fatal_errors(self._on_fatal):
+                if not self._replica.propose_check(number):
+                    return None
             self._wake()
             await comparison.wait()
         finally:

@@ -3,7 +3,8 @@
 The driver passes every input (frames, requests, ticks, finished disk jobs) to the replica, and
 schedules its work for the end of the event loop iteration. `ReadyLoop` owns the order of that work.
 This module owns ticks, pausing, stopping, and notifying the rest of the member. Any exception in
-the Ready loop or in a task of the driver stops the member through `on_fatal`.
+the Ready loop or in a task of the driver stops the member through `on_fatal`. That includes an
+interrupt from a signal handler of an embedding application, which leaves a step half done.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from kvraft.core.store.machine import declares_copy
 from kvraft.errors import DataLost
 from kvraft.lib.go.durations import go_duration
 from kvraft.lib.program.logs import logger
-from kvraft.lib.program.process import report_failure
+from kvraft.lib.program.process import fatal_errors, report_failure
 from kvraft.server.runtime.commit_delay import CommitDelay
 from kvraft.server.runtime.disk_queue import MakeQueue
 from kvraft.server.runtime.slow_readers import SlowReaders
@@ -145,7 +146,8 @@ class Driver:
         core = self._replica.core
         if self._halted or core.role is not Role.LEADER or len(core.membership.voters) < 2:
             return
-        self._replica.transfer_leadership(to)
+        with fatal_errors(self.fail):
+            self._replica.transfer_leadership(to)
         self.wake()
         deadline = self._loop.time() + self._tick_s * self._replica.settings.election_ticks
         # The core has no events; this lasts a few milliseconds, once in a process.
@@ -217,8 +219,8 @@ class Driver:
             self._stats.record_received(frames)
             for frame in frames:
                 self._replica.receive(frame)
-        except Exception as error:
-            self.fail(error)
+        except BaseException as error:
+            _fail_step(self.fail, error)
         self.wake()
 
     def receive_snapshot(self, message: InstallSnapshot, store: Store | None) -> None:
@@ -236,8 +238,8 @@ class Driver:
                 self._replica.receive_snapshot(message, store)
             elif self._replica.snapshots.receive_stored(message):
                 self._spawn(self._loader.load(message.meta))
-        except Exception as error:
-            self.fail(error)
+        except BaseException as error:
+            _fail_step(self.fail, error)
         self.wake()
 
     def fail(self, error: BaseException) -> None:
@@ -245,11 +247,11 @@ class Driver:
 
         A replica raises only for a broken invariant or a lost disk: no further step may follow.
         """
+        # The driver stays paused until `on_fatal` has stopped the member.
+        self.pause()
         if isinstance(error, DataLost):
             error = self._storage.with_advice(error)
         self._on_fatal(error)
-        # The driver stays paused until `on_fatal` has stopped the member.
-        self.pause()
 
     def _start_ticking(self) -> None:
         self._next_tick = self._loop.time() + self._tick_s
@@ -336,8 +338,8 @@ class Driver:
     def _run(self) -> None:
         try:
             self._work()
-        except Exception as error:
-            self.fail(error)
+        except BaseException as error:
+            _fail_step(self.fail, error)
 
     def _work(self) -> None:
         if self._halted:
@@ -422,8 +424,8 @@ class Driver:
             # twice in one iteration would block the event loop for too long.
             if not self._has_apply_backlog:
                 self._work()
-        except Exception as error:
-            self.fail(error)
+        except BaseException as error:
+            _fail_step(self.fail, error)
 
     def follow_membership(self) -> None:
         """Connect to the current members at their current addresses."""
@@ -472,7 +474,8 @@ class Driver:
         # Until the transfer is reported, the core sends this member nothing else.
         self._sending_snapshots.discard(message.to)
         self._stats.record_transfer(message.to, InstallSnapshot, began_ns, ok)
-        self._replica.core.report_snapshot(message.to, ok)
+        with fatal_errors(self.fail):
+            self._replica.core.report_snapshot(message.to, ok)
         self.wake()
 
 
@@ -497,5 +500,12 @@ async def reclaim_regularly(
                 await asyncio.sleep(0 if more else settings.tick_ms / 1000)
             else:
                 await wait_for_tick()
-    except Exception as error:
-        on_fatal(error)
+    except (Exception, KeyboardInterrupt, SystemExit) as error:
+        _fail_step(on_fatal, error)
+
+
+def _fail_step(on_fatal: Callable[[BaseException], None], error: BaseException) -> None:
+    """Stop the member, and pass an interrupt on to the application."""
+    on_fatal(error)
+    if not isinstance(error, Exception):
+        raise error

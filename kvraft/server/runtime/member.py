@@ -35,6 +35,7 @@ from kvraft.core.store.store import Store
 from kvraft.lib.go.durations import go_duration
 from kvraft.lib.go.json_encoding import go_json
 from kvraft.lib.program.logs import logger
+from kvraft.lib.program.process import fatal_errors
 from kvraft.lib.versions import SERVER_VERSION, Downgrade
 from kvraft.server.bootstrap.peer_documents import CALLERS_PATH, LEADER_PATH, REPORT_PATH, fetch
 from kvraft.server.http.listener import Listener, close_after_pending_accepts, listen
@@ -248,7 +249,8 @@ class Member:
 
     def expire_now(self) -> bool:
         """See `Replica.expire_now`."""
-        done = self._replica.expire_now()
+        with fatal_errors(self.fail):
+            done = self._replica.expire_now()
         self._driver.wake()
         return done
 
@@ -288,7 +290,8 @@ class Member:
         status = status_of(self._replica)
         # A pre-candidate tries again, since its requests are lost if it was not connected yet.
         if status.leader == 0 and status.role in (Role.FOLLOWER, Role.PRE_CANDIDATE):
-            self._replica.core.campaign()
+            with fatal_errors(self.fail):
+                self._replica.core.campaign()
             self._driver.wake()
 
     # --- for clients: `api.service.Service` ------------------------------------------------
@@ -605,7 +608,8 @@ class Member:
     def _on_peer_refused(self, member: int) -> None:
         """A member that refuses connections is down, unless its own stream is still open."""
         if self._driver.is_running and not has_stream(self._peer_connections, member):
-            self._replica.core.report_down(member)
+            with fatal_errors(self.fail):
+                self._replica.core.report_down(member)
             self._driver.wake()
 
     def _on_peer_state(self, member: int, connected: bool, reason: str) -> None:
