@@ -114,6 +114,19 @@ def test_the_next_run_migrates_to_format_2_and_prevents_a_second_cluster(site: P
     assert [path for path in before if path.endswith(".pem") and before[path] != after[path]] == []
 
 
+@pytest.mark.parametrize("edit", ["", "# mine\n"])
+def test_prometheus_gets_the_scrape_interval_unless_its_file_is_edited(
+    site: Path, edit: str
+) -> None:
+    file = site / "prometheus/prometheus.yml"
+    file.write_text(before := file.read_text() + edit)
+    assert init.main([str(site)]) == 0
+    if edit:
+        assert file.read_text() == before
+    else:
+        assert "scrape_interval: 15s" in file.read_text()
+
+
 def test_the_stored_cas_are_replaced(site: Path) -> None:
     before = files_in(site)
     for step in ("--retire=a", "--use-new-ca", "--drop-old-ca"):

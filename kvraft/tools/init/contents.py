@@ -212,8 +212,10 @@ scrape_configs:
 
 
 def _scrape_job(name: str, hosts: Iterable[str]) -> str:
+    # Grafana assumes this interval. With Prometheus's default of 1m, its rates have no data.
     return f"""\
   - job_name: {name}
+    scrape_interval: 15s
     scheme: https
     tls_config:
       ca_file: ca.pem

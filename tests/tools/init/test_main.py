@@ -189,6 +189,7 @@ def test_prometheus_scrapes_all_members_with_the_shipped_rules(site):
     job = yaml.safe_load((site / "prometheus/prometheus.yml").read_text())["scrape_configs"][0]
     targets = ["10.0.0.1:2379", "[2001:db8::2]:2379", "db.example.com:2379"]
     assert job["static_configs"] == [{"targets": targets}]
+    assert job["scrape_interval"] == "15s"
     rules = Path(__file__).parents[3] / "packaging/prometheus/alerts.yml"
     assert (site / "prometheus/alerts.yml").read_bytes() == rules.read_bytes()
 
