@@ -16,7 +16,7 @@ groups:
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} is down; another failure may lose the quorum"
+          summary: "{{ $labels.instance }} is down"
 
       - alert: KvraftNoLeader
         expr: kvraft_has_leader == 0

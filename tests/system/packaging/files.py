@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from pathlib import Path
 from typing import Any, Final
@@ -48,6 +49,19 @@ def alerts() -> dict[str, str]:
     found = re.findall(r"- alert: (\w+)\n\s+expr: (.+)\n", text)
     assert len(found) == text.count("- alert:")
     return dict(found)
+
+
+def dashboard() -> dict[str, Any]:
+    document = json.loads((PACKAGING / "grafana" / "kvraft.json").read_text())
+    assert isinstance(document, dict)
+    return document
+
+
+def panel_query(title: str) -> str:
+    """Return a panel's first query, for all targets and one scrape per minute."""
+    (panel,) = (panel for panel in dashboard()["panels"] if panel["title"] == title)
+    query = re.sub(r"\$job|\$instance", ".*", panel["targets"][0]["expr"])
+    return query.replace("$__rate_interval", "4m")
 
 
 def manifests() -> list[dict[str, Any]]:

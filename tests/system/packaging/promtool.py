@@ -1,4 +1,4 @@
-"""Evaluates the shipped alerts with `promtool test rules`, also on the metrics of real servers."""
+"""Evaluates alerts and panels with `promtool test rules`, also on the metrics of real servers."""
 
 import json
 import shutil
@@ -61,37 +61,43 @@ class Monitor:
     def expect_alerts(self, server, *names):
         """Wait for a round in which all these alerts fire for the server."""
         firing = self._firing(names, f'instance="{server.name}"')
-        self._expect(f"count(count by (alertname) ({firing}))", len(names))
+        self.expect_values({f"count(count by (alertname) ({firing}))": len(names)})
         self._fired.update(names)
 
     def expect_silence(self, *names):
         """Wait for a round in which all servers respond, and none of these alerts fires."""
         down = f"min_over_time(up[{ROUND_MINUTES}m]) == 0"
-        self._expect(f"{self._firing(names)} or {down} or vector(0)", 0)
+        self.expect_values({f"{self._firing(names)} or {down} or vector(0)": 0})
+
+    def expect_values(self, values):
+        """Wait for a round after which each query has its value, in a sample without labels."""
+        self._metrics.update(METRIC.findall(" ".join(values)))
+
+        def holds():
+            for _ in range(ROUND_MINUTES):
+                self._scrape_all()
+            if report := failures(self._directory, [self._rule_test(values)]):
+                raise LookupError(report)
+            return True
+
+        wait_until(", ".join(values), holds, TIMEOUT_S)
 
     def _firing(self, names, label=""):
         selector = f'alertname=~"{"|".join(names)}",alertstate="firing",{label}'
         return f"max_over_time(ALERTS{{{selector}}}[{ROUND_MINUTES}m])"
 
-    def _expect(self, expression, value):
-        def holds():
-            for _ in range(ROUND_MINUTES):
-                self._scrape_all()
-            if report := failures(self._directory, [self._rule_test(expression, value)]):
-                raise LookupError(report)
-            return True
-
-        wait_until(expression, holds, TIMEOUT_S)
-
-    def _rule_test(self, expression, value):
+    def _rule_test(self, expected):
         minutes = range(self._minute)
         inputs = [
             {"series": series, "values": " ".join(values.get(m, "stale") for m in minutes)}
             for series, values in self._samples.items()
         ]
-        expected = [{"labels": "{}", "value": value}]
-        query = {"expr": expression, "eval_time": f"{minutes[-1]}m", "exp_samples": expected}
-        return {"interval": "1m", "input_series": inputs, "promql_expr_test": [query]}
+        now = f"{minutes[-1]}m"
+        queries = [
+            {"expr": query, "eval_time": now, "exp_samples": [{"labels": "{}", "value": value}]}
+            for query, value in expected.items()
+        ]
+        return {"interval": "1m", "input_series": inputs, "promql_expr_test": queries}
 
     def _scrape_all(self):
         self.workload()

@@ -10,7 +10,7 @@ import pytest
 
 from kvraft.tools.init.cluster import Cluster
 from kvraft.tools.init.contents import prometheus_config
-from tests.system.packaging.files import alerts
+from tests.system.packaging.files import alerts, panel_query
 from tests.system.packaging.promtool import NEEDS_PROMTOOL, failures
 
 ZERO: Final = "0x20"
@@ -116,6 +116,30 @@ def test_certificate_without_a_common_name_is_named_by_its_serial(tmp_path: Path
         "interval": "1m",
         "input_series": [{"series": series, "values": ZERO}],
         "alert_rule_test": [{"alertname": alert, "eval_time": "5m", "exp_alerts": expected}],
+    }
+    assert not failures(tmp_path, [test])
+
+
+@NEEDS_PROMTOOL
+def test_the_alert_for_a_dead_observer_does_not_mention_the_quorum(tmp_path: Path) -> None:
+    labels = {"job": "kvraft", "instance": "edge", "severity": "page"}
+    expected = [{"exp_labels": labels, "exp_annotations": {"summary": "edge is down"}}]
+    test: dict[str, object] = {
+        "interval": "1m",
+        "input_series": [{"series": 'up{job="kvraft",instance="edge"}', "values": ZERO}],
+        "alert_rule_test": [{"alertname": "KvraftDown", "eval_time": "5m", "exp_alerts": expected}],
+    }
+    assert not failures(tmp_path, [test])
+
+
+@NEEDS_PROMTOOL
+def test_the_dashboard_shows_a_snapshot_received_before_the_first_scrape(tmp_path: Path) -> None:
+    query = f"sum({panel_query('Snapshots received')})"
+    expected = [{"labels": "{}", "value": 1}]
+    test: dict[str, object] = {
+        "interval": "1m",
+        "input_series": [{"series": "kvraft_snapshot_received_total", "values": ONE}],
+        "promql_expr_test": [{"expr": query, "eval_time": "2m", "exp_samples": expected}],
     }
     assert not failures(tmp_path, [test])
 

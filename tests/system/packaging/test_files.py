@@ -6,7 +6,6 @@ The programs that read these files are not needed; where systemd is installed, i
 from __future__ import annotations
 
 import importlib.util
-import json
 import os
 import re
 import shutil
@@ -14,7 +13,7 @@ import subprocess
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from types import ModuleType
-from typing import Any, Final
+from typing import Final
 
 import pytest
 import yaml
@@ -23,6 +22,7 @@ from kvraft import main as kvraft_main
 from kvraft.lib.net.tls import default_context
 from kvraft.server.bootstrap.settings import ServerSettings, parse
 from kvraft.server.discovery import settings as discovery_settings
+from kvraft.server.v3.routes import ROUTES
 from tests.server.transport.authority import Authority
 from tests.support.scripted import Stub, http_response
 from tests.system.packaging.files import (
@@ -31,6 +31,8 @@ from tests.system.packaging.files import (
     ROOT,
     SUFFIXES,
     alerts,
+    dashboard,
+    panel_query,
     shown_metrics,
     variables,
 )
@@ -387,12 +389,6 @@ def test_the_health_check_fails_without_a_server(
 # --- monitoring ------------------------------------------------------------------------
 
 
-def dashboard() -> dict[str, Any]:
-    document = json.loads((PACKAGING / "grafana" / "kvraft.json").read_text())
-    assert isinstance(document, dict)
-    return document
-
-
 def expressions() -> Iterator[tuple[str, str]]:
     """The expressions of the dashboard and the alerts, with their names."""
     for panel in dashboard()["panels"]:
@@ -448,6 +444,20 @@ def test_the_dashboard_shows_only_jobs_of_kvraft() -> None:
             assert expression == "label_values(kvraft_connections, job)"
         elif name not in alerts():
             assert expression.count('{job=~"$job"') == len(METRIC.findall(expression)), name
+
+
+def test_the_top_row_shows_current_values_and_is_red_without_members() -> None:
+    stats = {panel["title"]: panel for panel in dashboard()["panels"] if panel["type"] == "stat"}
+    # With a range query, Grafana would keep showing the last value of a dead member.
+    assert all(panel["targets"][0]["instant"] for panel in stats.values())
+    for title in ("Members scraped", "Leaders"):
+        steps = stats[title]["fieldConfig"]["defaults"]["thresholds"]["steps"]
+        assert steps[:2] == [{"color": "red", "value": None}, {"color": "green", "value": 1}]
+
+
+def test_the_dashboard_counts_at_observers_the_methods_that_they_never_forward() -> None:
+    methods = "|".join(route.name.partition("/")[2] for route in ROUTES if route.member is None)
+    assert f'grpc_method=~"{methods}"' in panel_query("v3 calls")
 
 
 def test_every_alert_has_a_severity_and_a_summary() -> None:

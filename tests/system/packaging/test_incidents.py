@@ -26,6 +26,7 @@ from jepsen_like.cluster.process_cluster import BALLAST, ProcessCluster
 from jepsen_like.cluster.proxy import UNNAMED
 from kvraft.lib.net import x509
 from tests.server.inprocess import value
+from tests.system.packaging.files import panel_query
 from tests.system.packaging.promtool import NEEDS_PROMTOOL, Monitor
 
 pytestmark = [pytest.mark.slow, pytest.mark.linux, pytest.mark.timeout(400), NEEDS_PROMTOOL]
@@ -336,3 +337,49 @@ def test_expiring_certificate(stage, tmp_path):
         issue(6)
         monitor.expect_alerts(member, "KvraftCertificateExpires")
         issue(365)
+
+
+# --- the dashboard ----------------------------------------------------------------------------
+
+
+def test_top_row_follows_the_loss_of_all_members(stage):
+    survivor, *lost = stage.start(3)
+    monitor = stage.monitor()
+    scraped, leaders, leaderless = map(
+        panel_query, ("Members scraped", "Leaders", "Members without a leader")
+    )
+    quiet = map(panel_query, ("Leader changes in an hour", "Disks full", "Data mismatches"))
+    monitor.expect_values({scraped: 3, leaders: 1, leaderless: 0} | dict.fromkeys(quiet, 0))
+    for member in lost:
+        member.kill()
+    monitor.expect_values({scraped: 1, leaders: 0, leaderless: 1})
+    survivor.kill()
+    monitor.expect_values({scraped: 0, leaders: 0})
+
+
+def test_rates_count_each_request_once(stage):
+    member, *_, observer = stage.start(3, "--enable-v3", observers=1)
+
+    def workload():
+        for server in (member, observer):
+            put(server)
+            v3(server, "kv/put", key="YQ==")
+            v3(server, "kv/range", key="YQ==")
+        member.call("GET", "/v2/keys/missing")
+        v3(observer, "lease/revoke", ID=1)
+
+    def per_minute(title, aggregation="sum"):
+        return f"round(60 * {aggregation}({panel_query(title)}), 0.1)"
+
+    monitor = stage.monitor()
+    monitor.workload = workload
+    monitor.expect_values(
+        {
+            per_minute("Requests"): 3,
+            per_minute("Failed requests"): 1,
+            per_minute("Writes"): 2,
+            per_minute("Forwarded requests"): 3,
+            per_minute("v3 calls"): 5,
+            per_minute("Failed v3 calls", "max"): 1,
+        }
+    )
