@@ -2,19 +2,17 @@
 
     KvraftError
     +-- CallerError      the request is invalid: respond with the error, change nothing
-    +-- PeerError        a peer sent foreign or incomplete data: drop the connection
     +-- OverloadError    a limit is reached: reject now, the same call may succeed later
     |   +-- DiskFull     (also a StorageError) no space; nothing is lost or half-written
     +-- StorageError     the stored state cannot be used or kept
         +-- Locked           another process uses this data directory
-        +-- BadPermissions   other users may read or write the files; the message has the chmod
         +-- ForeignData      the files were not written by this program or for this purpose
         +-- Corrupt          stored bytes are corrupt or missing; has path, offset and advice
         +-- HistoryDiverged  the leader has committed other entries than this member
         +-- DataLost         entries that this member acknowledged are no longer in its log
         +-- DiskFailed       a sync or write failed: the disk's state is unknown, the process exits
 
-A member survives only `CallerError`, `PeerError` and `OverloadError`. On any other `StorageError`
+A member survives only `CallerError` and `OverloadError`. On any other `StorageError`
 it exits with the message: a member that cannot trust its disk must not vote. Each package derives
 its own errors from these; this module imports none of them.
 """
@@ -35,7 +33,7 @@ class CallerError(KvraftError):
 
 
 class PeerError(KvraftError):
-    """A peer violated the protocol."""
+    """Never raised; the name remains for code that imports it."""
 
 
 class OverloadError(KvraftError):
@@ -51,7 +49,7 @@ class Locked(StorageError):
 
 
 class BadPermissions(StorageError):
-    """A file or directory is accessible to other users."""
+    """Never raised; the name remains for code that imports it."""
 
     def __init__(self, path: str, mode: int, wanted: int) -> None:
         super().__init__(

@@ -99,7 +99,7 @@ def _check(mutant: Mutant, run: NamedRun, try_stage: StageRunner | None) -> Muta
 
 @contextmanager
 def _time_limit() -> Iterator[None]:
-    """Raise TooLong in the main thread when the time is up."""
+    """Raise RunTimeout in the main thread when the time is up."""
 
     def ring(_: int, __: FrameType | None) -> None:
         raise RunTimeout

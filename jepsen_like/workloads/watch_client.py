@@ -172,7 +172,7 @@ class Watcher:
         return seen._replace(at_ns=time.monotonic_ns())
 
     def _parse(self, line: bytes) -> dict[str, Any]:
-        """Raises BrokenError for a truncated line, or ValueError if the watcher is `complete`."""
+        """A truncated line raises ConnectionLostError; in a `complete` watcher, ValueError."""
         try:
             document: dict[str, Any] = json.loads(line)
         except ValueError as error:

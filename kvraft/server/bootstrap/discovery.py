@@ -166,7 +166,7 @@ class _Discovery:
                 return members
 
     def _require_slot(self, state: _TokenState) -> None:
-        """Raise _Full if other members hold all slots."""
+        """Raise _NoFreeSlot if other members hold all slots."""
         members = state.listing.registrations[: state.size]
         if self._own_id_hex and len(members) == state.size and not self._is_among(members):
             raise _NoFreeSlot
