@@ -22,6 +22,7 @@ ROOT: Final = Path(__file__).parent.parent
 sys.path.insert(0, str(ROOT))
 
 import kvraft  # noqa: E402
+from kvraft.embedded.options import ClusterOptions  # noqa: E402
 
 project = "kvraft"
 author = "the authors of kvraft"
@@ -127,6 +128,12 @@ def format_signature(
     return re.sub(r"<(?:built-in )?function (\w+)>", r"\1", parameters), result
 
 
+def skip_inherited_option(app: Sphinx, what: str, name: str, *_: object) -> bool | None:
+    """List each option once; a TypedDict copies the fields of its base class."""
+    is_node_option = app.env.temp_data.get("autodoc:class") == "NodeOptions"
+    return True if is_node_option and name in ClusterOptions.__annotations__ else None
+
+
 # --- links -------------------------------------------------------------------------------
 
 
@@ -181,6 +188,7 @@ def setup(app: Sphinx) -> None:
     """Register the hooks."""
     app.connect("autodoc-process-docstring", format_docstring)
     app.connect("autodoc-process-signature", format_signature)
+    app.connect("autodoc-skip-member", skip_inherited_option)
     app.connect("source-read", point_at_pages)
     app.connect("source-read", point_at_listings)
     app.connect("html-collect-pages", listings)

@@ -165,6 +165,7 @@ def upgrade(site, writer, release):
     site.offer(release)
     site.type("kvraft backup --out old.backup", ["saved old.backup: ..."])
     section = read_section("guide/operating.md", "Upgrading")
+    assert f"apt install ./kvraft_{kvraft.__version__}-*.deb" in section
     leader = writer.request(site.machines[0], "GET", "/v2/members/leader")["name"]
     for machine in sorted(site.machines, key=lambda machine: machine.name == leader):
         site.follow(section.replace("10.0.0.2", machine.address))
