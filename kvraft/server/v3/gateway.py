@@ -234,10 +234,12 @@ class GatewayCall(Call):
 
     def _send_away(self, error: RpcError) -> None:
         exchange = self._exchange
-        exchange.send_away()
-        # As in v2, a read gets no response. A proxy does get one: it cannot repeat a POST, and
-        # would turn a retryable error into an unknown outcome.
-        if self.method.request is RangeRequest and exchange.field(b"via") is None:
+        # A proxy cannot repeat a POST whose connection is lost, and reports an unknown outcome. So
+        # its connection ends only after a response whose headers announce that.
+        is_direct = exchange.field(b"via") is None
+        if is_direct or not self._has_sent_headers:
+            exchange.send_away()
+        if is_direct and self.method.request is RangeRequest:
             self._release()
             exchange.abort_response()
         else:

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import json
 from http.client import RemoteDisconnected
+from urllib.parse import urlsplit
 
 import aiohttp
 import hpack
@@ -104,6 +105,22 @@ async def test_rejections_over_http1_end_their_connection(tmp_path):
             ):
                 async with session.request(method, path, **request) as response:
                     assert (response.status, response.headers.get("Connection")) == expected, path
+
+
+@pytest.mark.parametrize(
+    ("via", "expected"), [(b"", b""), (b"Via: 1.1 p\r\n", b"HTTP/1.1 503")], ids=["direct", "proxy"]
+)
+async def test_only_a_proxy_keeps_the_connection_of_an_ended_watch(tmp_path, via, expected):
+    body = b'{"create_request": {"key": "aw=="}}'
+    head = b"POST /v3/watch HTTP/1.1\r\nHost: localhost\r\n%bContent-Length: %d\r\n\r\n"
+    async with serving(tmp_path, 3) as [leader, sick, _]:
+        reader, writer = await asyncio.open_connection("127.0.0.1", urlsplit(sick.member.url).port)
+        with contextlib.closing(writer):
+            writer.write(2 * (head % (via, len(body)) + body))
+            await reader.readuntil(b"created")
+            await fill(sick, leader)
+            assert OUT_OF_SPACE.encode() in await reader.readuntil(b"\r\n0\r\n\r\n")
+            assert (await reader.read())[:12] == expected
 
 
 @pytest.mark.parametrize(
