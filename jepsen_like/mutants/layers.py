@@ -31,7 +31,7 @@ def _started_too_early() -> list[Patch]:
 
 @wraps(LostMachines, "update")
 def _outage_counts_as_silence(
-    original: Function, lost: LostMachines, fleet: Any, departed: Any, now_s: float, _: float
+    original: Function, lost: LostMachines, fleet: Any, departed: Any, now_s: float, *_: float
 ) -> Any:
     return original(lost, fleet, departed, now_s)
 

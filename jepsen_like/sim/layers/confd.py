@@ -1,4 +1,4 @@
-"""confd under faults: keys change, the store fails, commands fail, and confd is killed.
+"""confd under faults: keys change, the store fails or loses data, commands fail, confd is killed.
 
 Readers must always find a complete file, never an older one than before. Soon after the last fault
 the file must match the keys, and its service must have been reloaded. A restart changes nothing: a
@@ -58,7 +58,10 @@ class ConfdSim:
         self.calls: list[str] = []
         self.problems: list[str] = []
         self.values = {"/app/k0": "first"}
+        # `index` counts all changes. The store's own index is lower by `_lost_changes`.
         self.index = 1
+        self._lost_changes = 0
+        self._backups = [(1, dict(self.values))]
         self.faulty = True
         self.retries = run.rng.random() < 0.5  # whether the resource has `reload_retry`
         self._run = run
@@ -79,7 +82,7 @@ class ConfdSim:
         for _ in range(EVENTS):
             time_s += rng.expovariate(1 / BETWEEN_S)
             kinds = (self._change, self._change, self._change, self._begin_outage, self._die)
-            events.append((time_s, rng.choice(kinds)))
+            events.append((time_s, self._lose_data if rng.random() < 0.05 else rng.choice(kinds)))
         return [*events, (time_s, self._end_faults)]
 
     # --- what happens ---------------------------------------------------------------------------
@@ -94,6 +97,15 @@ class ConfdSim:
             self.values[key] = f"v{self.index}"
         self._indexes[text_of(self.values)].append(self.index)
         self._run.log(f"{key} is {self.values.get(key, 'gone')}")
+        self._backups.append((self.index - self._lost_changes, dict(self.values)))
+
+    def _lose_data(self) -> None:
+        del self._backups[self._run.rng.randint(1, len(self._backups)) :]
+        index, values = self._backups[-1]
+        self.index += 1
+        self._lost_changes, self.values = self.index - index, dict(values)
+        self._indexes[text_of(values)].append(self.index)
+        self._run.log(f"the store returns to index {index}")
 
     def _begin_outage(self) -> None:
         seconds = self._run.rng.uniform(0, LONGEST_S)
@@ -169,7 +181,7 @@ class ConfdSim:
         if now() < self._outage_until_s or (self.faulty and self._run.rng.random() < 0.1):
             self.pass_time(READ_TIMEOUT_S)
             raise ReadFailed("no answer")
-        return Listing(dict(self.values), self.index)
+        return Listing(dict(self.values), self.index - self._lost_changes)
 
     def snapshot(self, wanted: Sequence[str]) -> Read:
         listing = self.read(wanted)
@@ -177,17 +189,18 @@ class ConfdSim:
 
     @contextmanager
     def follow(self, wanted: Sequence[str], index: int) -> Iterator[NextChange]:
-        seen = index
+        seen, lost = index + self._lost_changes, self._lost_changes
 
         def changed(wait_s: float | None) -> Change | None:
-            nonlocal seen
+            nonlocal seen, lost
             end_s = self._end_s if wait_s is None else now() + wait_s
             while now() < self._outage_until_s or self.index <= seen:
                 if now() >= end_s:
                     return None
                 self.pass_time(min(0.1, end_s - now()))
-            seen = self.index
-            return Change(seen)
+            is_resync = lost != self._lost_changes
+            seen, lost = self.index, self._lost_changes
+            return Change(seen - lost, is_resync)
 
         yield changed
 

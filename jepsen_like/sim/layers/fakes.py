@@ -1,21 +1,22 @@
 """Fakes for the layer simulations and their unit tests.
 
-They are fleet's backend and hosts, a link to the store, and flannel's kernel.
+They are fleet's backend and hosts, a store that can lose data, a link to it, and flannel's kernel.
 """
 
 from __future__ import annotations
 
 import asyncio
+import copy
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Interface
 from typing import Any
 
+from jepsen_like.sim.layers.run import LayerRun
 from kvraft.client.errors import DidNotHappen
 from kvraft.client.model import Resync, WatchEvent
 from kvraft.layers.flannel.interface import Interface
 from kvraft.layers.flannel.kernel import KernelError
 from kvraft.layers.flannel.routes import Attachment, Entry, Tunnel
-from kvraft.layers.fleet.agent import TrustedRegistry
 from kvraft.layers.fleet.backend import NOT_FOUND, BackendError, RunState
 from kvraft.layers.fleet.daemon import Daemon
 from kvraft.layers.fleet.handover import HandoverFile
@@ -23,8 +24,9 @@ from kvraft.layers.fleet.records import KeyLayout
 from kvraft.layers.fleet.requirements import expand
 from kvraft.layers.fleet.settings import FleetSettings
 from kvraft.layers.fleet.settings import parse as parse_options
+from kvraft.layers.fleet.trusted_registry import TrustedRegistry
 from kvraft.layers.fleet.unit_file import UnitFile, parse
-from kvraft.testing.fakekeys import CALLER_TIMEOUT_S, FakeKeys, FakeWatch
+from kvraft.testing.fakekeys import CALLER_TIMEOUT_S, LATENCY_S, FakeKeys, FakeWatch
 from kvraft.testing.virtual import now
 
 DEAD = RunState("loaded", "inactive", "dead")
@@ -201,6 +203,32 @@ class FakeBackend:
             raise BackendError(f"Unit {name} not found.")
 
 
+class RestorableKeys(FakeKeys):
+    """A store that can return to an earlier state.
+
+    Each watch of a `Link` then yields a Resync. The layers' real watches do that after every lost
+    connection, so it makes no difference whether the store keeps its cluster ID.
+    """
+
+    def backup(self) -> FakeKeys:
+        saved = copy.copy(self)
+        saved.nodes = dict(self.nodes)
+        return saved
+
+    def restore(self, backup: FakeKeys, other_writes: int = 0) -> None:
+        """Load a backup. `other_writes` advance the index before any watch reconnects."""
+        self.nodes, self.index = dict(backup.nodes), backup.index + other_writes
+        self.events = []
+        self._next_expiry_s = 0.0
+        self._wake()
+
+    def lose_data(self, run: LayerRun, backup: FakeKeys) -> None:
+        """The fault: load a backup, after which the index may pass its old value unobserved."""
+        before = self.index
+        self.restore(backup, run.rng.choice((0, 0, before)))
+        run.log(f"the store returns to {len(self.nodes)} keys, from index {before} to {self.index}")
+
+
 class Link:
     """One machine's link to a shared store. While it is `cut`, requests fail and watches stall;
     missed events arrive afterwards.
@@ -246,11 +274,24 @@ class _LinkedWatch(FakeWatch):
         super().__init__(link.store, key, recursive, after_index, initial)
         self._link = link
         self._held: WatchEvent | Resync | None = None
+        self._history = link.store.events
 
     async def __anext__(self) -> WatchEvent | Resync:
-        self._held = self._held or await super().__anext__()
+        store = self._link.store
+        if self._initial:
+            self._held = await super().__anext__()
+        elif self._held is None:
+            await asyncio.sleep(LATENCY_S)
+        while self._held is None and self._history is store.events:
+            self._held = store.next_event(self._key, self._recursive, self._after)
+            self._after = self._held.index if self._held else max(self._after, store.index)
+            if self._held is None:
+                await store.wait_for_news()
         await self._link.connected.wait()
         held, self._held = self._held, None
+        if held is None or self._history is not store.events:
+            self._history = store.events
+            return self.resync("the store was restored")
         return held
 
 
@@ -375,8 +416,8 @@ class FakeKernel:
     async def interface(self, name: str) -> Interface | None:
         return next((each for each in self._interfaces if each.name == name), None)
 
-    async def default_device(self) -> str:
-        return "eth0"
+    async def default_devices(self) -> list[str]:
+        return ["eth0"]
 
     async def device_to(self, host: IPv4Address) -> str:
         return "eth0"

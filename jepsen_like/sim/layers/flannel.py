@@ -1,8 +1,8 @@
 """flannel under faults.
 
 Daemons are killed, hosts are cut off, routes are removed, and the store is unreachable or loses
-requests and all leases. No daemon may ever remove the route to an existing host. Routes that others
-have removed must be restored soon, whether or not the store is reachable.
+requests, all leases or other data. No daemon may ever remove the route to an existing host. Routes
+that others have removed must be restored soon, whether or not the store is reachable.
 
 A restart changes nothing, even if the lease has expired meanwhile: the host keeps its subnet file,
 device, MAC, address, entries and rules. A daemon does the same on SIGTERM as on SIGKILL: nothing.
@@ -20,8 +20,8 @@ from pathlib import Path
 from typing import Final, cast
 
 from jepsen_like.base import Violation
-from jepsen_like.sim.layers.fakes import FakeKernel, Link, cut_links
-from jepsen_like.sim.layers.run import LayerRun, wait_until_valid
+from jepsen_like.sim.layers.fakes import FakeKernel, Link, RestorableKeys, cut_links
+from jepsen_like.sim.layers.run import RECOVERED_S, LayerRun, wait_until_valid
 from kvraft.client.errors import ClientError
 from kvraft.layers.flannel import settings
 from kvraft.layers.flannel.daemon import LOST_LEASE_HOLD_S, Daemon
@@ -112,7 +112,8 @@ class FlannelSim:
     def __init__(self, run: LayerRun, directory: Path) -> None:
         self.run = run
         self.directory = directory
-        self.store = FakeKeys()
+        self.store = RestorableKeys()
+        self.backups = [FakeKeys()]
         self.problems: list[str] = []
         self.hosts: list[Host] = []
         # This maps each subnet to its host's address, from the time when all hosts were set up.
@@ -187,6 +188,25 @@ class FlannelSim:
         await self.outage(SHORT_S * 2, self.hosts)
         await wait_until_valid(LOST_LEASE_HOLD_S, self.unleased)
 
+    async def lose_data(self) -> None:
+        """Return the store to an earlier or empty state, perhaps while a daemon restarts."""
+        rng, key = self.run.rng, f"{PREFIX}/config"
+        config = self.store.nodes[key].value
+        backup = rng.choice(self.backups)
+        # A daemon cannot start without the configuration, so other hosts would drop its subnet.
+        restarted = rng.sample(self.hosts, rng.randrange(2)) if key in backup.nodes else []
+        for host in restarted:
+            await host.kill()
+        await self.outage(rng.uniform(1, 60), self.hosts)
+        self.store.lose_data(self.run, backup)
+        for host in restarted:
+            host.start()
+        if key not in self.store.nodes:
+            await asyncio.sleep(rng.uniform(0, 60))
+            self.run.log("the operator writes the configuration again")
+            self.store.put("set", key, config, None)
+        await wait_until_valid(RECOVERED_S, self.unleased)
+
 
 async def execute(run: LayerRun) -> list[str]:
     with tempfile.TemporaryDirectory(prefix="kvraft-sim-") as directory:
@@ -205,8 +225,10 @@ async def _execute(sim: FlannelSim) -> None:
     sim.hosts = [Host(sim, number) for number in range(1, rng.randint(3, 7))]
     sim.run.log(f"{len(sim.hosts)} hosts, {kind}")
     await sim.store.set(f"{PREFIX}/config", CONFIG % kind)
+    sim.backups.append(sim.store.backup())
     await sim.complete(COMPLETE_S)
     sim.run.is_empty = False  # the daemons have routes to keep
+    sim.backups.append(sim.store.backup())
     sim.store.faults = sim.run.request_faults(20, 50_000)
     for _ in range(EVENTS):
         await sim.run.pause(BETWEEN_S)
@@ -221,7 +243,7 @@ async def _execute(sim: FlannelSim) -> None:
 
 async def _inject(sim: FlannelSim, host: Host) -> None:
     rng = sim.run.rng
-    fault = rng.choice(("kill", "kill", "absent", "cut", "away", "routes", "leases"))
+    fault = rng.choice(("kill", "kill", "absent", "cut", "away", "routes", "leases", "data"))
     if fault == "kill":
         sim.run.log(f"{host.address}: the daemon dies")
         await host.kill()
@@ -235,6 +257,8 @@ async def _inject(sim: FlannelSim, host: Host) -> None:
         await sim.outage(rng.uniform(1, 60), sim.hosts)
     elif fault == "leases":
         await sim.lose_leases()
+    elif fault == "data":
+        await sim.lose_data()
     else:
         sim.run.log(f"somebody removes all routes of {host.address}")
         host.kernel.installed.clear()

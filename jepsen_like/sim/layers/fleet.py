@@ -1,11 +1,11 @@
 """fleet under faults: whole daemons with engine and agent, and all kinds of units.
 
-The seed picks one of four scenarios. `anything`: an operator sends commands while machines crash,
+The seed picks one of five scenarios. `anything`: an operator sends commands while machines crash,
 are cut off or leave, and the store loses requests or is unreachable. `the_store_alone`: only the
 store fails, in varying rhythms. `one_fault_at_a_time`: each fault hits an idle fleet.
-`restarts`: one daemon restarts, and its machine must run the same as one whose daemon does not. In
-all four, a unit never starts on one machine before it has stopped on another, unless one of them
-was unreachable.
+`restarts`: one daemon restarts, and its machine must run the same as one whose daemon does not.
+`data_loss`: the store returns to an earlier or empty state. In all five, a unit never starts on one
+machine before it has stopped on another, unless one of them was unreachable.
 
 The names of the scenario and fault functions are part of a run's log and fingerprint.
 """
@@ -20,8 +20,8 @@ from functools import partial
 from typing import Any, Final
 
 from jepsen_like.base import Violation
-from jepsen_like.sim.layers.fakes import Host, cut_links, unit
-from jepsen_like.sim.layers.run import LayerRun, wait_until_valid
+from jepsen_like.sim.layers.fakes import Host, RestorableKeys, cut_links, unit
+from jepsen_like.sim.layers.run import POLL_S, RECOVERED_S, LayerRun, wait_until_valid
 from jepsen_like.sim.layers.unit_commands import DONE, UnitCommands
 from kvraft.client.errors import ClientError
 from kvraft.client.model import Resync
@@ -52,7 +52,7 @@ class FleetSim:
         rng = run.rng
         self.run = run
         self.rng = rng
-        self.store = FakeKeys()
+        self.store = RestorableKeys()
         self.registry = Registry(self.store, KEYS)
         self.commands = UnitCommands(self.registry)
         self.ttl_s = rng.choice(TTLS_S)
@@ -164,7 +164,9 @@ async def execute(run: LayerRun) -> list[str]:
     sim = FleetSim(run)
     for host in sim.hosts:
         host.start()
-    scene = run.rng.choice((anything, anything, the_store_alone, one_fault_at_a_time, restarts))
+    scene = run.rng.choice(
+        (anything, anything, the_store_alone, one_fault_at_a_time, restarts, data_loss)
+    )
     run.log(f"{scene.__name__}: {len(sim.hosts)} machines, agent_ttl {sim.ttl_s} s")
     try:
         await scene(sim)
@@ -494,6 +496,85 @@ def _outcome(host: Host, starts: Counter[str]) -> set[str]:
         f"{name.replace(host.name, '*')} {state.active} after {starts[name]} starts"
         for name, state in host.backend.run_states.items()
     }
+
+
+# --- data loss ------------------------------------------------------------------------------------
+
+
+async def data_loss(sim: FleetSim) -> None:
+    """The store loses data: no unit is touched, and later commands take effect."""
+    rng, store = sim.rng, sim.store
+    await _settled(sim)
+    backup = rng.choice((store.backup(), store.backup(), FakeKeys()))
+    # Other clients write too, so fleet alone does not soon reach the old index again.
+    store.index += rng.choice((0, 10_000))
+    for number in range(rng.randrange(6)):
+        await sim.commands.submit(f"new{number}.service", unit(), DesiredState.LAUNCHED)
+    await sim.converge()
+    await asyncio.sleep(rng.choice((0, 0, sim.ttl_s * HEARTBEAT_TTLS)))
+    units = dict(sim.registry_state().units)
+    for host in sim.hosts:
+        host.backend.calls.clear()
+        host.link.cut = True
+    await asyncio.sleep(rng.choice(DOWN_S))
+    store.lose_data(sim.run, backup)
+    await asyncio.gather(*(_reconnect(sim, host) for host in sim.hosts))
+    await wait_until_valid(RECOVERED_S, partial(_unreported, sim))
+    await asyncio.sleep(QUIET_S)
+    destroyed = set()
+    # The first unit is never destroyed, because other units are bound to it.
+    for name in [sim.names[0], *rng.sample(sorted(units.keys() - sim.names[:1]), len(units) - 1)]:
+        if KEYS.job(name, "object") not in store.nodes:
+            sim.run.log(f"{name}: start again")
+            await sim.commands.submit(name, units[name].file, DesiredState.INACTIVE)
+            await sim.run.pause(1)
+            await sim.commands.set_desired_state(name, DesiredState.LAUNCHED)
+            await wait_until_valid(RECOVERED_S, partial(_unreported, sim))
+        if name != sim.names[0] and rng.random() < 0.4:
+            sim.run.log(f"{name}: destroy")
+            await asyncio.sleep(POLL_S)
+            await sim.commands.destroy(name)
+            destroyed.add(f"unload {name}")
+            await wait_until_valid(RECOVERED_S, partial(_survivors, sim, name))
+    await sim.converge()
+    if found := {call for host in sim.hosts for call in host.backend.calls} - {
+        "reload",
+        *destroyed,
+    }:
+        raise Violation(f"the store only lost data, yet {sorted(found)}")
+
+
+async def _reconnect(sim: FleetSim, host: Host) -> None:
+    """Reconnect a machine before its units may move, perhaps with a new daemon."""
+    if sim.rng.random() < 0.3:
+        sim.run.log(f"restart {host.name}")
+        await host.kill()
+    await asyncio.sleep(sim.rng.uniform(0, sim.ttl_s / 5))
+    sim.heal(host)
+
+
+async def _unreported(sim: FleetSim) -> list[str]:
+    """Running units that `list-units` would omit, or for which `start` would still wait."""
+    sim.store.expire()
+    fleet = sim.registry_state() if sim.store.nodes else Fleet()
+    return [
+        f"{name} runs on {host.name}, but is not reported as launched"
+        for host in sim.hosts
+        for name in host.backend.running
+        if (name, host.name) not in fleet.states
+        or (
+            name in fleet.units
+            and fleet.current_state(fleet.units[name]) not in (None, DesiredState.LAUNCHED)
+        )
+    ]
+
+
+async def _survivors(sim: FleetSim, name: str) -> list[str]:
+    return [
+        f"{name} was destroyed, but runs on {host.name}"
+        for host in sim.hosts
+        if name in host.backend.alive
+    ]
 
 
 def misplaced(fleet: Fleet, hosts: Iterable[Host]) -> list[str]:

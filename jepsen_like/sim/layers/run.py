@@ -14,6 +14,8 @@ from kvraft.testing.virtual import now
 
 BEGIN_S: Final = 1000.0  # where virtual time begins
 POLL_S: Final = 0.5  # between two checks of a condition
+# After the store has lost data, a layer must work again within this time.
+RECOVERED_S: Final = 30.0
 
 
 class LayerRun:

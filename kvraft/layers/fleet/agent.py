@@ -15,9 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-import os
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence, Set
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence, Set
 from typing import Final, NamedTuple
 
 from kvraft.client.refresher import Clock, boot_time
@@ -26,10 +24,10 @@ from kvraft.layers.fleet.backend import BackendError, RunState, UnitBackend
 from kvraft.layers.fleet.bound_units import BoundUnits
 from kvraft.layers.fleet.constraints import local_units, reachable
 from kvraft.layers.fleet.handover import Handover, HandoverFile, infer
-from kvraft.layers.fleet.model import DesiredState, Fleet, Unit
+from kvraft.layers.fleet.model import NO_INVENTORY, DesiredState, Fleet, Inventory, Unit
 from kvraft.layers.fleet.reconciler import NOT_YET_REPORTED, Action, Task, start_blocker
 from kvraft.layers.fleet.registry_cache import DEBOUNCE_S, RegistryCache
-from kvraft.lib.atomic_file import AtomicFile, FileError
+from kvraft.layers.fleet.trusted_registry import TrustedRegistry
 from kvraft.lib.program.logs import logger
 
 # The interval between periodic passes, as in fleet. It is also the minimum time between scans of
@@ -63,78 +61,6 @@ _LOG_VERBS: Final = {
 }
 
 _log = logger("fleet")
-
-
-class TrustedRegistry:
-    """Keeps an agent from stopping its units because the registry is empty or was replaced.
-
-    The leading engine gives each registry an id. After data loss, deletion or rollback, and in
-    another cluster, the id is missing or different. Units that such a registry does not know keep
-    running until an operator resubmits them or declares that it replaces the old one. The id is
-    saved at `path` for the next daemon; without a path it is kept in memory only.
-    """
-
-    def __init__(self, path: str = "", replaces_key: str = "") -> None:
-        self._path = path
-        self._replaces_key = replaces_key
-        self._trusted_id = _read_id(path)
-        self._logged_orphans: frozenset[str] = frozenset()
-
-    def orphans(self, fleet: Fleet, loaded: Collection[str]) -> frozenset[str]:
-        """Return the units that keep running although the registry has no placement for them."""
-        if fleet.registry == self._trusted_id:
-            return frozenset()
-        unknown = frozenset(name for name in loaded if not _is_placed(fleet.units.get(name)))
-        if unknown and self._trusted_id and fleet.replaces != self._trusted_id:
-            self._log_orphans(unknown)
-            return unknown
-        if fleet.registry:
-            self._trust(fleet.registry)
-        return frozenset()
-
-    def forget(self) -> None:
-        """Trust whichever registry comes next, since this machine has no units left."""
-        self._trusted_id = ""
-        with suppress(OSError):
-            os.unlink(self._path)
-
-    def _log_orphans(self, unknown: frozenset[str]) -> None:
-        if not unknown <= self._logged_orphans:
-            _log.error(
-                "the registry is empty or was replaced; units that it does not list keep running "
-                "(%s). Start these units again to keep them; to stop them on all machines: "
-                "kvraftctl set %s %s",
-                ", ".join(sorted(unknown)),
-                self._replaces_key,
-                self._trusted_id,
-            )
-        self._logged_orphans = unknown
-
-    def _trust(self, registry: str) -> None:
-        self._trusted_id = registry
-        self._logged_orphans = frozenset()
-        if not self._path:
-            return
-        try:
-            os.makedirs(os.path.dirname(self._path), exist_ok=True)
-            with AtomicFile(self._path) as staged:
-                staged.fill(registry.encode(), None, None, None)
-                staged.replace()
-        except (FileError, OSError) as error:
-            _log.warning("cannot save the registry ID: %s", error)
-
-
-def _is_placed(unit: Unit | None) -> bool:
-    """True if the unit is assigned to a machine; one still being submitted is not."""
-    return unit is not None and bool(unit.target or unit.needs.is_global)
-
-
-def _read_id(path: str) -> str:
-    try:
-        with open(path, encoding="utf-8") as file:
-            return file.read()
-    except (OSError, ValueError):
-        return ""  # a new machine
 
 
 class _Failure(NamedTuple):
@@ -177,6 +103,7 @@ class Agent:
         self._is_acknowledged = is_acknowledged  # see `handover.infer`
         self._starting: dict[str, float] = {}  # see `Handover.starting`
         self._trusted_registry = trusted_registry or TrustedRegistry()
+        self._trusted_registry.protected = (self._handover.saved or Handover()).protected
         # The agent leaves these units alone, because their records in the registry are lost or
         # corrupt.
         self._orphans: Set[str] = frozenset()
@@ -195,12 +122,17 @@ class Agent:
         """Units whose last step failed, with the reason."""
         return {name: failure.text for name, failure in self._failures.items()}
 
+    @property
+    def next_inventory(self) -> Inventory | None:
+        """The inventory that the reporter must write, if any."""
+        return self._trusted_registry.next_inventory
+
     async def run(self, cache: RegistryCache) -> None:
         """Reconcile in a loop until cancelled."""
         await cache.wait_for_index(0)
         while True:
             seen = cache.changes
-            await self.reconcile(cache.fleet())
+            await self.reconcile(cache.fleet(), cache.view.inventory(self._machine))
             changed = asyncio.create_task(cache.wait_for_change(seen))
             try:
                 await asyncio.wait(
@@ -212,14 +144,18 @@ class Agent:
                 changed.cancel()
             await asyncio.sleep(DEBOUNCE_S)
 
-    async def reconcile(self, fleet: Fleet) -> None:
+    async def reconcile(self, fleet: Fleet, inventory: Inventory = NO_INVENTORY) -> None:
         """Execute every step that is possible now."""
         if self._machine not in fleet.machines:
             return
         try:
             await self._scan_backend(fleet)
             self.assigned = {unit.name: unit for unit in local_units(fleet, self._machine)}
-            self._orphans = self._trusted_registry.orphans(fleet, self.loaded) | fleet.unreadable
+            lost = self._trusted_registry.orphans(fleet, self.loaded, inventory)
+            self._orphans = lost | fleet.unreadable
+            self._save_handover()
+            if self.next_inventory is not None:
+                self.step_done.set()
             while tasks := self._due_tasks(fleet):
                 await self._execute(tasks)
         except (BackendError, OSError) as error:
@@ -316,6 +252,7 @@ class Agent:
                 launched,
                 dict(self._starting),
                 {name: stopped_by[name] for name in launched & stopped_by.keys()},
+                self._trusted_registry.protected,
             )
         )
 

@@ -17,7 +17,7 @@ from aiohttp import web
 
 from kvraft.client.operations import KeyOperations
 from kvraft.client.refresher import Clock, boot_time
-from kvraft.layers.fleet.agent import Agent, TrustedRegistry
+from kvraft.layers.fleet.agent import Agent
 from kvraft.layers.fleet.api.application import application
 from kvraft.layers.fleet.api.sockets import advertised_url
 from kvraft.layers.fleet.backend import UnitBackend
@@ -32,6 +32,7 @@ from kvraft.layers.fleet.registry_cache import RETRY_S, RegistryCache
 from kvraft.layers.fleet.scheduler import LostMachines
 from kvraft.layers.fleet.settings import FleetSettings
 from kvraft.layers.fleet.state_reporter import StateReporter
+from kvraft.layers.fleet.trusted_registry import TrustedRegistry
 from kvraft.lib.program.logs import logger
 from kvraft.lib.versions import FLEET_VERSION
 

@@ -123,17 +123,19 @@ class Engine:
             group.create_task(self._lead_when_possible())
 
     async def _watch_machines(self) -> None:
-        """Track unresponsive machines, also as a follower."""
+        """Track unresponsive machines and orphans, also as a follower."""
         await self._cache.wait_for_index(0)
         while True:
             self._silent_machines()
+            self._homes = orphans(self._cache.fleet(), self._homes)
             await asyncio.sleep(self._interval_s)
 
     def _silent_machines(self) -> frozenset[str]:
         cache = self._cache
         uptime_s = min(cache.uptime_s(), self._uptime_s())
+        history_s = asyncio.get_running_loop().time() - cache.replaced_s
         return self._lost_machines.update(
-            cache.fleet(), cache.view.departed, self._clock(), uptime_s
+            cache.fleet(), cache.view.departed, self._clock(), uptime_s, history_s
         )
 
     # --- leading --------------------------------------------------------------------------------
@@ -187,11 +189,13 @@ class Engine:
             await asyncio.sleep(DEBOUNCE_S + 4 * planned_s)
 
     async def _assign_registry_id(self) -> None:
-        """Give the registry an id if it has none; see `agent.TrustedRegistry`."""
-        if self._cache.fleet().registry:
+        """Give the registry a new ID if it needs one; see `trusted_registry`."""
+        fleet, view = self._cache.fleet(), self._cache.view
+        # A `replaces` key that names the current ID would also stop the orphans of the next loss.
+        if fleet.registry not in ("", fleet.replaces) and not view.was_reset:
             return
         try:
-            index = await self._registry.assign_id()
+            index = await self._registry.assign_id(view.origin)
         except ClientError as error:
             self._warn_once("cannot assign an ID to the registry", error)
         else:
@@ -212,7 +216,7 @@ class Engine:
             homes=self._homes,
             weighted=self._weighted,
         )
-        self._homes = orphans(fleet)
+        self._homes = orphans(fleet, self._homes)
         if len(fleet.units) <= MAX_UNITS_PLANNED_INLINE:
             return planning()
         # Inline, it would keep the loop from refreshing the lease.

@@ -37,6 +37,8 @@ class Handover(NamedTuple):
     """Units whose start may not have reached the backend, with its time since boot."""
     stopped_by: Mapping[str, Set[str]] = {}
     """See `BoundUnits.stopped_by`."""
+    protected: Set[str] = frozenset()
+    """See `TrustedRegistry.protected`. Releases before 0.11.0 omit and ignore this field."""
 
 
 class HandoverFile:
@@ -90,7 +92,8 @@ def _read(path: str) -> Handover | None:
         with open(path, encoding="utf-8") as file:
             fields = json.load(file)
         stopped_by = {name: set(others) for name, others in fields["stopped_by"].items()}
-        return Handover(set(fields["launched"]), dict(fields["starting"]), stopped_by)
+        protected = set(fields.get("protected", ()))
+        return Handover(set(fields["launched"]), dict(fields["starting"]), stopped_by, protected)
     except (OSError, ValueError, LookupError, TypeError, AttributeError):
         return None  # missing, or incomplete after a power failure
 

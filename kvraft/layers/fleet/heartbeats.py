@@ -45,6 +45,8 @@ class _WrittenKey(NamedTuple):
     value: str | None
     version: int  # its modified index; 0 if unknown
     due_s: float
+    # False if the version may be from a store that has since been replaced.
+    is_comparable: bool = True
 
 
 class Heartbeats:
@@ -86,8 +88,14 @@ class Heartbeats:
     def mark_missing(self, keys: Iterable[str], index: int) -> None:
         """Rewrite these keys on the next call: the store lacked their values at this index."""
         for key in keys:
-            if (written := self._written.get(key)) and written.version <= index:
+            written = self._written.get(key)
+            if written and (written.version <= index or not written.is_comparable):
                 self._written[key] = written._replace(version=0)
+
+    def distrust_versions(self) -> None:
+        """Stop comparing earlier writes with the store's index, which may have gone back."""
+        for key, written in self._written.items():
+            self._written[key] = written._replace(is_comparable=False)
 
     async def _attempt(self, write: Callable[[], Coroutine[Any, Any, None]]) -> None:
         async with self._semaphore:

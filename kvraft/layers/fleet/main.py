@@ -21,7 +21,6 @@ from typing import Final, NamedTuple
 from kvraft.client.client import Client
 from kvraft.errors import CallerError, KvraftError
 from kvraft.layers.fleet import settings
-from kvraft.layers.fleet.agent import TrustedRegistry
 from kvraft.layers.fleet.api.sockets import CannotListen, serve
 from kvraft.layers.fleet.backend import UnitBackend
 from kvraft.layers.fleet.daemon import Daemon
@@ -29,6 +28,7 @@ from kvraft.layers.fleet.handover import HANDOVER_FILE, REGISTRY_ID_FILE, Handov
 from kvraft.layers.fleet.machine import local_machine_id
 from kvraft.layers.fleet.records import KeyLayout
 from kvraft.layers.fleet.settings import BackendKind, FleetSettings
+from kvraft.layers.fleet.trusted_registry import TrustedRegistry
 from kvraft.lib import system
 from kvraft.lib.program import daemon, logs, process
 from kvraft.lib.program.daemon import Server, Shutdown

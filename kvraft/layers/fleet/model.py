@@ -136,6 +136,19 @@ class UnitState(NamedTuple):
     hash: str
 
 
+class Inventory(NamedTuple):
+    """The units of one machine that the registry has listed; see `trusted_registry`."""
+
+    origin: str = ""  # see `RegistryView.origin`
+    placed: frozenset[str] = frozenset()
+    # These orphans have been submitted again, but not placed yet.
+    submitted: frozenset[str] = frozenset()
+    version: int = 0  # the key's modified index; 0 without a key
+
+
+NO_INVENTORY: Final = Inventory()
+
+
 @dataclass(frozen=True, slots=True)
 class Fleet:
     """The whole fleet at one moment."""

@@ -7,7 +7,7 @@
     lease/engine-leader, engine/version                   the leading engine
     job/<name>/once                                       kvraft: see `Registry.launch_once`
     tail/<name>                                           kvraft: last log lines of a failed unit
-    registry/id, registry/replaces                        kvraft: see `agent.TrustedRegistry`
+    registry/id, replaces, inventory/<machine id>         kvraft: see `trusted_registry`
 
 Readers accept fields in any order and ignore unknown ones. A malformed value raises InvalidRecord,
 which must not crash any caller.
@@ -20,7 +20,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from kvraft.errors import CallerError
-from kvraft.layers.fleet.model import Machine, UnitState
+from kvraft.layers.fleet.model import Inventory, Machine, UnitState
 from kvraft.layers.fleet.unit_file import UnitFile, parse
 
 DEFAULT_KEY_PREFIX: Final = "/_coreos.com/fleet"
@@ -52,6 +52,9 @@ class KeyLayout:
     def metadata(self, machine: str, name: str) -> str:
         """Return the key of one metadata entry that was set at run time."""
         return f"{self.root}/machines/{machine}/metadata/{name}"
+
+    def inventory(self, machine: str) -> str:
+        return f"{self.root}/registry/inventory/{machine}"
 
     def content(self, file_hash: str) -> str:
         return f"{self.root}/unit/{file_hash}"
@@ -163,6 +166,18 @@ def decode_state(unit: str, text: str) -> UnitState:
     names = ("loadState", "activeState", "subState", "unitHash")
     load, active, sub, file_hash = (text_field(fields, name) for name in names)
     return UnitState(unit, machine_id, load, active, sub, file_hash)
+
+
+def encode_inventory(inventory: Inventory) -> str:
+    units = {name: name in inventory.placed for name in inventory.placed | inventory.submitted}
+    return encode_json({"Origin": inventory.origin, "Placed": dict(sorted(units.items()))})
+
+
+def decode_inventory(text: str, version: int) -> Inventory:
+    fields = _decode_object(text)
+    units = dict(_object_items(fields, "Placed"))
+    placed = frozenset(name for name in units if units[name])
+    return Inventory(text_field(fields, "Origin"), placed, frozenset(units) - placed, version)
 
 
 def encode_lease(machine: str) -> str:

@@ -128,9 +128,10 @@ class Registry:
         with suppress(KeyNotFound, CompareFailed):
             await self._store.compare_and_delete(self._keys.content(file_hash), prev_index=version)
 
-    async def assign_id(self) -> int:
-        """Give the registry an id, by which machines recognize it."""
-        result = await self._store.set(self._keys.registry, secrets.token_hex(_ID_BYTES))
+    async def assign_id(self, origin: str = "") -> int:
+        """Give the registry a new ID, by which machines recognize it; see `RegistryView.origin`."""
+        prefix = f"{origin}-" if origin else ""
+        result = await self._store.set(self._keys.registry, prefix + secrets.token_hex(_ID_BYTES))
         return result.node.modified_index
 
     async def schedule(self, name: str, machine: str) -> int:

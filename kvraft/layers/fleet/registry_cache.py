@@ -19,6 +19,7 @@ from typing import Final
 from kvraft.client.errors import ClientError, EtcdError
 from kvraft.client.model import Resync, WatchEvent
 from kvraft.client.operations import KeyOperations, Watching
+from kvraft.client.watcher import resync_on_reconnect
 from kvraft.layers.fleet import records
 from kvraft.layers.fleet.model import Fleet
 from kvraft.layers.fleet.registry_view import RegistryView
@@ -40,6 +41,8 @@ class RegistryCache:
     def __init__(self, store: KeyOperations, keys: records.KeyLayout) -> None:
         self.changes = 0
         """The number of times the view has changed; 0 until the first view exists."""
+        self.replaced_s = -math.inf
+        """The loop time at which the view was last emptied, or read from a perhaps older store."""
         self.view = RegistryView(keys)
         """The underlying view, for data that `fleet()` lacks."""
         self._store = store
@@ -96,9 +99,8 @@ class RegistryCache:
         """Keep the view current until cancelled."""
         while True:
             try:
-                async with self._store.watch(
-                    self._keys.root, recursive=True, initial=True
-                ) as changes:
+                watch = self._store.watch(self._keys.root, recursive=True, initial=True)
+                async with resync_on_reconnect(watch) as changes:
                     await self._follow(changes)
             except ClientError as error:
                 if self._reachable is not False:
@@ -137,7 +139,10 @@ class RegistryCache:
 
     def _apply(self, change: WatchEvent | Resync) -> None:
         self._mark_reachable()
-        if self.view.apply(change) or not self.changes:
+        is_replaced = isinstance(change, Resync) or self.view.is_reset(change)
+        if is_replaced:
+            self.replaced_s = self._last_contact_s
+        if self.view.apply(change) or is_replaced:
             self.changes += 1
             self._fleet = None
             skipped = self.view.skipped.items()

@@ -14,13 +14,22 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 from kvraft.client.model import Resync, WatchEvent
 from kvraft.client.tree import REMOVING, Tree, is_within
 from kvraft.errors import CallerError
 from kvraft.layers.fleet import records, requirements
-from kvraft.layers.fleet.model import DESIRED_STATES, DesiredState, Fleet, Machine, Unit, UnitState
+from kvraft.layers.fleet.model import (
+    DESIRED_STATES,
+    DesiredState,
+    Fleet,
+    Inventory,
+    Machine,
+    Unit,
+    UnitState,
+)
 from kvraft.layers.fleet.unit_file import UnitFile
 
 _DELETE_ACTIONS: Final = REMOVING - {"expire"}
@@ -44,9 +53,10 @@ class RegistryView:
         self._metadata: dict[str, dict[str, str]] = defaultdict(dict)
         self.departed: set[str] = set()
         """Machines that deleted their own key, as opposed to letting it expire."""
-        # The index at which the registry was last emptied or rolled back. A registry ID written up
-        # to this index is ignored, so that agents detect the data loss (see `TrustedRegistry`).
-        self._reset_index = 0
+        self.was_reset = False
+        """True if the registry was emptied or rolled back, and has had no new ID since."""
+        # An ID that outlasts the deletion of all units is ignored, so that agents detect the loss.
+        self._ignores_id = False
         self.skipped: dict[str, str] = {}
         """Keys with malformed records, with the reason."""
 
@@ -54,6 +64,22 @@ class RegistryView:
     def index(self) -> int:
         """The store's index up to which changes have been applied."""
         return self._tree.index
+
+    @property
+    def origin(self) -> str:
+        """The registry's first ID, which is the prefix of its later IDs until it is emptied."""
+        return self._registry_id().partition("-")[0]
+
+    def inventory(self, machine: str) -> Inventory:
+        """Return a machine's inventory; it is empty if it is from another registry or corrupt."""
+        node = self._tree.files.get(self._keys.inventory(machine))
+        if node is None:
+            return Inventory(self.origin)
+        with suppress(records.InvalidRecord):
+            found = records.decode_inventory(node.value or "", node.modified_index)
+            if found.origin == self.origin:
+                return found
+        return Inventory(self.origin, version=node.modified_index)
 
     def fleet(self) -> Fleet:
         """Return an immutable snapshot of the fleet.
@@ -63,14 +89,12 @@ class RegistryView:
         """
         lease = self._value(self._keys.lease)
         leader = "" if lease is None else records.decode_lease(lease)[0]
-        registry = self._tree.files.get(self._keys.registry)
-        known = registry is not None and registry.modified_index > self._reset_index
         return Fleet(
             self._units.copy(),
             self._machines.copy(),
             {key: state for key, state in self._states.items() if key[1] in self._machines},
             leader,
-            (registry.value or "") if registry is not None and known else "",
+            self._registry_id(),
             self._value(self._keys.replaces) or "",
             frozenset(self._unreadable_units),
         )
@@ -95,8 +119,7 @@ class RegistryView:
 
         Most changes only refresh a TTL, which makes no difference.
         """
-        if self._is_reset(change):
-            self._reset_index = change.index
+        is_reset = self.is_reset(change)
         before = self._tree.files.get(change.key) if isinstance(change, WatchEvent) else None
         machines: set[str] = set()
         units: set[str] = set()
@@ -107,7 +130,9 @@ class RegistryView:
             top, _, rest = key[len(self._keys.root) + 1 :].partition("/")
             name, _, part = rest.partition("/")
             touched.add(top)
-            if top == "unit":
+            if key == self._keys.registry:
+                self.was_reset = self._ignores_id = False
+            elif top == "unit":
                 self._update_or_skip(key, self._update_content, name)
                 units |= self._units_by_hash.get(name, set())
             elif top == "job":
@@ -128,17 +153,23 @@ class RegistryView:
                 self.departed.discard(name)
             elif (
                 was_registered
+                and not is_reset
                 and isinstance(change, WatchEvent)
                 and change.action in _DELETE_ACTIONS
             ):
                 self.departed.add(name)
+        if is_reset:
+            self.was_reset, self._ignores_id = True, isinstance(change, WatchEvent)
         return touched
 
-    def _is_reset(self, change: WatchEvent | Resync) -> bool:
+    def is_reset(self, change: WatchEvent | Resync) -> bool:
         """True if the registry was emptied or rolled back, not its units destroyed one by one."""
         if isinstance(change, Resync):
             return change.index < self._tree.index
         return change.action in REMOVING and is_within(f"{self._keys.root}/job", change.key)
+
+    def _registry_id(self) -> str:
+        return "" if self._ignores_id else self._value(self._keys.registry) or ""
 
     def _update_or_skip(self, key: str, update: Callable[..., None], *names: str) -> None:
         self.skipped.pop(key, None)

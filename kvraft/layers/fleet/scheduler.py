@@ -73,15 +73,17 @@ def plan(
     return planner.tasks()
 
 
-def orphans(fleet: Fleet) -> dict[str, str]:
+def orphans(fleet: Fleet, known: Collection[str] = ()) -> dict[str, str]:
     """Return the units that run on a machine although the registry has lost them.
 
-    When they are resubmitted, they need not move.
+    When they are resubmitted, they need not move. So `known` orphans count until they are placed.
     """
     return {
         unit: machine
         for (unit, machine), state in fleet.states.items()
-        if unit not in fleet.units and machine in fleet.machines and state.active == "active"
+        if (unit not in fleet.units or (unit in known and not fleet.units[unit].target))
+        and machine in fleet.machines
+        and state.active == "active"
     }
 
 
@@ -346,12 +348,20 @@ class LostMachines:
         self._timed_out: set[str] = set()
 
     def update(
-        self, fleet: Fleet, departed: Set[str], now_s: float, uptime_s: float = math.inf
+        self,
+        fleet: Fleet,
+        departed: Set[str],
+        now_s: float,
+        uptime_s: float = math.inf,
+        history_s: float = math.inf,
     ) -> frozenset[str]:
         """Return the unresponsive machines that keep their units for now.
 
-        `uptime_s` is how long the store has been reachable for all machines.
+        `uptime_s` is how long the store has been reachable for all machines. `history_s` is how
+        long it has certainly lost no data.
         """
+        # Keys from a backup expire early, so their machines get half a TTL to write them again.
+        expired_s = now_s + max(0.0, self._ttl_s / 2 - history_s - self._wait_s)
         self._earliest_move_s = now_s + self._ttl_s / 2 - uptime_s
         with_units = {unit.target for unit in fleet.units.values() if unit.target}
         gone = (
@@ -362,7 +372,8 @@ class LostMachines:
         self._timed_out &= with_units - fleet.machines.keys()
         self._present = fleet.machines.keys()
         self._silent_since_s = {
-            name: self._silent_since_s.get(name, now_s) for name in sorted(gone - self._timed_out)
+            name: self._silent_since_s.get(name, expired_s)
+            for name in sorted(gone - self._timed_out)
         }
         if not self._too_many_lost():
             due = {

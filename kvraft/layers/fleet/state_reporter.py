@@ -88,6 +88,7 @@ class StateReporter:
         self._cache = cache
         # The value of `cache.changes` at the last comparison with the registry.
         self._last_compared_change = 0
+        self._view_replaced_s = cache.replaced_s
         self._tail_lines = tail_lines
 
     async def run(self) -> None:
@@ -120,7 +121,7 @@ class StateReporter:
             # not expire.
             await self._write_heartbeats()
             raise
-        await self._write_heartbeats()
+        await asyncio.gather(self._write_inventory(), self._write_heartbeats())
         await self._remove_directories(sorted(before.keys() - self.states.keys()))
         for name, state in self.states.items():
             if state.active == _FAILED and before.get(name) != state:
@@ -138,6 +139,9 @@ class StateReporter:
             # `fleet` omits the unit states of an unregistered machine, so they cannot be compared.
             return
         self._last_compared_change = cache.changes
+        if self._view_replaced_s != cache.replaced_s:
+            self._view_replaced_s = cache.replaced_s
+            self._heartbeats.distrust_versions()
         reported_units = {unit for unit, machine in fleet.states if machine == self._machine}
         started = [unit.name for unit in fleet.units.values() if unit.started_by == self._machine]
         self._heartbeats.adopt(
@@ -152,6 +156,23 @@ class StateReporter:
             != UnitState(name, self._machine, *state, self._agent.loaded.get(name, ""))
         )
         self._heartbeats.mark_missing(outdated, cache.index)
+        unmarked = (
+            keys.job(name, "job-state")
+            for name in self.states
+            if name in fleet.units and not fleet.units[name].started_by
+        )
+        self._heartbeats.mark_missing(unmarked, cache.index)
+
+    async def _write_inventory(self) -> None:
+        if (inventory := self._agent.next_inventory) is None:
+            return
+        key, value = self._keys.inventory(self._machine), records.encode_inventory(inventory)
+        # Each report repeats the write, until the view shows a new version.
+        with suppress(ClientError):
+            if inventory.version:
+                await self._store.compare_and_swap(key, value, prev_index=inventory.version)
+            else:
+                await self._store.create(key, value)
 
     async def _write_heartbeats(self) -> None:
         self._withdraw_removed_units()
@@ -167,6 +188,7 @@ class StateReporter:
     async def leave(self) -> None:
         """Withdraw all reports."""
         self._withdraw_removed_units()
+        self._heartbeats.adopt({self._keys.inventory(self._machine): None})
         await self._heartbeats.sync({})
         await self._remove_directories(self.states)
 

@@ -12,11 +12,12 @@ import pytest_asyncio
 from jepsen_like.sim.layers.fakes import RUNNING, Host, unit, until
 from kvraft.client.model import KeyNode, Resync, WatchEvent
 from kvraft.layers.fleet import records
-from kvraft.layers.fleet.agent import LEAVE_TIMEOUT_S, TrustedRegistry
+from kvraft.layers.fleet.agent import LEAVE_TIMEOUT_S
 from kvraft.layers.fleet.daemon import HEARTBEAT_TTLS
 from kvraft.layers.fleet.model import DesiredState, Fleet
 from kvraft.layers.fleet.registry import Registry
 from kvraft.layers.fleet.registry_view import RegistryView
+from kvraft.layers.fleet.trusted_registry import TrustedRegistry
 from kvraft.layers.fleet.unit_file import parse
 from kvraft.testing.fakekeys import Fault
 from kvraft.testing.virtual import now
@@ -707,7 +708,7 @@ async def test_units_are_removed_only_if_the_registry_id_is_trusted(tmp_path):
     )
 
 
-async def test_registry_id_is_cleared_when_registry_is_emptied_or_restored():
+async def test_registry_id_is_cleared_when_registry_is_emptied_but_not_when_restored():
     def node(key, value, index):
         return KeyNode(key, value, value is None, index, index)
 
@@ -723,7 +724,7 @@ async def test_registry_id_is_cleared_when_registry_is_emptied_or_restored():
         view.apply(WatchEvent("set", node(KEYS.registry, "two", 14), None, 14))
         assert view.fleet().registry == "two"
     view.apply(Resync(node(KEYS.registry, "one", 11), 12, "a backup was restored"))
-    assert view.fleet().registry == ""
+    assert (view.fleet().registry, view.was_reset) == ("one", True)
 
 
 @pytest_asyncio.fixture

@@ -7,7 +7,9 @@ from kvraft.layers.fleet.model import Unit
 from kvraft.layers.fleet.requirements import Requirements
 from kvraft.layers.fleet.unit_file import parse
 
-SAVED = Handover({"a.service", "b.service"}, {"c.service": 1.5}, {"a.service": {"d.service"}})
+SAVED = Handover(
+    {"a.service", "b.service"}, {"c.service": 1.5}, {"a.service": {"d.service"}}, {"e.service"}
+)
 
 
 def test_next_daemon_reads_what_was_saved(tmp_path):
@@ -16,6 +18,11 @@ def test_next_daemon_reads_what_was_saved(tmp_path):
     for handover in (SAVED, Handover()):
         HandoverFile(path).save(handover)
         assert HandoverFile(path).saved == handover
+
+
+def test_file_of_format_1_is_read(tmp_path):
+    (tmp_path / ".handover").write_text('{"launched": ["a"], "starting": {}, "stopped_by": {}}')
+    assert HandoverFile(f"{tmp_path}/.handover").saved == Handover({"a"})
 
 
 @pytest.mark.parametrize("content", [b"", b"\0\0", b"\xff", b'{"launched": [', b"{}", b"[]"])
