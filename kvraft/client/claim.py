@@ -33,6 +33,7 @@ from kvraft.client.model import KeyNode, Result, Resync
 from kvraft.client.operations import KeyOperations
 from kvraft.client.refresher import RELEASE_TIMEOUT_S, RETRY_PAUSE_S, Clock, boot_time
 from kvraft.client.requests import stored_key
+from kvraft.client.watcher import resync_on_reconnect
 
 Outranks = Callable[[str], bool]
 """Given the current holder's value, returns whether this client may preempt that holder."""
@@ -186,7 +187,8 @@ class _ClaimedKey:
 
     async def _wait_until_changed(self, other: Result) -> None:
         """Wait until the key is gone or has another value; most holders renew it by writing it."""
-        async with self._operations.watch(self.key, after_index=other.etcd_index) as changes:
+        watch = self._operations.watch(self.key, after_index=other.etcd_index)
+        async with resync_on_reconnect(watch) as changes:
             async for change in changes:
                 if isinstance(change, Resync) or change.value != other.value:
                     return

@@ -22,6 +22,7 @@ from kvraft.client.model import KeyNode
 from kvraft.client.operations import KeyOperations
 from kvraft.client.refresher import Clock, boot_time
 from kvraft.client.tree import Tree, parent_of
+from kvraft.client.watcher import resync_on_reconnect
 
 ELECTIONS: Final = "/_elections"
 ID_LENGTH: Final = 32
@@ -115,7 +116,9 @@ class LeaderChanges:
     def __init__(self, election: Election) -> None:
         self._operations = election._operations
         self._queue = Tree(election.directory)
-        self._changes = election._operations.watch(election.directory, recursive=True, initial=True)
+        self._changes = resync_on_reconnect(
+            election._operations.watch(election.directory, recursive=True, initial=True)
+        )
         self._has_yielded = False
         self._last_leader: Leader | None = None
 

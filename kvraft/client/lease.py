@@ -240,6 +240,14 @@ class Lease:
             yield
             return
 
+        reject_fork(self._pid)
+        task = leased.refresh_task
+        # The write would fail too, but the refreshes would then resume on the wrong loop.
+        if task and not task.done() and task.get_loop() is not asyncio.get_running_loop():
+            raise RuntimeError(
+                "cannot use this Lease here: it belongs to the event loop that refreshes its keys; "
+                "call it from that loop, or use SyncClient or SyncNode"
+            )
         text = value_bytes(value).decode(errors="replace")
         leased.cancel_refresh()
         leased.index_unknown = True
@@ -342,6 +350,10 @@ class Lease:
         except ClientError as error:
             log.warning("lease: cannot refresh %s: %s", key, error)
         else:
+            # A store that has lost data can give the same index to another client's write.
+            if result.value != leased.node.value:
+                self._mark_lost(leased, "another client has changed it")
+                return False
             leased.node = result.node
             leased.index_unknown = False
             leased.unconfirmed.clear()

@@ -3,7 +3,8 @@
 A candidate creates an in-order key with a TTL in the queue's directory, keeps it alive, and waits
 until the preceding key is gone. It watches only that key, so a change wakes one candidate and not
 all. The names of in-order keys grow with the store's index and are never reused, so the order is
-that of creation, and no client gets another client's key.
+that of creation, and no client gets another client's key. Only a store that has lost data repeats a
+name; the mark in the value then shows whose key it is.
 
 **Creating a key may have an unknown outcome.** So each entry has a unique mark in its value. After
 such an outcome the queue is read, and a key with our mark is ours. If there is none, the request
@@ -22,6 +23,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import re
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from typing import Final
 from weakref import WeakValueDictionary
@@ -40,9 +42,12 @@ from kvraft.client.operations import KeyOperations
 from kvraft.client.refresher import RELEASE_TIMEOUT_S, RETRY_PAUSE_S, Clock, Refresher, check_ttl
 from kvraft.client.requests import stored_key
 from kvraft.client.tree import parent_of
+from kvraft.client.watcher import resync_on_reconnect
 
 # `create_in_order` names a key after the store's index, padded with zeros to this many digits.
 IN_ORDER_NAME_DIGITS: Final = 20
+# The unique part of a mark: an election's value begins with it, and a lock's value ends with it.
+_MARK_ID: Final = re.compile(r"^[0-9a-f]{32} | id=[0-9a-f]{32}$")
 
 # Applications may configure this logger by name, so it keeps the name from earlier releases.
 log = logging.getLogger("kvraft.client.lockqueue")
@@ -210,7 +215,10 @@ class QueueEntry:
             await refresher.stop()
         try:
             async with hedging(RELEASE_TIMEOUT_S, is_urgent=False):
-                if refresher is not None:
+                if refresher is not None and refresher.lost.is_set():
+                    # Another client may have the name by now, so find the key by its mark.
+                    self._may_have_duplicates = True
+                elif refresher is not None:
                     await self._delete(refresher.key)
                 await self._delete_duplicates()
         except (ClientError, TimeoutError) as error:
@@ -260,7 +268,9 @@ class QueueEntry:
             raise
         self._create_task = None
         self._unresolved_create_s = None
-        self.refresher = Refresher(self._operations, result.key, self._ttl, sent_s, self._clock)
+        self.refresher = Refresher(
+            self._operations, result.key, self._ttl, sent_s, self._clock, self._is_foreign
+        )
         self.refresher.start()
 
     async def _create(self) -> Result:
@@ -271,10 +281,17 @@ class QueueEntry:
     async def _adopt(self, key: str, sent_s: float) -> None:
         """Keep a key with our mark alive; the request that created it was sent after `sent_s`."""
         self._unresolved_create_s = None
-        self.refresher = Refresher(self._operations, key, self._ttl, sent_s, self._clock)
+        self.refresher = Refresher(
+            self._operations, key, self._ttl, sent_s, self._clock, self._is_foreign
+        )
         # The key may be old, so only a refresh establishes its deadline.
         await self.refresher.refresh()
         self.refresher.start()
+
+    def _is_foreign(self, node: KeyNode) -> bool:
+        """Whether a key has another entry's mark. A value that was written by hand has none."""
+        found = _MARK_ID.search(node.value or "")
+        return found is not None and found[0] not in self._mark
 
     def _is_key_alive(self) -> bool:
         return self.refresher is not None and self.refresher.remaining_s() > 0
@@ -303,7 +320,7 @@ class QueueEntry:
             for duplicate in duplicates:
                 await self._delete(duplicate.key)
             entries = [node for node in entries if node not in duplicates]
-        if all(node.key != refresher.key for node in entries):
+        if all(node.key != refresher.key or self._is_foreign(node) for node in entries):
             refresher.mark_lost("the key has expired or was deleted")
             return [], index
         return [node for node in entries if node.key < refresher.key], index
@@ -327,7 +344,7 @@ class QueueEntry:
         # watch is needed until that owner stops waiting.
         if (predecessor := self._local.waiters.get(key)) is not None:
             await predecessor.wait()
-        async with self._operations.watch(key, after_index=index) as changes:
+        async with resync_on_reconnect(self._operations.watch(key, after_index=index)) as changes:
             async for change in changes:
                 # Ignore writes to the key; only its removal matters.
                 if (change.node if isinstance(change, Resync) else change.value) is None:

@@ -11,7 +11,7 @@ import asyncio
 import contextlib
 import json
 import os
-from collections.abc import ItemsView, Iterator, Mapping
+from collections.abc import Awaitable, ItemsView, Iterator, Mapping
 from typing import Any, Final, Self
 
 from kvraft.client.errors import (
@@ -21,9 +21,10 @@ from kvraft.client.errors import (
     MappingTimeout,
     fork_error_text,
 )
-from kvraft.client.model import Resync, WatchEvent
+from kvraft.client.model import Result, Resync, WatchEvent
 from kvraft.client.operations import KeyOperations, Watching
 from kvraft.client.tree import Tree
+from kvraft.client.watcher import resync_on_reconnect
 
 # A write waits this long for the watch to bring it into the local copy. After that, the watched
 # member is probably stuck, and the copy is reloaded.
@@ -96,25 +97,23 @@ class SharedMapping(Mapping[str, Any]):
         MappingTimeout means that the write succeeded, but the copy does not show it yet.
         """
         key, text = self._encode(name, value)
-        await self._wait_until_shown((await self._operations.set(key, text)).node.modified_index)
+        await self._show(self._operations.set(key, text))
 
     async def setdefault(self, name: str, default: Any = None) -> Any:
         """Return the value, first writing `default` if there is none; atomic across clients."""
         key, text = self._encode(name, default)
         try:
-            result = await self._operations.create(key, text)
+            result = await self._show(self._operations.create(key, text))
         except KeyExists:
-            result = await self._operations.get(key, quorum=True)
-        await self._wait_until_shown(result.node.modified_index)
+            result = await self._show(self._operations.get(key, quorum=True))
         return self._decode(name, result.value or "")
 
     async def delete(self, name: str) -> None:
         """Delete a value, as `Client.delete` does. Raises KeyError if there is none."""
         try:
-            result = await self._operations.delete(self._key(name))
+            await self._show(self._operations.delete(self._key(name)))
         except KeyNotFound:
             raise KeyError(name) from None
-        await self._wait_until_shown(result.node.modified_index)
 
     def __getitem__(self, name: str) -> Any:
         return self._decode(name, self._current_texts()[name])
@@ -209,7 +208,7 @@ class SharedMapping(Mapping[str, Any]):
             previous.cancel()
 
     async def _follow(self, changes: Watching) -> None:
-        async with changes:
+        async with resync_on_reconnect(changes):
             async for change in changes:
                 self._apply_change(change)
                 async with self._updated:
@@ -222,6 +221,18 @@ class SharedMapping(Mapping[str, Any]):
                 self._texts.pop(name, None)
             elif "/" not in name:
                 self._texts[name] = node.value or ""
+
+    async def _show(self, request: Awaitable[Result]) -> Result:
+        """Await a write or a linearizable read, and then wait until the copy shows its result."""
+        before = self._tree.index
+        result = await request
+        index = result.node.modified_index
+        went_back = result.etcd_index < before if result.action == "get" else index <= before
+        # The store has lost data, so the index of the copy says nothing about this result.
+        if went_back and self._watch_task and not self._watch_task.done():
+            await self.refresh()
+        await self._wait_until_shown(index)
+        return result
 
     async def _wait_until_shown(self, index: int) -> None:
         with contextlib.suppress(TimeoutError):

@@ -17,6 +17,7 @@ from typing import Final, Protocol
 
 from kvraft.client.dispatch import hedging
 from kvraft.client.errors import ClientError, KeyNotFound
+from kvraft.client.model import KeyNode
 from kvraft.client.operations import KeyOperations
 from kvraft.lib.system import boot_time as boot_time
 
@@ -46,12 +47,19 @@ def check_ttl(ttl: int) -> int:
 class Refresher:
     """Refreshes one key in the background, from `start()` to `stop()` or until it is lost.
 
-    Only for keys that no other client can create, such as in-order keys: if it exists, it is ours.
+    Only for keys that no other client can create, such as in-order keys. A store that has lost data
+    uses their names again; `is_foreign` recognizes such a key.
     `sent_s` is the time, by `clock`, just before the request that created the key was sent.
     """
 
     def __init__(
-        self, operations: KeyOperations, key: str, ttl: int, sent_s: float, clock: Clock
+        self,
+        operations: KeyOperations,
+        key: str,
+        ttl: int,
+        sent_s: float,
+        clock: Clock,
+        is_foreign: Callable[[KeyNode], bool] = lambda _: False,
     ) -> None:
         self.key = key
         self.deadline_s = sent_s + ttl
@@ -61,6 +69,7 @@ class Refresher:
         self._operations = operations
         self._ttl = ttl
         self._clock = clock
+        self._is_foreign = is_foreign
         self._interval_s = ttl / REFRESHES_PER_TTL
         self._next_refresh_s = sent_s + self._interval_s
         self._last_error = ""
@@ -90,13 +99,15 @@ class Refresher:
             limit_s = min(limit_s, self.deadline_s - sent_s)
         try:
             async with hedging(limit_s, is_urgent=True):
-                await self._operations.refresh(self.key, self._ttl)
+                result = await self._operations.refresh(self.key, self._ttl)
         except KeyNotFound:
             self.mark_lost("the key has expired or was deleted")
         except (ClientError, TimeoutError) as error:
             self._last_error = str(error) or "no response in time"
             self._next_refresh_s = self._clock() + max(REFRESH_RETRY_MIN_S, self._interval_s / 4)
         else:
+            if self._is_foreign(result.node):
+                self.mark_lost("the store has lost the key, and another client has its name")
             self._last_error = ""
             self.deadline_s = sent_s + self._ttl
             self._next_refresh_s = sent_s + self._interval_s

@@ -330,10 +330,12 @@ class Mirror:
             if root.resyncs != resyncs:
                 return
             newer = Model(root.key, tree)
+            # The index decreases here if the source has lost data.
+            root.index = index
             for event, arrived in root.journal:
                 if event.index > index:
                     newer.apply(event, arrived)
-            root.index = max(root.index, index)
+                    root.index = event.index
             self._add_steps(root.model.replace_with(newer, NEVER))
             root.read_index = index
         finally:

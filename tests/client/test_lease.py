@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -306,3 +307,13 @@ async def test_failed_set_that_is_applied_after_a_later_one_keeps_the_key_leased
         await asyncio.sleep(5 * TTL)
         lease.check()
         assert keys.keys("/s") == ["/s/a"]
+
+
+async def test_set_from_another_loop_fails_and_the_key_stays_leased() -> None:
+    keys = FakeKeys()
+    async with lease_on(keys) as lease:
+        await lease.set("/a", "1")
+        with ThreadPoolExecutor() as pool, pytest.raises(RuntimeError, match="event loop"):
+            pool.submit(asyncio.run, lease.set("/a", "2")).result()
+        await asyncio.sleep(3 * TTL)
+        assert (await keys.get("/a")).value == "1"

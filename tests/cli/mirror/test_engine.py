@@ -376,3 +376,12 @@ async def ignore_errors(change):
         await change
     except EtcdError:
         pass
+
+
+async def test_check_forgets_the_index_of_a_source_that_has_lost_data(pair):
+    async with pair.live():
+        (root,) = pair.mirror._roots
+        # Events up to this index would be dropped as duplicates.
+        root.index += 1000
+        await pair.mirror.check()
+        assert root.index == await pair.mirror.source_index()
