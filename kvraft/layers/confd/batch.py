@@ -17,7 +17,7 @@ from kvraft.layers.confd.backends.listing import Listing, without_prefix
 from kvraft.layers.confd.errors import RETRY_S, KeySkipped, RunError, retry_delay_s
 from kvraft.layers.confd.functions.keys import Keys
 from kvraft.layers.confd.logger import log
-from kvraft.layers.confd.renderer import render
+from kvraft.layers.confd.renderer import Renderer
 from kvraft.layers.confd.resource import (
     NAME_FIELD,
     Group,
@@ -26,7 +26,7 @@ from kvraft.layers.confd.resource import (
     matching_keys,
     variables_of,
 )
-from kvraft.layers.confd.staged_file import Manifest, StagedFile
+from kvraft.layers.confd.staged_file import Manifest, StagedFile, is_current
 from kvraft.lib.atomic_file import AtomicFile
 from kvraft.lib.quoting import quote
 
@@ -70,7 +70,7 @@ class Batch(ExitStack):
             if resource.each:
                 self._add_each(resource, matching_keys(resource.each, values), Keys(values))
             else:
-                self._stage(resource, resource.dest, render(resource.src, Keys(values)))
+                self._stage(resource, resource.dest, Renderer(resource.src, Keys(values)).render())
 
     def try_each(self, act: Callable[[Change], object], may_fail: bool = False) -> None:
         """Call `act` with each change, and drop those for which it raises a KvraftError."""
@@ -104,10 +104,11 @@ class Batch(ExitStack):
             guard = self.enter_context(AtomicFile(NAME_FIELD.sub("{{.name}}", resource.dest)))
         else:
             log.warning("%s: no key matches %s", resource.file, resource.each)
+        renderer = Renderer(resource.src, keys)
         for key in matches:
             with self._collecting_errors(resource):
                 dest, variables = self._claim(key, resource, manifest), variables_of(key)
-                data = render(resource.src, keys, variables)
+                data = renderer.render(variables)
                 self._stage(resource, dest, data, guard, variables["name"])
         if resource.prune:
             manifest.gone = manifest.old - self._owners.keys()
@@ -140,9 +141,14 @@ class Batch(ExitStack):
         guard: AtomicFile | None = None,
         name: str = "",
     ) -> None:
+        wanted = data, resource.mode, resource.uid, resource.gid
+        # With `each`, most files are unchanged, and staging one costs more than rendering it.
+        if guard and not self._keep_stage_files and is_current(dest, *wanted, guard.path):
+            log.debug("Target config %s in sync", dest)
+            return
         with ExitStack() as own:
             stage = own.enter_context(StagedFile(dest, self._keep_stage_files, guard))
-            stage.fill(data, resource.mode, resource.uid, resource.gid)
+            stage.fill(*wanted)
             if differences := stage.differences():
                 if guard:
                     stage.close()

@@ -12,7 +12,7 @@ from kvraft.client.errors import KeyNotFound
 from kvraft.errors import KvraftError
 from kvraft.layers.confd.backends.listing import Backend, without_prefix
 from kvraft.layers.confd.functions.keys import Keys
-from kvraft.layers.confd.renderer import render
+from kvraft.layers.confd.renderer import Renderer
 from kvraft.layers.confd.resource import Resource, dest_for_key, matching_keys, variables_of
 from kvraft.lib.quoting import escape_controls
 
@@ -62,13 +62,13 @@ def _render_error(resource: Resource, values: Mapping[str, str]) -> str:
     """Explain why the template cannot be rendered with these keys; empty if it can."""
     try:
         resource.require_min_keys(values)
-        keys = Keys(values)
+        renderer = Renderer(resource.src, Keys(values))
         if resource.each:
             for key in matching_keys(resource.each, values):
                 dest_for_key(key, resource.dest)
-                render(resource.src, keys, variables_of(key))
+                renderer.render(variables_of(key))
         else:
-            render(resource.src, keys)
+            renderer.render()
     except KvraftError as error:
         missing = _MISSING_KEY.search(str(error))
         return f"  {error}{_hint(missing[1], values) if missing else ''}\n"

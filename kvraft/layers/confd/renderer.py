@@ -18,7 +18,8 @@ import posixpath
 import socket
 import time
 import traceback
-from collections.abc import Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import Final
 
 from kvraft.errors import CallerError
@@ -40,11 +41,28 @@ class RenderingError(CallerError):
     """A template cannot be read or rendered."""
 
 
-def render(path: str, visible_keys: Keys, names: Mapping[str, str] | None = None) -> bytes:
-    """Render the template in this file; `names` are variables beside the keys.
+_Compiled = Callable[[Mapping[str, str] | None], str]
 
-    Raises RenderingError, TemplateError. Blocks while it looks up names, if the template does.
-    """
+
+class Renderer:
+    """A template file with the keys of one run. It is compiled on first use."""
+
+    def __init__(self, path: str, visible_keys: Keys) -> None:
+        self._path = path
+        self._keys = visible_keys
+        self._compiled: _Compiled | None = None
+
+    def render(self, names: Mapping[str, str] | None = None) -> bytes:
+        """Render the template; `names` are variables beside the keys.
+
+        Raises RenderingError, TemplateError. Blocks while it looks up names, if the template does.
+        """
+        if self._compiled is None:
+            self._compiled = _compile(self._path, self._keys)
+        return to_bytes(self._compiled(names))
+
+
+def _compile(path: str, visible_keys: Keys) -> _Compiled:
     try:
         with open(path, "rb") as file:
             data = file.read()
@@ -58,22 +76,20 @@ def render(path: str, visible_keys: Keys, names: Mapping[str, str] | None = None
         raise RenderingError(f"Unable to process template {path}, {reason}")
     text = to_text(data.removeprefix(codecs.BOM_UTF8))
     if path.endswith(_JINJA_SUFFIX):
-        return to_bytes(render_jinja(path, text, visible_keys, names))
+        return compile_jinja(path, text, visible_keys)
     try:
         template = Template.parse(
             posixpath.basename(path), text, functions(visible_keys, SystemHost())
         )
     except TemplateError as error:
         raise RenderingError(f"Unable to process template {path}, {error}") from None
-    return to_bytes(template.render(names))
+    return template.render
 
 
-def render_jinja(
-    path: str, text: str, visible_keys: Keys, names: Mapping[str, str] | None = None
-) -> str:
-    """Render a Jinja2 template, which may include other templates of its directory.
+def compile_jinja(path: str, text: str, visible_keys: Keys) -> _Compiled:
+    """Compile a Jinja2 template, which may include other templates of its directory.
 
-    Raises RenderingError, which names the line.
+    Compiling and rendering raise RenderingError, which names the line.
     """
     directory, name = posixpath.split(path)
     jinja2, sandbox = import_optional("jinja2", name), import_optional("jinja2.sandbox", name)
@@ -85,9 +101,24 @@ def render_jinja(
     known = functions(visible_keys, SystemHost())
     environment.globals |= {called: function.call for called, function in known.items()}
     environment.globals |= json_text.JINJA_FUNCTIONS
+    with _jinja_errors(name):
+        template = environment.from_string(text)
+
+    def render(names: Mapping[str, str] | None) -> str:
+        # Jinja2 caches an imported template's variables, which one file must not pass to the next.
+        for imported in environment.cache.values():
+            imported._module = None
+        with _jinja_errors(name):
+            return str(template.render(names or {}))
+
+    return render
+
+
+@contextmanager
+def _jinja_errors(name: str) -> Iterator[None]:
     try:
-        return str(environment.from_string(text).render(names or {}))
-    except jinja2.TemplateSyntaxError as error:
+        yield
+    except import_optional("jinja2", name).TemplateSyntaxError as error:
         raise RenderingError(f"template: {name}:{error.lineno}: {error.message}") from None
     except UnicodeDecodeError as error:
         reason = "an included template is not valid UTF-8; save it as UTF-8"

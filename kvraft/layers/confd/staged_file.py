@@ -35,6 +35,23 @@ class StagedFile(AtomicFile):
         ]
 
 
+def is_current(
+    dest: str, data: bytes, mode: int | None, uid: int | None, gid: int | None, sibling: str
+) -> bool:
+    """Whether staging would find no difference. `sibling` is a new file, with the default owner."""
+    try:
+        with open(dest, "rb", opener=_open_nonblocking) as file:
+            status, default = os.fstat(file.fileno()), os.stat(sibling)
+            return (
+                mode in (None, stat.S_IMODE(status.st_mode))
+                and status.st_uid == (default.st_uid if uid is None else uid)
+                and status.st_gid == (default.st_gid if gid is None else gid)
+                and file.read(len(data) + 1) == data
+            )
+    except OSError:
+        return False
+
+
 class ReloadMarker:
     """Hidden files next to the destinations, which mean that their service still needs a reload.
 

@@ -99,6 +99,28 @@ def test_file_is_created_and_pruned_with_its_key(tmp_path):
     assert sorted(os.listdir(tmp_path / "out")) == [".{{.name}}.conf.made", "b.conf", "hand.conf"]
 
 
+@pytest.mark.parametrize("change", [{}, {"mode": 0o600}, {"uid": 4321}, {"gid": 4321}])
+def test_file_is_staged_only_if_it_differs(tmp_path, monkeypatch, change):
+    config, staged = sites(tmp_path), []
+    update(config, {"/sites/a/port": "1", "/sites/b/port": "22"})
+    monkeypatch.setattr(StagedFile, "fill", lambda _, data, *rest: staged.append(data))
+    update(config._replace(**change), {"/sites/a/port": "1", "/sites/b/port": "2"})
+    assert staged == ([b"a 1", b"b 2"] if change else [b"b 2"])
+
+
+def test_template_is_read_once_per_run(tmp_path, monkeypatch):
+    config, fill = sites(tmp_path, template="old"), StagedFile.fill
+
+    def edit_and_fill(*arguments):
+        Path(config.src).write_text("new")
+        fill(*arguments)
+
+    monkeypatch.setattr(StagedFile, "fill", edit_and_fill)
+    for text in ("old", "new"):
+        update(config, {"/sites/a": "1", "/sites/b": "2"})
+        assert files(tmp_path) == {"a.conf": text, "b.conf": text}
+
+
 def test_key_does_not_overwrite_unmanaged_file(tmp_path):
     config = sites(tmp_path)
     (tmp_path / "out" / "a.conf").write_text("mine")

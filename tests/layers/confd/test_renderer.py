@@ -8,7 +8,13 @@ import pytest
 
 from kvraft.layers.confd.functions.host import Service
 from kvraft.layers.confd.functions.keys import Keys
-from kvraft.layers.confd.renderer import RenderingError, SystemHost, functions, render, render_jinja
+from kvraft.layers.confd.renderer import (
+    Renderer,
+    RenderingError,
+    SystemHost,
+    compile_jinja,
+    functions,
+)
 from kvraft.lib.go.template.builtins import BUILTINS
 from kvraft.lib.go.template.verbs import text_of
 from kvraft.lib.net import srv as services
@@ -27,17 +33,17 @@ def test_utf8_template_renders_without_bom_and_utf16_is_rejected(tmp_path, name)
     path = tmp_path / name
     for encoding in ("utf-8", "utf-8-sig"):
         path.write_text(TEXTS[name], encoding)
-        assert render(str(path), VALUES) == "é shop\n".encode()
+        assert Renderer(str(path), VALUES).render() == "é shop\n".encode()
     for encoding in ("utf-16", "utf-16-le", "utf-16-be"):
         path.write_text(TEXTS[name], encoding)
         with pytest.raises(RenderingError, match="saved as UTF-16; save it as UTF-8"):
-            render(str(path), VALUES)
+            Renderer(str(path), VALUES).render()
 
 
 @pytest.mark.parametrize(("name", "text"), [("a.tmpl", "{{.name}}"), ("a.j2", "{{ name }}")])
 def test_extra_variables_are_available_to_templates(tmp_path, name, text):
     (tmp_path / name).write_text(text)
-    assert render(str(tmp_path / name), Keys({}), {"name": "shop"}) == b"shop"
+    assert Renderer(str(tmp_path / name), Keys({})).render({"name": "shop"}) == b"shop"
 
 
 @pytest.mark.parametrize(
@@ -58,7 +64,7 @@ def test_extra_variables_are_available_to_templates(tmp_path, name, text):
     ],
 )
 def test_jinja_templates_can_call_confd_functions(template, text):
-    assert render_jinja("/none/a.j2", template, VALUES) == text
+    assert compile_jinja("/none/a.j2", template, VALUES)(None) == text
 
 
 @pytest.mark.parametrize(
@@ -76,7 +82,7 @@ def test_jinja_templates_can_call_confd_functions(template, text):
 )
 def test_jinja_errors_raise_rendering_error(template, message):
     with pytest.raises(RenderingError) as caught:
-        render_jinja("/none/a.j2", template, VALUES)
+        compile_jinja("/none/a.j2", template, VALUES)(None)
     assert message in str(caught.value)
 
 
@@ -84,15 +90,15 @@ def test_jinja_includes_come_from_the_same_directory(tmp_path):
     part, path = tmp_path / "part.j2", str(tmp_path / "a.j2")
     for encoding in ("utf-8", "utf-8-sig"):
         part.write_text('{{ getv("/app/name") }}', encoding)
-        assert render_jinja(path, "{% include 'part.j2' %}!", VALUES) == "shop!"
+        assert compile_jinja(path, "{% include 'part.j2' %}!", VALUES)(None) == "shop!"
     part.write_text("shop", "utf-16")
     with pytest.raises(
         RenderingError, match="included template is not valid UTF-8; save it as UTF-8"
     ):
-        render_jinja(path, "{% include 'part.j2' %}!", VALUES)
+        compile_jinja(path, "{% include 'part.j2' %}!", VALUES)(None)
     for name in ("../part.j2", "/etc/hostname"):
         with pytest.raises(RenderingError, match=f"a.j2:1: '?{name}"):
-            render_jinja(path, f"{{% include '{name}' %}}", VALUES)
+            compile_jinja(path, f"{{% include '{name}' %}}", VALUES)(None)
 
 
 # The functions that confd's manual lists.
@@ -179,3 +185,10 @@ def test_system_host_resolves_srv_records_and_logs_errors(monkeypatch, caplog):
     assert not caplog.messages
     assert SystemHost().services("", "", "other.example.com") == []
     assert caplog.messages == ["lookup other.example.com: connection refused"]
+
+
+def test_imported_template_keeps_no_state_between_files(tmp_path):
+    (tmp_path / "part.j2").write_text("{% set comma = joiner() %}")
+    (tmp_path / "a.j2").write_text("{% from 'part.j2' import comma %}{{ comma() }}{{ name }}")
+    renderer = Renderer(str(tmp_path / "a.j2"), VALUES)
+    assert [renderer.render({"name": name}) for name in "ab"] == [b"a", b"b"]
