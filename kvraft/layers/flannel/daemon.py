@@ -12,10 +12,10 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from ipaddress import IPv4Interface, IPv4Network
+from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from typing import Any, Final, TypeVar
 
 from kvraft.client.errors import (
@@ -26,15 +26,23 @@ from kvraft.client.errors import (
     KeyNotFound,
     OutcomeUnknown,
     ReadFailed,
+    Unauthorized,
 )
 from kvraft.client.model import Resync
 from kvraft.client.operations import KeyOperations
 from kvraft.client.refresher import Clock, boot_time
 from kvraft.client.tree import Tree, parent_of
+from kvraft.client.watcher import resync_on_reconnect
 from kvraft.errors import StorageError
 from kvraft.layers.flannel import iptables, network_config
 from kvraft.layers.flannel.address_monitor import AddressMonitor
-from kvraft.layers.flannel.interface import Interface, NoInterface, choose_interface, public_address
+from kvraft.layers.flannel.interface import (
+    Interface,
+    NoInterface,
+    choose_default,
+    choose_interface,
+    public_address,
+)
 from kvraft.layers.flannel.iptables import RuleSet
 from kvraft.layers.flannel.kernel import Kernel
 from kvraft.layers.flannel.kernel_sync import KernelSync
@@ -95,6 +103,8 @@ class Daemon:
     ) -> None:
         self.ready = asyncio.Event()
         """Set once there are routes to all other subnets that can be reached."""
+        self.is_unauthorized = False
+        """Whether the store has denied the last read of the configuration or the leases."""
         self._settings = settings
         self._store = store
         self._kernel = kernel
@@ -115,20 +125,22 @@ class Daemon:
     async def run(self) -> None:
         """Run until the lease is permanently lost. Raises KvraftError."""
         settings = self._settings
-        interface, address = choose_interface(
-            await self._kernel.interfaces(),
-            await self._kernel.default_device(),
-            settings.iface,
-            settings.iface_regex,
-            settings.public_ip,
-        )
+        defaults = await self._kernel.default_devices()
+        interface, address = await self._choose_interface(defaults)
         public_ip = public_address(settings.public_ip, address)
         _log.info("Using interface with name %s and address %s", interface.name, address.ip)
         previous = self._read_previous_subnet_file()
         subnet = None if previous is None else previous.subnet
-        network = await self._wait_for_config()
+        network = await self._wait_for_config(previous)
         for warning in network.warnings:
             _log.warning("%s", warning)
+        if len(defaults) > 1:
+            in_use = await self._addresses_in_use(network, subnet)
+            used, used_address = await self._choose_interface(defaults, in_use)
+            if used.name != interface.name:
+                _log.warning("using %s instead, as before; set -iface to choose one", used.name)
+                interface, address = used, used_address
+                public_ip = public_address(settings.public_ip, address)
         if (leased := await self._leased_address(interface, subnet)) and leased != address:
             _log.info("using the address %s instead, which the previous lease names", leased.ip)
             address, public_ip = leased, leased.ip
@@ -160,6 +172,29 @@ class Daemon:
             sync.move(address, public_ip)
 
     # --- the start ------------------------------------------------------------------------------
+
+    async def _choose_interface(
+        self, defaults: Sequence[str], in_use: Sequence[IPv4Address] = ()
+    ) -> tuple[Interface, IPv4Interface]:
+        settings, interfaces = self._settings, await self._kernel.interfaces()
+        default = choose_default(interfaces, defaults, in_use)
+        return choose_interface(
+            interfaces, default, settings.iface, settings.iface_regex, settings.public_ip
+        )
+
+    async def _addresses_in_use(
+        self, network: NetworkConfig, subnet: IPv4Network | None
+    ) -> list[IPv4Address]:
+        """List the addresses of the leases, and of the vxlan device, which outlives a lease."""
+        tunnel = await self._kernel.tunnel(f"flannel.{network.backend.vni}")
+        failures = DedupLogger(_log)
+        while True:
+            try:
+                hosts = (await self._leases.listing()).hosts(first=subnet)
+                return [*hosts, tunnel.local] if tunnel else hosts
+            except _STORE_UNAVAILABLE as error:
+                failures.update(f"cannot read the leases (retrying): {error}")
+                await asyncio.sleep(RETRY_S)
 
     def _read_previous_subnet_file(self) -> SubnetFile | None:
         path = self._settings.subnet_file
@@ -194,7 +229,7 @@ class Daemon:
             self._unwritten = subnet_file
             self._write_errors.update(f"Failed to write subnet file: {error}")
 
-    async def _wait_for_config(self) -> NetworkConfig:
+    async def _wait_for_config(self, previous: SubnetFile | None) -> NetworkConfig:
         """Wait for a valid configuration of the network. Raises BackendError."""
         key = f"{self._settings.etcd_prefix}/config"
         problems = DedupLogger(_log, logging.ERROR)
@@ -207,10 +242,20 @@ class Daemon:
                 raise
             except KeyNotFound as error:
                 problem, hints = str(error), [_V2_HINT]
-                if self._settings.net_config and await self._create_config(key):
+                self.is_unauthorized = False
+                offered = self._settings.net_config
+                if offered and previous and not previous.fits(network_config.parse(offered)):
+                    hint = (
+                        "not writing -net-config: it contradicts this host's subnet "
+                        f"{previous.subnet} in {previous.network}; restore {key}, or to renumber "
+                        "the hosts, write the new config there with `kvraftctl set`"
+                    )
+                    hints = [hint]
+                elif offered and await self._create_config(key):
                     continue
             except (ConfigError, ClientError) as error:
                 problem = str(error)
+                self.is_unauthorized = isinstance(error, Unauthorized)
             problems.update(f"Couldn't fetch network config: {problem}", *hints)
             await asyncio.sleep(RETRY_S)
 
@@ -270,10 +315,10 @@ class Daemon:
         logged = ""
         while True:
             try:
-                async with self._store.watch(
-                    self._tree.root, recursive=True, initial=True
-                ) as events:
+                watch = self._store.watch(self._tree.root, recursive=True, initial=True)
+                async with resync_on_reconnect(watch) as events:
                     async for event in events:
+                        self.is_unauthorized = False
                         if logged:
                             logged = ""
                             _log.info("resumed watching the leases")
@@ -282,6 +327,7 @@ class Daemon:
                         if own_key in changed or isinstance(event, Resync):
                             self._own_lease_changed.set()
             except ClientError as error:
+                self.is_unauthorized = isinstance(error, Unauthorized)
                 if str(error) != logged:
                     logged = str(error)
                     _log.error("cannot watch the leases (retrying): %s", logged)
@@ -340,7 +386,7 @@ class Daemon:
             self._own_lease_changed.clear()
             try:
                 if changed:
-                    found = await self._check_own_lease(lease.subnet, own)
+                    found = await self._check_own_lease(lease, own)
                 else:
                     found = await self._leases.write(lease, own)
                     _log.info("Lease renewed, new expiration in %s s", found.ttl)
@@ -371,8 +417,9 @@ class Daemon:
             return float("inf")
         return self._clock() + max(0, lease.ttl - 60 * self._settings.subnet_lease_renew_margin)
 
-    async def _check_own_lease(self, subnet: IPv4Network, own: Attributes) -> Lease | None:
+    async def _check_own_lease(self, known: Lease, own: Attributes) -> Lease | None:
         """Read this host's lease, and with `-keep-subnet` recreate it; None if it is lost."""
+        subnet = known.subnet
         lease: Lease | None = None
         lost = "its lease was deleted, or has expired"
         try:
@@ -388,6 +435,9 @@ class Daemon:
             lease = None
         if lease is None:
             _log.error("Lease has been revoked. Shutting down daemon. (%s: %s)", subnet, lost)
+        elif lease.attributes != own and lease.index < known.index:
+            # A restore has brought back an older version, so no other host is competing for it.
+            lease = await self._leases.write(lease, own)
         elif lease.attributes != own:
             _log.warning(
                 "the lease for %s was modified and will be rewritten in a minute; if two hosts "

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Interface
@@ -19,7 +19,13 @@ from kvraft.client.errors import ClientError
 from kvraft.client.operations import KeyOperations
 from kvraft.errors import CallerError
 from kvraft.layers.flannel import iptables, network_config
-from kvraft.layers.flannel.interface import Interface, NoInterface, choose_interface, public_address
+from kvraft.layers.flannel.interface import (
+    Interface,
+    NoInterface,
+    choose_default,
+    choose_interface,
+    public_address,
+)
 from kvraft.layers.flannel.iptables import RuleError, rule_sets
 from kvraft.layers.flannel.kernel import Kernel
 from kvraft.layers.flannel.leases import Lease, Leases, Listing
@@ -319,9 +325,12 @@ async def _read_config(settings: FlannelSettings, store: KeyOperations) -> Netwo
 
 
 async def _chosen_interface(
-    settings: FlannelSettings, kernel: Kernel, interfaces: list[Interface]
+    settings: FlannelSettings,
+    kernel: Kernel,
+    interfaces: list[Interface],
+    in_use: Sequence[IPv4Address] = (),
 ) -> tuple[Interface, IPv4Interface]:
-    default = await kernel.default_device()
+    default = choose_default(interfaces, await kernel.default_devices(), in_use)
     return choose_interface(
         interfaces, default, settings.iface, settings.iface_regex, settings.public_ip
     )
@@ -337,8 +346,9 @@ async def _read_state(
         file = _require_subnet_file(settings)
     network = await _read_config(settings, store)
     interfaces = await kernel.interfaces()
-    interface, address = await _chosen_interface(settings, kernel, interfaces)
     listing = await Leases(store, settings.etcd_prefix).listing()
+    in_use = listing.hosts(first=file.subnet if file else None)
+    interface, address = await _chosen_interface(settings, kernel, interfaces, in_use)
     if file is None:
         own = {public_address(settings.public_ip, each) for each in interface.addresses}
         mtu = interface.mtu - OVERHEAD_BYTES[network.backend.kind]

@@ -1,7 +1,7 @@
 """`GET /healthz`, a liveness probe.
 
 Its status is 200 even without the store: a restart would not help, and would interrupt the traffic
-of the udp backend. The body reports the outage.
+of the udp backend. The body reports an outage, or rejected credentials.
 """
 
 from __future__ import annotations
@@ -24,13 +24,11 @@ REJECTION_TEXTS: Final = RejectionTexts(
 _log = logger("flannel")
 
 
-async def serve(
-    host: str, port: int, has_lost_store: Callable[[], bool] = lambda: False
-) -> GuardedApplication:
+async def serve(host: str, port: int, store_problem: Callable[[], str] = str) -> GuardedApplication:
     """Start the health server; `cleanup` of the result stops it. Raises CallerError."""
 
     async def healthy(_request: web.Request) -> web.Response:
-        problem = ", but cannot reach the store" if has_lost_store() else ""
+        problem = f", but {text}" if (text := store_problem()) else ""
         return web.Response(text=f"flanneld is running{problem}")
 
     application = web.Application()

@@ -94,6 +94,20 @@ def choose_interface(
     )
 
 
+def choose_default(
+    interfaces: Sequence[Interface], defaults: Sequence[str], in_use: Sequence[IPv4Address] = ()
+) -> str:
+    """Choose among `Kernel.default_devices`; empty if there are none.
+
+    The first address of `in_use` that one of them has decides. Releases up to 0.10.0 did not prefer
+    the main table, and a host that changed its address would lose its subnet.
+    """
+    candidates = [each for name in defaults for each in interfaces if each.name == name]
+    owners = {address.ip: each.name for each in candidates for address in each.usable()}
+    used = [owners[address] for address in in_use if address in owners]
+    return [*used, *(each.name for each in candidates if each.usable()), *defaults, ""][0]
+
+
 def public_address(text: str, address: IPv4Interface) -> IPv4Address:
     """Return the address to advertise: `-public-ip`, or the interface's. Raises NoInterface."""
     if not text:

@@ -126,11 +126,13 @@ class Kernel:
                 return Interface(name, link.get("mtu") or 0, tuple(map(_parse_address, listed)))
         return None
 
-    async def default_device(self) -> str:
-        """Return the interface of the default route; empty if there is none."""
+    async def default_devices(self) -> list[str]:
+        """List the interfaces of the main table's default route, and of the first in any table."""
         with self._translating_errors("Error reading the default route"):
             found = await self._dump("get_default_routes", family=socket.AF_INET)
-        return next((_device_name(route.get("oif")) for route in found if route.get("oif")), "")
+        routes = [route for route in found if route.get("oif")]
+        main = [route for route in routes if route.get("table") == _RT_TABLE_MAIN]
+        return list(dict.fromkeys(_device_name(each.get("oif")) for each in main[:1] + routes[:1]))
 
     async def device_to(self, host: IPv4Address) -> str:
         """Return the interface that sends packets to a host; empty if there is no route."""

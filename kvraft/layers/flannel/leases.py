@@ -77,6 +77,11 @@ class Listing(NamedTuple):
     taken: tuple[IPv4Network, ...]
     invalid: Mapping[str, str]
 
+    def hosts(self, first: IPv4Network | None) -> list[IPv4Address]:
+        """List the public IPs of all leases, beginning with that of the subnet `first`."""
+        ordered = sorted(self.leases, key=lambda lease: lease.subnet != first)
+        return [lease.attributes.public_ip for lease in ordered]
+
 
 def attributes_of(public_ip: IPv4Address, kind: str, mac: str = "") -> Attributes:
     return Attributes(public_ip, "" if kind in _UNTYPED_BACKENDS else kind, mac)

@@ -77,7 +77,7 @@ class FlannelServer(Server):
                 from kvraft.layers.flannel import health
 
                 runner = await health.serve(
-                    options.healthz_ip, options.healthz_port, self._has_lost_store
+                    options.healthz_ip, options.healthz_port, self._store_problem
                 )
             async with Kernel() as kernel, make_client(options) as store:
                 self._store = store
@@ -96,12 +96,16 @@ class FlannelServer(Server):
     def ready(self) -> bool:
         return self._daemon is not None and self._daemon.ready.is_set()
 
-    def _has_lost_store(self) -> bool:
-        return self._store is not None and has_lost_store(self._store)
+    def _store_problem(self) -> str:
+        if self._daemon is not None and self._daemon.is_unauthorized:
+            return "the store rejects its credentials"
+        if self._store is not None and has_lost_store(self._store):
+            return "cannot reach the store"
+        return ""
 
     def status(self) -> str:
-        if self._has_lost_store():
-            return "cannot reach the store; routes are not updated"
+        if problem := self._store_problem():
+            return f"{problem}; routes are not updated"
         return "connected to all other subnets" if self.ready() else "joining the network"
 
     async def stop(self) -> None:

@@ -30,6 +30,11 @@ class SubnetFile(NamedTuple):
         first, last = network.network_address, network.broadcast_address
         return NetworkConfig(network, self.subnet.prefixlen, first, last, backend)
 
+    def fits(self, config: NetworkConfig) -> bool:
+        """Whether the host would keep its network and its subnet under this configuration."""
+        # A file without FLANNEL_NETWORK has its subnet as its network.
+        return self.network in (config.network, self.subnet) and config.allows(self.subnet)
+
     def text(self) -> str:
         """Format the file; the subnet is written as the address of the host's bridge."""
         return (

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import random
 from ipaddress import IPv4Address, IPv4Network
 
 import pytest
@@ -12,15 +13,17 @@ import pytest_asyncio
 from jepsen_like.cluster.members import ETCD, LOCALHOST, Cluster, call, free_ports
 from jepsen_like.sim.layers.fakes import FakeKernel
 from kvraft.client.client import Client
-from kvraft.client.errors import CompareFailed, OutcomeUnknown, ReadFailed
+from kvraft.client.errors import CompareFailed, OutcomeUnknown, ReadFailed, Unauthorized
 from kvraft.client.refresher import boot_time
 from kvraft.embedded.node import Node
 from kvraft.errors import CallerError
 from kvraft.layers.flannel import diagnostics, health, iptables
+from kvraft.layers.flannel.daemon import Daemon
 from kvraft.layers.flannel.kernel import KernelError
 from kvraft.layers.flannel.leases import LeaseError, Leases
 from kvraft.layers.flannel.network_config import BackendError
 from kvraft.layers.flannel.routes import FdbEntry, Neighbour, Route, Tunnel
+from kvraft.testing.fakekeys import FakeKeys
 from tests.layers.flannel.hosts import SUBNETS, interface, make_settings, running
 from tests.support.loops import until
 
@@ -517,3 +520,84 @@ async def test_cleanup_claims_what_a_daemon_without_a_device_holds(store, kernel
     async with running(store, kernel, options):
         await diagnostics.clean_up(options, other, print, store)
         assert other.claimed == kernel.claimed != ""
+
+
+@pytest.mark.parametrize(
+    "custom",
+    [
+        '{"Network": "10.9.0.0/16"',
+        '{"Network": "10.5.0.0/17"',
+        '{"Network": "10.5.0.0/16", "SubnetLen": 26',
+    ],
+)
+async def test_net_config_is_written_only_if_it_fits_the_subnet_file(
+    store, tmp_path, caplog, custom
+):
+    async def join(net_config):
+        async with running(store, FakeKernel(), make_settings(tmp_path, "-net-config", net_config)):
+            key = await own_key(store)
+        await store.delete("/coreos.com", recursive=True)
+        return key
+
+    custom += ', "Backend": {"Type": "host-gw"}}'
+    key = await join(custom)
+    assert await join(custom) == key
+    joining = asyncio.create_task(join(HOST_GW))
+    await until(lambda: "to renumber the hosts" in caplog.text)
+    await store.create(CONFIG, custom)
+    assert await joining == key
+
+
+@pytest.mark.parametrize("lost", ["", "lease", "file and device", "lease, file and device"])
+async def test_host_keeps_the_interface_of_another_routing_table(store, tmp_path, lost):
+    class TwoTables(FakeKernel):
+        async def default_devices(self):
+            return ["eth1", "eth0"]
+
+    await store.set(CONFIG, HOST_GW.replace("host-gw", "vxlan"))
+    kernel, options = TwoTables(), make_settings(tmp_path)
+    kernel.set_interfaces(interface("eth0", FIRST), interface("eth1", FAR))
+    async with running(store, kernel, make_settings(tmp_path, "-iface", "eth0")):
+        key = await own_key(store)
+    if "lease" in lost:
+        await store.delete(key)
+    if "file" in lost:
+        (tmp_path / "1.env").unlink()
+        kernel.tunnels.clear()
+    async with running(store, kernel, options, seed=2):
+        if lost == "lease, file and device":
+            assert kernel.tunnels["flannel.1"].parent == "eth1"
+        else:
+            assert (kernel.tunnels["flannel.1"].parent, await own_key(store)) == ("eth0", key)
+        assert await diagnostics.check(options, store, kernel, print) == 0
+
+
+async def test_lease_from_before_a_reboot_is_rewritten_at_once(tmp_path, monkeypatch):
+    monkeypatch.setattr("kvraft.layers.flannel.daemon.RENEW_RETRY_S", 3600.0)
+    store = FakeKeys()
+    await store.set(CONFIG, HOST_GW.replace("host-gw", "vxlan"))
+    async with running(store, FakeKernel(), make_settings(tmp_path)):
+        key, backup = await own_key(store), store.nodes.copy()
+    async with running(store, FakeKernel(), make_settings(tmp_path), seed=2):
+        current = store.tree(key).value
+        assert current != backup[key].value
+        # This event makes the daemon read its lease, as a Resync does.
+        store.put("set", key, backup[key].value, None)
+        store.nodes = backup
+        await until(lambda: store.tree(key).value == current)
+
+
+@pytest.mark.parametrize("method", ["get", "watch"])
+async def test_rejected_credentials_are_reported(store, kernel, tmp_path, monkeypatch, method):
+    def reject(key, **options):
+        raise Unauthorized(110, "The request requires user authentication")
+
+    daemon = Daemon(make_settings(tmp_path), store, kernel, random.Random(1))
+    with monkeypatch.context() as patch:
+        patch.setattr(store, method, reject)
+        task = asyncio.create_task(daemon.run())
+        await until(lambda: daemon.is_unauthorized)
+    await until(daemon.ready.is_set)
+    assert not daemon.is_unauthorized
+    task.cancel()
+    await asyncio.wait((task,))

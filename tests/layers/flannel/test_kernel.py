@@ -113,11 +113,11 @@ async def test_interrupted_netlink_dump_is_retried(monkeypatch):
     monkeypatch.setattr(Busy, "opened", 0)
     patch_pyroute2(monkeypatch, Busy)
     async with Kernel() as kernel:
-        assert await kernel.default_device() == socket.if_indextoname(1)
+        assert await kernel.default_devices() == [socket.if_indextoname(1)]
     monkeypatch.setattr(Busy, "opened", -MAX_DUMP_ATTEMPTS)
     async with Kernel() as kernel:
         with pytest.raises(KernelError, match="keeps changing"):
-            await kernel.default_device()
+            await kernel.default_devices()
 
 
 async def test_missing_pyroute2_error_gives_install_command(monkeypatch):
@@ -136,3 +136,19 @@ async def test_device_can_be_claimed_by_only_one_daemon(monkeypatch):
             with pytest.raises(KernelError, match=f"another kvraft-flanneld is using {device}"):
                 second.claim(device)
         second.claim(device)
+
+
+@pytest.mark.parametrize(
+    ("tables", "devices"),
+    [([100, 254], ["eth2", "eth1"]), ([100], ["eth1"]), ([254, 254, 100], ["eth1"]), ([], [])],
+)
+async def test_default_route_of_the_main_table_comes_first(monkeypatch, tables, devices):
+    class Routed(Busy):
+        async def _listed(self):
+            for device, table in enumerate(tables, 1):
+                yield {"oif": device, "table": table}
+
+    patch_pyroute2(monkeypatch, Routed)
+    monkeypatch.setattr(socket, "if_indextoname", "eth{}".format)
+    async with Kernel() as kernel:
+        assert await kernel.default_devices() == devices
