@@ -146,8 +146,33 @@ def _v2_nodes(store: Store, path: bytes) -> tuple[list[_V2Node], list[_V2Node]]:
         nodes = [found for found in walk(path, store.get(path)) if found[0] != b"/"]
     except StoreError:
         return [], []
-    above = (path[: slash.start()] for slash in re.finditer(b"/", path) if slash.start())
+    above = _paths_above(path)
     return [(each, node) for each in above if (node := store.get(each)).expiration_ns], nodes
+
+
+def _v2_batches(nodes: list[_V2Node], target: Target) -> list[list[_V2Node]]:
+    """Order the writes so that keys create their directories, which watchers never see empty.
+
+    A directory with a TTL precedes its keys, or an interruption could leave it permanent.
+    A dry run lists all directories first.
+    """
+    keys: list[_V2Node] = []
+    parents: dict[bytes, Node] = {}
+    keys_below_parents: list[_V2Node] = []
+    other_directories: list[_V2Node] = []
+    for path, node in nodes:
+        if type(node) is File:
+            must_wait = target.dry_run or any(each in parents for each in _paths_above(path))
+            (keys_below_parents if must_wait else keys).append((path, node))
+        elif target.dry_run or (node.expiration_ns and not target.drop_ttl):
+            parents[path] = node
+        else:
+            other_directories.append((path, node))
+    return [keys, *([each] for each in parents.items()), keys_below_parents, other_directories]
+
+
+def _paths_above(path: bytes) -> list[bytes]:
+    return [path[: slash.start()] for slash in re.finditer(b"/", path) if slash.start()]
 
 
 async def _write_all(
@@ -162,12 +187,10 @@ async def _write_all(
     failure = ""
     try:
         if nodes:
-            directories = await writer.missing(ancestors, nodes[0][0])
-            directories += (found for found in nodes if type(found[1]) is not File)
-            # Create parents first. A child would create its parent implicitly, without the TTL.
-            for directory in directories:
-                await writer.restore_v2(directory)
-            await _concurrently(writer.restore_v2, files)
+            for ancestor in await writer.missing(ancestors, nodes[0][0]):
+                await writer.restore_v2(ancestor)
+            for batch in _v2_batches(nodes, target):
+                await _concurrently(writer.restore_v2, batch)
             await writer.check_in_order_keys(nodes)
         if records:
             await writer.log_in_to_v3()
@@ -230,7 +253,7 @@ class _Writer:
         return [found for found in ancestors if found[0].count(b"/") >= depth]
 
     async def restore_v2(self, found: _V2Node) -> None:
-        """Write a key or a directory; a directory must precede its children."""
+        """Write a key or a directory; a directory with a TTL must precede its children."""
         path, node = found
         await self._record("v2", path, self._write_v2(path, node), is_key=type(node) is File)
 

@@ -5,6 +5,7 @@ import json
 
 import pytest
 
+from kvraft import Client
 from kvraft.core.mvcc import messages as m
 from kvraft.core.store.request import Op, Request
 from kvraft.tools.admin.changes import walk
@@ -206,3 +207,19 @@ async def test_in_order_key_ahead_of_the_cluster_gets_a_warning(tmp_path, tool):
         assert (await tool("restore-keys", file, "/old", "-C", client.member.url)).err == ""
         result = await tool("restore-keys", file, "/", "-C", client.member.url)
     assert (result.code, f"/young/{5000:020} is ahead" in result.err) == (0, True)
+
+
+@pytest.mark.asyncio
+async def test_keys_create_their_directories_unless_those_have_a_ttl(tmp_path, tool):
+    async with serving(tmp_path) as (client,):
+        await write(client, Op.SET, b"/app/empty", directory=True)
+        await write(client, Op.SET, b"/app/session", directory=True, ttl_seconds=900)
+        await write(client, Op.SET, b"/app/session/sub/key")
+        await write(client, Op.SET, b"/app/web/key")
+        file, endpoint = tmp_path / "before", ("-C", client.member.url)
+        assert (await tool("backup", "--out", file, *endpoint)).code == 0
+        await write(client, Op.DELETE, b"/app", recursive=True)
+        async with Client(client.member.url) as v2, v2.watch("/app", recursive=True) as events:
+            assert (await tool("restore-keys", file, "/app", *endpoint)).code == 0
+            written = [(await anext(events)).node.key for _ in range(4)]
+        assert written == ["/app/web/key", "/app/session", "/app/session/sub/key", "/app/empty"]
