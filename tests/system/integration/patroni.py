@@ -77,10 +77,10 @@ class Database:
         self.settings = kept | store
         self.file.write_text(json.dumps(self.settings))  # which is YAML
 
-    def start(self) -> None:
+    def start(self, program: Path | str = "patroni") -> None:
         with self.log.open("ab") as log:
             self.process = subprocess.Popen(
-                ["patroni", str(self.file)],
+                [program, self.file],
                 stdout=log,
                 stderr=log,
                 start_new_session=True,

@@ -1,6 +1,7 @@
-"""`patroni_loop.py SECTION ROLE HOSTS`: Patroni's use of its store, with its default timeouts.
+"""`patroni_loop.py SECTION SCOPE HOSTS`: Patroni's use of its store, with its default timeouts.
 
-It prints the cluster's configuration in each cycle. The primary also renews its leader key.
+It prints the cluster's configuration in each cycle. Unless SCOPE ends with `replica`, it is a
+primary, and also renews its leader key.
 """
 
 import sys
@@ -8,13 +9,14 @@ import time
 
 from patroni.dcs import get_dcs
 from patroni.exceptions import DCSError
+from patroni.version import __version__
 
-section, role, hosts = sys.argv[1:]
-is_primary = role != "replica"
+section, scope, hosts = sys.argv[1:]
+is_primary = not scope.endswith("replica")
 timeouts = {"ttl": 30, "loop_wait": 10, "retry_timeout": 10}
 # Without `use_proxies`, Patroni would bypass a proxy once it has read the member list.
 endpoints = {"hosts": hosts, "use_proxies": "," not in hosts}
-store = get_dcs({"scope": role, "name": role, section: endpoints, **timeouts})
+store = get_dcs({"scope": scope, "name": scope, section: endpoints, **timeouts})
 if is_primary:
     store.get_cluster()
     assert store.attempt_to_acquire_leader()
@@ -22,11 +24,12 @@ while True:
     began_s = time.monotonic()
     try:
         cluster = store.get_cluster()
-        if is_primary and not store.update_leader(cluster, None):
+        arguments = (None,) if __version__ == "3.0.2" else (cluster, None)
+        if is_primary and not store.update_leader(*arguments):
             print("CYCLE FAILED")
         print(cluster.config.data)
     except DCSError as error:
         print("CYCLE FAILED", error)
-    store.touch_member({"role": role})
+    store.touch_member({"role": scope})
     # The primary's cycle is shortened, so that its renewals meet each phase of a fault.
     time.sleep(max(0, began_s + (1 if is_primary else 10.1) - time.monotonic()))

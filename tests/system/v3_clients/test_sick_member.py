@@ -4,11 +4,13 @@ All clients start at the member that then gets the fault. They must see a change
 another member. The times are recorded, not asserted, since the machine may be busy.
 """
 
+import re
 import subprocess
 import sys
 import time
 from contextlib import ExitStack, contextmanager
 from functools import partial
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -16,7 +18,7 @@ import pytest
 from jepsen_like.cluster import etcd35, probes, strace
 from jepsen_like.cluster.config import ClusterConfig, DiskMode, NetworkMode
 from jepsen_like.cluster.daemon import Daemon
-from jepsen_like.cluster.members import Proxy, wait_until
+from jepsen_like.cluster.members import Proxy, call, free_ports, wait_until
 from jepsen_like.cluster.process_cluster import ProcessCluster
 from tests.system.integration.patroni import TTL_S, until
 from tests.system.v3_clients.support import gateway, installed, put, require_patroni
@@ -29,9 +31,14 @@ pytestmark = [
     pytest.mark.skipif(bool(MISSING), reason=MISSING),
 ]
 
-ROLES = ("primary", "replica", "proxy", "observer")  # the last two are primaries too
-KEY = "/service/replica/config"
+HAPROXY = Path("/usr/sbin/haproxy")
+PAGE = Path(__file__).parents[3] / "docs/server.md"
+# These environments have the newest Patroni and that of Debian 12.
+PATRONIS = {"new": "python", "old": "old-patroni"}
+ROLES = ("primary", "replica", "proxy", "observer", "haproxy")  # the last three are primaries too
+KEY = "/service/new-replica/config"
 HOLDER = f"/v2/keys/_locks/job/{1:020}"
+RECEIVER_STATUS = "SELECT status FROM pg_stat_wal_receiver"
 OLD, NEW = "old-value", "new-value"
 LIBRARY = f"""
 import contextlib, sys, time, kvraft
@@ -47,7 +54,10 @@ with kvraft.SyncClient(urls) as client:
             print(client.get("{KEY}", quorum=True).value)
     while True:
         with contextlib.suppress(kvraft.ClientError):
-            print(client.get("{KEY}", quorum=mode == "quorum").value)
+            if mode == "write":
+                print(client.refresh("{KEY}", ttl=3600).value)
+            else:
+                print(client.get("{KEY}", quorum=mode == "quorum").value)
         time.sleep(1)
 """
 
@@ -96,9 +106,27 @@ class Stage:
         until("the proxy uses the sick member", lambda: proxy.endpoints()[0] == self.urls[0])
         return proxy.client_url
 
+    def start_haproxy(self):
+        """Use the manual's settings, which leave the open connections of a failed server alone."""
+        if not HAPROXY.exists():
+            pytest.skip("haproxy is not installed")
+        address = f"127.0.0.1:{free_ports(1)[0]}"
+        (settings,) = re.findall(r"```text\n(listen kvraft.*?)```", PAGE.read_text(), re.DOTALL)
+        for number, url in enumerate(self.urls, 1):
+            settings = settings.replace(f"10.0.0.{number}:2379", hosts(url))
+        file = self.cluster.directory / "haproxy.cfg"
+        # The first server that is up gets all connections, so clients begin at the sick member.
+        file.write_text(settings.replace("bind :2379", f"bind {address}") + "  balance first\n")
+        self.start("haproxy", HAPROXY, "-db", "-n", 200, "-f", file)
+        log = self.clients.pop("haproxy")
+        until("HAProxy has checked all members", lambda: log.read_text().count(" is DOWN") >= 2)
+        url = f"http://{address}"
+        until("HAProxy forwards", lambda: call(url, "GET", "/version").status == 200)
+        return url
+
     def set_value(self, value):
         member, document = self.healthy[0], f'{{"value": "{value}"}}'
-        for key in (f"/service/{role}/config" for role in ROLES):
+        for key in (f"/service/{age}-{role}/config" for age in PATRONIS for role in ROLES):
             put(member, key, document)
             write = partial(member.call, "PUT", f"/v2/keys{key}", {"value": document})
             wait_until("a v2 write", lambda write=write: write().status < 300)
@@ -149,15 +177,16 @@ def etcdctl(*urls):
 
 def start_clients(stage):
     fronts = {"proxy": [stage.start_proxy("on")], "observer": [stage.start_proxy("observe")]}
-    patroni = (
-        installed("python/bin/python", "pip"),
-        "-u",
-        Path(__file__).with_name("patroni_loop.py"),
-    )
-    for section in ("etcd", "etcd3"):
-        for role in ROLES:
-            urls = fronts.get(role, stage.urls)
-            stage.start(f"Patroni {section} {role}", *patroni, section, role, hosts(*urls))
+    fronts["haproxy"] = [haproxy := stage.start_haproxy()]
+    script = Path(__file__).with_name("patroni_loop.py")
+    for age, section, role in product(PATRONIS, ("etcd", "etcd3"), ROLES):
+        python = installed(f"{PATRONIS[age]}/bin/python", "pip")
+        arguments = section, f"{age}-{role}", hosts(*fronts.get(role, stage.urls))
+        stage.start(f"Patroni {age} {section} {role}", python, "-u", script, *arguments)
+        # Starting all at once would starve the members of CPU.
+        if role == ROLES[-1]:
+            stage.wait_for_value(OLD)
+    stage.start("Client write haproxy", sys.executable, "-uc", LIBRARY, "write", haproxy)
     for mode in ("get", "quorum", "watch", "lock"):
         stage.start(f"Client {mode}", sys.executable, "-uc", LIBRARY, mode, *stage.urls)
     for name, urls in {"direct": stage.urls, **fronts}.items():
@@ -191,6 +220,8 @@ def test_all_clients_leave_a_sick_member_which_then_recovers(
     with stage.only_sick_member_is_reachable():
         start_clients(stage)
         stage.wait_for_value(OLD)
+    log = stage.cluster.directory / "haproxy.out"
+    until("HAProxy has all members", lambda: log.read_text().count(" is UP") >= 2)
 
     with fault(stage):
         stage.set_value(NEW)
@@ -213,15 +244,17 @@ def test_all_clients_leave_a_sick_member_which_then_recovers(
 
 @pytest.mark.postgresql
 @pytest.mark.parametrize("section", ["etcd", "etcd3"])
-def test_full_disk_demotes_no_primary_and_prevents_no_failover(new_stage, database, section):
+@pytest.mark.parametrize("age", PATRONIS)
+def test_full_disk_demotes_no_primary_and_prevents_no_failover(new_stage, database, age, section):
     require_patroni()
+    patroni = installed(f"{PATRONIS[age]}/bin/patroni", "pip")
     stage = new_stage("--reported-version=3.6")
     one, two = (database(name, {section: {"hosts": hosts(*stage.urls)}}) for name in ("pg1", "pg2"))
     with stage.only_sick_member_is_reachable():
-        one.start()
+        one.start(patroni)
         until("pg1 is the primary", one.leads)
-        two.start()
-        until("pg2 replicates", two.follows)
+        two.start(patroni)
+        until("pg2 replicates", lambda: two.sql(RECEIVER_STATUS) == "streaming")
 
     with stage.full_disk():
         stage.healthy[0].call("PUT", "/v2/keys/timer", {"ttl": str(TTL_S + 5)})
