@@ -163,6 +163,8 @@ def main() -> None:
         os.environ |= {
             "PATH": f"{ROOT}{programs.BIN_DIR}:{programs.PATH}",
             "HOME": ROOT or "/root",
+            # The commands on a disk from 0.9.0 do not set these themselves.
+            **addresses,
         }
         start_units()
         broken, problem = wait_for_units(), ""

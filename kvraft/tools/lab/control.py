@@ -13,6 +13,7 @@ import time
 from typing import Any, Final
 
 from kvraft.errors import CallerError
+from kvraft.lib.program.process_tree import is_alive
 from kvraft.tools.lab.plan import POLL_S
 
 DOWN: Final = "down"
@@ -67,7 +68,7 @@ def stop_lab(name: str) -> None:
     with open(f"/proc/{supervisor}/stat", encoding="utf-8") as file:
         parent = file.read().rpartition(")")[2].split()[1]  # the parent exits last
     request(name, DOWN)
-    while any(os.path.exists(f"/proc/{pid}") for pid in (supervisor, parent)):
+    while any(is_alive(int(pid)) for pid in (supervisor, parent)):
         time.sleep(POLL_S / 4)
 
 

@@ -123,12 +123,16 @@ def test_lab_starts_runs_commands_on_a_host_and_stops(lab):
         assert lab.run("enter", "central1", "timeout", "20", *at_bridge) == "1\n"
     edit = "sudo sed -i s/role=central/role=edited/ $KVRAFT_LAB_ROOT/usr/share/oem/cloud-config.yml"
     assert lab.run("enter", "central1", "sh", "-c", edit) == ""
+    # The commands on a disk from 0.9.0 lack the host's addresses.
+    edit = "sed -i /COREOS_P/d $(command -v coreos-cloudinit)"
+    assert lab.run("enter", "central1", "sh", "-c", edit) == ""
     lab.run("kill", "central1")
     assert "off" in lab.run("status")
     assert "central1 is off" in lab.run("enter", "central1", "true")
     assert lab.run("start", "central1") == ""
     assert lab.run("enter", "central1", "etcdctl", "get", "/a") == "1\n", "its disk is still there"
     assert "role=edited" in lab.run("enter", "central1", "fleetctl", "list-machines")
+    assert f"={address}" in lab.run("enter", "central1", "systemctl", "cat", "fleet.service")
     assert "systemctl start etcd2.service" in lab.run("logs")
     assert "choose one of central1" in lab.run("kill", "central2")
     assert lab.run("down") == ""

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import os
+import signal
 import subprocess
 
 import pytest
 
 from kvraft.layers.cloudinit.main import validate
-from kvraft.tools.lab import main, plan, programs
+from kvraft.tools.lab import control, main, plan, programs
 
 
 def test_command_defaults_to_up_and_unknown_command_is_rejected(tmp_path, capsys):
@@ -28,6 +30,23 @@ def test_unrecognized_cloud_config_key_is_reported(tmp_path, capsys):
     assert main._read_cloud_config(str(document)).startswith("#cloud-config")
     output = capsys.readouterr().err
     assert output == f'{document}:\nline 4: warning: unrecognized key "nam"\n'
+
+
+@pytest.mark.ci
+@pytest.mark.linux
+def test_down_returns_although_the_exited_lab_is_not_reaped(monkeypatch):
+    argv = ["sh", "-c", "sleep 600 & echo $!; wait"]
+    with subprocess.Popen(argv, stdout=subprocess.PIPE) as parent:
+        supervisor = int(parent.stdout.readline())
+
+        def request(name, command):
+            if command == control.DOWN:
+                os.kill(supervisor, signal.SIGKILL)
+            return {"supervisor": supervisor}
+
+        monkeypatch.setattr(control, "request", request)
+        control.stop_lab("lab")
+        assert parent.poll() is not None
 
 
 # --- The hosts of a lab and their documents -------------------------------------------------------
