@@ -42,8 +42,9 @@ BIOME := build/biome-$(BIOME_VERSION)/node_modules/.bin/biome
 # The generator of `make mutation`. Only its operators are used, and they need only parso and attrs.
 MUTATOR_PINS := cosmic-ray==8.9.0 parso==0.8.8
 MUTATOR      := build/mutator
-# The parts of the slower tiers, in order. Each part does a fixed amount of work with fixed seeds,
-# and repeats no other part. ALLOW names the parts that may skip tests.
+# The parts of the slower tiers, in order. Each part does a fixed amount of work with fixed seeds.
+# Some repeat earlier tests on another build or Python; CONTRIBUTING.md lists them.
+# ALLOW names the parts that may skip tests.
 CI_PARTS      := test lint-js test-ci compiled soak mutants sim-fixed cover-core
 NIGHTLY_PARTS := fuzz test-nightly v3-clients newest-python archive-compiled wine jepsen-half \
                  soak-kill sim-nightly
