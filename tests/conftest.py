@@ -13,6 +13,7 @@ import gc
 import logging
 import os
 import signal
+import tempfile
 from collections.abc import Callable, Coroutine, Iterator
 from pathlib import Path
 from typing import Any, Final
@@ -31,6 +32,8 @@ from tests.support.loops import LOOPS, forget_where_things_were_made
 pytest_plugins = ["tests.support.seeds"]
 
 LEFT_OUT: Final = pytest.StashKey[set[str]]()  # why tests were deselected
+# The path of a Unix socket has at most 103 bytes on macOS, and a file in `tmp_path` adds about 85.
+MAX_TMPDIR_LENGTH: Final = 16
 
 hide_user_settings()
 forget_where_things_were_made()
@@ -129,8 +132,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     # A shell ignores SIGINT in background jobs; tests could not interrupt their subprocesses.
     signal.signal(signal.SIGINT, signal.default_int_handler)
-    if system.MACOS:  # its temporary directory is too deep for the path of a Unix socket
-        os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", "/tmp")
+    if not system.WINDOWS and len(tempfile.gettempdir()) > MAX_TMPDIR_LENGTH:
+        os.environ["TMPDIR"] = tempfile.tempdir = "/tmp"
     if config.getoption("--tier") in ("nightly", "release") or config.getoption("--search"):
         config.option.slow = True
     config.stash[LEFT_OUT] = set()
