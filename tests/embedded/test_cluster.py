@@ -16,6 +16,7 @@ from kvraft.embedded.cluster import Cluster
 from kvraft.embedded.errors import NodeFailed, NodeRemoved, NodeStopped, StartFailed
 from kvraft.embedded.node import Node
 from tests.support.loops import each_loop, until
+from tests.support.sockets import free_url
 
 
 @pytest.mark.parametrize("kind", [str, Path])
@@ -92,7 +93,7 @@ async def test_a_cluster_with_a_directory_keeps_its_data(
 
 @pytest.mark.asyncio
 async def test_follower_behind_the_compacted_log_gets_a_snapshot() -> None:
-    async with Cluster(3, snapshot_count=20) as cluster:
+    async with Cluster(3, snapshot_count=20, client_urls=[free_url() for _ in range(3)]) as cluster:
         leader = cluster.leader()
         follower = next(node for node in cluster.nodes if node is not leader)
         leader.running_member.replica.snapshots._keep_entries = 0

@@ -23,6 +23,7 @@ from kvraft.testing import AsyncCluster
 from tests.client.conftest import raised_in_fork
 from tests.core.replica.machines import Adder
 from tests.support.loops import each_loop
+from tests.support.sockets import free_url
 
 pytestmark = [pytest.mark.unix, pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")]
 ANY_PORT = "http://127.0.0.1:0"
@@ -64,7 +65,7 @@ def outcome_of(call):
 @each_loop
 @pytest.mark.parametrize("is_paused", [False, True])
 async def test_node_restarts_while_a_child_lives(tmp_path, is_paused):
-    async with Node(tmp_path, client_url=ANY_PORT, peer_url=ANY_PORT) as node:
+    async with Node(tmp_path, client_url=free_url(), peer_url=free_url()) as node:
         if is_paused:
             node.pause()
         with idle_child():
@@ -76,7 +77,7 @@ async def test_node_restarts_while_a_child_lives(tmp_path, is_paused):
 
 @pytest.mark.ci
 def test_sync_members_restart_beside_a_process_pool(tmp_path):
-    node = SyncNode(tmp_path / "node", client_url=ANY_PORT)
+    node = SyncNode(tmp_path / "node", client_url=free_url())
     with node, SyncCluster(3, tmp_path / "cluster") as cluster:
         with ProcessPoolExecutor(2, multiprocessing.get_context("fork")) as pool:
             assert pool.submit(abs, -1).result() == 1
@@ -115,7 +116,7 @@ async def test_server_sees_the_end_of_an_outgoing_connection():
 
 @pytest.mark.asyncio
 async def test_child_keeps_the_descriptors_of_the_application(tmp_path):
-    async with Node(tmp_path, client_url=ANY_PORT) as stopped:
+    async with Node(tmp_path, client_url=free_url()) as stopped:
         pass
     address = ("127.0.0.1", port_of(stopped.client_url))
     with socket.create_server(address) as own, FileIO(tmp_path / "own", "w") as file:

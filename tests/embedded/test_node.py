@@ -24,6 +24,7 @@ from kvraft.errors import Locked
 from tests.core.replica.machines import Adder
 from tests.server.inprocess import FaultyFiles
 from tests.support.loops import each_loop
+from tests.support.sockets import free_url
 
 
 @each_loop
@@ -44,7 +45,7 @@ async def test_data_on_disk_survives_stop_and_kill(tmp_path: Path) -> None:
 
 @pytest.mark.asyncio
 async def test_in_memory_node_keeps_its_data_across_restarts() -> None:
-    node = Node(client_url="http://127.0.0.1:0")
+    node = Node(client_url=free_url())
     await node.start()
     url, own_id = node.client_url, node.id
     await node.set("/a", "1")
@@ -164,7 +165,7 @@ async def test_a_node_joins_a_running_cluster_by_its_peer_urls(tmp_path: Path) -
 @pytest.mark.asyncio
 async def test_data_directory_of_another_cluster_is_rejected(tmp_path: Path) -> None:
     url = "http://127.0.0.1:0"
-    async with Node(tmp_path, peer_url=url) as node:
+    async with Node(tmp_path, peer_url=free_url()) as node:
         await node.wait_ready(10)
         kept = str(node.peer_url)
     with pytest.raises(StartFailed, match="belongs to member"):

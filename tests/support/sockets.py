@@ -10,6 +10,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from jepsen_like.cluster.members import free_ports
 from kvraft.server.bootstrap.addresses import ListenGroup, bind_all
 
 ANY = "http://127.0.0.1:0"
@@ -38,6 +39,11 @@ def closed_port() -> int:
 
 def closed_url() -> str:
     return f"http://127.0.0.1:{closed_port()}"
+
+
+def free_url() -> str:
+    """A URL for a server that restarts: the kernel gives its port to no other server meanwhile."""
+    return f"http://127.0.0.1:{free_ports(1)[0]}"
 
 
 async def sockets_at(url: str) -> tuple[socket.socket, ...]:

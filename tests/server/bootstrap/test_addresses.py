@@ -117,7 +117,8 @@ def test_host_name_binds_only_its_local_addresses(port, names):
         hosts_of(f"http://elsewhere:{port}")
 
 
-@pytest.mark.parametrize("busy", ["127.0.0.1", pytest.param("::1", marks=needs_ipv6)])
+@pytest.mark.parametrize("busy", ["127.0.0.1", "::1"])
+@needs_ipv6
 def test_bind_fails_if_any_address_of_the_host_is_in_use(busy, port, names):
     names["both"] = ["127.0.0.1", "::1"]
     with listener_at(busy, port):

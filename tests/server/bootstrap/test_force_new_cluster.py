@@ -5,6 +5,7 @@ import socket
 
 import pytest
 
+from jepsen_like.cluster.members import free_ports
 from kvraft.core.raft.entry import (
     ConfChange,
     ConfChangeKind,
@@ -308,7 +309,7 @@ async def probe_cluster(cluster, cluster_id=None):
 @pytest.mark.asyncio
 async def test_probe_warns_about_a_stalled_member_but_not_about_a_dead_one(monkeypatch, caplog):
     monkeypatch.setattr("kvraft.server.bootstrap.force_new_cluster.FORCE_PROBE_TIMEOUT_MS", 20)
-    with socket.create_server(("127.0.0.1", 0)) as stalled:
+    with socket.create_server(("127.0.0.1", *free_ports(1))) as stalled:
         others = [MemberInfo(2, "b", (f"http://127.0.0.1:{stalled.getsockname()[1]}",), ())]
         assert await probe_members(9, others, None) == []
     assert await probe_members(9, others, None) == []

@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Final
 
+from jepsen_like.cluster.members import free_ports, release_ports
 from kvraft.lib.clock import Clock
 from kvraft.server.bootstrap.settings import ServerSettings, parse
 from kvraft.server.proxy.main import ProxyServer
@@ -26,6 +27,8 @@ class FakeMember(Scripted):
 
     def __init__(self, act: Act = respond_ok, tls: ssl.SSLContext | None = None) -> None:
         super().__init__(act, tls=tls)
+        # The port is reserved, so that no other server takes it after `cut`.
+        (self.port,) = free_ports(1)
         self.lister: Act = sends(self._list)
         self.on_probe: Act = respond_ok  # handles the proxy's health probes
         self.checks = 0
@@ -33,6 +36,10 @@ class FakeMember(Scripted):
         self.client_urls: list[str] | None = None  # in the member list; its own by default
         self.members_text: bytes | None = None
         self.lost = asyncio.Event()  # a connection has been closed by the other side
+
+    async def __aexit__(self, *error: object) -> None:
+        await super().__aexit__(*error)
+        release_ports([self.port])
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await super().serve(reader, writer)

@@ -3,6 +3,7 @@
 import pytest
 import pytest_asyncio
 
+from jepsen_like.cluster.members import free_ports
 from kvraft.server.transport import limits
 from tests.server.transport.authority import Authority
 from tests.server.transport.members import FakeMember, listening
@@ -21,5 +22,5 @@ def authority(tmp_path):
 
 @pytest_asyncio.fixture
 async def port():
-    async with listening(FakeMember()) as opened:
+    async with listening(FakeMember(), *free_ports(1)) as opened:
         yield opened

@@ -10,6 +10,7 @@ import struct
 
 import pytest
 
+from jepsen_like.cluster.members import free_ports
 from kvraft.server.transport import limits, peer
 from kvraft.server.transport.handshake import STREAM_PATH
 from kvraft.server.transport.peer import _StreamProtocol, dial
@@ -25,6 +26,7 @@ from tests.server.transport.members import (
 )
 from tests.support.compiled import shorten
 from tests.support.loops import until
+from tests.support.sockets import closed_url
 
 pytestmark = [
     pytest.mark.asyncio,
@@ -52,8 +54,7 @@ async def test_closing_sends_what_was_written(port: Port) -> None:
 
 
 async def test_without_a_connection_frames_are_dropped_and_reported() -> None:
-    async with listening(FakeMember()) as port:
-        number = port.number
+    (number,) = free_ports(1)
     member = FakeMember()
     async with running_peer(f"http://127.0.0.1:{number}") as sender:
         sender.peer.send([BEAT])
@@ -141,8 +142,7 @@ async def test_a_rejected_member_retries_and_reports_why() -> None:
 
 
 async def test_other_urls_of_the_member_are_tried_in_turn() -> None:
-    async with listening(FakeMember()) as port:
-        closed = port.url
+    closed = closed_url()
     async with listening(FakeMember()) as port, running_peer(closed, port.url) as sender:
         await until(lambda: sender.peer.connected)
         assert sender.states[-1] == (True, port.url)

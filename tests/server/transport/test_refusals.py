@@ -21,9 +21,9 @@ from tests.server.transport.members import (
     Port,
     calling,
     encoder,
-    listening,
 )
 from tests.support.loops import until
+from tests.support.sockets import closed_url
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(20)]
 
@@ -76,9 +76,7 @@ async def test_probe_of_a_live_member_reports_nothing_and_disconnects(port: Port
 
 @pytest.mark.usefixtures("fast_reconnect")
 async def test_refused_connection_is_reported_only_for_the_last_working_url(port: Port) -> None:
-    async with listening(FakeMember()) as closed:
-        pass
-    async with connected_hub(port.url, closed.url) as (_, refusals):
+    async with connected_hub(port.url, closed_url()) as (_, refusals):
         port.cut()
         await until(lambda: len(port.member.callers) == 2)
         assert not refusals
