@@ -92,7 +92,8 @@ def test_unknown_shell_error_lists_the_supported_shells():
     ran = kvraftctl("completion", "csh")
     assert (ran.code, ran.out) == (2, "")
     error = ran.err.replace("'", "")  # only some versions of argparse quote the choices
-    assert "argument shell: invalid choice: csh (choose from bash, zsh, fish)" in error
+    assert "argument shell: invalid choice: csh" in error
+    assert "(choose from bash, zsh, fish)" in error
 
 
 @pytest.mark.parametrize("name", ["a b;rm", "", "/bin/etcdctl", "$(x)", "é"])

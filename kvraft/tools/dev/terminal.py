@@ -141,7 +141,9 @@ class Editor:
         if not choices:
             return
         word = re.split(r"[\s,]", before)[-1]
-        common = os.path.commonprefix(list(choices))
+        common = choices[0]
+        while not all(choice.startswith(common) for choice in choices):
+            common = common[:-1]
         self._insert(common[len(word) :])
         if len(choices) == 1:
             self._insert(" ")
