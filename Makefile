@@ -175,7 +175,7 @@ fmt: $(READY) $(if $(shell command -v npm),$(BIOME)) ## format the code; the web
 	$(if $(shell command -v npm),$(BIOME) check --write .)
 
 check: lint ## lint, type-check and test the changes since main; a minute
-	@$(MAKE) --no-print-directory -j2 types touched
+	@$(MAKE) --no-print-directory -j2 types touched MYPY_PREFIX=nice
 
 # A laptop may lack root, npm or Debian's programs; .ci/run is stricter.
 ci: ALLOW ?= $(CI_PARTS)
@@ -211,10 +211,11 @@ $(BIOME):
 	@npm install --prefix build/biome-$(BIOME_VERSION) --no-save --ignore-scripts --no-audit \
 	    --no-fund --no-update-notifier --loglevel error @biomejs/biome@$(BIOME_VERSION)
 
-# Runs at low priority, because concurrent tests may measure time.
+# `make check` lowers its priority, because those tests may measure time. In `make test` it would
+# then finish last, while the other cores are idle.
 types: $(READY)
 	@echo "--- mypy --strict"
-	@nice $(BIN)/mypy
+	@$(MYPY_PREFIX) $(BIN)/mypy
 
 # Checks only the import contracts and the style rules.
 layering: lint

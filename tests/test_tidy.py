@@ -63,12 +63,16 @@ def code_lines(node: ast.FunctionDef | ast.AsyncFunctionDef, lines: list[str]) -
     return count_code(lines[node.lineno - 1 : node.end_lineno]) - docstring
 
 
-def functions(node: ast.AST) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef]:
+def outside_expressions(node: ast.AST) -> Iterator[ast.AST]:
+    """Expressions are most of a tree, and contain no `def` and no annotation."""
     for inner in ast.iter_child_nodes(node):
-        if isinstance(inner, FUNCTION):
+        if not isinstance(inner, ast.expr):
             yield inner
-        if not isinstance(inner, ast.expr):  # an expression cannot contain a `def`
-            yield from functions(inner)
+            yield from outside_expressions(inner)
+
+
+def functions(node: ast.AST) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef]:
+    return (inner for inner in outside_expressions(node) if isinstance(inner, FUNCTION))
 
 
 def annotated(tree: ast.Module) -> bool:
@@ -76,7 +80,7 @@ def annotated(tree: ast.Module) -> bool:
         isinstance(node, ast.AnnAssign)
         or (isinstance(node, ast.arg) and node.annotation is not None)
         or (isinstance(node, FUNCTION) and node.returns is not None)
-        for node in ast.walk(tree)
+        for node in outside_expressions(tree)
     )
 
 
