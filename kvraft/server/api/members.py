@@ -6,6 +6,7 @@ service validates the URLs, since flags follow the same rules (etcd-2.3.8.md, se
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -18,6 +19,7 @@ from kvraft.core.replica.outcomes import (
     MemberInfo,
     Unavailable,
 )
+from kvraft.core.replica.staleness import WRONG_CLUSTER
 from kvraft.lib.go.json_encoding import go_json
 from kvraft.server.api.errors import failure_text
 from kvraft.server.api.limits import MAX_CHANGE_BYTES
@@ -208,7 +210,15 @@ def _rejection_response(change: MemberChange, error: MemberChangeError) -> tuple
 
 
 def add_member_routes(router: Router[MemberConnection], service: Service) -> None:
+    def serve(handler: Callable[[MemberConnection], None], exchange: MemberConnection) -> None:
+        # Clients would replace their endpoints by this member's list, which has no client URLs.
+        if exchange.method == b"GET" and service.write_rejection_reason == WRONG_CLUSTER:
+            exchange.send_away()
+            exchange.abort_response()
+        else:
+            handler(exchange)
+
     route = MembersRoute(service)
-    router.add(PATH, METHODS, route)
-    router.add(PATH + b"/", METHODS, route)
-    router.add(b"/v2/machines", (b"GET", b"HEAD"), route.machines)
+    router.add(PATH, METHODS, partial(serve, route))
+    router.add(PATH + b"/", METHODS, partial(serve, route))
+    router.add(b"/v2/machines", (b"GET", b"HEAD"), partial(serve, route.machines))

@@ -189,9 +189,10 @@ async def test_new_member_serves_no_keys_while_its_peer_is_in_another_cluster():
         async with kvraft.Node(name="b", peer_url=urls["b"]):
             await until(lambda: member.rejection_reason)
         assert not member.accepting()
-        with pytest.raises(aiohttp.ClientConnectionError):
-            async with aiohttp.request("GET", keys):
-                pass
+        for path in ("/v2/keys/", "/v2/members", "/v2/machines"):
+            with pytest.raises(aiohttp.ClientConnectionError):
+                async with aiohttp.request("GET", node.client_url + path):
+                    pass
         async with aiohttp.request("GET", node.client_url + "/health") as response:
             assert (response.status, WRONG_CLUSTER in await response.text()) == (503, True)
 
