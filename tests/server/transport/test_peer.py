@@ -90,7 +90,10 @@ def drop_incoming_packets(sock) -> None:
     program = ctypes.create_string_buffer(struct.pack("HBBI", bpf_return, 0, 0, 0))
     header = struct.pack("HP", 1, ctypes.addressof(program))
     with socket.fromfd(sock.fileno(), socket.AF_INET, socket.SOCK_STREAM) as duplicate:
-        duplicate.setsockopt(socket.SOL_SOCKET, so_attach_filter, header)
+        try:
+            duplicate.setsockopt(socket.SOL_SOCKET, so_attach_filter, header)
+        except PermissionError:
+            pytest.skip("this kernel requires root for a filter on a TCP socket")
 
 
 @pytest.mark.ci
