@@ -48,6 +48,8 @@ class RegistryCache:
         self._store = store
         self._keys = keys
         self._fleet: Fleet | None = None  # made on demand
+        self._watch: Watching | None = None
+        self._awaits_resync = False
         self._last_contact_s = -math.inf
         self._reachable: bool | None = None  # None: not known yet
         self._reachability_changed_s = 0.0  # when `_reachable` last changed
@@ -95,17 +97,39 @@ class RegistryCache:
         while self.changes <= seen:
             await self._updated.wait()
 
+    async def catch_up(self) -> None:
+        """If the store is back before the watch is, wait until the view has been read again.
+
+        The store may have lost data, so the old view's index proves nothing.
+        """
+        if not self.connected:
+            return
+        watch = self._watch
+        if watch and getattr(watch, "problem", ""):
+            if not await self._probe():
+                return
+            if watch is self._watch:
+                self._watch, self._awaits_resync = None, True
+                await watch.aclose()
+        while self._awaits_resync:
+            await self._updated.wait()
+
     async def run(self) -> None:
         """Keep the view current until cancelled."""
         while True:
             try:
                 watch = self._store.watch(self._keys.root, recursive=True, initial=True)
                 async with resync_on_reconnect(watch) as changes:
+                    self._watch = changes
                     await self._follow(changes)
+                # A request is waiting in `catch_up`, so skip the pause.
+                if self._watch is not changes:
+                    continue
             except ClientError as error:
                 if self._reachable is not False:
                     _log.warning("cannot read the fleet from the store (will retry): %s", error)
                 self._mark_unreachable()
+            self._awaits_resync = True
             await asyncio.sleep(RETRY_S)
 
     async def _follow(self, changes: Watching) -> None:
@@ -115,7 +139,10 @@ class RegistryCache:
                     change = await anext(changes)
             except TimeoutError:
                 before = self._reachable
-                await self._probe()
+                if await self._probe():
+                    self._mark_reachable()
+                else:
+                    self._mark_unreachable()
                 if self._reachable is not before:
                     # An idle watch notices an outage late, and backs off ever longer. A new watch
                     # connects at once, and the client logs the outcome.
@@ -125,23 +152,22 @@ class RegistryCache:
             else:
                 self._apply(change)
 
-    async def _probe(self) -> None:
+    async def _probe(self) -> bool:
         """Check whether the store is reachable."""
         try:
             await self._store.get(self._keys.engine_version, quorum=True)
         except EtcdError:
             # A rejection, such as "key not found", also proves that the store is reachable.
-            self._mark_reachable()
+            return True
         except ClientError:
-            self._mark_unreachable()
-        else:
-            self._mark_reachable()
+            return False
+        return True
 
     def _apply(self, change: WatchEvent | Resync) -> None:
         self._mark_reachable()
         is_replaced = isinstance(change, Resync) or self.view.is_reset(change)
         if is_replaced:
-            self.replaced_s = self._last_contact_s
+            self.replaced_s, self._awaits_resync = self._last_contact_s, False
         if self.view.apply(change) or is_replaced:
             self.changes += 1
             self._fleet = None

@@ -219,15 +219,15 @@ class RegistryHandlers:
         return web.Response(status=HTTPStatus.NO_CONTENT)
 
     async def _check_store(self) -> None:
-        """Raise RequestRejected if the store is unreachable; wait briefly for the first view."""
+        """Raise RequestRejected if the store is unreachable; wait briefly for a current view."""
         with contextlib.suppress(TimeoutError):
             await self._wait_for_index(0)
-            if self._cache.connected:
-                return
-        raise RequestRejected(HTTPStatus.SERVICE_UNAVAILABLE, STORE_UNREACHABLE)
+        if not self._cache.connected:
+            raise RequestRejected(HTTPStatus.SERVICE_UNAVAILABLE, STORE_UNREACHABLE)
 
     async def _wait_for_index(self, index: int) -> None:
         async with asyncio.timeout(SYNC_TIMEOUT_S):
+            await self._cache.catch_up()
             await self._cache.wait_for_index(index)
 
     async def _execute(self, changes: Sequence[Change]) -> int:

@@ -4,12 +4,14 @@ import asyncio
 import io
 import json
 import socket
+from unittest.mock import Mock
 
 import pytest
 import pytest_asyncio
 from aiohttp.test_utils import TestClient, TestServer
 from yarl import URL
 
+from kvraft.client.operations import KeyOperations
 from kvraft.layers.fleet import records
 from kvraft.layers.fleet.api import application as api
 from kvraft.layers.fleet.api.application import MAX_BODY_BYTES
@@ -93,6 +95,28 @@ async def test_submitted_unit_is_immediately_readable(fleetd):
     assert json.loads((await fleetd.send("GET", UNIT))[1])["desiredState"] == "loaded"
     assert await fleetd.send("DELETE", UNIT) == (204, "")
     assert await fleetd.send("GET", "/fleet/v1/units") == (200, "{}")
+
+
+async def test_view_is_read_again_if_the_store_is_back_before_the_watch(fleetd, monkeypatch):
+    for state in ("loaded", "launched"):
+        await fleetd.submit(desiredState=state)
+    # The old watch is backing off, and all new requests reach an empty store.
+    watch = fleetd.live._watch
+    watch.problem = "connection refused"
+
+    async def close():
+        fleetd.store.next_event = Mock(side_effect=StopAsyncIteration)
+        # This write wakes the watch.
+        await FakeKeys.set(fleetd.store, "/other", "")
+
+    watch.aclose = close
+    empty = FakeKeys()
+    for name in vars(KeyOperations):
+        if not name.startswith("_"):
+            monkeypatch.setattr(fleetd.store, name, getattr(empty, name))
+    assert await fleetd.send("GET", "/fleet/v1/units") == (200, "{}")
+    assert await fleetd.submit(desiredState="loaded") == (201, "")
+    assert json.loads((await fleetd.send("GET", UNIT))[1])["desiredState"] == "loaded"
 
 
 async def test_responses_look_like_those_of_fleetd(fleetd):
