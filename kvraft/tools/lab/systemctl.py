@@ -58,7 +58,9 @@ BUILT_IN_UNITS: Final = {
     **dict.fromkeys(("etcd.service", "etcd2.service"), _ETCD_UNIT),
     **dict.fromkeys(_NO_OP_UNITS, "[Service]\nExecStart=/bin/sleep infinity\n"),
     "fleet.service": f"[Service]\nExecStart=/usr/bin/fleetd -unit-backend=process "
-    f"-api-listen=unix://{f'{ROOT}/run' if ROOT else LAB_RUN_DIR}/fleet.sock\n{_RESTART_OPTIONS}",
+    f"-api-listen=unix://{f'{ROOT}/run' if ROOT else LAB_RUN_DIR}/fleet.sock\n{_RESTART_OPTIONS}"
+    # As in the package, fleet's units survive a restart or a crash of the daemon.
+    "KillMode=process\nRestartKillSignal=SIGKILL\nSuccessExitStatus=SIGKILL\n",
     "flanneld.service": "[Service]\nEnvironmentFile=-/run/flannel/options.env\n"
     f"ExecStart=/usr/bin/flanneld\n{_RESTART_OPTIONS}",
     "confd.service": "[Service]\n"
@@ -148,11 +150,22 @@ class Manager:
     async def restart(self, name: str) -> int:
         """Stop a unit if it runs, then start it and the units that were stopped with it."""
         others = [each for each in self._stopped_with(name) if each != name]
+        self._kill_for_restart(name)
         await self.stop(name)
         code = await self.start(name)
         for other in others:
             await self.start(other)
         return code
+
+    def _kill_for_restart(self, name: str) -> None:
+        """Apply `RestartKillSignal=SIGKILL` to a host's own unit; the backend ignores it."""
+        unit = UnitDirectory(self._directory, name)
+        status = unit.status()
+        if self._directory == HOST_STATE_DIR and status.state is State.RUNNING and status.main:
+            file = unit_file.parse(unit.read(UNIT) or "")
+            if file.values("Service", "RestartKillSignal")[-1:] == ["SIGKILL"]:
+                with suppress(ProcessLookupError):
+                    os.kill(status.main.pid, signal.SIGKILL)
 
     def _stopped_with(self, name: str) -> list[str]:
         """Return the unit, and the running units that stop with it."""

@@ -23,6 +23,20 @@ from tests.support import unprivileged
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 NEEDED = "bash cat env grep ip sh sleep".split()
 
+# A unit survives a restart of fleetd, but not a stop.
+RESTART_FLEET = r"""
+cd $KVRAFT_LAB_ROOT/run
+export FLEETCTL_REQUEST_TIMEOUT=30
+printf '[Service]\nExecStart=/bin/sleep 1000\n' >u@.service
+fleetctl start u@1 >/dev/null 2>&1
+until systemctl status u@1 | grep -o 'Main PID: [0-9]*' >pid; do sleep 0.1; done
+systemctl restart fleet
+until fleetctl start u@2 >/dev/null 2>&1; do sleep 0.1; done
+systemctl status u@1 | grep -o 'Main PID: [0-9]*' | cmp - pid && echo same
+systemctl stop fleet
+systemctl is-active u@1 || true
+"""
+
 
 class Lab:
     """One lab with a name of its own."""
@@ -133,6 +147,7 @@ def test_lab_starts_runs_commands_on_a_host_and_stops(lab):
     assert lab.run("enter", "central1", "etcdctl", "get", "/a") == "1\n", "its disk is still there"
     assert "role=edited" in lab.run("enter", "central1", "fleetctl", "list-machines")
     assert f"={address}" in lab.run("enter", "central1", "systemctl", "cat", "fleet.service")
+    assert lab.run("enter", "central1", "sh", "-ec", RESTART_FLEET) == "same\ninactive\n"
     assert "systemctl start etcd2.service" in lab.run("logs")
     assert "choose one of central1" in lab.run("kill", "central2")
     assert lab.run("down") == ""
