@@ -105,7 +105,7 @@ class RegistryCache:
         if not self.connected:
             return
         watch = self._watch
-        if watch is not None and getattr(watch, "problem", ""):
+        if watch is not None and getattr(watch, "problem", None):
             if not await self._probe():
                 return
             if watch is self._watch:
