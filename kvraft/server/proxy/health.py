@@ -32,6 +32,9 @@ PROBE_TICK_S: Final = 0.25
 # if some preceded the request. Probes that time out take about 7.5 s in total, just over a member's
 # default request timeout.
 MAX_FAILED_PROBES: Final = 5
+# A member that sends its clients away fails probes at once, but still responds to a write by its
+# request timeout. Clients retry that response, and Patroni does not retry a 502.
+MIN_WRITE_WAIT_MS: Final = 7500
 
 _NS_PER_MS: Final = 1_000_000
 
@@ -39,7 +42,14 @@ _NS_PER_MS: Final = 1_000_000
 class PendingResponse:
     """A response, or its next piece, that a client is waiting for."""
 
-    __slots__ = ("has_headers", "endpoint", "max_failed_probes", "on_timeout", "since_ns")
+    __slots__ = (
+        "has_headers",
+        "endpoint",
+        "is_write",
+        "max_failed_probes",
+        "on_timeout",
+        "since_ns",
+    )
 
     def __init__(
         self,
@@ -48,12 +58,14 @@ class PendingResponse:
         on_timeout: Callable[[], object],
         max_failed_probes: int,
         has_headers: bool,
+        is_write: bool,
     ) -> None:
         self.endpoint = endpoint
         self.since_ns = since_ns
         self.on_timeout = on_timeout
         self.max_failed_probes = max_failed_probes
         self.has_headers = has_headers
+        self.is_write = is_write
 
 
 class _EndpointState:
@@ -82,16 +94,22 @@ class PendingResponses:
         *,
         retryable: bool,
         has_headers: bool = False,
+        is_write: bool = False,
     ) -> PendingResponse:
         """Register a pending response. `on_timeout` is called, once, if the endpoint is dead.
 
         A `retryable` request may go to another endpoint, so it times out at the first failed probe.
         The others get the time that a member may take. `has_headers` means that only the body is
-        pending, which may take long.
+        pending, which may take long. A write waits for at least `MIN_WRITE_WAIT_MS`.
         """
         max_failed_probes = 1 if retryable else MAX_FAILED_PROBES
         wait = PendingResponse(
-            endpoint, self._clock.monotonic_ns(), on_timeout, max_failed_probes, has_headers
+            endpoint,
+            self._clock.monotonic_ns(),
+            on_timeout,
+            max_failed_probes,
+            has_headers,
+            is_write,
         )
         state = self._endpoints.get(endpoint)
         if state is None:
@@ -121,6 +139,8 @@ class PendingResponses:
         state.failed_probes = 0 if responded else state.failed_probes + 1
         waiting = (*state.awaiting_headers, *state.has_headers) if not responded else ()
         for wait in waiting:
+            if wait.is_write and state.probed_ns - wait.since_ns < MIN_WRITE_WAIT_MS * _NS_PER_MS:
+                continue
             if wait.max_failed_probes <= state.failed_probes:
                 self.leave(wait)
                 wait.on_timeout()

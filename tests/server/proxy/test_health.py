@@ -75,6 +75,19 @@ def test_failed_probes_time_out_retryable_requests_first():
     assert fixture.timed_out == ["read", "write", "watch"]
 
 
+def test_write_outlasts_the_request_timeout_of_a_member_that_fails_probes_at_once():
+    fixture = Fixture()
+    fixture.enter("write", is_write=True)
+    fixture.enter("watch", has_headers=True)
+    for _ in range(7000 // PROBE_AFTER_MS):
+        fixture.wait_ms(PROBE_AFTER_MS)
+        fixture.waits.record_probe(A, False)
+    assert fixture.timed_out == ["watch"]
+    fixture.wait_ms(PROBE_AFTER_MS)
+    fixture.waits.record_probe(A, False)
+    assert fixture.timed_out == ["watch", "write"]
+
+
 def test_successful_probe_resets_the_failure_count():
     fixture = Fixture()
     fixture.enter("write")
