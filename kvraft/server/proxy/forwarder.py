@@ -174,7 +174,10 @@ class ForwardedRequest:
         safe = method in SAFE_METHODS
         retryable = safe and self._attempts < len(self._endpoints)
         self._pending_response = context.health.pending.enter(
-            endpoint, self._on_timeout, retryable=retryable, is_write=not safe
+            endpoint,
+            self._on_timeout,
+            retryable=retryable,
+            is_write=not (safe or self.is_open_ended),
         )
         headers = build_upstream_headers(
             exchange.fields,

@@ -32,9 +32,6 @@ PROBE_TICK_S: Final = 0.25
 # if some preceded the request. Probes that time out take about 7.5 s in total, just over a member's
 # default request timeout.
 MAX_FAILED_PROBES: Final = 5
-# A member that sends its clients away fails probes at once, but still responds to a write by its
-# request timeout. Clients retry that response, and Patroni does not retry a 502.
-MIN_WRITE_WAIT_MS: Final = 7500
 
 _NS_PER_MS: Final = 1_000_000
 
@@ -83,8 +80,9 @@ class _EndpointState:
 class PendingResponses:
     """All pending responses of one proxy."""
 
-    def __init__(self, clock: Clock) -> None:
+    def __init__(self, clock: Clock, response_timeout_ms: int = 0) -> None:
         self._clock = clock
+        self._response_timeout_ns = response_timeout_ms * _NS_PER_MS
         self._endpoints: dict[str, _EndpointState] = {}
 
     def enter(
@@ -100,7 +98,7 @@ class PendingResponses:
 
         A `retryable` request may go to another endpoint, so it times out at the first failed probe.
         The others get the time that a member may take. `has_headers` means that only the body is
-        pending, which may take long. A write waits for at least `MIN_WRITE_WAIT_MS`.
+        pending, which may take long. A write waits for at least the response timeout.
         """
         max_failed_probes = 1 if retryable else MAX_FAILED_PROBES
         wait = PendingResponse(
@@ -139,7 +137,9 @@ class PendingResponses:
         state.failed_probes = 0 if responded else state.failed_probes + 1
         waiting = (*state.awaiting_headers, *state.has_headers) if not responded else ()
         for wait in waiting:
-            if wait.is_write and state.probed_ns - wait.since_ns < MIN_WRITE_WAIT_MS * _NS_PER_MS:
+            # A member that sends its clients away fails probes at once, but still responds to a
+            # write. Patroni retries after that response, but not after a 502.
+            if wait.is_write and state.probed_ns - wait.since_ns < self._response_timeout_ns:
                 continue
             if wait.max_failed_probes <= state.failed_probes:
                 self.leave(wait)
@@ -169,11 +169,12 @@ class HealthChecker:
         is_alive: Callable[[str], Awaitable[bool]],
         clock: Clock,
         on_fatal: Callable[[BaseException], None],
+        response_timeout_ms: int,
     ) -> None:
         self._director = director
         self._is_alive = is_alive
         self._on_fatal = on_fatal
-        self.pending = PendingResponses(clock)
+        self.pending = PendingResponses(clock, response_timeout_ms)
         self._probes: dict[str, asyncio.Task[None]] = {}
         self._probe_loop_task: asyncio.Task[None] | None = None
 

@@ -107,6 +107,7 @@ class ProxyServer(Server):
         self.certificates = Certificates(settings._replace(listen_peer_urls=self.listen_peer_urls))
         self._peer_urls = tuple(peer_urls)
         self._on_fatal = on_fatal
+        self._response_timeout_ms = settings.request_timeout_ms + RESPONSE_SLACK_MS
         advertised = settings.advertise_client_urls if _has_advertised_urls(settings) else ()
         self._clock = clock or SystemClock()
         self._director = Director(
@@ -147,7 +148,9 @@ class ProxyServer(Server):
         is_alive = partial(_is_alive, self._upstream)
         if settings.enable_v3:
             is_alive = partial(_is_usable_for_v3, self._upstream, self._director)
-        self._health = HealthChecker(self._director, is_alive, self._clock, self._on_fatal)
+        self._health = HealthChecker(
+            self._director, is_alive, self._clock, self._on_fatal, self._response_timeout_ms
+        )
         self._health.start()
         first_refresh = asyncio.Event()
         refreshing = self._keep_refreshing(self._upstream, self._health, first_refresh)
@@ -170,7 +173,7 @@ class ProxyServer(Server):
             dial_timeout_ms=settings.proxy_dial_timeout_ms,
             write_timeout_ms=settings.proxy_write_timeout_ms,
             read_timeout_ms=settings.proxy_read_timeout_ms,
-            response_timeout_ms=settings.request_timeout_ms + RESPONSE_SLACK_MS,
+            response_timeout_ms=self._response_timeout_ms,
             max_dials=max_dials,
         )
         self._pools.append(pool)

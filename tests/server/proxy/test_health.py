@@ -14,7 +14,7 @@ A, B = "http://a:1", "http://b:1"
 class Fixture:
     def __init__(self):
         self.clock = ManualClock()
-        self.waits = PendingResponses(self.clock)
+        self.waits = PendingResponses(self.clock, response_timeout_ms=7500)
         self.timed_out = []
 
     def enter(self, name, endpoint=A, **options):

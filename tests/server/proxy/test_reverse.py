@@ -10,7 +10,7 @@ from kvraft.lib.clock import ManualClock
 from kvraft.lib.http.client_connection import SMALL_RESPONSE_BYTES
 from kvraft.lib.http.guards import FOREIGN_ORIGIN_TEXT, WEB_UI_READ_ONLY_TEXT
 from kvraft.server.http.connection import MAX_HEAD_BYTES
-from kvraft.server.proxy.health import MAX_FAILED_PROBES, PROBE_AFTER_MS
+from kvraft.server.proxy.health import MAX_FAILED_PROBES
 from tests.server.proxy.fakes import OK, FakeMember, never_respond, proxying, respond_ok
 from tests.support.loops import until
 from tests.support.scripted import Close, breaks, http_response, sends
@@ -481,14 +481,17 @@ async def test_write_gets_the_late_response_of_a_member_that_sends_clients_away(
 
     async with (
         FakeMember(respond_late) as sick,
-        proxying(tmp_path, sick, clock=clock) as (proxy, connect),
+        proxying(tmp_path, sick, flags=("--election-timeout", "30000"), clock=clock) as (
+            proxy,
+            connect,
+        ),
     ):
         client = await connect()
         write = asyncio.create_task(client.request("PUT", "/v2/keys/a", body=b"value=1"))
         await until(lambda: sick.seen)
         sick.on_probe = sends(OK.replace(b"\r\n", b"\r\nX-Kvraft-Unavailable: true\r\n", 1))
         for _ in range(2 * MAX_FAILED_PROBES):
-            clock.advance(PROBE_AFTER_MS * 1_000_000)
+            clock.advance(5_000_000_000)
             await proxy._health.probe([sick.url])
         may_respond.set()
         assert (await write).status == 200
