@@ -129,7 +129,8 @@ class Kernel:
     async def default_devices(self) -> list[str]:
         """List the interfaces of the main table's default route, and of the first in any table."""
         with self._translating_errors("Error reading the default route"):
-            found = await self._dump("get_default_routes", family=socket.AF_INET)
+            # `get_default_routes` abandons a long dump, which then blocks the next one.
+            found = await self._dump("get_routes", family=socket.AF_INET, match=_is_default_route)
         routes = [route for route in found if route.get("oif")]
         main = [route for route in routes if route.get("table") == _RT_TABLE_MAIN]
         return list(dict.fromkeys(_device_name(each.get("oif")) for each in main[:1] + routes[:1]))
@@ -329,6 +330,10 @@ def _parse_route(message: Any, tunnel: int, here: Attachment) -> Route | None:
     onlink = bool(message["flags"] & _RTNH_F_ONLINK)
     via = IPv4Address(gateway) if gateway else None
     return Route(subnet, via, _device_name(device), onlink, bool(message.get("prefsrc")))
+
+
+def _is_default_route(message: Any) -> bool:
+    return not message["dst_len"]
 
 
 def _parse_address(message: Any) -> IPv4Interface:

@@ -51,7 +51,7 @@ class Busy(Handle):
         Busy.opened += 1
         self._used = False
 
-    async def get_default_routes(self, family):
+    async def get_routes(self, family, match):
         return self._listed()
 
     async def _listed(self):

@@ -77,6 +77,25 @@ def add_lease(store, hosts, backend, number):
     return subnet
 
 
+def test_default_routes_and_interfaces_are_found_among_many_routes():
+    script = """
+import asyncio
+from kvraft.layers.flannel.kernel import Kernel
+async def main():
+    async with Kernel() as kernel:
+        print(await kernel.default_devices(), "eth0" in [i.name for i in await kernel.interfaces()])
+asyncio.run(main())
+"""
+    routes = ["default dev eth0", "default dev lo table 7"]
+    routes += [f"10.{n >> 8}.{n & 0xFF}.0/24 dev eth0 table 6" for n in range(2500)]
+    batch = "".join(f"route replace {route}\n" for route in routes)
+    with Namespaces() as hosts:
+        hosts.add(0, 1)
+        subprocess.run([*hosts.prefix(0), "ip", "-batch", "-"], input=batch, text=True, check=True)
+        shown = subprocess.check_output([*hosts.prefix(0), sys.executable, "-c", script], text=True)
+    assert shown == "['eth0', 'lo'] True\n"
+
+
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("backend", ["vxlan", "host-gw"])
 @pytest.mark.parametrize("leases", [3, pytest.param(2500, marks=pytest.mark.slow)])
