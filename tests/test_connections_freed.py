@@ -259,6 +259,7 @@ class MemoryClientProtocol(asyncio.StreamReaderProtocol):
         super().connection_made(transport)
 
 
+@pytest.mark.ci
 def test_in_memory_connections_do_not_leak() -> None:
     async def main() -> None:
         loop = asyncio.get_running_loop()

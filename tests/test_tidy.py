@@ -10,6 +10,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+import pytest
+
 from tests.support.syntaxtree import parse
 
 ROOT: Final = Path(__file__).parent.parent
@@ -112,6 +114,7 @@ def style_violations(path: Path) -> list[str]:
     return violations
 
 
+@pytest.mark.ci
 def test_modules_follow_the_house_style() -> None:
     assert len(SOURCES) > 1000
     violations = [line for path in SOURCES for line in style_violations(path)]
@@ -134,6 +137,7 @@ def imported_test_modules(text: str) -> list[str]:
     return [name for name in names if name.startswith("tests.") and ".test_" in name]
 
 
+@pytest.mark.ci
 def test_no_module_imports_a_test_module() -> None:
     assert imported_test_modules(
         "import tests.test_a, tests.b\n"
@@ -180,6 +184,7 @@ def test_every_limit_has_a_reason_and_one_value() -> None:
     assert not violations, "\n".join(violations)
 
 
+@pytest.mark.ci
 def test_every_limit_is_used() -> None:
     used: set[str] = set()
     for path in SOURCES:

@@ -19,6 +19,7 @@ from tests.support.loops import each_loop, until
 from tests.support.sockets import free_url
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("kind", [str, Path])
 @each_loop
 async def test_cluster_creates_its_missing_data_directory(
@@ -176,6 +177,7 @@ async def test_removed_member_stops_and_cannot_restart() -> None:
         assert [node for node in cluster.nodes if not node.running] == [removed]
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("peer_sockets", [False, True])
 @each_loop
 async def test_members_can_be_added_and_removed(peer_sockets: bool) -> None:

@@ -238,6 +238,7 @@ async def test_last_member_cannot_leave():
         await last.leave()
 
 
+@pytest.mark.ci
 @virtual
 async def test_node_cannot_leave_if_the_cluster_has_or_would_have_no_quorum():
     async with Cluster(3, sockets=False, tick_ms=1000) as cluster:

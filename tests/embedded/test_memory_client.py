@@ -16,6 +16,7 @@ from tests.support.loops import each_loop
 pytestmark = pytest.mark.asyncio
 
 
+@pytest.mark.ci
 @each_loop
 async def test_large_bodies_and_long_listings_round_trip() -> None:
     async with Node() as node, node.client(timeout_s=60) as client:

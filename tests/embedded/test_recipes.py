@@ -12,6 +12,7 @@ from kvraft.client.errors import LockLost
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(60)]
 
 
+@pytest.mark.ci
 async def test_lock_is_exclusive_across_members_and_http_clients() -> None:
     async with kvraft.Cluster(3, sockets=False) as cluster:
         fences: list[int] = []

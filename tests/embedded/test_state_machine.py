@@ -145,6 +145,7 @@ def reports(caplog):
     return [line for line in caplog.messages if "the state machine raised ValueError" in line]
 
 
+@pytest.mark.ci
 @virtual
 async def test_exception_is_logged_with_a_rate_limit_where_no_submitter_receives_it(caplog):
     async with Cluster(2, sockets=False, state_machine=Adder) as cluster:

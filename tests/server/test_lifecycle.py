@@ -63,6 +63,7 @@ async def test_young_objects_that_replace_old_ones_are_collected_in_batches(monk
         gc.unfreeze()
 
 
+@pytest.mark.ci
 @pytest.mark.asyncio
 async def test_few_cycles_are_freed_even_if_they_outlive_a_collection(monkeypatch) -> None:
     monkeypatch.setattr(lifecycle, "GC_COUNT_INTERVAL_S", 0.001)
@@ -82,6 +83,7 @@ async def test_few_cycles_are_freed_even_if_they_outlive_a_collection(monkeypatc
         gc.unfreeze()
 
 
+@pytest.mark.ci
 @pytest.mark.asyncio
 @pytest.mark.parametrize(
     ("count", "pause_s"), [(lifecycle.GC_FREEZE_OBJECTS, math.inf), (lifecycle.GC_IDLE_OBJECTS, 0)]

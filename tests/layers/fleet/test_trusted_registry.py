@@ -82,6 +82,7 @@ async def test_logged_command_stops_the_orphans_of_one_loss_only(cluster, caplog
     assert await cluster.running() == [NEW, OLD]
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("needs", ["", "Global=true"])
 async def test_orphan_survives_its_submission_and_can_then_be_destroyed(cluster, needs):
     cluster.store.restore(cluster.backup)
@@ -107,6 +108,7 @@ async def test_units_are_reported_to_an_empty_store_and_started_again_in_place(c
     assert cluster.worker.backend.calls == []
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("other_writes", [0, 5000])
 async def test_keys_that_expired_in_the_backup_return_and_nothing_moves(cluster, other_writes):
     await cluster.registry.submit(OLD, unit(), DesiredState.LAUNCHED)

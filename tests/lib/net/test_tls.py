@@ -128,6 +128,7 @@ def test_key_and_certificate_may_share_a_file(tmp_path: Path) -> None:
     client_context("", str(both))
 
 
+@pytest.mark.ci
 def test_unusable_key_is_explained_by_clients_server_and_backup(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

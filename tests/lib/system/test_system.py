@@ -37,6 +37,7 @@ def run_suite(platform, name, directory):
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.ci
 @imitating
 @each_system
 def test_library_works_without_the_features_of_linux(platform, tmp_path):

@@ -59,6 +59,7 @@ async def test_probe_of_a_closed_tls_port_reports_a_refusal(
         await until(lambda: bool(sender.refusals))
 
 
+@pytest.mark.ci
 async def test_a_snapshot_arrives_whole(authority: Authority) -> None:
     member = FakeMember()
     chunks = [bytes([number]) * 300_000 for number in range(20)]
@@ -82,6 +83,7 @@ async def test_trailing_dot_is_ignored_in_host_name_verification(
         assert sender.states[0] == (True, dotted)
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("hosts", "validity", "reason"),
     [
@@ -104,6 +106,7 @@ async def test_invalid_peer_certificate_is_reported_once(
         assert reason in text
 
 
+@pytest.mark.ci
 async def test_rejection_of_the_local_certificate_is_reported(
     authority: Authority, tmp_path: Path
 ) -> None:
@@ -122,6 +125,7 @@ async def test_rejection_of_the_local_certificate_is_reported(
         ), reasons
 
 
+@pytest.mark.ci
 async def test_reconnect_uses_the_reloaded_ca(authority: Authority, tmp_path: Path) -> None:
     other = Authority(tmp_path, "other")
     ours = load(authority, "b")

@@ -213,6 +213,7 @@ def test_world_readable_key_causes_a_warning(authority: Authority) -> None:
     assert load(files).problems(0)[0].endswith(f"run chmod 600 {files.key_file}")
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("usage", "client_side", "peer_side"),
     [(ExtendedKeyUsageOID.SERVER_AUTH, 0, 1), (ExtendedKeyUsageOID.CLIENT_AUTH, 1, 1)],

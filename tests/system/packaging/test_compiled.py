@@ -95,6 +95,7 @@ def test_compiled_suite_includes_the_tests_of_compiled_modules() -> None:
     } <= set(names)
 
 
+@pytest.mark.ci
 def test_every_listed_module_loads_with_all_its_constants(trees) -> None:
     """mypyc has left a constant unset before. `make compiled` runs this on the compiled build."""
     for path, tree in trees.items():
@@ -225,6 +226,7 @@ def test_only_listed_compiled_coroutines_have_cleanup_code(trees) -> None:
     assert found == HOT_COROUTINES_WITH_CLEANUP
 
 
+@pytest.mark.ci
 def test_only_listed_compiled_generators_have_cleanup_code(trees) -> None:
     assert report(trees, functions_with_cleanup, ast.FunctionDef) == GENERATORS_WITH_CLEANUP
 
@@ -234,6 +236,7 @@ def test_no_constant_is_a_fixed_tuple_of_floats(trees) -> None:
     assert report(trees, float_tuple_constants) == set()
 
 
+@pytest.mark.ci
 def test_no_generator_expression_is_relied_on_to_be_lazy(trees) -> None:
     """mypyc builds the whole list at once."""
     assert report(trees, lazy_generator_expressions) == set()
@@ -245,6 +248,7 @@ def test_no_name_is_bound_to_two_exception_classes(trees) -> None:
     assert not report(trees, reused_exception_names)
 
 
+@pytest.mark.ci
 def test_no_local_function_is_used_by_another(trees) -> None:
     """mypyc stores it in the environment that all of them refer to, which is a reference cycle."""
     assert report(trees, captured_local_functions) == set()
@@ -289,6 +293,7 @@ def test_no_interpreted_class_derives_from_a_compiled_one() -> None:
     assert wrong == []
 
 
+@pytest.mark.ci
 def test_no_optional_attribute_is_read_after_a_call_may_have_changed_it(trees) -> None:
     """mypyc narrows it to the type that the function has assigned, and rejects any other."""
     found = {

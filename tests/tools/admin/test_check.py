@@ -197,6 +197,7 @@ def _https(place):
     return ["--listen-client-urls", url, "--advertise-client-urls", url]
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("host", "dates", "severity", "pattern"),
     [

@@ -107,6 +107,7 @@ def connect(site, name, host, client="admin/client"):
     return handshake(tls / "server", site / client, *cas, host)
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("name", HOSTS)
 def test_strict_verification_accepts_clients_peers_and_joining_members(site, name):
     tls, host = site / name / "tls", HOSTS[name]
@@ -126,6 +127,7 @@ def test_a_client_can_act_neither_as_a_peer_nor_as_a_server(site):
         handshake(client, client, clients, clients, HOSTS["a"])
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("name", "listen"), [("a", "10.0.0.1"), ("b", "[2001:db8::2]"), ("c", "0.0.0.0")]
 )
@@ -231,6 +233,7 @@ def test_renewal_replaces_every_certificate_and_nothing_else(site):
     assert all(connect(site, "a", HOSTS["a"]))
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("path", ["a/kvraft.env", "a/tls/peer.pem", "prometheus/alerts.yml"])
 def test_an_edited_file_is_kept_until_it_is_deleted(site, path, capsys):
     (site / path).write_bytes((site / path).read_bytes() + b"# mine\n")
