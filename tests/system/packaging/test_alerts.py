@@ -133,13 +133,23 @@ def test_the_alert_for_a_dead_observer_does_not_mention_the_quorum(tmp_path: Pat
 
 
 @NEEDS_PROMTOOL
-def test_the_dashboard_shows_a_snapshot_received_before_the_first_scrape(tmp_path: Path) -> None:
-    query = f"sum({panel_query('Snapshots received')})"
+@pytest.mark.parametrize(
+    ("title", "series", "values"),
+    [
+        # The snapshot arrives before the first scrape.
+        ("Snapshots received", "kvraft_snapshot_received_total", ONE),
+        # Prometheus extrapolates this increase to a fraction.
+        ("Leader changes in an hour", "kvraft_leader_changes_total", "1 1 2"),
+    ],
+)
+def test_the_dashboard_counts_a_single_event(title, series, values, tmp_path: Path) -> None:
+    query = f"sum({panel_query(title)})"
     expected = [{"labels": "{}", "value": 1}]
     test: dict[str, object] = {
         "interval": "1m",
-        "input_series": [{"series": "kvraft_snapshot_received_total", "values": ONE}],
-        "promql_expr_test": [{"expr": query, "eval_time": "2m", "exp_samples": expected}],
+        "input_series": [{"series": series, "values": values}],
+        # promtool loads the third sample only at the rules' third evaluation.
+        "promql_expr_test": [{"expr": query, "eval_time": "122s", "exp_samples": expected}],
     }
     assert not failures(tmp_path, [test])
 

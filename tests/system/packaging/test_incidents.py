@@ -380,6 +380,7 @@ def test_rates_count_each_request_once(stage):
             per_minute("Writes"): 2,
             per_minute("Forwarded requests"): 3,
             per_minute("v3 calls"): 5,
+            per_minute("v3 calls at observers"): 3,
             per_minute("Failed v3 calls", "max"): 1,
         }
     )
