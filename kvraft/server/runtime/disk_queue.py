@@ -149,7 +149,9 @@ class AdaptiveQueue(DiskQueue):
         self._thread_queue.submit(job, partial(self._on_thread_job_done, finished))
 
     async def close(self) -> None:
-        await super().close()
+        # A job for a thread that has exited would never finish.
+        if self._jobs_on_loop or self._jobs_in_thread:
+            await super().close()
         await self._thread_queue.close()
 
     def _run_on_loop(self, job: DiskJob, finished: JobDone) -> None:

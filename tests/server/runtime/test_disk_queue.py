@@ -165,3 +165,10 @@ async def test_jobs_stay_in_order_when_switching_between_loop_and_thread(
             await asyncio.sleep(0)
     await asyncio.gather(*waiting)
     assert order == list(range(len(takes_s)))
+
+
+async def test_closing_again_after_a_slow_job_returns(clock: FakeClock) -> None:
+    queue = AdaptiveQueue(asyncio.get_running_loop(), "test-disk")
+    await queue.run(partial(clock.job, 1.0))
+    await queue.close()
+    await asyncio.wait_for(queue.close(), 10)
