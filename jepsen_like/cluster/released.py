@@ -24,6 +24,7 @@ RELEASES: Final = {
     "0.8.0": "0e2120c0",
     "0.9.0": "e9749951",
     "0.10.0": "7079b055",
+    "0.11.0": "c2526df0",
 }
 """The commit of each release, oldest first."""
 WITHOUT_V3: Final = tuple(RELEASES.values())[:3]
