@@ -1,6 +1,7 @@
 """Writes a file atomically, for confd, fleet, cloud-config and commands; members use `files.py`.
 
-Even after a crash, the destination is the old file or the new one.
+Even after a crash, the destination is the old file or the new one. The exception is a destination
+that is a mount point, which can only be overwritten in place.
 """
 
 from __future__ import annotations
@@ -131,8 +132,10 @@ class AtomicFile:
             with open(self.path, "rb") as staged, open(self.dest, "r+b") as file:
                 file.write(staged.read())
                 file.truncate()
-                status = os.fstat(staged.fileno())
-                os.fchmod(file.fileno(), stat.S_IMODE(status.st_mode))
+                mode = stat.S_IMODE(os.fstat(staged.fileno()).st_mode)
+                # Only the owner may set the mode, even to its current value.
+                if mode != stat.S_IMODE(os.fstat(file.fileno()).st_mode):
+                    os.fchmod(file.fileno(), mode)
         except OSError as error:
             raise file_error("write", self.dest, error) from None
 

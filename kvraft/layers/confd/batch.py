@@ -152,6 +152,8 @@ class Batch(ExitStack):
             if differences := stage.differences():
                 if guard:
                     stage.close()
+                else:
+                    stage.reopen_read_only()
                 self.changes.append(Change(resource, dest, differences, stage, name))
                 self.push(own.pop_all())
             else:

@@ -59,7 +59,7 @@ class ResourceError(CallerError):
 class Resource(NamedTuple):
     """The definition of one file, or of one file per key with `each`.
 
-    Without `uid`, `gid` or `mode`, the new file takes them from the existing file, or the defaults.
+    Without `mode`, a file keeps its mode. Without `uid` or `gid`, only a mounted file keeps those.
     """
 
     file: str

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import hashlib
 import os
+import re
 import stat
+from contextlib import suppress
 from typing import Any, Final
 
 from kvraft.layers.confd.logger import log
+from kvraft.lib import system
 from kvraft.lib.atomic_file import AtomicFile, FileError, file_error
 
 _READ_BYTES: Final = 1 << 20
@@ -21,18 +24,60 @@ class StagedFile(AtomicFile):
         if self.keep and not self.replaced:
             log.info("Keeping staged file: %s", self.path)
 
+    def fill(self, data: bytes, mode: int | None, uid: int | None, gid: int | None) -> None:
+        super().fill(data, mode, uid, gid)
+        # These are None unless they are configured, and this user may assign them.
+        status = os.fstat(self._handle)
+        self._uid = uid if uid == status.st_uid else None
+        self._gid = gid if gid == status.st_gid else None
+
+    def reopen_read_only(self) -> None:
+        """Allow executing the file, which fails while it is open for writing. Raises FileError."""
+        try:
+            writable, self._handle = self._handle, _open_nonblocking(self.path, os.O_RDONLY)
+            os.close(writable)
+        except OSError as error:
+            raise file_error("write", self.path, error) from None
+        with suppress(OSError):  # not every file system has locks
+            system.try_lock(self._handle)
+
     def differences(self) -> list[str]:
         """List how the destination differs, in confd's words. Raises FileError."""
         wanted = _file_properties(self.path)
         present = _file_properties(self.dest)
         if present is None or wanted is None:
             return [f"{self.dest} does not exist"]
+        if wanted[:2] != present[:2] and _is_mount_point(self.dest):
+            wanted = *self._owner_in_place(*present[:2]), *wanted[2:]
         names = ("UID", "GID", "mode", "md5sum")
         return [
             f"{self.dest} has {name} {is_} should be {should}"
             for name, is_, should in zip(names, present, wanted, strict=True)
             if is_ != should
         ]
+
+    def _owner_in_place(self, uid: int, gid: int) -> tuple[int, int]:
+        """Return a mounted file's next owner and group, given its current ones."""
+        if os.geteuid() not in (0, uid):
+            return uid, gid
+        return uid if self._uid is None else self._uid, gid if self._gid is None else self._gid
+
+    def _overwrite_in_place(self) -> None:
+        try:
+            present = os.stat(self.dest)
+            if stat.S_IMODE(present.st_mode) != stat.S_IMODE(os.stat(self.path).st_mode):
+                # Test the permission first, or the content would change without a reload.
+                os.chmod(self.dest, stat.S_IMODE(present.st_mode))
+            owner = self._owner_in_place(present.st_uid, present.st_gid)
+            if owner != (present.st_uid, present.st_gid):
+                with suppress(PermissionError):  # as in `fill`
+                    os.chown(self.dest, *owner)
+        except PermissionError as error:
+            cause = file_error("chmod", self.dest, error)
+            raise FileError(f"{cause}; remove the setting mode, or run as the owner") from None
+        except OSError as error:
+            raise file_error("write", self.dest, error) from None
+        super()._overwrite_in_place()
 
 
 def is_current(
@@ -154,7 +199,19 @@ def _is_own_file(status: os.stat_result) -> bool:
     return stat.S_ISREG(status.st_mode) and status.st_uid == os.geteuid()
 
 
-def _file_properties(path: str) -> tuple[object, ...] | None:
+def _is_mount_point(path: str) -> bool:
+    """Unlike `os.path.ismount`, this also detects files, and mounts within one file system."""
+    directory, name = os.path.split(os.fsencode(path))
+    real = os.path.join(os.path.realpath(directory), name)
+    escaped = re.sub(rb"[ \t\n\\]", lambda found: b"\\%03o" % ord(found[0]), real)
+    try:
+        with open("/proc/self/mountinfo", "rb") as mounts:
+            return any(line.split(b" ")[4] == escaped for line in mounts)
+    except OSError:
+        return False
+
+
+def _file_properties(path: str) -> tuple[int, int, str, str] | None:
     """Read a file's owner, group, mode and digest; None if it is missing. Raises FileError."""
     try:
         with open(path, "rb", opener=_open_nonblocking) as file:

@@ -11,6 +11,7 @@ import pytest
 
 from kvraft.layers.confd.staged_file import ReloadMarker, StagedFile
 from kvraft.lib.atomic_file import AtomicFile, FileError
+from tests.layers.confd.fakes import FakeStore, resource, updater_for
 
 
 def put(dest, data, mode=None, keep=False):
@@ -171,3 +172,23 @@ def test_reload_marker_persists_until_cleared(tmp_path):
     ReloadMarker(dest).clear()
     ReloadMarker(dest).clear()
     assert not ReloadMarker(dest).is_set()
+
+
+@pytest.mark.ci
+def test_check_command_can_execute_the_staged_file(tmp_path):
+    script = f"#!/bin/sh\ntouch {tmp_path}/checked"
+    config = resource(tmp_path, script, mode=0o755, check_cmd="{{.src}}")
+    store = FakeStore({"/a": "new"})
+    updater_for(store).make((config,), [store.read(config.store_keys)])
+    assert sorted(os.listdir(tmp_path)) == ["a.tmpl", "checked", "out"]
+
+
+def test_file_is_not_removed_as_abandoned_during_a_long_check(tmp_path):
+    dest = tmp_path / "out"
+    with StagedFile(str(dest)) as stage:
+        stage.fill(b"slow", None, None, None)
+        stage.reopen_read_only()
+        os.utime(stage.path, (0, 0))
+        put(dest, b"fast")
+        stage.replace()
+    assert dest.read_bytes() == b"slow"
