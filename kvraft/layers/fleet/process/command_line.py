@@ -37,7 +37,7 @@ _QUOTED_VALUE: Final = re.compile(
     r"""[ \t\r]*(?:'(?P<single>[^']*)'?|"(?P<double>(?:\\.|[^"\\])*)"?)""", re.DOTALL
 )
 # Trailing spaces are dropped, unless a backslash escapes them.
-_UNQUOTED_VALUE: Final = re.compile(r"[ \t\r]*((?:[ \t\r]*(?:\\.|[^\\\s]))*)[^\n]*", re.DOTALL)
+_UNQUOTED_VALUE: Final = re.compile(r"[ \t\r]*((?:[ \t\r]*(?:\\.|[^\\ \t\r\n]))*)[^\n]*", re.DOTALL)
 _ESCAPED: Final = re.compile(r"\\(?:\n|(.))", re.DOTALL)
 _ESCAPED_IN_QUOTES: Final = re.compile(r"\\(?:\n|([\"\\`$]))")
 
