@@ -219,6 +219,8 @@ class RegistryView:
         self._units.pop(name, None)
         if (before := self._hashes.pop(name, None)) is not None:
             self._units_by_hash[before].discard(name)
+            if not self._units_by_hash[before]:
+                del self._units_by_hash[before]
         key = self._keys.job(name, "object")
         self._update_or_skip(key, self._add_unit, name)
         (self._unreadable_units.add if key in self.skipped else self._unreadable_units.discard)(

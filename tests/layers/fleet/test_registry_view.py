@@ -150,3 +150,14 @@ def test_records_use_original_fleet_encoding():
     assert records.encode_content(parse("[S]\nA=<b> && c")) == (
         '{"Raw":"[S]\\nA=\\u003cb\\u003e \\u0026\\u0026 c\\n"}'
     )
+
+
+def test_hash_is_forgotten_with_its_last_unit():
+    registry = Registry()
+    registry.submit("a@1.service")
+    registry.submit("a@2.service")
+    registry.remove(KEYS.job("a@1.service"))
+    assert not registry.view.unused_contents()
+    registry.remove(KEYS.job("a@2.service"))
+    assert registry.view.unused_contents()
+    assert not registry.view._units_by_hash

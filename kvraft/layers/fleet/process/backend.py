@@ -96,6 +96,8 @@ class ProcessBackend:
     @_in_thread
     def units(self) -> dict[str, str]:
         self._refresh_plans()
+        # The copy omits units that other threads start during the scan.
+        supervised = self._supervised.copy()
         found = {}
         for name in self._unit_names():
             unit = self._unit(name)
@@ -105,6 +107,7 @@ class ProcessBackend:
                     jobs.remove_forgotten(unit)
                 elif self._is_intact(unit):
                     found[name] = _content_hash(unit.read(UNIT) or "")
+        self._supervised -= supervised - found.keys()
         return found
 
     @_in_thread

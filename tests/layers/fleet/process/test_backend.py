@@ -42,6 +42,7 @@ async def test_unit_is_loaded_started_stopped_and_unloaded(backend, tmp_path):
     assert await at_rest(unit_in(tmp_path, "a.service")) == "dead"
     await backend.unload("a.service")
     assert await backend.units() == {}
+    assert not backend._supervised
 
 
 async def test_unsupported_unit_is_loaded_and_reports_the_reason(backend):
