@@ -14,7 +14,7 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Final
 
-from kvraft.client.errors import ClientError, EtcdError
+from kvraft.client.errors import ClientError, CompareFailed, EtcdError, KeyExists, KeyNotFound
 from kvraft.client.operations import KeyOperations
 from kvraft.client.tree import parent_of
 from kvraft.layers.fleet import records
@@ -90,6 +90,7 @@ class StateReporter:
         self._last_compared_change = 0
         self._view_replaced_s = cache.replaced_s
         self._tail_lines = tail_lines
+        self._inventory_errors = DedupLogger(_log, logging.ERROR)
 
     async def run(self) -> None:
         failures = DedupLogger(_log, logging.ERROR)
@@ -168,11 +169,22 @@ class StateReporter:
             return
         key, value = self._keys.inventory(self._machine), records.encode_inventory(inventory)
         # Each report repeats the write, until the view shows a new version.
-        with suppress(ClientError):
+        try:
             if inventory.version:
                 await self._store.compare_and_swap(key, value, prev_index=inventory.version)
             else:
                 await self._store.create(key, value)
+        except (CompareFailed, KeyExists, KeyNotFound):
+            pass  # the view is behind
+        except EtcdError as error:
+            self._inventory_errors.update(
+                f"cannot write {key}, which protects units after a restore (will retry): "
+                f"{error.message}"
+            )
+        except ClientError:
+            pass  # the client logs an outage
+        else:
+            self._inventory_errors.update()
 
     async def _write_heartbeats(self) -> None:
         self._withdraw_removed_units()

@@ -6,6 +6,7 @@ import pytest
 import pytest_asyncio
 
 from jepsen_like.sim.layers.fakes import Host, RestorableKeys, unit, until
+from kvraft.client.errors import KeyExists, OutcomeUnknown, Unauthorized
 from kvraft.layers.fleet.daemon import HEARTBEAT_TTLS
 from kvraft.layers.fleet.model import DesiredState
 from kvraft.layers.fleet.registry import Registry
@@ -151,3 +152,20 @@ async def test_corrupt_inventory_is_replaced_and_a_leaving_machine_removes_it(cl
     await until(lambda: NEW in cluster.store.nodes[key].value)
     await cluster.worker.stop()
     assert key not in cluster.store.nodes
+
+
+async def test_denied_inventory_is_logged_once_and_retried(cluster, monkeypatch, caplog):
+    key, create = KEYS.inventory("m2"), cluster.store.create
+    errors = [KeyExists(105, "exists"), OutcomeUnknown("timeout")]
+    errors += [Unauthorized(110, "denied", index=index) for index in (1, 2)]
+
+    async def fail_at_first(name, *arguments, **named):
+        if name == key and errors:
+            raise errors.pop(0)
+        return await create(name, *arguments, **named)
+
+    monkeypatch.setattr(cluster.store, "create", fail_at_first)
+    await cluster.store.delete(key)
+    await until(lambda: key in cluster.store.nodes)
+    (line,) = (line for line in caplog.messages if key in line)
+    assert line.endswith("denied")
