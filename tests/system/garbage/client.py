@@ -7,6 +7,7 @@ import http.client
 import socket
 import struct
 from typing import NamedTuple
+from urllib.parse import unquote
 
 import hpack
 
@@ -43,6 +44,8 @@ class Request(NamedTuple):
 class Response(NamedTuple):
     is_success: bool
     body: bytes
+    status: int  # 0 if the stream was reset
+    grpc_message: str = ""
 
 
 class Client:
@@ -95,7 +98,8 @@ def _read_http1(sock, request):
     with http.client.HTTPResponse(sock, method=request.method) as response:
         response.begin()
         body = response.readline() if request.is_endless else response.read()
-        return Response(response.status < 300 and not body.startswith(b'{"error"'), body)
+        is_success = response.status < 300 and not body.startswith(b'{"error"')
+        return Response(is_success, body, response.status)
 
 
 def _read_http2(sock, request):
@@ -107,8 +111,9 @@ def _read_http2(sock, request):
             body += frame.payload
         if frame.flags & h2.END_STREAM or (body and request.is_endless):
             break
-    is_success = fields.get(":status", "").startswith("2") and fields.get("grpc-status", "0") == "0"
-    return Response(is_success and not body.startswith(b'{"error"'), bytes(body))
+    status, message = int(fields.get(":status", 0)), unquote(fields.get("grpc-message", ""))
+    is_success = 200 <= status < 300 and fields.get("grpc-status", "0") == "0"
+    return Response(is_success and not body.startswith(b'{"error"'), bytes(body), status, message)
 
 
 def _frames(sock):

@@ -14,6 +14,9 @@ from tests.support import cycles
 from tests.support.loops import TIMEOUT_S
 from tests.system.garbage.client import Client, Request
 
+STEADY = "--election-timeout=20000"  # the first leader lasts even if the machine stalls
+PATIENT = "--proxy-dial-timeout=20000"  # likewise
+
 # If a dial is canceled just as it succeeds, uvloop closes the transport without releasing its
 # protocol. These cycles hold no request, and die young.
 CANCELED_DIAL = re.compile(r"\bTCPTransport\b|\b_SSLProtocolTransport\b")
@@ -24,6 +27,14 @@ def wait_until(reached):
     while not reached():
         assert time.monotonic() < deadline_s
         time.sleep(0.02)
+
+
+def route_of(request, routes):
+    path = request.target.partition("?")[0]
+    matches = [
+        each for each in routes if each == path or (each[-1] == "/" and path.startswith(each))
+    ]
+    return max(matches, key=len)
 
 
 class Server:

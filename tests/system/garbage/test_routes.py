@@ -17,7 +17,7 @@ from tests.support.loops import LOOPS
 from tests.support.touched import ROOT
 from tests.system.garbage import workloads
 from tests.system.garbage.client import GRPC, HTTP1, HTTP2, Client, Request
-from tests.system.garbage.servers import Cluster, wait_until
+from tests.system.garbage.servers import PATIENT, STEADY, Cluster, route_of, wait_until
 from tests.system.garbage.workloads import JSON, LARGE, V3_ROUTES, Session
 
 pytestmark = pytest.mark.skipif(
@@ -37,8 +37,6 @@ each_role = pytest.mark.parametrize(
     indirect=["cluster"],
 )
 
-STEADY = "--election-timeout=20000"  # the first leader lasts even if the machine stalls
-PATIENT = "--proxy-dial-timeout=20000"  # likewise
 HASTY = "--election-timeout=500", "--heartbeat-interval=50"  # shortens the request timeout
 ALWAYS_FAIL = {"Downgrade", "MemberPromote"}  # not served; the learner never starts
 MONITORING_ONLY = {"/readyz/"}
@@ -71,14 +69,6 @@ def repeat_badly(cluster, session):
             if session.credentials:
                 headers = tuple(set(request.headers) - set(session.credentials))
                 session.client.fetch(request._replace(headers=headers))
-
-
-def route_of(request, routes):
-    path = request.target.partition("?")[0]
-    matches = [
-        each for each in routes if each == path or (each[-1] == "/" and path.startswith(each))
-    ]
-    return max(matches, key=len)
 
 
 @each_role

@@ -178,6 +178,8 @@ def use_v3_leases(session):
     call = session.call
     for lease in (1, 2):
         call("LeaseGrant", mvcc.LeaseGrantRequest(600, lease))
+        call("Put", mvcc.PutRequest(b"leased/%d" % lease, lease=lease))
+    call("LeaseLeases")
     call("LeaseKeepAlive", mvcc.LeaseRef(1))
     call("Lock", messages.CampaignRequest(b"lock", 1))
     call("Campaign", messages.CampaignRequest(b"election", 1, LARGE))
