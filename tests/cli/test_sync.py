@@ -69,6 +69,7 @@ def test_well_known_hidden_keys_are_compared_and_copied(source, target):
     assert "not copied: the hidden keys /_coreos.com, /_elections, /_etcd, /_locks, " in ran.out
     assert (ran.code, "safe to switch" in ran.out) == (0, False)
     assert kvraftctl("diff", "--no-auto-hidden", *urls).code == 0
+    assert kvraftctl("diff", "-q", *urls).code == 1
     for words, code in ((["diff"], 1), (["sync", "--dry-run"], 0)):
         ran = kvraftctl(*words, *urls)
         assert (ran.code, [key for key in KNOWN if key not in ran.out]) == (code, [])

@@ -709,3 +709,11 @@ def test_start_does_not_keep_the_entries_before_the_snapshot(tmp_path) -> None:
     peak, last = peak_of_start(tmp_path)
     assert last == len(FIRST) + 31
     assert peak < 2.6
+
+
+@pytest.mark.linux
+def test_a_sync_of_a_real_file_reaches_the_kernel() -> None:
+    """Only a power cut would show a missing sync. But the kernel rejects a sync of a pipe."""
+    reader, writer = os.pipe()
+    with open(reader), open(writer, "w"), pytest.raises(OSError, match=os.strerror(errno.EINVAL)):
+        PosixFiles().sync(writer)

@@ -280,6 +280,19 @@ def test_only_a_valid_client_certificate_is_accepted(authority: Authority, tmp_p
         assert handshake(server, authority.context(files)).rejection == rejection
 
 
+@pytest.mark.parametrize("peer", [False, True])
+def test_a_ca_file_replaces_the_system_roots(authority, tmp_path, monkeypatch, peer) -> None:
+    public = Authority(tmp_path, "public")
+    monkeypatch.setenv("SSL_CERT_FILE", str(public.file))
+    files, stranger = authority.issue("own"), authority.context(public.issue("stranger"))
+    without_ca_file = load(files._replace(trusted_ca_file=""), peer=peer)
+    assert not handshake(without_ca_file.server_context(), stranger).rejection
+    tls = load(files, peer=peer)
+    assert handshake(tls.server_context(), stranger).rejection == "CERTIFICATE_VERIFY_FAILED"
+    with pytest.raises(ssl.SSLCertVerificationError):
+        handshake(public.server_context(), tls.client_context())
+
+
 def test_a_ca_without_client_cert_auth_requires_no_certificate(authority: Authority) -> None:
     server = load(authority.issue("server", auth=False)).server_context()
     assert not handshake(server, authority.context()).rejection
