@@ -127,6 +127,51 @@ def test_a_denied_command_changes_nothing(store, request_):
     assert not isinstance(command(store, caller=ROOT, **request_), str)
 
 
+@pytest.mark.parametrize("action", [m.ROLE_REVOKE_PERMISSION, m.ROLE_GRANT_PERMISSION])
+def test_a_revoked_or_narrowed_permission_ends_at_once(store, action):
+    assert permits(store.rights(APP).require_range, m.WRITE, b"own")
+    change(store, action, "", "0", m.Permission(m.READ, b"own"))
+    require = store.rights(APP).require_range
+    assert not permits(require, m.WRITE, b"own")
+    assert permits(require, m.READ, b"own") == (action == m.ROLE_GRANT_PERMISSION)
+    assert permits(require, m.WRITE, b"write-only")
+
+
+@pytest.mark.parametrize(
+    ("arguments", "error"),
+    [
+        ((m.USER_ADD, ""), errors.USER_EMPTY),  # the name of anonymous callers
+        ((m.USER_ADD, "app"), errors.USER_EXISTS),
+        ((m.ROLE_ADD, "", ""), errors.ROLE_EMPTY),
+        ((m.ROLE_ADD, "", "0"), errors.ROLE_EXISTS),
+        ((m.USER_GRANT_ROLE, "app", "future"), errors.ROLE_NOT_FOUND),
+        ((m.USER_REVOKE_ROLE, "app", "root"), errors.ROLE_NOT_GRANTED),
+        ((m.ROLE_REVOKE_PERMISSION, "", "0", m.Permission()), errors.PERMISSION_NOT_GRANTED),
+    ],
+)
+def test_an_auth_change_with_a_wrong_name_is_rejected(store, arguments, error):
+    assert change(store, *arguments) == error.message
+
+
+def test_no_token_outlasts_a_period_without_auth(store):
+    login = m.TokenUse(b"digest", 10, True)
+    command(store, caller=APP, token=login)
+    assert store.auth.tokens
+    change(store, m.AUTH_DISABLE)
+    assert command(store, caller=APP, token=login) == errors.AUTH_NOT_ENABLED.message
+    change(store, m.AUTH_ENABLE)
+    renewal = login._replace(is_new=False)
+    assert command(store, caller=APP, token=renewal) == errors.INVALID_TOKEN.message
+
+
+def test_each_password_has_its_own_revision():
+    store, revisions = MvccStore(), {0}  # 0 stands for a certificate, and matches any password
+    for action in (m.USER_ADD, m.USER_CHANGE_PASSWORD, m.USER_CHANGE_PASSWORD):
+        change(store, action, "app")
+        revisions.add(store.auth.users["app"].password_revision)
+    assert len(revisions) == 4
+
+
 def test_leases_reveal_keys_only_to_their_readers_and_expire_without_a_user(store):
     assert finish(store.time_to_live(m.LeaseTimeToLiveRequest(1), 0, APP)).ttl == 60
     assert not permits(finish, store.time_to_live(m.LeaseTimeToLiveRequest(1, True), 0, APP))

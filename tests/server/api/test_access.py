@@ -9,6 +9,10 @@ import logging
 import bcrypt
 import pytest
 
+from kvraft.core.auth import model
+from kvraft.core.auth.permission import GUEST_BITS, SWITCH_BIT, V3_AUTH_BIT, user_bits
+from kvraft.core.mvcc import auth as v3_auth
+from kvraft.core.mvcc.store import MvccStore
 from kvraft.core.store.errors import StoreError
 from kvraft.core.store.node import File
 from kvraft.core.store.request import Op, Request
@@ -20,12 +24,14 @@ from kvraft.server.api.password import MAX_PASSWORD_JOBS_PER_OWNER
 from kvraft.server.api.request_metrics import MAX_EXCERPT_BYTES
 from tests.server.api.fakes import FakeService
 from tests.server.api.protected import (
+    HASH,
     INSUFFICIENT,
     ROOT,
     UNAUTHORIZED,
     basic,
     drop_role,
     protect,
+    put_record,
     put_role,
     put_user,
 )
@@ -147,6 +153,60 @@ def test_status_routes_are_open_and_member_changes_require_root(wire):
     assert wire.request(b"PATCH", b"/v2/members").status == 405
 
 
+MEMBER = b"/v2/members/zz"  # an administrator gets 404
+
+
+def protect_v3(service):
+    service.store.v3 = v3 = MvccStore()
+    v3.auth.put_user(v3_auth.User("root", HASH, 1, ("root",)))
+    v3.auth.put_user(v3_auth.User("app", HASH, 1, ()))
+    v3.auth.is_enabled = True
+
+
+@pytest.mark.parametrize(
+    ("name", "is_trusted", "has_v2_auth", "headers", "status"),
+    [
+        ("root", True, False, [], 404),
+        ("app", True, False, [], 401),
+        ("stranger", True, False, [], 401),
+        ("root", False, False, [], 401),
+        ("root", True, True, [], 401),
+        ("root", True, False, [basic("app:p")], 401),
+        ("root", True, False, [b"X-Forwarded-For: 192.0.2.2"], 401),
+    ],
+)
+def test_a_certificate_names_an_administrator_only_if_nothing_else_does(
+    wire, client, name, is_trusted, has_v2_auth, headers, status
+):
+    protect(wire.service, on=has_v2_auth)
+    protect_v3(wire.service)
+    if is_trusted:
+        wire.port.access.trusts_common_name = True
+    client.transport.get_extra_info = {"peercert": {"subject": [[("commonName", name)]]}}.get
+    assert wire.request(b"DELETE", MEMBER, None, *headers, client=client).status == status
+
+
+@pytest.mark.parametrize(("api", "root", "other"), [("v2", "app", "root"), ("v3", "root", "app")])
+def test_the_root_role_of_one_api_does_not_count_in_the_other(wire, api, root, other):
+    """Backups use this to decide whose password hashes a client gets while auth is off."""
+    protect(wire.service, on=False)
+    protect_v3(wire.service)
+    wire.service.store.v3.auth.is_enabled = False
+    put_user(wire.service, "app", "root")
+    put_record(wire.service, model.user_record("root"), model.user_record_json(model.User("root")))
+
+    def serve(exchange):
+        def respond(is_root):
+            exchange.respond_message(200 if is_root else 401, "")
+
+        wire.port.access.identify_root(exchange, respond, v3=api == "v3")
+
+    wire.port.router.add(b"/root", (), serve)
+    for headers in ([], [basic(f"{other}:p")], [basic(f"{root}:wrong")]):
+        assert wire.request(b"GET", b"/root", None, *headers).status == 401
+    assert wire.request(b"GET", b"/root", None, basic(f"{root}:p")).status == 200
+
+
 # --- the whole table ---------------------------------------------------------------------------
 
 PATHS = ("", "/", "/a", "/a/", "/a/x", "/ab", "/b", "/b/", "/b/c", "/x*y", "/xzy", "/a%2Fx", "/%61")
@@ -264,6 +324,12 @@ def test_a_file_is_authorized_by_its_own_path_however_it_is_spelled(wire, spelle
     )
     assert statuses <= {401, 301}  # 301 redirects to the normalized path
     assert wire.service.store.get(b"/plain")
+
+
+def test_a_watch_of_a_missing_path_is_not_authorized_as_a_directory(wire, client):
+    protect(wire.service)
+    put_role(wire.service, "guest", ("/plain/*",))
+    assert client.round_trip(get(FILE + b"/?wait=true")).startswith(b"HTTP/1.1 401")
 
 
 def test_trailing_slash_authorizes_as_a_directory(wire):
@@ -392,6 +458,14 @@ def test_guests_with_permission_stay_on_the_fast_path(wire, client, monkeypatch)
     assert client.request(get(b"/v2/keys/other")).status == 401
     assert client.request(get(b"/v2/keys/other?quorum=true")).status == 401
     assert len(general_path) == 4
+
+
+def test_a_guest_cannot_expire_a_tree_on_the_fast_path(wire, client):
+    protect(wire.service)
+    put_role(wire.service, "guest", (), ("/tree",))
+    wire.service.store.apply(Request(Op.SET, b"/tree/a", b"secret"))
+    for _ in range(2):  # a process parses each form once
+        assert client.request(put(TREE, b"value=&prevExist=true&ttl=1")).status == 401
 
 
 def test_verified_user_stays_on_the_fast_path(wire, client, monkeypatch):
@@ -644,6 +718,64 @@ def test_snapshot_that_loads_during_a_password_check_decides_the_permission(wire
     wire.service.ready = True
     wire.loop.advance(0.1)
     assert client.response().status == 401
+
+
+def test_a_password_that_is_replaced_during_its_check_is_rejected(wire, client):
+    protect(wire.service)
+    client.send(request(b"GET", b"/v2/keys/a", None, ROOT))
+    changed = model.User("root", CHEAP_DUMMY_HASH.decode(), ("root",))
+    put_record(wire.service, model.user_record("root"), model.user_record_json(changed))
+    wire.loop.run()
+    assert client.response().status == 401
+
+
+@pytest.mark.parametrize(("method", "body"), [(b"GET", None), (b"PUT", b"value=1")])
+def test_a_cached_password_waits_for_the_permissions_of_a_snapshot(wire, client, method, body):
+    protect(wire.service)
+    put_user(wire.service, "u", "root")
+    assert wire.request(b"PUT", FILE, b"value=1", basic("u:p"), client=client).status == 201
+    wire.service.ready = False
+    assert client.round_trip(request(method, FILE, body, basic("u:p"))) == b""
+    put_user(wire.service, "u")
+    wire.service.ready = True
+    wire.loop.advance(0.1)
+    assert client.response().status == 401
+
+
+@pytest.mark.parametrize("data", [get(FILE + b"/"), put(TREE, b"prevExist=true&ttl=1")])
+def test_a_snapshot_decides_whether_a_path_is_authorized_as_a_directory(wire, client, data):
+    protect(wire.service)
+    put_role(wire.service, "guest", ("/plain/*",), ("/tree",))
+    wire.service.ready = False
+    client.send(data)
+    for path in (b"/plain", b"/tree/a"):
+        wire.service.store.apply(Request(Op.SET, path, b"secret"))
+    wire.service.ready = True
+    wire.loop.advance(0.1)
+    assert client.response().status == 401
+
+
+@pytest.mark.parametrize(
+    ("api", "path", "headers", "records"),
+    [
+        (None, FILE, [ROOT], SWITCH_BIT),
+        ("v2", FILE, [], GUEST_BITS),
+        ("v2", FILE, [ROOT], user_bits(model.User("root", roles=("root",)))),
+        (None, MEMBER, [], SWITCH_BIT | V3_AUTH_BIT),
+        ("v2", MEMBER, [ROOT], user_bits(model.User("root", roles=("root",)))),
+        ("v3", MEMBER, [ROOT], SWITCH_BIT | V3_AUTH_BIT),
+    ],
+)
+def test_a_write_names_the_auth_records_that_allowed_it(wire, client, api, path, headers, records):
+    """The leader rejects an outdated authorization only if one of these records has changed."""
+    protect(wire.service, on=api == "v2")
+    put_role(wire.service, "guest", (), ("/*",))
+    if api == "v3":
+        protect_v3(wire.service)
+    for _ in range(2):  # the second request finds the auth state cached
+        client.connection.auth_records = 0
+        assert wire.request(b"DELETE", path, None, *headers, client=client).status == 404
+        assert client.connection.auth_records == records
 
 
 def test_disconnect_during_a_password_check_leaves_no_watcher(wire, client):
