@@ -386,6 +386,8 @@ class NodeStarter:
             network=network,
             machine=machine,
             log_clock=self.settings.clock,
+            # The arguments belong to the application, and may contain its secrets.
+            command_line=config.command_line[:1],
         )
 
     async def _undo_join(

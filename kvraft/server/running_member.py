@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import random
 import socket
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cache, partial
@@ -22,6 +23,7 @@ from kvraft.lib.http.guards import Guards
 from kvraft.lib.net.urls import format_url, parse_address
 from kvraft.lib.program.background import log_errors, logged_task
 from kvraft.lib.program.logs import DedupLogger, logger
+from kvraft.lib.quoting import without_credentials
 from kvraft.lib.system import forks
 from kvraft.server.api.client_port import ClientPort
 from kvraft.server.bootstrap import addresses, replica_builder
@@ -84,6 +86,7 @@ class MemberConfig(NamedTuple):
     v3: V3Config = V3Config()
     required_files: tuple[int, int] = (1, 1)  # see `ServerSettings.required_files`
     disable_v2: bool = False
+    command_line: tuple[str, ...] = ()  # any client can read it below `/debug`
 
 
 def member_config(settings: ServerSettings, certificates: Certificates) -> MemberConfig:
@@ -107,6 +110,7 @@ def member_config(settings: ServerSettings, certificates: Certificates) -> Membe
         v3=settings.v3,
         required_files=settings.required_files,
         disable_v2=settings.disable_v2,
+        command_line=tuple(map(without_credentials, sys.orig_argv)),
     )
 
 
@@ -167,6 +171,7 @@ class RunningMember:
         )
         self.member.max_observers = config.max_observers
         self.member.diagnostics.certificates = config.certificates
+        self.member.diagnostics.command_line = list(config.command_line)
         self.member.space.required_files = config.required_files
 
         self.client_port: ClientPort = _client_port(self.member, config)
@@ -345,7 +350,7 @@ def _client_port(member: Member, config: MemberConfig) -> ClientPort:
     if config.enable_pprof:
         from kvraft.server.api.profiling import add_profiling_routes
 
-        add_profiling_routes(port.router)
+        add_profiling_routes(port.router, config.command_line)
     add_web_ui(port, config.ui)
     return port
 

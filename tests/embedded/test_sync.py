@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import threading
 from pathlib import Path
+from urllib.request import urlopen
 
 import pytest
 
@@ -112,3 +114,12 @@ def test_closing_a_cluster_releases_the_locks_of_its_members() -> None:
     with kvraft.SyncCluster(1, sockets=False) as cluster:
         lock = cluster.leader().lock("job").acquire()
     assert not lock.held
+
+
+def test_debug_pages_omit_the_arguments_of_the_application(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sys.orig_argv", ["python", "app.py", "--token", "secret"])
+    with kvraft.SyncNode(client_url="http://127.0.0.1:0", enable_pprof=True) as node:
+        with urlopen(f"{node.client_url}/debug/vars") as response:
+            assert json.load(response)["cmdline"] == ["python"]
+        with urlopen(f"{node.client_url}/debug/pprof/cmdline") as response:
+            assert response.read() == b"python"

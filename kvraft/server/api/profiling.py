@@ -16,11 +16,10 @@ import sys
 import threading
 import traceback
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from kvraft.lib import system
-from kvraft.lib.quoting import without_credentials
 from kvraft.server.api.member_connection import MemberConnection
 from kvraft.server.http.router import Router, respond_plain_text
 
@@ -80,9 +79,9 @@ def collections() -> str:
     return "\n".join([*lines, ""])
 
 
-def cmdline() -> str:
+def cmdline(words: Sequence[str] = ()) -> str:
     """The command line of this process, with arguments separated by NUL."""
-    return "\0".join(map(without_credentials, sys.orig_argv))
+    return "\0".join(words)
 
 
 PAGES: Final[dict[str, Callable[[], str]]] = {
@@ -127,8 +126,11 @@ def _serve(page: Callable[[], str]) -> Callable[[MemberConnection], None]:
     return lambda exchange: respond_plain_text(exchange, page().encode("utf-8", "replace"))
 
 
-def add_profiling_routes(router: Router[MemberConnection]) -> None:
+def add_profiling_routes(
+    router: Router[MemberConnection], command_line: Sequence[str] = ()
+) -> None:
     router.add(PREFIX, _METHODS, _serve(index))
-    for name, page in PAGES.items():
+    pages = PAGES | {"cmdline": lambda: cmdline(command_line)}
+    for name, page in pages.items():
         router.add(b"%b/%b" % (PREFIX, name.encode()), _METHODS, _serve(page))
     router.add(PREFIX + b"/heap", _METHODS, HeapPage())

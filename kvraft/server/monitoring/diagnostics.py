@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import sys
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -21,7 +20,6 @@ from kvraft.core.raft.progress import ProgressState
 from kvraft.lib import system
 from kvraft.lib.files import disk_space
 from kvraft.lib.program import logs
-from kvraft.lib.quoting import without_credentials
 from kvraft.server.monitoring.metrics import DelayCause, DiskSpace
 from kvraft.server.monitoring.status import status_of
 
@@ -64,6 +62,7 @@ class MemberDiagnostics:
     def __init__(self, parts: MemberParts) -> None:
         self._parts = parts
         self.certificates: Certificates | None = None
+        self.command_line: list[str] = []
         # Imported lazily: prometheus_client is a fifth of the startup, and few members are scraped.
         self._families_module: Any = None
 
@@ -108,7 +107,7 @@ class MemberDiagnostics:
 
     def variables(self) -> dict[str, object]:
         return {
-            "cmdline": [without_credentials(word) for word in sys.orig_argv],
+            "cmdline": self.command_line,
             "file_descriptor_limit": system.descriptor_limit(),
             "memstats": _memory_stats(),
             "raft.status": self.raft_status(),
