@@ -1,4 +1,4 @@
-"""The users and roles of v2 and v3 behind one interface, for `auth setup` and `auth grant`.
+"""The users and roles of v2 and v3 behind one interface, for the commands that cover both.
 
 v3 is reached through its JSON gateway. Every change can be repeated, and is reported as soon as it
 has been made. Methods raise RequestError.
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 from abc import ABC, abstractmethod
-from base64 import b64encode
+from base64 import b64decode, b64encode
 from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
@@ -21,6 +21,7 @@ from kvraft.client.codec import (
     ROLES,
     USERS,
     list_of,
+    names_of,
     role_of,
     text_of,
 )
@@ -62,6 +63,9 @@ class AuthApi(ABC):
         document: object = None,
         headers: Sequence[tuple[str, str]] = (),
     ) -> tuple[int, dict[str, Any]]:
+        masked = None
+        if isinstance(document, dict) and "password" in document:
+            masked = json.dumps({**document, "password": "***"}).encode()
         # Each request gets the full timeout, because a command sends many requests, and some of
         # them hash a password.
         self._session.restart_timeout()
@@ -73,7 +77,8 @@ class AuthApi(ABC):
             query=[("quorum", "true")] if path.startswith(KEYS) else [],
             headers=[*headers, ("Authorization", login)] if login else headers,
             # On a busy member, hashing outlasts --timeout; the total timeout still applies.
-            waits=isinstance(document, dict) and "password" in document,
+            waits=masked is not None,
+            masked_body=masked,
         )
         return status, codec.object_of(body) or {}
 
@@ -114,6 +119,30 @@ class AuthApi(ABC):
     @abstractmethod
     def exceeds(self, role: str, prefix: str) -> bool:
         """Whether the role exists with a permission that `grant` would not give it."""
+
+    @abstractmethod
+    def has_role(self, user: str, role: str) -> bool:
+        """Whether the user exists and has the role, even if the role has been deleted."""
+
+    @abstractmethod
+    def widened_users(self, role: str, prefix: str) -> list[str]:
+        """Return the users that have the role, if `grant` would add a permission to it."""
+
+    @abstractmethod
+    def roles_with_access(self, user: str, prefix: str) -> list[str]:
+        """Return the user's roles that may read or write any key below the prefix."""
+
+    def guest_has_access(self, prefix: str) -> bool:
+        """Whether the role guest may read or write any key below the prefix; v3 has no guests."""
+        return False
+
+    @abstractmethod
+    def revoke(self, user: str, role: str) -> None:
+        """Revoke a role from the user. The role remains, because other users may have it."""
+
+    @abstractmethod
+    def remove(self, user: str) -> None:
+        """Delete the user."""
 
     @abstractmethod
     def grant(self, user: str, role: str, prefix: str) -> None:
@@ -195,9 +224,48 @@ class V2(AuthApi):
         _, read, write = role_of(found)
         return {"read": read, "write": write}
 
+    def _role(self, role: str) -> tuple[str, tuple[str, ...], tuple[str, ...]]:
+        return role_of(self._call("GET", f"{ROLES}/{role}", ignore=(404,)))
+
     def exceeds(self, role: str, prefix: str) -> bool:
-        _, read, write = role_of(self._call("GET", f"{ROLES}/{role}", ignore=(404,)))
+        _, read, write = self._role(role)
         return not {*read, *write}.issubset(_v2_patterns(prefix))
+
+    def has_role(self, user: str, role: str) -> bool:
+        if found := self._call("GET", f"{USERS}/{user}", ignore=(404,)):
+            return role in names_of(found, "role")
+        # A user keeps the names of deleted roles, but no read returns all of them. This change
+        # always fails: at the grant if the user has the role, and otherwise at the second revoke.
+        change = {"user": user, "grant": [role], "revoke": [role, role]}
+        status, response = self._send("PUT", f"{USERS}/{user}", self._login, change)
+        if status not in (404, 409):
+            raise self._error(status, response)
+        return text_of(response, "message").startswith("auth: Granting duplicate role")
+
+    def widened_users(self, role: str, prefix: str) -> list[str]:
+        _, read, write = self._role(role)
+        if all(each in read and each in write for each in _v2_patterns(prefix)):
+            return []
+        users = names_of(self._call("GET", USERS), "user")
+        return [user for user in users if self.has_role(user, role)]
+
+    def roles_with_access(self, user: str, prefix: str) -> list[str]:
+        roles = map(role_of, list_of(self._user(user), "roles"))
+        return [name for name, read, write in roles if _v2_overlaps((*read, *write), prefix)]
+
+    def guest_has_access(self, prefix: str) -> bool:
+        _, read, write = self._role(GUEST)
+        # A guest who may read a directory may also read its whole tree.
+        trees = [each.rstrip("/") + "/*" for each in read]
+        return _v2_overlaps((*read, *write, *trees), prefix)
+
+    def revoke(self, user: str, role: str) -> None:
+        self._call("PUT", f"{USERS}/{user}", {"user": user, "revoke": [role]})
+        self._changed(f"revoked the role {role} from the user {user}")
+
+    def remove(self, user: str) -> None:
+        self._call("DELETE", f"{USERS}/{user}")
+        self._changed(f"removed the user {user}")
 
     def grant(self, user: str, role: str, prefix: str) -> None:
         wanted = _v2_patterns(prefix)
@@ -271,17 +339,49 @@ class V3(AuthApi):
         return list(list_of(found, "perm"))
 
     def _grant_role(self, user: str, role: str) -> None:
-        if role not in list_of(self._call("user/get", name=user), "roles"):
+        if not self.has_role(user, role):
             self._call("user/grant", user=user, role=role)
             self._changed(f"granted the role {role} to the user {user}")
 
+    def _role(self, role: str) -> list[object]:
+        return list_of(self._call("role/get", "not found", role=role), "perm")
+
+    def _roles_of(self, user: str) -> tuple[str, ...]:
+        return names_of(self._call("user/get", "not found", name=user), "role")
+
     def exceeds(self, role: str, prefix: str) -> bool:
-        held = list_of(self._call("role/get", "not found", role=role), "perm")
+        held = self._role(role)
         wanted = _v3_range(prefix).items()
         return any(text_of(each, field) != value for each in held for field, value in wanted)
 
+    def has_role(self, user: str, role: str) -> bool:
+        return role in self._roles_of(user)
+
+    def widened_users(self, role: str, prefix: str) -> list[str]:
+        found = self._call("role/get", "not found", role=role)
+        # Unlike in v2, deleting a role revokes it from all users.
+        if found is None or _v3_permission(prefix) in list_of(found, "perm"):
+            return []
+        users = names_of(self._call("user/list"), "user")
+        return [user for user in users if self.has_role(user, role)]
+
+    def roles_with_access(self, user: str, prefix: str) -> list[str]:
+        return [
+            role
+            for role in self._roles_of(user)
+            if role == ROOT or any(_v3_overlaps(each, prefix) for each in self._role(role))
+        ]
+
+    def revoke(self, user: str, role: str) -> None:
+        self._call("user/revoke", name=user, role=role)
+        self._changed(f"revoked the role {role} from the user {user}")
+
+    def remove(self, user: str) -> None:
+        self._call("user/delete", name=user)
+        self._changed(f"removed the user {user}")
+
     def grant(self, user: str, role: str, prefix: str) -> None:
-        wanted = {"permType": "READWRITE", **_v3_range(prefix)}
+        wanted = _v3_permission(prefix)
         if wanted not in self._permissions(role):
             self._call("role/grant", name=role, perm=wanted)
             self._changed(f"allowed the role {role} to read and write the prefix {prefix}")
@@ -324,6 +424,28 @@ def _v2_patterns(prefix: str) -> tuple[str, str]:
     # `/app*` would include `/apple`, and `/app/*` alone excludes the directory itself.
     path = "/" + prefix.strip("/")
     return path, path.rstrip("/") + "/*"
+
+
+def _v2_overlaps(patterns: Sequence[str], prefix: str) -> bool:
+    directory, tree = _v2_patterns(prefix)
+    below = tree.removesuffix("*")
+    return any(
+        each == directory
+        or each.startswith(below)
+        or (each.endswith("*") and below.startswith(each[:-1]))
+        for each in patterns
+    )
+
+
+def _v3_overlaps(permission: object, prefix: str) -> bool:
+    key, end = (b64decode(text_of(permission, field)) for field in ("key", "range_end"))
+    first = prefix.encode()
+    # A range that ends with a zero byte alone has no upper limit.
+    return key.startswith(first) or (key < first and (end == b"\0" or end > first))
+
+
+def _v3_permission(prefix: str) -> dict[str, str]:
+    return {"permType": "READWRITE", **_v3_range(prefix)}
 
 
 def _v3_range(prefix: str) -> dict[str, str]:

@@ -127,6 +127,14 @@ class Session:
         other.endpoints, other._fallback_endpoints, other._pinned_index = [endpoint], [], 0
         return other
 
+    def for_probe(self) -> Session:
+        """Return a session without credentials or --debug output, on the same connections."""
+        from copy import copy
+
+        other = copy(self)
+        other._credentials = other._report = None
+        return other
+
     def restart_timeout(self) -> None:
         """Restart the total timeout with the next request."""
         self._deadline = None
@@ -148,13 +156,15 @@ class Session:
         limited: bool = True,
         waits: bool = False,
         receiver: Callable[[], Receive] | None = None,
+        masked_body: bytes | None = None,
     ) -> Response:
         """Return the first response that is not a 5xx.
 
         `path` is plain text: it is cleaned and escaped here. `limited=False` ignores
         --total-timeout, and `waits=True` ignores --timeout. `receiver` is called for each attempt,
         and returns the function that takes the body of a success in pieces; the response then has
-        no body. Raises ClusterUnavailable, DeadlineExceeded or NoEndpoints.
+        no body. --debug shows `masked_body`, if given, instead of the body.
+        Raises ClusterUnavailable, DeadlineExceeded or NoEndpoints.
         """
         if not self.endpoints:
             raise NoEndpoints
@@ -170,6 +180,7 @@ class Session:
                     url,
                     [*headers, *self._auth_headers(method, path, endpoint)],
                     body,
+                    masked_body or body,
                     self._deadline if limited else None,
                     waits,
                     receiver,
@@ -258,13 +269,14 @@ class Session:
         url: Url,
         headers: Sequence[tuple[str, str]],
         body: bytes | None,
+        shown_body: bytes | None,
         deadline: float | None,
         waits: bool,
         receiver: Callable[[], Receive] | None,
     ) -> Response:
         for _ in range(MAX_REDIRECTS + 1):
             if self._report:
-                self._report(_curl_line(method, url, body))
+                self._report(_curl_line(method, url, shown_body))
             response = self.transport.exchange(
                 method,
                 url,

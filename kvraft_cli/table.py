@@ -79,6 +79,16 @@ _GRANT_DESCRIPTION = (
     "   Locks need their own grant, such as /_locks/NAME.\n"
     "   $ kvraftctl -u root auth grant web /app"
 )
+_REVOKE_DESCRIPTION = (
+    "Undoes `auth grant`. It fails if there is no such grant, or if the user can still access\n"
+    "   the prefix in another way. Open v2 watches continue until their server restarts.\n"
+    "   $ kvraftctl -u root auth revoke web /app"
+)
+_REMOVE_DESCRIPTION = (
+    "Deletes the user with all its grants, and keeps the keys. It fails if there is no such user.\n"
+    "   Open v2 watches continue until their server restarts.\n"
+    "   $ kvraftctl -u root auth remove web"
+)
 
 
 def _permission_flags(verb: str) -> tuple[Flag, ...]:
@@ -166,6 +176,20 @@ AUTH: Final = Group(
             "give a user read and write access to a prefix in every API",
             "<user> <prefix>",
             description=_GRANT_DESCRIPTION,
+        ),
+        Command(
+            "revoke",
+            "auth_setup:revoke",
+            "withdraw a user's access to a prefix in every API",
+            "<user> <prefix>",
+            description=_REVOKE_DESCRIPTION,
+        ),
+        Command(
+            "remove",
+            "auth_setup:remove",
+            "remove a user from every API",
+            "<user>",
+            description=_REMOVE_DESCRIPTION,
         ),
     ),
 )

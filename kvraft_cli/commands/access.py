@@ -5,7 +5,9 @@ Where the response to a change would not explain the error, the user or role is 
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
+from shlex import quote
 from typing import TYPE_CHECKING, Any, Final
 
 from kvraft.client.codec import (
@@ -27,6 +29,7 @@ from kvraft_cli.admin_api import (
     parse_document,
     request,
 )
+from kvraft_cli.auth_apis import GUEST, V3
 from kvraft_cli.terminal import read_password
 
 if TYPE_CHECKING:
@@ -37,6 +40,7 @@ if TYPE_CHECKING:
     from kvraft_cli.session import Session
 
 SUCCESS_STATUSES: Final = (200, 201)
+_REVOKE: Final = "kvraftctl auth revoke USER PREFIX"
 
 
 def _session(context: Context) -> Session:
@@ -49,6 +53,21 @@ def _single_argument(arguments: Sequence[str], what: str) -> str:
     if len(arguments) != 1:
         raise Failure(f"Please provide a {what}\n", BAD_ARGUMENTS)
     return arguments[0]
+
+
+def _warn_about_v3(context: Context, kind: str, name: str, kept: str, *commands: str) -> None:
+    """Warn that a change did not affect v3, where the name may belong to another person."""
+    if (kind, name) == ("role", GUEST):
+        return
+    v3 = V3(context.api.for_probe(), context.warn)
+    # The change has succeeded, so a failed probe must not fail the command.
+    with suppress(RequestError):
+        v3.detect()
+    if v3.is_enabled:
+        context.warn(
+            f"this changed only v2; if v3 has a {kind} {name}, it keeps its {kept} until you run "
+            + " or ".join(f"`{command}`" for command in commands)
+        )
 
 
 @bare_failures()
@@ -77,6 +96,10 @@ def _remove(context: Context, flags: Flags, arguments: Sequence[str], kind: str,
     name = _single_argument(arguments, what)
     request(_session(context), "DELETE", join_path(f"/v2/auth/{kind}s", name))
     context.stdout.write(f"{kind.capitalize()} {name} removed\n")
+    if kind == "user":
+        _warn_about_v3(context, kind, name, "access", f"kvraftctl auth remove {quote(name)}")
+    else:
+        _warn_about_v3(context, kind, name, "users", _REVOKE, f"etcdctl role delete {quote(name)}")
     return SUCCESS
 
 
@@ -155,6 +178,7 @@ def change_password(context: Context, flags: Flags, arguments: Sequence[str]) ->
     _fetch_user(api, name)
     _put_user(api, name, password=_prompt_new_password(context, api))
     context.stdout.write("Password updated\n")
+    _warn_about_v3(context, "user", name, "password", f"etcdctl user passwd {quote(name)}")
     return SUCCESS
 
 
@@ -168,6 +192,9 @@ def _change_user(context: Context, flags: Flags, arguments: Sequence[str], chang
     _fetch_user(api, name)
     _put_user(api, name, change={change: list(roles)})
     context.stdout.write(f"User {name} updated\n")
+    if change == "revoke":
+        in_v3 = f"etcdctl user revoke-role {quote(name)} ROLE"
+        _warn_about_v3(context, "user", name, "roles", _REVOKE, in_v3)
     return SUCCESS
 
 
@@ -232,6 +259,9 @@ def _change_role(context: Context, flags: Flags, arguments: Sequence[str], chang
     paths = {kind: [path] if kind in kinds[0] else None for kind in ("read", "write")}
     _put_role(api, name, **{change: {"kv": paths}})
     context.stdout.write(f"Role {name} updated\n")
+    if change == "revoke":
+        in_v3 = f"etcdctl role revoke-permission {quote(name)} --prefix PREFIX"
+        _warn_about_v3(context, "role", name, "permissions", in_v3)
     return SUCCESS
 
 

@@ -1,12 +1,15 @@
-"""`kvraftctl auth setup` and `auth grant`, which act on every API that the cluster serves.
+"""`kvraftctl auth setup`, `grant`, `revoke` and `remove`, which act on every API that is served.
 
-Both check the passwords before the first change, and the result after the last. A password is never
-replaced where auth is enabled. Elsewhere it cannot be checked and protects nothing, so it is
-replaced, and the output says so: keeping an unknown password for root would lock the operator out.
+All check the passwords before the first change. A password is never replaced where auth is enabled.
+Elsewhere it cannot be checked and protects nothing, so it is replaced, and the output says so:
+keeping an unknown password for root would lock the operator out.
+
+`revoke` and `remove` fail if there is nothing to change, because a name may be misspelled.
 """
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
@@ -61,16 +64,17 @@ def setup(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
 def grant(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     """Give a user, which is created if necessary, read and write access to one prefix."""
     with _operation(context, "grant access") as progress:
-        user, prefix = _parse_grant(arguments)
-        administrator, _, admin_password = (context.credentials() or "").partition(":")
-        apis = served_apis(context.anonymous_api(), progress, context.warn)
-        _log_in(apis, administrator, admin_password)
+        user, prefix = _parse_user_and_prefix(arguments, "grant")
+        if user in ("", ".", "..", ROOT) or "/" in user or ":" in user:
+            raise AdminError("the user needs a name without a slash or a colon, other than root")
+        apis = _connect(context, progress)
         role = _role_for(prefix)
         if wider := _names([api for api in apis if api.exceeds(role, prefix)]):
             raise AdminError(
                 f"the role {role} has other permissions in {wider}, which {user} would get too; "
                 "move them to another role"
             )
+        _reject_widening(apis, user, role, prefix)
         existing = [api for api in apis if api.has_user(user)]
         password = require_utf8(_ask(context, user, confirm=not existing), "the password")
         if not password and existing != apis:
@@ -93,13 +97,95 @@ def grant(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     return SUCCESS
 
 
-def _parse_grant(arguments: Sequence[str]) -> tuple[str, str]:
+def _reject_widening(apis: Sequence[AuthApi], user: str, role: str, prefix: str) -> None:
+    """Fail if restoring the role's permissions would give them to another user too."""
+    holders = {each for api in apis for each in api.widened_users(role, prefix)}
+    if others := sorted(holders - {user, ROOT}):
+        commands = (f"`kvraftctl auth revoke {shlex.join((each, prefix))}`" for each in others)
+        raise AdminError(
+            f"the role {role} was deleted or narrowed, and restoring it would also give access to "
+            f"{', '.join(others)}; first run {' and '.join(commands)}"
+        )
+
+
+def revoke(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
+    """Undo a grant. Fail if the user can still access any key below the prefix."""
+    with _operation(context, "revoke access") as progress:
+        user, prefix = _parse_user_and_prefix(arguments, "revoke")
+        _reject_root(user)
+        apis = _connect(context, progress)
+        role = _role_for(prefix)
+        granted = [api for api in _apis_with_user(apis, user) if api.has_role(user, role)]
+        remaining = _anonymous_access(apis, prefix) + [
+            f"{api.name}: the role {other} gives {user} access; revoke or narrow that role"
+            for api in apis
+            for other in api.roles_with_access(user, prefix)
+            if other != role
+        ]
+        if not granted:
+            cause = f"{user} has no grant for {prefix} in {_names(apis, 'or')}"
+            advice = "check the spelling, unless it is already revoked"
+            raise AdminError("\n".join([f"{cause}; {advice}", *remaining]))
+        for api in granted:
+            is_wider = api.exceeds(role, prefix)
+            api.revoke(user, role)
+            if is_wider:
+                context.warn(f"{api.name}: {user} also lost the other permissions of {role}")
+    if remaining:
+        lines = f"the grant is revoked, but {user} can still access keys in {prefix}:", *remaining
+        raise Failure("\n".join(lines) + "\n", BAD_ARGUMENTS)
+    progress(f"User {user} can no longer read or write {prefix} in {_names(apis)}")
+    return SUCCESS
+
+
+def remove(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
+    """Delete a user, and warn of the access that needs no user."""
+    with _operation(context, "remove the user") as progress:
+        if len(arguments) != 1:
+            raise AdminError("expected a user, as in `kvraftctl auth remove web`")
+        user = require_utf8(arguments[0], "an argument")
+        _reject_root(user)
+        apis = _connect(context, progress)
+        # This is read first, because administrators may remove their own user.
+        remaining = _anonymous_access(apis, "/")
+        for api in _apis_with_user(apis, user):
+            api.remove(user)
+    progress(f"User {user} no longer exists in {_names(apis, 'or')}")
+    for line in remaining:
+        context.warn(line)
+    return SUCCESS
+
+
+def _reject_root(user: str) -> None:
+    if user == ROOT:
+        raise AdminError("root always has full access; change its password instead")
+
+
+def _apis_with_user(apis: Sequence[AuthApi], user: str) -> list[AuthApi]:
+    if found := [api for api in apis if api.has_user(user)]:
+        return found
+    raise AdminError(
+        f"there is no user {user!r} in {_names(apis, 'or')}; "
+        "check the spelling, unless it is already removed"
+    )
+
+
+def _anonymous_access(apis: Sequence[AuthApi], prefix: str) -> list[str]:
+    """Describe each API in which some key below the prefix needs no password."""
+    lines = []
+    for api in apis:
+        if not api.is_enabled:
+            lines.append(f"{api.name}: auth is disabled, so any client has access")
+        elif api.guest_has_access(prefix):
+            lines.append(f"{api.name}: the role guest gives any client access")
+    return [f"{line}; run `kvraftctl auth setup`" for line in lines]
+
+
+def _parse_user_and_prefix(arguments: Sequence[str], verb: str) -> tuple[str, str]:
     """Return the user, and the prefix with a trailing slash."""
     if len(arguments) != 2:
-        raise AdminError("expected a user and a prefix, as in `kvraftctl auth grant web /app`")
+        raise AdminError(f"expected a user and a prefix, as in `kvraftctl auth {verb} web /app`")
     user, path = (require_utf8(word, "an argument") for word in arguments)
-    if user in ("", ".", "..", ROOT) or "/" in user or ":" in user:
-        raise AdminError("the user needs a name without a slash or a colon, other than root")
     prefix = path.removesuffix("/") + "/"
     parts = prefix.removeprefix("/").split("/")[:-1]
     if not path or "*" in path or any(part in ("", ".", "..") for part in parts):
@@ -108,7 +194,7 @@ def _parse_grant(arguments: Sequence[str]) -> tuple[str, str]:
 
 
 def _role_for(prefix: str) -> str:
-    """Name the role after its prefix, so that a grant never affects another user or prefix.
+    """Name the role after its prefix, so that a grant never affects another prefix.
 
     A v2 name cannot contain a slash. In v3, `app/` and `/app/` are different prefixes.
     """
@@ -150,6 +236,14 @@ def _ask(context: Context, user: str, *, confirm: bool) -> str:
     return password
 
 
+def _connect(context: Context, progress: _Progress) -> list[AuthApi]:
+    """Return the served APIs, logged in as the user of the global options."""
+    administrator, _, password = (context.credentials() or "").partition(":")
+    apis = served_apis(context.anonymous_api(), progress, context.warn)
+    _log_in(apis, administrator, password)
+    return apis
+
+
 def _log_in(apis: Sequence[AuthApi], user: str, password: str) -> None:
     """Log in as the administrator wherever that is required."""
     for api in apis:
@@ -179,5 +273,5 @@ def _wrong_password(api: AuthApi, user: str) -> AdminError:
     )
 
 
-def _names(apis: Sequence[AuthApi]) -> str:
-    return " and ".join(api.name for api in apis)
+def _names(apis: Sequence[AuthApi], conjunction: str = "and") -> str:
+    return f" {conjunction} ".join(api.name for api in apis)

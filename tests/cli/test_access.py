@@ -22,6 +22,10 @@ def cluster():
         yield fake
 
 
+def last_change(cluster):
+    return [request.body for request in cluster.stub.seen if request.method == "PUT"][-1]
+
+
 def failed_with(text):
     return Ran(1, "", text + "\n")
 
@@ -110,17 +114,15 @@ def test_user_add_takes_the_password_from_a_prompt_or_the_argument(cluster):
     cluster.put("PUT", AL, 201, {"user": "al", "roles": None})
     done = cluster.ctl("user", "add", "al", typed=b" pw \nmore\n")
     assert done == Ran(0, "New password: \nUser al created\n", "")
-    assert json.loads(cluster.stub.seen[-1].body) == {"user": "al", "password": "pw", "roles": None}
+    assert json.loads(last_change(cluster)) == {"user": "al", "password": "pw", "roles": None}
     assert cluster.ctl("user", "add", "al:a:<b>").out == "User al created\n"
-    assert cluster.stub.seen[-1].body == (
-        b'{"user":"al","password":"a:\\u003cb\\u003e","roles":null}'
-    )
+    assert last_change(cluster) == (b'{"user":"al","password":"a:\\u003cb\\u003e","roles":null}')
 
 
 def test_user_passwd_sends_the_new_password(cluster):
     done = cluster.ctl("user", "passwd", "al", typed=b"new\n")
     assert done == Ran(0, "New password: \nPassword updated\n", "")
-    assert cluster.stub.seen[-1].body == b'{"user":"al","password":"new","roles":null}'
+    assert last_change(cluster) == b'{"user":"al","password":"new","roles":null}'
     cluster.put("GET", AL, 404, {"message": "auth: User al does not exist."})
     assert cluster.ctl("user", "passwd", "al") == failed_with("auth: User al does not exist.")
 
@@ -128,9 +130,9 @@ def test_user_passwd_sends_the_new_password(cluster):
 def test_user_grant_and_revoke_send_the_roles(cluster):
     roles = ("--roles", "r1", "-roles", "r2,r3")
     assert cluster.ctl("user", "grant", "al", *roles) == Ran(0, "User al updated\n", "")
-    assert cluster.stub.seen[-1].body == b'{"user":"al","roles":null,"grant":["r1","r2,r3"]}'
+    assert last_change(cluster) == b'{"user":"al","roles":null,"grant":["r1","r2,r3"]}'
     assert cluster.ctl("user", "revoke", "al", *roles) == Ran(0, "User al updated\n", "")
-    assert cluster.stub.seen[-1].body == b'{"user":"al","roles":null,"revoke":["r1","r2,r3"]}'
+    assert last_change(cluster) == b'{"user":"al","roles":null,"revoke":["r1","r2,r3"]}'
     cluster.put("PUT", AL, 409, {"message": "auth: Granting duplicate role r1 for user al"})
     expected = failed_with("auth: Granting duplicate role r1 for user al")
     assert cluster.ctl("user", "grant", "al", *roles) == expected
@@ -149,7 +151,7 @@ def test_role_grant_and_revoke_send_the_permissions(cluster, verb, kind, paths):
     done = cluster.ctl("role", verb, "r", "--path", "/a/*", f"--{kind}")
     assert done == Ran(0, "Role r updated\n", "")
     nothing = {"kv": {"read": None, "write": None}}
-    assert json.loads(cluster.stub.seen[-1].body) == {
+    assert json.loads(last_change(cluster)) == {
         "role": "r",
         "permissions": nothing,
         verb: {"kv": paths},
@@ -178,7 +180,7 @@ def test_role_get_prints_permissions_and_role_add_creates_only_new_roles(cluster
     cluster.put("GET", R, 404, {"message": "auth: Role r does not exist."})
     cluster.put("PUT", R, 201, {"role": "r"})
     assert cluster.ctl("role", "add", "r") == Ran(0, "Role r created\n", "")
-    assert json.loads(cluster.stub.seen[-1].body) == {
+    assert json.loads(last_change(cluster)) == {
         "role": "r",
         "permissions": {"kv": {"read": None, "write": None}},
     }
@@ -209,4 +211,14 @@ def test_login_password_is_prompted_for_and_sent(cluster):
     cluster.put("GET", AL, 404, {"message": "auth: User al does not exist."})
     done = cluster.ctl("-u", "root", "user", "add", "al", typed=b"pw\nsecret\n")
     assert done.out == "Password: \nNew password: \nUser al created\n"
-    assert json.loads(cluster.stub.seen[-1].body)["password"] == "secret"
+    assert json.loads(last_change(cluster))["password"] == "secret"
+
+
+@pytest.mark.parametrize("status", [401, 404, 500])
+def test_the_probe_for_v3_auth_is_anonymous_and_cannot_fail_a_change(cluster, status):
+    cluster.put("DELETE", AL, 200)
+    cluster.put("POST", "/v3/kv/range", status)
+    ran = cluster.ctl("--debug", "-u", "root:pw", "user", "remove", "al")
+    assert (ran.code, ran.out) == (0, "User al removed\n")
+    assert "v3" not in ran.err
+    assert "authorization" not in cluster.stub.seen[-1].headers

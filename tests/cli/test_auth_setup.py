@@ -1,8 +1,10 @@
-"""`auth setup` and `auth grant`, against members in this process."""
+"""`auth setup`, `grant`, `revoke` and `remove`, against members in this process."""
 
 from __future__ import annotations
 
 import json
+import re
+import shlex
 from base64 import b64encode
 from contextlib import ExitStack
 from http.client import HTTPConnection
@@ -22,6 +24,7 @@ pytestmark = [pytest.mark.ci, pytest.mark.usefixtures("quick_hashes")]
 PATIENT = ("--timeout", "60s", "--total-timeout", "60s")
 DONE = "Auth is enabled for v2 and v3; anonymous requests are rejected\n"
 ROOT = ("-u", "root:pw")
+BOTH = {"v2", "v3"}
 
 
 class Server:
@@ -32,6 +35,22 @@ class Server:
 
     def ctl(self, *words, typed=b""):
         return kvraftctl("--endpoints", self.url, *PATIENT, *words, typed=typed)
+
+    def root(self, line):
+        """Run a command as root; a new user gets the password `s`."""
+        return self.ctl(*ROOT, *shlex.split(line), typed=b"s\n")
+
+    def prepare(self, *lines):
+        for line in lines:
+            assert self.root(line).code == 0, line
+
+    def prepare_v3(self, method, **request):
+        token = self.v3("auth/authenticate", name="root", password="pw")[1]["token"]
+        assert self.v3(f"auth/{method}", token, **request)[0] == 200
+
+    def allow_v3_reads(self, role, key, end):
+        key, end = (b64encode(each.encode()).decode() for each in (key, end))
+        self.prepare_v3("role/grant", name=role, perm={"key": key, "range_end": end})
 
     def send(self, method, target, login="", body=None):
         connection = HTTPConnection(self.url.removeprefix("http://"), timeout=60)
@@ -94,6 +113,12 @@ def server(start):
 def protected(server):
     assert server.ctl(*ROOT, "auth", "setup").code == 0
     return server
+
+
+@pytest.fixture
+def granted(protected):
+    protected.prepare("auth grant web /app")
+    return protected
 
 
 def test_setup_protects_both_apis_and_a_second_run_changes_nothing(server):
@@ -330,3 +355,191 @@ def test_bad_input_changes_nothing(protected, words, cause):
     assert ran.code == 1
     assert cause in ran.err
     assert protected.ctl(*ROOT, "user", "list").out == "root\n"
+
+
+def test_debug_output_masks_passwords(server, monkeypatch):
+    monkeypatch.setenv("ETCDCTL_USER", "root")
+    monkeypatch.setenv("ETCDCTL_PASSWORD", 'secret"secret')
+    for line in ("setup", "grant web /app", "revoke web /app", "remove web"):
+        ran = server.ctl("--debug", "auth", *line.split(), typed=b"secret2\n")
+        assert (ran.code, "***" in ran.err) == (0, True)
+        assert "secret" not in ran.out + ran.err
+
+
+@pytest.mark.parametrize(
+    "withdraw",
+    [
+        lambda server: server.prepare("role remove rw:app"),
+        lambda server: server.prepare("role revoke rw:app --path /app/* --write"),
+        # The server reports only the first of a user's deleted roles.
+        lambda server: server.prepare(
+            "auth grant web /a", "role remove rw:a", "role remove rw:app"
+        ),
+        lambda server: server.allow_v3_reads("rw:app", "/app/", "/app0"),
+    ],
+    ids=["deleted", "narrowed", "two deleted", "narrowed in v3"],
+)
+def test_grant_does_not_restore_the_access_of_another_user(granted, withdraw):
+    withdraw(granted)
+    before = granted.writable("/app/k", "web:s"), granted.root("role list")
+    ran = granted.root("auth grant shop /app")
+    assert (ran.code, ran.out) == (1, "")
+    assert "would also give access to web;" in ran.err
+    assert (granted.writable("/app/k", "web:s"), granted.root("role list")) == before
+    granted.prepare(*re.findall("`kvraftctl (.*?)`", ran.err), "auth grant shop /app")
+    assert granted.writable("/app/k", "web:s") == set()
+    assert granted.writable("/app/k", "shop:s") == BOTH
+
+
+def test_a_deleted_role_blocks_neither_other_prefixes_nor_its_only_user(granted):
+    granted.prepare("user grant root --roles rw:app", "role remove rw:app", "auth grant shop /b")
+    assert granted.writable("/b/k", "web:s") == set()
+    granted.prepare("auth grant web /app")
+    assert granted.writable("/app/k", "web:s") == BOTH
+
+
+def test_revoke_affects_one_user_and_one_prefix(granted):
+    granted.prepare("auth grant shop /app", "auth grant web /apple")
+    assert granted.root("auth revoke web /app") == Ran(
+        0,
+        "v2: revoked the role rw:app from the user web\n"
+        "v3: revoked the role rw:app from the user web\n"
+        "User web can no longer read or write /app/ in v2 and v3\n",
+        "",
+    )
+    assert granted.writable("/app/k", "web:s") == set()
+    assert granted.writable("/app/k", "shop:s") == granted.writable("/apple/k", "web:s") == BOTH
+
+
+def test_remove_affects_one_user_even_if_it_has_a_deleted_role(granted):
+    granted.prepare("auth grant shop /app", "auth grant web /b", "role remove rw:b")
+    assert granted.root("auth remove web") == Ran(
+        0,
+        "v2: removed the user web\n"
+        "v3: removed the user web\n"
+        "User web no longer exists in v2 or v3\n",
+        "",
+    )
+    assert granted.writable("/app/k", "web:s") == set()
+    assert granted.writable("/app/k", "shop:s") == BOTH
+
+
+@pytest.mark.parametrize("line", ["auth revoke web /app", "auth remove web"])
+def test_an_interrupted_withdrawal_can_be_repeated(granted, monkeypatch, line):
+    request = Session.request
+
+    def time_out_in_v3(session, method, path, *arguments, **options):
+        if path.endswith(("/revoke", "/delete")):
+            raise DeadlineExceeded
+        return request(session, method, path, *arguments, **options)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Session, "request", time_out_in_v3)
+        ran = granted.root(line)
+    assert (ran.code, ran.out.count("\n"), "repeat the command" in ran.err) == (1, 1, True)
+    assert granted.writable("/app/k", "web:s") == {"v3"}
+    granted.prepare(line)
+    assert granted.writable("/app/k", "web:s") == set()
+
+
+def test_a_withdrawal_with_bad_input_fails_and_changes_nothing(granted):
+    for line, cause in (
+        ("revoke wbe /app", "there is no user 'wbe'"),
+        ("revoke web /ap", "web has no grant for /ap/"),
+        ("revoke web app", "v2: the role rw:app gives web access"),
+        ("revoke web /app/sub", "v3: the role rw:app gives web access"),
+        ("revoke web", "expected a user and a prefix"),
+        ("revoke root /app", "root always has full access"),
+        ("remove root", "root always has full access"),
+        ("remove web /app", "expected a user"),
+        *((f"remove {user}", "there is no user") for user in ("wbe", "web/", "''", "../enable")),
+    ):
+        ran = granted.root(f"auth {line}")
+        assert (ran.code, ran.out, cause in ran.err) == (1, "", True), line
+    assert granted.writable("/app/k", "web:s") == BOTH
+
+
+def check_revoke(server, remaining):
+    """The command fails and names the remaining access, if there is any."""
+    ran = server.root("auth revoke web /app")
+    assert "revoked the role rw:app" in ran.out
+    assert (ran.code, "no longer" in ran.out) == ((1, False) if remaining else (0, True))
+    assert remaining in ran.err
+
+
+@pytest.mark.parametrize(
+    ("role", "permission", "remains"),
+    [
+        *(("other", f"{path} --write", True) for path in ("/*", "/ap*", "/app", "/app/a/b")),
+        *(("other", f"{path} --read", False) for path in ("/", "/apple*", "/ap/*")),
+        ("guest", "/app/a --write", True),
+        ("guest", "/ --read", True),
+        ("guest", "/ap --read", False),
+    ],
+)
+def test_revoke_reports_other_v2_roles(granted, role, permission, remains):
+    granted.prepare("role add other", "user grant web --roles other")
+    granted.prepare(f"role grant {role} --path {permission}")
+    check_revoke(granted, f"v2: the role {role} gives" if remains else "")
+
+
+@pytest.mark.parametrize(
+    ("key", "end", "remains"),
+    [
+        *((*keys, True) for keys in (("/app/a", ""), ("/", "\0"), ("/", "/app/a"))),
+        *((*keys, False) for keys in (("/app", ""), ("/app0", "\0"), ("/", "/app/"))),
+    ],
+)
+def test_revoke_reports_other_v3_roles(granted, key, end, remains):
+    granted.prepare_v3("role/add", name="other")
+    granted.prepare_v3("user/grant", user="web", role="other")
+    granted.allow_v3_reads("other", key, end)
+    check_revoke(granted, "v3: the role other gives" if remains else "")
+
+
+@pytest.mark.parametrize("api", ["v2", "v3"])
+def test_revoke_reports_the_role_root(granted, api):
+    if api == "v2":
+        granted.prepare("user grant web --roles root")
+    else:
+        granted.prepare_v3("user/grant", user="web", role="root")
+    check_revoke(granted, f"{api}: the role root gives")
+
+
+def test_revoke_warns_if_the_role_had_other_permissions(granted):
+    granted.prepare("role grant rw:app --path /b --read")
+    ran = granted.root("auth revoke web /app")
+    assert (ran.code, ran.err) == (
+        0,
+        "warning: v2: web also lost the other permissions of rw:app\n",
+    )
+
+
+def test_withdrawals_report_anonymous_access(server):
+    server.enable_v2()
+    server.prepare("auth grant web /app")
+    check_revoke(server, "v3: auth is disabled")
+    ran = server.root("auth remove web")
+    assert ran.code == 0
+    assert "v2: the role guest gives" in ran.err
+    assert "v3: auth is disabled" in ran.err
+
+
+@pytest.mark.parametrize("has_v3_auth", [False, True])
+def test_v2_commands_warn_that_v3_access_remains(granted, has_v3_auth):
+    if not has_v3_auth:
+        granted.prepare_v3("disable")
+    for line, advice in (
+        ("user passwd web", "`etcdctl user passwd web`"),
+        ("user revoke web --roles rw:app", "`kvraftctl auth revoke USER PREFIX`"),
+        ("user grant web --roles rw:app", ""),
+        ("role grant guest --path /a --read", ""),
+        ("role revoke guest --path /a --read", ""),
+        ("role revoke rw:app --path /app --read", "`etcdctl role revoke-permission rw:app "),
+        ("role remove rw:app", "`etcdctl role delete rw:app`"),
+        ("user remove web", "`kvraftctl auth remove web`"),
+    ):
+        ran = granted.root(line)
+        assert (ran.code, "v3" in ran.out) == (0, False)
+        assert advice in ran.err if advice and has_v3_auth else not ran.err, line
+    assert granted.writable("/app/k", "web:s") == {"v3"}

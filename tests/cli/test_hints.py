@@ -77,7 +77,7 @@ def test_hint_moves_global_options_before_the_command(typed, meant):
     assert hint_for(*typed.split()) == hint
 
 
-@pytest.mark.parametrize("typed", ["member show", "auth ls", "auth rm"])
+@pytest.mark.parametrize("typed", ["member show", "auth ls", "auth mk"])
 def test_a_command_of_another_group_is_not_suggested(typed):
     assert hint_for(*typed.split()) == ""
 

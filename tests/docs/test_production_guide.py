@@ -5,15 +5,23 @@ import re
 import shutil
 import ssl
 import time
-from contextlib import closing
+from contextlib import ExitStack, closing, suppress
+from http.client import HTTPSConnection, IncompleteRead
 
 import pytest
 
 import kvraft
 from jepsen_like.cluster.members import wait_until
-from tests.docs.guide_site import SOURCE_TREE, TIMEOUT_S, Site, unpack_package, unpack_release
+from tests.docs.guide_site import (
+    PASSWORD,
+    SOURCE_TREE,
+    TIMEOUT_S,
+    Site,
+    unpack_package,
+    unpack_release,
+)
 from tests.docs.runner import ROOT
-from tests.docs.writer import Writer
+from tests.docs.writer import Rejected, Writer, encode
 from tests.system.packaging.debian import package
 
 pytestmark = [pytest.mark.linux, pytest.mark.etcdctl, pytest.mark.timeout(600)]
@@ -105,7 +113,7 @@ def test_a_cluster_is_set_up_backed_up_repaired_renewed_and_upgraded(site):
             site.machines[2].lose()
         if section.startswith("Renewing"):
             renew_under_load(site, section)
-        else:
+        elif not section.startswith("Withdrawing"):  # it has its own test
             site.follow(section)
 
     site.type("kvraftctl cluster-health | grep -c 'is healthy'", ["4"])
@@ -342,6 +350,78 @@ def check_auth(site):
     anonymously = "unset ETCDCTL_USER ETCDCTL_PASSWORD; !"
     site.type(f"({anonymously} kvraftctl ls /app)", ["...requires user authentication...", "..."])
     site.type(f"({anonymously} etcdctl get /app/a)", ["...", "...permission denied"])
+
+
+def apis_that_accept(writer, machine, user, password):
+    found, login = [], f"Basic {encode(f'{user}:{password}')}"
+    for api, request in (
+        ("v2", ("GET", "/v2/keys/app")),
+        ("v3", ("POST", "/v3/auth/authenticate", {"name": user, "password": password})),
+    ):
+        try:
+            writer.request(machine, *request, login=login if api == "v2" else "")
+            found.append(api)
+        except Rejected as error:
+            if not re.search(b"Insufficient credentials|authentication failed", error.args[1]):
+                found.append(error)
+    return found
+
+
+def open_v2_watch(site, machine, stack):
+    link = HTTPSConnection(
+        machine.host, site.ports[0], timeout=TIMEOUT_S, context=site.web_context()
+    )
+    stack.callback(link.close)
+    login = {"Authorization": f"Basic {encode(f'ann:{PASSWORD}')}"}
+    link.request("GET", "/v2/keys/app/color?wait=true&stream=true", headers=login)
+    return stack.enter_context(link.getresponse())
+
+
+@pytest.mark.slow
+def test_access_is_withdrawn_at_members_and_an_observer_and_again_after_a_restore(site):
+    site.offer(SOURCE_TREE)
+    site.follow(PRODUCTION.read_text())
+    site.type('tls="--cacert $ETCDCTL_CACERT --cert $ETCDCTL_CERT --key $ETCDCTL_KEY"', [])
+    site.type("kvraftctl auth grant ann /app", ["..."])
+    site.type("kvraftctl set /app/color blue && kvraft backup --out monday.backup", ["..."])
+    site.run_on(site.observer, "apt install ./kvraft_*.deb rsync")
+    site.follow(read_section("commands/kvraft-init.md", "Proxies and observers"))
+    wait_until_healthy(site, site.observer)
+    writer, machines = Writer(site), [*site.machines, site.observer]
+    leave, leak, restart, back_up = read_steps("guide/operating.md", "Withdrawing access")
+
+    def expect(apis, users=("ann", "web"), password=PASSWORD):
+        for machine in machines:
+            for user in users:
+                wait_until(
+                    f"{machine.name} accepts {user} in {apis}",
+                    lambda m=machine, u=user: apis_that_accept(writer, m, u, password) == apis,
+                    TIMEOUT_S,
+                )
+
+    def withdraw():
+        site.follow(leave + leak)
+        expect([])
+        expect(["v2", "v3"], ["web"], (site.home / "web.password").read_text().strip())
+
+    expect(["v2", "v3"])
+    with ExitStack() as stack:
+        watches = [open_v2_watch(site, machine, stack) for machine in machines]
+        withdraw()
+        site.type("kvraftctl set /app/color green", ["green"])
+        assert all(b"green" in watch.readline() for watch in watches)
+        site.follow(restart + back_up)
+        site.type("kvraftctl set /app/color red", ["red"])
+        for watch in watches:
+            with suppress(IncompleteRead, ConnectionError):
+                assert watch.readline() == b""
+    expect([])
+
+    machines.pop().kill()
+    (restore,) = read_steps("operations/backup.md", "Cluster restore")
+    restore_and_start(site, restore, site.home / "monday.backup")
+    expect(["v2", "v3"])
+    withdraw()
 
 
 ON_PACKAGE = [
