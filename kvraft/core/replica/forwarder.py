@@ -121,6 +121,9 @@ class ForwardOutbox:
         if self._ticks_without_reply < self.RESEND_TICKS:
             return []
         self._ticks_without_reply = 0
+        if all(proposal.completed for batch in self._in_flight for proposal in batch.proposals):
+            # No client waits for these batches. A session cannot skip them, so it ends here.
+            self._open_session()
         return [self._frame(batch) for batch in self._in_flight]
 
     def handle_reply(self, reply: ForwardReply) -> list[PendingWrite]:

@@ -231,6 +231,11 @@ class ProposalTable:
             if pending.created_ns <= created_before_ns:
                 yield request_id, pending
 
+    def drop_completed(self) -> None:
+        """Remove completed writes from the queue, which `take_batch` does only with a leader."""
+        if self.queue:
+            self.queue = deque([pending for pending in self.queue if not pending.completed])
+
     def abort_all(self, cause: str) -> None:
         """Fail all pending writes; definitely so for those never sent to a leader."""
         for request_id, pending in list(self._pending.items()):

@@ -104,7 +104,8 @@ class Reconfiguration:
         """Handle the leader's reply to a change of this member."""
         outdated = self.own.handle_reply(reply)
         if outdated is not None:
-            self._reauthorizer.add(int(reply.text), partial(self._reauthorize, outdated))
+            reauthorize = partial(self._reauthorize, outdated)
+            self._reauthorizer.add(int(reply.text), outdated.created_ns, reauthorize)
 
     def _send(self, frame: ChangeRequest) -> None:
         if frame.to == self._core.member_id:

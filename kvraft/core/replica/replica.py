@@ -254,6 +254,8 @@ class Replica:
         for request_id, pending in self.proposals.overdue(limit_ns):
             definite = pending.term == 0
             self.proposals.complete(request_id, self._timeout_outcome(pending.created_ns, definite))
+        self.proposals.drop_completed()
+        self._reauthorizer.tick(limit_ns)
         self._reads.tick(limit_ns, self._timeout_outcome(limit_ns, definite=True))
         self._changes.tick(limit_ns, self._timeout_outcome)
         self.renewals.tick(limit_ns, self._timeout_outcome(limit_ns, definite=False))

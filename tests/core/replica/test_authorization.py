@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Callable
 
 import pytest
@@ -17,7 +18,7 @@ from kvraft.core.store.request import Op, Request, decode_request, encode_reques
 from kvraft.lib import protobuf
 from kvraft.server.runtime.frames import FRAME_NUMBERS, OLD_FIELD_COUNTS, frame_from_wire
 from kvraft.server.transport.codec import FrameDecoder, FrameEncoder
-from tests.core.replica.replicas import Cluster, Completion, led_by_one
+from tests.core.replica.replicas import TIMEOUT_TICKS, Cluster, Completion, led_by_one
 
 GUEST_ROLE = role_record(GUEST)
 
@@ -120,6 +121,26 @@ def test_reauthorization_waits_until_the_auth_change_is_applied(cluster: Cluster
     assert len(authorizer.requests) == 1
     assert isinstance(changed.outcome, Event)
     assert isinstance(done.outcome, Event)
+
+
+@pytest.mark.parametrize("via", [1, 2])
+def test_only_requests_that_time_out_stop_waiting_for_an_auth_change(
+    cluster: Cluster, via: int
+) -> None:
+    cluster.slow = {2, 3}
+    cluster[1].propose(Request.put_record(SWITCH, b"true"), Completion())
+    cluster.settle()
+    early = weakref.ref(write(cluster, via, FakeAuthorizer()))
+    cluster.tick(TIMEOUT_TICKS - 1)
+    assert early() is not None
+    late = write(cluster, via, FakeAuthorizer())
+    cluster.tick()
+    assert early() is None
+    cluster.slow = set()
+    for number in (2, 3):
+        cluster.write(number)
+    cluster.tick(2)
+    assert isinstance(late.outcome, Event)
 
 
 def test_new_leader_reauthorizes_writes_from_earlier_terms() -> None:

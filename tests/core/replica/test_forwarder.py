@@ -54,6 +54,17 @@ def test_batches_are_tagged_numbered_and_accepted_in_order() -> None:
     assert outbox.tick() == []
 
 
+def test_batches_are_resent_until_all_their_proposals_have_completed() -> None:
+    outbox, inbox = new_outbox(), ForwardInbox(LEADER)
+    proposals = [pending(b"a"), pending(b"b"), pending(b"c")]
+    lost = [outbox.send(proposals[:1], False), outbox.send(proposals[1:], False)]
+    for proposal, resent in zip(proposals, (lost, lost, []), strict=True):
+        proposal.completed = True
+        assert [frame for _ in range(outbox.RESEND_TICKS) for frame in outbox.tick()] == resent
+    assert take(inbox, outbox.send([pending(b"d")], False)).verdict == ForwardVerdict.ACCEPTED
+    assert not inbox.expects(lost[0])
+
+
 def test_repeated_batch_is_acknowledged_but_not_appended_again() -> None:
     outbox, inbox = new_outbox(), ForwardInbox(LEADER)
     frame = outbox.send([pending(b"a")], False)
