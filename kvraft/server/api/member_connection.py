@@ -97,7 +97,7 @@ _TARGET_BYTES: Final = bytes(range(0x21, 0x7F))  # the bytes allowed in a target
 _MAX_PLAIN_PATH_BYTES: Final = 256
 # By default, these probes need a quorum, so the log of slow requests may blame their delay on other
 # members. That log assumes that any other GET outside /v2/keys involves only this member.
-_QUORUM_PROBES: Final = (b"/health", b"/readyz")
+_QUORUM_PROBES: Final = (b"/health", b"/readyz", b"/readyz/linearizable_read")
 # Sent to clients that request it: unlike etcd's, our streams have all events from waitIndex on, and
 # end when they cannot continue (etcd-2.3.8.md, section 15).
 COMPLETE_STREAM: Final = b"X-Kvraft-Stream: complete\r\n"

@@ -134,8 +134,9 @@ def test_a_slow_request_is_logged_with_the_reason(wire, client, time, caplog):
     )
 
 
+@pytest.mark.parametrize("probe", ["/health", "/readyz", "/readyz/linearizable_read"])
 def test_slow_failures_and_slow_non_key_requests_are_logged(
-    wire, client, time, caplog, monkeypatch
+    wire, client, time, caplog, monkeypatch, probe
 ):
     changes = []
     monkeypatch.setattr(
@@ -151,7 +152,7 @@ def test_slow_failures_and_slow_non_key_requests_are_logged(
     changes.pop()(None)
     callbacks = []
     monkeypatch.setattr(wire.service, "confirm_quorum", callbacks.append)
-    client.send(get(b"/health"))
+    client.send(get(probe.encode()))
     time.now_s += 3
     callbacks.pop()(True)
 
@@ -164,7 +165,7 @@ def test_slow_failures_and_slow_non_key_requests_are_logged(
     assert [record.getMessage() for record in caplog.records] == [
         "slow request: QGET /v2/keys/none took 1.000s: cluster; client 192.0.2.1",
         "slow request: DELETE /v2/members/7924593a81a969fd took 2.000s: cluster; client 192.0.2.1",
-        "slow request: GET /health took 3.000s: cluster; client 192.0.2.1",
+        f"slow request: GET {probe} took 3.000s: cluster; client 192.0.2.1",
         "slow request: GET /v2/stats/self took 4.000s: local; client 192.0.2.1",
     ]
     assert counts(wire, OTHER) == (0, 3)
