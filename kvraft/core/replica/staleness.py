@@ -25,8 +25,8 @@ TOO_STALE: Final = (
     "--member-max-behind"
 )
 WRONG_CLUSTER: Final = (
-    "cluster ID mismatch: a peer belongs to another cluster; to join it, delete this member's data "
-    "directory, and start with --initial-cluster-state existing"
+    "cluster ID mismatch: a peer belongs to another cluster. Either member may have the only copy "
+    "of the data, so compare both data directories with kvraft verify (see docs/troubleshooting.md)"
 )
 STALLED: Final = "no write has committed within the request timeout; check the disks of all members"
 

@@ -247,8 +247,8 @@ class Storage:
                 return False
             raise Incomplete(
                 f"{paths.data} is incomplete: a restore or copy into it has not finished; run the"
-                " same kvraft restore (or backup) command again, or empty the directory to start"
-                " without that data"
+                " same kvraft restore (or backup) command again, or move the directory's contents"
+                " aside to start without that data"
             )
         rest = [name for name in names if name.endswith(wal.SUFFIX + BROKEN_SUFFIX)]
         rest += [

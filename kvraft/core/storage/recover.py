@@ -300,7 +300,7 @@ def _notes_on_etcd(files: Files, snap_dir: str, renamed: list[str]) -> list[str]
     ]
     if files.exists(database := f"{snap_dir}/{ETCD_DATABASE}"):
         notes.append(
-            f"ignoring {database}, which is etcd's; remove it, or import it with kvraft restore"
+            f"ignoring {database}, which is etcd's; move it aside, or import it with kvraft restore"
         )
     return notes
 
