@@ -34,9 +34,10 @@ _BMP_END: Final = 0x10000
 _LONE_BYTES: Final = range(0xDC80, 0xDD00)
 # The user and password of a URL. Without a scheme, as in a proxy address, this matches `user:pass@`
 # at the start of a word or after `flag=`. A password with an unescaped slash looks like a port that
-# is not a number.
+# is not a number, or like a port and a path that ends in `@host:port`.
 _CREDENTIALS: Final = re.compile(
     r"""(?<=://)(?:[^\s"'/?#]+|[^\s"'/?#:\[]+:[0-9]*[^\s"'0-9/?#,][^\s"']{0,200})@"""
+    r"""|(?<=://)[^\s"'/?#:\[]+:[0-9]*(?!/v2/)[/?#][^\s"',]{0,200}@(?=[\w.:\[\]-]{1,255}:[0-9])"""
     r"""|(?<![^\s"'])([\w-]+=)?[^\s"'/:@=,]+:[^\s"'/]+@"""
 )
 

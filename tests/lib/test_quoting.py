@@ -18,6 +18,8 @@ from kvraft.lib.quoting import one_line, quote, without_credentials
         ("http://secret@h:1", "http://***@h:1"),
         ("a=http://u:secret@h:1,b=https://u:sec@ret@i:2", "a=http://***@h:1,b=https://***@i:2"),
         ('parse "http://u:secret@h": no port', 'parse "http://***@h": no port'),
+        ("http://user:12/secret@h:1", "http://***@h:1"),
+        ("http://h:1/,http://user:#secret@[::1]:2", "http://h:1/,http://***@[::1]:2"),
         ("http://user:se/cr?et@h:1", "http://***@h:1"),
         ("--discovery-proxy=user:secret@proxy:3128", "--discovery-proxy=***@proxy:3128"),
         ("user:secret@proxy:3128", "***@proxy:3128"),
@@ -32,6 +34,7 @@ def test_credentials_are_redacted(text: str, left: str) -> None:
     "text",
     [
         *("http://h:1/v2/keys/me@home", "http://h/me@home", "http://[::1]:2/a:b@c"),
+        *("http://h:1/v2/keys/web@10.0.0.1:80", "http://h:1/fleet/v1/units/web@1.service: 404"),
         *("mail me@home", "no such user: a@b", "http://h:1 to a@b"),
     ],
 )
