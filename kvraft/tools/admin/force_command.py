@@ -12,6 +12,7 @@ from typing import Final
 from kvraft.core.ids import format_id
 from kvraft.core.storage import Storage
 from kvraft.core.storage.datadir import Paths
+from kvraft.lib.quoting import one_line
 from kvraft.server.bootstrap import settings as server_settings
 from kvraft.server.bootstrap.replay import last_index, latest_members
 from kvraft.tools.admin import member_files
@@ -89,7 +90,8 @@ def _force(settings: server_settings.ServerSettings) -> int:
         except forcing.ClusterNotLost as error:
             return fail(f"cannot force a new cluster: {error}")
     for info in others:
-        print_line(f"removed member {format_id(info.id)} {info.name} {','.join(info.peer_urls)}")
+        described = one_line(f"{info.name} {','.join(info.peer_urls)}")
+        print_line(f"removed member {format_id(info.id)} {described}")
     member, cluster = (format_id(number) for number in recovered.identity)
     own_urls = latest_members(forced, store)[0].peer_urls
     print_line(f"member {member} ({','.join(own_urls)}) is the only member of cluster {cluster}")

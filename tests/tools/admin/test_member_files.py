@@ -123,13 +123,14 @@ def test_force_new_cluster_removes_the_other_members_once(
     monkeypatch.setattr("kvraft.server.bootstrap.force_new_cluster.probe_members", no_leader)
     force = ("force-new-cluster", "--env-file", tmp_path / "env")
     assert "there is no log" in run(*force).err
-    restore()
+    restore("--initial-cluster", THREE.replace("a=", "a\x1bc="))
     with closing(Storage.open(PosixFiles(), *member)[0]):
         assert "the member is running" in run(*force).err
     for removed in (2, 0):
         result = run(*force)
         assert (result.code, result.out.count("removed member")) == (0, removed)
         assert f"({URLS['b']}) is the only member" in result.out
+        assert (r" a\x1bc " in result.out) is bool(removed)
     assert "keys 1 " in " ".join(run("verify", member[0], "--wal-dir", member[1]).out.split())
 
 
