@@ -11,10 +11,11 @@ from kvraft.core.auth.model import GUEST, SWITCH, User, role_record, user_record
 from kvraft.core.auth.permission import GUEST_BITS, SWITCH_BIT, V3_AUTH_BIT, record_bit, user_bits
 from kvraft.core.mvcc import messages as mvcc
 from kvraft.core.raft.core import Role
+from kvraft.core.replica.authorization import AuthChanges, Authorization, may_change_auth
 from kvraft.core.replica.forwarder import Forward
 from kvraft.core.replica.outcomes import ChangeKind, MemberChange
 from kvraft.core.store.event import Event
-from kvraft.core.store.request import Op, Request, decode_request, encode_request, op_of
+from kvraft.core.store.request import Op, Request, decode_request, encode_request, encode_v3, op_of
 from kvraft.lib import protobuf
 from kvraft.server.runtime.frames import FRAME_NUMBERS, OLD_FIELD_COUNTS, frame_from_wire
 from kvraft.server.transport.codec import FrameDecoder, FrameEncoder
@@ -198,6 +199,27 @@ def test_auth_change_ends_its_batch(cluster: Cluster) -> None:
     assert isinstance(changed.outcome, Event)
     assert len(authorizer.requests) == 1
     assert done.outcomes == []
+
+
+@pytest.mark.parametrize("is_v3", [False, True])
+def test_auth_change_outdates_authorizations_up_to_the_entry_before_it(cluster, is_v3) -> None:
+    command = protobuf.encode(mvcc.Command(auth=mvcc.AuthChange(mvcc.AUTH_ENABLE)))
+    record = encode_request(2, Request.put_record(SWITCH, b"true"))
+    change = encode_v3(2, command, False) if is_v3 else record
+    assert may_change_auth(change)
+    changes, records = AuthChanges(cluster[1].core), SWITCH_BIT | V3_AUTH_BIT
+    changes.appended(100, [encode_request(1, Request(Op.SET, b"/a", b"v")), change])
+    assert [changes.outdated_by(Authorization(index, records)) for index in (100, 101)] == [101, 0]
+
+
+def test_change_of_a_user_is_not_reauthorized_as_a_write_of_a_key(cluster: Cluster) -> None:
+    cluster.isolate(3)
+    put_record(cluster, SWITCH)
+    authorizer = FakeAuthorizer()
+    cluster[3].propose(Request.put_record(user_record("web"), b"{}"), Completion(), authorizer)
+    cluster.heal()
+    cluster.tick(5)
+    assert authorizer.requests == [None]
 
 
 def test_internal_writes_need_no_authorizer(cluster: Cluster) -> None:

@@ -57,6 +57,7 @@ async def test_the_peer_port_of_an_observer_rejects_the_certificates_of_clients(
     clients, peers = Authority(tmp_path, "clients"), Authority(tmp_path, "peers")
     (port,), own = free_ports(1), peers.issue("observer")
     flags = [f"--listen-peer-urls=https://127.0.0.1:{port}"]
+    flags += ["--listen-client-urls=https://127.0.0.1:0"]
     for prefix, trusted in (("--", clients), ("--peer-", peers)):
         flags += [f"{prefix}cert-file={own.cert_file}", f"{prefix}key-file={own.key_file}"]
         flags += [f"{prefix}trusted-ca-file={trusted.file}", f"{prefix}client-cert-auth"]
