@@ -43,6 +43,7 @@ START_POLL_MS: Final = 10
 BULK_READ_BYTES: Final = 64 << 10
 
 TIMED_OUT: Final = b"etcdserver: request timed out"
+INDEX_ONLY_BODY: Final = b'{"action":"get","node":{}}\n'
 
 
 class ErrorHandler(Protocol):
@@ -216,7 +217,7 @@ class Keys:
 
     def _read(self, path: bytes, params: Params, handler: ResultHandler) -> None:
         """A large read lets the waiting events and small requests go first."""
-        if self._budget.is_contended() and self._is_large(path):
+        if self._budget.is_contended() and not params.index_only and self._is_large(path):
             read = partial(self._read_now, path, params, handler)
             self._budget.later(partial(_reauthorize, path, params, handler, read), is_bulk=True)
         else:
@@ -236,6 +237,10 @@ class Keys:
             self._startup.hold(partial(_reauthorize, path, params, handler, read), handler)
             return
         store = service.store
+        if params.index_only:
+            store.stats.gets_success += 1
+            handler.on_read(store.index, INDEX_ONLY_BODY)
+            return
         if params.recursive:
             self.recursive_reads += 1
         now_ns = service.now_ns() if store.has_ttls() else 0

@@ -3,6 +3,7 @@
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.store import limits
 from kvraft.core.store.request import Op, Request
+from tests.server.api.protected import protect
 from tests.support.raw_http import get, parse_responses, put, request
 
 KEY = b"/v2/keys/a"
@@ -14,6 +15,19 @@ def test_no_value_on_success_omits_the_node_for_put_but_not_delete(client):
     assert (response.status, response.body) == (200, b'{"action":"set"}\n')
     gone = client.request(request(b"DELETE", KEY + b"?noValueOnSuccess=true"))
     assert b'"prevNode":{"key":"/a","value":"3"' in gone.body
+
+
+def test_index_only_omits_the_key_but_needs_its_permission(wire, client):
+    index = client.request(put(KEY, b"value=1")).header("X-Etcd-Index")
+    # The second request with the same query takes the fast path.
+    for key in (KEY, KEY, b"/v2/keys/missing"):
+        response = client.request(get(key + b"?quorum=true&indexOnly=true"))
+        assert (response.status, response.header("X-Etcd-Index")) == (200, index)
+        assert response.document == {"action": "get", "node": {}}
+    for ignored in (b"false", b"invalid"):
+        assert b'"value":"1"' in client.request(get(KEY + b"?indexOnly=" + ignored)).body
+    protect(wire.service)
+    assert client.request(get(KEY + b"?quorum=true&indexOnly=true")).status == 401
 
 
 def test_too_deep_a_key_is_rejected(client):
@@ -36,7 +50,8 @@ def test_a_watch_from_before_the_history_is_rejected(wire, client):
 
 def test_unavailable_cluster_fails_writes_and_quorum_reads(wire, client):
     wire.service.unavailable = Unavailable("etcdserver: request timed out")
-    for data in (put(KEY, b"value=1"), get(KEY + b"?quorum=true")):
+    read = KEY + b"?quorum=true"
+    for data in (put(KEY, b"value=1"), get(read), get(read + b"&indexOnly=true")):
         rejected = client.request(data)
         assert rejected.status == 500
         assert rejected.body == (
