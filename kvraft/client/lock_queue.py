@@ -215,7 +215,8 @@ class QueueEntry:
             await refresher.stop()
         try:
             async with hedging(RELEASE_TIMEOUT_S, is_urgent=False):
-                if refresher is not None and refresher.lost.is_set():
+                # Closing the client also sets `lost`, but only a real loss has a reason.
+                if refresher is not None and refresher.reason:
                     # Another client may have the name by now, so find the key by its mark.
                     self._may_have_duplicates = True
                 elif refresher is not None:
