@@ -29,7 +29,7 @@ from kvraft.client.errors import (
 )
 from kvraft.client.held_lock import MutexBase
 from kvraft.client.lease import Lease
-from kvraft.client.model import KeyNode, Result, Resync
+from kvraft.client.model import KeyNode, Result
 from kvraft.client.operations import KeyOperations
 from kvraft.client.refresher import RELEASE_TIMEOUT_S, RETRY_PAUSE_S, Clock, boot_time
 from kvraft.client.requests import stored_key
@@ -190,7 +190,7 @@ class _ClaimedKey:
         watch = self._operations.watch(self.key, after_index=other.etcd_index)
         async with resync_on_reconnect(watch) as changes:
             async for change in changes:
-                if isinstance(change, Resync) or change.value != other.value:
+                if change.node is None or change.node.value != other.value:
                     return
 
     async def _delete_if_ours(self) -> None:

@@ -139,6 +139,7 @@ class Dispatcher:
         self.http = http
         self.endpoints = endpoints
         self._timeouts = timeouts
+        self.idle_timeout_s = min(timeouts.timeout_s, timeouts.attempt_timeout_s or math.inf)
         self._rng = rng
         self._now_s = asyncio.get_running_loop().time
         # Watches send one request per event to these endpoints, instead of opening a stream,

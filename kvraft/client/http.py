@@ -130,6 +130,7 @@ class Http:
                 origin,
                 message,
                 timeout_s=deadline_s - self._now_s(),
+                idle_timeout_s=request.idle_timeout_s,
                 max_bytes=MAX_RESPONSE_BYTES,
                 safe=not request.changes,
                 head_only=request.method == "HEAD",

@@ -24,7 +24,7 @@ from kvraft.client.errors import (
 from kvraft.client.model import Result, Resync, WatchEvent
 from kvraft.client.operations import KeyOperations, Watching
 from kvraft.client.tree import Tree
-from kvraft.client.watcher import resync_on_reconnect
+from kvraft.client.watcher import limit_initial_read, resync_on_reconnect
 
 # A write waits this long for the watch to bring it into the local copy. After that, the watched
 # member is probably stuck, and the copy is reloaded.
@@ -175,7 +175,7 @@ class SharedMapping(Mapping[str, Any]):
         """Return the current state, from a linearizable read, and a watch that starts after it."""
         changes = self._operations.watch(self._tree.root, recursive=True, initial=True)
         try:
-            return await self._first_change(changes), changes
+            return await self._first_change(limit_initial_read(changes)), changes
         except BaseException as error:
             await changes.aclose()
             if isinstance(error, StopAsyncIteration):

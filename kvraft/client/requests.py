@@ -39,6 +39,7 @@ class Request(NamedTuple):
     function that takes the body of a success in pieces; the response then has no body.
     Reads wait only behind reads of the same `lane`, and writes only behind such writes. So local
     reads succeed while quorum reads hang, and a burst of writes delays no lock.
+    With `idle_timeout_s`, a response that has begun has no deadline, but may pause only that long.
     """
 
     method: str
@@ -50,6 +51,7 @@ class Request(NamedTuple):
     headers: tuple[tuple[str, str], ...] = ()
     receiver: Callable[[], Receiver] | None = None
     lane: str = ""
+    idle_timeout_s: float | None = None
 
 
 def clean_key(key: str) -> str:
@@ -136,6 +138,11 @@ def get(
     if quorum:
         query["quorum"] = "true"
     return Request("GET", key_target(key, query), lane="quorum" if quorum else "")
+
+
+def quorum_index(key: str) -> Request:
+    """Request the store's index, linearizably. etcd and kvraft before 0.12.0 also send the key."""
+    return Request("GET", key_target(key, {"quorum": "true", "indexOnly": "true"}), lane="quorum")
 
 
 def head(key: str) -> Request:

@@ -13,7 +13,10 @@ headers. That index is the responding member's own, so a lagging member does no 
 
 **Idle polls.** A poll from an index that a member has not reached blocks. So does a poll of a
 server that restarted with an empty store, is partitioned, or is paused. So the member of an idle
-poll periodically gets a linearizable read. If that fails, another member is tried.
+poll periodically gets a linearizable read of the index. If that fails, another member is tried.
+
+**Slow reads.** A read of the state times out only if nothing arrives. With a deadline, the clients
+that share a slow link would all start over together, and none would finish.
 
 **Lost history.** A new cluster ID, or a linearizable index below `_resume_index`, shows that the
 store has been replaced. A store that keeps its ID and passes that index while the watch is
@@ -65,6 +68,7 @@ from kvraft.client.responses import (
 from kvraft.client.tree import EventFilter
 from kvraft.lib.http.message import MAX_ERROR_BODY_BYTES, MAX_RESPONSE_BYTES, ConnectionLost
 from kvraft.lib.http.pool import Stream
+from kvraft.lib.system.loops import wait_until_done
 
 # A response of this size takes 1 ms to parse. `parse_result` uses a thread for larger responses.
 PARSE_INLINE_BYTES: Final = 64 << 10
@@ -272,6 +276,7 @@ class Watch:
         self._cluster_id = ""
         self._was_disconnected = False
         self._resyncs_on_reconnect = False
+        self._limits_initial_read = False
         self._poll: _Poll | None = None
         self._idle_interval_s = float(POLL_IDLE_S)
         self._failures = 0
@@ -366,7 +371,7 @@ class Watch:
         task = self._task
         self._has_waiter = True
         try:
-            await asyncio.wait((task,))
+            await wait_until_done(task)
         finally:
             self._has_waiter = False
         self._task = None
@@ -461,9 +466,15 @@ class Watch:
         self._resync_reason = reason
 
     async def _quorum_read(self, url: str = "") -> tuple[KeyNode | None, int, str]:
-        """Read the watched node, the index and the cluster ID; with `url`, non-recursively."""
+        """Read the watched node, the index and the cluster ID; with `url`, ignore the node."""
         dispatcher = await self._get_dispatcher()
-        request = requests.get(self._key, recursive=self._recursive and not url, quorum=True)
+        request = (
+            requests.quorum_index(self._key)
+            if url
+            else requests.get(self._key, recursive=self._recursive, quorum=True)
+        )
+        if not (self._limits_initial_read and self._resync_reason == INITIAL):
+            request = request._replace(idle_timeout_s=dispatcher.idle_timeout_s)
         if url:
             response = await dispatcher.call(request, only=[url], rounds=1)
         else:
@@ -635,6 +646,13 @@ def resync_on_reconnect(watch: _W) -> _W:
     """
     if isinstance(watch, Watch):
         watch._resyncs_on_reconnect = True
+    return watch
+
+
+def limit_initial_read(watch: _W) -> _W:
+    """Give a watch's initial read the deadline of an ordinary call, for a caller that has one."""
+    if isinstance(watch, Watch):
+        watch._limits_initial_read = True
     return watch
 
 

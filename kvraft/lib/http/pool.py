@@ -106,26 +106,32 @@ class Pool:
         head_only: bool = False,
         receive: Receive | None = None,
         has_turn: bool = False,
+        idle_timeout_s: float | None = None,
     ) -> Response:
         """Send a request, and wait for the complete response.
 
         See `send` and `BufferingHandler` for the arguments. `has_turn`: the caller has already
-        waited in `lanes`. Raises ConnectError or ConnectionLost.
+        waited in `lanes`. With `idle_timeout_s`, each piece of the response restarts the timeout
+        with that duration. Raises ConnectError or ConnectionLost.
         """
         handler = BufferingHandler(self._loop.create_future(), max_bytes, receive)
         is_limited = self._max_dials and not has_turn
+        timeout: asyncio.Timeout | None
         try:
             async with self._turn(endpoint, timeout_s) if is_limited else nullcontext():
                 self.send(endpoint, handler, request, safe=safe, head_only=head_only)
-                async with asyncio.timeout(timeout_s):
+                async with asyncio.timeout(timeout_s) as timeout:
+                    if idle_timeout_s is not None:
+                        handler.on_progress = partial(self._restart, timeout, idle_timeout_s)
                     return await handler.future
         except TimeoutError as error:
             raise _timeout_error(handler) from error
         finally:
             if not handler.finished:
                 self.cancel(handler)
-            # Break a reference cycle: the handler's future holds the error, whose traceback holds
-            # this frame.
+            # Break two reference cycles: the handler's future and the timeout's task hold the
+            # error, whose traceback holds this frame.
+            handler.on_progress = timeout = None
             del handler
 
     async def open(
@@ -247,6 +253,9 @@ class Pool:
         finally:
             lanes.leave(None, served)
 
+    def _restart(self, timeout: asyncio.Timeout, duration_s: float) -> None:
+        timeout.reschedule(self._loop.time() + duration_s)
+
     def _capacity(self, endpoint: str) -> float:
         dials = max(0, self._max_dials - self._dial_counts[endpoint])
         return len(self._idle.get(endpoint, ())) + dials
@@ -334,6 +343,7 @@ class BufferingHandler:
         "_status",
         "future",
         "finished",
+        "on_progress",
         "connection",
     )
 
@@ -343,6 +353,7 @@ class BufferingHandler:
         self.connection: Connection | None = None
         self.future = future
         self.finished = False  # the connection will make no further calls
+        self.on_progress: Callable[[], None] | None = None
         self._max_bytes = max_bytes
         self._receive = receive
         self._status = 0
@@ -361,6 +372,8 @@ class BufferingHandler:
         self.finished = complete
         if self.future.done():
             return
+        if self.on_progress is not None:
+            self.on_progress()
         successful = self._status < 300
         if successful and self._receive is not None:
             try:
