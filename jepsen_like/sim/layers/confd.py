@@ -23,7 +23,7 @@ from typing import Final, cast
 from jepsen_like.base import Violation
 from jepsen_like.sim.layers.run import LayerRun
 from kvraft.client.errors import ReadFailed
-from kvraft.layers.confd.backends.listing import Change, Closed, Listing, NextChange, Read
+from kvraft.layers.confd.backends.listing import Change, Closed, Digests, Listing, NextChange, Read
 from kvraft.layers.confd.commands import CommandError, CommandNotStarted, Commands
 from kvraft.layers.confd.resource import Resource
 from kvraft.layers.confd.update import RunSettings, Updater
@@ -181,7 +181,10 @@ class ConfdSim:
         if now() < self._outage_until_s or (self.faulty and self._run.rng.random() < 0.1):
             self.pass_time(READ_TIMEOUT_S)
             raise ReadFailed("no answer")
-        return Listing(dict(self.values), self.index - self._lost_changes)
+        return Listing(dict(self.values), self.index - self._lost_changes, self._digests())
+
+    def _digests(self) -> Digests:
+        return {"/app": hash(text_of(self.values))}
 
     def snapshot(self, wanted: Sequence[str]) -> Read:
         listing = self.read(wanted)
@@ -200,7 +203,7 @@ class ConfdSim:
                 self.pass_time(min(0.1, end_s - now()))
             is_resync = lost != self._lost_changes
             seen, lost = self.index, self._lost_changes
-            return Change(seen - lost, is_resync)
+            return Change(seen - lost, is_resync, self._digests() if is_resync else None)
 
         yield changed
 

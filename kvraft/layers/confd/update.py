@@ -79,6 +79,7 @@ def _read_listing(read_keys: Read, resource: Resource) -> Listing:
     if not resource.each:
         return read_keys(resource.store_keys)
     values: dict[str, str] = {}
+    digests: dict[str, int | None] = {}
     indices = []
     for key in resource.store_keys:
         try:
@@ -88,8 +89,9 @@ def _read_listing(read_keys: Read, resource: Resource) -> Listing:
                 raise
             found = Listing({}, error.index)
         values |= found.values
+        digests |= found.digests
         indices.append(found.store_index)
-    return Listing(values, min(indices))
+    return Listing(values, min(indices), digests)
 
 
 class Updater:
@@ -106,8 +108,17 @@ class Updater:
         self.changes = 0
         """How many files were changed, or would have been."""
 
-    def make(self, group: Group, listings: Sequence[Listing]) -> None:
-        """Bring the files up to date; each resource has its listing. Raises KvraftError."""
+    def make(
+        self,
+        group: Group,
+        listings: Sequence[Listing],
+        on_render: Callable[[Sequence[Listing]], None] = lambda _: None,
+    ) -> None:
+        """Bring the files up to date; each resource has its listing. Raises KvraftError.
+
+        `on_render` gets these listings, and then those that replace them after a wait for the lock.
+        """
+        on_render(listings)
         check_group(group)
         first = group[0]
         needs_lock = first.reload_lock and not self._settings.sync_only
@@ -118,7 +129,9 @@ class Updater:
         log.info("Waiting for the lock %s", first.reload_lock)
         with self._lock(first.reload_lock, LOCK_TTL_S) as held:
             # The keys may have changed while others had the lock.
-            self._try_update(group, read_group(self._backend, group)[0], held.check)
+            listings, _ = read_group(self._backend, group)
+            on_render(listings)
+            self._try_update(group, listings, held.check)
 
     def _try_update(
         self, group: Group, listings: Sequence[Listing], check_lock: Callable[[], object] | None

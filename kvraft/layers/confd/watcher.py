@@ -23,7 +23,14 @@ from typing import Final, NamedTuple
 
 from kvraft.client.errors import KeyNotFound
 from kvraft.errors import KvraftError
-from kvraft.layers.confd.backends.listing import Backend, Change, Closed, Listing, NextChange
+from kvraft.layers.confd.backends.listing import (
+    Backend,
+    Change,
+    Closed,
+    Digests,
+    Listing,
+    NextChange,
+)
 from kvraft.layers.confd.errors import RETRY_S, retry_delay_s
 from kvraft.layers.confd.logger import log
 from kvraft.layers.confd.resource import Group
@@ -123,6 +130,8 @@ class GroupWatcher:
         self._ended = ended
         self._clock = clock
         self._errors = _ErrorLog()
+        # These are the keys of the last run, even if it failed: `Progress` schedules any retry.
+        self._rendered: Digests = {}
         self.running = threading.Lock()
 
     def run(self) -> None:
@@ -159,7 +168,10 @@ class GroupWatcher:
         while True:
             change = next_change(progress.wait_s(self._clock()))
             now_s = self._clock()
-            if change is not None:
+            if change is not None and change.confirms(self._rendered):
+                # No run is needed, but the store's index may have gone back.
+                progress = progress._replace(store_index=0)
+            elif change is not None:
                 progress = after_change(progress, change, now_s, self._group[0].debounce_s or 0.0)
             if progress.wait_s(now_s) == 0:
                 progress = self._run(progress)
@@ -172,12 +184,15 @@ class GroupWatcher:
                     raise Closed
                 if listings is None:
                     listings, index = read_group(self._backend, self._group)
-                self._updater.make(self._group, listings)
+                self._updater.make(self._group, listings, self._remember)
             self._errors.clear()
         except KvraftError as error:
             self._errors.log(error)
             retry_s = retry_delay_s(error)
         return after_run(progress, index, retry_s, self._clock())
+
+    def _remember(self, listings: Sequence[Listing]) -> None:
+        self._rendered = {key: digest for each in listings for key, digest in each.digests.items()}
 
 
 class _ErrorLog:

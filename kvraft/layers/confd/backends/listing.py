@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
+from types import MappingProxyType
 from typing import NamedTuple, Protocol
 
 from kvraft.errors import CallerError
@@ -18,11 +19,16 @@ class Closed(Exception):
     """The backend was closed, so there will be no more changes."""
 
 
+Digests = Mapping[str, int | None]
+"""For each wanted key, a hash of it and of all keys below it; None or no entry if it is missing."""
+
+
 class Listing(NamedTuple):
     """Keys with their values. Changes after `store_index` may be missing."""
 
     values: Mapping[str, str]
     store_index: int = 0
+    digests: Digests = MappingProxyType({})
 
 
 class Change(NamedTuple):
@@ -30,6 +36,14 @@ class Change(NamedTuple):
 
     store_index: int
     is_resync: bool = False
+    digests: Digests | None = None
+    """What a resync has read; None if there may be a change that this would not show."""
+
+    def confirms(self, rendered: Digests) -> bool:
+        """Whether this is a resync that has found the keys as they were rendered."""
+        return self.digests is not None and all(
+            digest == rendered.get(key) for key, digest in self.digests.items()
+        )
 
 
 NextChange = Callable[[float | None], Change | None]
@@ -69,8 +83,12 @@ class MergedChanges:
     def put(self, change: Change) -> None:
         with self._condition:
             old = self._change
-            if old is None or change.is_resync:
+            if old is None:
                 self._change = change
+            elif old.digests is not None and change.digests is not None:
+                self._change = change._replace(digests={**old.digests, **change.digests})
+            elif change.is_resync:
+                self._change = change._replace(digests=None)
             else:
                 self._change = Change(max(old.store_index, change.store_index), old.is_resync)
             self._condition.notify()

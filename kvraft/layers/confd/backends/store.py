@@ -18,13 +18,14 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.client import requests, responses
 from kvraft.client.errors import ClientError, KeyNotFound, NotADirectory, Unauthorized
-from kvraft.client.model import Result, Resync, WatchEvent
+from kvraft.client.model import KeyNode, Result, Resync, WatchEvent
 from kvraft.client.responses import ApiResponse, Disposition
 from kvraft.client.tree import is_within, parent_of
 from kvraft.layers.confd.backends.listing import (
     BackendError,
     Change,
     Closed,
+    Digests,
     Listing,
     MergedChanges,
     NextChange,
@@ -87,6 +88,14 @@ class _Follower(MergedChanges):
         """Whether a changed key is a wanted one, or is above or below one."""
         return key in self._wanted or key in self._parents or not self._wanted.isdisjoint(parents)
 
+    def digests(self, root: str, tree: _Tree) -> Digests:
+        """Hash the wanted keys that a recursive read of `root` covers."""
+        return {
+            key: _digest(tree.nodes[key]) if key in tree.nodes else None
+            for key in self._wanted
+            if is_within(key, root) and _covers(root, key)
+        }
+
 
 class _Feed:
     """One recursive watch, for any number of followers."""
@@ -124,7 +133,7 @@ class _Feed:
             watch = client.watch(key, recursive=True, after_index=self._index)
             async with resync_on_reconnect(watch):
                 async for event in watch:
-                    self._report(event)
+                    self._report(key, event)
         except Exception as error:
             # Pass the error to the followers, so that they retry. `Closed` would make them exit.
             end = error
@@ -134,21 +143,48 @@ class _Feed:
                 for follower in self._followers:
                     follower.fail(end)
 
-    def _report(self, event: WatchEvent | Resync) -> None:
+    def _report(self, root: str, event: WatchEvent | Resync) -> None:
         with self._lock:
             self._index, followers = event.index, list(self._followers)
-        if not isinstance(event, Resync):
+        if isinstance(event, Resync):
+            tree = _tree_of(event.node, event.index)
+            for each in followers:
+                each.put(Change(event.index, is_resync=True, digests=each.digests(root, tree)))
+        else:
             parents = list(_parents(event.key))
-            followers = [each for each in followers if each.is_affected(event.key, parents)]
-        for follower in followers:
-            follower.put(Change(event.index, is_resync=isinstance(event, Resync)))
+            for each in followers:
+                if each.is_affected(event.key, parents):
+                    each.put(Change(event.index))
 
 
 class _Tree(NamedTuple):
-    """The result of one recursive read: each key's value (None: a directory) and modified index."""
+    """The result of one recursive read: its files and directories, by key."""
 
-    nodes: dict[str, tuple[str | None, int]]
+    nodes: dict[str, KeyNode]
     store_index: int
+
+    def versions(self) -> dict[str, tuple[str | None, int]]:
+        return {key: (node.value, node.modified_index) for key, node in self.nodes.items()}
+
+
+def _tree_of(root: KeyNode | None, index: int) -> _Tree:
+    return _Tree({node.key: node for node in root.walk()} if root else {}, index)
+
+
+def _digest(root: KeyNode) -> int:
+    """Hash a subtree. It includes indices, because writing the same value again forces a run."""
+    # Refreshing a TTL changes the modified index, but must not force a run.
+    versions = (
+        (node.key, node.value, node.created_index if node.expiration else node.modified_index)
+        for node in root.walk()
+    )
+    return hash(frozenset(versions))
+
+
+def _listing_of(found: dict[str, KeyNode], index: int) -> Listing:
+    nodes = (node for root in found.values() for node in root.walk())
+    values = {node.key: node.value or "" for node in nodes if not node.dir}
+    return Listing(values, index, {key: _digest(root) for key, root in found.items()})
 
 
 class Store:
@@ -167,15 +203,9 @@ class Store:
 
     def read(self, wanted: Sequence[str]) -> Listing:
         """Read the keys. The index is that of the oldest read, since later ones may have more."""
-        values: dict[str, str] = {}
-        indices = []
-        for key in wanted:
-            result = self._read(key)
-            indices.append(result.etcd_index)
-            for node in result.node.walk():
-                if not node.dir:
-                    values[node.key] = node.value or ""
-        return Listing(values, min(indices, default=0))
+        results = {key: self._read(key) for key in wanted}
+        index = min((result.etcd_index for result in results.values()), default=0)
+        return _listing_of({key: result.node for key, result in results.items()}, index)
 
     def snapshot(self, wanted: Sequence[str]) -> Read:
         """Take a consistent snapshot, though only a single request of the v2 API is atomic."""
@@ -203,7 +233,7 @@ class Store:
         unchanged = 0
         for root in roots * SNAPSHOT_PASSES:
             before, trees[root] = trees[root], self._read_tree(root)
-            unchanged = unchanged + 1 if trees[root].nodes == before.nodes else 0
+            unchanged = unchanged + 1 if trees[root].versions() == before.versions() else 0
             if unchanged == len(roots) - 1:
                 return trees
         return None
@@ -213,11 +243,7 @@ class Store:
             result = self._read(root)
         except (KeyNotFound, NotADirectory) as error:
             return _Tree({}, error.index)
-        nodes = {
-            node.key or "/": (None if node.dir else node.value or "", node.modified_index)
-            for node in result.node.walk()
-        }
-        return _Tree(nodes, result.etcd_index)
+        return _tree_of(result.node, result.etcd_index)
 
     def plan_watches(self, groups: Sequence[Sequence[str]]) -> None:
         """Prepare to `follow` each of these lists of keys. Raises ClientError, BackendError.
@@ -330,17 +356,14 @@ class Store:
 def _read_from_snapshot(trees: dict[str, _Tree], wanted: Sequence[str]) -> Listing:
     """Read keys from a snapshot. Raises KeyNotFound."""
     index = min((tree.store_index for tree in trees.values()), default=0)
-    values = {}
+    found = {}
     for key in wanted:
         around = (trees[root].nodes for root in (key, *_parents(key)) if root in trees)
         nodes = next((each for each in around if key in each), None)
         if nodes is None:
             raise KeyNotFound(100, "Key not found", key, index)
-        is_directory = nodes[key][0] is None
-        for name in nodes if is_directory else [key]:
-            if (value := nodes[name][0]) is not None and is_within(name, key):
-                values[name] = value
-    return Listing(values, index)
+        found[key] = nodes[key]
+    return _listing_of(found, index)
 
 
 def get_once(url: str, target: str) -> ApiResponse | None:

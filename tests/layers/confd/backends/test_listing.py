@@ -79,3 +79,20 @@ def test_environment_backend_never_reports_a_change():
         backend.close()
         with pytest.raises(Closed):
             next_change(None)
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "confirms"),
+    [
+        ({"/a": 1}, {"/b": 2, "/missing": None}, True),
+        ({"/a": 9}, {"/b": 2}, False),
+        ({"/a": 1}, {"/a": None}, False),
+        (None, {"/a": 1}, False),
+        ({"/a": 1}, None, False),
+    ],
+)
+def test_resync_without_a_change_does_not_hide_another_change(first, second, confirms):
+    changes = MergedChanges()
+    for digests in (first, second):
+        changes.put(Change(5, digests is not None, digests))
+    assert changes.wait(0).confirms({"/a": 1, "/b": 2}) == confirms
