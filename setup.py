@@ -73,6 +73,10 @@ FLAGS: Final = ("--config-file=", "--ignore-missing-imports", "--follow-untyped-
 # Python 3.12 deprecates that form, so where warnings are errors, one would replace the exception.
 DEPRECATED_THROW: Final = "PyObject_CallFunctionObjArgs(_m, type, value, traceback, NULL)"
 THROW: Final = "PyObject_CallOneArg(_m, value)"
+# mypyc leaks each integer from 2**62 on that it formats, such as a lease ID. The replacement
+# borrows the reference instead.
+LEAKING_STR: Final = "PyObject_Str(CPyTagged_AsObject(n))"
+STR: Final = "PyObject_Str(CPyTagged_LongAsObject(n))"
 
 
 def description(readme: str) -> str:
@@ -104,7 +108,8 @@ def extensions(place: str) -> list[Extension]:
         multi_file=True,
     )
     runtime = Path(place, "misc_ops.c")  # this build's copy
-    runtime.write_text(runtime.read_text("utf-8").replace(DEPRECATED_THROW, THROW), "utf-8")
+    source = runtime.read_text("utf-8")
+    runtime.write_text(source.replace(DEPRECATED_THROW, THROW).replace(LEAKING_STR, STR), "utf-8")
     made[0].sources = bundles(made[0].sources, place)
     for extension in made:
         # Python's default flags enable all warnings, which triples the compile time. Functions

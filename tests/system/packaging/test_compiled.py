@@ -6,6 +6,7 @@ import ast
 import importlib
 import re
 import runpy
+import sys
 from collections.abc import Iterator
 from importlib.resources import files
 from pathlib import Path
@@ -15,6 +16,8 @@ import pytest
 import setuptools
 
 from kvraft import Cluster
+from kvraft.core.mvcc.messages import KeyValue
+from kvraft.core.mvcc.templates import RecordTemplate
 from tests.support.compiled import COMPILED, compiled_paths, setup_script
 from tests.support.compiled import tests_of_compiled_modules as suite
 from tests.support.syntaxtree import parse
@@ -113,6 +116,22 @@ def test_the_only_throw_of_the_mypyc_runtime_is_the_one_that_setup_replaces() ->
     throws = [name for name, text in sources.items() for _ in re.findall(r"\.throw_\b", text)]
     assert throws == ["misc_ops.c"]
     assert sources["misc_ops.c"].count(setup_script()["DEPRECATED_THROW"]) == 1
+
+
+def test_the_mypyc_runtime_has_the_leaks_that_setup_replaces() -> None:
+    """One is in `str(n)`, and one in `b"%d" % n`. Delete the replacement if mypyc is fixed."""
+    source = files("mypyc").joinpath("lib-rt/misc_ops.c").read_text("utf-8")
+    assert source.count(setup_script()["LEAKING_STR"]) == 2
+
+
+def test_formatting_a_large_integer_does_not_leak_it() -> None:
+    lease = 2**62 + 1
+    records = [KeyValue(b"key", 1, 1, 1, b"value", lease)]
+    before = sys.getrefcount(lease)
+    (encoded,) = RecordTemplate().encode(records, 0, 1000, b"")
+    after = sys.getrefcount(lease)
+    assert after == before
+    assert b'"lease":"%d"' % lease in encoded
 
 
 @pytest.mark.ci
