@@ -24,6 +24,7 @@ from kvraft.core.raft.disk_lag import DiskLag
 from kvraft.core.raft.message import PreVote
 from kvraft.core.raft.progress import Progress
 from kvraft.core.replica import appender
+from kvraft.core.replica.proposals import ProposalTable
 
 if TYPE_CHECKING:
     from kvraft.core.raft.log import RaftLog
@@ -63,6 +64,11 @@ def _never_saturated(progress: Progress) -> bool:
 @replaces(DiskLag, "_estimate_cost")
 def _transfer_is_free(lag: DiskLag, log: RaftLog, quorum_index: int) -> None:
     """The estimate stays 0."""
+
+
+@replaces(ProposalTable, "drop_completed")
+def _keeps_completed_writes(table: ProposalTable) -> None:
+    """They stay queued until a leader is known."""
 
 
 def _no_hung_backoff() -> list[Patch]:
@@ -199,5 +205,11 @@ MUTANTS: Final = (
         "Each heartbeat reply lets a leader send more entries to a follower whose disk hangs.",
         _never_saturated,
         _during("hung disk", "unwritten bytes, with a hung disk", at_leader=False),
+    ),
+    define(
+        "timed-out writes stay queued",
+        "A member without a leader keeps the writes that have timed out.",
+        _keeps_completed_writes,
+        _during("partition", "keeps a write that has ended"),
     ),
 )

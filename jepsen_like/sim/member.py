@@ -310,6 +310,9 @@ class Member(Process):
     def _tick(self) -> None:
         self._schedule_tick()
         self.replica.tick()
+        # A healthy cluster drains this queue anyway, so only a check during faults finds a leak.
+        if any(pending.completed for pending in self.replica.proposals.queue):
+            raise Violation(f"member {self.number} keeps a write that has ended")
         self.rounds.save_commit_index()
         self.replica.store.reclaim(RECLAIM_SLICE_NODES)
         self.feeds.poll()
