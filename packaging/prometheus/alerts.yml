@@ -71,11 +71,11 @@ groups:
           summary: "v2 keys on {{ $labels.instance }} use {{ $value | humanizePercentage }} of their quota"
 
       - alert: KvraftMemoryRunsOut
-        expr: kvraft_memory_limit_ratio > 0.8
+        expr: kvraft_memory_limit_ratio > 0.8 or kvraft_machine_memory_ratio > 0.8
         for: 2m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory limit"
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory limit or its machine's memory"
 
       - alert: KvraftDiskSlow
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(etcd_wal_fsync_durations_seconds_bucket[5m]))) > 0.1

@@ -74,6 +74,12 @@ def nearest_limit(root: str = "") -> Usage:
     return max(usages, key=lambda usage: usage.ratio)
 
 
+def machine_ratio(root: str = "") -> float:
+    """Return the share of the machine's memory that this process uses; 0 if unknown."""
+    pages = _read(f"{root}/proc/self/statm").split() if system.LINUX else []
+    return int(pages[1]) / os.sysconf("SC_PHYS_PAGES") if pages else 0.0
+
+
 def available_bytes(root: str = "") -> int | None:
     """Return the memory that the smallest limit allows this process; None if it has no limit."""
     return min(map(_usable_bytes, (*_resource_usages(root), *_cgroup_usages(root))), default=None)

@@ -41,7 +41,7 @@ from kvraft.core.replica.renewals import LeaseReply, LeaseRequest
 from kvraft.lib.versions import BUILD, major_minor
 from kvraft.server.api.request_metrics import METHOD_LABELS
 from kvraft.server.monitoring.certificate_expiry import certificate_metrics
-from kvraft.server.monitoring.process_metrics import connection_metrics, memory_metric
+from kvraft.server.monitoring.process_metrics import connection_metrics, memory_metrics
 from kvraft.server.monitoring.status import status_of
 
 if TYPE_CHECKING:
@@ -136,7 +136,7 @@ def format_families(families: Iterable[Metric]) -> bytes:
     """Format the body of `/metrics`; takes some milliseconds and reads system files."""
     about = {"version": __version__, "build": BUILD}
     own = InfoMetricFamily("kvraft", "Version and build type of this server.", about)
-    families = [*families, own, memory_metric(), *process_collectors().collect()]
+    families = [*families, own, *memory_metrics(), *process_collectors().collect()]
     written = generate_latest(_Families(families))
     # The library appends `_total` to every counter; these two of etcd have no suffix.
     for name in (b"etcd_server_health_success", b"etcd_server_health_failures"):

@@ -17,7 +17,7 @@ from prometheus_client.registry import Collector
 
 from kvraft.core.histogram import Histogram, exponential_buckets
 from kvraft.server.monitoring.certificate_expiry import certificate_metrics
-from kvraft.server.monitoring.process_metrics import connection_metrics, memory_metric
+from kvraft.server.monitoring.process_metrics import connection_metrics, memory_metrics
 
 if TYPE_CHECKING:
     from kvraft.server.bootstrap.certificates import Certificates
@@ -101,6 +101,6 @@ class ProxyMetrics(Collector):
         # As in etcd, a metric without samples is omitted.
         yield from (family for family in (handled, dropped, durations) if family.samples)
         yield from certificate_metrics(self._certificates)
-        yield memory_metric()
+        yield from memory_metrics()
         if self.port is not None:
             yield from connection_metrics(len(self.port.connections), self.port.max_connections)

@@ -1,6 +1,7 @@
 """Memory limits as Linux reports them, and the errors that mean that one is reached."""
 
 import errno
+import os
 import resource
 import threading
 
@@ -105,3 +106,12 @@ def test_thread_stacks_shrink_only_under_a_resource_limit(monkeypatch, limit, si
     monkeypatch.setattr(threading, "stack_size", requested.append)
     memory.shrink_thread_stacks()
     assert requested == sizes
+
+
+@pytest.mark.linux
+def test_machine_ratio_counts_resident_pages(tmp_path):
+    assert memory.machine_ratio(str(tmp_path)) == 0
+    pages = os.sysconf("SC_PHYS_PAGES")
+    (tmp_path / "proc/self").mkdir(parents=True)
+    (tmp_path / "proc/self/statm").write_text(f"{pages} {pages // 4} 0 0 0 {pages} 0")
+    assert memory.machine_ratio(str(tmp_path)) == pytest.approx(0.25, abs=0.001)

@@ -83,6 +83,15 @@ def test_each_alert_fires_for_the_bad_instance_only(job: str, tmp_path: Path) ->
 
 
 @NEEDS_PROMTOOL
+def test_the_memory_alert_also_fires_without_a_limit(tmp_path: Path) -> None:
+    case = {
+        "kvraft_memory_limit_ratio": (ZERO, ZERO),
+        "kvraft_machine_memory_ratio": ("0.85x20", "0.75x20"),
+    }
+    assert not failures(tmp_path, [rule_test("KvraftMemoryRunsOut", case)])
+
+
+@NEEDS_PROMTOOL
 def test_expired_certificates_and_missing_backups(tmp_path: Path) -> None:
     expired = {EXPIRY: (ZERO, f"{31 * DAY_S}x20")}
     never = {**BACKUPS, BACKED_UP: ("_x20", ZERO)}
