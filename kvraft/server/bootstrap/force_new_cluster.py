@@ -296,7 +296,7 @@ def _not_lost_message(own_id: int, active: Sequence[ActiveMember]) -> str:
     return (
         f"the cluster is still running, with leader {leader} and members {where}; a second "
         "cluster with the same ID would cause a split brain. Start this member without "
-        f"--force-new-cluster. If its data is corrupt, run `kvraftctl member remove {own}`, empty "
-        "its data directory, and run `kvraftctl member add`. To abandon the other members, stop "
-        "them first"
+        f"--force-new-cluster. If its data is corrupt, run `kvraftctl member remove {own}`, move "
+        "its data aside, and run `kvraftctl member add`. To abandon the other members, stop them "
+        "first"
     )

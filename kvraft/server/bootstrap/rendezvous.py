@@ -73,7 +73,7 @@ QUIET_S: Final = 3
 _ADVICE: Final = (
     "this member has no data; it joins once the cluster has a quorum, or bootstraps once all"
     " initial members report that they have no data. Start the missing members. If a majority has"
-    " lost its data, restart a member that has data once with --force-new-cluster"
+    " lost its data, restart the member with the newest data once with --force-new-cluster"
 )
 
 _log = logger("etcdserver")

@@ -58,7 +58,8 @@ OLDEST_VERSION = "2.2.0"
 NO_DATA_ADVICE: Final = (
     "this member has no data, and can only join a running cluster that has a quorum and accepts it"
     " (kvraftctl member add). Start the other members. If a majority has lost its data, run kvraft"
-    " force-new-cluster on a member that has data; if all have, run kvraft restore"
+    " force-new-cluster on the member with the newest data; if no member has data, run kvraft"
+    " restore"
 )
 _ETCD_CLUSTER: Final = (
     "kvraft cannot be added to a cluster of etcd members; stop all of them, and move the data with "
@@ -378,7 +379,8 @@ async def has_moved(
     if await serves_at(identity, recorded, context):
         raise start_refused(
             f"member {own} is already running at {old}, and {settings.data_dir} is a copy of its "
-            "data; stop that member, or start this one with an empty data directory"
+            "data; to move the member, stop it there and copy its data again. Otherwise, use "
+            "another data directory"
         )
     endpoint = next(iter(settings.advertise_client_urls), "CLIENT_URL")  # a `Node` may have none
     remedy = (

@@ -248,8 +248,9 @@ class CorruptionCheck:
         if result.majority is None:
             _log.critical(
                 "the members' data differs at log index %d, and no digest has a majority: %s; "
-                "all members keep running; decide which member to trust, then remove the others "
-                "and add them again with empty data directories",
+                "all members keep running; save each with kvraft backup --local, and decide which "
+                "member to trust; then remove the others, move their data aside, and add them "
+                "again",
                 at,
                 listing,
             )
@@ -257,8 +258,8 @@ class CorruptionCheck:
         for member in result.deviating:
             _log.critical(
                 "the data of member %s differs from the majority's at log index %d (%s), so that"
-                " member must stop; remove it from the cluster and add it again with an empty "
-                "data directory",
+                " member must stop; remove it from the cluster, move its data aside, and add it "
+                "again",
                 format_id(member),
                 at,
                 listing,

@@ -295,8 +295,8 @@ def _verify_directory(path: str, wal_dir: str | None) -> int:
         print_error(f"corrupt: {problem}")
     return fail(
         "the member can start, but a file it keeps for recovery is corrupt. Back up the running "
-        f"cluster now; then run kvraftctl member remove {member}, empty {path}, and add the member "
-        "again"
+        f"cluster now; then run kvraftctl member remove {member}, move the contents of {path} "
+        "aside, and add the member again. If it is the only member, restore the backup instead"
     )
 
 
@@ -462,7 +462,10 @@ def _restore(
         remarks = new_cluster.restore(
             files, verified, restored, flags.data_dir, flags.wal_dir, has_force_flag
         )
-    remarks += [f"moved the previous files to {path}; delete them later" for path in moved]
+    remarks += [
+        f"moved the previous files to {path}; keep them until you have checked the restored keys"
+        for path in moved
+    ]
     if flags.replace and not moved:
         remarks.append(f"nothing was replaced, because {paths.data} had no member")
     if files.exists(f"{paths.data}/proxy"):

@@ -93,7 +93,7 @@ class Cluster:
             elif not replace:
                 if self.members[name] == host:
                     continue
-                fix = "if the cluster has never started, delete the directory and create it again"
+                fix = "if the cluster has never started, move the directory aside and start over"
                 fix = "add --replace" if self.bootstrapped else f"{fix}; otherwise add --replace"
                 raise CallerError(f"{name} has the address {self.members[name]}; {fix}")
             self.members[name] = host

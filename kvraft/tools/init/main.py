@@ -314,7 +314,7 @@ def _report_changes(
         lines.append(f"then start it with {directory / PUSH} --start {name}")
     lines += report.copy_steps(cluster, str(directory), paths, restart=restart)
     if added and not cluster.bootstrapped:
-        lines.append(f"if the cluster has never started, delete {directory} and create it again")
+        lines.append(f"if the cluster has never started, move {directory} aside and start over")
     for name in flags.remove:
         lines.append(f"removed {name} from the settings; its files remain in {directory / name}")
         if name not in flags.retire:

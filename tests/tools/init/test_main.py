@@ -363,7 +363,7 @@ def test_bad_input_writes_nothing(tmp_path, words, message, capsys):
 def test_mistakes_in_a_later_run_change_nothing(site, capsys):
     before = contents(site.parent)
     for directory, words, message in (
-        (site, ["a=10.0.0.9"], "has never started, delete the directory"),
+        (site, ["a=10.0.0.9"], "has never started, move the directory aside"),
         (site, ["--use-new-ca"], "run --trust-new-ca first"),
         (site, ["d=10.0.0.4", "e=10.0.0.5"], "add and start d before you add e"),
         (site, ["--remove", "a", "--remove", "b", "--remove", "c"], "needs a member"),
