@@ -8,6 +8,19 @@ of a loss, and neither compares the indices of two stores:
   cluster, the ID is missing or different.
 * Each machine keeps an `Inventory` of its units in the registry. A destroyed unit stays in the
   inventory until it has stopped, whereas an older state of the store lacks the entry too.
+
+A unit is *protected* once the inventory has listed it, or if it was loaded when the ID changed. An
+orphan is a protected unit that the inventory does not list. For example, with one unit:
+
+    event                           registry     inventory    protected    result
+    an operator starts the unit     placed       -            no           it runs
+    the inventory is written        placed       placed       yes          it runs
+    an older backup is restored     -            -            yes          it runs as an orphan
+    the operator submits it         submitted    -            yes          it runs as an orphan
+    the inventory is written        submitted    submitted    yes          it runs as an orphan
+    the operator starts it          placed       submitted    no           it runs
+    the inventory is written        placed       placed       yes          it runs
+    the operator destroys it        -            placed       yes          it stops
 """
 
 from __future__ import annotations
@@ -42,31 +55,32 @@ class TrustedRegistry:
     def orphans(
         self, fleet: Fleet, loaded: Collection[str], inventory: Inventory = NO_INVENTORY
     ) -> frozenset[str]:
-        """Return the units that keep running although the registry has no placement for them."""
-        placed = {name for name in loaded if _is_placed(fleet.units.get(name))}
+        """Return the units that keep running although the registry has no placement for them.
+
+        This is not a pure query: it updates `protected` and `next_inventory`, and may save the
+        registry's ID. Call it once per reconciliation.
+        """
+        loaded = frozenset(loaded)
         # Until the version changes, a write that timed out can still replace this inventory.
         is_settled = self.next_inventory is None or self.next_inventory.version != inventory.version
-        if fleet.registry != self._last_id:
-            self._last_id, self.protected = fleet.registry, frozenset(loaded)
-        # A unit can be destroyed before its entry is written, and must stop then too.
-        protected = self.protected - (placed - inventory.placed)
-        self.protected = frozenset(loaded) & (
-            protected | inventory.placed if is_settled else protected
-        )
+        self._update_protected(fleet, loaded, inventory, is_settled)
+
+        # An orphan that was submitted again, and is now missing, was destroyed by an operator.
         destroyed = inventory.submitted - fleet.units.keys()
-        lost = self.protected - inventory.placed - destroyed
+        lost = frozenset(self.protected - inventory.placed - destroyed)
+
+        # Nothing is lost on a new machine, or once an operator has accepted this registry.
         if not self._trusted_id or fleet.replaces == self._trusted_id:
             self.protected, lost = self.protected - lost, frozenset()
         self._log_orphans(lost)
-        self.next_inventory = None
-        if fleet.registry:
-            if not lost and fleet.registry != self._trusted_id:
-                self._trust(fleet.registry)
-            wanted = inventory._replace(
-                placed=frozenset(loaded) - lost, submitted=lost.intersection(fleet.units)
-            )
-            if wanted != inventory or not is_settled:
-                self.next_inventory = wanted
+
+        # The old ID stays while there are orphans, because the logged command names it.
+        if fleet.registry and fleet.registry != self._trusted_id and not lost:
+            self._trust(fleet.registry)
+
+        wanted = inventory._replace(placed=loaded - lost, submitted=lost.intersection(fleet.units))
+        needs_write = wanted != inventory or not is_settled
+        self.next_inventory = wanted if fleet.registry and needs_write else None
         return lost
 
     def forget(self) -> None:
@@ -74,6 +88,20 @@ class TrustedRegistry:
         self._trusted_id = ""
         with suppress(OSError):
             os.unlink(self._path)
+
+    def _update_protected(
+        self, fleet: Fleet, loaded: frozenset[str], inventory: Inventory, is_settled: bool
+    ) -> None:
+        # Another registry may lack any of the loaded units.
+        protected = self.protected if fleet.registry == self._last_id else loaded
+        self._last_id = fleet.registry
+
+        # A unit can be destroyed before its entry is written, and must stop then too.
+        placed = {name for name in loaded if _is_placed(fleet.units.get(name))}
+        awaiting_entry = placed - inventory.placed
+        # A late write can drop an entry of an unsettled inventory, which would look like a loss.
+        listed = inventory.placed if is_settled else frozenset()
+        self.protected = loaded & ((protected - awaiting_entry) | listed)
 
     def _log_orphans(self, unknown: frozenset[str]) -> None:
         if not unknown <= self._logged_orphans:
