@@ -1,7 +1,7 @@
 """Three machines on which the procedures of the manual run as written.
 
 Each machine is a directory. A page's paths and addresses are mapped to it; `systemctl`, `scp`,
-`systemd-run`, `chown` and `apt` are stand-ins.
+`systemd-run`, `pidof`, `chown` and `apt` are stand-ins.
 """
 
 import json
@@ -82,12 +82,11 @@ class Site:
                 print(machine.log_tail())
                 machine.kill()
 
-    def configure(self, service, has_wal_dir):
+    def configure(self, service, has_wal_dir, data_dir=None):
         members = ",".join(f"m{n}={each.peer_url}" for n, each in enumerate(self.machines))
         for number, machine in enumerate(self.machines):
             settings = {
                 "NAME": f"m{number}",
-                "DATA_DIR": machine.root / SERVICES[service][2],
                 "INITIAL_CLUSTER": members,
                 "LISTEN_CLIENT_URLS": machine.client_url,
                 "ADVERTISE_CLIENT_URLS": machine.client_url,
@@ -96,6 +95,8 @@ class Site:
                 "ENABLE_V2": "true",
                 "ELECTION_TIMEOUT": "3000",  # no elections on a busy machine
             }
+            if data_dir:
+                settings["DATA_DIR"] = machine.root / data_dir
             if has_wal_dir:
                 settings["WAL_DIR"] = machine.root / "var/lib/wal"
             tls = machine.root / "etc/etcd/tls"
@@ -128,7 +129,9 @@ class Site:
                 machine.systemctl(script.split()[1], script.split()[-1])
                 continue
             if machine:
-                script = re.sub(r"(?<= )/(?=etc/|var/)", f"{machine.root}/", script)
+                script = re.sub(r"(?<=[ -])/(?=etc/|var/)", f"{machine.root}/", script)
+                if machine.process is not None:
+                    script = script.replace("$(pidof etcd)", str(machine.process.pid))
             done = self.shell(script, machine and machine.root)
             assert done.returncode == 0, (script, done.stdout, done.stderr)
             output += done.stdout.replace(str(machine.root), "") if machine else done.stdout

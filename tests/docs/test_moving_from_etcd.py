@@ -83,28 +83,50 @@ def committed(output):
     return int(re.search(r"committed +up to (\d+)", output)[1])
 
 
-@pytest.mark.parametrize("has_wal_dir", [False, True])
-def test_three_members_move_to_kvraft_and_back(site, has_wal_dir):
+def leave_default_directories(site, start):
+    """Run an empty etcd in the default directory, as the installation of Debian's package does."""
+    site.configure("etcd", has_wal_dir=False)
+    site.on_each(start)
+    site.wait_until_healthy()
+    for machine in site.machines:
+        machine.kill()
+
+
+@pytest.mark.parametrize(
+    ("has_wal_dir", "data_dir"), [(False, None), (True, None), (False, "srv/etcd")]
+)
+def test_three_members_move_to_kvraft_and_back(site, has_wal_dir, data_dir):
     blocks = markdown.parse(PAGE.read_text()).blocks
-    prepare, *steps, add_v2 = (block.text for block in blocks if block.language == "sh")
-    there, (check_health, save_v2), back = steps[:4], steps[4:6], steps[6:]
-    variables = [line for line in check_health if line.startswith("export ")]
+    find, prepare, list_keys, *steps, add_v2 = (one.text for one in blocks if one.language == "sh")
+    there, (compare, save_v2), back = steps[:4], steps[4:6], steps[6:]
+    variables = list_keys[:-1]
     shown = [block.text for block in blocks if block.language == "text"]
-    site.configure("etcd", has_wal_dir)
+    if data_dir:
+        leave_default_directories(site, back[-1])
+        for machine in site.machines:
+            # etcdutl rejects a directory that is not empty, such as a mount point.
+            (machine.root / data_dir / "lost+found").mkdir(parents=True)
+    site.configure("etcd", has_wal_dir, data_dir)
     site.on_each(back[-1])
     site.wait_until_healthy()
     lease = fill(site)
 
     expected = site.v3_state()
+    for files in site.on_each(find):
+        assert f" /{data_dir or 'var/lib/etcd/default'}/member/snap/db" in files
     for findings in site.on_each(prepare):
         assert "is valid for another" in findings
         assert not re.search("^error", findings, re.MULTILINE), findings
+    site.run(list_keys)
     printed = site.move(there, last_entry)
-    site.run(check_health)
+    site.run(variables + compare)
     check_v3(site, expected, lease)
     check_v2_auth(site)
     assert site.v2("get /old") == "one\n"
     assert site.v2("set /new two") == "two\n"
+    outdated = site.shell("\n".join(variables + compare))
+    assert outdated.returncode == 1
+    assert {"> newer", '> {"key":"/new","value":"two"'} <= set(outdated.stdout.splitlines())
 
     site.run(variables + save_v2)
     saved = (site.root / "v2-auth.txt").read_text()
@@ -112,13 +134,14 @@ def test_three_members_move_to_kvraft_and_back(site, has_wal_dir):
     assert "Role: app\nKV Read:\n\t/app/*\n" in saved
     assert site.v3("put app/last write") == "OK\n"
     expected = site.v3_state()
+    site.run(list_keys)
     verified, _ = site.move(back, committed)
-    site.run(check_health)
-    check_v3(site, expected, lease)
     assert "Key not found" in site.v2("get /old")
     site.run(variables + add_v2)
+    site.run(variables + compare)
+    check_v3(site, expected, lease)
     assert [site.v2(f"get {key}") for key in ("/old", "/new")] == ["one\n", "two\n"]
     check_v2_auth(site)
 
     for lines, output in zip(shown, (*printed, verified), strict=True):
-        check_output(lines, output)
+        check_output(lines, output.replace("/srv/etcd", "/var/lib/etcd/default"))
