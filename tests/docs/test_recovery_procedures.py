@@ -1,5 +1,6 @@
 """The procedures of the page on disaster recovery work as written, on three members with TLS."""
 
+import re
 import shutil
 from contextlib import closing
 
@@ -19,7 +20,7 @@ START = ["# on each", "systemctl start kvraft"]
 @pytest.mark.parametrize("has_wal_dir", [False, True])
 def test_cluster_is_restored_and_then_forced(tmp_path, has_wal_dir):
     blocks = markdown.parse(PAGE.read_text()).blocks
-    force, restore, *_ = (block.text for block in blocks if block.language == "sh")
+    force, restore, check, *_ = (block.text for block in blocks if block.language == "sh")
     with closing(Site(tmp_path)) as site:
         survivor, *others = site.machines
         connection = f"{survivor.client_url} {V2_TLS.replace('-file ', f'-file {tmp_path}/')}"
@@ -27,17 +28,25 @@ def test_cluster_is_restored_and_then_forced(tmp_path, has_wal_dir):
         def expect(command, output):
             wait_until(command, lambda: site.v2(command) == f"{output}\n", TIMEOUT_S)
 
-        site.configure("kvraft", has_wal_dir)
+        def count_keys(lines):
+            lines = [line.replace("https://10.0.0.1:2379", connection) for line in lines]
+            return re.search(r"  keys +(\d+)", site.run(lines, survivor))[1]
+
+        site.configure("kvraft", has_wal_dir, "var/lib/kvraft")
         site.on_each(START)
         expect("set /key good", "good")
         site.on_each(
             ["# on each", f"kvraft backup -C {connection} --out /var/backups/monday.backup"]
         )
         expect("set /key bad", "bad")
+        expect("set /extra bad", "bad")
+        saved = count_keys(["kvraft verify /var/backups/monday.backup"])
+        assert count_keys(check) != saved
         for _ in range(2):  # as after an interruption
             site.on_each(restore)
         site.on_each(START)
         expect("get --quorum /key", "good")
+        assert count_keys(check) == saved
 
         expect("set /key newer", "newer")
         survivor.terminate()
@@ -61,7 +70,7 @@ def test_lost_root_password_is_reset(tmp_path):
         def expect(command, output, *login):
             wait_until(command, lambda: site.v2(command, *login).endswith(output), TIMEOUT_S)
 
-        site.configure("kvraft", has_wal_dir=False)
+        site.configure("kvraft", has_wal_dir=False, data_dir="var/lib/kvraft")
         for machine in site.machines:
             with (machine.root / "etc/kvraft/kvraft.env").open("a") as settings:
                 settings.write("ETCD_ENABLE_V3=true\n")
