@@ -163,8 +163,9 @@ def test_readme_speeds_match_the_benchmarks_page() -> None:
     row = r"^\| ([^|]+?) +\|(?: +[\d,]+ \|){3} +([\d.]+) \| +([\d.]+) \|"
     measured = {name: ratios for name, *ratios in re.findall(row, text, re.MULTILINE)}
     readme = (ROOT / "README.md").read_text()
-    ratio, worst = min((float(ratios[0]), name) for name, ratios in measured.items())
-    assert f"worst ratio is {ratio:.1f} ({worst})" in readme
+    for column, subject in enumerate(("compiled build's worst ratio", "plain build's")):
+        ratio, worst = min((float(ratios[column]), name) for name, ratios in measured.items())
+        assert f"{subject} is {ratio:.1f} ({worst})" in readme
     means = [
         statistics.geometric_mean(map(float, each)) for each in zip(*measured.values(), strict=True)
     ]
