@@ -1,6 +1,7 @@
 """Finds cyclic garbage. As a script, it runs `kvraft` without any garbage collection.
 
-The script answers each line of its standard input, `cycles` or `routes`, with a line of JSON.
+The script answers each line of its standard input, `cycles`, `objects` or `routes`, with a line of
+JSON.
 """
 
 import gc
@@ -10,6 +11,7 @@ import os
 import pkgutil
 import sys
 import threading
+from collections import Counter
 from types import CoroutineType, FrameType, FunctionType, GeneratorType, MethodType
 
 import kvraft.server
@@ -71,9 +73,15 @@ def _routes():
     return [path.decode() for each in routers for path in (*each._exact, *dict(each._prefixes))]
 
 
+def _live_objects():
+    gc.collect()
+    return Counter(map(_name, gc.get_objects()))
+
+
 def _answer():
+    queries = {"cycles": collect_cycles, "objects": _live_objects, "routes": _routes}
     for line in sys.stdin:
-        print(json.dumps({"cycles": collect_cycles, "routes": _routes}[line.strip()]()), flush=True)
+        print(json.dumps(queries[line.strip()]()), flush=True)
     os._exit(0)  # the test has ended
 
 
