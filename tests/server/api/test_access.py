@@ -772,10 +772,30 @@ def test_a_write_names_the_auth_records_that_allowed_it(wire, client, api, path,
     put_role(wire.service, "guest", (), ("/*",))
     if api == "v3":
         protect_v3(wire.service)
-    for _ in range(2):  # the second request finds the auth state cached
+    for _ in range(2):
         client.connection.auth_records = 0
         assert wire.request(b"DELETE", path, None, *headers, client=client).status == 404
         assert client.connection.auth_records == records
+        # After a request on keys, the member has cached whether v2 auth is enabled.
+        wire.request(b"GET", FILE)
+
+
+def test_a_write_of_a_guest_names_the_guest_role_on_the_fast_path(wire, client):
+    protect(wire.service)
+    put_role(wire.service, "guest", (), ("/*",))
+    assert client.request(put(FILE, b"value=1")).status == 201
+    assert client.connection.auth_records == GUEST_BITS
+
+
+def test_a_quorum_read_is_authorized_again_after_its_barrier(wire, client):
+    protect(wire.service)
+    put_role(wire.service, "guest", ("/*",))
+    wire.service.held_barriers = []
+    client.send(get(FILE + b"?quorum=true"))
+    drop_role(wire.service, "guest")
+    (barrier,) = wire.service.held_barriers
+    barrier(None)
+    assert client.response().status == 401
 
 
 def test_disconnect_during_a_password_check_leaves_no_watcher(wire, client):

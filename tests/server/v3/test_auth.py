@@ -16,9 +16,10 @@ from kvraft.core.replica.replica import DISK_STALLED
 from kvraft.lib.output_file import OutputFile
 from kvraft.server.api import password
 from kvraft.server.v3 import messages as m
+from kvraft.server.v3.administrators import V2_ROOT_REQUIRED
 from kvraft.server.v3.auth import FAILED_LOGIN_LINES
 from kvraft.tools.admin.download import BackupSource, download
-from tests.server.v3.services import EMPTY, READ, failure, http, login, protect, serving
+from tests.server.v3.services import EMPTY, READ, failure, http, login, protect, serving, through
 from tests.support.loops import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.usefixtures("quick_hashes")]
@@ -180,6 +181,7 @@ async def test_a_token_is_not_renewed_after_its_user_was_deleted(tmp_path):
         before = dict(tokens)
         assert len(before) == 2
         assert await failure(client.call("KV/Range", READ, token=app)) == errors.INVALID_TOKEN
+        assert await failure(client.call("Maintenance/Status", token=app)) == errors.INVALID_TOKEN
         await client.member.put("after any renewal")
         assert tokens == before
 
@@ -249,6 +251,34 @@ async def test_the_gateway_takes_a_token_in_the_authorization_header(tmp_path):
         _, body = await post("/v3/auth/role/get", {"role": "app"}, token)
         permission = {"permType": "READWRITE", "key": "YXBwLw==", "range_end": "YXBwMA=="}
         assert json.loads(body)["perm"] == [permission]
+
+
+@pytest.mark.ci
+@pytest.mark.usefixtures("long_proxy_timeouts")
+@pytest.mark.parametrize("is_trusted", [False, True])
+async def test_only_a_trusted_certificate_of_a_direct_client_names_a_user(
+    tmp_path, monkeypatch, is_trusted
+):
+    async with through("on", tmp_path, trusts_common_name=is_trusted) as (proxy, direct):
+        await protect(direct)
+        assert await failure(direct.call("Maintenance/Status")) == errors.USER_EMPTY
+        monkeypatch.setattr("kvraft.server.v3.grpc.common_name", lambda _: "root")
+        assert await failure(proxy.call("KV/Range", READ)) == errors.USER_EMPTY
+        if is_trusted:
+            assert (await direct.call("KV/Range", READ)).total == 0
+        else:
+            assert await failure(direct.call("KV/Range", READ)) == errors.USER_EMPTY
+
+
+@pytest.mark.ci
+async def test_a_read_of_a_role_is_authorized_after_the_member_has_caught_up(tmp_path, monkeypatch):
+    async with serving(tmp_path) as [client]:
+        root, app = await protect(client)
+        revocation = m.RevokeRoleRequest("app", "app")
+        revoke = partial(client.call, "Auth/UserRevokeRole", revocation, token=root)
+        monkeypatch.setattr(client.member.running.v3.backend, "read_barrier", revoke)
+        read = client.call("Auth/RoleGet", m.RoleRequest("app"), token=app)
+        assert await failure(read) == errors.PERMISSION_DENIED
 
 
 NEW_MEMBER = {"peerURLs": ["http://127.0.0.1:1"]}
@@ -323,6 +353,36 @@ async def test_enabling_v3_auth_beside_v2_auth_gains_no_rights(tmp_path, caplog)
         await protect(client)
         await assert_not_administrators(client, None, b"root:secret")
         await assert_administrator(client, b"root:other")
+
+
+@pytest.mark.ci
+async def test_a_v2_user_does_not_become_an_administrator_through_the_v3_root_role(tmp_path):
+    async with serving(tmp_path) as [client]:
+        await enable_v2_auth(client)
+        user = {"user": "app", "password": "secret"}
+        assert await status_as(client, b"root:other", "PUT", "/v2/auth/users/app", user) == 201
+        root, app = await protect(client)
+        await client.call("Auth/UserGrantRole", m.GrantRoleRequest("app", "root"), token=root)
+        assert await failure(client.call("Maintenance/Snapshot", token=app)) == V2_ROOT_REQUIRED
+
+
+@pytest.mark.ci
+async def test_a_member_change_is_rejected_if_a_revocation_overtakes_it(tmp_path, monkeypatch):
+    async with serving(tmp_path) as [client]:
+        root, app = await protect(client)
+        await client.call("Auth/UserGrantRole", m.GrantRoleRequest("app", "root"), token=root)
+        backend = client.member.running.v3.backend
+        change_membership = backend.member.change_membership
+
+        def revoke_first(_, *arguments):
+            revocation = mvcc.AuthChange(mvcc.USER_REVOKE_ROLE, "app", "root")
+            backend.submit(mvcc.Command(caller=mvcc.Caller("root"), auth=revocation))
+            change_membership(*arguments)
+
+        monkeypatch.setattr(type(backend.member), "change_membership", revoke_first)
+        update = m.MemberUpdateRequest(client.id, NEW_MEMBER["peerURLs"])
+        call = client.call("Cluster/MemberUpdate", update, token=app)
+        assert await failure(call) == errors.PERMISSION_DENIED
 
 
 @pytest.mark.parametrize(
