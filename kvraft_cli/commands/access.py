@@ -99,7 +99,7 @@ def _remove(context: Context, flags: Flags, arguments: Sequence[str], kind: str,
     if kind == "user":
         _warn_about_v3(context, kind, name, "access", f"kvraftctl auth remove {quote(name)}")
     else:
-        _warn_about_v3(context, kind, name, "users", _REVOKE, f"etcdctl role delete {quote(name)}")
+        _warn_about_v3(context, kind, name, "users", f"etcdctl role delete {quote(name)}", _REVOKE)
     return SUCCESS
 
 
@@ -260,7 +260,7 @@ def _change_role(context: Context, flags: Flags, arguments: Sequence[str], chang
     _put_role(api, name, **{change: {"kv": paths}})
     context.stdout.write(f"Role {name} updated\n")
     if change == "revoke":
-        in_v3 = f"etcdctl role revoke-permission {quote(name)} --prefix PREFIX"
+        in_v3 = f"etcdctl role revoke-permission {quote(name)} --prefix PREFIX/"
         _warn_about_v3(context, "role", name, "permissions", in_v3)
     return SUCCESS
 

@@ -13,7 +13,7 @@ import shlex
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
-from urllib.parse import quote
+from urllib.parse import quote, unquote
 
 from kvraft.client import options
 from kvraft.lib.cli.errors import (
@@ -101,7 +101,7 @@ def _reject_widening(apis: Sequence[AuthApi], user: str, role: str, prefix: str)
     """Fail if restoring the role's permissions would give them to another user too."""
     holders = {each for api in apis for each in api.widened_users(role, prefix)}
     if others := sorted(holders - {user, ROOT}):
-        commands = (f"`kvraftctl auth revoke {shlex.join((each, prefix))}`" for each in others)
+        commands = (_revoke_command(each, prefix) for each in others)
         raise AdminError(
             f"the role {role} was deleted or narrowed, and restoring it would also give access to "
             f"{', '.join(others)}; first run {' and '.join(commands)}"
@@ -117,7 +117,7 @@ def revoke(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
         role = _role_for(prefix)
         granted = [api for api in _apis_with_user(apis, user) if api.has_role(user, role)]
         remaining = _anonymous_access(apis, prefix) + [
-            f"{api.name}: the role {other} gives {user} access; revoke or narrow that role"
+            f"{api.name}: the role {other} gives {user} access; {_advice(api, user, other)}"
             for api in apis
             for other in api.roles_with_access(user, prefix)
             if other != role
@@ -136,6 +136,21 @@ def revoke(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
         raise Failure("\n".join(lines) + "\n", BAD_ARGUMENTS)
     progress(f"User {user} can no longer read or write {prefix} in {_names(apis)}")
     return SUCCESS
+
+
+def _advice(api: AuthApi, user: str, role: str) -> str:
+    """Say how to withdraw a role without affecting its other users."""
+    path = unquote(role[3:].replace(":", "/"))
+    for prefix in (f"/{path}", path):
+        if _role_for(prefix) == role:
+            return f"run {_revoke_command(user, prefix)}"
+    if api.name == "v2":
+        return f"run `kvraftctl user revoke {shlex.join((user, '--roles', role))}`"
+    return f"run `etcdctl user revoke-role {shlex.join((user, role))}`"
+
+
+def _revoke_command(user: str, prefix: str) -> str:
+    return f"`kvraftctl auth revoke {shlex.join((user, prefix))}`"
 
 
 def remove(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
@@ -175,10 +190,12 @@ def _anonymous_access(apis: Sequence[AuthApi], prefix: str) -> list[str]:
     lines = []
     for api in apis:
         if not api.is_enabled:
-            lines.append(f"{api.name}: auth is disabled, so any client has access")
+            cause = "auth is disabled, so any client has access"
+            lines.append(f"{api.name}: {cause}; run `kvraftctl auth setup`")
         elif api.guest_has_access(prefix):
-            lines.append(f"{api.name}: the role guest gives any client access")
-    return [f"{line}; run `kvraftctl auth setup`" for line in lines]
+            cause = "the role guest gives any client access to some keys"
+            lines.append(f"{api.name}: {cause}; review them with `kvraftctl role get guest`")
+    return lines
 
 
 def _parse_user_and_prefix(arguments: Sequence[str], verb: str) -> tuple[str, str]:

@@ -448,6 +448,7 @@ def test_a_withdrawal_with_bad_input_fails_and_changes_nothing(granted):
         ("revoke web /ap", "web has no grant for /ap/"),
         ("revoke web app", "v2: the role rw:app gives web access"),
         ("revoke web /app/sub", "v3: the role rw:app gives web access"),
+        ("revoke web /app/sub", "run `kvraftctl auth revoke web /app`"),
         ("revoke web", "expected a user and a prefix"),
         ("revoke root /app", "root always has full access"),
         ("remove root", "root always has full access"),
