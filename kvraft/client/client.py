@@ -447,3 +447,9 @@ def _tls_source(
         invalid = ssl.SSLError(ssl.SSL_ERROR_SSL, str(error))
         invalid.library, invalid.reason = "SSL", str(error)
         raise invalid from None
+
+
+async def read_tree(client: Client, key: str) -> Result:
+    """Read a sorted tree linearizably. Like a watch's read, it continues while data arrives."""
+    request = requests.get(key, recursive=True, sorted_=True, quorum=True)
+    return await client._perform(request._replace(idle_timeout_s=client._open().idle_timeout_s))

@@ -9,6 +9,7 @@ import pytest_asyncio
 
 from kvraft import Client, Node
 from kvraft.client import watcher
+from kvraft.client.client import read_tree
 from kvraft.client.errors import MappingTimeout, ReadFailed
 from tests.client.conftest import InOrder
 from tests.support.loops import until
@@ -105,13 +106,14 @@ async def test_response_that_keeps_arriving_times_out_only_for_calls():
 
     async with Scripted(trickle) as server, Client(server.url, timeout_s=2) as client:
         state = asyncio.ensure_future(anext(client.watch("/a", initial=True)))
-        await until(lambda: server.seen)
+        tree = asyncio.ensure_future(read_tree(client, "/a"))
+        await until(lambda: len(server.seen) == 2)
         calls = client.get("/b"), client.mapping("/c").__aenter__()
         errors = await asyncio.gather(*calls, return_exceptions=True)
         assert list(map(type, errors)) == [ReadFailed, MappingTimeout]
         calls_ended.set()
-        assert (await state).node.value == "1"
-        assert sum("/keys/a" in seen.target for seen in server.seen) == 1
+        assert (await state).node.value == (await tree).value == "1"
+        assert sum("/keys/a" in seen.target for seen in server.seen) == 2
 
 
 @pytest.mark.parametrize("sent", [b"", RESPONSE[:-5]], ids=["nothing", "a part"])

@@ -67,6 +67,7 @@ class _ClientThread:
     """A client in a thread of its own."""
 
     def __init__(self, client: Client) -> None:
+        from kvraft.client.client import read_tree
         from kvraft.client.loopthread import Portal
         from kvraft.client.sync import SyncClient
 
@@ -74,6 +75,7 @@ class _ClientThread:
         self.portal = Portal("confd-client")
         self.portal.submit(watchdog.watch_loop)
         self.blocking = SyncClient.within(self.portal, client)
+        self.read_tree: Callable[[str], Result] = partial(self.portal.call, read_tree, client)
 
 
 class _Follower(MergedChanges):
@@ -350,7 +352,7 @@ class Store:
             ):
                 with responses.parsing(response):
                     return responses.result_of(response)
-        return self._ensure_client().blocking.get(key, recursive=True, sorted=True, quorum=True)
+        return self._ensure_client().read_tree(key)
 
 
 def _read_from_snapshot(trees: dict[str, _Tree], wanted: Sequence[str]) -> Listing:
