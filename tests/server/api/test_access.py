@@ -464,7 +464,7 @@ def test_a_guest_cannot_expire_a_tree_on_the_fast_path(wire, client):
     protect(wire.service)
     put_role(wire.service, "guest", (), ("/tree",))
     wire.service.store.apply(Request(Op.SET, b"/tree/a", b"secret"))
-    for _ in range(2):  # a process parses each form once
+    for _ in range(2):  # the first request takes the general path
         assert client.request(put(TREE, b"value=&prevExist=true&ttl=1")).status == 401
 
 
@@ -780,11 +780,14 @@ def test_a_write_names_the_auth_records_that_allowed_it(wire, client, api, path,
         wire.request(b"GET", FILE)
 
 
-def test_a_write_of_a_guest_names_the_guest_role_on_the_fast_path(wire, client):
+def test_a_write_of_a_guest_names_the_guest_role_on_the_fast_path(wire, client, monkeypatch):
     protect(wire.service)
     put_role(wire.service, "guest", (), ("/*",))
     assert client.request(put(FILE, b"value=1")).status == 201
-    assert client.connection.auth_records == GUEST_BITS
+    client.connection.auth_records = 0
+    general_path = paths_on_the_general_path(wire, monkeypatch)
+    assert client.request(put(FILE, b"value=2")).status == 200
+    assert (client.connection.auth_records, general_path) == (GUEST_BITS, [])
 
 
 def test_a_quorum_read_is_authorized_again_after_its_barrier(wire, client):
