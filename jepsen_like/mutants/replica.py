@@ -57,13 +57,10 @@ def _session_outlives_term(outbox: ForwardOutbox, leader: int, term: int) -> Non
         outbox._open_session()
 
 
-@wraps(ProposalTable, "take_batch")
-def _completed_write_proposed(
-    original: Function, table: ProposalTable, max_entries: int, max_bytes: int
-) -> Any:
+@replaces(ProposalTable, "drop_completed")
+def _completed_write_proposed(table: ProposalTable) -> None:
     for pending in table.queue:
         pending.completed = False
-    return original(table, max_entries, max_bytes)
 
 
 @wraps(ReadQueue, "confirmed")
