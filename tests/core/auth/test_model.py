@@ -399,3 +399,19 @@ def test_lists_are_sorted_and_expand_roles() -> None:
     ) % (shown, root)
     names = [role["role"] for role in json.loads(model.roles_document(records))["roles"]]
     assert names == ["r", "root", "z", "\xe9"]
+
+
+def test_a_revoked_write_permission_is_removed() -> None:
+    old = Role("r", Access(("/a",), ("/a", "/b")))
+    new = put_role(old, '{"role":"r","revoke":{"kv":{"write":["/a"]}}}')
+    assert new.permissions == Access(("/a",), ("/b",))
+
+
+def test_records_without_passwords_omit_hashes_root_and_unreadable_users() -> None:
+    records = {model.SWITCH: b"true", model.user_record("unreadable"): HASH.encode()}
+    for name in ("root", "u"):
+        records[model.user_record(name)] = model.user_record_json(User(name, HASH))
+    assert model.without_passwords(records) == {
+        model.SWITCH: b"true",
+        model.user_record("u"): b'{"user":"u","password":"","roles":null}',
+    }

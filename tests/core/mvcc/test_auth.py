@@ -7,7 +7,7 @@ import pytest
 from kvraft.core.mvcc import auth, errors
 from kvraft.core.mvcc import messages as m
 from kvraft.core.mvcc.errors import RpcError
-from kvraft.core.mvcc.slices import finish
+from kvraft.core.mvcc.slices import SLICE_US, finish
 from kvraft.core.mvcc.store import MvccStore
 from kvraft.core.store.store import Store
 from tests.core.mvcc.drive import apply, command, encode, keys_of, with_empty_tree
@@ -263,3 +263,24 @@ def test_a_revoked_role_ends_a_run_of_renewals():
         assert command(store, caller=APP, keep_alive=m.LeaseRef(1)).ttl == 60
     change(store, m.USER_REVOKE_ROLE, "app", "0")
     assert command(store, caller=APP, keep_alive=m.LeaseRef(1)) == DENIED
+
+
+def test_only_users_may_read_the_ttl_of_a_lease(store):
+    assert not permits(finish, store.time_to_live(m.LeaseTimeToLiveRequest(1), 0))
+
+
+def test_a_revoked_role_ends_a_listing_of_leases(store):
+    change(store, m.USER_GRANT_ROLE, "app", "root")
+    for lease in range(3, SLICE_US + 2):
+        store.leases.renew(lease, 60)
+    command(store, caller=ROOT, put=m.PutRequest(b"secret", lease=SLICE_US + 1))
+    listing = store.list_leases(APP)
+    next(listing)
+    change(store, m.USER_REVOKE_ROLE, "app", "root")
+    assert not permits(finish, listing)
+
+
+def test_a_store_that_drops_its_keys_still_checks_permissions(store):
+    require = store.without_keys().rights(APP).require_range
+    assert permits(require, m.READ, b"own")
+    assert not permits(require, m.READ, b"secret")

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from kvraft.core.mvcc import messages as m
-from kvraft.core.mvcc.lease_forecast import LeaseForecast
+from kvraft.core.mvcc.lease_forecast import MAX_NEW_KEYS, LeaseForecast
 from kvraft.core.mvcc.slices import LONG_TXN_FIELDS
 from kvraft.core.mvcc.store import MvccStore
 from tests.core.mvcc.drive import QUOTA_BYTES, apply, command, encode
@@ -88,3 +88,33 @@ def test_command_that_is_too_long_to_read_may_have_attached_any_key():
     puts = [m.RequestOp(request_put=m.PutRequest(b"other", b"", 1))] * (LONG_TXN_FIELDS // 3)
     assert forecast.follow(encode(caller=ROOT, txn=m.TxnRequest(success=puts))) is None
     assert forecast.follow(renewal) is None
+
+
+def test_anonymous_renewal_has_no_forecast_once_auth_is_being_enabled():
+    forecast, renewal = LeaseForecast(MvccStore()), encode(keep_alive=m.LeaseRef(1))
+    forecast.follow(encode(grant=m.LeaseGrantRequest(5, 1)))
+    for change in AUTH_SETUP:
+        assert forecast.follow(renewal).ttl == 5
+        forecast.follow(encode(auth=change))
+    assert forecast.follow(renewal) is None
+
+
+def test_renewal_has_no_forecast_if_there_are_too_many_new_keys_to_check():
+    store = MvccStore()
+    for change in AUTH_SETUP:
+        command(store, auth=change)
+    command(store, caller=USER, grant=m.LeaseGrantRequest(5, 1))
+    forecast = LeaseForecast(store)
+    for number in range(MAX_NEW_KEYS + 1):
+        forecast.follow(encode(caller=ROOT, put=m.PutRequest(b"%d" % number, lease=1)))
+    assert forecast.follow(encode(caller=ROOT, keep_alive=m.LeaseRef(1))).ttl == 5
+    assert forecast.follow(encode(caller=USER, keep_alive=m.LeaseRef(1))) is None
+
+
+def test_lease_of_a_denied_grant_has_no_forecast():
+    store = MvccStore()
+    for change in AUTH_SETUP:
+        command(store, auth=change)
+    forecast = LeaseForecast(store)
+    forecast.follow(encode(grant=m.LeaseGrantRequest(5, 1)))
+    assert forecast.follow(encode(caller=USER, keep_alive=m.LeaseRef(1))) is None

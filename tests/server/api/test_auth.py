@@ -193,3 +193,10 @@ def test_each_user_with_the_role_root_is_an_administrator(wire, send):
     assert send("PUT", "/users/u", '{"user":"u","grant":["root"]}', ROOT).status == 200
     assert send("GET", "/roles", None, basic("u:p")).status == 401, "the old password"
     assert send("GET", "/roles", None, basic("u:q")).status == 200
+
+
+def test_delete_disables_auth_and_put_enables_it(wire, send):
+    protect(wire.service)
+    for method, anonymous_status in (("DELETE", 200), ("PUT", 401)):
+        assert send(method, "/enable", None, ROOT).status == 200
+        assert send("GET", "/users").status == anonymous_status

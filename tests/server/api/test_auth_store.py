@@ -303,3 +303,30 @@ def test_no_concurrent_grant_is_lost(seed: int) -> None:
         user = member.auth.user("u")
         assert user is not None
         assert set(user.roles or ()) == expected, f"seed {seed}"
+
+
+def test_snapshot_without_a_role_ends_its_cached_permissions(member: Member) -> None:
+    put_role(member, Role("r", Access(("/a",), None)))
+    assert member.auth.rules("r") is not None
+    old, member.store = member.store, Store()
+    member.store.take_over(old)
+    assert member.auth.rules("r") is None
+
+
+def test_change_is_proposed_only_after_its_client_is_authorized_again(member: Member) -> None:
+    waiting: list[Callable[[], None]] = []
+
+    class Authorizer:
+        def reauthorize(self, request: None, resume: Callable[[], None]) -> None:
+            waiting.append(resume)
+
+    member.auth.put_user(User("u", "p"), lambda *_: None, Authorizer())
+    assert member.auth.user("u") is None
+    waiting.pop()()
+    assert member.auth.user("u") is not None
+
+
+def test_deleted_user_leaves_no_record(member: Member) -> None:
+    member.put_user(User("u", "p"))
+    assert error_of(member.auth.delete_user, "u") is None
+    assert model.user_record("u") not in member.store.records()
