@@ -92,9 +92,10 @@ class HistoryDiverged(StorageError):
         super().__init__(
             f"the cluster has two histories: committed entry {index} of the leader {leader:x}"
             " differs from what is committed here, so this member is stopping. Members were"
-            " probably started on older copies of their data, such as disk images. This data"
-            " directory may have the only copy of some writes: move it aside, and keep it. Then"
-            " remove this member and add it again, or restore all members from one backup"
+            " probably started empty, or on older copies of their data, such as disk images. This"
+            " data directory may have the only copy of some writes: move it aside, and keep it. If"
+            " the leader has your keys, remove this member and add it again. Otherwise, restore all"
+            " members from one backup"
         )
 
 
