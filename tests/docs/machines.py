@@ -109,7 +109,8 @@ class Site:
             (machine.root / SERVICES[service][1]).write_text(text)
 
     def shell(self, script, directory=None):
-        script = script.replace("https://10.0.0.1:2379", self.machines[0].client_url)
+        for number, machine in enumerate(self.machines, 1):
+            script = script.replace(f"https://10.0.0.{number}:2379", machine.client_url)
         return subprocess.run(
             ["bash", "-c", STAND_INS + script],
             cwd=directory or self.root,
