@@ -157,7 +157,7 @@ ROLE: Final = Group(
 )
 AUTH: Final = Group(
     "auth",
-    "enable or disable authentication; also setup, grant, revoke and remove",
+    "enable or disable authentication",
     (
         Command("enable", "access:enable", "enable authentication", _NO_ARGUMENTS),
         Command("disable", "access:disable", "disable authentication", _NO_ARGUMENTS),
