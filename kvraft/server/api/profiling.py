@@ -20,6 +20,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from kvraft.lib import system
+from kvraft.lib.quoting import without_credentials
 from kvraft.server.api.member_connection import MemberConnection
 from kvraft.server.http.router import Router, respond_plain_text
 
@@ -79,9 +80,9 @@ def collections() -> str:
     return "\n".join([*lines, ""])
 
 
-def cmdline(words: Sequence[str] = ()) -> str:
+def cmdline(words: Sequence[str] = sys.orig_argv) -> str:
     """The command line of this process, with arguments separated by NUL."""
-    return "\0".join(words)
+    return "\0".join(map(without_credentials, words))
 
 
 PAGES: Final[dict[str, Callable[[], str]]] = {
@@ -127,7 +128,7 @@ def _serve(page: Callable[[], str]) -> Callable[[MemberConnection], None]:
 
 
 def add_profiling_routes(
-    router: Router[MemberConnection], command_line: Sequence[str] = ()
+    router: Router[MemberConnection], command_line: Sequence[str] = sys.orig_argv
 ) -> None:
     router.add(PREFIX, _METHODS, _serve(index))
     pages = PAGES | {"cmdline": lambda: cmdline(command_line)}

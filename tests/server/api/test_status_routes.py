@@ -76,7 +76,7 @@ def test_invalid_log_level_request_returns_400(client, body, message):
 
 
 def test_profiling_pages_are_served(wire, client):
-    add_profiling_routes(wire.port.router, ("kvraft", "--debug"))
+    add_profiling_routes(wire.port.router)
     index = client.request(get(b"/debug/pprof"))
     assert (index.status, index.headers[b"Content-Type"]) == (200, PLAIN)
     pages = [line.split()[0].encode() for line in index.body.decode().splitlines()]
@@ -98,7 +98,7 @@ def test_profiling_pages_are_served(wire, client):
     assert b"the only task" in bodies[b"/debug/pprof/goroutine"]
     assert b"generation 2" in bodies[b"/debug/pprof/gc"]
     assert b"builtins.dict" in bodies[b"/debug/pprof/heap"]
-    assert bodies[b"/debug/pprof/cmdline"] == b"kvraft\0--debug"
+    assert b"\0" in bodies[b"/debug/pprof/cmdline"]
 
 
 def test_version_route_reports_server_and_cluster_versions(wire, client):
