@@ -166,7 +166,11 @@ class Cluster:
         for process in processes:
             if not process.up:
                 self.world.after(50 * MILLISECOND_NS, process.start)
-        busy = [member.wal_queue.ends_ns for member in members if member.up]
+        busy = [
+            max(member.wal_queue.ends_ns, member.snapshot_queue.ends_ns)
+            for member in members
+            if member.up
+        ]
         return max([self.world.now_ns, *busy])
 
     def _end_mixed_pre_vote(self) -> None:

@@ -53,6 +53,15 @@ def test_healing_enables_pre_vote_only_in_a_mixed_cluster(pre_votes, healed) -> 
     assert [member.replica.core.settings.pre_vote for member in members] == [healed] * 3
 
 
+@pytest.mark.parametrize("queue", ["wal_queue", "snapshot_queue"])
+def test_a_slow_disk_is_healed_only_after_its_current_job(queue) -> None:
+    run, leader = started()
+    leader.sync_delay_ns = 10 * SECOND_NS
+    getattr(leader, queue).submit(lambda: None, lambda *_: None)
+    advance(run, 0.1)
+    assert run.cluster.heal(run.cluster.running()) > run.world.now_ns + 9 * SECOND_NS
+
+
 def test_a_leader_without_a_majority_steps_down() -> None:
     run, leader = started()
     act(run, "partition", **isolation(run, leader))
