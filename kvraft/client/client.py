@@ -129,6 +129,7 @@ class Client(KeyMethods):
         self._http: Http | None = None
         self._dispatcher: Dispatcher | None = None
         self._closed = False
+        self._allows_slow_reads = False
         self._watches: WeakSet[Watch] = WeakSet()
         self._outage = OutageLogger(self._endpoints)
         self.auth = Auth(self._call)
@@ -332,6 +333,8 @@ class Client(KeyMethods):
         rounds: int = ROUNDS,
     ) -> ApiResponse:
         dispatcher = await self._get_dispatcher()
+        if self._allows_slow_reads and not request.changes:
+            request = request._replace(idle_timeout_s=dispatcher.idle_timeout_s)
         return await dispatcher.call(request, only=only, is_acceptable=is_acceptable, rounds=rounds)
 
     async def _get_dispatcher(self) -> Dispatcher:
@@ -449,7 +452,7 @@ def _tls_source(
         raise invalid from None
 
 
-async def read_tree(client: Client, key: str) -> Result:
-    """Read a sorted tree linearizably. Like a watch's read, it continues while data arrives."""
-    request = requests.get(key, recursive=True, sorted_=True, quorum=True)
-    return await client._perform(request._replace(idle_timeout_s=client._open().idle_timeout_s))
+def allow_slow_reads(client: Client) -> Client:
+    """Make a daemon's reads continue for as long as data arrives, like those of a watch."""
+    client._allows_slow_reads = True
+    return client

@@ -9,7 +9,7 @@ import pytest_asyncio
 
 from kvraft import Client, Node
 from kvraft.client import watcher
-from kvraft.client.client import read_tree
+from kvraft.client.client import allow_slow_reads
 from kvraft.client.errors import MappingTimeout, ReadFailed
 from tests.client.conftest import InOrder
 from tests.support.loops import until
@@ -104,9 +104,13 @@ async def test_response_that_keeps_arriving_times_out_only_for_calls():
         body = RESPONSE.partition(b"\r\n\r\n")[2]
         writer.write(b"%x\r\n%b\r\n0\r\n\r\n" % (len(body), body))
 
-    async with Scripted(trickle) as server, Client(server.url, timeout_s=2) as client:
+    async with (
+        Scripted(trickle) as server,
+        Client(server.url, timeout_s=2) as client,
+        allow_slow_reads(Client(server.url, timeout_s=2)) as daemon,
+    ):
         state = asyncio.ensure_future(anext(client.watch("/a", initial=True)))
-        tree = asyncio.ensure_future(read_tree(client, "/a"))
+        tree = asyncio.ensure_future(daemon.get("/a"))
         await until(lambda: len(server.seen) == 2)
         calls = client.get("/b"), client.mapping("/c").__aenter__()
         errors = await asyncio.gather(*calls, return_exceptions=True)

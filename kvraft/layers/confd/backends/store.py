@@ -67,15 +67,14 @@ class _ClientThread:
     """A client in a thread of its own."""
 
     def __init__(self, client: Client) -> None:
-        from kvraft.client.client import read_tree
+        from kvraft.client.client import allow_slow_reads
         from kvraft.client.loopthread import Portal
         from kvraft.client.sync import SyncClient
 
-        self.client = client
+        self.client = allow_slow_reads(client)
         self.portal = Portal("confd-client")
         self.portal.submit(watchdog.watch_loop)
         self.blocking = SyncClient.within(self.portal, client)
-        self.read_tree: Callable[[str], Result] = partial(self.portal.call, read_tree, client)
 
 
 class _Follower(MergedChanges):
@@ -352,7 +351,7 @@ class Store:
             ):
                 with responses.parsing(response):
                     return responses.result_of(response)
-        return self._ensure_client().read_tree(key)
+        return self._ensure_client().blocking.get(key, recursive=True, sorted=True, quorum=True)
 
 
 def _read_from_snapshot(trees: dict[str, _Tree], wanted: Sequence[str]) -> Listing:
