@@ -209,5 +209,7 @@ async def wait_until_done(future: asyncio.Future[Any], timeout_s: float | None =
         raise
     finally:
         # A coroutine that is garbage-collected has no running loop, so the loop is passed.
-        if sys.version_info >= (3, 14):
-            asyncio.future_discard_from_awaited_by(future, asyncio.current_task(future.get_loop()))
+        if sys.version_info >= (3, 14) and (task := asyncio.current_task(future.get_loop())):
+            asyncio.future_discard_from_awaited_by(future, task)
+            # The task keeps its cancellation, whose traceback has this frame.
+            del task
