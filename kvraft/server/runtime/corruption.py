@@ -80,8 +80,9 @@ class Diverged(StorageError):
         super().__init__(
             "data corruption detected: this member's data differs from the majority's at log "
             f"index {at} (digest {_abbreviate(own)}, expected {_abbreviate(majority)}), so it is "
-            "stopping; remove it from the cluster, move its data directory aside, add it again, "
-            f"{advice}"
+            "stopping. If the other members started empty, it may have the only copy of your keys. "
+            "If they have your keys, remove it from the cluster, move its data directory aside, "
+            f"add it again, {advice}"
         )
 
 

@@ -97,6 +97,7 @@ async def test_follower_with_a_flipped_bit_is_detected_and_stops(
     (error,) = victim.fatal
     assert isinstance(error, Diverged)
     assert "remove it from the cluster" in str(error)
+    assert "may have the only copy" in str(error)
     assert f"log index {leader.replica.applied_index} " in str(error)
     assert leader.member.metrics.check_failures == 1
     assert victim.member.metrics.check_failures == 1
