@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import json
 import re
+import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
@@ -188,11 +190,19 @@ def test_scaling_adds_and_removes_a_member(cluster: Installation) -> None:
 def test_recovery_from_one_surviving_volume(cluster: Installation) -> None:
     with cluster.under_writes():
         pass
+    suspend = manual("kubectl -n NAMESPACE patch cronjob")
+    cluster.do(suspend)
     cluster.scale(0)
+    create, wait, *_, delete = manual("sed ").replace("kvraft-backups", "data-POD").splitlines()
+    copy = manual("kubectl -n NAMESPACE cp")
+    cluster.do("\n".join([create, wait, copy, delete]).replace("POD", "kvraft-1"))
+    verify = [sys.executable, "-m", "kvraft", "verify", cluster.shell.clone / "kvraft-1"]
+    assert re.search(r"v3 keys +[1-9]", subprocess.check_output(verify, text=True))
     cluster.do(f"{KUBECTL} delete pvc data-kvraft-0 data-kvraft-2")
     cluster.edit("recovery.yaml", "data-kvraft-0", "data-kvraft-1")
     cluster.recover("kvraft force-new-cluster")
     cluster.edit("recovery.yaml", "data-kvraft-1", "data-kvraft-0")
+    cluster.do(suspend.replace("true", "false"))
     cluster.assert_no_write_is_lost()
 
 
