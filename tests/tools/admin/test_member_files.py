@@ -2,7 +2,7 @@
 
 import os
 from contextlib import closing
-from shutil import rmtree
+from shutil import copytree, rmtree
 
 import pytest
 
@@ -11,6 +11,7 @@ from kvraft.core.storage.datadir import next_start
 from kvraft.core.store.request import Op
 from kvraft.server.bootstrap.force_new_cluster import is_leftover
 from kvraft.server.bootstrap.initial_state import load_data
+from kvraft.tools.admin.new_cluster import verify_backup
 from tests.server import directories
 from tests.support.admin import THREE, URLS
 from tests.tools.admin.recorded import RecordedCluster
@@ -132,6 +133,25 @@ def test_force_new_cluster_removes_the_other_members_once(
         assert f"({URLS['b']}) is the only member" in result.out
         assert (r" a\x1bc " in result.out) is bool(removed)
     assert "keys 1 " in " ".join(run("verify", member[0], "--wal-dir", member[1]).out.split())
+
+
+def test_backup_of_a_forced_copy_includes_the_end_of_the_log(run, tmp_path, monkeypatch):
+    async def all_stopped(*_, **__):
+        return []
+
+    def saved_keys(directory):
+        assert run("backup", "--data-dir", directory, "--out", tmp_path / "b").code == 0
+        return verify_backup(PosixFiles(), str(tmp_path / "b")).summary.keys
+
+    monkeypatch.setattr("kvraft.server.bootstrap.force_new_cluster.probe_members", all_stopped)
+    with closing(RecordedCluster(tmp_path / "data", 3)) as cluster:
+        cluster.v2(Op.SET, b"/committed")
+        cluster.isolate(1)
+        cluster.v2(Op.SET, b"/last")
+    copy = copytree(cluster.path, tmp_path / "copy")
+    monkeypatch.setenv("ETCD_WAL_DIR", f"{cluster.path}/member/wal")
+    assert run("force-new-cluster", "--data-dir", copy, "--wal-dir", copy / "member/wal").code == 0
+    assert (saved_keys(cluster.path), saved_keys(copy)) == (1, 2)
 
 
 @pytest.mark.parametrize("command", [("restore", "b"), ("force-new-cluster",)])
