@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import os
-import re
 import stat
 from contextlib import suppress
 from typing import Any, Final
@@ -12,6 +11,7 @@ from typing import Any, Final
 from kvraft.layers.confd.logger import log
 from kvraft.lib import system
 from kvraft.lib.atomic_file import AtomicFile, FileError, file_error
+from kvraft.lib.system.mounts import read_mounts
 
 _READ_BYTES: Final = 1 << 20
 
@@ -201,12 +201,10 @@ def _is_own_file(status: os.stat_result) -> bool:
 
 def _is_mount_point(path: str) -> bool:
     """Unlike `os.path.ismount`, this also detects files, and mounts within one file system."""
-    directory, name = os.path.split(os.fsencode(path))
+    directory, name = os.path.split(path)
     real = os.path.join(os.path.realpath(directory), name)
-    escaped = re.sub(rb"[ \t\n\\]", lambda found: b"\\%03o" % ord(found[0]), real)
     try:
-        with open("/proc/self/mountinfo", "rb") as mounts:
-            return any(line.split(b" ")[4] == escaped for line in mounts)
+        return any(mount.point == real for mount in read_mounts())
     except OSError:
         return False
 

@@ -17,6 +17,8 @@ from kvraft.core.storage import PosixFiles, Storage, recover, wal
 from kvraft.core.storage.datadir import Paths, recovered
 from kvraft.errors import KvraftError, Locked
 from kvraft.lib.files import disk_errors, make_dirs, read_at_most
+from kvraft.lib.system.mounts import MOUNTINFO as _MOUNTINFO
+from kvraft.lib.system.mounts import parse_mounts
 from kvraft.server.bootstrap.process_kind import REPLACED_PREFIX, find_held_lock
 from kvraft.server.bootstrap.replica_builder import evicted_configs
 
@@ -29,7 +31,6 @@ if TYPE_CHECKING:
 MAX_ENV_FILE_BYTES: Final = 1 << 20
 
 ENV_FILE_HELP: Final = "read the member's settings from this file of ETCD_* variables"
-_MOUNTINFO: Final = "/proc/self/mountinfo"
 
 
 class IdsInUse(KvraftError):
@@ -158,18 +159,15 @@ def check_adjacent(files: PosixFiles, paths: Paths) -> None:
 def find_mount(files: PosixFiles, path: str) -> tuple[str, str]:
     """Return the mount point and file system type of a path; empty if they are not reported."""
     try:
-        lines = files.read(_MOUNTINFO).decode("utf-8", "replace").splitlines()
+        mounts = parse_mounts(files.read(_MOUNTINFO))
     except OSError:
         return "", ""
     wanted = files.real_path(path)
     found, kind = "", ""
-    for line in lines:
-        # 36 35 98:0 /root /mount/point rw,noatime master:1 - ext4 /dev/sda1 rw; proc(5)
-        front, _dash, back = line.partition(" - ")
-        point = front.split()[4].replace("\\040", " ")
+    for point, _options, file_system in mounts:
         inside = point == "/" or wanted == point or wanted.startswith(point + "/")
         if inside and len(point) >= len(found):
-            found, kind = point, back.split()[0]
+            found, kind = point, file_system
     return found, kind
 
 

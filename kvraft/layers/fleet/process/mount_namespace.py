@@ -14,12 +14,12 @@ import contextlib
 import ctypes
 import errno
 import os
-import re
 from collections.abc import Iterable, Mapping
 from typing import Final
 
 from kvraft.layers.fleet.process.plan import Mount, MountKind
 from kvraft.layers.fleet.process.processes import LIBC, kernel_error
+from kvraft.lib.system.mounts import read_mounts
 
 CLONE_NEWNS: Final = 0x20000
 MS_RDONLY, MS_NOSUID, MS_NODEV, MS_NOEXEC, MS_REMOUNT = 1, 2, 4, 8, 32  # of mount(2)
@@ -44,7 +44,6 @@ _DEVICE_LINKS: Final = {
     "stderr": "/proc/self/fd/2",
     "ptmx": "pts/ptmx",
 }
-_OCTAL_ESCAPE: Final = re.compile(r"\\([0-7]{3})")
 
 
 def unshare_mounts() -> None:
@@ -135,13 +134,12 @@ def _make_private_dev(path: str) -> None:
 
 def mount_points() -> dict[str, int]:
     """Return all mount points, each with the flags of its topmost mount."""
-    with open("/proc/self/mountinfo", encoding="utf-8", errors="surrogateescape") as file:
-        fields = [line.split() for line in file]
+    # `_mount` encodes paths as UTF-8, whatever the locale is.
     return {
-        _OCTAL_ESCAPE.sub(lambda found: chr(int(found[1], 8)), line[4]): sum(
-            _OPTION_FLAGS.get(option, 0) for option in line[5].split(",")
+        os.fsencode(mount.point).decode("utf-8", "surrogateescape"): sum(
+            _OPTION_FLAGS.get(option, 0) for option in mount.options
         )
-        for line in fields
+        for mount in read_mounts()
     }
 
 
