@@ -202,7 +202,8 @@ class LockBase:
                 with naming_grant(self._operations, self.directory):
                     return await self._contender.acquire(wait=wait)
             except (DidNotHappen, OutcomeUnknown, ReadFailed) as error:
-                if not wait:
+                # A stopped embedded node may be restarted, but a removed one cannot.
+                if not wait or getattr(error, "_is_permanent", False):
                     raise
                 self._last_error = str(error)
             if now_s() >= warn_at_s:

@@ -37,6 +37,11 @@ class NodeStopped(DidNotHappen):
 class NodeFailed(NodeStopped):
     """The node has stopped because of a fatal error; `__cause__` is that error."""
 
+    @property
+    def _is_permanent(self) -> bool:
+        """Whether the node can never be started again, so that a lock must not wait for it."""
+        return isinstance(self.__cause__, NodeRemoved)
+
 
 class BarrierTimeout(ReadFailed, TimeoutError):
     """The node could not confirm in time that its state is up to date."""

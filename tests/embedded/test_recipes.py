@@ -8,6 +8,7 @@ import pytest
 
 import kvraft
 from kvraft.client.errors import LockLost
+from kvraft.embedded.errors import NodeFailed
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(60)]
 
@@ -49,6 +50,25 @@ async def test_lock_is_lost_when_its_node_is_killed() -> None:
             await hold()
         async with asyncio.timeout(20):
             await cluster.nodes[1].lock("work").acquire()
+
+
+@pytest.mark.asyncio(loop_factories=["virtual"])
+async def test_waiter_survives_a_restart_of_its_node_but_not_a_removal() -> None:
+    async with kvraft.Cluster(3, sockets=False) as cluster:
+        holder, restarted, removed = cluster.nodes
+        async with holder.lock("work"):
+            surviving = asyncio.create_task(restarted.lock("work").acquire())
+            await holder.wait("/_locks/work", recursive=True)
+            failing = asyncio.create_task(removed.lock("work").acquire())
+            await restarted.stop()
+            await asyncio.sleep(1)
+            await restarted.start()
+            await cluster.wait_ready()
+            await asyncio.sleep(6)  # a removal needs a quorum that has been connected for a while
+            await removed.leave()
+            with pytest.raises(NodeFailed, match="removed"):
+                await asyncio.wait_for(failing, 20)
+        await (await surviving).release()
 
 
 async def test_election_and_lease_work_on_a_node() -> None:
