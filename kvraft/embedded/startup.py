@@ -272,7 +272,7 @@ class NodeStarter:
                 raise Locked(
                     f"{server.data_dir}: another process uses this data directory, or another node "
                     "in this one; stop it first, or use another data_dir. In a web server, run a "
-                    "single worker"
+                    "single worker, and turn off Flask's reloader (--no-reload)"
                 ) from None
             raise
         return running
