@@ -271,6 +271,8 @@ class Cluster(Generic[M]):
         async with asyncio.timeout(timeout_s):
             while not self._is_ready():  # noqa: ASYNC110 - see Node.wait_ready
                 await asyncio.sleep(_POLL_S)
+        for node in self.nodes:
+            node._resume_held_watches()
 
     def _is_ready(self) -> bool:
         reject_fork(self._parent_pid)

@@ -50,6 +50,7 @@ class DirectKeys(KeyMethods):
 
     def __init__(self) -> None:
         self.watches: set[NodeWatch] = set()  # notified when the node stops
+        self.held_watches: set[NodeWatch] = set()  # begin once the member has caught up
         # In a child that was forked while the node was active, this is the parent's PID. Otherwise
         # it is 0.
         self._parent_pid = 0
@@ -132,7 +133,7 @@ class DirectKeys(KeyMethods):
 
         Returns an asynchronous iterator of WatchEvent and Resync that is also a context manager,
         like `Client.watch`. It raises NodeStopped while the node is stopped, and resumes at the
-        same index after a restart.
+        same index after a restart. A new watch begins once the node has caught up after its start.
         """
         return NodeWatch(self, key, recursive=recursive, after_index=after_index, initial=initial)
 
@@ -163,6 +164,13 @@ class DirectKeys(KeyMethods):
             self._member_on_this_loop().client_port.startup.hold(waiting.resume, waiting)
             await waiting.done
             _ = self.running_member  # raises if the member has stopped meanwhile
+        self._resume_held_watches()
+
+    def _resume_held_watches(self) -> None:
+        """Begin them before the startup queue does, or they could miss the caller's next write."""
+        if self.held_watches and asyncio.get_running_loop() is self._loop:
+            for watch in list(self.held_watches):
+                watch.resume()
 
     async def _read_barrier(self) -> None:
         """Wait until everything that was written before is applied here. Raises ReadFailed."""
@@ -172,6 +180,7 @@ class DirectKeys(KeyMethods):
         problem = await self._wait_for(done, deliver)
         if problem is not None:
             raise ReadFailed(problem.cause)
+        self._resume_held_watches()
 
 
 class _StartupWaiter:

@@ -37,6 +37,7 @@ from kvraft.embedded.errors import (
     yields_before_retry,
 )
 from kvraft.embedded.keys import DirectKeys, set_result_if_pending
+from kvraft.embedded.machine_context import BoundMachine, bind_context
 from kvraft.embedded.machines import (
     ApplyErrorLog,
     create_machine,
@@ -136,7 +137,7 @@ class Node(DirectKeys, Generic[M]):
             snapshot_count: The number of log entries between two snapshots.
             state_machine: The application's replicated state, a `Machine` that `submit` changes.
                 Pass a factory if the node will be started more than once. Its methods must not be
-                `async`.
+                `async`. They see the context variables of the call of `start`.
             network: Connects the members of one process in memory; `Cluster` sets it.
             clock: The clock for TTLs; tests may advance it (`kvraft.lib.clock.ShiftedClock`).
             ui: "read" or "edit" serves the web UI at `client_url`.
@@ -197,7 +198,11 @@ class Node(DirectKeys, Generic[M]):
         await self.stop()
 
     async def start(self) -> None:
-        """Start the node. A single node serves on return; for others see `wait_ready`.
+        """Start the node.
+
+        A node without a `peer_url` or `network` serves on return. Any other node may still be
+        replaying its log. Key operations and watches wait for that, but properties such as
+        `etcd_index` and `state_machine` do not: call `wait_ready` first.
 
         With `join`, a node without data returns once the cluster has added it. If that start fails
         or is cancelled, or if `restore` fails before it votes, it asks the cluster to remove it.
@@ -322,6 +327,7 @@ class Node(DirectKeys, Generic[M]):
             # The member has no event for this, and it takes a few milliseconds.
             while not self.running_member.member.is_ready():  # noqa: ASYNC110
                 await asyncio.sleep(_POLL_S)
+        self._resume_held_watches()
 
     def pause(self) -> None:
         """Stall like a process after SIGSTOP; for tests."""
@@ -385,7 +391,7 @@ class Node(DirectKeys, Generic[M]):
             self._running_member = self._stopping = self._sockets = None
 
     def _notify_watches(self) -> None:
-        for watch in list(self.watches):
+        for watch in self.watches | self.held_watches:
             watch.on_node_stopped()
 
     @property
@@ -409,14 +415,14 @@ class Node(DirectKeys, Generic[M]):
         if machine is None:
             return None
         if is_factory(machine):
-            return create_machine(cast("MakeMachine", machine))
-        if self._machine_used:
+            machine = create_machine(cast("MakeMachine", machine))
+        elif self._machine_used:
             raise StartFailed(
                 "state_machine: cannot reuse this instance after a restart; pass a "
                 "function that creates a new one"
             )
         self._machine_used = True
-        return cast("Machine", machine)
+        return cast("Machine", bind_context(cast("Machine", machine)))
 
     # --- status -------------------------------------------------------------------------
 
@@ -487,7 +493,8 @@ class Node(DirectKeys, Generic[M]):
 
         It may be stale, even on the leader: call `read_barrier` first.
         """
-        return cast("M", self._readable_member.config.machine)
+        bound = cast("BoundMachine | None", self._readable_member.config.machine)
+        return cast("M", None if bound is None else bound.machine)
 
     # --- the cluster ----------------------------------------------------------------------
 

@@ -5,7 +5,8 @@ and the watch reads the rest from the store's history. If the history has been c
 reads the current state and yields a `Resync`. So no event is lost silently.
 
 Invariants: `_seen_index` is the index up to which everything has been yielded; an event is taken
-from the watcher only when it is yielded.
+from the watcher only when it is yielded. A watch takes its start index only from a member that has
+caught up, because the replay of the log would look like new events.
 """
 
 from __future__ import annotations
@@ -21,10 +22,12 @@ from kvraft.core.store.errors import ErrorKind, StoreError
 from kvraft.core.store.path import clean
 from kvraft.embedded.errors import NodeStopped, yields_before_retry
 from kvraft.embedded.values import decode_text, watch_event
+from kvraft.server.api.keys import START_POLL_MS
 
 if TYPE_CHECKING:
     from kvraft.core.store.watch import Watcher
     from kvraft.embedded.keys import DirectKeys
+    from kvraft.server.api.errors import ErrorCode
     from kvraft.server.running_member import RunningMember
 
 
@@ -74,8 +77,13 @@ class NodeWatch:
 
     @yields_before_retry
     async def __aenter__(self) -> Self:
-        if not self._has_start_index and not self._resync_reason and not self._closed:
-            self._begin()
+        try:
+            while not self._has_start_index and not self._resync_reason and not self._closed:
+                await self._begin()
+        except BaseException:
+            # `__aexit__` is not called if `__aenter__` raises.
+            self._unregister()
+            raise
         return self
 
     async def __aexit__(self, *error: object) -> None:
@@ -97,7 +105,9 @@ class NodeWatch:
             event = self._pending_event()
             if event is not None:
                 return event
-            if self._watcher is None:
+            if not self._has_start_index:
+                await self._begin()
+            elif self._watcher is None:
                 self._register()
             else:
                 await self._wait()
@@ -111,21 +121,44 @@ class NodeWatch:
 
     def on_node_stopped(self) -> None:
         """Wake the reader; events that the stopped node had applied are still yielded."""
+        self._node.held_watches.discard(self)
         self._wake()
+
+    def resume(self) -> None:
+        """Begin a held watch if the member has caught up, even if no reader is waiting."""
+        if self in self._node.held_watches:
+            self._node.held_watches.remove(self)
+            self._begin_or_hold()
+            self._wake()
+
+    def on_error(self, code: ErrorCode, cause: bytes, index: int) -> None:
+        """Retry after a rejection by the startup queue, because a watch has no timeout."""
+        if self in self._node.held_watches:
+            asyncio.get_running_loop().call_later(START_POLL_MS / 1000, self.resume)
 
     # --- internals ----------------------------------------------------------------------
 
-    def _begin(self) -> None:
-        """Start the watch at the store's current index."""
-        self._seen_index = self._node.running_member.member.store.index
-        self._has_start_index = True
-        self._register()
+    async def _begin(self) -> None:
+        """Begin the watch, or wait for a reason to try again. Raises NodeStopped."""
+        if self not in self._node.held_watches:
+            self._begin_or_hold()
+        if not self._has_start_index:
+            await self._wait()
+
+    def _begin_or_hold(self) -> None:
+        """Start at the store's current index, or join the requests that wait for the member."""
+        member = self._node.running_member.member
+        if member.accepting():
+            self._seen_index = member.store.index
+            self._has_start_index = True
+            self._register()
+        else:
+            startup = self._node._member_on_this_loop().client_port.startup
+            self._node.held_watches.add(self)
+            startup.hold(self.resume, self)
 
     def _register(self) -> None:
         """Register a store watcher for the events after the last one seen. Raises NodeStopped."""
-        if not self._has_start_index:
-            self._begin()
-            return
         running = self._node.running_member
         try:
             watcher = running.member.store.watch(
@@ -194,6 +227,7 @@ class NodeWatch:
         return Resync(tree, index, reason)
 
     def _unregister(self) -> None:
+        self._node.held_watches.discard(self)
         watcher, running = self._watcher, self._running_member
         if watcher is not None and running is not None:
             watcher.owner = None

@@ -1,0 +1,79 @@
+"""Runs a state machine's methods with the context variables of its node's start.
+
+Otherwise they would see those of whichever callback runs them, such as the `decimal` settings of
+one submitter, and members would compute different states.
+
+Invariant: each call gets its own copy of the context. So a variable that one call sets cannot
+become state that snapshots omit, and no context is entered twice.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from contextvars import Context, copy_context
+from functools import cache
+from inspect import isgenerator, isgeneratorfunction
+
+from kvraft.core.store.machine import Machine, declares_copy
+
+
+class BoundMachine:
+    """A state machine with a context. It preserves what `core.store.machine` inspects."""
+
+    def __init__(self, machine: Machine) -> None:
+        self.machine = machine
+        self.kvraft_snapshot_is_copy = declares_copy(machine)
+        self._context = copy_context()
+
+    def apply(self, command: bytes, index: int) -> object:
+        return self._context.copy().run(self.machine.apply, command, index)
+
+    def restore(self, parts: Iterable[bytes]) -> object:
+        restore: Callable[[Iterable[bytes]], object] = self.machine.restore
+        result = self._context.copy().run(restore, parts)
+        # `restore_state` rejects a new state machine, which it recognizes by its class.
+        if type(result) is type(self.machine) and result is not self.machine:
+            return bind_context(result)
+        return result
+
+    def digest(self) -> object:
+        method = getattr(self.machine, "digest", None)
+        return self._context.copy().run(method) if callable(method) else None
+
+    @property
+    def snapshot(self) -> Callable[[], Iterable[bytes] | bytes]:
+        """A generator function if the machine's is one, because snapshots then share a call."""
+        return self._yield_parts if isgeneratorfunction(self.machine.snapshot) else self._parts
+
+    def _yield_parts(self) -> Iterator[bytes]:
+        yield from self._parts()
+
+    def _parts(self) -> Iterable[bytes]:
+        context = self._context.copy()
+        state = context.run(self.machine.snapshot)
+        if isinstance(state, bytes | bytearray | memoryview):
+            return (state,)
+        return _iterate_in(context, context.run(lambda: iter(state)))
+
+
+def bind_context(machine: Machine) -> BoundMachine:
+    """Bind a state machine to the current values of the context variables."""
+    return _class_named(type(machine).__name__)(machine)
+
+
+@cache
+def _class_named(name: str) -> type[BoundMachine]:
+    """Errors and warnings name the machine's class, which must be the application's."""
+    return type(name, (BoundMachine,), {})
+
+
+def _iterate_in(context: Context, parts: Iterator[bytes]) -> Iterator[bytes]:
+    try:
+        while True:
+            yield context.run(next, parts)
+    except StopIteration:
+        return
+    finally:
+        # An abandoned generator still runs its `finally` and `with` blocks.
+        if isgenerator(parts):
+            context.run(parts.close)
