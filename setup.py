@@ -65,6 +65,7 @@ PLAIN: Final = {
     "kvraft/core/replica/membership.py",
     "kvraft/core/store/repack.py",
 }
+BROKEN_MYPY: Final = "2.5.0"
 # Enough for the cores of most machines; each bundle takes 0.25 GB of memory to compile.
 BUNDLES: Final = 8
 # Packages that are missing at build time are typed as Any; the tests run the full type check.
@@ -98,8 +99,15 @@ def extensions(place: str) -> list[Extension]:
         return []
     if find_spec("mypyc") is None:
         sys.exit(f"cannot compile kvraft: mypy is missing; first run `pip install {compiler()}`")
+    from mypy.version import __version__ as mypy_version
     from mypyc.build import mypycify
 
+    # With --no-build-isolation, pip does not install the pinned version.
+    if mypy_version == BROKEN_MYPY:
+        sys.exit(
+            f"cannot compile kvraft: code compiled by mypy {BROKEN_MYPY} crashes at run time; first"
+            f" run `pip install {compiler()}`"
+        )
     made = mypycify(
         [*FLAGS, *compiled_paths()],
         opt_level="1",
@@ -120,7 +128,7 @@ def extensions(place: str) -> list[Extension]:
 
 
 def compiler() -> str:
-    """Return the tested mypy version: code compiled by mypy 2.5.0 crashes at run time."""
+    """Return the tested mypy version, as a requirement."""
     pinned = Path(__file__).with_name("constraints.txt").read_text("utf-8")
     return next(line for line in pinned.splitlines() if line.startswith("mypy=="))
 

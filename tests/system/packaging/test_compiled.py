@@ -87,6 +87,15 @@ def test_a_compiled_build_fails_without_mypy(monkeypatch: pytest.MonkeyPatch) ->
         runpy.run_path(str(ROOT / "setup.py"))
 
 
+@pytest.mark.ci
+def test_a_compiled_build_rejects_a_broken_mypy(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("KVRAFT_COMPILED", "1")
+    monkeypatch.setattr("mypy.version.__version__", "2.5.0")
+    monkeypatch.setattr("sys.argv", ["setup.py", "bdist_wheel"])
+    with pytest.raises(SystemExit, match=r"mypy 2\.5\.0 crashes.*pip install mypy=="):
+        runpy.run_path(str(ROOT / "setup.py"))
+
+
 def test_compiled_suite_includes_the_tests_of_compiled_modules() -> None:
     names = suite()
     assert [name for name in names if not (ROOT / name).is_file()] == []
