@@ -18,6 +18,7 @@ from jepsen_like.environment import download_environment
 
 ROOT: Final = Path(__file__).parents[3]
 MIRROR: Final = "http://deb.debian.org/debian"
+_ARCHIVE: Final = "http://archive.debian.org/debian"
 SUITES: Final = {11: "bullseye", 12: "bookworm", 13: "trixie"}
 # What the tests install in Debian 12, beside kvraft.
 _CACHED: Final = ("python3", "iptables", "curl", "etcd-server", "etcd-client")
@@ -59,7 +60,15 @@ def unpacked(release: int = 12) -> Path:
 
 
 def _unpack(base: Path, release: int) -> None:
-    _run("debootstrap", "--variant=minbase", _INCLUDED, SUITES[release], base, MIRROR)
+    command = ("debootstrap", "--variant=minbase", _INCLUDED, SUITES[release], base)
+    try:
+        _run(*command, MIRROR)
+    except AssertionError:
+        if release > 11:
+            raise
+        # Some time after its support has ended, a release remains only in the archive.
+        shutil.rmtree(base, ignore_errors=True)
+        _run(*command, _ARCHIVE)
     shutil.copy("/etc/resolv.conf", base / "etc" / "resolv.conf")
     if release == 12:
         _run("chroot", base, "apt-get", "install", "--yes", "--download-only", *_CACHED)
