@@ -111,6 +111,11 @@ class Session:
         # A 404 response that is not JSON then counts as a failure of its endpoint.
         self._may_not_be_etcd = False
 
+    @property
+    def pinned_endpoint(self) -> Url:
+        """The endpoint that the next request tries first: the last one that worked."""
+        return self.endpoints[self._pinned_index]
+
     def clone(self) -> Session:
         """Copy the session with its own connections, for another thread."""
         from copy import copy
@@ -331,7 +336,10 @@ class Session:
             urls = self._fetch_peer_urls(responded=True)
         if urls := without_downgrades(self._given_endpoints, urls):
             self._fallback_endpoints = [url for url in self.endpoints if url not in urls]
-            self.endpoints = shuffled(urls)
+            # Stay with the member that has just responded. Another member may be paused, and would
+            # apply a write when it resumes, long after the retry has succeeded.
+            responsive = self.pinned_endpoint.with_path(self.pinned_endpoint.path.rstrip("/"))
+            self.endpoints = sorted(shuffled(urls), key=lambda url: url != responsive)
             self._pinned_index = 0
         self.restart_timeout()
         if self._report:

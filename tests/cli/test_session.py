@@ -224,6 +224,29 @@ def test_sync_replaces_the_given_endpoints_with_advertised_urls():
     ]
 
 
+@pytest.mark.parametrize("suffix", ["", "/"])
+@pytest.mark.parametrize("is_other_given", [False, True])
+def test_sync_stays_with_the_member_that_listed_the_members(monkeypatch, suffix, is_other_given):
+    """A paused member would apply the write after its retry, and undo a later write."""
+    monkeypatch.setattr("kvraft_cli.session.shuffled", list)
+    with Stub(lambda _: None) as other, Stub(lambda _: members([other.url], [stub.url])) as stub:
+        api = session(*[other.url] * is_other_given, stub.url + suffix)
+        api.synchronise()
+        api.request("DELETE", "/v2/keys/lock")
+    assert [request.target for request in other.seen] == ["/v2/members"] * is_other_given
+    assert [request.target for request in stub.seen] == ["/v2/members", "/v2/keys/lock"]
+
+
+def test_write_fails_over_from_the_member_that_listed_the_members():
+    routes = {"/v2/keys/a": http_response(500)}
+    with Stub(lambda _: http_response(200, "done")) as other, Stub(by_path(routes)) as stub:
+        routes["/v2/members"] = members([other.url], [stub.url])
+        api = session(stub.url)
+        api.synchronise()
+        assert api.request("DELETE", "/v2/keys/a").body == b"done"
+    assert stub.seen[-1].target == "/v2/keys/a"
+
+
 def synchronised(*urls, **options):
     with pytest.raises(Failure) as caught:
         session(*urls, **options).synchronise()
