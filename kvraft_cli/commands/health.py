@@ -1,7 +1,8 @@
 """`kvraftctl cluster-health`: checks the health of each member.
 
 The members are those that the given endpoints list. The endpoints are not synchronized first, so it
-works on a cluster of which only one endpoint is left.
+works on a cluster of which only one endpoint is left. Standard output and the exit code are those
+of etcdctl, so further findings are warnings on stderr.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from kvraft.client import options
 from kvraft.client.codec import is_healthy
 from kvraft.lib.cli.errors import (
     SERVER_ERROR,
@@ -34,6 +36,7 @@ if TYPE_CHECKING:
     from kvraft.lib.cli.flags import Flags
     from kvraft.lib.http.message import Response
     from kvraft_cli.context import Context
+    from kvraft_cli.session import Session
 
 # The timeout for the response headers of each request. Members are checked one at a time, so a hung
 # member would otherwise block the remaining checks.
@@ -44,12 +47,14 @@ _CHECK_INTERVAL_S: Final = 10
 
 def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     try:
-        found = list_members(context.session(synchronised=False), limited=False)
+        session = context.session(synchronised=False)
+        found = list_members(session, limited=False)
     except ConfigError as error:
         raise Failure(f"Error:  {error.message}\n", SERVER_ERROR) from error
     except RequestError as error:
         context.stdout.write("cluster may be unhealthy: failed to list members\n")
         raise command_failure(error) from error
+    _compare_member_lists(context, session, found)
     if not flags.boolean("forever"):
         return SUCCESS if _check_cluster(context, found) else UNHEALTHY
     end_on_interrupt()
@@ -60,11 +65,38 @@ def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
         time.sleep(_CHECK_INTERVAL_S)
 
 
+def _compare_member_lists(
+    context: Context, session: Session, members: Sequence[MemberRecord]
+) -> None:
+    """Warn of each endpoint that lists other members than the pinned endpoint did."""
+    # The default endpoints are two ports of one member, and the second is often unused.
+    if set(map(str, session.endpoints)) == set(options.DEFAULT_ENDPOINTS.split(",")):
+        return
+    source = session.pinned_endpoint
+    for endpoint in sorted(set(session.endpoints) - {source}, key=str):
+        with suppress(RequestError):
+            # Names and URLs count too: clusters that began with the same settings have equal IDs.
+            if set(list_members(session.only(endpoint))) != set(members):
+                context.warn(
+                    f"{endpoint._replace(user=None)} lists other members than "
+                    f"{source._replace(user=None)}, so they may be separate clusters; compare "
+                    "`kvraftctl --no-sync --endpoints URL member list` for both"
+                )
+
+
 def _check_cluster(context: Context, members: Sequence[MemberRecord]) -> bool:
     """Check all members; one healthy member makes a healthy cluster."""
     healthy = [_check_member(context, member) for member in members]
     any_healthy = any(healthy)
     context.stdout.write(f"cluster is {'healthy' if any_healthy else 'unhealthy'}\n")
+    if any_healthy and not all(healthy) and context.stderr.isatty():
+        # Unlike `context.warn`, this repeats the warning in each round of --forever.
+        context.stdout.flush()
+        context.stderr.write(
+            f"warning: not all members are healthy ({sum(healthy)} of {len(members)}); "
+            "if you stop or restart a healthy member now, the cluster may lose its quorum\n"
+        )
+        context.stderr.flush()
     return any_healthy
 
 

@@ -8,7 +8,7 @@ from tests.cli.conftest import Ran, kvraftctl
 from tests.support.scripted import Stub, by_path, http_response
 
 
-def health(*bodies):
+def health(*bodies, terminal=False):
     """Check members that respond with these bodies; return the result and the members' URLs.
 
     An empty body closes the connection. One server plays all members, each under its own path.
@@ -23,7 +23,7 @@ def health(*bodies):
 
     with Stub(respond) as stub:
         urls = [f"{stub.url}/{number}" for number in range(len(bodies))]
-        return kvraftctl("--endpoints", stub.url, "cluster-health"), urls
+        return kvraftctl("--endpoints", stub.url, "cluster-health", terminal=terminal), urls
 
 
 @pytest.mark.parametrize(
@@ -106,3 +106,43 @@ def test_missing_ca_file_exits_with_4():
     ran = kvraftctl("--ca-file", "/none/ca", "cluster-health")
     assert (ran.code, ran.out) == (4, "")
     assert ran.err == "Error:  open /none/ca: no such file or directory\n"
+
+
+def test_terminal_gets_a_warning_if_only_some_members_are_healthy():
+    well, ill = '{"health":true}', '{"health":false}'
+    for third in (ill, ""):
+        ran, _ = health(well, well, third, terminal=True)
+        assert (ran.code, ran.out.splitlines()[-1]) == (0, "cluster is healthy")
+        assert ran.err.startswith("warning: not all members are healthy (2 of 3);")
+    for body in (well, ill):
+        assert health(body, body, terminal=True)[0].err == ""
+
+
+@pytest.fixture
+def stores(monkeypatch):
+    """The endpoints `/a` and `/b` are separate clusters with equal IDs; `/proxy` leads to `/a`."""
+    monkeypatch.setattr("kvraft_cli.session.shuffled", list)
+    routes = {"/a/health": http_response(200, {"health": True})}
+    with Stub(lambda request: routes.get(request.target)) as stub:
+        for endpoint, member in (("a", "a"), ("proxy", "a"), ("b", "b")):
+            listed = [{"id": "1", "clientURLs": [f"{stub.url}/{member}"]}]
+            routes[f"/{endpoint}/v2/members"] = http_response(200, {"members": listed})
+        yield stub
+
+
+def test_only_an_endpoint_that_lists_other_members_causes_a_warning(stores):
+    url = stores.url
+    alone = kvraftctl("--endpoints", f"{url}/a", "cluster-health")
+    endpoints = f"{url}/down,{url}/a,{url}/proxy"
+    assert kvraftctl("--endpoints", endpoints, "cluster-health") == alone
+    ran = kvraftctl("--endpoints", f"{endpoints},{url}/b", "cluster-health")
+    assert (ran.code, ran.out) == (0, alone.out)
+    (warning,) = ran.err.splitlines()
+    assert warning.startswith(f"warning: {url}/b lists other members than {url}/a,")
+
+
+def test_default_endpoints_get_no_further_request(stores, monkeypatch):
+    defaults = f"{stores.url}/a,{stores.url}/down"
+    monkeypatch.setattr("kvraft.client.options.DEFAULT_ENDPOINTS", defaults)
+    assert kvraftctl("cluster-health").code == 0
+    assert [request.target for request in stores.seen] == ["/a/v2/members", "/a/health"]
