@@ -19,6 +19,7 @@ Invariants:
   - A member exists once its first segment does; that file holds its whole initial state, so a
     crash during creation leaves either a member or none.
   - A directory that is marked incomplete and has no log is never mistaken for an empty one.
+    Nor is the directory of a member that has been started, if its log is missing.
   - A start never appends to a file that an earlier process wrote: the valid part of the last
     segment is copied, synced and renamed over it. After a failed sync the old file may be
     readable from the page cache and yet not be on the disk.
@@ -256,9 +257,15 @@ class Storage:
             for name in _list_dir(files, paths.snap)
             if name.endswith((snapshots.SUFFIX, snapshots.SUFFIX + BROKEN_SUFFIX))
         ]
+        # A member may not have a snapshot yet. A start is recorded only once the log is durable, so
+        # an interrupted bootstrap or join leaves no such record.
+        if not restoring and _STARTS_NAME in _list_dir(files, paths.member):
+            rest.append(paths.starts)
         if rest:
             reason = f"the log is missing, but {rest[0]} shows that the directory held a member"
-            remedy = f"if the member has a --wal-dir, specify it; {advice.DAMAGED}"
+            remedy = (
+                f"if the member has a --wal-dir, specify it and mount its disk; {advice.DAMAGED}"
+            )
             raise Corrupt(paths.wal, 0, reason, remedy.replace(advice.DATA_DIR, paths.data))
         return False
 

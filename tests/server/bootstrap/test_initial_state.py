@@ -158,6 +158,31 @@ async def test_failed_startup_releases_the_data_directory_lock(tmp_path):
     await _open(_settings(tmp_path))
 
 
+@pytest.mark.parametrize("keeps_flag", [True, False])
+async def test_member_without_a_snapshot_refuses_to_start_without_its_log(tmp_path, keeps_flag):
+    wal = tmp_path / "wal"
+    settings = _settings(tmp_path, "--wal-dir", str(wal))
+    await _open(settings)
+    disk = wal.rename(tmp_path / "unmounted")
+    (text,) = await _startup_errors(settings if keeps_flag else _settings(tmp_path))
+    assert "the log is missing" in text
+    assert not wal.exists()
+    disk.rename(wal)
+    assert not (await _open(settings)).initial_member_ids
+
+
+async def test_first_start_can_be_repeated_after_an_interruption_before_its_log(tmp_path):
+    class Interrupted(PosixFiles):
+        def rename(self, *_):
+            raise InterruptedError
+
+    settings = _settings(tmp_path, "--wal-dir", str(tmp_path / "wal"))
+    with pytest.raises(StartRefused):
+        await open_member(settings, no_context, Interrupted())
+    assert (tmp_path / "data/member/lock").exists()
+    assert (await _open(settings)).initial_member_ids
+
+
 def _disk_with_snapshots():
     """Two snapshots, without the log before them."""
     disk = FakeDisk()
