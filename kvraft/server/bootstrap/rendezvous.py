@@ -73,7 +73,8 @@ QUIET_S: Final = 3
 _ADVICE: Final = (
     "this member has no data; it joins once the cluster has a quorum, or bootstraps once all"
     " initial members report that they have no data. Start the missing members. If a majority has"
-    " lost its data, restart the member with the newest data once with --force-new-cluster"
+    " lost its data, stop the member with the newest data, run kvraft force-new-cluster on its data"
+    " directory, and start it again"
 )
 
 _log = logger("etcdserver")

@@ -100,7 +100,7 @@ def test_suggested_force_new_cluster_recovers_from_a_lost_majority(new_cluster: 
     survivor.kill()
     for member in lost:
         member.start()
-        wait_for_log(member, "once with --force-new-cluster")
+        wait_for_log(member, "run kvraft force-new-cluster")
     start(survivor, "--force-new-cluster")
     wait_until_all_vote(cluster)
     assert [value_of(member, "k") for member in lost] == ["kept", "kept"]

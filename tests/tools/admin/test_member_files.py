@@ -1,7 +1,7 @@
 """`restore --env-file` and `--replace`, the owner of new files, and `force-new-cluster`."""
 
 import os
-from contextlib import closing
+from contextlib import closing, contextmanager
 from shutil import copytree, rmtree
 
 import pytest
@@ -11,7 +11,6 @@ from kvraft.core.storage.datadir import next_start
 from kvraft.core.store.request import Op
 from kvraft.server.bootstrap.force_new_cluster import is_leftover
 from kvraft.server.bootstrap.initial_state import load_data
-from kvraft.tools.admin.new_cluster import verify_backup
 from tests.server import directories
 from tests.support.admin import THREE, URLS
 from tests.tools.admin.recorded import RecordedCluster
@@ -62,11 +61,8 @@ def test_replace_changes_nothing_if_it_must_refuse(restore, member, tmp_path):
     assert [directories.contents(tmp_path / name) for name in ("data", "wal")] == before
 
 
-@pytest.mark.parametrize("renames", range(4))
-def test_interrupted_replace_is_rejected_until_it_is_repeated(
-    restore, run, member, monkeypatch, renames
-):
-    restore()
+@contextmanager
+def interrupted_after(renames):
     rename, left = PosixFiles.rename, iter(range(renames))
 
     def rename_or_stop(*arguments):
@@ -74,11 +70,43 @@ def test_interrupted_replace_is_rejected_until_it_is_repeated(
             raise KeyboardInterrupt
         rename(*arguments)
 
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(PosixFiles, "rename", rename_or_stop)
+        yield
+
+
+@pytest.mark.parametrize("renames", range(5))
+def test_repeated_replace_with_a_linked_wal_keeps_all_old_files(restore, run, tmp_path, renames):
+    data, wal = tmp_path / "data", tmp_path / "data/member/wal"
+    words = ("restore", tmp_path / "b", "--data-dir", data, "--replace", "--initial-cluster-token")
+    run(*words, "old")
+    next_start(PosixFiles(), str(data), 1)
+    old = {path.read_bytes() for path in data.glob("member/*/*")}
+    assert len(old) == 2  # the snapshot and the log
+    wal.symlink_to(wal.rename(tmp_path / "ssd"))
+    with interrupted_after(renames):
+        assert run(*words, "new").code == 1
+    assert (run(*words, "new").code, run("verify", data).code, wal.is_symlink()) == (0, 0, True)
+    kept = [*data.glob("replaced-*/member/snap/*"), *wal.glob("replaced-*/*")]
+    assert old <= {path.read_bytes() for path in kept}
+
+
+@pytest.mark.parametrize("words", [(), ("--replace",)])
+def test_member_without_log_and_snapshot_can_be_restored(restore, run, member, tmp_path, words):
+    directories.make(tmp_path / "data")
+    next_start(PosixFiles(), member[0], 1)
+    rmtree(tmp_path / "data/member/wal")
+    assert restore(*words).code == 0
+    assert run("verify", member[0], "--wal-dir", member[1]).code == 0
+
+
+@pytest.mark.parametrize("renames", range(4))
+def test_interrupted_replace_is_rejected_until_it_is_repeated(restore, run, member, renames):
+    restore()
     words = ("--replace", "--initial-cluster-token", "new")
     verify = ("verify", member[0], "--wal-dir", member[1])
     old = run(*verify).out
-    with monkeypatch.context() as patch:
-        patch.setattr(PosixFiles, "rename", rename_or_stop)
+    with interrupted_after(renames):
         assert restore(*words).code == 1
     between = run(*verify)
     assert between.code == 1 or between.out == old
@@ -115,13 +143,16 @@ def test_files_that_root_creates_belong_to_the_member(restore, run, tmp_path, mo
     assert {(path.stat().st_ino, 2379) for path in created} <= given
 
 
-def test_force_new_cluster_removes_the_other_members_once(
-    restore, run, member, tmp_path, monkeypatch
-):
-    async def no_leader(*_, **__):
+@pytest.fixture
+def others_stopped(monkeypatch):
+    async def no_responses(*_, **__):
         return []
 
-    monkeypatch.setattr("kvraft.server.bootstrap.force_new_cluster.probe_members", no_leader)
+    monkeypatch.setattr("kvraft.server.bootstrap.force_new_cluster.probe_members", no_responses)
+
+
+@pytest.mark.usefixtures("others_stopped")
+def test_force_new_cluster_removes_the_other_members_once(restore, run, member, tmp_path):
     force = ("force-new-cluster", "--env-file", tmp_path / "env")
     assert "there is no log" in run(*force).err
     restore("--initial-cluster", THREE.replace("a=", "a\x1bc="))
@@ -135,23 +166,51 @@ def test_force_new_cluster_removes_the_other_members_once(
     assert "keys 1 " in " ".join(run("verify", member[0], "--wal-dir", member[1]).out.split())
 
 
-def test_backup_of_a_forced_copy_includes_the_end_of_the_log(run, tmp_path, monkeypatch):
-    async def all_stopped(*_, **__):
-        return []
+@pytest.mark.usefixtures("others_stopped")
+@pytest.mark.parametrize(
+    ("data_variable", "log", "in_file"),
+    [
+        ("data", "copy/member/wal", False),
+        ("data", "copied-wal", False),
+        ("copy", "copy/member/wal", False),
+        ("", "copy/member/wal", False),
+        ("", "copy/member/wal", True),
+    ],
+)
+def test_forcing_a_copy_never_changes_the_log_of_the_original(
+    restore, run, tmp_path, monkeypatch, data_variable, log, in_file
+):
+    restore()
+    monkeypatch.chdir(tmp_path)
+    copytree("data", "copy")
+    copytree("wal", log)
+    force = ["force-new-cluster", "--data-dir", "copy"]
+    monkeypatch.setenv("ETCD_DATA_DIR", data_variable)
+    if in_file:
+        (tmp_path / "env").write_text(f"ETCD_WAL_DIR={tmp_path}/wal\n")
+        force += ["--env-file", "env"]
+    else:
+        monkeypatch.setenv("ETCD_WAL_DIR", f"{tmp_path}/wal")
+    before = directories.contents(tmp_path / "wal")
+    result = run(*force)
+    assert (result.code, "with --wal-dir" in result.err) == (2, True)
+    assert run(*force, "--wal-dir", log).out.count("removed member") == 2
+    assert directories.contents(tmp_path / "wal") == before
 
-    def saved_keys(directory):
-        assert run("backup", "--data-dir", directory, "--out", tmp_path / "b").code == 0
-        return verify_backup(PosixFiles(), str(tmp_path / "b")).summary.keys
 
-    monkeypatch.setattr("kvraft.server.bootstrap.force_new_cluster.probe_members", all_stopped)
-    with closing(RecordedCluster(tmp_path / "data", 3)) as cluster:
-        cluster.v2(Op.SET, b"/committed")
-        cluster.isolate(1)
-        cluster.v2(Op.SET, b"/last")
-    copy = copytree(cluster.path, tmp_path / "copy")
-    monkeypatch.setenv("ETCD_WAL_DIR", f"{cluster.path}/member/wal")
-    assert run("force-new-cluster", "--data-dir", copy, "--wal-dir", copy / "member/wal").code == 0
-    assert (saved_keys(cluster.path), saved_keys(copy)) == (1, 2)
+@pytest.mark.usefixtures("others_stopped")
+@pytest.mark.parametrize("data_variable", ["", "./data/"])
+@pytest.mark.parametrize("is_linked", [False, True])
+def test_forcing_the_original_uses_its_wal_variable(
+    restore, run, member, tmp_path, monkeypatch, data_variable, is_linked
+):
+    restore()
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("ETCD_DATA_DIR", data_variable)
+    monkeypatch.setenv("ETCD_WAL_DIR", member[1])
+    if is_linked:
+        (tmp_path / "data/member/wal").symlink_to(member[1])
+    assert run("force-new-cluster", "--data-dir", member[0]).out.count("removed member") == 2
 
 
 @pytest.mark.parametrize("command", [("restore", "b"), ("force-new-cluster",)])
