@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import io
+import re
 
 from kvraft.core.storage import PosixFiles, datadir_status
 from kvraft.core.store.store import Store
@@ -21,6 +22,11 @@ def store_of(path):
     return Store.restore(
         datadir_status.read_snapshot(files, str(path), found.identity, found.snapshot)
     )
+
+
+def row(output, name):
+    """The value of the last row of this name in the output of `kvraft verify`."""
+    return re.findall(rf"^  {name}  +(.*)", output, re.MULTILINE)[-1]
 
 
 def flipped(data, place):

@@ -109,6 +109,19 @@ def open_directory(files: Files, data_dir: str, wal_dir: str | None) -> DataDirS
     return retry_on_corruption(partial(_open_directory, files, data_dir, wal_dir))
 
 
+def apply_uncertain_entries(state: DataDirState) -> None:
+    """Advance the replica to the end of its log, as a forced new cluster would.
+
+    The commit index on disk lags behind, so these entries may be acknowledged writes.
+    """
+    replica, last = state.replica, last_index(state.recovered)
+    replica.core.commit = last
+    while replica.applied_index < last:
+        entries = replica.core.take_committed()
+        assert entries, "uncommitted entries are never evicted"
+        replica.apply(entries)
+
+
 def write_backup(identity: Identity, replica: Replica, output: OutputFile) -> None:
     """Write the applied state of a replica as a backup file. Raises OutputError."""
     copy = OnlineBackup(identity, replica, int(time.time()))

@@ -21,6 +21,7 @@ from kvraft.core.store.store import Store
 from kvraft.lib.go.durations import parse_seconds
 from kvraft.lib.output_file import OutputError, OutputFile
 from kvraft.server.runtime.backup import (
+    apply_uncertain_entries,
     backup_directory,
     backup_info,
     open_directory,
@@ -32,7 +33,6 @@ from kvraft.tools.admin.cli import (
     CONNECTION_FLAGS,
     add_moment,
     connection_settings,
-    describe_uncommitted,
     fail,
     is_etcd_database,
     new_parser,
@@ -220,9 +220,7 @@ def _backup_online(
 def _backup_offline(flags: argparse.Namespace) -> int:
     output, report = _prepare_output(flags.out)
     if flags.until is None and flags.before is None:
-        found = open_directory(PosixFiles(), flags.data_dir, flags.wal_dir)
-        identity, replica = found.recovered.identity, found.replica
-        notes = [f"omitted {describe_uncommitted(found)}"] if found.uncertain_entries else []
+        identity, replica, notes = _latest_state(flags)
     else:
         identity, replica, notes = retry_on_corruption(partial(_state_until, flags))
     info = backup_info(identity, replica, int(time.time()))
@@ -234,6 +232,17 @@ def _backup_offline(flags: argparse.Namespace) -> int:
     for note in notes:
         report(note)
     return 0
+
+
+def _latest_state(flags: argparse.Namespace) -> tuple[Identity, Replica, list[str]]:
+    """Replay the whole log of a data directory; also return notes for the user."""
+    found = open_directory(PosixFiles(), flags.data_dir, flags.wal_dir)
+    apply_uncertain_entries(found)
+    note = (
+        f"included the last {found.uncertain_entries} of the log's entries, which may be"
+        " unacknowledged"
+    )
+    return found.recovered.identity, found.replica, [note] if found.uncertain_entries else []
 
 
 def _state_until(flags: argparse.Namespace) -> tuple[Identity, Replica, list[str]]:

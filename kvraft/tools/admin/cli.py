@@ -21,7 +21,6 @@ from kvraft.lib.files import with_read_only_advice
 from kvraft.lib.go.url import with_scheme
 from kvraft.lib.net.tls import command_context
 from kvraft.lib.quoting import without_credentials
-from kvraft.server.runtime.backup import DataDirState
 from kvraft.tools.admin.download import DownloadFailed
 from kvraft.tools.admin.entry_times import Moment, parse_moment
 
@@ -98,14 +97,6 @@ def connection_settings(
             print_error(f"warning: not logging in as {user}: ETCDCTL_PASSWORD is not set")
             user = ""
     return endpoints, user, context
-
-
-def describe_uncommitted(found: DataDirState) -> str:
-    """Return a phrase for the entries that an offline tool has left out."""
-    return (
-        f"the last {found.uncertain_entries} of the log's entries, which may be uncommitted; a "
-        "backup of the running cluster includes all committed entries"
-    )
 
 
 def is_etcd_database(path: str) -> bool:

@@ -22,11 +22,16 @@ from kvraft.errors import Corrupt, ForeignData
 from kvraft.lib.program.process import StartRefused
 from kvraft.server.bootstrap import settings as server_settings
 from kvraft.server.bootstrap.replay import StoreSummary, last_index, summarize_store
-from kvraft.server.runtime.backup import mark_incomplete, open_directory, retry_on_corruption
+from kvraft.server.runtime.backup import (
+    DataDirState,
+    apply_uncertain_entries,
+    mark_incomplete,
+    open_directory,
+    retry_on_corruption,
+)
 from kvraft.tools.admin import member_files, new_cluster, root_password
 from kvraft.tools.admin.backup_command import backup
 from kvraft.tools.admin.cli import (
-    describe_uncommitted,
     fail,
     is_etcd_database,
     new_parser,
@@ -36,7 +41,9 @@ from kvraft.tools.admin.cli import (
     read_etcd,
     run_reporting_errors,
 )
+from kvraft.tools.admin.content_hash import content_hash
 from kvraft.tools.admin.force_command import force_new_cluster
+from kvraft.tools.admin.retained_log import NoMachine
 from kvraft.tools.admin.undo_commands import log, restore_keys
 
 if TYPE_CHECKING:
@@ -54,6 +61,9 @@ summary. Nothing is modified, so the member may be running.
     kvraft verify /var/lib/kvraft --wal-dir /ssd/wal
     kvraft verify /var/lib/etcd/default
     kvraft verify snapshot.db
+
+The row "content" is a hash of the v2 and v3 keys and values that never expire. Compare it before
+and after a recovery. For a data directory it covers the whole log, as a backup of it does.
 """
 _RESTORE_HELP: Final = """\
 Create a data directory for a new cluster from a backup, a file of etcdctl snapshot save, or a data
@@ -246,6 +256,7 @@ def _verify_file(path: str) -> int:
         ("etcd index", str(verified.etcd_index)),
         ("members", _format_member_ids(info)),
         *_summary_rows(verified.summary, verified.v3),
+        ("content", content_hash(verified.store)),
     ]
     kind = "backup" if info.created_unix_s is not None else "snapshot"
     print_line(f"{kind} {path}")
@@ -284,10 +295,15 @@ def _verify_directory(path: str, wal_dir: str | None) -> int:
             *_summary_rows(summarize_store(replica.store), replica.store.v3),
         ]
     )
+    _print_table([("content", _content_of_whole_log(state))])
     for remark in found.remarks:
         print_line(f"note: {remark}")
     if state.uncertain_entries:
-        print_line(f"note: the summary excludes {describe_uncommitted(state)}")
+        print_line(
+            f"note: the summary excludes the last {state.uncertain_entries} of the log's entries,"
+            " which may be uncommitted; a backup of the running cluster includes all committed"
+            " entries"
+        )
     if not found.problems:
         print_line("no corruption found")
         return 0
@@ -298,6 +314,14 @@ def _verify_directory(path: str, wal_dir: str | None) -> int:
         f"cluster now; then run kvraftctl member remove {member}, move the contents of {path} "
         "aside, and add the member again. If it is the only member, restore the backup instead"
     )
+
+
+def _content_of_whole_log(state: DataDirState) -> str:
+    """Return the content hash that a backup of the directory would have. Advances the replica."""
+    # The remaining entries may hold an application's first command, which changes no key.
+    state.replica.store.attach(NoMachine())
+    apply_uncertain_entries(state)
+    return content_hash(state.replica.store)
 
 
 def _verify_etcd(path: str, wal_dir: str | None) -> int:
@@ -313,6 +337,7 @@ def _verify_etcd(path: str, wal_dir: str | None) -> int:
             *found.rows,
             ("etcd index", str(found.store.index)),
             *rows,
+            ("content", content_hash(found.store)),
         ]
     )
     for note in found.notes:

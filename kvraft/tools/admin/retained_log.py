@@ -45,7 +45,7 @@ class NotRetained(KvraftError):
     """A moment is outside the retained log; the message names the moments that are available."""
 
 
-class _NoMachine:
+class NoMachine:
     """Stands in for an application's state machine, whose code the tools do not have."""
 
     def __init__(self) -> None:
@@ -72,7 +72,7 @@ class RetainedLog:
     ) -> None:
         """Raises Corrupt, ForeignData or DiskFailed, as do the methods that read the log."""
         self._files, self._paths = files, Paths.of(data_dir, wal_dir)
-        self._machine = _NoMachine()
+        self._machine = NoMachine()
         self._progress = progress
         progress(f"checking {data_dir}")
         self.identity, self.last = self._read_end()

@@ -16,24 +16,25 @@ import bcrypt
 import pytest
 
 from kvraft.core.auth.model import User, stored_user, user_record, user_record_json
+from kvraft.core.raft.entry import ConfChange, ConfChangeKind, Entry, EntryKind, encode_conf_change
 from kvraft.core.replica.replica import TIMED_OUT
 from kvraft.core.storage import PosixFiles, Storage, datadir_status
 from kvraft.core.storage.backups import open_state
 from kvraft.core.store.event import Event
-from kvraft.core.store.request import Op, Request
+from kvraft.core.store.request import Op, Request, encode_request
 from kvraft.errors import Corrupt
 from kvraft.lib.program.process import StartRefused
 from kvraft.server.api.client_port import ClientPort
 from kvraft.server.bootstrap import settings
 from kvraft.server.bootstrap.initial_state import open_member
-from kvraft.server.bootstrap.replay import summarize_store
+from kvraft.server.bootstrap.replay import last_index, summarize_store
 from kvraft.server.runtime import backup
 from kvraft.tools.admin import commands as tools
 from kvraft.tools.admin import new_cluster
 from tests.server import directories
 from tests.server.inprocess import running
 from tests.server.transport.authority import Authority
-from tests.support.admin import THREE, URLS, flipped, store_of
+from tests.support.admin import THREE, URLS, flipped, row, store_of
 from tests.support.scripted import Stub, breaks, by_path, http_response, responds, sends
 from tests.support.sockets import closed_url
 
@@ -151,6 +152,37 @@ def test_verify_reports_entries_beyond_the_commit_index(run, tmp_path):
     assert shown.code == 0
     assert "the summary excludes the last 6 of the log's entries" in shown.out
     assert "committed       up to 12 of term 2" in shown.out
+    assert row(shown.out, "keys") == "5"
+
+
+def append(path, *payloads, term=2):
+    """Append uncommitted entries of term 2 to a member's log, and set its current term."""
+    storage, log = Storage.open(PosixFiles(), str(path))
+    entries = [
+        Entry(2, index, EntryKind.NORMAL, encode_request(index, payload))
+        if isinstance(payload, Request)
+        else Entry(2, index, EntryKind.CONFIG, encode_conf_change(payload))
+        for index, payload in enumerate(payloads, last_index(log) + 1)
+    ]
+    with contextlib.closing(storage):
+        storage.save(log.hard_state._replace(term=term), entries, True)
+
+
+@pytest.mark.parametrize("layout", [{"commit": 12}, {"snapshots_at": (18,)}])
+def test_raft_index_has_the_term_of_the_last_entry(run, tmp_path, layout):
+    """Operators choose a survivor by this row, and elections raise an outdated member's term."""
+    directories.make(tmp_path / "d", member_count=3, keys=10, **layout)
+    append(tmp_path / "d", term=7)
+    shown = run("verify", tmp_path / "d").out
+    assert (row(shown, "raft index"), row(shown, "term")) == ("18 of term 2", "7, voted for 1")
+
+
+def test_verify_needs_no_state_machine_for_an_uncommitted_command(run, tmp_path):
+    directories.make(tmp_path / "d", member_count=3)
+    before = row(run("verify", tmp_path / "d").out, "content")
+    append(tmp_path / "d", Request(Op.COMMAND, b"", b"command"))
+    shown = run("verify", tmp_path / "d")
+    assert (shown.code, row(shown.out, "content")) == (0, before)
 
 
 def test_verify_rejects_missing_and_unrelated_files(run, tmp_path):
@@ -188,11 +220,27 @@ def test_offline_backup_is_complete_and_leaves_the_source_unchanged(run, tmp_pat
     ]
 
 
-def test_offline_backup_omits_entries_beyond_the_commit_index(run, tmp_path):
-    directories.make(tmp_path / "d", member_count=3, keys=10, commit=12)
-    saved = run("backup", "--data-dir", tmp_path / "d", "--out", tmp_path / "x")
-    assert "omitted the last 6" in saved.out
-    assert new_cluster.verify_backup(PosixFiles(), str(tmp_path / "x")).info.meta.index == 12
+@pytest.mark.parametrize("layout", [{}, {"segment_bytes": 400}, {"snapshots_at": (12,)}])
+def test_offline_backup_includes_entries_beyond_the_commit_index(run, tmp_path, layout):
+    directories.make(tmp_path / "d", member_count=3, keys=10, commit=12, **layout)
+    before = directories.contents(tmp_path / "d")
+    words = ("backup", "--data-dir", tmp_path / "d", "--out", tmp_path / "x")
+    assert "the last 6 of the log's entries, which may be unacknowledged" in run(*words).out
+    saved = new_cluster.verify_backup(PosixFiles(), str(tmp_path / "x"))
+    assert (saved.info.meta.index, saved.summary.keys) == (18, 11)
+    assert directories.contents(tmp_path / "d") == before
+    assert "after the end of the log" in run(*words, "--until", 13).err
+
+
+@pytest.mark.parametrize(("removed", "left"), [(1, "2, 3"), (3, "1, 2")])
+def test_offline_backup_continues_after_an_uncommitted_removal(run, tmp_path, removed, left):
+    directories.make(tmp_path / "d", member_count=3)
+    removal = ConfChange(ConfChangeKind.REMOVE, removed, b"")
+    append(tmp_path / "d", removal, Request(Op.SET, b"/last", b"write"))
+    run("backup", "--data-dir", tmp_path / "d", "--out", tmp_path / "x")
+    assert row(run("verify", tmp_path / "x").out, "members") == left
+    run("restore", tmp_path / "x", "--data-dir", tmp_path / "new")
+    assert store_of(tmp_path / "new").get(b"/last").value == b"write"
 
 
 def test_backup_directory_has_new_ids_and_the_same_data(run, tmp_path):
