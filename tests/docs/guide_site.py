@@ -71,6 +71,12 @@ cp -a "${@:1:$#-1}" "$to"
 PACKAGED_DIRECTORIES = ("etc/prometheus", "etc/cron.daily", "var/lib/prometheus/node-exporter")
 
 
+def commands_in(block):
+    """Split a machine's block into commands. An assignment stays with the line that uses it."""
+    script = "\n".join(block.text[1:]).replace("\\\n", "")
+    return re.sub(r"(?m)^(\w+=.*)\n", r"\1; ", script).splitlines()
+
+
 def write_commands(release, server, client):
     release.mkdir()
     for name, words in (("kvraft", server), ("kvraftctl", client)):
@@ -220,7 +226,7 @@ class Site:
             elif block.language == "sh":
                 for machine in self.machines:
                     if block.text[0] in ("# on each", f"# on {machine.address}"):
-                        for line in block.text[1:]:
+                        for line in commands_in(block):
                             self.run_on(machine, line)
             else:
                 for typed in markdown.typed(block):

@@ -93,7 +93,8 @@ def parse(text: str) -> Page:
         if fence is not None:
             start = number
             number = _end_of_fence(lines, number, fence["ticks"])
-            block = Block(start, fence["language"], lines[start : number - 1], mark, argument)
+            body = [each.removeprefix(fence["indent"]) for each in lines[start : number - 1]]
+            block = Block(start, fence["language"], body, mark, argument)
             _append(page, block, lines)
             mark, argument = "", ""
         elif (comment := _COMMENT.match(line)) is not None:

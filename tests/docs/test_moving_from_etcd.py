@@ -7,6 +7,7 @@ import pytest
 from tests.docs import markdown
 from tests.docs.machines import Site
 from tests.docs.runner import ROOT
+from tests.support.admin import row
 
 pytestmark = [pytest.mark.etcd35, pytest.mark.timeout(600)]
 
@@ -79,8 +80,13 @@ def last_entry(output):
     return int(term), int(index)
 
 
-def committed(output):
-    return int(re.search(r"committed +up to (\d+)", output)[1])
+def raft_index(output):
+    index, term = row(output, "raft index").split(" of term ")
+    return int(term), int(index)
+
+
+def contents(site, block):
+    return {row(output, "content") for output in site.on_each(block)}
 
 
 def leave_default_directories(site, start):
@@ -97,9 +103,9 @@ def leave_default_directories(site, start):
 )
 def test_three_members_move_to_kvraft_and_back(site, has_wal_dir, data_dir):
     blocks = markdown.parse(PAGE.read_text()).blocks
-    find, prepare, list_keys, *steps, add_v2 = (one.text for one in blocks if one.language == "sh")
-    there, (compare, save_v2), back = steps[:4], steps[4:6], steps[6:]
-    variables = list_keys[:-1]
+    find, prepare, mark, *steps = (one.text for one in blocks if one.language == "sh")
+    there, (read_marker, hash_kvraft, save_v2, *back, add_v2, hash_etcd) = steps[:4], steps[4:]
+    variables = mark[:-2]
     shown = [block.text for block in blocks if block.language == "text"]
     if data_dir:
         leave_default_directories(site, back[-1])
@@ -111,34 +117,36 @@ def test_three_members_move_to_kvraft_and_back(site, has_wal_dir, data_dir):
     site.wait_until_healthy()
     lease = fill(site)
 
-    expected = site.v3_state()
     for files in site.on_each(find):
         assert f" /{data_dir or 'var/lib/etcd/default'}/member/snap/db" in files
     for findings in site.on_each(prepare):
         assert "is valid for another" in findings
         assert not re.search("^error", findings, re.MULTILINE), findings
-    site.run(list_keys)
+    site.run(mark)
+    expected = site.v3_state()
     printed = site.move(there, last_entry)
-    site.run(variables + compare)
+    site.run(variables + read_marker)
+    assert contents(site, hash_kvraft) == {row(printed[0], "content")}
     check_v3(site, expected, lease)
     check_v2_auth(site)
     assert site.v2("get /old") == "one\n"
     assert site.v2("set /new two") == "two\n"
-    outdated = site.shell("\n".join(variables + compare))
-    assert outdated.returncode == 1
-    assert {"> newer", '> {"key":"/new","value":"two"'} <= set(outdated.stdout.splitlines())
+    assert site.v3("del move-marker") == "1\n"
+    assert site.shell("\n".join(variables + read_marker)).returncode == 1
 
     site.run(variables + save_v2)
     saved = (site.root / "v2-auth.txt").read_text()
     assert "User: web\nRoles:  app\n" in saved
     assert "Role: app\nKV Read:\n\t/app/*\n" in saved
     assert site.v3("put app/last write") == "OK\n"
+    site.run(mark)
     expected = site.v3_state()
-    site.run(list_keys)
-    verified, _ = site.move(back, committed)
+    verified, _ = site.move(back, raft_index)
+    assert row(verified, "content") not in contents(site, hash_etcd)
     assert "Key not found" in site.v2("get /old")
     site.run(variables + add_v2)
-    site.run(variables + compare)
+    site.run(variables + read_marker)
+    assert contents(site, hash_etcd) == {row(verified, "content")}
     check_v3(site, expected, lease)
     assert [site.v2(f"get {key}") for key in ("/old", "/new")] == ["one\n", "two\n"]
     check_v2_auth(site)

@@ -12,6 +12,7 @@ import pytest
 
 import kvraft
 from jepsen_like.cluster.members import wait_until
+from tests.docs import markdown
 from tests.docs.guide_site import (
     PASSWORD,
     SOURCE_TREE,
@@ -22,6 +23,7 @@ from tests.docs.guide_site import (
 )
 from tests.docs.runner import ROOT
 from tests.docs.writer import Rejected, Writer, encode
+from tests.support.admin import row
 from tests.system.packaging.debian import package
 
 pytestmark = [pytest.mark.linux, pytest.mark.etcdctl, pytest.mark.timeout(600)]
@@ -116,6 +118,7 @@ def test_a_cluster_is_set_up_backed_up_repaired_renewed_and_upgraded(site):
         elif not section.startswith("Withdrawing"):  # it has its own test
             site.follow(section)
 
+    check_data(site, content_of(site, "first.backup"))
     site.type("kvraftctl cluster-health | grep -c 'is healthy'", ["4"])
     check_backup_job(site)
     check_rollout_of_bad_setting(site)
@@ -134,7 +137,20 @@ def read_section(page, title):
 
 def read_steps(page, title):
     """Split a section after each of its blocks."""
-    return re.split(r"(?<=\n```\n)", read_section(page, title))[:-1]
+    return re.split(r"(?<=```\n)", read_section(page, title))[:-1]
+
+
+def content_of(site, path):
+    _, screen = site.run(f"kvraft verify {path}")
+    return row("\n".join(screen.lines()), "content")
+
+
+def check_data(site, content):
+    """Follow the last step of a recovery."""
+    (block,) = markdown.parse(read_section("operations/backup.md", "Checking the data")).blocks
+    _, screen = site.run(site.real("\n".join(block.text[1:]), site.root))
+    rows = re.findall(r"cluster id +(\w+)\n +content +(\w+)", "\n".join(screen.lines()))
+    assert rows == [(rows[0][0], content)] * 3
 
 
 def wait_until_healthy(site, machine):
@@ -300,15 +316,15 @@ def recover_and_regrow(site, writer):
         writer.wait_for_round()
 
 
-def restore_and_start(site, step, backup, more=""):
-    """Copy a backup to every machine, and follow the page's step that restores it."""
+def restore_and_start(site, steps, backup, more=""):
+    """Copy a backup to every machine, and follow the page's steps that restore it."""
     content = backup.read_bytes()
     for machine in site.machines:
         (machine.backups / backup.name).write_bytes(content)
-    site.follow(step.replace(" --replace", f" --replace --bump-revision 1000000000 {more}"))
+    restore, start = steps
+    site.follow(restore.replace(" --replace", f" --replace {more}"))
     assert len({re.search(r"new cluster (\w+)", one.output)[1] for one in site.machines}) == 1
-    for machine in site.machines:
-        machine.systemctl("start")
+    site.follow(start)
     for machine in site.machines:
         wait_until_healthy(site, machine)
     site.type("kvraftctl member list", ["...name=infra..."] * 3)
@@ -319,18 +335,15 @@ def reset_lost_password(site):
     lost = password_file.read_text().strip()
     password_file.unlink()
     site.type("unset ETCDCTL_USER ETCDCTL_PASSWORD", [])
-    save, restore = read_steps("operations/backup.md", "Lost root password")
-
-    def save_all():
-        site.follow(save)
-        return "omitted" not in first.output
-
-    wait_until("the member has synced its commit index", save_all, TIMEOUT_S)
+    save, *restore = read_steps("operations/backup.md", "Lost root password")
+    site.follow(save)
+    noted = row(first.output, "content")
     restore_and_start(site, restore, first.backups / "locked.backup", f"<<<{NEW_PASSWORD}")
     site.type(f"! kvraftctl -u root:{lost} user list", ["...Insufficient credentials...", "..."])
     site.type(f"! etcdctl --user root:{lost} user list", ["...", "...authentication failed..."])
     password_file.write_text(f"{NEW_PASSWORD}\n")
     site.type(". cluster/admin.env", [])
+    check_data(site, noted)
 
 
 def restore_lost_cluster(site):
@@ -339,8 +352,9 @@ def restore_lost_cluster(site):
         machine.kill()
         shutil.rmtree(machine.data_dir)
         site.run_on(machine, "install -d -o kvraft -g kvraft /var/lib/kvraft")
-    (restore,) = read_steps("operations/backup.md", "Cluster restore")
+    restore = read_steps("operations/backup.md", "Cluster restore")
     restore_and_start(site, restore, site.home / "monday.backup")
+    check_data(site, content_of(site, "monday.backup"))
 
 
 def check_auth(site):
@@ -418,8 +432,9 @@ def test_access_is_withdrawn_at_members_and_an_observer_and_again_after_a_restor
     expect([])
 
     machines.pop().kill()
-    (restore,) = read_steps("operations/backup.md", "Cluster restore")
+    restore = read_steps("operations/backup.md", "Cluster restore")
     restore_and_start(site, restore, site.home / "monday.backup")
+    check_data(site, content_of(site, "monday.backup"))
     expect(["v2", "v3"])
     withdraw()
 

@@ -3,6 +3,7 @@
 import re
 import shutil
 from contextlib import closing
+from functools import partial
 
 import pytest
 
@@ -10,6 +11,7 @@ from jepsen_like.cluster.members import wait_until
 from tests.docs import markdown
 from tests.docs.machines import TIMEOUT_S, V2_TLS, Site
 from tests.docs.runner import ROOT
+from tests.support.admin import row
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
@@ -17,10 +19,24 @@ PAGE = ROOT / "docs" / "operations" / "backup.md"
 START = ["# on each", "systemctl start kvraft"]
 
 
+def blocks_of(title):
+    section = PAGE.read_text().split(f"\n## {title}\n")[1].split("\n## ")[0]
+    return [block.text for block in markdown.parse(section).blocks]
+
+
+def checked_content(site, options=""):
+    """Follow "Checking the data", and return the hash on which the members agree."""
+    (check,) = blocks_of("Checking the data")
+    output = site.run([line.replace("--out", f"{V2_TLS} {options} --out") for line in check])
+    rows = re.findall(r"cluster id +(\w+)\n +content +(\w+)", output)
+    assert rows == rows[:1] * 3
+    return rows[0][1]
+
+
 @pytest.mark.parametrize("has_wal_dir", [False, True])
 def test_cluster_is_restored_and_then_forced(tmp_path, has_wal_dir):
-    blocks = markdown.parse(PAGE.read_text()).blocks
-    force, restore, check, *_ = (block.text for block in blocks if block.language == "sh")
+    (save, force), (restore, start) = blocks_of("Quorum loss"), blocks_of("Cluster restore")
+    wal_flag = "--wal-dir /var/lib/wal" if has_wal_dir else ""
     with closing(Site(tmp_path)) as site:
         survivor, *others = site.machines
         connection = f"{survivor.client_url} {V2_TLS.replace('-file ', f'-file {tmp_path}/')}"
@@ -28,9 +44,13 @@ def test_cluster_is_restored_and_then_forced(tmp_path, has_wal_dir):
         def expect(command, output):
             wait_until(command, lambda: site.v2(command) == f"{output}\n", TIMEOUT_S)
 
-        def count_keys(lines):
-            lines = [line.replace("https://10.0.0.1:2379", connection) for line in lines]
-            return re.search(r"  keys +(\d+)", site.run(lines, survivor))[1]
+        def content_of(path):
+            return row(site.run([f"kvraft verify {path}"], survivor), "content")
+
+        def expect_everywhere(value):
+            for member in range(3):
+                read = partial(site.v2, "--no-sync get --quorum /key", member=member)
+                wait_until("a read", lambda read=read: read() == f"{value}\n", TIMEOUT_S)
 
         site.configure("kvraft", has_wal_dir, "var/lib/kvraft")
         site.on_each(START)
@@ -39,31 +59,35 @@ def test_cluster_is_restored_and_then_forced(tmp_path, has_wal_dir):
             ["# on each", f"kvraft backup -C {connection} --out /var/backups/monday.backup"]
         )
         expect("set /key bad", "bad")
-        expect("set /extra bad", "bad")
-        saved = count_keys(["kvraft verify /var/backups/monday.backup"])
-        assert count_keys(check) != saved
-        for _ in range(2):  # as after an interruption
-            site.on_each(restore)
-        site.on_each(START)
-        expect("get --quorum /key", "good")
-        assert count_keys(check) == saved
+        expect_everywhere("bad")
+        saved, latest = content_of("/var/backups/monday.backup"), checked_content(site)
+        site.on_each(restore)
+        # The old files show that the backup is outdated, although it has as many keys.
+        old_files = f"/var/lib/kvraft/replaced-* {wal_flag and f'{wal_flag}/replaced-*'}"
+        assert content_of(old_files) == latest != saved
+        site.on_each(restore)  # as after an interruption
+        site.on_each(start)
+        expect_everywhere("good")
+        assert checked_content(site) == saved
 
         expect("set /key newer", "newer")
+        expect_everywhere("newer")
         survivor.terminate()
         wait_until("a new leader", lambda: site.v2("set /a b", member=1) == "b\n", TIMEOUT_S)
         with pytest.raises(AssertionError, match="stop them first"):
-            site.run(force[2:], survivor)
+            site.run(force, survivor)
         for machine in others:
             machine.kill()
-        site.run(force[2:], survivor)
+        noted = site.run([line.replace("--out", f"{wal_flag} --out") for line in save], survivor)
+        site.run(force[:-1], survivor)
         site.run(force, survivor)
         expect("get --quorum /key", "newer")
+        assert content_of(f"/var/lib/kvraft {wal_flag}") == row(noted, "content")
         assert len(site.v2("member list").splitlines()) == 1
 
 
 def test_lost_root_password_is_reset(tmp_path):
-    blocks = markdown.parse(PAGE.read_text()).blocks
-    *_, save, restore = (block.text for block in blocks if block.language == "sh")
+    save, restore, start = blocks_of("Lost root password")
     with closing(Site(tmp_path)) as site:
         first, *others = site.machines
 
@@ -79,15 +103,11 @@ def test_lost_root_password_is_reset(tmp_path):
         expect("auth grant web /app <<<pw", "/app/ in v2 and v3\n")
         expect("set /app/k two", "two\n", "web:pw")
         assert site.v3("put /app/k three", "web:pw") == "OK\n"
-        wait_until(
-            "the member has synced its commit index",
-            lambda: "omitted" not in site.run(save, first),
-            TIMEOUT_S,
-        )
+        noted = row(site.run(save, first), "content")
         for machine in others:
             shutil.copy(first.root / "var/backups/locked.backup", machine.root / "var/backups")
         site.on_each([*restore[:-1], f"{restore[-1]} <<<new"])
-        site.on_each(START)
+        site.on_each(start)
 
         for member in range(3):
             for user in ("root:new", "web:pw"):
@@ -95,3 +115,4 @@ def test_lost_root_password_is_reset(tmp_path):
                 assert site.v3("get /app/k", user, member) == "/app/k\nthree\n"
             assert "Insufficient credentials" in site.v2("get /app/k", "root:secret", member)
             assert "authentication failed" in site.v3("get /app/k", "root:secret", member)
+        assert checked_content(site, "--user root:new") == noted

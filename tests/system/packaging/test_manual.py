@@ -16,6 +16,7 @@ from kvraft.tools.admin import commands as tools
 from kvraft.tools.init.main import main as init
 from kvraft_cli import table
 from kvraft_cli.extra_command import build_parser
+from tests.docs import markdown
 from tests.system.packaging.files import (
     METRIC,
     PACKAGING,
@@ -45,8 +46,9 @@ OTHERS: Final = frozenset(
 
 def command_lines(page: Path) -> Iterator[str]:
     """The lines of the page's shell blocks, with continuation lines joined."""
-    for block in re.findall(r"^```(?:sh)?\n(.*?)^```$", page.read_text(), re.DOTALL | re.MULTILINE):
-        yield from re.sub(r"\\\n\s*", "", block).splitlines()
+    for block in markdown.parse(page.read_text()).blocks:
+        if block.language in ("", "sh"):
+            yield from re.sub(r"\\\n\s*", "", "\n".join(block.text)).splitlines()
 
 
 def flags_of_tool(command: str, capsys: pytest.CaptureFixture[str]) -> set[str]:
